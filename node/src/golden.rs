@@ -33,6 +33,7 @@ use pando_node_telemetry::trends::{Mark, Metric, NodeSample, TrendRecord};
 use pando_protocol::codec;
 use pando_protocol::files::{Checksum, ChildFile};
 use pando_protocol::golden::Golden;
+use pando_protocol::handover::HandoverStep;
 use pando_protocol::ids::{Incarnation, SessionId};
 use pando_protocol::live::{LiveRun, ResourceUsage};
 use pando_protocol::logs::LogPosition;
@@ -160,6 +161,9 @@ fn messages_between_nodes(golden: &mut Golden) {
         PeerCall::CanWrite,
         PeerCall::Disk(vec!["/t".parse().unwrap()]),
         task(StreamStep::Resize(WindowSize { rows: 24, columns: 300 })),
+        PeerCall::Handover(HandoverStep::Check),
+        PeerCall::Handover(HandoverStep::Begin { force: true }),
+        PeerCall::Handover(HandoverStep::Watch),
     ];
     golden.values("PeerCall", &calls);
     // The test `wire` has samples of everything in a spec, so these calls are compared without a survey.

@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use pando_node_guard::cgroups::Cgroups;
 use pando_node_guard::messages::Configuration;
-use pando_node_guard::{GuardLock, ObituaryContext, deliver, mark, sweep};
+use pando_node_guard::{GuardLock, ObituaryContext, deliver, mark, sweep, sys};
 use pando_node_host::disk::remedy;
 use pando_node_host::threads::Pool;
 use pando_node_host::transport;
@@ -24,6 +24,8 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// The guard and the reapers of an earlier node process have this long to release the data folder.
 const LOCK_LIMIT: Duration = Duration::from_secs(10);
+
+const STOP_SIGNALS: [i32; 2] = [SignalKind::terminate().as_raw_value(), SignalKind::interrupt().as_raw_value()];
 
 /// The operating system of a node.
 pub trait Host: Send + Sync {
@@ -45,6 +47,9 @@ pub trait Host: Send + Sync {
 
     /// The name of each signal that asks the node to shut down.
     fn stop_signals(&self) -> io::Result<BoxStream<'static, &'static str>>;
+
+    /// Leaves further signals of that kind to the next program of this process.
+    fn hold_stop_signals(&self) {}
 
     /// Tells a voter that nothing is left of these sessions, in place of a guard that was lost.
     fn report_loss(&self, configuration: Configuration, sessions: Vec<SessionId>) -> BoxFuture<'static, ()>;
@@ -87,8 +92,14 @@ impl Host for Linux {
             let mut signals = signal(kind)?;
             io::Result::Ok(stream::poll_fn(move |context| signals.poll_recv(context)).map(move |()| name))
         };
-        Ok(stream::select(listen(SignalKind::terminate(), "SIGTERM")?, listen(SignalKind::interrupt(), "SIGINT")?)
-            .boxed())
+        let both =
+            stream::select(listen(SignalKind::terminate(), "SIGTERM")?, listen(SignalKind::interrupt(), "SIGINT")?);
+        sys::release_signals(&STOP_SIGNALS);
+        Ok(both.boxed())
+    }
+
+    fn hold_stop_signals(&self) {
+        sys::hold_signals(&STOP_SIGNALS);
     }
 
     fn report_loss(&self, configuration: Configuration, sessions: Vec<SessionId>) -> BoxFuture<'static, ()> {

@@ -17,6 +17,7 @@ mod cluster_id;
 pub mod config;
 #[cfg(test)]
 mod golden;
+pub mod handover;
 pub mod host;
 mod logging;
 pub mod node;

@@ -2,6 +2,8 @@
 #![expect(clippy::disallowed_methods, reason = "before a node starts, and after it has ended")]
 
 mod backup;
+mod exec;
+mod reload;
 mod setup;
 mod skip_numbers;
 
@@ -12,14 +14,17 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::Parser;
-use pando_node_api::program_switch;
+use pando_node_api::program_switch::{self, CheckedProgram};
+use pando_node_frontends::http::HttpPorts;
 use pando_node_guard as guard;
 use pando_node_guard::{journal, launcher};
+use pando_node_host::handover::HANDOVER_VERSION;
 use pando_node_host::{builds, threads};
 use rustix::process::{Resource, getrlimit};
 use tracing::Level;
 
 use crate::config::{Arguments, Config, environment};
+use crate::node::NodeEnd;
 use crate::{host, logging, node, systemd};
 
 /// The exit code after which a service manager should start the node again.
@@ -32,6 +37,7 @@ const HELP: &str = "\
 pando-node setup FILE       sets this machine up from a file of `pando setup`, and starts the node
 pando-node run --help       shows the flags for running a node
 pando-node check …          takes the flags of `run`, checks them and the certificate, and prints the build
+pando-node reload …         takes the flags of `run`, and upgrades that running node while its children keep running
 pando-node backup …         saves a backup from the data folder of a stopped voter
 pando-node skip-numbers …   keeps incarnations growing after the data folders were restored from a copy
 pando-node launch -- …      for services and containers: passes signals on and waits for the guard of a dead node
@@ -59,6 +65,9 @@ pub fn main(rules: u32) -> ExitCode {
             ExitCode::SUCCESS
         }
         Some("check") => check(&Vec::from_iter(std::iter::once(program).chain(args)), rules),
+        Some("reload") => {
+            complete(reload::run(environment::parse(&Vec::from_iter(std::iter::once(program).chain(args)), warn)))
+        }
         Some("backup") => complete(backup::BackupArguments::parse_from(std::iter::once(program).chain(args)).save()),
         Some("skip-numbers") => {
             complete(skip_numbers::SkipArguments::parse_from(std::iter::once(program).chain(args)).run())
@@ -95,7 +104,7 @@ fn print_error(why: &str) {
     _ = writeln!(io::stderr(), "{}pando-node: {why}", journal::priority(Level::ERROR));
 }
 
-/// Running nodes of earlier builds read this output before they switch to this program, so it must stay as it is.
+/// Running nodes of earlier builds read this output before they switch to this program, so it can only gain fields.
 fn check(args: &[OsString], rules: u32) -> ExitCode {
     let shows_warnings = std::env::var_os(program_switch::CHECK_WITHOUT_WARNINGS).is_none();
     let warn = |warning| {
@@ -106,9 +115,14 @@ fn check(args: &[OsString], rules: u32) -> ExitCode {
     let arguments: Arguments = environment::parse(args, warn);
     let checked = || {
         let config = arguments.check()?;
-        crate::resources::own_identity(&config)?;
+        let (_, identity) = crate::resources::own_identity(&config)?;
+        // A running node asks before its upgrade. Before the first start, these files may still be missing.
+        if let Some(https) = config.https.as_ref().filter(|_| !shows_warnings) {
+            HttpPorts::check(https, &config.identity, identity.cluster())?;
+        }
         config.family_warning().into_iter().for_each(warn);
-        anyhow::Ok(writeln!(io::stdout(), "{}", serde_json::to_string(&builds::own(rules))?)?)
+        let program = CheckedProgram { build: builds::own(rules), handover: Some(HANDOVER_VERSION) };
+        anyhow::Ok(writeln!(io::stdout(), "{}", serde_json::to_string(&program)?)?)
     };
     let Err(error) = checked() else { return ExitCode::SUCCESS };
     _ = writeln!(io::stderr(), "pando-node: {error:#}");
@@ -134,6 +148,14 @@ fn run(arguments: Arguments, rules: u32) -> ExitCode {
             return ExitCode::from(USAGE);
         }
     };
+    let mut open_files = getrlimit(Resource::Nofile);
+    let inheritance = match exec::inherit(&mut open_files) {
+        Ok(inheritance) => inheritance,
+        Err(error) => {
+            print_error(&format!("cannot take over from the previous program: {error:#}"));
+            return ExitCode::from(START_AGAIN);
+        }
+    };
     let _log = logging::start(warn);
     let runtime = match threads::start() {
         Ok(runtime) => runtime,
@@ -142,8 +164,12 @@ fn run(arguments: Arguments, rules: u32) -> ExitCode {
             return ExitCode::from(START_AGAIN);
         }
     };
-    let open_files = getrlimit(Resource::Nofile);
-    let ended = runtime.block_on(node::run(config));
+    let ended = runtime.block_on(node::run(config, inheritance)).and_then(|end| match end {
+        NodeEnd::ShutDown(next) => Ok(next),
+        NodeEnd::HandsOver(handover) => {
+            match exec::hand_over(handover, open_files).context("the handover has failed")? {}
+        }
+    });
     // Blocking reads of standard input and logs must not hold up the end.
     runtime.shutdown_timeout(Duration::from_millis(200));
     let switch = |next| program_switch::switch_if_wanted(next, open_files, logging::flush);

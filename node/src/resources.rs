@@ -30,6 +30,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cluster_id;
 use crate::config::{Config, NetworkProfile};
+use crate::handover::Inheritance;
 use crate::host::Host;
 
 /// What all parts of a node share.
@@ -76,10 +77,18 @@ pub struct Resources {
 
 impl Resources {
     /// Takes over the data folder and opens the QUIC endpoint. Adds the tasks that keep the resources current.
-    pub async fn open(config: Config, host: Arc<dyn Host>, tasks: &mut JoinSet<()>) -> Result<(Self, FolderClaim)> {
+    pub async fn open(
+        config: Config,
+        host: Arc<dyn Host>,
+        mut inheritance: Option<&mut Inheritance>,
+        tasks: &mut JoinSet<()>,
+    ) -> Result<(Self, FolderClaim)> {
         let (files, identity) = own_identity(&config)?;
         let disk = Disk::new(&config.data);
-        let claim = FolderClaim::take(&config, host.clone(), &disk).await?;
+        let claim = match &mut inheritance {
+            Some(inheritance) => inheritance.claim(&disk).context("cannot take over the data folder")?,
+            None => FolderClaim::take(&config, host.clone(), &disk).await?,
+        };
         let cgroups = host.cgroups(&claim.mark);
         let build = Build { enforces: Some(cgroups.enforcement.clone()), ..builds::own(config.rules) };
         let cluster = identity.cluster().to_owned();
@@ -116,6 +125,11 @@ impl Resources {
         let memory = Memory::new(config.memory_limit);
         tracing::info!(limit = %memory.reading(), "the memory of this node");
         let files = NodeFiles::new(&config.data).connected(config.name.clone(), peers.clone(), directory.clone());
+        let mut guard_build = build.name.clone();
+        if let Some(Inheritance { record, .. }) = inheritance {
+            directory.learn_routes(record.routes.clone());
+            guard_build.clone_from(&record.guard_build);
+        }
         let endpoint = bound.endpoint;
         Ok((
             Self {
@@ -126,7 +140,7 @@ impl Resources {
                 disk,
                 cgroups,
                 build,
-                upgrade: Upgrade::default(),
+                upgrade: Upgrade::new(guard_build),
                 endpoint,
                 tuning,
                 credentials,
@@ -144,13 +158,13 @@ impl Resources {
     }
 }
 
-/// The exclusive use of a data folder. No process of an earlier run on this folder is left.
+/// The exclusive use of a data folder. No process of an earlier node process is left, except after a handover.
 pub struct FolderClaim {
     /// The lock, which the guard will share.
     pub lock: GuardLock,
     /// The mark for the processes of children.
     pub mark: String,
-    /// The sessions of earlier runs, which are now proven to be over.
+    /// The sessions of earlier runs, which are now proven to be over. After a handover, the newest one goes on.
     pub record: SessionRecord,
 }
 

@@ -20,6 +20,7 @@ mod exec;
 mod exit_codes;
 mod failed_messages;
 mod from_child;
+mod handover;
 mod health_checks;
 mod homes;
 mod http;

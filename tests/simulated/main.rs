@@ -3,6 +3,7 @@
 mod consensus;
 mod failover;
 mod half_broken;
+mod handover;
 mod planned_work;
 
 use std::process::Command;

@@ -15,7 +15,8 @@ use pando_node::host::Host;
 use pando_node_guard::cgroups::Cgroups;
 use pando_node_guard::messages::Configuration;
 use pando_node_guard::{BootTime, GuardLock, LOCK_FILE};
-use pando_node_runner::children::{ChildOptions, ChildrenError, GuardProcess, Machine, Victims};
+use pando_node_host::handover::{InheritedDescriptors, KeptDescriptors};
+use pando_node_runner::children::{ChildOptions, ChildrenError, GuardProcess, Machine, SavedGuard, Victims};
 use pando_node_runner::record::scope::ProcessScope;
 use pando_protocol::ids::SessionId;
 use tokio_util::sync::CancellationToken;
@@ -85,6 +86,15 @@ impl Machine for PlayedHost {
         BootTime::after_boot(Duration::from_millis(self.0.clock.load(Ordering::Relaxed)))
     }
 
+    fn adopt_guard(
+        &self,
+        _: &ChildOptions,
+        _: SavedGuard,
+        _: &mut InheritedDescriptors,
+    ) -> io::Result<Box<dyn GuardProcess>> {
+        Ok(Box::new(self.clone()))
+    }
+
     fn start_guard(&self, _: &ChildOptions, socket: OwnedFd) -> Result<Box<dyn GuardProcess>, ChildrenError> {
         *self.0.guard_socket.lock().expect("a lock") = Some(socket);
         Ok(Box::new(self.clone()))
@@ -99,6 +109,10 @@ impl GuardProcess for PlayedHost {
     fn kill_below(&mut self, victims: Victims) -> BoxFuture<'static, io::Result<()>> {
         self.0.victims.lock().expect("a lock").push(victims);
         Box::pin(async { Ok(()) })
+    }
+
+    fn save(self: Box<Self>, _: &mut KeptDescriptors) -> SavedGuard {
+        SavedGuard::default()
     }
 
     fn ended(self: Box<Self>) -> BoxFuture<'static, ()> {

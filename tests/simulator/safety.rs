@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use pando_node_consensus::types::LogId;
 use pando_protocol::added::KEYS;
+use pando_protocol::handover::HANDOVER_LEASE;
 use pando_simulation::invariants;
 use pando_supervision::Cluster;
 
@@ -107,6 +108,9 @@ fn the_log_covers_the_lease(machine: &Machine, cluster: &Cluster) {
         violate("the log covers each lease", format!("{} counts on {left:?} of a lease of {lease} ms", machine.name()));
     }
     let mut shared = shared();
-    shared.extra_lease_ms = shared.extra_lease_ms.max(lease - configured);
+    // The lease of a handover excuses only its own node, which the other checks know.
+    if session.lease != HANDOVER_LEASE {
+        shared.extra_lease_ms = shared.extra_lease_ms.max(lease - configured);
+    }
     shared.growth = shared.growth.max(cluster.head.grown_lease.as_millis() as u64 / configured);
 }

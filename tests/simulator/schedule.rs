@@ -149,9 +149,11 @@ pub enum FaultKind {
     Starve,
     /// Each write stops halfway, for lack of room.
     FullDisk,
+    /// The node is upgraded in place, and its new program takes `value` milliseconds to start.
+    Handover,
 }
 
-const KINDS: [(FaultKind, &str); 26] = [
+const KINDS: [(FaultKind, &str); 27] = [
     (FaultKind::Kill, "kill"),
     (FaultKind::KillGuard, "kill-guard"),
     (FaultKind::Power, "power"),
@@ -178,6 +180,7 @@ const KINDS: [(FaultKind, &str); 26] = [
     (FaultKind::Flap, "flap"),
     (FaultKind::Starve, "starve"),
     (FaultKind::FullDisk, "full-disk"),
+    (FaultKind::Handover, "handover"),
 ];
 
 /// The machines that a fault hits.
@@ -208,7 +211,8 @@ pub fn draw(seed: u64, setup: &Setup, seconds: u64, only: &[FaultKind]) -> Vec<F
     let scale = if setup.has(Part::Wan) { WAN_SCALE } else { 1 };
     // Each seed uses only some kinds, so that rare combinations come up often.
     let known = KINDS.iter().map(|(kind, _)| *kind).filter(|kind| setup.is_varied || !matches!(kind, Flap | Starve));
-    let mut kinds: Vec<FaultKind> = known.filter(|kind| *kind != FullDisk && random.percent(30)).collect();
+    let mut kinds: Vec<FaultKind> =
+        known.filter(|kind| !matches!(kind, FullDisk | Handover) && random.percent(30)).collect();
     kinds.push(random.pick(&[Kill, Power, Isolate, Pause]));
     let kinds = if only.is_empty() { &kinds } else { only };
     let mut faults: Vec<Fault> = Vec::new();
@@ -254,6 +258,15 @@ pub fn draw(seed: u64, setup: &Setup, seconds: u64, only: &[FaultKind]) -> Vec<F
         let target = random.pick(&[Target::Leader, Target::Leader, machine, machine, Target::All]);
         let at = random.within(0..end * 3 / 4);
         faults.push(Fault { at, lasts: random.within(1..end - at), kind: FullDisk, target, value: 0 });
+    }
+    // Handovers come on top too. Each begins near another fault, and mostly on the same machine.
+    for _ in 0..if setup.is_varied && only.is_empty() { random.pick(&[0, 0, 0, 1, 3]) } else { 0 } {
+        let other = random.pick(&faults);
+        let machine = Target::Machine(random.within(0..machines) as usize);
+        let target = random.pick(&[other.target, other.target, Target::Leader, machine]);
+        let at = (random.pick(&[other.at, other.at, other.last_change()]) + 200)
+            .saturating_sub(random.within(0..1_200) * scale);
+        faults.push(Fault { at, lasts: 1, kind: Handover, target, value: Handover.draw_value(&mut random, machines) });
     }
     faults.sort_by_key(|fault| fault.at);
     faults
@@ -333,6 +346,7 @@ impl FaultKind {
             Self::Large => random.pick(&[200, 1_000]),
             Self::Update => random.pick(&[1, 2]),
             Self::Flap => random.pick(&[400, 2_500, 6_500]),
+            Self::Handover => random.pick(&[1, 30, 30, 300, 300, 1_000, 5_000, 5_000, 65_000]),
             Self::Starve => random.pick(&[20, 100, 400]),
             _ => 0,
         }
@@ -344,7 +358,7 @@ impl FaultKind {
             Self::Cut | Self::OneWay | Self::Loss => 100,
             Self::Large => 1_000,
             Self::Update => 3,
-            Self::Thin | Self::SlowDisk | Self::ClockJump | Self::Flap | Self::Starve => 1_000_000,
+            Self::Thin | Self::SlowDisk | Self::ClockJump | Self::Flap | Self::Starve | Self::Handover => 1_000_000,
             _ => 0,
         }
     }

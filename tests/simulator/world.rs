@@ -13,7 +13,7 @@ use pando_protocol::client::identity::Role;
 use self::recovery::Phase;
 use crate::availability::Availability;
 use crate::books::Books;
-use crate::clients::Clients;
+use crate::clients::{Clients, MAILBOX};
 use crate::host::is_container;
 use crate::machine::{Condition, FIRST_WALL_MS, Machine, identity_folder};
 use crate::network::{NetworkPort, tcp, udp};
@@ -151,7 +151,9 @@ impl World {
             self.availability.excuse(name.as_str()[1..].parse::<usize>().expect("a number") - 1, now());
         }
         self.books.interrupted.retain(|(machine, path)| {
-            !planned::was_just_drained(cluster, self.machines[*machine].name())
+            let stops_for_handover = self.machines[*machine].is_handing_over() && path.starts_with(MAILBOX);
+            !stops_for_handover
+                && !planned::was_just_drained(cluster, self.machines[*machine].name())
                 && !planned::is_stopped_for_it(cluster, path)
                 && !planned::is_stopped_for_drain(cluster, path)
         });
@@ -186,6 +188,7 @@ impl World {
                 FaultKind::KillGuard => machine.kill_guard(),
                 FaultKind::Power => machine.lose_power(),
                 FaultKind::Wipe => machine.wipe(),
+                FaultKind::Handover => machine.begin_handover(fault.value),
                 FaultKind::Shutdown => machine.shut_down(),
                 FaultKind::Large => self.clients.send("large", fault.value as usize * 1_000, &mut self.books),
                 FaultKind::Drain => {
@@ -252,6 +255,7 @@ impl World {
                 | FaultKind::Promote
                 | FaultKind::Update
                 | FaultKind::Restart
+                | FaultKind::Handover
                 | FaultKind::Move => {}
             }
         }

@@ -193,6 +193,7 @@ impl Api {
             Call::Task(call) => Box::pin(self.task_call(call)).await,
             Call::Transfer { .. } | Call::Members(_) => Box::pin(self.operate(call)).await,
             Call::Upgrade { node, restart, force } => Box::pin(self.upgrade(node, restart, force)).await,
+            Call::Handover { node, step } => Box::pin(self.handover(node, step)).await,
             Call::Disk { node, remove } => Box::pin(self.disk_usage(node, remove)).await,
             Call::Certificate { node, new } => Box::pin(self.certificate(node, new)).await,
             Call::Events { .. } | Call::Logs { .. } | Call::Backup | Call::StaleBackup => {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use pando_node_host::transport::IncomingStream;
 use pando_protocol::client::identity::{self, PeerName, Role};
+use pando_protocol::handover::HandoverStep;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::message::{Call, Found, Freshness, Query, Reply};
 use pando_protocol::operation::Operation;
@@ -69,6 +70,7 @@ impl Caller {
             | Call::Members(_)
             | Call::Backup
             | Call::StaleBackup
+            | Call::Handover { step: HandoverStep::Begin { .. }, .. }
             | Call::Upgrade { .. } => {
                 return tracing::info!(by = %self, ?call, "an operator makes a request");
             }

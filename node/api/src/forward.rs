@@ -191,7 +191,7 @@ impl Api {
             Call::Writes(_) => LeaderOutcome::NotLeader,
             Call::Files(_) | Call::Task(_) | Call::Certificate { .. } | Call::Disk { .. } => LeaderOutcome::NotLeader,
             Call::Kill { .. } | Call::Reload(_) | Call::Events { .. } | Call::Logs { .. } => LeaderOutcome::NotLeader,
-            Call::Backup | Call::StaleBackup | Call::Upgrade { .. } => LeaderOutcome::NotLeader,
+            Call::Backup | Call::StaleBackup | Call::Upgrade { .. } | Call::Handover { .. } => LeaderOutcome::NotLeader,
         }
     }
 }

@@ -31,6 +31,10 @@ impl LocalChildren {
         Self { node, disk, runner, board }
     }
 
+    pub(crate) fn handover(&self) -> &pando_node_runner::HandoverControl {
+        &self.runner.handover
+    }
+
     /// The name of this node.
     pub fn node(&self) -> &NodeName {
         &self.node

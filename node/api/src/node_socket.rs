@@ -9,6 +9,7 @@
 
 mod asking;
 mod connection;
+mod handover;
 mod outbox;
 mod problems;
 
@@ -22,7 +23,11 @@ use futures_util::future::BoxFuture;
 use tokio::net::UnixListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
+use self::handover::PausedConnection;
+pub use self::handover::SavedNodeSocket;
 use crate::Api;
 use crate::replies::ReplyWatch;
 
@@ -42,6 +47,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub struct NodeSocket {
     listener: StdUnixListener,
     name: String,
+    /// The connections that outlive a handover.
+    paused: Vec<PausedConnection>,
 }
 
 /// What all connections share.
@@ -51,6 +58,7 @@ struct SocketState {
     long_lines: Semaphore,
     queued_bytes: Arc<Semaphore>,
     writes: Semaphore,
+    handover: CancellationToken,
 }
 
 impl NodeSocket {
@@ -59,7 +67,7 @@ impl NodeSocket {
         let name = format!("pando-node-{:032x}", rand::random::<u128>());
         let listener = StdUnixListener::bind_addr(&SocketAddr::from_abstract_name(&name)?)?;
         listener.set_nonblocking(true)?;
-        Ok(Self { listener, name: format!("@{name}") })
+        Ok(Self { listener, name: format!("@{name}"), paused: Vec::new() })
     }
 
     /// The value of `$PANDO_NODE_SOCKET`.
@@ -67,16 +75,14 @@ impl NodeSocket {
         &self.name
     }
 
-    /// Serves children until it is dropped.
-    pub fn serve(self, api: Arc<Api>) -> BoxFuture<'static, ()> {
-        Box::pin(self.accept_children(api))
+    /// Serves children until it is dropped. If `handover` is cancelled, this returns the socket with its connections.
+    pub fn serve(self, api: Arc<Api>, handover: CancellationToken) -> BoxFuture<'static, io::Result<Self>> {
+        Box::pin(self.accept_children(api, handover))
     }
 
-    async fn accept_children(self, api: Arc<Api>) {
-        let listener = match UnixListener::from_std(self.listener) {
-            Ok(listener) => listener,
-            Err(error) => return tracing::error!(%error, "children cannot send through this node: restart it"),
-        };
+    async fn accept_children(self, api: Arc<Api>, handover: CancellationToken) -> io::Result<Self> {
+        let listener = UnixListener::from_std(self.listener)
+            .inspect_err(|error| tracing::error!(%error, "children cannot send through this node: restart it"))?;
         let (replies, watching) = ReplyWatch::new(api.clone());
         let state = Arc::new(SocketState {
             api,
@@ -84,21 +90,42 @@ impl NodeSocket {
             long_lines: Semaphore::new(LONG_LINES),
             queued_bytes: Arc::new(Semaphore::new(QUEUED_BYTES)),
             writes: Semaphore::new(WRITES),
+            handover,
         });
-        tokio::join!(accept(listener, state), watching);
+        let _watching = AbortOnDropHandle::new(tokio::spawn(watching));
+        let mut connections = JoinSet::new();
+        for paused in self.paused {
+            connections.spawn(connection::serve(paused, None, state.clone()));
+        }
+        let mut paused = Vec::new();
+        state.handover.run_until_cancelled(accept(&listener, &state, &mut connections, &mut paused)).await;
+        while let Some(ended) = connections.join_next().await {
+            paused.extend(ended.ok().flatten());
+        }
+        Ok(Self { listener: listener.into_std()?, name: self.name, paused })
     }
 }
 
-async fn accept(listener: UnixListener, state: Arc<SocketState>) {
-    let (unknown, mut connections) = (Arc::new(Semaphore::new(UNKNOWN_CONNECTIONS)), JoinSet::new());
+async fn accept(
+    listener: &UnixListener,
+    state: &Arc<SocketState>,
+    connections: &mut JoinSet<Option<PausedConnection>>,
+    paused: &mut Vec<PausedConnection>,
+) {
+    let unknown = Arc::new(Semaphore::new(UNKNOWN_CONNECTIONS));
     while let Ok(place) = unknown.clone().acquire_owned().await {
-        match listener.accept().await {
-            Ok((stream, _)) => _ = connections.spawn(connection::serve(stream, place, state.clone())),
+        match listener.accept().await.and_then(|(stream, _)| stream.into_std()) {
+            Ok(stream) => {
+                let new = PausedConnection { stream, unread: Vec::new(), unwritten: Vec::new() };
+                connections.spawn(connection::serve(new, Some(place), state.clone()));
+            }
             Err(error) => {
                 tracing::debug!(%error, "a connection of a child cannot be accepted");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }
-        while connections.try_join_next().is_some() {}
+        while let Some(ended) = connections.try_join_next() {
+            paused.extend(ended.ok().flatten());
+        }
     }
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use pando_protocol::session::Build;
 use rustix::process::{Resource, Rlimit, setrlimit};
+use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 /// The installed program has this long to check the node's settings.
@@ -28,6 +29,19 @@ struct UpgradeState {
     request: Notify,
     is_wanted: AtomicBool,
     announcements: AtomicUsize,
+    handover: Notify,
+    is_handover_forced: AtomicBool,
+    guard_build: String,
+}
+
+/// What `pando-node check` prints. Nodes of earlier builds read it, so it can only gain fields.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct CheckedProgram {
+    /// The build of the program.
+    #[serde(flatten)]
+    pub build: Build,
+    /// The version of the handover that the program accepts, if any.
+    pub handover: Option<u32>,
 }
 
 /// What the process does once its node has shut down.
@@ -42,7 +56,7 @@ pub enum AfterShutdown {
 /// Returns the build of the installed program.
 ///
 /// The error says why that program could not run this node. The node keeps running.
-pub async fn check(running: &Build) -> Result<Build, String> {
+pub async fn check(running: &Build) -> Result<CheckedProgram, String> {
     check_installed(running).await.map_err(|why| {
         let program = std::env::args_os().next().unwrap_or_default();
         format!("keeps running, because its installed program {} {why}", program.display())
@@ -73,6 +87,27 @@ impl Drop for UpgradeNotice {
 }
 
 impl Upgrade {
+    /// The state of a node whose guard has this build.
+    pub fn new(guard_build: String) -> Self {
+        Self(Arc::new(UpgradeState { guard_build, ..UpgradeState::default() }))
+    }
+
+    /// The build of the guard, which stays the same in a handover.
+    pub fn guard_build(&self) -> &str {
+        &self.0.guard_build
+    }
+
+    pub(crate) fn request_handover(&self, force: bool) {
+        self.0.is_handover_forced.store(force, Ordering::SeqCst);
+        self.0.handover.notify_one();
+    }
+
+    /// Waits for a request for a handover, and returns whether it is forced.
+    pub(crate) async fn handover_requested(&self) -> bool {
+        self.0.handover.notified().await;
+        self.0.is_handover_forced.load(Ordering::SeqCst)
+    }
+
     /// Announces that the node may stop soon.
     pub fn announce(&self) -> UpgradeNotice {
         self.0.announcements.fetch_add(1, Ordering::SeqCst);
@@ -112,28 +147,33 @@ pub fn switch_if_wanted(next: AfterShutdown, open_files: Rlimit, flush_log: fn()
     Err(installed("run").exec())
 }
 
-async fn check_installed(running: &Build) -> Result<Build, String> {
+async fn check_installed(running: &Build) -> Result<CheckedProgram, String> {
     let mut command = tokio::process::Command::from(installed("check"));
     command.env(CHECK_WITHOUT_WARNINGS, "1");
     let checked = tokio::time::timeout(CHECK_LIMIT, command.stdin(Stdio::null()).kill_on_drop(true).output()).await;
     let output = checked
         .map_err(|_| format!("did not answer within {CHECK_LIMIT:?}: try again"))?
         .map_err(|error| format!("cannot be started: {error}; install it again"))?;
-    let Some(build) = serde_json::from_slice::<Build>(&output.stdout).ok().filter(|_| output.status.success()) else {
+    let Some(program) =
+        serde_json::from_slice::<CheckedProgram>(&output.stdout).ok().filter(|_| output.status.success())
+    else {
         let stderr = String::from_utf8_lossy(&output.stderr);
         // Older builds do not know the variable, and print their warnings before the error.
         let reason = stderr.lines().find(|line| !line.starts_with("pando-node: warning: ")).unwrap_or("no message");
         return Err(format!("is older or damaged, or refuses the node's settings ({}): {reason}", output.status));
     };
-    if build.rules < running.rules {
-        return Err(format!("is older: it knows only version {} of the rules; install a newer build", build.rules));
+    if program.build.rules < running.rules {
+        return Err(format!(
+            "is older: it knows only version {} of the rules; install a newer build",
+            program.build.rules
+        ));
     }
-    Ok(build)
+    Ok(program)
 }
 
 /// The command that started this process, with another subcommand. The name of the program is resolved again, so it
 /// finds a replaced file or follows a changed link.
-fn installed(subcommand: &str) -> Command {
+pub fn installed(subcommand: &str) -> Command {
     let mut args = std::env::args_os();
     let mut command = Command::new(args.next().unwrap_or_default());
     command.arg(subcommand).args(args.skip(1));

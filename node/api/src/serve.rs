@@ -132,6 +132,7 @@ impl Api {
                 PeerAnswer::Trends(Pool::Read.blocking(move || trends.read().clone()).await)
             }
             PeerCall::CanWrite => PeerAnswer::CanWrite(self.children.disk().can_write().await),
+            PeerCall::Handover(step) => PeerAnswer::Led(Box::pin(self.handover_here(step)).await),
             PeerCall::Disk(remove) => PeerAnswer::Led(Box::pin(self.own_disk_usage(remove)).await),
             PeerCall::Ports => self.own_ports(),
             PeerCall::Unserved => self.own_unserved(),

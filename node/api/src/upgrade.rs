@@ -14,10 +14,10 @@ use tokio::time::Instant;
 
 use super::forward::no_leader;
 use super::{Api, mismatch};
-use crate::program_switch::{self, CHECK_LIMIT};
+use crate::program_switch::{self, CHECK_LIMIT, UpgradeNotice};
 
 /// The time for the way to the node and back.
-const ROUND_TRIP: Duration = Duration::from_secs(2);
+pub(super) const ROUND_TRIP: Duration = Duration::from_secs(2);
 
 impl Api {
     pub(super) async fn upgrade(&self, node: NodeName, restart: bool, force: bool) -> Answer {
@@ -54,17 +54,22 @@ impl Api {
         let refusal = |why| Rejection::WrongNodeState { node: self.own.clone(), why };
         let installed = program_switch::check(&self.build).await.map_err(refusal)?;
         if restart {
-            // Each voter announces first and asks then. So if two are upgraded at once, at least one sees the other.
-            let notice = self.upgrade.announce();
-            if !force
-                && self.holds_state()
-                && let Some(why) = sentences::no_majority_without(&self.own, &self.staying_voters().await?)
-            {
-                return Err(refusal(why));
-            }
-            notice.upgrade();
+            self.announce_upgrade(force).await?.upgrade();
         }
-        Ok(Reply::Installed(installed))
+        Ok(Reply::Installed(installed.build))
+    }
+
+    /// Tells other voters not to count on this node. Fails if they would be no majority without it.
+    pub(super) async fn announce_upgrade(&self, force: bool) -> Result<UpgradeNotice, Rejection> {
+        // Each voter announces first and asks then. So if two are upgraded at once, at least one sees the other.
+        let notice = self.upgrade.announce();
+        if !force
+            && self.holds_state()
+            && let Some(why) = sentences::no_majority_without(&self.own, &self.staying_voters().await?)
+        {
+            return Err(Rejection::WrongNodeState { node: self.own.clone(), why });
+        }
+        Ok(notice)
     }
 
     /// The voters. A voter that is about to stop counts as not answering.

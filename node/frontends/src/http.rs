@@ -79,6 +79,11 @@ impl HttpPorts {
         Ok((!ports.is_empty()).then_some(Self { ports, rate }))
     }
 
+    /// Checks that [`Self::open`] could read the certificate for HTTPS.
+    pub fn check(https: &HttpsConfig, identity: &Path, cluster: &str) -> Result<()> {
+        HttpsAcceptor::new(https, identity, cluster).map(drop).context("cannot use --https-cert and --https-key")
+    }
+
     /// Serves until `stop`.
     pub fn serve(
         self,

@@ -13,6 +13,7 @@ mod buffer;
 mod counts;
 mod dns;
 mod entry;
+mod handover;
 mod listener;
 mod pump;
 mod routes;
@@ -39,7 +40,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 pub use self::counts::{ResetReason, ServiceCounts, ServiceFigures};
-pub use self::dns::DnsSockets;
+pub use self::dns::{DnsSockets, SavedDns};
+pub use self::handover::{SavedServices, ServiceHandover};
 pub use self::routes::derive_routes;
 use self::tunnel::{HandshakeTurns, SPARE_FOR, SpareTunnels};
 
@@ -65,6 +67,7 @@ struct Forwarder {
     limit: usize,
     client_places: Arc<Semaphore>,
     clients: TaskTracker,
+    handover: ServiceHandover,
 }
 
 impl Forwarder {
@@ -106,6 +109,8 @@ pub struct ServiceSetup {
     pub dial: Duration,
     /// The bytes of memory that it may use.
     pub memory: u64,
+    /// Has the sockets of the node's previous program, and gets those for the next one.
+    pub handover: ServiceHandover,
 }
 
 /// Serves the addresses of all services, and the tunnels that other nodes dial, until `stop`.
@@ -114,8 +119,19 @@ pub fn serve(
     tunnels: mpsc::Receiver<TcpStream>,
     stop: CancellationToken,
 ) -> impl Future<Output = ()> {
-    let ServiceSetup { own, advertise, credentials, routes, children, unserved, troubles, counts, dial, memory } =
-        setup;
+    let ServiceSetup {
+        own,
+        advertise,
+        credentials,
+        routes,
+        children,
+        unserved,
+        troubles,
+        counts,
+        dial,
+        memory,
+        handover,
+    } = setup;
     let limit = connection_limit(memory);
     let forwarder = Arc::new(Forwarder {
         own,
@@ -132,18 +148,21 @@ pub fn serve(
         limit,
         client_places: Arc::new(Semaphore::new(limit)),
         clients: TaskTracker::new(),
+        handover,
     });
     async move {
         let serving = async { tokio::join!(follow_routes(&forwarder), target::serve(&forwarder, tunnels)) };
         stop.run_until_cancelled(serving).await;
         forwarder.clients.close();
-        _ = timeout(LAST_CONNECTIONS, forwarder.clients.wait()).await;
+        // A handover has waited for the connections already.
+        _ = forwarder.handover.begun.run_until_cancelled(timeout(LAST_CONNECTIONS, forwarder.clients.wait())).await;
     }
 }
 
 /// Keeps one listening task for each service.
 async fn follow_routes(forwarder: &Arc<Forwarder>) {
     let mut routes = forwarder.routes.clone();
+    let mut inherited = forwarder.handover.take_sockets();
     let mut listening = BTreeMap::<_, AbortOnDropHandle<()>>::new();
     let mut sweeps = interval(SPARE_FOR);
     sweeps.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -159,8 +178,14 @@ async fn follow_routes(forwarder: &Arc<Forwarder>) {
         forwarder.counts.follow(&routes.borrow(), forwarder.limit * 3 / 4);
         forwarder.report_troubles();
         for address in wanted {
-            let listen = || AbortOnDropHandle::new(forwarding().spawn(entry::serve(forwarder.clone(), address)));
+            let listen = || {
+                let serving = entry::serve(forwarder.clone(), address, inherited.listeners.remove(&address));
+                AbortOnDropHandle::new(forwarding().spawn(forwarder.handover.busy.track_future(serving)))
+            };
             listening.entry(address).or_insert_with(listen);
+        }
+        for client in std::mem::take(&mut inherited).clients {
+            forwarder.resume_client(client);
         }
         tokio::select! {
             changed = routes.changed() => if changed.is_err() { return },

@@ -4,7 +4,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -49,6 +49,19 @@ pub enum LockError {
 #[derive(Debug)]
 pub struct GuardLock {
     file: File,
+}
+
+/// Takes over a descriptor that holds the lock.
+impl From<OwnedFd> for GuardLock {
+    fn from(held: OwnedFd) -> Self {
+        Self { file: held.into() }
+    }
+}
+
+impl AsFd for GuardLock {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.file.as_fd()
+    }
 }
 
 impl GuardLock {

@@ -12,17 +12,18 @@
 
 use std::io::{self, PipeReader};
 use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 use std::time::Duration;
 
-use tokio::process::Command;
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::marks::MARK_FILE;
-use super::{GuardLock, LockError, mark, sweep, write_stderr};
+use super::{GuardLock, LockError, OwnChild, mark, sweep, write_stderr};
 
 /// The script of the sentinel, a shell that kills leftover processes if the guard dies. The paths come from environment
 /// variables, so the shell's command line does not contain Pando's name, and `pkill -f pando` spares it.
@@ -48,17 +49,29 @@ const EXIT_LIMIT: Duration = Duration::from_secs(1);
 pub struct Sentinel {
     task: JoinHandle<()>,
     kill: CancellationToken,
+    id: watch::Receiver<Option<u32>>,
 }
 
 impl Sentinel {
     /// Starts the sentinel, a shell that kills the leftover processes of this data folder if `pipe` closes
     /// unexpectedly. The guard must have the only writing end of `pipe`, as its standard output.
-    pub fn start(program: &Path, data: &Path, mark: &str, pipe: PipeReader, lock: OwnedFd, runtime: &Handle) -> Self {
+    ///
+    /// `running` is the id of a sentinel that the previous program of this process has started. It then stays in use.
+    pub fn start(
+        program: &Path,
+        data: &Path,
+        mark: &str,
+        pipe: PipeReader,
+        lock: OwnedFd,
+        running: Option<u32>,
+        runtime: &Handle,
+    ) -> Self {
         let mut shell = Command::new("/bin/sh");
         shell.args(["-c", SCRIPT, "sentinel"]).env_clear().env("PROGRAM", program).env("DATA", data);
         shell.env(SENTINEL_MARK, mark).stdin(pipe).stdout(lock).process_group(0);
         let kill = CancellationToken::new();
-        let running = keep_running(shell, kill.clone());
+        let (current, id) = watch::channel(running);
+        let running = keep_running(shell, current, kill.clone());
         let task = runtime.spawn(async {
             if let Err(error) = running.await {
                 tracing::warn!(
@@ -68,7 +81,12 @@ impl Sentinel {
                 );
             }
         });
-        Self { task, kill }
+        Self { task, kill, id }
+    }
+
+    /// The process id of the sentinel, if it runs.
+    pub fn id(&self) -> Option<u32> {
+        *self.id.borrow()
     }
 
     /// Waits for the sentinel to exit after the guard has ended, and kills it if that takes too long.
@@ -86,11 +104,20 @@ impl Sentinel {
     }
 }
 
-async fn keep_running(mut shell: Command, kill: CancellationToken) -> io::Result<()> {
+async fn keep_running(mut shell: Command, id: watch::Sender<Option<u32>>, kill: CancellationToken) -> io::Result<()> {
     while !kill.is_cancelled() {
-        let mut sentinel = shell.spawn()?;
-        let Some(status) = kill.run_until_cancelled(sentinel.wait()).await else { return sentinel.kill().await };
-        if status?.code().is_some() {
+        let running = *id.borrow();
+        let mut sentinel = match running {
+            Some(running) => OwnChild::adopt(running),
+            None => OwnChild::spawn(&mut shell)?,
+        };
+        id.send_replace(sentinel.id());
+        let Some(status) = kill.run_until_cancelled(sentinel.wait()).await else {
+            sentinel.kill();
+            return sentinel.wait().await.map(drop);
+        };
+        id.send_replace(None);
+        if status.is_ok_and(|status| status.exit_status().is_some()) {
             break;
         }
         kill.run_until_cancelled(tokio::time::sleep(RESTART_DELAY)).await;

@@ -159,6 +159,26 @@ pub fn reset_signals() {
     unsafe { libc::sigprocmask(libc::SIG_SETMASK, &nothing, std::ptr::null_mut()) };
 }
 
+/// Keeps these signals pending until [`release_signals`], even across an exec. Call both on the main thread.
+pub fn hold_signals(signals: &[i32]) {
+    extern "C" fn pass_to_main_thread(signal: libc::c_int) {
+        // SAFETY: both calls are allowed in a signal handler, and take plain numbers.
+        unsafe { libc::syscall(libc::SYS_tgkill, libc::getpid(), libc::getpid(), signal) };
+    }
+    // SAFETY: the set is initialised, and the pointer for the old set may be null.
+    unsafe { libc::pthread_sigmask(libc::SIG_BLOCK, &signal_set(signals), std::ptr::null_mut()) };
+    for signal in signals {
+        // SAFETY: the handler touches no memory. It runs only on other threads, so it cannot call itself.
+        unsafe { libc::signal(*signal, pass_to_main_thread as *const () as libc::sighandler_t) };
+    }
+}
+
+/// Delivers the signals that the previous program of this process has held.
+pub fn release_signals(signals: &[i32]) {
+    // SAFETY: the set is initialised, and the pointer for the old set may be null.
+    unsafe { libc::pthread_sigmask(libc::SIG_UNBLOCK, &signal_set(signals), std::ptr::null_mut()) };
+}
+
 /// Blocks these signals and returns a non-blocking descriptor that is readable when one of them is pending.
 pub fn signal_descriptor(signals: &[i32]) -> io::Result<OwnedFd> {
     let set = signal_set(signals);
@@ -234,6 +254,27 @@ pub fn close_descriptors_except(keep: &[&OwnedFd]) {
         first = first.max(descriptor + 1);
     }
     close_range(first, RawFd::MAX, 0);
+}
+
+/// Takes a descriptor that the previous program of this process has left open, and sets close-on-exec for it. Fails for
+/// a descriptor that has this flag already, because this program has then opened it or taken it before.
+pub fn inherit_descriptor(number: RawFd) -> io::Result<OwnedFd> {
+    // SAFETY: the call only reads the flags of a descriptor.
+    if number < 3 || unsafe { libc::fcntl(number, libc::F_GETFD) } != 0 {
+        return Err(io::Error::other(format!("descriptor {number} was not inherited")));
+    }
+    // SAFETY: the descriptor is open. It has no owner, because all descriptors of this program close on exec.
+    let descriptor = unsafe { OwnedFd::from_raw_fd(number) };
+    rustix::io::fcntl_setfd(&descriptor, rustix::io::FdFlags::CLOEXEC)?;
+    Ok(descriptor)
+}
+
+/// Removes an environment variable, and returns its value. Call this before any other thread exists.
+pub fn take_variable(name: &str) -> Option<String> {
+    let value = std::env::var(name).ok()?;
+    // SAFETY: no other thread exists that could read the environment.
+    unsafe { std::env::remove_var(name) };
+    Some(value)
 }
 
 /// Sets close-on-exec for every descriptor from 3 on.

@@ -12,6 +12,7 @@ pub mod builds;
 pub mod deadline;
 pub mod directory;
 pub mod disk;
+pub mod handover;
 pub mod memory;
 pub mod peer;
 pub mod restart;

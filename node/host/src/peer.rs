@@ -95,6 +95,8 @@ pub enum PeerCall {
     /// Removes the folders of these children that are gone, and asks what takes the space on the disk. The answer is a
     /// [`PeerAnswer::Led`].
     Disk(Vec<Path>),
+    /// Checks, begins or watches the receiver's upgrade in place. The answer is a [`PeerAnswer::Led`].
+    Handover(pando_protocol::handover::HandoverStep),
 }
 
 /// A message whose sender waits for its reply.

@@ -42,12 +42,14 @@ use pando_node_guard::cgroups::Cgroups;
 use pando_node_guard::messages::VoterAddress;
 use pando_node_guard::{BootTime, GuardLock, OBITUARY_LIMIT};
 use pando_node_host::disk::Disk;
+use pando_node_host::handover::InheritedDescriptors;
 use pando_node_telemetry::traces::Traces;
 use pando_protocol::ids::NodeName;
 use tokio::sync::{mpsc, oneshot};
 
 pub use self::board::{RunBoard, RunFigures};
-pub use self::machine::{GuardProcess, Machine, StartedRun, ThisMachine, Victims};
+pub use self::driver::{FreezeReply, FrozenChildren, SavedChildren};
+pub use self::machine::{GuardProcess, Machine, SavedGuard, StartedRun, ThisMachine, Victims};
 pub use self::notify::{MAX_EXTENSION, Notices};
 pub use self::ports::{ChildConnection, PortBoard, PortNumbers};
 pub use self::proxy_header::ClientAddresses;
@@ -104,6 +106,8 @@ pub struct ChildOptions {
     /// Supplies the clock for leases, and starts the guard. The default is the real machine, which a simulation
     /// replaces.
     pub machine: Arc<dyn Machine>,
+    /// The guard and the runs of the previous program, after a handover.
+    pub handed_over: Option<(SavedChildren, InheritedDescriptors)>,
 }
 
 impl ChildOptions {
@@ -127,6 +131,7 @@ impl ChildOptions {
             node_socket: None,
             traces: Traces::off(),
             machine: Arc::new(ThisMachine),
+            handed_over: None,
         })
     }
 }

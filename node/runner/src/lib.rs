@@ -39,4 +39,7 @@ mod worker;
 
 pub use error::{RunnerError, Silence};
 pub use messages::{ChildEvent, ChildOrder, Processes, RunStart, SignalReply, Signalled};
-pub use session::{CONFIRMATION_LIMIT, Facts, Feeds, LEAVE_LIMIT, LeaseTimes, Presence, Runner, RunnerHandle};
+pub use session::{
+    CONFIRMATION_LIMIT, Facts, Feeds, FrozenRunner, HandoverControl, LEAVE_LIMIT, LeaseTimes, Presence, Runner,
+    RunnerHandle, SavedSession,
+};

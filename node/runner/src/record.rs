@@ -13,6 +13,7 @@ use std::{fs, io};
 
 use pando_node_host::disk::{Disk, room};
 use pando_protocol::ids::SessionId;
+use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
 
 use self::scope::ProcessScope;
@@ -33,6 +34,13 @@ pub struct SessionRecord {
     /// Whether the sessions have changed since the last write began.
     is_changed: bool,
     writing: Option<JoinHandle<io::Result<()>>>,
+}
+
+/// The record in a handover.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct SavedRecord {
+    scope: String,
+    sessions: Vec<(SessionId, bool)>,
 }
 
 impl SessionRecord {
@@ -62,6 +70,17 @@ impl SessionRecord {
         };
         let sessions = text.lines().filter_map(proven).collect();
         Ok(Self { disk: Disk::new(folder), here, sessions, is_changed: false, writing: None })
+    }
+
+    /// Continues the record of the previous program of this process. Unlike with [`Self::open`], the sessions are not
+    /// known to be over.
+    pub fn resume(disk: Disk, saved: &SavedRecord) -> io::Result<Self> {
+        let here = saved.scope.parse().map_err(|_| io::ErrorKind::InvalidData)?;
+        Ok(Self { disk, here, sessions: saved.sessions.clone(), is_changed: false, writing: None })
+    }
+
+    pub(crate) fn for_handover(&self) -> SavedRecord {
+        SavedRecord { scope: self.here.encode(), sessions: self.sessions.clone() }
     }
 
     /// Makes the writes of this record count in the latency measurements of `disk`.

@@ -6,8 +6,9 @@ use anyhow::{Context, Result, bail};
 use pando_node_api::program_switch::AfterShutdown;
 use pando_node_consensus::control::{Control, members_of};
 use pando_node_consensus::freshness::FreshnessTracker;
+use pando_node_host::handover::KeptDescriptors;
 use pando_node_host::threads::Pool;
-use pando_node_runner::Feeds;
+use pando_node_runner::{Feeds, FrozenRunner};
 use pando_protocol::ids::NodeName;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -15,6 +16,7 @@ use tokio::time::Instant;
 use super::obituary::report_loss;
 use super::stop_requests::StopRequests;
 use super::{NodeRunner, RunnerParts, StartedNode, last_votes};
+use crate::handover::{Handover, HandoverRecord};
 use crate::systemd;
 use crate::voter::ControlPlane;
 
@@ -23,31 +25,60 @@ const HAND_OVER_LIMIT: Duration = Duration::from_secs(1);
 /// The guard has this long to end after everything was stopped.
 const GUARD_LIMIT: Duration = Duration::from_secs(2);
 
+/// How a node has ended in order.
+pub enum NodeEnd {
+    /// The node has stopped its children.
+    ShutDown(AfterShutdown),
+    /// The children run on, and the process must become the installed program.
+    HandsOver(Handover),
+}
+
 impl StartedNode {
     /// Runs children until the node is asked to shut down or cannot continue, and then ends all its parts.
-    pub async fn run(self) -> Result<AfterShutdown> {
-        let Self { resources, mut voter, freshness, runner, mut tasks } = self;
+    pub async fn run(self) -> Result<NodeEnd> {
+        let Self { resources, mut voter, freshness, runner, sockets, early_signals, mut tasks } = self;
         let super::Resources { config, host, directory, peers, traces, upgrade, stop, .. } = resources;
-        let RunnerParts { runner, feeds, children, links, .. } = runner;
+        let RunnerParts { runner, feeds, children, links, mark, .. } = runner;
         let mut requests = StopRequests::listen(
-            host.stop_signals().context("cannot listen for signals")?,
+            early_signals.map_or_else(|| host.stop_signals(), Ok).context("cannot listen for signals")?,
             config.exit_with_stdin,
             upgrade.clone(),
         );
         // The first node of a new cluster has no majority, and systemd must not give up on it.
         systemd::ready();
-        let mut ended = until_the_end(&mut requests, runner, feeds, voter.as_mut(), &mut tasks).await;
-        match &ended {
-            Ok(since) => {
-                let since = *since;
+        let (mut outcome, mut record, mut kept) = (Ok(()), None, KeptDescriptors::default());
+        match until_the_end(&mut requests, runner, feeds, voter.as_mut(), &mut tasks).await {
+            Ok((Some(FrozenRunner { session, children }), requested_at)) => {
+                host.hold_stop_signals();
+                if let Some(control) = voter.as_ref().map(|voter| voter.control.clone()) {
+                    move_leadership(&control).await;
+                }
+                let sockets = sockets.save(&mut kept).await;
+                let children = children.save(&mut kept).await;
+                let routes = directory.routes().borrow().clone();
+                record = Some(HandoverRecord {
+                    mark,
+                    guard_build: upgrade.guard_build().into(),
+                    must_stop: requested_at.is_some(),
+                    session,
+                    children,
+                    routes,
+                    sockets,
+                });
+            }
+            Ok((None, requested_at)) => {
+                let since = requested_at.unwrap_or_else(Instant::now);
                 children.shutdown(GUARD_LIMIT).await;
                 // Only a vote is needed by others.
                 if let Some((voter, freshness)) = voter.as_mut().filter(|voter| voter.control.votes()).zip(freshness) {
-                    ended = stay(&mut requests, voter, &freshness, since, config.times.lease).await.map(|()| since);
+                    outcome = stay(&mut requests, voter, &freshness, since, config.times.lease).await;
                 }
             }
             // While its own voter still runs: it may be the leader.
-            Err(error) => report_loss(&*host, &config, &directory, peers.cluster_id_check().id(), error).await,
+            Err(error) => {
+                report_loss(&*host, &config, &directory, peers.cluster_id_check().id(), &error).await;
+                outcome = Err(error);
+            }
         }
         stop.cancel();
         drop(links);
@@ -58,19 +89,23 @@ impl StartedNode {
         _ = tokio::time::timeout(GUARD_LIMIT, async { while tasks.join_next().await.is_some() {} }).await;
         Pool::Work.blocking(move || traces.close()).await;
         systemd::pause_watchdog();
-        ended.map(|_| upgrade.after_shutdown())
+        let Some(mut record) = record else { return outcome.map(|()| NodeEnd::ShutDown(upgrade.after_shutdown())) };
+        // A request to restart with the installed program is no reason to exit.
+        record.must_stop =
+            (record.must_stop || requests.is_pending()) && upgrade.after_shutdown() == AfterShutdown::Exit;
+        Handover::new(&record, kept).map(NodeEnd::HandsOver)
     }
 }
 
-/// Runs the runner until a requested shutdown has stopped all children, or until a vital task ends. Returns the time of
-/// the request.
+/// Runs the runner until a requested shutdown has stopped all children, until it freezes for a handover, or until a
+/// vital task ends. Also returns the time of the request to shut down.
 async fn until_the_end(
     requests: &mut StopRequests,
     runner: NodeRunner,
     feeds: Feeds,
     voter: Option<&mut ControlPlane>,
     tasks: &mut JoinSet<()>,
-) -> Result<Instant> {
+) -> Result<(Option<FrozenRunner>, Option<Instant>)> {
     let (stop_requested, leave) = (feeds.stop_requested.clone(), feeds.stop.clone());
     let mut running = Pool::Lease.handle().spawn(runner.run(feeds));
     let control = voter.as_ref().map(|voter| voter.control.clone());
@@ -80,8 +115,7 @@ async fn until_the_end(
         tokio::select! {
             biased;
             ended = &mut running => {
-                ended.context("the runner panicked")??;
-                return Ok(requested_at.unwrap_or_else(Instant::now));
+                return Ok((ended.context("the runner panicked")??, requested_at));
             }
             why = &mut fatal => bail!("the control plane cannot go on: {why}"),
             ended = tasks.join_next(), if !tasks.is_empty() => if let Some(Err(panicked)) = ended {
@@ -95,7 +129,7 @@ async fn until_the_end(
                 stop_requested.cancel();
                 tracing::info!(why, "shutting down: moving leadership and stopping children");
                 if let Some(control) = &control {
-                    hand_over(control).await;
+                    move_leadership(control).await;
                 }
                 leave.cancel();
             }
@@ -128,12 +162,12 @@ async fn stay(
     let is_another_up = members_of(&stored)
         .is_some_and(|members| members.members.iter().any(|m| m.votes && m.name != control.own && is_up(&m.name)));
     if is_another_up {
-        hand_over(&control).await;
+        move_leadership(&control).await;
     }
     Ok(())
 }
 
-async fn hand_over(control: &Control) {
+async fn move_leadership(control: &Control) {
     if control.leads() {
         _ = tokio::time::timeout(HAND_OVER_LIMIT, control.transfer(None)).await;
     }

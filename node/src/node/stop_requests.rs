@@ -47,6 +47,11 @@ impl StopRequests {
         Self { requests, _listener: AbortOnDropHandle::new(listener) }
     }
 
+    /// Whether a request waits.
+    pub fn is_pending(&self) -> bool {
+        !self.requests.is_empty()
+    }
+
     /// Waits for the next request, and says where it came from.
     pub async fn next(&mut self) -> &'static str {
         self.requests.recv().await.unwrap_or("the listener for signals has ended")

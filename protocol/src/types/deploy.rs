@@ -79,6 +79,8 @@ pub enum MoveGoal {
     Leave(NodeName),
     /// Nothing moves. The answer lists the runs that cannot leave this node, each with that node as its destination.
     Staying(NodeName),
+    /// The workers of pools that have a mailbox are to leave a node.
+    LeaveWithMailbox(NodeName),
 }
 
 /// The progress of the updates and moves at and below a path.
@@ -116,6 +118,14 @@ impl TreeSpec {
     pub fn fingerprint(&self) -> u64 {
         let mut spec = self.clone();
         spec.edit_work(&mut |_, work| pool_of(work).into_iter().for_each(|pool| pool.count = 1));
+        // A client's copy lacks what the cluster fills in.
+        spec.edit_work(&mut |_, work| {
+            if let Work::Process(process) | Work::Pool(Pool { process, .. }) = work
+                && process.has_new_archives
+            {
+                Arc::make_mut(process).has_new_archives = false;
+            }
+        });
         // This is FNV-1a, which every build computes alike.
         let bytes = codec::encode::<FRAME_LIMIT>(&spec).unwrap_or_default();
         bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3))

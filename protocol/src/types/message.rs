@@ -194,6 +194,13 @@ pub enum Call {
         /// The folders of children that are gone, which the node deletes first. Only an admin may name any.
         remove: Vec<Path>,
     },
+    /// Upgrades a node in place, so that its children keep running: [`Reply::Handover`]. Role: admin.
+    Handover {
+        /// The node.
+        node: NodeName,
+        /// What to do.
+        step: crate::types::handover::HandoverStep,
+    },
 }
 
 /// A change of Raft's membership.

@@ -190,7 +190,7 @@ impl NodeProcess {
     /// Where there is none within [`SOON`].
     pub fn guard(&self) -> u32 {
         let pid = self.pid();
-        let look = || children_of(pid).into_iter().find(|child| command_line(*child).contains("pando-node guard"));
+        let look = || children_of(pid).into_iter().find(|child| command_line(*child).contains("-node guard"));
         wait_until_blocking("the guard", SOON, look, Option::is_some).unwrap_or_default()
     }
 

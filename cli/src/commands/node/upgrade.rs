@@ -1,5 +1,7 @@
 //! `pando node upgrade`: the steps of `docs/upgrading.md` for one node.
 
+mod in_place;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -16,6 +18,7 @@ use pando_protocol::session::Build;
 use pando_protocol::view::{ClusterRow, NodeState, State};
 use tokio::time::Instant;
 
+use self::in_place::UpgradeWay;
 use super::staying::{names, staying_on};
 use crate::connection::{Connection, Read, unconfirmed, with};
 use crate::context::Target;
@@ -27,11 +30,12 @@ use crate::{human, moving, stderr, waiting};
 /// A voter accepts the connections of the nodes in turn. It needs all of them before the next upgrade makes it lead.
 const RECONNECT_PER_NODE: Duration = Duration::from_millis(10);
 
-/// Restarts a node with the program that is installed on its machine, and waits until the cluster has recovered
+/// Switches a node to the program that is installed on its machine, while its children keep running
 ///
-/// Install the new package or replace pando-node first. The command checks the new program, moves the workers of
-/// pools away in turn, waits for running jobs, moves leadership away and restarts the node. It returns when the node has caught up and all
-/// trees that were whole are whole again. If the node already runs the installed program, nothing happens.
+/// Install the new package or replace pando-node first. Only mailbox workers and attached tasks stop. If the two
+/// builds cannot hand over, the command says so. It then waits for running jobs, moves the workers of pools away in
+/// turn, and restarts the node with its children. It returns when the node has caught up and all trees that were
+/// whole are whole again. If the node already runs the installed program, nothing happens.
 #[derive(Debug, Args)]
 pub struct UpgradeCommand {
     /// The node
@@ -39,10 +43,13 @@ pub struct UpgradeCommand {
     /// How long to wait for running jobs, and again for the node and the trees
     #[arg(long, alias = "deadline", value_name = "DURATION", default_value = "5m", value_parser = human::parse_duration)]
     timeout: Duration,
-    /// Restart a voter even if the other voters are no majority without it
+    /// Upgrade a voter even if the other voters are no majority without it
     #[arg(long)]
     force: bool,
-    /// Do not wait for the jobs that run on the node; their runs then fail
+    /// Restart the node with its children, which also replaces its guard
+    #[arg(long)]
+    restart: bool,
+    /// Before a restart, do not wait for the jobs that run on the node; their runs then fail
     #[arg(long)]
     interrupt_jobs: bool,
 }
@@ -76,26 +83,9 @@ impl UpgradeCommand {
         waiting::until(&format!("the jobs on {}", self.node), Instant::now(), self.timeout, poll).await
     }
 
-    async fn upgrade(&self, connection: &Connection) -> Result<(), Failure> {
+    async fn prepare_restart(&self, connection: &Connection, cluster: &ClusterRow) -> Result<(), Failure> {
         let node = &self.node;
-        let session = session_of(connection, node).await?.ok_or_else(|| {
-            Failure::refused(anyhow!("node {node} is not up: start it, and it runs the program that is installed"))
-        })?;
-        let cluster = confirmed(connection.cluster(Linearizable).await?)?;
-        let installed = installed_build(connection, &cluster, node).await?;
-        // Without a build id after the version, two different builds can have the same name.
-        if let Some(build) = installed.as_ref().filter(|build| build.name.contains('+') && runs(&cluster, node, build))
-        {
-            return emit(&format!("{node} already runs {}, the build that is installed on its machine\n", build.name));
-        }
-        // The node checks this again, but an old one cannot, and leadership should not move in vain.
-        if !self.force
-            && let Some(why) = no_majority_without(node, &confirmed(connection.members(Linearizable).await?)?)
-        {
-            return Err(Rejection::WrongNodeState { node: node.clone(), why }.into());
-        }
-        let trees = whole_trees(connection).await?;
-        if cluster.rules.is_some_and(|rules| rules >= added::DEPLOYING.since) {
+        if cluster.rules >= Some(added::DEPLOYING.since) {
             self.wait_for_jobs(connection).await?;
             if cluster.rules >= Some(added::HOMES.since) {
                 connection.change(Change::Planned(PlannedChange::ExpectReturn(node.clone()))).await?;
@@ -104,16 +94,55 @@ impl UpgradeCommand {
             // Another job may have begun during the moves.
             self.wait_for_jobs(connection).await?;
         }
-        name_single_children(connection, node).await?;
+        name_single_children(connection, node).await
+    }
+
+    async fn upgrade(&self, connection: &Connection) -> Result<(), Failure> {
+        let node = &self.node;
+        let session = session_of(connection, node).await?.ok_or_else(|| {
+            Failure::refused(anyhow!("node {node} is not up: start it, and it runs the program that is installed"))
+        })?;
+        let cluster = confirmed(connection.cluster(Linearizable).await?)?;
+        let installed = installed_build(connection, &cluster, node).await?;
+        let UpgradeWay { obstacle, guard } = in_place::check(connection, &cluster, node).await?;
+        // Without a build id after the version, two different builds can have the same name.
+        if let Some(build) = installed.as_ref().filter(|build| build.name.contains('+') && runs(&cluster, node, build))
+        {
+            let old_guard = guard.filter(|guard| *guard != build.name);
+            if old_guard.is_none() || !self.restart {
+                emit(&format!("{node} already runs {}, the build that is installed on its machine\n", build.name))?;
+                return old_guard.map_or(Ok(()), |guard| in_place::name_guard(&guard));
+            }
+        }
+        // The node checks this again, but an old one cannot, and leadership should not move in vain.
+        if !self.force
+            && let Some(why) = no_majority_without(node, &confirmed(connection.members(Linearizable).await?)?)
+        {
+            return Err(Rejection::WrongNodeState { node: node.clone(), why }.into());
+        }
+        let trees = whole_trees(connection).await?;
+        let is_in_place = !self.restart && obstacle.is_none();
+        if let Some(why) = obstacle.filter(|_| !self.restart && installed.is_some()) {
+            emit(&format!("the children of {node} must restart, because {why}\n"))?;
+        }
+        if !is_in_place {
+            self.prepare_restart(connection, &cluster).await?;
+        }
         // The timeout is for the restart. The workers have had the times of their specs.
-        let started = Instant::now();
+        let mut started = Instant::now();
         if cluster.leader.as_ref() == Some(node) && cluster.voters.len() > 1 {
             emit(&format!("{} leads now\n", connection.transfer(None).await?))?;
         }
-        restart(connection, node, installed.as_ref(), self.force).await?;
+        if is_in_place {
+            in_place::hand_over(connection, node, self.force, self.timeout).await?;
+            started = Instant::now();
+        } else {
+            restart(connection, node, installed.as_ref(), self.force).await?;
+        }
+        let ending = (!is_in_place).then_some(session);
 
         let mut goal = None;
-        let poll = async || poll_return(connection, node, session, installed.as_ref(), &mut goal).await;
+        let poll = async || poll_return(connection, node, ending, installed.as_ref(), &mut goal).await;
         waiting::until(&format!("{node} to return"), started, self.timeout, poll).await?;
         if cluster.voters.iter().any(|voter| voter.name == *node) {
             wait_for_reconnects(node, cluster.builds.len(), started, self.timeout).await?;
@@ -212,13 +241,13 @@ async fn restart(
 async fn poll_return(
     connection: &Connection,
     node: &NodeName,
-    before: SessionId,
+    ending: Option<SessionId>,
     installed: Option<&Build>,
     goal: &mut Option<u64>,
 ) -> Result<WaitProgress<()>, Failure> {
     match session_of(connection, node).await? {
         None => return Ok(WaitProgress::NotYet("it is stopping or down".into())),
-        Some(session) if session == before => return Ok(WaitProgress::NotYet("it has not stopped yet".into())),
+        session if session == ending => return Ok(WaitProgress::NotYet("it has not stopped yet".into())),
         Some(_) => {}
     }
     let cluster = confirmed(connection.cluster(Linearizable).await?)?;

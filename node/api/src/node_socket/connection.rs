@@ -1,15 +1,17 @@
 //! One connection of a child: its secret, its requests and their responses.
 
+use std::io::Cursor;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use pando_node_host::handover::DRAIN_LIMIT;
 use pando_node_host::threads::block_in_place;
 use pando_node_runner::children::{CONNECTIONS_OF_A_RUN, KnownRun};
 use pando_protocol::child::{ErrorKind, MAX_LINE, Request, Response, SECRET_VARIABLE, SendError, parse_hello};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Interest};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Chain, Interest};
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, mpsc};
@@ -18,6 +20,7 @@ use tokio::time::{sleep, timeout};
 
 use super::SocketState;
 use super::asking::ask;
+use super::handover::{PausedConnection, Unanswered};
 use super::outbox::Outbox;
 use super::problems::ProblemReader;
 use crate::LARGE;
@@ -38,44 +41,100 @@ const HANGUP_CHECK: Duration = Duration::from_secs(1);
 /// A request that ends in its `ref` and its response.
 type OpenRequest = BoxFuture<'static, (u64, Response)>;
 
-/// Serves a connection until the child closes it or its run ends. `unknown` is held until the run is known.
-pub(super) async fn serve(stream: UnixStream, unknown: OwnedSemaphorePermit, state: Arc<SocketState>) {
-    let (reader, mut writer) = stream.into_split();
-    let mut reader = BufReader::new(reader);
-    let (run, _connection) = match recognize(&mut reader, &state).await {
-        Ok(known) => known,
-        Err(error) => return refuse(reader, writer, error).await,
+/// Reads what the node's previous program has left unhandled, and then the socket.
+type LineReader = BufReader<Chain<Cursor<Vec<u8>>, OwnedReadHalf>>;
+
+/// A connection with all the bytes that are on their way, so that a handover can interrupt it at any moment.
+struct Connection {
+    reader: LineReader,
+    writer: OwnedWriteHalf,
+    /// The first line, as far as it was read.
+    hello: Vec<u8>,
+    /// The beginning of the next request.
+    line: Vec<u8>,
+    unwritten: Cursor<Vec<u8>>,
+    unanswered: Unanswered,
+}
+
+/// Serves a connection until the child closes it or its run ends. `unknown` is held until the run is known. Returns the
+/// connection if the node hands it over.
+pub(super) async fn serve(
+    paused: PausedConnection,
+    unknown: Option<OwnedSemaphorePermit>,
+    state: Arc<SocketState>,
+) -> Option<PausedConnection> {
+    let (reader, writer) = UnixStream::from_std(paused.stream).ok()?.into_split();
+    let mut connection = Connection {
+        reader: BufReader::new(Cursor::new(paused.unread).chain(reader)),
+        writer,
+        hello: Vec::new(),
+        line: Vec::new(),
+        unwritten: Cursor::new(paused.unwritten),
+        unanswered: Unanswered::default(),
     };
-    drop(unknown);
-    let ended = run.ended.clone();
-    let problems = ProblemReader::new(state.api.clone(), &run);
-    let (outbox, mut queues) = (Arc::new(Outbox::new(state, run)), JoinSet::new());
-    // The reader bounds this channel.
-    let (opened, open) = mpsc::unbounded_channel();
-    let mut last_error = None;
-    let reading = async {
-        last_error = read_requests(&mut reader, &outbox, &problems, &mut queues, opened).await.err();
-        until_hangup(reader.get_ref()).await;
+    let too_late = async {
+        state.handover.cancelled().await;
+        sleep(DRAIN_LIMIT).await;
     };
-    tokio::select! {
+    let error = tokio::select! {
         biased;
-        () = ended.cancelled() => return,
-        () = reading => return,
-        () = write_responses(&mut writer, open) => {}
+        () = too_late => None,
+        error = connection.converse(unknown, &state) => error,
+    };
+    if let Some(error) = error {
+        refuse(connection.reader, connection.writer, error).await;
+        return None;
     }
-    if let Some(error) = last_error {
-        refuse(reader, writer, error).await;
+    state.handover.is_cancelled().then(|| connection.pause())?
+}
+
+impl Connection {
+    /// Handles the requests. Returns the error that ends the connection, if any.
+    async fn converse(&mut self, unknown: Option<OwnedSemaphorePermit>, state: &Arc<SocketState>) -> Option<SendError> {
+        let Self { reader, writer, hello, line, unwritten, unanswered } = self;
+        let (run, _connection) = match state.handover.run_until_cancelled(recognize(reader, hello, state)).await? {
+            Ok(known) => known,
+            Err(error) => return Some(error),
+        };
+        drop(unknown);
+        let ended = run.ended.clone();
+        let problems = ProblemReader::new(state.api.clone(), &run);
+        let (outbox, mut queues) = (Arc::new(Outbox::new(state.clone(), run)), JoinSet::new());
+        // The reader bounds this channel.
+        let (opened, open) = mpsc::unbounded_channel();
+        let mut last_error = None;
+        let reading = async {
+            last_error = read_requests(reader, line, unanswered, &outbox, &problems, &mut queues, opened).await.err();
+            until_hangup(reader.get_ref().get_ref().1).await;
+        };
+        tokio::select! {
+            biased;
+            () = ended.cancelled() => return None,
+            () = reading => return None,
+            () = write_responses(writer, unwritten, unanswered, open) => {}
+        }
+        last_error
+    }
+
+    fn pause(self) -> Option<PausedConnection> {
+        let rest = |bytes: &Cursor<Vec<u8>>| bytes.get_ref()[bytes.position() as usize..].to_vec();
+        let buffered = self.reader.buffer().to_vec();
+        let (inherited, reader) = self.reader.into_inner().into_inner();
+        let unread = [self.hello, self.line, buffered, rest(&inherited)].concat();
+        let mut unwritten = rest(&self.unwritten);
+        self.unanswered.give_up(&mut unwritten);
+        Some(PausedConnection { stream: reader.reunite(self.writer).ok()?.into_std().ok()?, unread, unwritten })
     }
 }
 
 async fn recognize(
-    reader: &mut BufReader<OwnedReadHalf>,
+    reader: &mut LineReader,
+    line: &mut Vec<u8>,
     state: &SocketState,
 ) -> Result<(KnownRun, OwnedSemaphorePermit), SendError> {
-    let mut line = Vec::new();
     // A line that is late or cut is refused below.
-    _ = timeout(HELLO_LIMIT, reader.take(HELLO_BYTES).read_until(b'\n', &mut line)).await;
-    let secret = parse_hello(&line).ok_or_else(|| {
+    _ = timeout(HELLO_LIMIT, reader.take(HELLO_BYTES).read_until(b'\n', line)).await;
+    let secret = parse_hello(line).ok_or_else(|| {
         ErrorKind::Refused.because(format!(
             r#"the first line must be {{"op":"hello","secret":"..."}} with the value of {SECRET_VARIABLE}"#
         ))
@@ -98,7 +157,9 @@ async fn recognize(
 
 /// Queues the requests in the order of their lines, until the input ends. An error ends the connection.
 async fn read_requests(
-    reader: &mut BufReader<OwnedReadHalf>,
+    reader: &mut LineReader,
+    next_line: &mut Vec<u8>,
+    unanswered: &Unanswered,
     outbox: &Arc<Outbox>,
     problems: &ProblemReader,
     queues: &mut JoinSet<()>,
@@ -106,7 +167,11 @@ async fn read_requests(
 ) -> Result<(), SendError> {
     let open_messages = Arc::new(Semaphore::new(OPEN_MESSAGES));
     loop {
-        let (line, long_line) = read_line(reader, &outbox.state.long_lines).await?;
+        let reading = read_line(reader, next_line, &outbox.state.long_lines);
+        let Some(long_line) = outbox.state.handover.run_until_cancelled(reading).await.transpose()? else {
+            return Ok(());
+        };
+        let line = std::mem::take(next_line);
         if line.is_empty() {
             return Ok(());
         }
@@ -117,6 +182,9 @@ async fn read_requests(
         let parsed = if long_line.is_some() { block_in_place(parse) } else { parse() };
         // The waits below depend on this child, so they must not hold up the long lines of others.
         drop((line, long_line));
+        if let Ok((reference, _)) | Err((Some(reference), _)) = &parsed {
+            unanswered.add(*reference);
+        }
         let count = match &parsed {
             Ok((_, Request::Send { messages, .. })) => messages.len(),
             // A list of problems may be large, so only a few are open at a time.
@@ -144,32 +212,39 @@ async fn read_requests(
     }
 }
 
-/// The next line, which is empty at the end of the input. A long line comes with its place among the few of the node.
+/// Reads the next line, which is empty at the end of the input. For a long line, this returns its place among the few of
+/// the node.
 async fn read_line<'s>(
-    reader: &mut BufReader<OwnedReadHalf>,
+    reader: &mut LineReader,
+    line: &mut Vec<u8>,
     long_lines: &'s Semaphore,
-) -> Result<(Vec<u8>, Option<SemaphorePermit<'s>>), SendError> {
+) -> Result<Option<SemaphorePermit<'s>>, SendError> {
     let refused = |why: String| ErrorKind::Refused.because(format!("the line is refused: {why}"));
-    let mut line = Vec::new();
-    reader.take(LARGE as u64).read_until(b'\n', &mut line).await.map_err(|error| refused(error.to_string()))?;
+    reader.take(LARGE as u64).read_until(b'\n', line).await.map_err(|error| refused(error.to_string()))?;
     if line.len() < LARGE || line.ends_with(b"\n") {
-        return Ok((line, None));
+        return Ok(None);
     }
     let place = long_lines.acquire().await.ok();
-    timeout(LONG_LINE_LIMIT, reader.take((MAX_LINE - LARGE) as u64).read_until(b'\n', &mut line))
+    timeout(LONG_LINE_LIMIT, reader.take((MAX_LINE - LARGE) as u64).read_until(b'\n', line))
         .await
         .map_err(|_| refused(format!("its end did not come within {LONG_LINE_LIMIT:?}")))?
         .map_err(|error| refused(error.to_string()))?;
     if line.len() == MAX_LINE && !line.ends_with(b"\n") {
         return Err(refused(format!("it has more than {MAX_LINE} bytes: split the request")));
     }
-    Ok((line, place))
+    Ok(place)
 }
 
 /// Writes the responses as they come, until all requests are answered or the child is gone.
-async fn write_responses(writer: &mut OwnedWriteHalf, mut opened: mpsc::UnboundedReceiver<OpenRequest>) {
+async fn write_responses(
+    writer: &mut OwnedWriteHalf,
+    unwritten: &mut Cursor<Vec<u8>>,
+    unanswered: &Unanswered,
+    mut opened: mpsc::UnboundedReceiver<OpenRequest>,
+) {
     let mut open = FuturesUnordered::<OpenRequest>::new();
-    loop {
+    while writer.write_all_buf(unwritten).await.is_ok() {
+        *unwritten = Cursor::default();
         let mut next = tokio::select! {
             biased;
             Some(answered) = open.next() => Some(answered),
@@ -182,11 +257,10 @@ async fn write_responses(writer: &mut OwnedWriteHalf, mut opened: mpsc::Unbounde
         let mut lines = Vec::new();
         while let Some((reference, response)) = next {
             response.write(Some(reference), &mut lines);
+            unanswered.remove(reference);
             next = if lines.len() < LARGE { open.next().now_or_never().flatten() } else { None };
         }
-        if writer.write_all(&lines).await.is_err() {
-            return;
-        }
+        *unwritten = Cursor::new(lines);
     }
 }
 
@@ -198,7 +272,7 @@ async fn until_hangup(socket: &OwnedReadHalf) {
 }
 
 /// Ends a connection with an error. It reads on for a moment, because a child whose write fails may never read the error.
-async fn refuse(mut reader: BufReader<OwnedReadHalf>, mut writer: OwnedWriteHalf, error: SendError) {
+async fn refuse(mut reader: LineReader, mut writer: OwnedWriteHalf, error: SendError) {
     let mut line = Vec::new();
     Response::Error(error).write(None, &mut line);
     let goodbye = async move {

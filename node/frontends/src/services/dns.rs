@@ -12,6 +12,8 @@ use std::time::Duration;
 use anyhow::Context;
 use futures_util::future::BoxFuture;
 use pando_node_api::Api;
+use pando_node_host::handover::{DescriptorNumber, InheritedDescriptors, KeptDescriptors};
+use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::JoinSet;
@@ -34,6 +36,13 @@ pub struct DnsSockets {
     tcp: std::net::TcpListener,
 }
 
+/// The sockets of `--dns` in a handover.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct SavedDns {
+    udp: DescriptorNumber,
+    tcp: DescriptorNumber,
+}
+
 impl DnsSockets {
     /// Opens both sockets. Nodes of one user may share the address, as those of `pando dev` do.
     pub fn open(address: SocketAddr) -> anyhow::Result<Self> {
@@ -52,6 +61,21 @@ impl DnsSockets {
         };
         let open = |kind| open(kind).with_context(|| format!("cannot listen on {address} for --dns"));
         Ok(Self { udp: open(SocketType::DGRAM)?.into(), tcp: open(SocketType::STREAM)?.into() })
+    }
+
+    /// Makes a second handle to the same sockets.
+    pub fn try_clone(&self) -> io::Result<Self> {
+        Ok(Self { udp: self.udp.try_clone()?, tcp: self.tcp.try_clone()? })
+    }
+
+    /// Saves the sockets for the node's next program.
+    pub fn save(self, kept: &mut KeptDescriptors) -> SavedDns {
+        SavedDns { udp: kept.keep(self.udp), tcp: kept.keep(self.tcp) }
+    }
+
+    /// Takes over the sockets of the node's previous program.
+    pub fn resume(saved: SavedDns, inherited: &mut InheritedDescriptors) -> io::Result<Self> {
+        Ok(Self { udp: inherited.take(saved.udp)?.into(), tcp: inherited.take(saved.tcp)?.into() })
     }
 
     /// Answers until `stop`. `advertise` is the address of this node.

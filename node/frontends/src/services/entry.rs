@@ -3,10 +3,12 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use pando_node_host::threads::forwarding;
 use pando_node_host::transport::liveness::enable_keepalive;
 use pando_node_runner::children::{ChildConnection, ClientAddresses};
 use pando_protocol::ids::Incarnation;
@@ -34,15 +36,17 @@ enum WorkerLink {
     Remote(Tunnel, RouteNode, Incarnation),
 }
 
-/// Serves an address until the task is aborted. Open connections outlive it.
-pub async fn serve(forwarder: Arc<Forwarder>, address: SocketAddr) {
-    let mut listener = ServiceListener::acquire(&forwarder, address).await;
+/// Serves an address until a handover, or until the task is aborted. Open connections outlive it. `inherited` is the
+/// listening socket of the node's previous program.
+pub async fn serve(forwarder: Arc<Forwarder>, address: SocketAddr, inherited: Option<OwnedFd>) {
+    let handover = &forwarder.handover;
+    let acquiring = ServiceListener::acquire(&forwarder, address, inherited);
+    let Some(mut listener) = handover.begun.run_until_cancelled(acquiring).await else { return };
     let own_places = Arc::new(forwarder.places_of_one_service());
     let (port, mut next_warning) = (address.port(), Instant::now());
     // Each node begins with another worker.
     let mut turn = usize::from(rand::random::<u16>());
-    loop {
-        let (client, source) = listener.accept(&forwarder.advertise).await;
+    while let Some((client, source)) = handover.begun.run_until_cancelled(listener.accept(&forwarder.advertise)).await {
         // Until a worker has it, every way to drop the client must look like an error to it.
         pump::reset(&client);
         let routes = forwarder.routes.borrow().clone();
@@ -69,15 +73,21 @@ pub async fn serve(forwarder: Arc<Forwarder>, address: SocketAddr) {
             places = async {
                 (own_places.clone().acquire_owned().await, forwarder.client_places.clone().acquire_owned().await)
             } => places,
+            () = handover.begun.cancelled() => {
+                handover.keep_client(client);
+                break;
+            }
             never = count_queue(&listener, &counters) => match never {},
         };
         turn = turn.wrapping_add(1);
         let shared = forwarder.clone();
+        let busy = handover.busy.token();
         forwarder.clients.spawn(async move {
             shared.forward(client, ClientAddresses { source, destination }, turn, &counters).await;
-            drop(places);
+            drop((places, busy));
         });
     }
+    handover.keep_listener(address, listener.into_socket());
 }
 
 /// Shows how many clients wait for a place, until it is dropped.
@@ -90,10 +100,25 @@ async fn count_queue(listener: &ServiceListener, counters: &ClientCounters) -> I
 }
 
 impl Forwarder {
+    /// Finds a worker for a client that the node's previous program has accepted.
+    pub(super) fn resume_client(self: &Arc<Self>, client: std::net::TcpStream) {
+        let (shared, busy) = (self.clone(), self.handover.busy.token());
+        let serving = async move {
+            let _held = (busy, shared.client_places.try_acquire());
+            let ends = ClientAddresses { source: client.peer_addr().ok()?, destination: client.local_addr().ok()? };
+            let counters = shared.counts.of(ends.destination.port())?;
+            shared.forward(TcpStream::from_std(client).ok()?, ends, ends.source.port().into(), &counters).await;
+            Some(())
+        };
+        self.clients.spawn_on(serving, &forwarding());
+    }
+
     async fn forward(&self, mut client: TcpStream, ends: ClientAddresses, turn: usize, counters: &ClientCounters) {
         _ = client.set_nodelay(true).and_then(|()| enable_keepalive(&client));
         let (port, waiting) = (ends.destination.port(), Counted::new(&counters.waiting));
-        let link = self.find_worker(ends, turn).await;
+        let Some(link) = self.handover.begun.run_until_cancelled(self.find_worker(ends, turn)).await else {
+            return self.handover.keep_client(client);
+        };
         drop(waiting);
         let Some(link) = link else { return counters.note_reset(ResetReason::NoWorker, ends.source) };
         let _open = Counted::new(&counters.open);

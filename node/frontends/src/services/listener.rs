@@ -40,9 +40,9 @@ pub struct ServiceListener {
 impl ServiceListener {
     /// Waits until it is this node's turn. Meanwhile it reports why the address cannot be served, if that is so.
     #[expect(clippy::disallowed_methods, reason = "an abstract socket has no file")]
-    pub async fn acquire(forwarder: &Forwarder, address: SocketAddr) -> Self {
+    pub async fn acquire(forwarder: &Forwarder, address: SocketAddr, mut copy: Option<OwnedFd>) -> Self {
         let name = format!("\0pando-service-{address}");
-        let (mut copy, mut pause) = (None, Duration::ZERO);
+        let mut pause = Duration::ZERO;
         loop {
             let error = match UnixListener::bind(&name) {
                 Ok(name) => match listen(address, copy.take()) {
@@ -69,6 +69,11 @@ impl ServiceListener {
             }
             sleep(pause).await;
         }
+    }
+
+    /// Gives the right up, and returns the listening socket.
+    pub fn into_socket(self) -> TcpListener {
+        self.clients
     }
 
     /// The clients that wait in the kernel.

@@ -60,7 +60,8 @@ async fn carry(forwarder: Arc<Forwarder>, places: Arc<ServicePlaces>, socket: st
         if forwarder.routes.borrow().node(&peer).is_none() {
             return Err(io::Error::other(format!("{peer} is not a node of the cluster")));
         }
-        let Some(_place) = places.take(&forwarder, run) else {
+        let _busy = forwarder.handover.busy.token();
+        let Some(_place) = places.take(&forwarder, run).filter(|_| !forwarder.handover.begun.is_cancelled()) else {
             tunnel::answer(&mut tunnel, false).await?;
             // The waiting clients try again and again, so their tunnels would fill the places of other services.
             if places.tunnels.load(Ordering::Relaxed) > forwarder.limit * 7 / 8 {

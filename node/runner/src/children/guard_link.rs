@@ -1,7 +1,7 @@
 //! The node's end of the socket to its guard.
 
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use pando_node_guard::messages::{FromGuard, MESSAGE_LIMIT};
 use pando_node_guard::socket::{self, Parcel};
@@ -47,6 +47,12 @@ impl GuardLink {
                 sent => return sent,
             }
         }
+    }
+}
+
+impl AsFd for GuardLink {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.socket.as_fd()
     }
 }
 

@@ -72,6 +72,11 @@ impl GuardQueue {
         }
     }
 
+    /// Whether all messages were sent.
+    pub fn is_empty(&self) -> bool {
+        self.parcels.is_empty() && self.starts.is_empty()
+    }
+
     /// The next parcel to send.
     pub fn front(&self) -> Option<&Parcel> {
         let start = || self.starts.front().filter(|_| self.starting.len() < STARTS_AT_ONCE).map(|(_, parcel)| parcel);

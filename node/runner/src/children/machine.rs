@@ -5,16 +5,19 @@ use std::collections::HashSet;
 use std::fmt::Debug;
 use std::io;
 use std::os::fd::OwnedFd;
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 use futures_util::future::BoxFuture;
 use pando_node_guard::procfs::Stat;
 use pando_node_guard::sentinel::Sentinel;
-use pando_node_guard::{BootTime, GuardLock, kill_descendants, sweep};
+use pando_node_guard::{BootTime, GuardLock, OwnChild, kill_descendants, sweep};
+use pando_node_host::handover::{DescriptorNumber, InheritedDescriptors, KeptDescriptors};
 use pando_node_host::threads::Pool;
 use pando_protocol::ids::Incarnation;
 use rustix::process::Pid;
+use serde::{Deserialize, Serialize};
 
 use super::{ChildOptions, ChildrenError, guard_loss};
 
@@ -25,6 +28,22 @@ pub trait Machine: Debug + Send + Sync {
 
     /// Starts the guard, and gives it its end of the socket.
     fn start_guard(&self, options: &ChildOptions, socket: OwnedFd) -> Result<Box<dyn GuardProcess>, ChildrenError>;
+
+    /// Takes over the guard that the previous program of this process has started.
+    fn adopt_guard(
+        &self,
+        options: &ChildOptions,
+        saved: SavedGuard,
+        inherited: &mut InheritedDescriptors,
+    ) -> io::Result<Box<dyn GuardProcess>>;
+}
+
+/// The processes of the guard and the sentinel in a handover. A simulated guard has none.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct SavedGuard {
+    guard: Option<u32>,
+    sentinel: Option<u32>,
+    sentinel_pipe: Option<DescriptorNumber>,
 }
 
 /// A run that has a process.
@@ -53,6 +72,9 @@ pub trait GuardProcess: Send {
     /// Sends SIGKILL to processes below the guard, without its help.
     fn kill_below(&mut self, victims: Victims) -> BoxFuture<'static, io::Result<()>>;
 
+    /// Leaves the guard to the next program of this process.
+    fn save(self: Box<Self>, kept: &mut KeptDescriptors) -> SavedGuard;
+
     /// Waits for the exit of a guard that was ordered to leave.
     fn ended(self: Box<Self>) -> BoxFuture<'static, ()>;
 
@@ -77,24 +99,55 @@ impl Machine for ThisMachine {
             .map_err(|error| cannot("become a subreaper")(error.into()))?;
         let (watched, held) = io::pipe().map_err(cannot("make a pipe for the sentinel"))?;
         let process = spawn_guard(options, socket, held)?;
-        let lock = options.lock.share().map_err(cannot("share the lock with the sentinel"))?;
-        let ChildOptions { program, data, mark, .. } = options;
-        let sentinel = Sentinel::start(program, data, mark, watched, lock, &Pool::Work.handle());
         raise_open_files();
-        Ok(Box::new(RealGuard { process, sentinel, data: data.clone(), mark: mark.clone() }))
+        Ok(Box::new(RealGuard::watched(options, process, watched, None).map_err(cannot("start the sentinel"))?))
+    }
+
+    fn adopt_guard(
+        &self,
+        options: &ChildOptions,
+        saved: SavedGuard,
+        inherited: &mut InheritedDescriptors,
+    ) -> io::Result<Box<dyn GuardProcess>> {
+        let (guard, pipe) = saved.guard.zip(saved.sentinel_pipe).ok_or(io::ErrorKind::NotFound)?;
+        Ok(Box::new(RealGuard::watched(options, OwnChild::adopt(guard), inherited.take(pipe)?.into(), saved.sentinel)?))
     }
 }
 
 struct RealGuard {
-    process: tokio::process::Child,
+    process: OwnChild,
     sentinel: Sentinel,
+    sentinel_pipe: io::PipeReader,
     data: PathBuf,
     mark: String,
 }
 
+impl RealGuard {
+    /// Lets a sentinel watch the guard. `running` is the id of a sentinel that does so already.
+    fn watched(
+        options: &ChildOptions,
+        process: OwnChild,
+        pipe: io::PipeReader,
+        running: Option<u32>,
+    ) -> io::Result<Self> {
+        let ChildOptions { program, data, mark, lock, .. } = options;
+        let sentinel =
+            Sentinel::start(program, data, mark, pipe.try_clone()?, lock.share()?, running, &Pool::Work.handle());
+        Ok(Self { process, sentinel, sentinel_pipe: pipe, data: data.clone(), mark: mark.clone() })
+    }
+}
+
 impl GuardProcess for RealGuard {
     fn kill(&mut self) {
-        _ = self.process.start_kill();
+        self.process.kill();
+    }
+
+    fn save(self: Box<Self>, kept: &mut KeptDescriptors) -> SavedGuard {
+        SavedGuard {
+            guard: self.process.id(),
+            sentinel: self.sentinel.id(),
+            sentinel_pipe: Some(kept.keep(self.sentinel_pipe)),
+        }
     }
 
     fn kill_below(&mut self, victims: Victims) -> BoxFuture<'static, io::Result<()>> {
@@ -129,7 +182,7 @@ impl GuardProcess for RealGuard {
     fn clean_up(mut self: Box<Self>, lock: GuardLock, reapers: Vec<u32>) -> BoxFuture<'static, Option<GuardLock>> {
         // The guard may still be alive although its socket has closed.
         self.kill();
-        let Self { mut process, sentinel, data, mark } = *self;
+        let Self { mut process, sentinel, data, mark, .. } = *self;
         Box::pin(async move {
             _ = process.wait().await;
             // Kill the leftover processes now, without waiting for the lock of the data folder. A reaper that hangs on
@@ -155,21 +208,13 @@ fn pid(number: u32) -> Option<Pid> {
     Pid::from_raw(number.try_into().ok()?)
 }
 
-fn spawn_guard(
-    options: &ChildOptions,
-    socket: OwnedFd,
-    sentinel: io::PipeWriter,
-) -> Result<tokio::process::Child, ChildrenError> {
+fn spawn_guard(options: &ChildOptions, socket: OwnedFd, sentinel: io::PipeWriter) -> Result<OwnChild, ChildrenError> {
     // Start the guard from `/proc/self/exe` if it is this program. The guard must be of the same build, and an upgrade
     // may have replaced the program's file since this process started.
     let is_own = pando_node_host::builds::own_path().is_ok_and(|own| own == options.program);
-    tokio::process::Command::new(if is_own { "/proc/self/exe".as_ref() } else { options.program.as_os_str() })
-        .arg0(&options.program)
-        .arg("guard")
-        .stdin(Stdio::from(socket))
-        .stdout(sentinel)
-        .spawn()
-        .map_err(|source| ChildrenError::Guard { program: options.program.clone(), source })
+    let mut guard = Command::new(if is_own { "/proc/self/exe".as_ref() } else { options.program.as_os_str() });
+    guard.arg0(&options.program).arg("guard").stdin(Stdio::from(socket)).stdout(sentinel);
+    OwnChild::spawn(&mut guard).map_err(|source| ChildrenError::Guard { program: options.program.clone(), source })
 }
 
 /// Raises the node's limit of open files, because each run takes two descriptors for its output. Call this only after

@@ -1,9 +1,12 @@
 //! Reads the notifications that a run sends to `$NOTIFY_SOCKET`, in the protocol of systemd's `sd_notify`.
 
+mod handover;
+
 use std::io::{self, IoSliceMut};
 use std::mem::MaybeUninit;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram as StdUnixDatagram};
+use std::sync::Arc;
 use std::time::Duration;
 
 use pando_node_guard::procfs::{self, Stat};
@@ -16,6 +19,7 @@ use tokio::net::UnixDatagram;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+pub use self::handover::SavedNotify;
 use super::probe::Prober;
 use crate::messages::RunReport;
 
@@ -126,9 +130,9 @@ impl NoticeWatch {
 }
 
 /// The notify socket of one run. Notifications from outside its process tree are ignored.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct NotifySocket {
-    socket: UnixDatagram,
+    socket: Arc<UnixDatagram>,
     name: String,
     notices: watch::Sender<Notices>,
 }
@@ -141,7 +145,7 @@ impl NotifySocket {
         socket.set_nonblocking(true)?;
         rustix::net::sockopt::set_socket_passcred(&socket, true)?;
         Ok(Self {
-            socket: UnixDatagram::from_std(socket)?,
+            socket: Arc::new(UnixDatagram::from_std(socket)?),
             name: format!("@{name}"),
             notices: watch::Sender::default(),
         })

@@ -10,11 +10,13 @@ use std::time::Duration;
 
 use imbl::OrdMap;
 use pando_node_guard::procfs;
+use pando_node_host::handover::{DescriptorNumber, InheritedDescriptors, KeptDescriptors};
 pub use pando_node_host::peer::PortNumbers;
 use pando_node_host::transport::tcp;
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::spec::{ProcessSpec, ProxyProtocol, Signal};
 use rustix::process::Pid;
+use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -41,11 +43,22 @@ pub struct RunPorts {
     served: Option<u16>,
     proxy_protocol: Option<ProxyProtocol>,
     traffic: Arc<RunTraffic>,
-    reservations: Vec<UnixDatagram>,
+    reservations: Vec<Arc<UnixDatagram>>,
     connections: TaskTracker,
     /// Whether the run is ready, so that connections may be forwarded to it. The service's routing table alone does not
     /// show that: on a node that is cut off, it may still list a run that has restarted and is not ready yet.
     is_ready: AtomicBool,
+}
+
+/// The ports of a run in a handover.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct SavedPorts {
+    numbers: PortNumbers,
+    main: Option<u16>,
+    served: Option<u16>,
+    proxy_protocol: Option<ProxyProtocol>,
+    reservations: Vec<DescriptorNumber>,
+    is_closed: bool,
 }
 
 impl RunPorts {
@@ -74,12 +87,35 @@ impl RunPorts {
             match UnixDatagram::bind_addr(&net::SocketAddr::from_abstract_name(format!("pando-port-{port}"))?) {
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
                 reservation => {
-                    self.reservations.push(reservation?);
+                    self.reservations.push(Arc::new(reservation?));
                     return Ok(port);
                 }
             }
         }
         Err(io::ErrorKind::AddrInUse.into())
+    }
+
+    pub fn save(&self, kept: &mut KeptDescriptors) -> SavedPorts {
+        SavedPorts {
+            numbers: self.numbers.clone(),
+            main: self.main,
+            served: self.served,
+            proxy_protocol: self.proxy_protocol,
+            reservations: self.reservations.iter().map(|socket| kept.keep(socket.clone())).collect(),
+            is_closed: self.connections.is_closed(),
+        }
+    }
+
+    pub fn resume(saved: SavedPorts, inherited: &mut InheritedDescriptors) -> io::Result<Self> {
+        let SavedPorts { numbers, main, served, proxy_protocol, reservations, is_closed } = saved;
+        let mut ports = Self { numbers, main, served, proxy_protocol, ..Self::default() };
+        for socket in reservations {
+            ports.reservations.push(Arc::new(inherited.take(socket)?.into()));
+        }
+        if is_closed {
+            ports.close();
+        }
+        Ok(ports)
     }
 
     /// The number of a named port, or of the main port.

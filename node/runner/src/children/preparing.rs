@@ -1,7 +1,7 @@
 //! Delays the start of a run until its files are installed and its worker socket exists.
 
 use super::marker;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -125,6 +125,11 @@ impl PreparingRuns {
                 may_be_service_stop: false,
             })));
         }
+    }
+
+    /// The runs that wait.
+    pub fn waiting(&self) -> BTreeSet<Incarnation> {
+        self.waiting.keys().copied().collect()
     }
 
     fn needs_the_disk(&self, RunStart { incarnation, spec, .. }: &RunStart) -> bool {

@@ -60,9 +60,9 @@ async fn until_ready(
 
 /// Repeats the readiness check of a run that is already ready, if its spec asks for that. Sends a report whenever the
 /// run becomes unready or ready again. This future runs until it is dropped.
-pub async fn recheck_readiness(ready: Ready, options: ReadyOptions, prober: Prober) {
+pub async fn recheck_readiness(ready: Ready, options: ReadyOptions, prober: Prober, is_failing: bool) {
     let Some(recheck) = options.recheck else { return };
-    let mut failed = 0_u32;
+    let mut failed = if is_failing { recheck.failures } else { 0 };
     loop {
         sleep(recheck.every).await;
         let result = probe(&ready, &options, &prober).await;

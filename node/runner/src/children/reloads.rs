@@ -48,6 +48,11 @@ impl Reloads {
         self.in_progress.remove(&run).iter().for_each(AbortHandle::abort);
     }
 
+    /// The runs that still wait for their new files.
+    pub fn unfinished(&self) -> Vec<Incarnation> {
+        self.in_progress.keys().copied().collect()
+    }
+
     /// Waits for the next installation to finish. Returns its run, and whether it succeeded. This is cancel-safe.
     pub async fn next(&mut self) -> Option<(Incarnation, bool)> {
         loop {

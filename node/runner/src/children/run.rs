@@ -24,6 +24,7 @@ use super::ready::{await_readiness, recheck_readiness};
 use super::secrets::SecretEntry;
 use super::setup::RunSetup;
 use super::usage::UsageMeter;
+use crate::logs::capture::OutputPause;
 use crate::logs::writer::LogSettings;
 use crate::messages::{KillReason, Remains, Reporter, RunReport};
 use crate::worker::WorkerHandle;
@@ -50,18 +51,20 @@ pub struct LocalRun {
     pub ports: Arc<RunPorts>,
     /// The task that waits for the run's open connections before the run is stopped.
     pub draining: Option<AbortOnDropHandle<()>>,
-    /// The run's `sd_notify` socket. It moves to the task in `listener` when the process has started.
+    /// The run's `sd_notify` socket. The task in `listener` reads it once the process has started.
     pub notify: Option<NotifySocket>,
     /// The main process, or `None` until it has started.
     pub process: Option<MainProcess>,
     /// When the run became ready.
     pub ready_at: Option<Instant>,
+    /// Whether the run was last reported as failing its repeated readiness check.
+    pub fails_recheck: bool,
     /// The readiness timeout, if the run was killed for exceeding it.
     pub unready: Option<Duration>,
     /// The task that checks the run's readiness or liveness.
     pub checks: Option<AbortOnDropHandle<()>>,
     /// The task that reads the notify socket.
-    listener: Option<AbortOnDropHandle<()>>,
+    pub listener: Option<AbortOnDropHandle<()>>,
     notices: NoticeWatch,
     shown: Option<BoardEntry>,
     /// The registration of the secret with which the run authenticates on the node's socket. Dropping it revokes the
@@ -99,6 +102,8 @@ pub struct LocalRun {
     pub remains: Option<Remains>,
     /// Dropping this tells the task that captures the output that all processes are gone.
     pub output: Option<oneshot::Sender<()>>,
+    /// Ends the reading of the output for a handover.
+    pub output_pause: OutputPause,
     /// The last lines of standard error, once the output is read.
     pub stderr: Option<String>,
     /// How the run ended, and when the guard's report arrived.
@@ -125,7 +130,7 @@ impl LocalRun {
         ports: RunPorts,
         notify: Option<NotifySocket>,
         worker: Option<WorkerHandle>,
-        output: oneshot::Sender<()>,
+        (output, output_pause): (oneshot::Sender<()>, OutputPause),
     ) -> Self {
         Self {
             path,
@@ -137,6 +142,7 @@ impl LocalRun {
             notify,
             process: None,
             ready_at: None,
+            fails_recheck: false,
             unready: None,
             checks: None,
             listener: None,
@@ -157,6 +163,7 @@ impl LocalRun {
             worker_ready: None,
             verdict: None,
             output: Some(output),
+            output_pause,
             stderr: None,
             end: None,
         }
@@ -170,7 +177,7 @@ impl LocalRun {
             return;
         };
         self.listener =
-            self.notify.take().map(|socket| spawn(socket.listen(main, reaper, self.prober(incarnation, reporter))));
+            self.notify.clone().map(|socket| spawn(socket.listen(main, reaper, self.prober(incarnation, reporter))));
         board.ports.show(incarnation, main, &self.ports);
         let meter = UsageMeter::new(self.setup.cgroup(), reaper, self.spec.resource_limits());
         self.shown = Some(
@@ -200,7 +207,7 @@ impl LocalRun {
                 let trigger =
                     (alive.is_none() && self.spec.notifies()).then(|| await_trigger(prober.clone(), notices.clone()));
                 let liveness = alive.map(|alive| watch_liveness(alive, options.alive_headers, prober.clone(), notices));
-                let readiness = recheck_readiness(ready, options.ready, prober);
+                let readiness = recheck_readiness(ready, options.ready, prober, self.fails_recheck);
                 Some(spawn(async {
                     _ = tokio::join!(OptionFuture::from(liveness), OptionFuture::from(trigger), readiness);
                 }))

@@ -44,6 +44,12 @@ impl SecretBoard {
     /// Creates the secret with which a run authenticates to this node. It is valid until the returned entry is dropped.
     pub(super) fn issue(&self, path: &Path, spec: &ProcessSpec) -> (String, SecretEntry) {
         let secret = format!("{:032x}{:032x}", rand::random::<u128>(), rand::random::<u128>());
+        let entry = self.admit(TokenHash::of(&secret), path, spec);
+        (secret, entry)
+    }
+
+    /// Accepts the secret with this hash until the returned entry is dropped.
+    pub(super) fn admit(&self, hash: TokenHash, path: &Path, spec: &ProcessSpec) -> SecretEntry {
         let pool = path.parent().filter(|_| path.index().is_some() && spec.parameters().is_none());
         let run = KnownRun {
             path: path.clone(),
@@ -52,9 +58,8 @@ impl SecretBoard {
             ended: CancellationToken::new(),
             reads_problems: spec.reads_problems,
         };
-        let hash = TokenHash::of(&secret);
         self.runs().insert(hash, run);
-        (secret, SecretEntry(self.clone(), hash))
+        SecretEntry(self.clone(), hash)
     }
 
     fn runs(&self) -> MutexGuard<'_, BTreeMap<TokenHash, KnownRun>> {
@@ -64,6 +69,12 @@ impl SecretBoard {
 
 /// Makes a secret invalid when it is dropped.
 pub struct SecretEntry(SecretBoard, TokenHash);
+
+impl SecretEntry {
+    pub fn hash(&self) -> TokenHash {
+        self.1
+    }
+}
 
 impl Drop for SecretEntry {
     fn drop(&mut self) {

@@ -8,18 +8,19 @@ use pando_node_guard::container::ContainerPlan;
 use pando_node_guard::messages::{Confinement, Outlives, RunId, StartOrder};
 use pando_protocol::ids::{Incarnation, SessionId};
 use pando_protocol::spec::{Command, ExecTarget, ProcessSpec, Signal};
+use serde::{Deserialize, Serialize};
 
 use super::environment::{BaseEnvironment, RunIdentity, Sockets, inherited};
 use crate::files::unpacked_folder;
 use crate::own_folder;
 
 /// The environment, folder, user and limits with which a run and its health check commands start.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct RunSetup {
     incarnation: Incarnation,
     session: SessionId,
     environment: Vec<Vec<u8>>,
-    folder: PathBuf,
+    folder: Vec<u8>,
     make_folder: bool,
     outlives: Outlives,
     confinement: Box<Confinement>,
@@ -55,7 +56,9 @@ impl RunSetup {
                 umask: spec.umask,
                 mounts: image.mounts.clone(),
                 keeps_entry_point: image.args.is_some() && spec.runs_command_of_image(),
-                uses_signal_of_image: spec.stop_signal == Signal::TERM && !image.stops_with_sigterm,
+                uses_signal_of_image: spec.has_new_archives
+                    && spec.stop_signal == Signal::TERM
+                    && !image.stops_with_sigterm,
                 expands_command: spec.expand_env,
                 is_guest: spec.exec.is_some(),
                 has_terminal: spec.exec.as_ref().is_some_and(|exec| exec.terminal.is_some()),
@@ -72,7 +75,7 @@ impl RunSetup {
             incarnation: run.incarnation,
             session: run.session,
             environment: base.of_run(run, spec, sockets),
-            folder,
+            folder: folder.as_os_str().as_bytes().to_vec(),
             make_folder,
             outlives: Outlives::of(spec),
             confinement: Box::new(Confinement {
@@ -138,7 +141,7 @@ impl RunSetup {
                 None => arguments.collect(),
             },
             environment: self.environment.clone(),
-            folder: self.folder.as_os_str().as_bytes().to_vec(),
+            folder: self.folder.clone(),
             make_folder: self.make_folder,
             outlives: self.outlives,
             confinement,

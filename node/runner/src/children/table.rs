@@ -1,5 +1,7 @@
 //! Tracks each run from its start order until all its processes are gone.
 
+mod handover;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::os::fd::OwnedFd;
@@ -21,6 +23,7 @@ use pando_protocol::spec::{Command, OnDisconnect, ProcessSpec, Ready, Shutdown, 
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
+pub use self::handover::SavedProcess;
 use super::environment::{BaseEnvironment, RunIdentity, Sockets};
 use super::guard_queue::GuardQueue;
 use super::notify::{MAX_EXTENSION, NotifySocket};
@@ -30,7 +33,7 @@ use super::probe::{CheckResult, Probe};
 use super::run::{LocalRun, MainProcess};
 use super::setup::RunSetup;
 use super::{ChildOptions, ChildrenError, RunBoard, StartedRun, Victims};
-use crate::logs::capture::{Pipes, capture};
+use crate::logs::capture::{OutputPause, Pipes, capture};
 use crate::logs::expiry::LOGS_KEPT_FOR;
 use crate::logs::writer::{LogSettings, LogWriter};
 use crate::messages::{ChildEvent, FenceScope, Reporter, RunReport, RunStart, Signalled};
@@ -279,11 +282,12 @@ impl RunTable {
 
     fn capture(
         &self,
-        pipes: Pipes,
+        mut pipes: Pipes,
         path: &Path,
         incarnation: Incarnation,
         log: Arc<LogSettings>,
-    ) -> oneshot::Sender<()> {
+    ) -> (oneshot::Sender<()>, OutputPause) {
+        let pause = pipes.pause_handle();
         let (output, ended) = oneshot::channel();
         let path = path.clone();
         let logs = self.logs.with(log);
@@ -293,7 +297,7 @@ impl RunTable {
             // The send fails if the node is shutting down.
             let _ = report.send((incarnation, RunReport::Drained(stderr)));
         });
-        output
+        (output, pause)
     }
 
     /// Replaces the spec of a run without restarting it. The new spec may differ only in settings that the node applies
@@ -326,6 +330,7 @@ impl RunTable {
                 verdicts.into_iter().flatten().for_each(|verdict| _ = self.report.send((incarnation, verdict)));
             }
             _ = self.report.send((incarnation, RunReport::KillProbe));
+            run.fails_recheck = false;
             run.start_checks(incarnation, &self.report);
         }
     }
@@ -631,6 +636,7 @@ impl RunTable {
                 }
             }
             RunReport::Rechecked(failure) => {
+                run.fails_recheck = failure.is_some();
                 if run.end.is_none() && !run.stopping {
                     let path = run.path.clone();
                     self.events.push_back(ChildEvent::Observed(Observation::Rechecked { path, incarnation, failure }));

@@ -1,5 +1,6 @@
 //! Reads a run's standard output and standard error, without making the run wait for the disk.
 
+mod handover;
 mod last_lines;
 mod splitter;
 
@@ -15,6 +16,8 @@ use tokio::net::unix::pipe::Receiver;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+pub use self::handover::{OutputPause, SavedOutput};
+use self::handover::{PauseRequests, PausedOutput, UnfinishedOutput};
 use self::last_lines::LastLines;
 use self::splitter::Splitter;
 use super::writer::{LinePart, LogBatch, LogWriter};
@@ -45,18 +48,31 @@ pub struct Pipes {
     is_awaited: bool,
     is_stored: bool,
     attached: Option<AttachedOutput>,
+    /// What the previous program of this node had read.
+    unfinished: UnfinishedOutput,
+    pause: PauseRequests,
 }
 
 impl Pipes {
+    fn new(stdout: Receiver, stderr: Receiver, redirect_stderr: bool) -> Self {
+        Self {
+            stdout,
+            stderr,
+            redirect_stderr,
+            is_awaited: false,
+            is_stored: true,
+            attached: None,
+            unfinished: UnfinishedOutput::default(),
+            pause: PauseRequests::default(),
+        }
+    }
+
     /// Makes both pipes. The writing ends, standard output first, go to the run.
     pub fn make(redirect_stderr: bool) -> io::Result<(Self, Vec<OwnedFd>)> {
         let (stdout, write_stdout) = pipe()?;
         let (stderr, write_stderr) = pipe()?;
         let write_stderr = if redirect_stderr { write_stdout.try_clone()? } else { write_stderr };
-        Ok((
-            Self { stdout, stderr, redirect_stderr, is_awaited: false, is_stored: true, attached: None },
-            vec![write_stdout, write_stderr],
-        ))
+        Ok((Self::new(stdout, stderr, redirect_stderr), vec![write_stdout, write_stderr]))
     }
 
     /// Sets whether a client waits for the whole output. If so, a slow disk slows the run down instead of losing lines.
@@ -96,14 +112,14 @@ fn pipe() -> io::Result<(Receiver, OwnedFd)> {
 /// Copies the output of a run into its log. After `ended` is sent or dropped, it waits until all output is written, but
 /// no longer than [`DRAIN_LIMIT`] or [`AWAITED_LIMIT`]. It then returns the last lines of standard error.
 pub async fn capture(
-    pipes: Pipes,
+    mut pipes: Pipes,
     path: Path,
     incarnation: Incarnation,
     ended: oneshot::Receiver<()>,
     writer: LogWriter,
 ) -> String {
-    let (last_errors, reported) = watch::channel(LastLines::default());
-    let streams = Default::default();
+    let UnfinishedOutput { streams, last_errors } = std::mem::take(&mut pipes.unfinished);
+    let (last_errors, reported) = watch::channel(last_errors);
     let is_awaited = pipes.is_awaited;
     let is_stored = pipes.is_stored;
     let attached = pipes.attached.clone();
@@ -126,6 +142,16 @@ pub async fn capture(
     if is_stored { reported.borrow().text() } else { String::new() }
 }
 
+/// Why the reading of a run's pipes has ended.
+enum ReadingEnd {
+    /// Both pipes have reached their end.
+    Complete,
+    /// A process outside the run still holds a pipe open.
+    Abandoned,
+    /// The node hands the pipes over to its next program.
+    Paused(oneshot::Sender<PausedOutput>),
+}
+
 struct RunOutput {
     path: Path,
     incarnation: Incarnation,
@@ -143,8 +169,15 @@ struct RunOutput {
 }
 
 impl RunOutput {
-    async fn copy(mut self, pipes: Pipes) {
-        let is_complete = self.read_to_the_end(pipes).await;
+    async fn copy(mut self, mut pipes: Pipes) {
+        let is_complete = match self.read_to_the_end(&mut pipes).await {
+            ReadingEnd::Complete => true,
+            ReadingEnd::Abandoned => false,
+            ReadingEnd::Paused(reply) => {
+                _ = reply.send(self.pause(pipes));
+                return;
+            }
+        };
         self.attached.iter().for_each(|output| output.finish(is_complete));
         for is_stderr in [false, true] {
             let last = self.streams[usize::from(is_stderr)].finish();
@@ -154,8 +187,9 @@ impl RunOutput {
         self.report_lost().await;
     }
 
-    /// Reads both pipes, and returns whether both have reached their end.
-    async fn read_to_the_end(&mut self, Pipes { mut stdout, mut stderr, redirect_stderr, .. }: Pipes) -> bool {
+    async fn read_to_the_end(&mut self, pipes: &mut Pipes) -> ReadingEnd {
+        let redirect_stderr = pipes.redirect_stderr;
+        let Pipes { stdout, stderr, pause, .. } = pipes;
         let (mut from_stdout, mut from_stderr) = ([0; READ_BYTES], [0; READ_BYTES]);
         let mut stdout_open = true;
         let mut stderr_open = !redirect_stderr;
@@ -168,7 +202,8 @@ impl RunOutput {
             let oldest = self.streams.iter().filter_map(Splitter::waiting_since).chain(self.lost_at).min();
             tokio::select! {
                 biased;
-                () = &mut abandoned => return false,
+                () = &mut abandoned => return ReadingEnd::Abandoned,
+                reply = pause.next() => return ReadingEnd::Paused(reply),
                 () = sleep_until(oldest.unwrap_or_else(Instant::now) + FLUSH_AFTER), if oldest.is_some() => {
                     self.flush_overdue().await;
                 }
@@ -178,7 +213,7 @@ impl RunOutput {
                     self.last_errors.send_modify(|last| last.push(errors));
                     // Before this standard error is logged, log the standard output that is waiting in its pipe. The
                     // child may have written that output first, and the log should keep the order.
-                    self.drain_stdout(&stdout, &mut from_stdout).await;
+                    self.drain_stdout(stdout, &mut from_stdout).await;
                     self.take(true, errors).await;
                 }
                 length = stdout.read(&mut from_stdout), if stdout_open => {
@@ -191,7 +226,7 @@ impl RunOutput {
                 }
             }
         }
-        true
+        ReadingEnd::Complete
     }
 
     /// Reads the waiting standard output directly from the pipe, because the runtime may not have noticed yet that it

@@ -143,6 +143,11 @@ impl LogWriter {
         unwritten::add(log_folder(&self.data, path), lines);
     }
 
+    /// The number of lost lines of a child that its log does not mention yet.
+    pub fn lost(&self, path: &Path) -> u64 {
+        unwritten::count(&log_folder(&self.data, path))
+    }
+
     /// A handle that writes with the settings of one run.
     pub fn with(&self, settings: Arc<LogSettings>) -> Self {
         Self { settings, ..self.clone() }

@@ -81,7 +81,7 @@ impl<P: Processes> Runner<P> {
     }
 
     /// What may keep this node from starting runs. A download that takes long is no obstacle.
-    fn obstacle(&self) -> Option<&'static str> {
+    pub(super) fn obstacle(&self) -> Option<&'static str> {
         if self.record.disk().is_full() {
             return Some("its disk is full");
         }

@@ -77,6 +77,16 @@ impl GuardWatch {
         self.fence.take_if(|fence| fence.ended_after.is_some_and(|ping| number > ping));
     }
 
+    /// Continues the numbers of the previous program, whose last pings may still be answered.
+    pub fn continue_after(&mut self, ping: u64) {
+        self.last_ping = ping;
+    }
+
+    /// The time at which the guard is expected to fence.
+    pub fn kill_time(&self) -> Option<BootTime> {
+        self.fence.as_ref().map(|fence| fence.kill_at)
+    }
+
     /// The number of the newest ping.
     pub fn last_ping(&self) -> u64 {
         self.last_ping

@@ -51,6 +51,11 @@ pub(super) struct SessionMail {
 }
 
 impl SessionMail {
+    /// Continues after the delivery `newest`, with no result left to report.
+    pub(super) fn after(newest: u64, rules: u32) -> Self {
+        Self { newest, rules, ..Self::default() }
+    }
+
     /// Filters out the deliveries that were passed on before.
     pub(super) fn fresh(&mut self, mut hands: Vec<Hand>) -> Vec<Hand> {
         hands.retain(|hand| {

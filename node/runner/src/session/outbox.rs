@@ -42,6 +42,16 @@ struct SentObservation {
 }
 
 impl Outbox {
+    /// An empty outbox whose numbers continue after `last`.
+    pub fn after(last: u64) -> Self {
+        Self { last, ..Self::default() }
+    }
+
+    /// The number of the newest report.
+    pub fn last(&self) -> u64 {
+        self.last
+    }
+
     /// Gives a report the next sequence number, and stores it as sent at `now`. Returns the number and the report for
     /// sending.
     pub fn push(&mut self, observation: Observation, now: BootTime) -> (u64, Observation) {

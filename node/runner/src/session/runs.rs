@@ -1,6 +1,7 @@
 //! The runs on this node under one session.
 
 mod cut_off;
+mod handover;
 mod kill_times;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,6 +18,7 @@ use pando_supervision::desired::Local;
 use tokio::time::Instant;
 
 use self::cut_off::{LocalHealth, RestartMemory};
+pub use self::handover::{PausedStarts, SavedRuns};
 
 /// The runs of a session.
 #[derive(Debug, Default)]
@@ -36,6 +38,7 @@ pub struct SessionRuns {
     kill_times: BTreeMap<Incarnation, BootTime>,
     /// The capacity of the node.
     slots: u32,
+    paused: PausedStarts,
 }
 
 /// The end of the last run of a path on this node.
@@ -210,7 +213,8 @@ impl SessionRuns {
     /// Until it does, runs with `on_disconnect = "keep"` or `stop_after` may not start, and are left out.
     pub fn next_start(&self, is_session_known: bool) -> Option<Instant> {
         let taken = self.taken_by_orphans();
-        let waiting = self.delayed.iter().filter_map(|number| self.runs.get(number));
+        let waiting =
+            self.delayed.iter().filter_map(|number| self.runs.get(number)).filter(|held| self.paused.allows(held));
         let starts = waiting
             .filter(|held| is_session_known || !held.needs_known_session())
             .filter_map(|held| held.start.as_ref());
@@ -225,6 +229,7 @@ impl SessionRuns {
         self.delayed.retain(|number| {
             let Some(held) = self.runs.get_mut(number) else { return false };
             if (is_session_known || !held.needs_known_session())
+                && self.paused.allows(held)
                 && let Some((_, wanted)) = held
                     .start
                     .take_if(|(at, wanted)| *at <= now && taken.as_mut().is_none_or(|taken| taken.admit(wanted)))

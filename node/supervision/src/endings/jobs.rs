@@ -208,6 +208,11 @@ impl JobEnding {
 fn is_failure(reason: StopReason) -> bool {
     matches!(
         reason,
-        StopReason::Timeout | StopReason::Shutdown | StopReason::Drain | StopReason::Move | StopReason::Disconnect
+        StopReason::Timeout
+            | StopReason::Shutdown
+            | StopReason::Drain
+            | StopReason::Move
+            | StopReason::Disconnect
+            | StopReason::Handover
     )
 }

@@ -90,6 +90,11 @@ pub fn gather(session: SessionId, index: u64, assignments: impl IntoIterator<Ite
     desired
 }
 
+/// Whether a run must end before its node is upgraded in place, because it exchanges data with the node's process.
+pub fn stops_for_handover(spec: &ProcessSpec) -> bool {
+    spec.mailbox.is_some() || spec.is_attached
+}
+
 /// The state of a run on its runner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Local {

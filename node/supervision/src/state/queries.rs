@@ -31,7 +31,14 @@ pub(crate) fn has_its_last_run(cluster: &Cluster, path: &Path) -> bool {
 /// Whether a run with this stop reason stays on its node, because it either continues or restarts there.
 pub(crate) fn returns(stopping: Option<StopReason>) -> bool {
     match stopping {
-        None | Some(StopReason::Group | StopReason::Restart | StopReason::Update | StopReason::Disconnect) => true,
+        None
+        | Some(
+            StopReason::Group
+            | StopReason::Restart
+            | StopReason::Update
+            | StopReason::Disconnect
+            | StopReason::Handover,
+        ) => true,
         Some(
             StopReason::Operator
             | StopReason::Removed

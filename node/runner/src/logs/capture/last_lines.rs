@@ -3,9 +3,10 @@
 use std::collections::VecDeque;
 
 use pando_protocol::cause::{MAX_STDERR, MAX_STDERR_LINES};
+use serde::{Deserialize, Serialize};
 
 /// The last lines of a stream. Of a long line, only the beginning is kept.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct LastLines {
     lines: VecDeque<Vec<u8>>,
     /// Whether the last line has not ended yet.

@@ -1,15 +1,17 @@
 //! Splits a child's output into lines. A line that is too long, or whose end takes too long to arrive, is split
 //! further.
 
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::logs::LINE_BYTES;
 use crate::logs::writer::LinePart;
 
 /// Splits a stream into lines, and buffers the bytes of the unfinished last line.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Splitter {
     line: Vec<u8>,
+    #[serde(skip)]
     waiting_since: Option<Instant>,
     /// Whether the beginning of the unfinished line was already returned, without waiting for its line break.
     has_begun: bool,
@@ -32,6 +34,11 @@ impl Splitter {
             }
         }
         parts
+    }
+
+    /// Begins the wait for the end of the unfinished line again, after a handover.
+    pub fn resume(&mut self) {
+        self.waiting_since = (!self.line.is_empty()).then(Instant::now);
     }
 
     /// The time since which bytes have been waiting for the end of their line.

@@ -41,6 +41,11 @@ pub(super) struct LocalHealth {
 }
 
 impl LocalHealth {
+    /// Whether this node is stopping a run for its failed check.
+    pub fn is_stopping_any(&self) -> bool {
+        !self.stopped.is_empty()
+    }
+
     /// Notes that the process of a run has ended. If this node stopped it for a failed liveness check, this returns the
     /// error of that check. A pool restarts only one unhealthy worker at a time. If this run was that worker and has
     /// now ended for another reason, the next unhealthy worker gets its turn.

@@ -292,6 +292,8 @@ pub enum StopReason {
     Rebalance,
     /// The run of a cron job had not started when its time was dropped. Since version 8 of the rules.
     Skipped,
+    /// The run's node is upgraded in place, and cannot hand this run over. Since version 8 of the rules.
+    Handover,
 }
 
 /// Why a member is down.
@@ -597,6 +599,7 @@ impl StopReason {
             Self::Move => "stopped to move with all that it stays together with",
             Self::Disconnect => "stopped because its node was cut off for longer than stop_after",
             Self::Timeout => "stopped by its timeout",
+            Self::Handover => "stopped because its node is upgraded",
             Self::Skipped => "stopped because its time is skipped",
             Self::Rebalance => "stopped to move to another node",
         }

@@ -1,0 +1,59 @@
+//! `pando-node reload`: upgrades the running node of this machine in place, and waits for the outcome.
+
+use std::io::{self, Write};
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use pando_protocol::client::Client;
+use pando_protocol::handover::{HANDOVER_LEASE, HandoverStatus, HandoverStep};
+use pando_protocol::message::{Call, Reply};
+use tokio::time::{Instant, sleep};
+
+use crate::config::Arguments;
+
+const CALL_LIMIT: Duration = Duration::from_secs(15);
+const POLL_EVERY: Duration = Duration::from_millis(200);
+
+pub async fn run(arguments: Arguments) -> Result<()> {
+    let config = arguments.check()?;
+    let node = &config.name;
+    // A machine may not reach the address that it advertises, so the voters can pass the request on.
+    let endpoints = std::iter::once(&config.advertise).chain(config.voters.values()).cloned().collect();
+    let client = Client::new(crate::resources::own_identity(&config)?.1, endpoints)?;
+    let ask = async |step| -> Result<Box<HandoverStatus>> {
+        match client.call(Call::Handover { node: node.clone(), step }, CALL_LIMIT).await? {
+            Reply::Handover(status) => Ok(status),
+            _ => bail!("the answer of {node} does not match the request"),
+        }
+    };
+    let status = ask(HandoverStep::Check)
+        .await
+        .map_err(|error| error.context(format!("{node} is not reloaded, so try `pando node upgrade {node}`")))?;
+    // Without a build id after the version, two different builds can have the same name.
+    if status.installed.as_ref() == Some(&status.running) && status.running.contains('+') {
+        return Ok(writeln!(io::stdout(), "{node} already runs {}; new settings need a restart", status.running)?);
+    }
+    ask(HandoverStep::Begin { force: false }).await?;
+    writeln!(io::stdout(), "{node} extends its lease to at least {HANDOVER_LEASE:?} for the handover")?;
+    let mut answered = Instant::now();
+    loop {
+        sleep(POLL_EVERY).await;
+        match ask(HandoverStep::Watch).await {
+            Ok(status) => match status.stage.outcome() {
+                Some(Ok(kept)) => {
+                    return Ok(writeln!(
+                        io::stdout(),
+                        "{node} runs {}; children that kept running: {kept}",
+                        status.running
+                    )?);
+                }
+                Some(Err(why)) => bail!("the upgrade of {node} has failed: {why}"),
+                None => answered = Instant::now(),
+            },
+            Err(error) if answered.elapsed() > HANDOVER_LEASE => {
+                return Err(error.context(format!("{node} has not returned from its handover, so read its log")));
+            }
+            Err(_) => {}
+        }
+    }
+}

@@ -1,0 +1,241 @@
+//! Upgrades in place, with real nodes.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::Read;
+use std::net::TcpStream;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
+
+use pando_tests::cluster::{Cluster, Options, SOON, free_socket, sleepers, state_of};
+use pando_tests::wait::wait_until;
+use pando_tests::{needs, programs};
+
+use super::pando;
+
+/// The place of the program that the nodes start.
+struct Installation(tempfile::TempDir);
+
+impl Installation {
+    async fn with_cluster(voters: usize, agents: usize) -> (Self, Cluster) {
+        let installation = Self(tempfile::tempdir().unwrap());
+        installation.install(env!("CARGO_BIN_EXE_other-node").as_ref());
+        let cluster =
+            Cluster::with(Options { program: Some(installation.link()), voters, agents, ..Options::default() }).await;
+        (installation, cluster)
+    }
+
+    fn link(&self) -> PathBuf {
+        self.0.path().join("pando-node")
+    }
+
+    fn install(&self, program: &Path) {
+        _ = fs::remove_file(self.link());
+        symlink(program, self.link()).unwrap();
+    }
+
+    /// Installs a shell script, which finds the new program in `$NEW`.
+    fn install_script(&self, body: &str) {
+        let script = self.0.path().join("script");
+        fs::write(&script, format!("#!/bin/bash\nNEW={}\n{body}\n", new_program().display())).unwrap();
+        fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
+        self.install(&script);
+    }
+}
+
+fn new_program() -> PathBuf {
+    programs::folder().join("pando-node").canonicalize().unwrap()
+}
+
+/// The process id of each child but the mailbox workers.
+async fn pids(cluster: &Cluster) -> BTreeMap<String, u32> {
+    let rows = cluster.tree().await.into_iter().filter(|row| !row.path.as_str().starts_with("/t/mail"));
+    rows.filter_map(|row| Some((row.path.to_string(), row.pid?))).collect()
+}
+
+const SERVER: &str = r#"
+import os, socket
+listener = socket.create_server(("127.0.0.1", int(os.environ["PANDO_PORT_MAIN"])))
+while True:
+    with listener.accept()[0] as client:
+        try:
+            client.sendall(b"hello")
+        except OSError:
+            pass
+"#;
+
+/// Counts on its output, its notify socket and one connection to its node. It writes each line in two halves.
+const COUNTER: &str = r#"
+import itertools, json, os, socket, time
+node, notify = socket.socket(socket.AF_UNIX), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+node.connect(os.environ["PANDO_NODE_SOCKET"].replace("@", "\0"))
+notify.connect(os.environ["NOTIFY_SOCKET"].replace("@", "\0"))
+node.sendall(json.dumps({"op": "hello", "secret": os.environ["PANDO_NODE_SECRET"]}).encode() + b"\n")
+answers = node.makefile()
+for number in itertools.count():
+    notify.send(b"READY=1")
+    os.write(1, b"line ")
+    node.sendall(b'{"op": "send", "to": "/t/mail", ')
+    time.sleep(0.05)
+    node.sendall(b'"ref": %d, "messages": [{"payload": "x"}]}\n' % number)
+    answer = json.loads(answers.readline())
+    assert answer["ref"] == number and "refused" not in str(answer) and "forbidden" not in str(answer), answer
+    os.write(1, b"%d\n" % number)
+"#;
+
+#[tokio::test]
+async fn all_nodes_are_upgraded_and_no_process_line_or_new_connection_is_lost() {
+    if !needs::programs(&["python3"]) {
+        return;
+    }
+    let (installation, mut cluster) = Installation::with_cluster(3, 1).await;
+    let (single, pool) = (free_socket(), free_socket());
+    let server = |port| {
+        format!(
+            "command = ['python3', '-c', '''{SERVER}''']\nports.main = 'auto'\nservice = {{ port = {port}, wait = '60s' }}"
+        )
+    };
+    let children = [
+        format!(
+            "id = 'mail'\ncount = 2\nmailbox = {{}}\ncommand = ['{}', 'work', '--', 'true']",
+            programs::folder().join("pando").display()
+        ),
+        format!(
+            "id = 'db'\nalive = {{ exec = ['sleep', '1'], every = '100ms', timeout = '30s' }}\n{}",
+            server(single.port())
+        ),
+        format!("id = 'web'\ncount = 3\n{}", server(pool.port())),
+        format!(
+            "id = 'counter'\nready.notify = true\nsends_to = ['/t/mail']\ncommand = ['python3', '-c', '''{COUNTER}''']"
+        ),
+        "id = 'cron'\ncron = '* * * * * *'\nzone = 'UTC'\ncommand = ['sleep', '1000']".into(),
+    ];
+    cluster.bring_up(&format!("name = 't'\n[[children]]\n{}", children.join("\n[[children]]\n"))).await;
+    let before = wait_until("the cron job", SOON, async || pids(&cluster).await, |pids| pids.len() == 6).await;
+    wait_until(
+        "the services",
+        SOON,
+        async || [single, pool].map(|to| TcpStream::connect(to).is_ok()),
+        |open| *open == [true; 2],
+    )
+    .await;
+    let (stop, stopped) = mpsc::channel::<()>();
+    let clients = std::thread::spawn(move || {
+        while stopped.recv_timeout(Duration::from_millis(10)) == Err(RecvTimeoutError::Timeout) {
+            [single, pool].into_iter().for_each(expect_greeting);
+        }
+    });
+
+    installation.install(&new_program());
+    for node in ["n1", "n2", "n3", "n4"] {
+        let said = cluster.done(&["node", "upgrade", node]);
+        assert!(said.contains("extends its lease") && said.contains("its guard still runs"), "{said}");
+        assert_eq!(fs::read_link(format!("/proc/{}/exe", cluster.node(node).pid())).unwrap(), new_program());
+    }
+    drop(stop);
+    clients.join().unwrap();
+
+    let log = async || cluster.done(&["logs", "/t/counter", "--tail", "10000"]);
+    let so_far = log().await.lines().count();
+    let log = wait_until("further lines", SOON, log, |log| log.lines().count() > so_far + 2).await;
+    for (number, line) in log.lines().take(so_far + 1).enumerate() {
+        assert!(line.ends_with(&format!("line {number}")), "{log}");
+    }
+    assert_eq!(pids(&cluster).await, before);
+    assert!(cluster.tree().await.iter().all(|row| row.restarts == 0));
+
+    let db = cluster.row("/t/db").await;
+    cluster.done(&["kill", "/t/db"]);
+    cluster.runs_anew("/t/db", &db).await;
+    let home = cluster.home("/t/counter").await;
+    cluster.node(&home).kill_with_guard();
+    wait_until(
+        "the end of the child",
+        SOON,
+        async || state_of(before["/t/counter"]),
+        |state| matches!(state, None | Some('Z')),
+    )
+    .await;
+}
+
+fn expect_greeting(address: std::net::SocketAddr) {
+    let (mut client, mut greeting) = (TcpStream::connect(address).unwrap(), String::new());
+    client.set_read_timeout(Some(SOON)).unwrap();
+    client.read_to_string(&mut greeting).unwrap();
+    assert_eq!(greeting, "hello");
+}
+
+#[tokio::test]
+async fn a_reload_keeps_the_port_open_and_restarts_only_the_mailbox_worker() {
+    if !needs::programs(&["python3"]) {
+        return;
+    }
+    let (installation, mut cluster) = Installation::with_cluster(1, 0).await;
+    let (address, pando_program) = (free_socket(), programs::folder().join("pando"));
+    let mail = format!("id = 'mail'\nmailbox = {{}}\ncommand = ['{}', 'work', '--', 'cat']", pando_program.display());
+    let web = format!(
+        "id = 'web'\ncommand = ['python3', '-c', '''{SERVER}''']\nports.main = 'auto'\nservice.port = {}",
+        address.port()
+    );
+    cluster.bring_up(&format!("name = 't'\n[[children]]\n{mail}\n[[children]]\n{web}")).await;
+    cluster.service_entry().await;
+    let (before, sentinel) = (pids(&cluster).await, cluster.node("n1").sentinel());
+
+    installation.install(&new_program());
+    let flags = fs::read_to_string(format!("/proc/{}/cmdline", cluster.node("n1").pid())).unwrap();
+    let mut reload =
+        Command::new(new_program()).arg("reload").args(flags.split_terminator('\0').skip(2)).spawn().unwrap();
+    while reload.try_wait().unwrap().is_none() {
+        expect_greeting(address);
+    }
+    assert!(reload.wait().unwrap().success());
+    assert_eq!((pids(&cluster).await, cluster.node("n1").sentinel()), (before.clone(), sentinel));
+    assert_eq!(cluster.done(&["ask", "/t/mail", "again"]).trim(), "again");
+    let history = cluster.history("/t/mail").await;
+    assert!(
+        matches!(&history[..], [stop] if !stop.charged && stop.cause.message.contains("is upgraded")),
+        "{history:?}"
+    );
+
+    assert!(cluster.done(&["node", "upgrade", "n1"]).contains("--restart replaces the guard"));
+    cluster.done(&["node", "upgrade", "n1", "--restart"]);
+    assert_ne!(pids(&cluster).await, before);
+    assert!(!cluster.done(&["node", "upgrade", "n1"]).contains("guard"));
+}
+
+#[tokio::test]
+async fn a_program_that_cannot_take_over_never_leaves_children_without_a_node() {
+    let (installation, mut cluster) = Installation::with_cluster(1, 2).await;
+    cluster.bring_up(&sleepers("name = 't'", &["a", "b", "c"])).await;
+    let before = pids(&cluster).await;
+
+    // This program vanishes after the last of its four checks.
+    installation.install_script(r#"echo >> "$0.checks"; [ "$(wc -l < "$0.checks")" = 4 ] && rm "$0"; exec $NEW "$@""#);
+    let ran = pando(&cluster, "node upgrade n2").with_code(1);
+    assert!(ran.stderr.contains("the new one cannot be started"), "{ran:#?}");
+    assert_eq!(pids(&cluster).await, before);
+
+    installation.install_script(r#"[ "$1" = check ] && exec $NEW "$@"; exit 1"#);
+    let ran = pando(&cluster, "node upgrade n2").with_code(1);
+    assert!(ran.stderr.contains("as after a crash"), "{ran:#?}");
+    cluster.node("n2").wait_for_end();
+    cluster.whole("/t").await;
+    assert_eq!(before.values().filter(|pid| state_of(**pid).is_some()).count(), 2);
+
+    installation.install_script(r#"[ "$1" = check ] || exec $NEW "$@"; $NEW "$@" | sed 's/"handover":/&9/'"#);
+    let said = cluster.done(&["node", "upgrade", "n3"]);
+    assert!(said.starts_with("the children of n3 must restart") && said.contains("3 of 3 ready"), "{said}");
+}
+
+#[tokio::test]
+async fn a_stop_signal_between_the_programs_stops_the_children_in_order() {
+    let (installation, mut cluster) = Installation::with_cluster(1, 1).await;
+    cluster.bring_up(&sleepers("name = 't'", &["a", "b"])).await;
+    installation.install_script(r#"[ "$1" = run ] && kill -TERM $$; exec $NEW "$@""#);
+    cluster.cli(&["node", "upgrade", "n2", "--timeout", "3s"]);
+    assert!(cluster.node("n2").ended(SOON).success());
+    assert!(cluster.node_rows().await.iter().all(|row| row.losses == 0));
+}

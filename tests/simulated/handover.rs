@@ -1,0 +1,32 @@
+//! Upgrades in place.
+
+use super::{assert_in_order, simulate};
+
+#[test]
+fn a_slow_handover_keeps_the_session_and_its_children_although_the_leader_dies() {
+    let trace = simulate("--seeds 2 --seconds 1 --faults 0+1:handover:n2:5000 1500+500:kill:leader");
+    assert_in_order(
+        &trace,
+        &["n2: the node replaces", "this node leads", "n2: the new program starts", "Done { kept: 1 }"],
+    );
+    assert!(!trace.contains("n2: nothing is left"), "{trace}");
+}
+
+#[test]
+fn the_children_of_a_node_that_dies_between_its_programs_start_again_at_once() {
+    let trace = simulate("--seeds 2 --seconds 1 --faults 0+1:handover:n2:5000 1500+500:kill:n2");
+    assert_in_order(&trace, &["n2: the node replaces", "the obituary of session", "all is well"]);
+}
+
+#[test]
+fn the_guard_fences_a_new_program_that_hangs() {
+    let trace = simulate("--seeds 2 --seconds 1 --faults 0+1:handover:n2:62000");
+    assert_in_order(&trace, &["n2: nothing is left", "silent beyond its lease", "outcome=Failed", "all is well"]);
+}
+
+#[test]
+fn a_node_that_cannot_extend_its_lease_keeps_its_program() {
+    let trace = simulate("--seeds 2 --seconds 3 --faults 0+3000:isolate:n4 1+1:handover:n4:1");
+    assert_in_order(&trace, &["the handover is cancelled", "all is well"]);
+    assert!(!trace.contains("replaces its program"), "{trace}");
+}
