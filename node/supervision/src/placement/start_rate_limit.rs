@@ -51,7 +51,7 @@ impl Transition<'_> {
     /// Counts the start of a lost child on the node that placement has chosen. Returns whether the child may start now.
     /// If not, it keeps waiting.
     pub(super) fn admit_start(&mut self, path: &Path, node: &NodeName, session: SessionId) -> Result<bool, String> {
-        if self.next_turn(node) > self.now() + BOOKED_AHEAD {
+        if self.next_turn(node) > self.now().saturating_add(BOOKED_AHEAD) {
             self.pause_queue(BOOKING_PAUSE);
             self.end_step();
             return Err(ITS_TURN.into());
