@@ -52,7 +52,7 @@ use self::folder_turns::{FolderTurns, StepLength};
 use self::install::ChildFolder;
 pub use self::leftovers::RecentStarts;
 use self::shared_work::SharedWork;
-pub use self::unpacked::unpacked_folder;
+pub use self::unpacked::{unpack_into, unpacked_folder};
 
 /// The files of this node. It is cheap to clone.
 #[derive(Clone)]

@@ -56,14 +56,19 @@ pub(super) fn unpack(kind: PackageKind, pieces: &[(Checksum, FileFolder)], targe
     pieces.iter().try_for_each(|(piece, folder)| folder.copy_to(*piece, &mut SparingWriter(&archive)))?;
     fs::create_dir(&partial)?;
     let held = hold(&partial)?;
-    let unpacked = match kind {
-        PackageKind::Files | PackageKind::Archive => Unpacker::new(&partial.join(CONTENT_FOLDER), kind)
-            .and_then(|mut unpacker| unpacker.unpack(archive).map(|_| unpacker.findings)),
-        PackageKind::Image => image::unpack(archive, &partial),
-    };
-    let unpacked = unpacked.and_then(|findings| findings.save(&partial));
+    let unpacked = unpack_into(kind, archive, &partial);
     _ = held.set_modified(SystemTime::now());
     unpacked.and_then(|()| fs::rename(&partial, target)).inspect_err(|_| _ = fs::remove_dir_all(&partial))
+}
+
+/// Writes the content of an archive or image into `folder`, with its findings and settings beside it.
+pub fn unpack_into(kind: PackageKind, archive: File, folder: &Path) -> io::Result<()> {
+    let findings = match kind {
+        PackageKind::Files | PackageKind::Archive => Unpacker::new(&folder.join(CONTENT_FOLDER), kind)
+            .and_then(|mut unpacker| unpacker.unpack(archive).map(|_| unpacker.findings)),
+        PackageKind::Image => image::unpack(archive, folder),
+    };
+    findings?.save(folder)
 }
 
 fn remove_unused(all: &Path) {
