@@ -54,6 +54,32 @@ async fn a_node_switches_to_its_installed_program_only_if_that_is_safe() {
 }
 
 #[tokio::test]
+async fn a_handover_names_its_costs_first_and_only_a_restart_waits_for_a_job() {
+    let folder = tempfile::tempdir().unwrap();
+    let link = folder.path().join("pando-node");
+    symlink(OTHER, &link).unwrap();
+    let cluster = Cluster::with(Options { program: Some(link.clone()), voters: 1, ..Options::default() }).await;
+    let job = "id = 'j'\njob = true\ncommand = ['sh', '-c', 'until test -e finish; do sleep 0.05; done']";
+    cluster.apply(&format!("name = 't'\n[[children]]\n{job}\ncwd = {:?}", folder.path())).await;
+    wait_until("the job", SOON, async || cluster.row("/t/j").await.pid, Option::is_some).await;
+    fs::remove_file(&link).unwrap();
+    symlink(programs::folder().join("pando-node").canonicalize().unwrap(), &link).unwrap();
+
+    let said = cluster.done(&["node", "upgrade", "n1"]);
+    let (before, _) = said.split_once("extends its lease").unwrap();
+    assert!(before.contains("`pando exec`") && before.contains("reset the connections"), "{said}");
+
+    let mut command = cluster.cli_command(&["node", "upgrade", "n1", "--restart"]);
+    let mut restart = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(restart.stderr.take().unwrap()).lines().map(Result::unwrap);
+    assert!(lines.any(|line| line.contains("is not restarted while it runs /t/j")));
+    fs::write(folder.path().join("finish"), "").unwrap();
+    assert!(restart.wait().unwrap().success());
+    let jobs = pando(&cluster, "job ls --output json").json();
+    assert!(jobs[0]["succeeded"] == 1 && jobs[0]["failed"] == 0, "{jobs}");
+}
+
+#[tokio::test]
 async fn the_operator_is_asked_to_restart_a_node_that_is_too_old_to_restart_itself() {
     let mut cluster = Cluster::with(Options { program: Some(OLDER.into()), voters: 1, ..Options::default() }).await;
     let mut upgrade = cluster.cli_command(&["node", "upgrade", "n1"]).stdout(Stdio::piped()).spawn().unwrap();

@@ -32,7 +32,8 @@ const RECONNECT_PER_NODE: Duration = Duration::from_millis(10);
 
 /// Switches a node to the program that is installed on its machine, while its children keep running
 ///
-/// Install the new package or replace pando-node first. Only mailbox workers and attached tasks stop. If the two
+/// Install the new package or replace pando-node first. Only mailbox workers and the tasks of `pando run` and
+/// `pando exec` stop. Open connections to services are reset after 2 s if they pass through the node. If the two
 /// builds cannot hand over, the command says so. It then waits for running jobs, moves the workers of pools away in
 /// turn, and restarts the node with its children. It returns when the node has caught up and all trees that were
 /// whole are whole again. If the node already runs the installed program, nothing happens.
@@ -125,7 +126,9 @@ impl UpgradeCommand {
         if let Some(why) = obstacle.filter(|_| !self.restart && installed.is_some()) {
             emit(&format!("the children of {node} must restart, because {why}\n"))?;
         }
-        if !is_in_place {
+        if is_in_place {
+            in_place::name_costs(node)?;
+        } else {
             self.prepare_restart(connection, &cluster).await?;
         }
         // The timeout is for the restart. The workers have had the times of their specs.

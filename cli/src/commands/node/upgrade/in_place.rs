@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use pando_protocol::added::HANDOVER;
-use pando_protocol::handover::{HANDOVER_LEASE, HandoverStage, HandoverStep};
+use pando_protocol::handover::{HANDOVER_LEASE, HandoverStage, HandoverStatus, HandoverStep};
 use pando_protocol::ids::NodeName;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::view::ClusterRow;
@@ -15,6 +15,10 @@ use crate::connection::Connection;
 use crate::exit::{Code, Failure};
 use crate::output::emit;
 use crate::waiting::{self, WaitProgress};
+
+/// A node checks its new program and the other voters before it shows a handover. If it shows none for this long after
+/// a lost reply, the request has probably not arrived, and the command fails.
+const BEGIN_LIMIT: Duration = Duration::from_secs(20);
 
 /// What decides between an upgrade in place and a restart.
 pub struct UpgradeWay {
@@ -41,9 +45,18 @@ pub async fn check(connection: &Connection, cluster: &ClusterRow, node: &NodeNam
     Ok(UpgradeWay { obstacle: Some(obstacle), guard: None })
 }
 
+/// Says what the handover will interrupt.
+pub fn name_costs(node: &NodeName) -> Result<(), Failure> {
+    emit(&format!(
+        "{node} will stop its mailbox workers and its tasks of `pando run` and `pando exec`, and reset the connections \
+         to services that stay open through it\n"
+    ))
+}
+
 /// Begins the handover, and waits until the new program has renewed the lease.
 pub async fn hand_over(connection: &Connection, node: &NodeName, force: bool, limit: Duration) -> Result<(), Failure> {
-    connection.handover(node, HandoverStep::Begin { force }).await?;
+    let mut earlier = begin(connection, node, force).await?;
+    let asked = Instant::now();
     emit(&format!(
         "{node} extends its lease to at least {HANDOVER_LEASE:?} for the handover; if its machine dies now, the failover takes that long\n"
     ))?;
@@ -58,18 +71,82 @@ pub async fn hand_over(connection: &Connection, node: &NodeName, force: bool, li
                 None => Err(failed("it is down, and its children start again as after a crash: read the node's log")),
             };
         };
+        if earlier.as_ref() == Some(&status) {
+            let unsure = format!("the reply of {node} was lost, and it shows no new handover");
+            if asked.elapsed() > BEGIN_LIMIT {
+                return Err(Failure::failed(anyhow!("{unsure}: run this command again")));
+            }
+            return Ok(WaitProgress::NotYet(unsure));
+        }
+        earlier = None;
         match (status.stage.outcome().transpose().map_err(failed)?, &status.stage) {
             // The node has its own limit for each step.
             (_, HandoverStage::Busy(what)) => Ok(WaitProgress::UnderWay(what.clone())),
             (kept, _) => Ok(WaitProgress::There((kept.unwrap_or(0), status))),
         }
     };
-    let (kept, status) = waiting::until(&format!("the handover of {node}"), Instant::now(), limit, poll).await?;
+    let (kept, status) = waiting::until(&format!("the handover of {node}"), asked, limit, poll).await?;
     emit(&format!("{node} runs {}; children that kept running: {kept}\n", status.running))?;
     if status.guard == status.running { Ok(()) } else { name_guard(&status.guard) }
+}
+
+/// Asks the node to begin. If the reply is lost, this returns the status from before the request. The node keeps
+/// showing the outcome of its last handover, so only another status proves that it has begun.
+async fn begin(connection: &Connection, node: &NodeName, force: bool) -> Result<Option<HandoverStatus>, Failure> {
+    let earlier = connection.handover(node, HandoverStep::Watch).await?;
+    match connection.handover(node, HandoverStep::Begin { force }).await {
+        Ok(_) => Ok(None),
+        Err(failure) if failure.rejection() == Some(&Rejection::Unknown) => {
+            let was_under_way = matches!(earlier.stage, HandoverStage::Busy(_));
+            Ok((!was_under_way).then_some(earlier))
+        }
+        Err(failure) => Err(failure),
+    }
 }
 
 /// Says that the guard has another build than its node.
 pub fn name_guard(build: &str) -> Result<(), Failure> {
     emit(&format!("its guard still runs {build}; --restart replaces the guard too\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use pando_protocol::message::{Call, Reply};
+
+    use super::*;
+    use crate::scripted_node::{ScriptedAnswer, ScriptedCluster};
+
+    const DONE: HandoverStage = HandoverStage::Done { kept: 3 };
+    const AMPLE: Duration = Duration::from_secs(60);
+
+    /// Upgrades a node whose reply to the start is lost. It shows these stages in turn, and stays at the last one.
+    async fn hand_over_without_reply(stages: Vec<HandoverStage>, limit: Duration) -> Result<(), Failure> {
+        let watched = AtomicUsize::new(0);
+        let cluster = ScriptedCluster::start(1, move |call, _| {
+            if matches!(call, Call::Handover { step: HandoverStep::Begin { .. }, .. }) {
+                return ScriptedAnswer::Answer(Box::new(Err(Rejection::Unknown)));
+            }
+            let mut status = HandoverStatus::default();
+            status.stage = stages[watched.fetch_add(1, Ordering::SeqCst).min(stages.len() - 1)].clone();
+            ScriptedAnswer::Answer(Box::new(Ok(Reply::Handover(Box::new(status)))))
+        });
+        let connection = Connection::to(&cluster.context()).unwrap();
+        hand_over(&connection, &"n1".parse().unwrap(), false, limit).await
+    }
+
+    #[tokio::test]
+    async fn a_handover_is_followed_although_the_reply_to_its_start_is_lost() {
+        for earlier in [HandoverStage::Idle, DONE, HandoverStage::Failed("its disk hangs".into())] {
+            let stages = vec![earlier.clone(), earlier, HandoverStage::Busy("it has just begun".into()), DONE];
+            hand_over_without_reply(stages, AMPLE).await.unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn the_success_of_an_earlier_handover_does_not_count_after_a_lost_reply() {
+        let failure = hand_over_without_reply(vec![DONE], Duration::from_secs(2)).await.unwrap_err();
+        assert!(failure.error.unwrap().to_string().contains("shows no new handover"));
+    }
 }
