@@ -1,5 +1,6 @@
 //! Setting a cluster up from files, and its second year: nightly backups, one restored tree, and held rules.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -85,6 +86,63 @@ fn setup_refuses_what_would_split_a_cluster_or_replace_another_node() {
     refused("pando-node setup old/n1.node --into etc --no-start", 1, "another CA");
     refused("pando-node setup old/n1.node --into etc --no-start", 1, "keep its data folder");
     assert!(folder.join("n2.node").exists());
+}
+
+/// Sets a node up from its file. Returns what the command has printed, and the node's settings.
+fn install(folder: &Path, node: &str) -> (String, BTreeMap<String, String>) {
+    let ran = run(folder, &format!("pando-node setup {node}.node --into {node} --no-start")).with_code(0);
+    let settings = fs::read_to_string(folder.join(node).join("node.env")).unwrap();
+    (ran.stdout, settings.lines().filter_map(setting).collect())
+}
+
+#[test]
+fn labels_reach_all_nodes_or_one_and_stay_until_a_setup_names_others() {
+    let temporary = tempfile::tempdir().unwrap();
+    let folder = temporary.path();
+    assert!(run(folder, "pando setup n1=127.0.0.1 --label n2:disk=ssd").with_code(2).stderr.contains("names n2"));
+    run(folder, "pando setup n1=127.0.0.1 --label ssd").with_code(2);
+    run(folder, "pando setup n1=127.0.0.1 n2=127.0.0.2 --label zone=a --label n2:disk=ssd,cpu=fast").with_code(0);
+    assert_eq!(install(folder, "n1").1["PANDO_NODE_LABELS"], "zone=a");
+    assert_eq!(install(folder, "n2").1["PANDO_NODE_LABELS"], "zone=a,disk=ssd,cpu=fast");
+
+    run(folder, "pando setup n1=127.0.0.1 n2=127.0.0.2 --label n2:zone=b").with_code(0);
+    let (said, settings) = install(folder, "n1");
+    assert_eq!(settings["PANDO_NODE_LABELS"], "zone=a");
+    assert!(said.contains("keeps PANDO_NODE_LABELS=zone=a"), "{said}");
+    let (said, settings) = install(folder, "n2");
+    assert_eq!(settings["PANDO_NODE_LABELS"], "zone=b");
+    assert!(!said.contains("keeps"), "{said}");
+}
+
+#[test]
+fn a_node_that_is_set_up_again_listens_on_its_new_port() {
+    let temporary = tempfile::tempdir().unwrap();
+    let folder = temporary.path();
+    let listener_for = |address: &str| {
+        run(folder, &format!("pando setup n1=127.0.0.1 n2={address}")).with_code(0);
+        install(folder, "n2").1["PANDO_NODE_LISTEN"].clone()
+    };
+    assert_eq!(listener_for("127.0.0.2:7500"), ":7500");
+    assert_eq!(listener_for("127.0.0.2"), ":7400");
+
+    // The operator has chosen the host, or a port to which the advertised one is forwarded.
+    for (own, expected) in [("127.0.0.2:7500", "127.0.0.2:7400"), (":9000", ":9000")] {
+        let settings = format!("PANDO_NODE_ADVERTISE=127.0.0.2:7500\nPANDO_NODE_LISTEN={own}\n");
+        fs::write(folder.join("n2/node.env"), settings).unwrap();
+        assert_eq!(listener_for("127.0.0.2"), expected);
+    }
+}
+
+#[test]
+fn joining_warns_only_if_it_has_to_guess_the_network() {
+    let temporary = tempfile::tempdir().unwrap();
+    let folder = temporary.path();
+    run(folder, "pando certs --ca ca").with_code(0);
+    let join = "pando setup n2=127.0.0.2 --join n1=127.0.0.1";
+    assert!(run(folder, join).with_code(0).stderr.contains("--network wan"));
+    assert_eq!(run(folder, &format!("{join} --network wan")).with_code(0).stderr, "");
+    assert_eq!(run(folder, join).with_code(0).stderr, "");
+    assert_eq!(install(folder, "n2").1["PANDO_NODE_NETWORK"], "wan");
 }
 
 #[tokio::test]

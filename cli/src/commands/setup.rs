@@ -18,7 +18,7 @@ use super::certs::{ADMIN, Validity, admin_name, failure, remember, report};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::{self, shell_word};
-use crate::values;
+use crate::{stderr, values};
 
 const PORT: u16 = 7400;
 /// The file in the CA's folder with the settings that all nodes share.
@@ -50,7 +50,8 @@ pub struct SetupCommand {
     /// Use wan if the machines are at different sites. Default: lan, or what the first call has said
     #[arg(long, value_parser = ["lan", "wan"], ignore_case = true)]
     network: Option<String>,
-    /// A label for all nodes of this call, or for one as in n1:disk=ssd; may be repeated
+    /// A label for all nodes of this call, or for one as in n1:disk=ssd; may be repeated. An existing node keeps its
+    /// labels unless it gets new ones
     #[arg(long = "label", value_name = "[NAME:]KEY=VALUE", value_parser = label)]
     labels: Vec<(Option<NodeName>, Vec<Label>)>,
     #[command(flatten)]
@@ -126,6 +127,13 @@ impl SetupCommand {
         let network = match (network, known.as_ref().map(|known| &known.network)) {
             (Some(asked), Some(known)) if asked != *known && self.join.is_empty() => {
                 return Err(format!("the nodes of this cluster use --network {known}, and all must use the same"));
+            }
+            (None, None) if had_authority && !self.join.is_empty() => {
+                stderr::eprint_message(
+                    "pando: warning: the network of this cluster is not known, so the files say lan; if its nodes use \
+                     wan, repeat this command with --network wan",
+                );
+                "lan".into()
             }
             (asked, known) => asked.or(known.cloned()).unwrap_or_else(|| "lan".into()),
         };

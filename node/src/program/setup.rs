@@ -21,6 +21,9 @@ use crate::config::{Arguments, environment};
 const SERVICE: &str = "pando-node";
 /// The user of the service, as the packages create it.
 const USER: &str = "pando";
+const ADVERTISE: &str = "PANDO_NODE_ADVERTISE";
+const LISTEN: &str = "PANDO_NODE_LISTEN";
+const LABELS: &str = "PANDO_NODE_LABELS";
 
 /// Sets this machine up from a file that `pando setup` has written, starts the service, and deletes the file.
 #[derive(Debug, Parser)]
@@ -46,7 +49,11 @@ impl SetupArguments {
         let (folder, settings_file) = (self.into.join("identity"), self.into.join("node.env"));
         ensure_no_other_node(&folder, &node, identity.own())?;
         let before = read_if_there(&settings_file)?;
-        let settings = merged(before.as_deref().unwrap_or_default(), &node.settings);
+        let old_text = before.as_deref().unwrap_or_default();
+        let old = Vec::from_iter(old_text.lines().filter_map(setting));
+        let mut new = node.settings.clone();
+        new.extend(moved_listener(&old, &node.settings));
+        let settings = merged(old_text, &new);
         check(&node, &settings).with_context(unusable)?;
         let store = || -> io::Result<()> {
             fs::create_dir_all(&self.into)?;
@@ -54,6 +61,7 @@ impl SetupArguments {
             FileReplacement::of(&settings_file).keeping_access(0o644).write(settings.as_bytes())
         };
         store().with_context(|| format!("cannot write into {}; run this command with sudo", self.into.display()))?;
+        name_kept_settings(&old, &new, &settings_file)?;
         let (name, cluster) = (identity.name(), identity.cluster());
         let outcome = match self.no_start {
             true => format!("is set up in {}", self.into.display()),
@@ -104,6 +112,35 @@ fn ensure_no_other_node(folder: &Path, node: &NodeFile, own: &PeerName) -> Resul
          node, stop it, empty {} and move its data folder away{for_new_ca}",
         folder.display()
     )
+}
+
+/// If a variable has several lines, the last one counts.
+fn value_of<'a>(settings: &'a [(String, String)], name: &str) -> Option<&'a str> {
+    settings.iter().rfind(|(other, _)| other == name).map(|(_, value)| value.as_str())
+}
+
+/// A node that has listened on its advertised port follows a change of that port, unless the new settings name a
+/// listen address. `pando setup` names none for the default port.
+fn moved_listener(old: &[(String, String)], new: &[(String, String)]) -> Option<(String, String)> {
+    let (host, port) = value_of(old, LISTEN)?.rsplit_once(':')?;
+    let (_, old_port) = value_of(old, ADVERTISE)?.rsplit_once(':')?;
+    let (_, new_port) = value_of(new, ADVERTISE)?.rsplit_once(':')?;
+    let must_follow = port == old_port && port != new_port && value_of(new, LISTEN).is_none();
+    must_follow.then(|| (LISTEN.into(), format!("{host}:{new_port}")))
+}
+
+/// Names the old settings that stay, although `pando setup` can set them. A setup that only renews a certificate must
+/// not take away the labels that children require.
+fn name_kept_settings(old: &[(String, String)], new: &[(String, String)], file: &Path) -> io::Result<()> {
+    for name in [LISTEN, LABELS] {
+        if let Some(value) = value_of(old, name).filter(|value| !value.is_empty())
+            && value_of(new, name).is_none()
+        {
+            let file = file.display();
+            writeln!(io::stdout(), "the node keeps {name}={value}; to change that, edit {file} and restart the node")?;
+        }
+    }
+    Ok(())
 }
 
 /// The old settings file with the new settings. Its other lines stay.
