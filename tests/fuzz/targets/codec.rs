@@ -4,7 +4,7 @@ use std::path::Path;
 
 use pando_protocol::client::frames::FrameBuffer;
 use pando_protocol::codec::{CodecError, FRAME_LIMIT, LENGTH_BYTES, decode, encode, to_version_1};
-use pando_protocol::message::{Answer, Call, Item};
+use pando_protocol::message::{Answer, Call, Change, Found, Item, Query};
 use pando_protocol::page::PageRequest;
 use pando_protocol::session::{LeaderWord, Obituary, RunnerWord};
 use pando_protocol::spec::TreeSpec;
@@ -39,6 +39,12 @@ pub const PARSERS: &[Parser] = &[
     body::<Result<wire::Answer, String>>("RaftAnswer"),
     body::<wire::AppendHeader>("RaftAppendHeader"),
     body::<wire::AppendAnswer>("RaftAppendAnswer"),
+    // The variants that were added later have their own golden bytes.
+    body::<Call>("HandoverCalls"),
+    body::<LeaderWord>("LeaseWords"),
+    body::<LeaderWord>("RevokedNodes"),
+    body::<Change>("SetStates"),
+    body::<(Query, Found)>("Problems"),
 ];
 
 const fn body<T: Serialize + DeserializeOwned + PartialEq>(name: &'static str) -> Parser {

@@ -2,12 +2,20 @@
 //!
 //! `.ci/fuzz` runs them under libFuzzer. The test program `wire` includes this module too, and runs them on their seeds.
 
+mod archive;
+mod child;
 mod codec;
 mod dns;
+mod handover;
+mod image;
 mod notify;
+mod packing;
 mod samples;
+mod scratch;
 mod spec;
+mod states;
 mod storage;
+mod variables;
 mod worker;
 
 use std::path::Path;
@@ -16,22 +24,31 @@ use pando_protocol::codec::{FRAME_LIMIT, MEMORY_FACTOR};
 
 use super::{peak_while, peer, raft, runner, storage as files};
 
-pub const TARGETS: [Target; 6] = [
-    Target { name: "codec", parsers: codec::PARSERS },
-    Target { name: "spec", parsers: spec::PARSERS },
-    Target { name: "worker", parsers: worker::PARSERS },
-    Target { name: "storage", parsers: storage::PARSERS },
-    Target { name: "dns", parsers: dns::PARSERS },
-    Target { name: "notify", parsers: notify::PARSERS },
+pub const TARGETS: [Target; 12] = [
+    Target { name: "codec", parsers: codec::PARSERS, most_bytes: MOST_BYTES },
+    Target { name: "spec", parsers: spec::PARSERS, most_bytes: MOST_BYTES },
+    Target { name: "worker", parsers: worker::PARSERS, most_bytes: MOST_BYTES },
+    Target { name: "child", parsers: child::PARSERS, most_bytes: MOST_BYTES },
+    Target { name: "storage", parsers: storage::PARSERS, most_bytes: MOST_BYTES },
+    Target { name: "handover", parsers: handover::PARSERS, most_bytes: MOST_BYTES },
+    Target { name: "dns", parsers: dns::PARSERS, most_bytes: MOST_BYTES },
+    Target { name: "notify", parsers: notify::PARSERS, most_bytes: MOST_BYTES },
+    Target { name: "archive", parsers: archive::PARSERS, most_bytes: MOST_FOR_UNPACKING },
+    Target { name: "image", parsers: image::PARSERS, most_bytes: MOST_FOR_UNPACKING },
+    Target { name: "variables", parsers: variables::PARSERS, most_bytes: MOST_BYTES },
+    Target { name: "states", parsers: states::PARSERS, most_bytes: MOST_BYTES },
 ];
 
 /// The most memory that one input may take. The codec allows as much for a full frame, and inputs are far smaller.
 const MOST_BYTES: usize = FRAME_LIMIT * MEMORY_FACTOR;
+/// A stream of xz or zstd may ask for a window of 128 MiB, and the buffer of that window grows by doubling.
+const MOST_FOR_UNPACKING: usize = 512 << 20;
 
 /// The parsers of one subject. The first byte of an input chooses one, which gets the other bytes.
 pub struct Target {
     pub name: &'static str,
     parsers: &'static [Parser],
+    most_bytes: usize,
 }
 
 struct Parser {
@@ -48,7 +65,7 @@ impl Target {
         let Some((choice, bytes)) = input.split_first() else { return false };
         let parser = &self.parsers[usize::from(*choice) % self.parsers.len()];
         let (is_accepted, peak) = peak_while(|| (parser.read)(bytes));
-        assert!(peak <= MOST_BYTES, "{} took {peak} bytes of memory for {} bytes", parser.name, bytes.len());
+        assert!(peak <= self.most_bytes, "{} took {peak} bytes of memory for {} bytes", parser.name, bytes.len());
         is_accepted
     }
 

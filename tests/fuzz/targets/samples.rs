@@ -1,7 +1,7 @@
 //! Reads seeds from the fixtures, the examples and the manual.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The golden bytes with this name.
 pub fn golden(project: &Path, name: &str) -> Vec<Vec<u8>> {
@@ -15,11 +15,16 @@ pub fn golden(project: &Path, name: &str) -> Vec<Vec<u8>> {
 }
 
 /// The files in a folder that have this extension, in the order of their names.
-pub fn texts(folder: &Path, extension: &str) -> Vec<String> {
+pub fn paths(folder: &Path, extension: &str) -> Vec<PathBuf> {
     let mut files: Vec<_> = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.retain(|file| file.extension().is_some_and(|found| found == extension));
     files.sort();
-    files.iter().map(|file| fs::read_to_string(file).unwrap()).collect()
+    files
+}
+
+/// The content of the files that [`paths`] finds.
+pub fn texts(folder: &Path, extension: &str) -> Vec<String> {
+    paths(folder, extension).iter().map(|file| fs::read_to_string(file).unwrap()).collect()
 }
 
 /// The code blocks of the manual that are in this language.

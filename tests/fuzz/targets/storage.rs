@@ -10,24 +10,36 @@ use pando_protocol::backup::{BackupRecord, BackupSummary};
 use pando_protocol::codec::{SECTION_LIMIT, decode};
 use pando_supervision::RULES;
 use pando_supervision::parts::{Part, from_parts};
+use tempfile::TempDir;
 
 use super::Parser;
 use super::files::log::{LogOptions, LogStore};
 use super::files::snapshot::format::{self, Header, ReadError, Reader};
 use super::runner::logs;
-use super::samples::golden;
+use super::samples::{golden, paths};
 
 pub const PARSERS: &[Parser] = &[
     Parser { name: "log", read: |bytes| log(&log_files(bytes, true)), seeds: raft_logs },
     Parser { name: "damaged-log", read: |bytes| log(&log_files(bytes, false)), seeds: raft_logs },
+    Parser { name: "filled-log", read: filled_log, seeds: filled_logs },
     Parser { name: "snapshot", read: |bytes| snapshot(&repaired_snapshot(bytes)), seeds: snapshots },
     Parser { name: "damaged-snapshot", read: snapshot, seeds: |project, _| golden(project, "snapshot") },
     Parser { name: "backup", read: backup, seeds: |_, _| vec![backup_of(&some_records())] },
     Parser { name: "output", read: output, seeds: |_, _| OUTPUTS.map(Vec::from).into() },
 ];
 
-/// Does with the files of a log what a voter does at its start.
+/// What a voter leaves of a log at its start, it can open again without another cut.
 fn log(files: &[Vec<u8>]) -> bool {
+    let Some((folder, log)) = open_log(files) else { return false };
+    let (_folder, again) = open_log(&files_in(folder.path())).expect("the log opens a second time");
+    assert!(again.cuts().is_empty() && again.is_pristine() == log.is_pristine());
+    let snapshot = (!log.is_pristine()).then_some(u64::MAX);
+    let checked = log.ensure_known_rules(None, RULES).and_then(|()| log.ensure_follows(snapshot));
+    checked.map_err(|error| error.to_string()).is_ok()
+}
+
+/// Opens a log with these files. If it is refused, they stay as they are.
+fn open_log(files: &[Vec<u8>]) -> Option<(TempDir, LogStore)> {
     let (folder, mut offset) = (tempfile::tempdir().unwrap(), 0);
     for file in files {
         // A file is named after the number of bytes before it.
@@ -35,11 +47,39 @@ fn log(files: &[Vec<u8>]) -> bool {
         fs::write(folder.path().join(name), file).unwrap();
         offset += file.len();
     }
-    let opened = LogStore::open(folder.path(), &LogOptions::default()).and_then(|log| {
-        log.ensure_known_rules(None, RULES)?;
-        log.ensure_follows((!log.is_pristine()).then_some(u64::MAX))
-    });
-    opened.map_err(|error| error.to_string()).is_ok()
+    match LogStore::open(folder.path(), &LogOptions::default()).map_err(|error| error.to_string()) {
+        Ok(log) => Some((folder, log)),
+        Err(why) => {
+            assert!(files_in(folder.path()) == files, "a refused log was changed: {why}");
+            None
+        }
+    }
+}
+
+fn files_in(folder: &Path) -> Vec<Vec<u8>> {
+    paths(folder, "wal").iter().map(|file| fs::read(file).unwrap()).collect()
+}
+
+const SECTOR: usize = 512;
+
+/// One file that is filled with zeros ahead. Each bit of the first byte stands for a sector that a crash has left unwritten.
+fn filled_log(input: &[u8]) -> bool {
+    let Some((&unwritten, records)) = input.split_first() else { return false };
+    let mut file = log_files(records, true).concat();
+    file.resize(file.len().next_multiple_of(SECTOR) + SECTOR, 0);
+    for (bit, sector) in file.chunks_mut(SECTOR).take(8).enumerate() {
+        if unwritten & (1u8 << bit) != 0 {
+            sector.fill(0);
+        }
+    }
+    log(&[file])
+}
+
+/// A log whose last write repeats a commit over several sectors, whole and torn.
+fn filled_logs(project: &Path, name: &str) -> Vec<Vec<u8>> {
+    let commit = [&[0, 0, 0, 2, 0xa5][..], [3, 7, 1].map(u64::to_le_bytes).as_flattened(), &[0; 12]].concat();
+    let records = [raft_logs(project, name).remove(1), commit.repeat(40)].concat();
+    [0u8, 0b100, 0b1_1000].map(|unwritten| [&[unwritten], &records[..]].concat()).into()
 }
 
 /// The type of the record with which each file of the log begins.

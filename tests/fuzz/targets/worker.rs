@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use pando_protocol::worker::{FromWorker, Line, Lines, ToWorker};
+use pando_protocol::worker::{Extensions, FromWorker, Line, Lines, ToWorker};
 
 use super::Parser;
 
@@ -13,7 +13,7 @@ pub const PARSERS: &[Parser] = &[
 ];
 
 const FROM_WORKER: [&str; 11] = [
-    r#"{"type":"ready","starts":true,"prefetch":16,"concurrency":2}"#,
+    r#"{"type":"ready","starts":true,"prefetch":16,"concurrency":2,"cancels":true,"timeouts":true}"#,
     r#"{"type":"started","id":"m1"}"#,
     "\u{feff}{\"type\":\"progress\",\"id\":\"m1\"}\r",
     r#"{"type":"done","id":"m1","reply":"packed \ud83d\ude00 \ud800"}"#,
@@ -25,16 +25,18 @@ const FROM_WORKER: [&str; 11] = [
     r#"{"type":"failed","id":"m1","error":"busy","retry_after_ms":30000}"#,
     r#"{"type":"returned","ids":["m1"],"reply":null}"#,
 ];
-const TO_WORKER: [&str; 4] = [
+const TO_WORKER: [&str; 5] = [
     r#"{"type":"message","id":"m1","attempt":1,"life":1,"payload":"order 7","headers":{"k":"v"}}"#,
     r#"{"type":"message","id":"m1","attempt":2,"life":1,"payload_base64":"//4=","redelivered":true,"asked":true}"#,
     r#"{"type":"stop"}"#,
+    r#"{"type":"cancel","id":"m1"}"#,
     r#"{"type":"error","error":"unknown type \"dance\""}"#,
 ];
 /// Far below the real limit, so that short inputs exceed it.
 const LINE_LIMIT: usize = 100;
 
 fn from_worker(line: &[u8]) -> bool {
+    Extensions::of(line);
     round_trip(line, FromWorker::parse, FromWorker::write)
 }
 
