@@ -109,7 +109,7 @@ impl Transition<'_> {
             let has_no_reservation =
                 || self.cluster.process(&path).is_some_and(|process| process.reservation.is_none());
             if is_here && has_no_reservation() && can_return(self.view(), &path, name, id) {
-                self.reserve(&path, name.clone(), id);
+                self.reserve_in_turn(&path, name, id);
             }
         }
     }

@@ -40,9 +40,7 @@ impl Transition<'_> {
             if !is_free || !can_return(self.view(), &path, name, id) {
                 continue;
             }
-            self.reserve(&path, name.clone(), id);
-            let turn = self.book_start(name);
-            self.postpone(&path, turn);
+            self.reserve_in_turn(&path, name, id);
             if let Some(pending) = self.cluster.pending_at(&path).filter(|_| !is_delayed(&self.cluster, &path)) {
                 self.agenda.add(FollowUp::Place(pending.order, path));
             }

@@ -66,8 +66,18 @@ impl Transition<'_> {
         Ok(false)
     }
 
+    /// Reserves slots for a lost child on its returning node, and lets the child wait for its turn there.
+    pub fn reserve_in_turn(&mut self, path: &Path, node: &NodeName, session: SessionId) {
+        let is_limited = is_limited_by_receiver(&self.cluster, path);
+        self.reserve(path, node.clone(), session);
+        if is_limited {
+            let turn = self.book_start(node);
+            self.postpone(path, turn);
+        }
+    }
+
     /// Books the start of a lost child on a node, and returns its earliest time.
-    pub fn book_start(&mut self, node: &NodeName) -> Duration {
+    fn book_start(&mut self, node: &NodeName) -> Duration {
         let turn = self.next_turn(node);
         self.set_booked_until(node, self.booked_with_another(node));
         turn
