@@ -21,10 +21,13 @@ struct Installation(tempfile::TempDir);
 
 impl Installation {
     async fn with_cluster(voters: usize, agents: usize) -> (Self, Cluster) {
+        Self::with_options(Options { voters, agents, ..Options::default() }).await
+    }
+
+    async fn with_options(options: Options) -> (Self, Cluster) {
         let installation = Self(tempfile::tempdir().unwrap());
         installation.install(env!("CARGO_BIN_EXE_other-node").as_ref());
-        let cluster =
-            Cluster::with(Options { program: Some(installation.link()), voters, agents, ..Options::default() }).await;
+        let cluster = Cluster::with(Options { program: Some(installation.link()), ..options }).await;
         (installation, cluster)
     }
 
@@ -170,10 +173,17 @@ fn expect_greeting(address: std::net::SocketAddr) {
 
 #[tokio::test]
 async fn a_reload_keeps_the_port_open_and_restarts_only_the_mailbox_worker() {
-    if !needs::programs(&["python3"]) {
+    if !needs::programs(&["python3", "dig"]) {
         return;
     }
-    let (installation, mut cluster) = Installation::with_cluster(1, 0).await;
+    let dns = free_socket();
+    let options = Options { voters: 1, agents: 0, flags: vec![format!("--dns={dns}")], ..Options::default() };
+    let (installation, mut cluster) = Installation::with_options(options).await;
+    let expect_name = || {
+        let arguments = format!("-r @{} -p {} +short +tries=1 +time=30 web.t.pando", dns.ip(), dns.port());
+        let answer = Command::new("dig").args(arguments.split(' ')).output().unwrap();
+        assert!(answer.stdout.starts_with(b"127."), "{answer:?}");
+    };
     let (address, pando_program) = (free_socket(), programs::folder().join("pando"));
     let mail = format!("id = 'mail'\nmailbox = {{}}\ncommand = ['{}', 'work', '--', 'cat']", pando_program.display());
     let web = format!(
@@ -182,7 +192,7 @@ async fn a_reload_keeps_the_port_open_and_restarts_only_the_mailbox_worker() {
     );
     cluster.bring_up(&format!("name = 't'\n[[children]]\n{mail}\n[[children]]\n{web}")).await;
     cluster.service_entry().await;
-    let (before, sentinel) = (pids(&cluster).await, cluster.node("n1").sentinel());
+    let before = pids(&cluster).await;
 
     installation.install(&new_program());
     let flags = fs::read_to_string(format!("/proc/{}/cmdline", cluster.node("n1").pid())).unwrap();
@@ -190,9 +200,15 @@ async fn a_reload_keeps_the_port_open_and_restarts_only_the_mailbox_worker() {
         Command::new(new_program()).arg("reload").args(flags.split_terminator('\0').skip(2)).spawn().unwrap();
     while reload.try_wait().unwrap().is_none() {
         expect_greeting(address);
+        expect_name();
     }
     assert!(reload.wait().unwrap().success());
-    assert_eq!((pids(&cluster).await, cluster.node("n1").sentinel()), (before.clone(), sentinel));
+    assert_eq!(pids(&cluster).await, before);
+    let variables =
+        async || fs::read_to_string(format!("/proc/{}/environ", cluster.node("n1").sentinel())).unwrap_or_default();
+    let program = format!("PROGRAM={}\0", new_program().display());
+    wait_until("a sentinel with the new program", SOON, variables, |all| all.contains(&program)).await;
+    expect_name();
     assert_eq!(cluster.done(&["ask", "/t/mail", "again"]).trim(), "again");
     let history = cluster.history("/t/mail").await;
     assert!(

@@ -111,8 +111,8 @@ impl ContainerPlan {
     /// runs in the run's existing container instead.
     pub fn command(&self, is_probe: bool, command: impl Iterator<Item = String>) -> Vec<String> {
         let subcommand = if is_probe { "exec" } else { "run" };
-        // The reaper executes this command line, and it runs the same build as the node. So `/proc/self/exe` is that
-        // build, even after an upgrade has replaced the program's file.
+        // The reaper executes this command line. So `/proc/self/exe` is the build of the guard, even after an upgrade
+        // has replaced the program's file.
         let own = ["/proc/self/exe", "container", subcommand, &serde_json::to_string(self).unwrap_or_default()];
         own.into_iter().map(String::from).chain(command).collect()
     }

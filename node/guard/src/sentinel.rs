@@ -56,7 +56,8 @@ impl Sentinel {
     /// Starts the sentinel, a shell that kills the leftover processes of this data folder if `pipe` closes
     /// unexpectedly. The guard must have the only writing end of `pipe`, as its standard output.
     ///
-    /// `running` is the id of a sentinel that the previous program of this process has started. It then stays in use.
+    /// `running` is the id of a sentinel that the previous program of this process has started. The new sentinel
+    /// replaces it, because the file of that program may be deleted.
     pub fn start(
         program: &Path,
         data: &Path,
@@ -105,10 +106,14 @@ impl Sentinel {
 }
 
 async fn keep_running(mut shell: Command, id: watch::Sender<Option<u32>>, kill: CancellationToken) -> io::Result<()> {
-    while !kill.is_cancelled() {
-        let running = *id.borrow();
-        let mut sentinel = match running {
-            Some(running) => OwnChild::adopt(running),
+    let previous = id.borrow().map(OwnChild::adopt);
+    let mut first = match previous {
+        Some(previous) => Some(replace(previous, &mut shell).await),
+        None => None,
+    };
+    while first.is_some() || !kill.is_cancelled() {
+        let mut sentinel = match first.take() {
+            Some(sentinel) => sentinel,
             None => OwnChild::spawn(&mut shell)?,
         };
         id.send_replace(sentinel.id());
@@ -123,6 +128,15 @@ async fn keep_running(mut shell: Command, id: watch::Sender<Option<u32>>, kill: 
         kill.run_until_cancelled(tokio::time::sleep(RESTART_DELAY)).await;
     }
     Ok(())
+}
+
+/// Starts a new sentinel before it kills the previous one, so that one always watches. The previous one stays if no
+/// shell can start.
+async fn replace(mut previous: OwnChild, shell: &mut Command) -> OwnChild {
+    let Ok(next) = OwnChild::spawn(shell) else { return previous };
+    previous.kill();
+    _ = previous.wait().await;
+    next
 }
 
 /// Tells the cleanup shell (the sentinel) that no process of a child is left, so that it exits without searching for

@@ -4,9 +4,10 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use pando_protocol::client::Client;
+use pando_protocol::client::{Client, ClientError};
 use pando_protocol::handover::{HANDOVER_LEASE, HandoverStatus, HandoverStep};
 use pando_protocol::message::{Call, Reply};
+use pando_protocol::rejection::Rejection;
 use tokio::time::{Instant, sleep};
 
 use crate::config::Arguments;
@@ -33,7 +34,12 @@ pub async fn run(arguments: Arguments) -> Result<()> {
     if status.installed.as_ref() == Some(&status.running) && status.running.contains('+') {
         return Ok(writeln!(io::stdout(), "{node} already runs {}; new settings need a restart", status.running)?);
     }
-    ask(HandoverStep::Begin { force: false }).await?;
+    ask(HandoverStep::Begin { force: false }).await.map_err(|error| match error.downcast_ref() {
+        Some(ClientError::Refused(Rejection::Unknown)) => {
+            error.context(format!("{node} may have begun its handover, so reload again to see the outcome"))
+        }
+        _ => error,
+    })?;
     writeln!(io::stdout(), "{node} extends its lease to at least {HANDOVER_LEASE:?} for the handover")?;
     let mut answered = Instant::now();
     loop {

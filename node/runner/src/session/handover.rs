@@ -266,7 +266,10 @@ impl<P: Processes> Runner<P> {
                 "its new program has lost the lease, so its children restart: read the node's log".into(),
             ),
         };
-        tracing::info!(?outcome, "the handover has ended");
+        match &outcome {
+            HandoverStage::Done { .. } => tracing::info!(?outcome, "the handover has ended"),
+            _ => tracing::warn!(?outcome, "the handover has failed"),
+        }
         self.handover = None;
         self.handover_control.stage.send_replace(outcome);
     }

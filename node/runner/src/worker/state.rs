@@ -29,7 +29,7 @@ const WRITE_BYTES: usize = 64 << 10;
 /// biggest batch that a worker may finish at once.
 const SETTLED_KNOWN: usize = 1_000;
 /// For a fast worker, the node buffers messages beyond the worker's prefetch. A message that has been in this buffer
-/// for this long goes back to the mailbox, so that other workers can take it. That is 20 times the expected wait.
+/// for this long goes back to the mailbox, so that other workers can take it.
 const QUEUED_TIMEOUT: Duration = Duration::from_millis(500);
 /// If a busy worker in a pool reports no result for this long, the messages that the node holds back for it return to
 /// the mailbox.
