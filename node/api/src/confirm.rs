@@ -43,8 +43,9 @@ impl Api {
                 },
                 () = tokio::time::sleep_until(unasked) => None,
             };
-            let is_known =
-                seen.borrow().leader.is_some() && tried.is_some_and(|tried| tried.elapsed() < UNASKED_WHILE_LEASED);
+            let is_known = seen.borrow().leader.is_some()
+                && tried.is_some_and(|tried| tried.elapsed() < UNASKED_WHILE_LEASED)
+                && !control.is_left_behind(&self.troubles.detours);
             if question.is_none() && is_known && self.children.presence().lease_age.is_some_and(|age| age < PROMPT) {
                 seen.send_modify(|view| view.confirmed_at = view.confirmed_at.max(Instant::now() - PROMPT));
                 unasked = Instant::now() + UNASKED;
