@@ -1,4 +1,6 @@
 //! Service addresses: their throughput, and how long their clients wait during a failover.
+//!
+//! Pando reuses its TLS connections between nodes. HAProxy makes one for each client, which explains `service-connect`.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};

@@ -28,7 +28,7 @@ pub struct Arguments {
     /// JSON instead of a table.
     #[arg(long)]
     pub json: bool,
-    /// Writes the table for `docs/benchmarks.md` there too, after each subject: what was measured outlives a run that is cut off.
+    /// Also writes a Markdown table, and updates it after each group of rows.
     #[arg(long, value_name = "FILE")]
     pub markdown: Option<PathBuf>,
     /// Also draws Pando beside its peers into this SVG file.

@@ -2,6 +2,9 @@
 //!
 //! A command puts a message of 100 B into a mailbox, as a command of etcd puts a value of 100 B under a key. Both talk to the leader, over as
 //! many connections.
+//!
+//! Three voters sync on the same disk, and share the cores with the client. That limits what `command` can gain over
+//! etcd.
 
 use std::fs::File;
 use std::io::Write as _;

@@ -2,7 +2,7 @@
 //! Run it with `cargo run --release -p pando-bench [ROW…]`.
 //!
 //! ```text
-//!        main ── arguments ──► subjects, each with rows ──► table, or JSON; and the table and the chart for docs/benchmarks.md
+//!        main ── arguments ──► subjects, each with rows ──► table, or JSON; and the chart for docs/benchmarks.md
 //!                                 │
 //!                                 ├── supervision: restart, failover, always, idle, many, busy
 //!                                 ├── size and load: fleet, overload, growth, terminal

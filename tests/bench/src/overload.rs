@@ -1,4 +1,7 @@
 //! Everything at once: short jobs, waiting children, readers, messages, snapshots and busy cores.
+//!
+//! Each node and each client has its own session, as under systemd. A process that shares a session with the busy loops
+//! gets less processor time.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

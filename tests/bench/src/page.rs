@@ -1,4 +1,4 @@
-//! The table for `docs/benchmarks.md` in Markdown, so that it is of one run and not put together by hand.
+//! Writes the results of a run as a Markdown table.
 
 use std::fs;
 use std::process::Command;
