@@ -22,6 +22,8 @@ const ELECTION_SYNCS: u64 = 4;
 const DETOUR_MS: u64 = 800;
 /// A majority with working disks must commit something within this time, while clients send.
 const PROGRESS_MS: u64 = 7_000;
+/// QUIC paces its packets, so a starved leader may send only ten each time that it runs. They carry this many bytes.
+const BURST_BYTES: u64 = 14_000;
 
 #[derive(Default)]
 pub struct Availability {
@@ -40,6 +42,8 @@ pub struct Availability {
     direct_at: Vec<u64>,
     /// The newest applied index, and since when a newer one is owed.
     progress: (u64, u64),
+    /// The further time that a starved leader needs to send a large entry.
+    sending_ms: u64,
 }
 
 impl Availability {
@@ -144,10 +148,14 @@ impl Availability {
                 violate("only faults interrupt a child", details);
             }
         }
+        let bursts = books.largest_message / BURST_BYTES;
+        self.sending_ms = self.sending_ms.max(bursts * machines[self.leader].condition.starved_ms);
+        let limit = scaled(PROGRESS_MS) + self.sending_ms;
         if applied > self.progress.0 || !can_write || !is_sending || was_hit {
             self.progress = (applied, now);
-        } else if now > self.progress.1 + scaled(PROGRESS_MS) {
-            violate("a majority makes progress", format!("nothing was committed for {} ms", scaled(PROGRESS_MS)));
+            self.sending_ms = 0;
+        } else if now > self.progress.1 + limit {
+            violate("a majority makes progress", format!("nothing was committed for {limit} ms"));
         }
     }
 

@@ -8,6 +8,8 @@ use pando_protocol::ids::{Incarnation, SessionId};
 pub struct Books {
     /// How many messages clients have tried to send.
     pub offered: u64,
+    /// The bytes of the largest of them.
+    pub largest_message: u64,
     /// The names of the messages that the cluster has acknowledged.
     pub acknowledged: BTreeSet<String>,
     /// The names of the messages that were sent with a key.

@@ -143,6 +143,7 @@ impl Clients {
     /// Sends one message. Its name begins with `kind`, which tells the worker what to do.
     pub fn send(&mut self, kind: &str, bytes: usize, books: &mut Books) {
         books.offered += 1;
+        books.largest_message = books.largest_message.max(bytes as u64);
         let (name, acknowledged) = (format!("{kind}-{}", books.offered), self.acknowledged.0.clone());
         let mut message = NewMessage::of(format!("{name} {}", "x".repeat(bytes)).into_bytes());
         // Of every eight messages, three in a row get the same one of two keys.
