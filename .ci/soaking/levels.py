@@ -12,16 +12,18 @@ from typing import NamedTuple
 
 from manual.terminal import Failure
 
-from soaking.cluster import NODES, SURVIVOR, Cluster
+from soaking.cluster import NODES, SURVIVOR, Cluster, NotYet
 
 # The remembered ids, the event log and the kept specs need up to half of this time to reach their bounds.
 LEAST_MINUTES = 60
 LEAST_SAMPLES = 50
-# The growth that counts as noise. The allocator keeps freed pages for a while, a child may run on another node, and the Raft log
+# The growth that counts as noise. The allocator keeps freed pages for a while, connections come and go, and the Raft log
 # shrinks only after each MiB.
 MEMORY_MIB = 2
 DESCRIPTORS = 5
 DATA_MIB = 1
+# A node and its guard each hold at least this many descriptors for a child. They are not counted, because children move.
+DESCRIPTORS_PER_CHILD = 2
 
 
 class Measure(NamedTuple):
@@ -39,21 +41,25 @@ class Levels:
         self.samples: dict[Measure, list[tuple[float, float]]] = defaultdict(list)
 
     def sample(self) -> None:
-        self.sample_process(f"guard of {SURVIVOR}", self.guard, survives=True)
+        try:
+            children = {node["name"]: node["children"] for node in self.cluster.read("/v1/nodes")}
+        except NotYet:
+            return
+        self.sample_process(f"guard of {SURVIVOR}", self.guard, children[SURVIVOR], survives=True)
         for node in NODES:
-            self.sample_process(node, self.cluster.pid(node), survives=node == SURVIVOR)
+            self.sample_process(node, self.cluster.pid(node), children[node], survives=node == SURVIVOR)
             self.add(Measure(f"{node}: data folder, MiB", DATA_MIB), bytes_in(self.cluster.folder / node / "data") / 2**20)
 
-    def sample_process(self, name: str, pid: int, survives: bool) -> None:
+    def sample_process(self, name: str, pid: int, children: int, survives: bool) -> None:
         try:
             status = dict(line.split(":", 1) for line in Path(f"/proc/{pid}/status").read_text().splitlines())
             # The pages of the program are left out, because the kernel drops them at will.
             kibibytes = sum(int(status[field].split()[0]) for field in ("RssAnon", "RssShmem", "VmSwap"))
-            descriptors = len(list(Path(f"/proc/{pid}/fd").iterdir()))
+            descriptors = len(list(Path(f"/proc/{pid}/fd").iterdir())) - DESCRIPTORS_PER_CHILD * children
         except (FileNotFoundError, ProcessLookupError, KeyError) as error:
             raise Failure(f"{name} has ended by itself") from error
         self.add(Measure(f"{name}: memory, MiB", MEMORY_MIB if survives else None), kibibytes / 1024)
-        self.add(Measure(f"{name}: descriptors", DESCRIPTORS if survives else None), descriptors)
+        self.add(Measure(f"{name}: own descriptors", DESCRIPTORS if survives else None), descriptors)
 
     def add(self, measure: Measure, value: float) -> None:
         self.samples[measure].append((time.monotonic() - self.began, value))

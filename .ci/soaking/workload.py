@@ -61,7 +61,7 @@ class Workload:
             # All nodes share the address of the service.
             Client("the service", 0.25, lambda _: fetch(SERVICE_PORT, "GET", "/", {})),
             Client("runs of a job", 0.5, partial(cluster.request, "POST", "/v1/run-job/jobs/often")),
-            *(Client(path, 2, partial(cluster.request, "GET", path)) for path in READS),
+            *(Client(path, 4, partial(cluster.request, "GET", path)) for path in READS),
         ]
 
     def start(self) -> None:
