@@ -57,7 +57,8 @@ fn volume_in(archive: &FilePath) -> Option<String> {
 }
 
 fn volume_among(entries: tar::Entries<'_, impl Read>) -> Option<String> {
-    entries.map_while(Result::ok).filter(|entry| entry.size() <= MAX_CONFIGURATION).find_map(|entry| {
+    // The names do not matter here. Without `raw`, the library would read a name of any length into memory.
+    entries.raw(true).map_while(Result::ok).filter(|entry| entry.size() <= MAX_CONFIGURATION).find_map(|entry| {
         let file: Value = serde_json::from_reader(BufReader::new(entry)).ok()?;
         file["config"]["Volumes"].as_object()?.keys().next().cloned()
     })

@@ -5,6 +5,7 @@ mod layer;
 mod pax;
 mod zstd;
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{File, Permissions};
@@ -37,6 +38,8 @@ const MAX_ENTRIES: u64 = 1_000_000;
 const MAX_TARGET: u64 = 4_096;
 /// The most memory for decompressing xz, in KiB. `xz -9` needs half of it. An archive that needs more is refused.
 const MAX_XZ_MEMORY: u32 = 130 << 10;
+/// The most bytes in the headers of one tar entry, which the library keeps in memory. An archive with more is refused.
+const MAX_HEADERS: u64 = 4 << 20;
 /// The size of a block in a tar archive.
 const BLOCK: u64 = 512;
 /// GNU tar fills an archive with zeros to a multiple of this size.
@@ -95,12 +98,18 @@ impl Unpacker {
 
     fn tar(&mut self, source: &mut dyn Read) -> io::Result<Vec<Checksum>> {
         let digest = self.has_layers().then(|| Context::new(&SHA256));
-        let mut stream = TarStream { source, digest, length: 0, has_ended: false };
+        let room = Cell::new(MAX_HEADERS);
+        let mut stream = TarStream { source, digest, length: 0, has_ended: false, room: &room };
         for entry in tar::Archive::new(&mut stream).entries()? {
             let mut entry = entry?;
+            room.set(u64::MAX);
             let name = entry.path()?.into_owned();
             self.tar_entry(&name, &mut entry).map_err(|error| in_entry(&name, &error))?;
+            // Unused content must not count as headers of the next entry.
+            self.count_bytes(io::copy(&mut entry.take(MAX_BYTES + 1), &mut io::sink())?)?;
+            room.set(MAX_HEADERS);
         }
+        room.set(u64::MAX);
         // Only the closing block of zeros shows that no entry is missing. The other kinds have a checksum for that.
         if stream.has_ended && self.kind == PackageKind::Archive {
             self.findings.note_flaw(damaged());
@@ -134,6 +143,10 @@ impl Unpacker {
             kind if kind.as_byte() == DUMPED_FOLDER => EntryType::Directory,
             kind => kind,
         };
+        // The library passes on a pax header of an unknown format as an entry, and would read all of it here.
+        if kind == EntryType::XHeader && entry.size() > MAX_HEADERS {
+            return Err(damaged());
+        }
         let records = PaxRecords::of(entry)?;
         if records.may_have_wrong_name {
             self.note_flaw_in(name, "its pax header has a line break: pack it with `tar --format=gnu`");
@@ -270,6 +283,8 @@ struct TarStream<'s> {
     length: usize,
     /// Whether a read has found no more bytes.
     has_ended: bool,
+    /// The bytes that the headers of the next entry may still take.
+    room: &'s Cell<u64>,
 }
 
 impl TarStream<'_> {
@@ -287,6 +302,13 @@ impl Read for TarStream<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let explain = |error: io::Error| if error.kind() == io::ErrorKind::UnexpectedEof { damaged() } else { error };
         let length = self.source.read(buffer).map_err(explain)?;
+        let Some(room) = self.room.get().checked_sub(length as u64) else {
+            return Err(io::Error::other(format!(
+                "an entry has more than {} MiB of name and attributes: pack it without --sparse and --xattrs",
+                MAX_HEADERS >> 20
+            )));
+        };
+        self.room.set(room);
         self.length += length;
         self.has_ended |= length == 0 && !buffer.is_empty();
         if let Some(digest) = &mut self.digest {

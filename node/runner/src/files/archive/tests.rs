@@ -188,3 +188,11 @@ fn a_layer_follows_links_inside_its_image_and_may_have_pipes() {
     assert_eq!(fs::read_dir(&outside).unwrap().count(), 0);
     assert!(below_link("lib").unwrap_err().to_string().contains("loop"));
 }
+
+#[test]
+fn a_huge_name_is_refused_before_it_is_in_memory() {
+    let mut archive = tar::Builder::new(Vec::new());
+    archive.append_data(&mut tar::Header::new_gnu(), "a".repeat(MAX_HEADERS as usize), io::empty()).unwrap();
+    let error = content_of("a", &archive.into_inner().unwrap()).unwrap_err();
+    assert!(error.to_string().contains("MiB of name and attributes"), "{error}");
+}
