@@ -58,7 +58,7 @@ pub struct Arguments {
     #[arg(long, env = "PANDO_NODE_SLOTS", default_value_t = 100, value_parser = values::slots)]
     slots: u32,
     /// Size of a voter's Raft log, such as 64MiB. Whenever the log has grown by this much, the voter takes a snapshot
-    /// and deletes older entries. After a larger snapshot, it waits for up to four times as much [default: 64MiB, or a
+    /// and deletes older entries. After a larger snapshot, it may wait several times as long [default: 64MiB, or a
     /// 32nd of a smaller disk]
     #[arg(long, env = "PANDO_NODE_LOG_SIZE", value_name = "SIZE", value_parser = values::log_mebibytes)]
     log_size: Option<u64>,
