@@ -89,37 +89,18 @@ fn lost_nodes_do_not_share_one_rate() {
     assert!(fleet::return_all(load) < ms(3_000));
 }
 
-/// A cluster whose only node has lost its lease, with 200 ready workers on it.
-fn cut_off_with(root: &str, on_disconnect: &str) -> Load {
-    let mut load = fleet::running(1, 0);
-    load.apply(written(root, &[("p", &format!("count = 200\non_disconnect = {on_disconnect}"))]));
-    fleet::place_all(&mut load);
+#[test]
+fn a_node_that_returns_without_its_copies_starts_them_at_the_limited_rate() {
+    let load = &mut fleet::running(1, 0);
+    load.apply(written("name = 't'", &[("p", "count = 200\non_disconnect = 'continue'")]));
+    fleet::place_all(load);
     for index in 0..200 {
         load.step(load.ready(&format!("/t/p/{index}")));
     }
-    fleet::lose_all(&mut load);
-    load
-}
-
-#[test]
-fn a_node_that_returns_without_its_copies_starts_them_at_the_limited_rate() {
-    let load = &mut cut_off_with("name = 't'", "'continue'");
+    fleet::lose_all(load);
     load.advance(ms(300_000));
     fleet::join(load, "n1");
     load.advance(ms(1_000));
     assert_eq!(load.running().count(), 100);
     assert_eq!(invariants::check(&load.cluster), Ok(()));
-}
-
-#[test]
-fn colocated_children_whose_countdowns_end_together_start_at_the_limited_rate() {
-    let load = &mut cut_off_with("name = 't'\ncolocate = true", "{ stop_after = '30s' }");
-    fleet::join(load, "n2");
-    while session(load, "n2").assigned.is_empty() {
-        assert!(!load.cluster.timers.is_empty(), "no child will start");
-        load.advance(ms(500));
-    }
-    assert!(session(load, "n2").assigned.len() <= 50);
-    load.advance(ms(5_000));
-    assert_eq!(session(load, "n2").assigned.len(), 200);
 }

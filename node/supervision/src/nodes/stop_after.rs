@@ -15,7 +15,6 @@ use pando_protocol::ids::Path;
 use crate::placement::start_rate_limit::{StartPace, further_start_delays};
 use crate::state::cluster::{Cluster, Run};
 use crate::state::deferred::LEASE_EXPIRED;
-use crate::state::groups::group_of;
 use crate::state::run_end::RunEnd;
 use crate::state::transition::Transition;
 use crate::versions::RULES_8;
@@ -59,9 +58,8 @@ impl Transition<'_> {
             Some(_) => "silent beyond stop_after and shutdown",
             None => LEASE_EXPIRED,
         };
-        // The node that gets a child limits the rate, unless the child starts together with others.
-        let start_delay = if self.cluster.follows(RULES_8) && group_of(&self.cluster, path).is_none() {
-            Duration::ZERO
+        let start_delay = if self.cluster.follows(RULES_8) {
+            Duration::ZERO // The node that gets the child limits the rate.
         } else {
             further_start_delays(self.cluster.records().head, StartPace::USUAL, 1).pop().unwrap_or_default()
         };
