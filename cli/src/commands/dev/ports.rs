@@ -11,7 +11,8 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 /// These ports lie below those that Linux lends to outgoing connections. A killed node could not get a lent port back.
-const PORTS: Range<u16> = 20_000..32_000;
+/// They lie above the fixed ports of the examples.
+const PORTS: Range<u16> = 24_000..32_000;
 
 /// The ports that belong to one cluster for as long as this value lives.
 #[derive(Debug, Default)]
@@ -70,6 +71,14 @@ pub fn is_free(port: u16) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_node_gets_a_port_of_the_examples() {
+        let site = include_str!("../../../../examples/site/site.toml");
+        let stack = include_str!("../../../../examples/stack/stack.toml");
+        let words = [site, stack].into_iter().flat_map(|spec| spec.split(|letter: char| !letter.is_ascii_digit()));
+        assert_eq!(words.filter_map(|word| word.parse().ok()).find(|port| PORTS.contains(port)), None::<u16>);
+    }
 
     #[test]
     fn two_clusters_get_different_ports_before_either_has_opened_any() {
