@@ -38,8 +38,9 @@ def enter_private_network() -> None:
 class Terminal:
     """A folder with `examples`, `protocol` and `target/debug`, like a checkout, and the servers that were started in it."""
 
-    def __init__(self, home: Path, programs: Path) -> None:
+    def __init__(self, home: Path, programs: Path, limit: int = LIMIT) -> None:
         self.home = home
+        self.limit = limit
         self.servers: list[subprocess.Popen[bytes]] = []
         self.environment = {"HOME": str(home), "PATH": f"{programs}:{os.environ['PATH']}", "LANG": "C.UTF-8"}
         home.chmod(0o711)  # Children with another user have their folders below it.
@@ -52,7 +53,7 @@ class Terminal:
     def run(self, command: str) -> str:
         """Returns the output of a command, or raises Failure if the command fails."""
         done = subprocess.run(
-            ["timeout", str(LIMIT), "bash", "-o", "pipefail", "-c", command],
+            ["timeout", str(self.limit), "bash", "-o", "pipefail", "-c", command],
             cwd=self.home,
             env=self.environment,
             stdin=subprocess.DEVNULL,
@@ -66,7 +67,7 @@ class Terminal:
 
     def until(self, command: str) -> str:
         """Repeats a command until it succeeds."""
-        deadline = time.monotonic() + LIMIT
+        deadline = time.monotonic() + self.limit
         while True:
             if any(server.poll() is not None for server in self.servers):
                 raise Failure(f"a server has exited:\n{(self.home / 'servers.log').read_text()}")
@@ -86,6 +87,14 @@ class Terminal:
                     shell, cwd=self.home, env=self.environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log
                 )
             )
+
+    def evidence(self) -> str:
+        """What explains a failure: the state of the cluster, the last output of its children, and the ports and the disk."""
+        return self.run(
+            "timeout 10 pando status; timeout 10 pando events | tail -n 40;"
+            "for tree in $(timeout 10 pando tree | grep -o '^/[^ ]*'); do timeout 3 pando logs $tree --tail 20; done;"
+            "ss -ltnp; df -h .; true"
+        )
 
     def dev_url(self) -> str:
         """The HTTP address of the first node of `pando dev`."""

@@ -18,6 +18,8 @@ NODES = ("n1", "n2", "n3")
 SURVIVOR = "n1"
 # The seconds for a condition. A cron job needs a minute, and so does the end of a lease after an upgrade.
 PATIENCE = 180
+# The seconds for a command. This is more than the five minutes after which `pando` gives up and says why.
+COMMAND_LIMIT = 330
 
 
 class NotYet(Failure):
@@ -117,5 +119,5 @@ def open_cluster(programs: Path) -> Iterator[Cluster]:
             if not (programs / name).is_file():
                 sys.exit(f"{programs} does not contain {name}: run `cargo build --release` and pass target/release")
             shutil.copy(programs / name, copies)
-        with closing(Terminal(Path(home), copies)) as terminal:
+        with closing(Terminal(Path(home), copies, COMMAND_LIMIT)) as terminal:
             yield Cluster(terminal, copies)

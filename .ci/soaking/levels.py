@@ -1,6 +1,7 @@
 """Samples what the nodes use, and judges whether that has leveled off.
 
 The stores of a node fill during the first half of a run. So the median of the last quarter is compared with that of the third.
+Descriptors have nothing to fill, so the first quarter counts for them.
 """
 
 import time
@@ -30,6 +31,8 @@ class Measure(NamedTuple):
     name: str
     # It is None if the measure is only shown.
     allowed_growth: float | None
+    # The quarter with which the last one is compared.
+    since: int = 3
 
 
 class Levels:
@@ -59,7 +62,7 @@ class Levels:
         except (FileNotFoundError, ProcessLookupError, KeyError) as error:
             raise Failure(f"{name} has ended by itself") from error
         self.add(Measure(f"{name}: memory, MiB", MEMORY_MIB if survives else None), kibibytes / 1024)
-        self.add(Measure(f"{name}: own descriptors", DESCRIPTORS if survives else None), descriptors)
+        self.add(Measure(f"{name}: own descriptors", DESCRIPTORS if survives else None, since=1), descriptors)
 
     def add(self, measure: Measure, value: float) -> None:
         self.samples[measure].append((time.monotonic() - self.began, value))
@@ -74,8 +77,9 @@ class Levels:
         return time.monotonic() - self.began >= 60 * LEAST_MINUTES and fewest >= LEAST_SAMPLES
 
     def grows(self, measure: Measure) -> bool:
-        *_, third, last = self.quarters(measure)
-        return measure.allowed_growth is not None and median(last) - median(third) > measure.allowed_growth
+        quarters = self.quarters(measure)
+        growth = median(quarters[-1]) - median(quarters[measure.since - 1])
+        return measure.allowed_growth is not None and growth > measure.allowed_growth
 
     def growing(self) -> list[str]:
         return [measure.name for measure in self.samples if self.grows(measure)]
@@ -85,10 +89,10 @@ class Levels:
             return "not judged, because it restarts"
         if not self.can_judge():
             return "too short to judge"
-        return f"{'GROWS' if self.grows(measure) else 'level'} (may grow by {measure.allowed_growth})"
+        return f"{'GROWS' if self.grows(measure) else 'level'} (may grow by {measure.allowed_growth} after quarter {measure.since})"
 
     def table(self) -> str:
-        lines = [f"{'median of each quarter':<28}{1:8}{2:8}{3:8}{4:8}{'peak':>8}  from 3 to 4"]
+        lines = [f"{'median of each quarter':<28}{1:8}{2:8}{3:8}{4:8}{'peak':>8}  verdict"]
         for measure, samples in self.samples.items():
             medians = "".join(f"{median(quarter):8.1f}" if quarter else f"{'-':>8}" for quarter in self.quarters(measure))
             lines.append(f"{measure.name:<28}{medians}{max(value for _, value in samples):8.1f}  {self.verdict(measure)}")
