@@ -53,6 +53,14 @@ fn new_program() -> PathBuf {
     programs::folder().join("pando-node").canonicalize().unwrap()
 }
 
+/// `pando-node reload` with the flags of a running node.
+fn reload_of(cluster: &mut Cluster, node: &str) -> Command {
+    let flags = fs::read_to_string(format!("/proc/{}/cmdline", cluster.node(node).pid())).unwrap();
+    let mut reload = Command::new(new_program());
+    reload.arg("reload").args(flags.split_terminator('\0').skip(2));
+    reload
+}
+
 /// The process id of each child but the mailbox workers.
 async fn pids(cluster: &Cluster) -> BTreeMap<String, u32> {
     let rows = cluster.tree().await.into_iter().filter(|row| !row.path.as_str().starts_with("/t/mail"));
@@ -195,9 +203,7 @@ async fn a_reload_keeps_the_port_open_and_restarts_only_the_mailbox_worker() {
     let before = pids(&cluster).await;
 
     installation.install(&new_program());
-    let flags = fs::read_to_string(format!("/proc/{}/cmdline", cluster.node("n1").pid())).unwrap();
-    let mut reload =
-        Command::new(new_program()).arg("reload").args(flags.split_terminator('\0').skip(2)).spawn().unwrap();
+    let mut reload = reload_of(&mut cluster, "n1").spawn().unwrap();
     while reload.try_wait().unwrap().is_none() {
         expect_greeting(address);
         expect_name();
@@ -232,6 +238,10 @@ async fn a_program_that_cannot_take_over_never_leaves_children_without_a_node() 
     installation.install_script(r#"echo >> "$0.checks"; [ "$(wc -l < "$0.checks")" = 4 ] && rm "$0"; exec $NEW "$@""#);
     let ran = pando(&cluster, "node upgrade n2").with_code(1);
     assert!(ran.stderr.contains("the new one cannot be started"), "{ran:#?}");
+    installation.install(env!("CARGO_BIN_EXE_other-node").as_ref());
+    let reload = reload_of(&mut cluster, "n2").output().unwrap();
+    assert!(String::from_utf8_lossy(&reload.stderr).contains("its last handover has failed"), "{reload:?}");
+    assert!(!reload.status.success());
     assert_eq!(pids(&cluster).await, before);
 
     installation.install_script(r#"[ "$1" = check ] && exec $NEW "$@"; exit 1"#);

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use pando_protocol::client::{Client, ClientError};
-use pando_protocol::handover::{HANDOVER_LEASE, HandoverStatus, HandoverStep};
+use pando_protocol::handover::{HANDOVER_LEASE, HandoverStage, HandoverStatus, HandoverStep};
+use pando_protocol::ids::NodeName;
 use pando_protocol::message::{Call, Reply};
 use pando_protocol::rejection::Rejection;
 use tokio::time::{Instant, sleep};
@@ -32,7 +33,14 @@ pub async fn run(arguments: Arguments) -> Result<()> {
         .map_err(|error| error.context(format!("{node} is not reloaded, so try `pando node upgrade {node}`")))?;
     // Without a build id after the version, two different builds can have the same name.
     if status.installed.as_ref() == Some(&status.running) && status.running.contains('+') {
-        return Ok(writeln!(io::stdout(), "{node} already runs {}; new settings need a restart", status.running)?);
+        let already = format!("{node} already runs {}", status.running);
+        return match &status.stage {
+            HandoverStage::Busy(_) => await_outcome(node, ask).await,
+            HandoverStage::Failed(why) => bail!("{already}, but its last handover has failed: {why}"),
+            HandoverStage::Idle | HandoverStage::Done { .. } => {
+                Ok(writeln!(io::stdout(), "{already}; new settings need a restart")?)
+            }
+        };
     }
     ask(HandoverStep::Begin { force: false }).await.map_err(|error| match error.downcast_ref() {
         Some(ClientError::Refused(Rejection::Unknown)) => {
@@ -41,6 +49,10 @@ pub async fn run(arguments: Arguments) -> Result<()> {
         _ => error,
     })?;
     writeln!(io::stdout(), "{node} extends its lease to at least {HANDOVER_LEASE:?} for the handover")?;
+    await_outcome(node, ask).await
+}
+
+async fn await_outcome(node: &NodeName, ask: impl AsyncFn(HandoverStep) -> Result<Box<HandoverStatus>>) -> Result<()> {
     let mut answered = Instant::now();
     loop {
         sleep(POLL_EVERY).await;
