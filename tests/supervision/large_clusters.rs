@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pando_protocol::session::{MAX_STORED_LEASE, Observation};
+use pando_protocol::session::{Ending, MAX_STORED_LEASE, Observation};
 use pando_simulation::invariants;
 use pando_simulation::rules::fleet;
 use pando_simulation::rules::load::Load;
@@ -103,4 +103,18 @@ fn a_node_that_returns_without_its_copies_starts_them_at_the_limited_rate() {
     load.advance(ms(1_000));
     assert_eq!(load.running().count(), 100);
     assert_eq!(invariants::check(&load.cluster), Ok(()));
+}
+
+#[test]
+fn copies_that_outlive_an_outage_do_not_delay_other_starts_on_their_node() {
+    let load = &mut cut_off_with("name = 't'", "'continue'");
+    let copies = load.cluster.members.keys().filter_map(|path| Some((path.clone(), load.cluster.copy_of(path)?)));
+    let runs = Vec::from_iter(copies.map(|(path, copy)| Ending { path, incarnation: copy.incarnation, stop: None }));
+    fleet::join(load, "n1");
+    let (node, returned) = load.cluster.nodes.get_min().cloned().unwrap();
+    assert_eq!(returned.booked_until, load.cluster.head.now + ms(4_000));
+    let observation = Observation::Kept { sessions: Vec::new(), runs };
+    load.step(Command::Observe { node: node.clone(), session: returned.current.unwrap(), number: 1, observation });
+    assert_eq!(load.running().count(), 200);
+    assert!(load.cluster.nodes[&node].booked_until <= load.cluster.head.now);
 }

@@ -128,6 +128,7 @@ impl Transition<'_> {
         if let Some(replacement) = self.cluster.run(path).cloned() {
             self.take_off(path, &replacement);
         }
+        self.cancel_booked_start(path, name);
         self.stop_waiting(path);
         self.release_reservation(path);
         let dependency_stage = if self.cluster.dependencies(path).is_empty() {

@@ -76,6 +76,17 @@ impl Transition<'_> {
         }
     }
 
+    /// Gives back the start that a child has booked on its returning node, because its copy still runs there.
+    pub fn cancel_booked_start(&mut self, path: &Path, node: &NodeName) {
+        let reservation = self.cluster.process(path).and_then(|process| process.reservation.as_ref());
+        if reservation.is_some_and(|reservation| reservation.node == *node) {
+            self.set_booked_until(
+                node,
+                self.cluster.nodes[node].booked_until.saturating_sub(StartPace::USUAL.interval),
+            );
+        }
+    }
+
     /// Books the start of a lost child on a node, and returns its earliest time.
     fn book_start(&mut self, node: &NodeName) -> Duration {
         let turn = self.next_turn(node);
