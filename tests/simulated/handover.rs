@@ -30,3 +30,9 @@ fn a_node_that_cannot_extend_its_lease_keeps_its_program() {
     assert_in_order(&trace, &["the handover is cancelled", "all is well"]);
     assert!(!trace.contains("replaces its program"), "{trace}");
 }
+
+#[test]
+fn a_container_that_restarts_during_its_handover_must_wait_for_the_long_lease() {
+    let trace = simulate("--seeds 2 --seconds 14 --faults 0+1:handover:n4:65000 1500+100:power:n4");
+    assert_in_order(&trace, &["n4: the node replaces", "silent beyond its lease", "all is well"]);
+}

@@ -148,7 +148,7 @@ impl Availability {
                 violate("only faults interrupt a child", details);
             }
         }
-        let bursts = books.largest_message / BURST_BYTES;
+        let bursts = books.large_under_way.values().max().unwrap_or(&0) / BURST_BYTES;
         self.sending_ms = self.sending_ms.max(bursts * machines[self.leader].condition.starved_ms);
         let limit = scaled(PROGRESS_MS) + self.sending_ms;
         if applied > self.progress.0 || !can_write || !is_sending || was_hit {

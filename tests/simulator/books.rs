@@ -8,8 +8,8 @@ use pando_protocol::ids::{Incarnation, SessionId};
 pub struct Books {
     /// How many messages clients have tried to send.
     pub offered: u64,
-    /// The bytes of the largest of them.
-    pub largest_message: u64,
+    /// The size in bytes of each large message that is neither acknowledged nor handled yet, by its name.
+    pub large_under_way: BTreeMap<String, u64>,
     /// The names of the messages that the cluster has acknowledged.
     pub acknowledged: BTreeSet<String>,
     /// The names of the messages that were sent with a key.

@@ -138,13 +138,16 @@ impl Clients {
         self.process.run(1);
         self.tasks.retain(|task| !task.is_finished());
         books.acknowledged.extend(self.acknowledged.1.try_iter());
+        books.large_under_way.retain(|name, _| !books.acknowledged.contains(name) && !books.handled.contains(name));
     }
 
     /// Sends one message. Its name begins with `kind`, which tells the worker what to do.
     pub fn send(&mut self, kind: &str, bytes: usize, books: &mut Books) {
         books.offered += 1;
-        books.largest_message = books.largest_message.max(bytes as u64);
         let (name, acknowledged) = (format!("{kind}-{}", books.offered), self.acknowledged.0.clone());
+        if kind == "large" {
+            books.large_under_way.insert(name.clone(), bytes as u64);
+        }
         let mut message = NewMessage::of(format!("{name} {}", "x".repeat(bytes)).into_bytes());
         // Of every eight messages, three in a row get the same one of two keys.
         if books.has_keys && books.offered % 8 < 3 {

@@ -13,6 +13,8 @@ use pando_supervision::cluster::Node;
 
 use crate::availability::Availability;
 use crate::clients::CRASHER;
+use crate::guard::Guard;
+use crate::host::is_container;
 use crate::machine::Machine;
 use crate::parts::{CRON_EVERY_MS, CRON_JOB, EVERY_NODE, KEPT, PATIENCE_MS, PATIENT, Part, WEB};
 use crate::requests::commits_quickly;
@@ -71,13 +73,14 @@ impl Starts {
         let healthy = Vec::from_iter((0..machines.len()).filter(|index| is_healthy(*index)));
         self.check_cron_run(machines, &nodes, cluster, healthy.first().copied());
         let has_new_leader = std::mem::replace(&mut self.term, availability.term) != availability.term;
-        // The cluster waits for a node that has the lease of a handover.
+        // The cluster waits for a node that has the lease of a handover. That holds for a restarted container too,
+        // because it cannot prove that its old session has ended.
         let is_awaited = |(index, node): (usize, &Option<&Node>)| {
             let is_well = availability.is_served(index, now()) && !machines[index].is_handing_over();
+            let held = machines[index].guard.as_ref().and_then(Guard::lease_left).map(|(id, _)| id);
+            let is_in_use = |node: &Node, id| is_well && node.current == id && (held == id || !is_container(index));
             node.is_some_and(|node| {
-                node.sessions
-                    .iter()
-                    .any(|(id, session)| session.lease >= HANDOVER_LEASE && !(is_well && node.current == Some(*id)))
+                node.sessions.iter().any(|(id, session)| session.lease >= HANDOVER_LEASE && !is_in_use(node, Some(*id)))
             })
         };
         if has_new_leader
