@@ -115,6 +115,9 @@ async fn only_an_admin_reads_the_log_of_a_task() {
     let as_admin = async || said(&cluster.cli(&["logs", task.as_str()])).1;
     wait_until("the line", SOON, as_admin, |text| text.contains("42-secret")).await;
     let viewer = cluster.issue("vera", pando_protocol::role::Role::Viewer);
+    cluster.bring_up("name = 't'\nchildren = [{ id = 'c', command = ['sh', '-c', 'echo public; sleep 1000'] }]").await;
+    let as_viewer = async || said(&cluster.cli(&["logs", "/t/c", "--identity", viewer.to_str().unwrap()])).1;
+    wait_until("the line of an ordinary child", SOON, as_viewer, |text| text.contains("public")).await;
     for path in [task.parent().unwrap(), task] {
         let (_, text) = said(&cluster.cli(&["logs", path.as_str(), "--identity", viewer.to_str().unwrap()]));
         assert!(!text.contains("42-secret"), "{text}");

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io::Read;
 use std::time::Duration;
 
 use pando_protocol::ids::SessionId;
@@ -93,6 +94,24 @@ fn large_replies_cross_thin_links() {
         for _ in 0..3 {
             assert_eq!(cluster.done(&["ask", "/w/echo", "--file", "payload"]).trim().len(), MIB);
         }
+        assert_survived(&cluster, &before).await;
+    });
+}
+
+#[test]
+#[ignore = "needs a quiet machine; `.ci/long` runs it"]
+fn a_package_crosses_thin_links_and_costs_no_child() {
+    network::in_own_network(async {
+        let cluster = with_children(Options { timers: Timers::Shipped, ..network::lay(3, 1) }).await;
+        let nodes = cluster.others("");
+        let before = survivors(&cluster, &nodes).await;
+        nodes.iter().for_each(|node| network::limit(node, 10, 200));
+        let mut content = vec![0; 8 * MIB];
+        fs::File::open("/dev/urandom").unwrap().read_exact(&mut content).unwrap();
+        fs::write(cluster.folder().join("large"), content).unwrap();
+        let child = "id = 'c'\ncount = 'every_node'\ncommand = ['sleep', '1000']\nfiles = ['large']";
+        fs::write(cluster.folder().join("p.toml"), format!("name = 'p'\n[[children]]\n{child}")).unwrap();
+        cluster.done(&["apply", "p.toml", "--wait"]);
         assert_survived(&cluster, &before).await;
     });
 }

@@ -143,6 +143,19 @@ fn a_pool_of_one_with_a_spare_worker_is_updated_and_drained_without_a_gap() {
 }
 
 #[test]
+fn no_spare_worker_outlives_a_pool_that_shrinks_during_its_update() {
+    for (seconds, count) in [(5, 1), (30, 1), (30, 2), (60, 1)] {
+        let mut world = cluster(&["n1", "n2"], &web("a", 3, "update.extra = 1"));
+        world.change(Change::Apply(web("b", 3, "update.extra = 1"))).unwrap();
+        fewest_serving(&mut world, seconds);
+        assert!(world.node_of("/t/web/3").is_some(), "after {seconds} s");
+        world.change(Change::Scale { pool: path("/t/web"), count }).unwrap();
+        fewest_serving(&mut world, 120);
+        assert_eq!((serving(&world).len(), is_whole(&world)), (count as usize, true), "after {seconds} s");
+    }
+}
+
+#[test]
 fn a_version_that_never_becomes_ready_stops_no_worker_if_a_spare_one_tries_it() {
     for keys in ["update.extra = 1", "update = { extra = 1, otherwise = 'revert' }"] {
         let mut world = cluster(&["n1", "n2"], &web("a", 1, keys));
