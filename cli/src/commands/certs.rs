@@ -44,7 +44,7 @@ pub struct CertsCommand {
     /// Make a certificate for an operator, who can restart, scale, drain and redrive, but not apply specs; repeatable
     #[arg(long = "operator", value_name = "NAME[=DIR]", value_parser = holder)]
     operators: Vec<Holder>,
-    /// Make a certificate for a viewer, who can read everything but change nothing; repeatable
+    /// Make a certificate for a viewer, who can look at the cluster but change nothing; repeatable
     #[arg(long = "viewer", value_name = "NAME[=DIR]", value_parser = holder)]
     viewers: Vec<Holder>,
     /// Make a certificate for a producer, which can only send messages and ask for replies; repeatable

@@ -31,7 +31,7 @@ struct LeftoverParams {
     /// If this removes a mailbox, keep its messages as dead letters.
     #[serde(default)]
     dead_letter: bool,
-    /// If this removes a mailbox, delete its messages and dead letters.
+    /// If this removes a mailbox, delete its messages, dead letters and state.
     #[serde(default)]
     purge: bool,
 }
