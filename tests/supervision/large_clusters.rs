@@ -89,15 +89,21 @@ fn lost_nodes_do_not_share_one_rate() {
     assert!(fleet::return_all(load) < ms(3_000));
 }
 
-#[test]
-fn a_node_that_returns_without_its_copies_starts_them_at_the_limited_rate() {
-    let load = &mut fleet::running(1, 0);
+/// A cluster whose only node has lost its lease, with 200 workers that may still run there.
+fn cut_off_with_copies() -> Load {
+    let mut load = fleet::running(1, 0);
     load.apply(written("name = 't'", &[("p", "count = 200\non_disconnect = 'continue'")]));
-    fleet::place_all(load);
+    fleet::place_all(&mut load);
     for index in 0..200 {
         load.step(load.ready(&format!("/t/p/{index}")));
     }
-    fleet::lose_all(load);
+    fleet::lose_all(&mut load);
+    load
+}
+
+#[test]
+fn a_node_that_returns_without_its_copies_starts_them_at_the_limited_rate() {
+    let load = &mut cut_off_with_copies();
     load.advance(ms(300_000));
     fleet::join(load, "n1");
     load.advance(ms(1_000));
@@ -107,7 +113,7 @@ fn a_node_that_returns_without_its_copies_starts_them_at_the_limited_rate() {
 
 #[test]
 fn copies_that_outlive_an_outage_do_not_delay_other_starts_on_their_node() {
-    let load = &mut cut_off_with("name = 't'", "'continue'");
+    let load = &mut cut_off_with_copies();
     let copies = load.cluster.members.keys().filter_map(|path| Some((path.clone(), load.cluster.copy_of(path)?)));
     let runs = Vec::from_iter(copies.map(|(path, copy)| Ending { path, incarnation: copy.incarnation, stop: None }));
     fleet::join(load, "n1");
@@ -116,5 +122,6 @@ fn copies_that_outlive_an_outage_do_not_delay_other_starts_on_their_node() {
     let observation = Observation::Kept { sessions: Vec::new(), runs };
     load.step(Command::Observe { node: node.clone(), session: returned.current.unwrap(), number: 1, observation });
     assert_eq!(load.running().count(), 200);
-    assert!(load.cluster.nodes[&node].booked_until <= load.cluster.head.now);
+    // Only the 50 starts remain that were ordered before the report.
+    assert_eq!(load.cluster.nodes[&node].booked_until, load.cluster.head.now + ms(1_000));
 }
