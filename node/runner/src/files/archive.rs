@@ -39,8 +39,7 @@ const MAX_TARGET: u64 = 4_096;
 /// The most memory for decompressing xz, in KiB. `xz -9` needs half of it. An archive that needs more is refused.
 const MAX_XZ_MEMORY: u32 = 130 << 10;
 /// The most bytes in the headers of one tar entry, which the library keeps in memory. An archive with more is refused.
-/// A sparse file of [`MAX_BYTES`] needs 25 MiB if every other block of 4 KiB is a hole.
-const MAX_HEADERS: u64 = 32 << 20;
+const MAX_HEADERS: u64 = 4 << 20;
 /// The size of a block in a tar archive.
 const BLOCK: u64 = 512;
 /// GNU tar fills an archive with zeros to a multiple of this size.
