@@ -2,13 +2,15 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
 use std::process::Command;
 
+use pando_node_guard::procfs;
 use pando_protocol::message::Change;
 use pando_tests::cluster::{Cluster, Options, SOON};
 use pando_tests::wait::wait_until;
 use pando_tests::{beats, needs};
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::exec::{exec, start, use_terminal};
 use super::health_checks::shows;
@@ -187,19 +189,47 @@ async fn a_killed_container_leaves_no_record() {
         return;
     }
     let cluster = one_node().await;
-    prepare(&cluster, "exec sleep 999", "shutdown = 'brutal_kill'");
+    // As process 1, this ignores the stop signal.
+    prepare(&cluster, "exec sleep 999", "shutdown = '100ms'");
     pando(&cluster, "apply t.toml --wait").with_code(0);
+    let traces = record_and_cgroups(&cluster);
+    pando(&cluster, "stop t/a").with_code(0);
+    shows(&cluster, "events", "/t/a ended").await;
+    assert_eq!(traces.iter().find(|path| path.exists()), None);
+}
+
+/// The guard also kills a reaper that is slow to carry out a brutal kill.
+#[tokio::test]
+async fn a_later_start_removes_the_record_of_a_container_whose_reaper_was_killed() {
+    if !can_run() {
+        return;
+    }
+    let cluster = one_node().await;
+    prepare(&cluster, "exec sleep 999", "shutdown = '100ms'");
+    pando(&cluster, "apply t.toml --wait").with_code(0);
+    let (traces, before) = (record_and_cgroups(&cluster), cluster.row("/t/a").await);
+    let parent = |pid: &Pid| procfs::parse_pid(&procfs::status(*pid, "PPid:")?);
+    let mut ancestors = std::iter::successors(Pid::from_raw(before.pid.unwrap() as i32), parent);
+    let reaper = ancestors.find(|pid| procfs::status(*pid, "Name:").as_deref() == Some("pando-reaper")).unwrap();
+    kill_process(reaper, Signal::KILL).unwrap();
+    cluster.runs_anew("/t/a", &before).await;
+    let left_after_restart = async || {
+        pando(&cluster, "restart t/a --wait").with_code(0);
+        traces.iter().find(|path| path.exists()).cloned()
+    };
+    wait_until("the removal", SOON, left_after_restart, Option::is_none).await;
+}
+
+/// What runc has created for the only container of this cluster.
+fn record_and_cgroups(cluster: &Cluster) -> Vec<PathBuf> {
     let folder = cluster.folder().to_str().unwrap();
     let mut records = fs::read_dir("/run/pando-runc").unwrap().map(|entry| entry.unwrap().path());
     let record = records
         .find(|one| fs::read_to_string(one.join("state.json")).is_ok_and(|state| state.contains(folder)))
         .unwrap();
     let state: serde_json::Value = serde_json::from_slice(&fs::read(record.join("state.json")).unwrap()).unwrap();
-    pando(&cluster, "stop t/a").with_code(0);
-    shows(&cluster, "events", "/t/a ended").await;
     let cgroups = state["cgroup_paths"].as_object().unwrap().values().map(|path| path.as_str().unwrap().into());
-    let left = Vec::from_iter([record].into_iter().chain(cgroups).filter(|path| path.exists()));
-    assert!(left.is_empty(), "{left:?}");
+    [record].into_iter().chain(cgroups).collect()
 }
 
 #[tokio::test]
