@@ -44,6 +44,16 @@ impl Requests {
         self.healthy_since.fill(now());
     }
 
+    /// Notes that the link of a voter has flapped. That excuses only the nodes whose requests may pass through it.
+    pub fn note_flap_of_voter(&mut self, machines: &[Machine], leader: usize) {
+        for (index, since) in self.healthy_since.iter_mut().enumerate() {
+            let is_direct = machines[index].votes() && shared().network.connects(index, leader);
+            if !is_direct {
+                *since = now();
+            }
+        }
+    }
+
     /// Sends the next request, if it is due.
     pub fn send(&mut self, clients: &mut Clients, books: &mut Books) {
         if now().is_multiple_of(SEND_EVERY_MS) {

@@ -108,7 +108,7 @@ fn the_log_covers_the_lease(machine: &Machine, cluster: &Cluster) {
         violate("the log covers each lease", format!("{} counts on {left:?} of a lease of {lease} ms", machine.name()));
     }
     let mut shared = shared();
-    // The lease of a handover excuses only its own node, which the other checks know.
+    // The lease of a handover lengthens no limit. The other checks allow for it only while the cluster waits for it.
     if session.lease != HANDOVER_LEASE {
         shared.extra_lease_ms = shared.extra_lease_ms.max(lease - configured);
     }

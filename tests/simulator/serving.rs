@@ -1,12 +1,13 @@
 //! Checks that Pando does not stop the only serving copy of a child with `on_disconnect = "continue"`.
 //!
-//! A copy may be stopped if a replacement has been ready, if its node is drained or shuts down, or if the node of a
-//! replacement that had started has lost its lease too. The cluster remembers only one copy of a child.
+//! A copy may be stopped if a replacement has been ready, or if its node is drained or shuts down. The cluster remembers
+//! only one copy of a child. So a copy that it never saw ready may also be stopped if a replacement is cut off too.
 
 use std::collections::BTreeMap;
 
 use pando_protocol::ids::Incarnation;
 use pando_supervision::Cluster;
+use pando_supervision::cluster::Stage;
 
 use crate::availability::Availability;
 use crate::children::Child;
@@ -20,8 +21,11 @@ pub struct Serving(BTreeMap<(String, Incarnation), Process>);
 #[derive(Default)]
 struct Process {
     serves: bool,
-    /// Whether it has served, or its node may have lost a lease while it ran.
-    supersedes_older: bool,
+    has_served: bool,
+    /// Whether the cluster has seen it ready.
+    was_reported: bool,
+    /// Whether its node may have lost a lease while it ran.
+    may_be_cut_off: bool,
 }
 
 impl Serving {
@@ -31,7 +35,9 @@ impl Serving {
             for child in copies_on(machine) {
                 let process = self.0.entry((child.path.clone(), child.incarnation)).or_default();
                 let served = std::mem::replace(&mut process.serves, child.serves(now));
-                process.supersedes_older |= process.serves || availability.may_have_lost_lease(index);
+                process.has_served |= process.serves;
+                process.was_reported = process.was_reported || is_reported(child, cluster);
+                process.may_be_cut_off |= availability.may_have_lost_lease(index);
                 let is_stopped = served && !process.serves && machine.is_active();
                 if is_stopped && !self.is_replaced(child, machines) && !is_planned(child, machine, cluster) {
                     let details = format!("{} is stopped on n{} before a replacement is ready", child.path, index + 1);
@@ -44,13 +50,20 @@ impl Serving {
     fn is_replaced(&self, child: &Child, machines: &[Machine]) -> bool {
         let mut known = self.0.iter().filter(|((path, _), _)| *path == child.path);
         let mut running = machines.iter().flat_map(copies_on);
-        known.any(|((_, incarnation), process)| *incarnation > child.incarnation && process.supersedes_older)
+        let was_reported = self.0[&(child.path.clone(), child.incarnation)].was_reported;
+        let supersedes = |newer: &Process| newer.has_served || (newer.may_be_cut_off && !was_reported);
+        known.any(|((_, incarnation), process)| *incarnation > child.incarnation && supersedes(process))
             || running.any(|other| other.path == child.path && other.serves(now()))
     }
 }
 
 fn copies_on(machine: &Machine) -> impl Iterator<Item = &Child> {
     machine.children().filter(|child| child.continues())
+}
+
+fn is_reported(child: &Child, cluster: &Cluster) -> bool {
+    let run = cluster.run(&child.path.parse().expect("a path"));
+    run.is_some_and(|run| run.incarnation == child.incarnation && matches!(run.stage, Stage::Ready { .. }))
 }
 
 /// Whether the child's node is drained, or the rules have asked this incarnation to stop.

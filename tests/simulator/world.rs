@@ -130,8 +130,12 @@ impl World {
         let flaps = |(end, fault, _): &(u64, Fault, usize)| {
             fault.kind == FaultKind::Flap && (now() + fault.lasts - end).is_multiple_of(fault.value)
         };
-        if self.active.iter().any(flaps) {
-            self.apply_conditions();
+        let flapping = Vec::from_iter(self.active.iter().filter(|one| flaps(one)).map(|(_, _, index)| *index));
+        if !flapping.is_empty() {
+            self.derive_conditions();
+        }
+        if flapping.iter().any(|index| self.machines[*index].votes()) {
+            self.requests.note_flap_of_voter(&self.machines, self.availability.leader);
         }
         {
             let mut shared = shared();
@@ -213,10 +217,15 @@ impl World {
         self.apply_conditions();
     }
 
-    /// Derives the state of machines, disks and links from the faults in effect.
+    /// Puts the start or the end of a fault into effect.
     fn apply_conditions(&mut self) {
-        self.availability.note_change();
         self.requests.note_change();
+        self.derive_conditions();
+    }
+
+    /// Derives the state of machines, disks and links from the faults in effect.
+    fn derive_conditions(&mut self) {
+        self.availability.note_change();
         let (mut shared, nodes) = (shared(), self.machines.len());
         let healthy =
             |machine: &Machine| PlayedDisk { sync_ms: machine.hardware.sync_ms, is_frozen: false, is_full: false };
