@@ -92,7 +92,7 @@ class Terminal:
         """What explains a failure: the state of the cluster, the last output of its children, and the ports and the disk."""
         return self.run(
             "timeout 10 pando status; timeout 10 pando events | tail -n 40;"
-            "for tree in $(timeout 10 pando tree | grep -o '^/[^ ]*'); do timeout 3 pando logs $tree --tail 20; done;"
+            "for tree in $(timeout 10 pando tree | grep -o '^/[^ ]*' | head -n 15); do timeout 3 pando logs $tree --tail 20; done;"
             "ss -ltnp; df -h .; true"
         )
 

@@ -36,7 +36,9 @@ pub async fn run(arguments: Arguments) -> Result<()> {
         let already = format!("{node} already runs {}", status.running);
         return match &status.stage {
             HandoverStage::Busy(_) => await_outcome(node, ask).await,
-            HandoverStage::Failed(why) => bail!("{already}, but its last handover has failed: {why}"),
+            HandoverStage::Failed(why) => {
+                bail!("{already}, but its last handover has failed: {why}; a restart or a new build clears this")
+            }
             HandoverStage::Idle | HandoverStage::Done { .. } => {
                 Ok(writeln!(io::stdout(), "{already}; new settings need a restart")?)
             }
