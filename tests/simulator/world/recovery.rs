@@ -35,7 +35,8 @@ impl World {
         // The workers of a pool may have to start one after the other.
         let starts = self.setup.web_start_ms * WEB_WORKERS as u64;
         let patience = if self.setup.has(Part::Patient) { scaled(PATIENCE_MS) } else { 0 };
-        let mut deadline = now() + with_lease(RECOVERY_MS) + starts + patience;
+        let crashing = self.time_to_spend_budget().filter(|_| phase == Phase::Recovering).unwrap_or(0);
+        let mut deadline = now() + with_lease(RECOVERY_MS) + crashing.max(starts + patience);
         let began = now();
         while shared().violation.is_none() {
             let Some(missing) = self.what_is_missing(phase) else {
@@ -52,6 +53,14 @@ impl World {
             }
             (0..20).for_each(|_| self.step(false));
         }
+    }
+
+    /// How long the remaining runs of the crashing child take. After a long outage, most of them are left.
+    fn time_to_spend_budget(&self) -> Option<u64> {
+        let (_, cluster) = self.safety.newest()?;
+        let crasher = cluster.process(&"/budget/crasher".parse().expect("a path"))?;
+        let run_ms: u64 = crasher.spec.command.args[0].parse().expect("a number");
+        Some(run_ms * u64::from((MAX_RESTARTS + 1).saturating_sub(self.books.crashes)))
     }
 
     /// When the last message that was lost in a trial may be tried again, if any waits for that.
@@ -136,7 +145,7 @@ impl World {
         } else if phase != Phase::Recovering {
             None
         } else if crashes <= MAX_RESTARTS {
-            Some(format!("a budget of {MAX_RESTARTS} ended after {crashes} crashes"))
+            Some(format!("a child with a budget of {MAX_RESTARTS} has crashed only {crashes} times"))
         } else {
             let ending = self.unbroken_machines().flat_map(Machine::children).find(|child| !child.serves(now()));
             ending.map(|child| format!("{} still runs", child.path))
