@@ -13,7 +13,7 @@ pub enum Role {
     Viewer,
     /// A program that feeds mailboxes.
     Producer,
-    /// A person who may read everything, and may start, stop and move children, but may not apply specs.
+    /// A person who may look at the cluster, and may start, stop and move children, but may not apply specs.
     Operator,
 }
 
@@ -40,12 +40,12 @@ impl Role {
         Self::KNOWN.iter().copied().find(|role| role.as_str() == word)
     }
 
-    /// Describes the permissions of the role for an error text, such as "read everything and change nothing".
+    /// Describes the permissions of the role for an error text, such as "look at the cluster and change nothing".
     pub fn permission(self) -> &'static str {
         match self {
             Self::Node => "do everything that a node has to do",
             Self::Admin => "do everything",
-            Self::Viewer => "read everything and change nothing",
+            Self::Viewer => "look at the cluster and change nothing",
             Self::Producer => "only put messages into mailboxes and ask for replies",
             Self::Operator => "read, restart, scale, drain and redrive, but not apply specs or delete anything",
         }
