@@ -81,6 +81,11 @@ impl Failure {
         self.error.as_ref()?.downcast_ref()
     }
 
+    /// Whether the cluster has answered that a path or a tree does not exist.
+    pub fn is_gone(&self) -> bool {
+        matches!(self.rejection(), Some(Rejection::NoSuchPath { .. } | Rejection::NoSuchTree(_)))
+    }
+
     /// Adds a description of the attempted action to the error.
     pub fn context(mut self, context: impl Display + Send + Sync + 'static) -> Self {
         self.error = self.error.map(|error| error.context(context));

@@ -25,21 +25,31 @@ pub fn render(moves: &[Move]) -> String {
 pub async fn make(connection: &Connection, moves: &[Move], limit: WaitLimit) -> Result<usize, Failure> {
     let mut count = 0;
     for together in moves.chunk_by(|one, other| unit(&one.path) == unit(&other.path)) {
-        let at = unit(&together[0].path);
-        connection.change(Change::Planned(PlannedChange::Move(together.to_vec()))).await?;
-        output::emit(&render(together))?;
-        waiting::until_whole(connection, &at, Instant::now(), limit).await?;
-        let rows = connection.tree(Some(at), Freshness::Linearizable).await?.value;
-        let nodes: BTreeMap<&Path, _> = rows.iter().map(|row| (&row.path, row.node.as_ref())).collect();
-        for Move { path, from, to } in together {
-            if nodes.get(path) == Some(&Some(from)) {
-                stderr::eprint_message(format_args!(
-                    "pando: warning: {path} stays on {from}, because {to} could not take it or get its files: see \
+        match waiting::unless_gone(make_together(connection, together, limit).await)? {
+            Some(made) => count += made,
+            None => output::emit(&format!("{} no longer exists\n", unit(&together[0].path)))?,
+        }
+    }
+    Ok(count)
+}
+
+/// Makes the moves of one pool or single child.
+async fn make_together(connection: &Connection, together: &[Move], limit: WaitLimit) -> Result<usize, Failure> {
+    let at = unit(&together[0].path);
+    connection.change(Change::Planned(PlannedChange::Move(together.to_vec()))).await?;
+    output::emit(&render(together))?;
+    waiting::until_whole(connection, &at, Instant::now(), limit).await?;
+    let rows = connection.tree(Some(at), Freshness::Linearizable).await?.value;
+    let nodes: BTreeMap<&Path, _> = rows.iter().map(|row| (&row.path, row.node.as_ref())).collect();
+    let mut count = 0;
+    for Move { path, from, to } in together {
+        if nodes.get(path) == Some(&Some(from)) {
+            stderr::eprint_message(format_args!(
+                "pando: warning: {path} stays on {from}, because {to} could not take it or get its files: see \
                      `pando explain {path}`"
-                ));
-            } else {
-                count += 1;
-            }
+            ));
+        } else {
+            count += 1;
         }
     }
     Ok(count)

@@ -134,6 +134,15 @@ async fn follow(
     .await
 }
 
+/// Gives `None` if a path that the command has found by itself no longer exists. A task can end at any time, and
+/// somebody can delete a tree.
+pub fn unless_gone<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> {
+    match result {
+        Err(failure) if failure.is_gone() => Ok(None),
+        result => result.map(Some),
+    }
+}
+
 /// The value of `--timeout`. Without one, the time does not count in which an update is in progress, or which
 /// the spec grants its children to get ready. It also begins again with each worker that gets its turn.
 #[derive(Debug, Clone, Copy)]

@@ -6,7 +6,7 @@ use std::io::Read;
 use std::net::TcpStream;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use pando_tests::cluster::{Cluster, Options, SOON, free_socket, sleepers, state_
 use pando_tests::wait::wait_until;
 use pando_tests::{needs, programs};
 
-use super::pando;
+use super::{Ran, pando};
 
 /// The place of the program that the nodes start.
 struct Installation(tempfile::TempDir);
@@ -242,6 +242,7 @@ async fn a_program_that_cannot_take_over_never_leaves_children_without_a_node() 
     let reload = reload_of(&mut cluster, "n2").output().unwrap();
     assert!(String::from_utf8_lossy(&reload.stderr).contains("its last handover has failed"), "{reload:?}");
     assert!(!reload.status.success());
+    assert!(pando(&cluster, "node upgrade n2").with_code(0).stderr.contains("the last handover of n2 has failed"));
     assert_eq!(pids(&cluster).await, before);
 
     installation.install_script(r#"[ "$1" = check ] && exec $NEW "$@"; exit 1"#);
@@ -264,4 +265,87 @@ async fn a_stop_signal_between_the_programs_stops_the_children_in_order() {
     cluster.cli(&["node", "upgrade", "n2", "--timeout", "3s"]);
     assert!(cluster.node("n2").ended(SOON).success());
     assert!(cluster.node_rows().await.iter().all(|row| row.losses == 0));
+}
+
+/// Asks a mailbox once, prints the answer of its node, and stays.
+const ASKER: &str = r#"
+import json, os, socket, time
+node = socket.socket(socket.AF_UNIX)
+node.connect(os.environ["PANDO_NODE_SOCKET"].replace("@", "\0"))
+node.sendall(json.dumps({"op": "hello", "secret": os.environ["PANDO_NODE_SECRET"]}).encode() + b"\n")
+node.sendall(b'{"op": "ask", "ref": 1, "to": "/t/mail", "timeout_ms": 60000, "message": {"payload": "x"}}\n')
+print(node.makefile().readline(), flush=True)
+time.sleep(1000)
+"#;
+
+#[tokio::test]
+async fn a_handover_ends_an_open_ask_and_an_attached_task_with_an_error() {
+    if !needs::programs(&["python3"]) {
+        return;
+    }
+    let (installation, cluster) = Installation::with_cluster(1, 0).await;
+    // The handler always fails, so the message waits for its retries.
+    let pando_program = programs::folder().join("pando");
+    let mail = format!("id = 'mail'\nmailbox = {{}}\ncommand = ['{}', 'work', '--', 'false']", pando_program.display());
+    let asker = format!("id = 'asker'\nsends_to = ['/t/mail']\ncommand = ['python3', '-c', '''{ASKER}''']");
+    cluster.bring_up(&format!("edition = 2\nname = 't'\n[[children]]\n{mail}\n[[children]]\n{asker}")).await;
+    let waiting = async || cluster.done(&["mailbox", "ls", "/t/mail"]);
+    wait_until("the open ask", SOON, waiting, |said| said.contains("in a delay")).await;
+    let before = pids(&cluster).await;
+    let mut run = cluster.cli_command(&["run", "--", "sh", "-c", "echo; exec sleep 1000"]);
+    let mut run = run.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    run.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+
+    installation.install(&new_program());
+    cluster.done(&["node", "upgrade", "n1"]);
+
+    wait_until("the end of the task", SOON, async || run.try_wait().unwrap(), Option::is_some).await;
+    let ran = Ran::of(&run.wait_with_output().unwrap());
+    assert!(ran.code != Some(0) && ran.stderr.contains("upgraded"), "{ran:#?}");
+    wait_until("the answer", SOON, async || cluster.done(&["logs", "/t/asker"]), |log| log.contains("may or may not"))
+        .await;
+    assert_eq!(pids(&cluster).await["/t/asker"], before["/t/asker"]);
+}
+
+#[tokio::test]
+async fn a_node_keeps_its_program_if_the_next_one_could_not_read_the_https_certificate() {
+    if !needs::programs(&["openssl"]) {
+        return;
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let request = "req -x509 -newkey ed25519 -nodes -subj /CN=localhost -keyout key.pem -out cert.pem";
+    assert!(Command::new("openssl").args(request.split(' ')).current_dir(&folder).output().unwrap().status.success());
+    let file = |kind: &str| format!("--https-{kind}={}/{kind}.pem", folder.path().display());
+    let flags = vec![format!("--https={}", free_socket()), file("cert"), file("key")];
+    let (installation, cluster) = Installation::with_options(Options { voters: 1, flags, ..Options::default() }).await;
+    cluster.bring_up(&sleepers("name = 't'", &["a"])).await;
+    let before = pids(&cluster).await;
+
+    installation.install(&new_program());
+    fs::remove_file(folder.path().join("cert.pem")).unwrap();
+    let ran = pando(&cluster, "node upgrade n1").with_code(4);
+    assert!(ran.stderr.contains("n1 keeps running") && ran.stderr.contains("cert.pem"), "{ran:#?}");
+    assert_eq!(pids(&cluster).await, before);
+}
+
+#[tokio::test]
+async fn an_upgrade_goes_on_if_a_pool_is_deleted_while_its_workers_move() {
+    let (installation, cluster) = Installation::with_cluster(1, 1).await;
+    installation.install(&new_program());
+    let command = format!("command = ['{}', 'work', '--', 'cat']", programs::folder().join("pando").display());
+    // The first worker that moves holds up the second one.
+    let pool =
+        format!("id = 'mail'\ncount = 4\nmailbox = {{}}\nupdate.healthy_for = '10m'\nupdate.within = '1h'\n{command}");
+    for words in [&["node", "upgrade", "n2"][..], &["node", "upgrade", "n2", "--restart"]] {
+        cluster.bring_up(&format!("name = 't'\n[[children]]\n{pool}")).await;
+        let mut upgrade = cluster.cli_command(words).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let on_n1 = async || {
+            let rows = cluster.tree().await;
+            rows.iter().filter(|row| row.node.as_ref().is_some_and(|node| node.as_str() == "n1")).count()
+        };
+        wait_until("the first move", SOON, on_n1, |count| *count == 3).await;
+        cluster.done(&["delete", "t", "--purge", "--wait"]);
+        wait_until("the upgrade", SOON, async || upgrade.try_wait().unwrap(), Option::is_some).await;
+        assert!(Ran::of(&upgrade.wait_with_output().unwrap()).with_code(0).stdout.contains("/t no longer exists"));
+    }
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 use clap::Args;
 use pando_protocol::ids::{Path, TreeName};
 use pando_protocol::message::{Change, Freshness};
-use pando_protocol::rejection::Rejection;
 use tokio::time::Instant;
 
 use crate::connection::{Connection, unconfirmed, with};
@@ -59,7 +58,7 @@ pub(super) async fn until_gone(
     waiting::until(&format!("{root} to be gone"), begun, limit, async || {
         let read = match connection.tree(Some(root.clone()), Freshness::Linearizable).await {
             Ok(read) => read,
-            Err(failure) if is_gone_error(&failure) => return Ok(WaitProgress::There(())),
+            Err(failure) if failure.is_gone() => return Ok(WaitProgress::There(())),
             Err(failure) => return Err(failure),
         };
         if !read.view.confirmed {
@@ -74,8 +73,4 @@ pub(super) async fn until_gone(
         Ok(WaitProgress::NotYet(format!("{} still stopping: {first}", running.len())))
     })
     .await
-}
-
-pub(super) fn is_gone_error(failure: &Failure) -> bool {
-    matches!(failure.rejection(), Some(Rejection::NoSuchPath { .. } | Rejection::NoSuchTree(_)))
 }

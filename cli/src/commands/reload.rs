@@ -9,7 +9,6 @@ use pando_protocol::message::Freshness;
 use pando_protocol::view::{Kind, TreeRow};
 use tokio::time::{Instant, sleep};
 
-use super::delete::is_gone_error;
 use crate::connection::{Connection, with};
 use crate::context::Target;
 use crate::exit::Failure;
@@ -50,7 +49,7 @@ impl ReloadCommand {
             for row in running {
                 match self.reload(connection, row).await {
                     // The children of a template come and go all the time.
-                    Err(failure) if has_named_children && is_gone_error(&failure) => {
+                    Err(failure) if has_named_children && failure.is_gone() => {
                         output::emit(&format!("{} is gone and needs no reload\n", row.path))?;
                     }
                     reloaded => reloaded?,
@@ -80,7 +79,7 @@ impl ReloadCommand {
         loop {
             sleep(POLL).await;
             let row = match connection.tree(Some(path.clone()), Freshness::Linearizable).await {
-                Err(failure) if is_gone_error(&failure) => None,
+                Err(failure) if failure.is_gone() => None,
                 read => read?.value.pop(),
             };
             let Some(row) = row.filter(|row| row.incarnation.is_some_and(|run| run.0 == sent.incarnation)) else {

@@ -12,7 +12,6 @@ use pando_protocol::sentences::NORMAL_END;
 use pando_protocol::view::EventRow;
 use tokio::time::{Instant, sleep};
 
-use super::delete::is_gone_error;
 use crate::connection::{Connection, with};
 use crate::context::Target;
 use crate::exit::Failure;
@@ -56,7 +55,7 @@ impl SpawnCommand {
             let changed = connection.change(change).await?;
             output::emit(&differences::render(&changed.differences, &same, output::wants_colour()))?;
             match waiting::until_whole(connection, &child, begun, WaitLimit(Some(self.timeout))).await {
-                Err(failure) if is_gone_error(&failure) => report_end(connection, &child, before).await,
+                Err(failure) if failure.is_gone() => report_end(connection, &child, before).await,
                 settled => output::emit(&waiting::whole(&child, &settled?)),
             }
         })

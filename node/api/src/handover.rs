@@ -10,7 +10,7 @@ use pando_protocol::added::HANDOVER;
 use pando_protocol::deploy::{MoveGoal, PlannedChange};
 use pando_protocol::handover::{HandoverStatus, HandoverStep};
 use pando_protocol::ids::{NodeName, Path};
-use pando_protocol::message::{Answer, Change, Found, Query, Reply};
+use pando_protocol::message::{Answer, Call, Change, Found, Freshness, Query, Reply};
 use pando_protocol::rejection::Rejection;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -140,8 +140,13 @@ impl Api {
         Ok(())
     }
 
+    /// A pool that was deleted meanwhile lacks nothing. The answer is `None` if no leader confirms it.
     async fn is_whole(&self, pool: &Path) -> Option<bool> {
-        let Found::Settled(settled) = self.confirmed(Query::Settled(pool.clone())).await? else { return None };
-        Some(settled.whole)
+        let read = Call::Read { query: Query::Settled(pool.clone()), freshness: Freshness::Linearizable };
+        match self.own_reply(read).await {
+            Ok(Reply::Found { found: Found::Settled(settled), view }) if view.confirmed => Some(settled.whole),
+            Err(Rejection::NoSuchPath { .. }) => Some(true),
+            _ => None,
+        }
     }
 }

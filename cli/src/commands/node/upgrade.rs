@@ -24,7 +24,7 @@ use crate::connection::{Connection, Read, unconfirmed, with};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::emit;
-use crate::waiting::{WaitLimit, WaitProgress};
+use crate::waiting::{WaitLimit, WaitProgress, unless_gone};
 use crate::{human, moving, stderr, waiting};
 
 /// A voter accepts the connections of the nodes in turn. It needs all of them before the next upgrade makes it lead.
@@ -105,12 +105,13 @@ impl UpgradeCommand {
         })?;
         let cluster = confirmed(connection.cluster(Linearizable).await?)?;
         let installed = installed_build(connection, &cluster, node).await?;
-        let UpgradeWay { obstacle, guard } = in_place::check(connection, &cluster, node).await?;
+        let UpgradeWay { obstacle, guard, stage } = in_place::check(connection, &cluster, node).await?;
         // Without a build id after the version, two different builds can have the same name.
         if let Some(build) = installed.as_ref().filter(|build| build.name.contains('+') && runs(&cluster, node, build))
         {
             let old_guard = guard.filter(|guard| *guard != build.name);
             if old_guard.is_none() || !self.restart {
+                in_place::report_last(connection, node, &stage, self.timeout).await?;
                 emit(&format!("{node} already runs {}, the build that is installed on its machine\n", build.name))?;
                 return old_guard.map_or(Ok(()), |guard| in_place::name_guard(&guard));
             }
@@ -153,7 +154,10 @@ impl UpgradeCommand {
         emit(&format!("{node} is up and has caught up\n"))?;
         let limit = WaitLimit(Some(self.timeout));
         for tree in &trees {
-            emit(&waiting::whole(tree, &waiting::until_whole(connection, tree, started, limit).await?))?;
+            match unless_gone(waiting::until_whole(connection, tree, started, limit).await)? {
+                Some(settled) => emit(&waiting::whole(tree, &settled))?,
+                None => emit(&format!("{tree} no longer exists\n"))?,
+            }
         }
         Ok(())
     }
@@ -179,7 +183,8 @@ async fn move_workers_away(connection: &Connection, node: &NodeName) -> Result<(
     let moves = confirmed(connection.moves(MoveGoal::Leave(node.clone())).await?)?;
     for of_pool in moves.chunk_by(|one, other| one.path.parent() == other.path.parent()) {
         let Some(pool) = of_pool[0].path.parent() else { continue };
-        if confirmed(connection.settled(pool).await?)?.whole {
+        let Some(settled) = unless_gone(connection.settled(pool).await)? else { continue };
+        if confirmed(settled)?.whole {
             moving::make(connection, of_pool, WaitLimit(None)).await?;
         }
     }
@@ -210,7 +215,8 @@ async fn name_single_children(connection: &Connection, node: &NodeName) -> Resul
 async fn whole_trees(connection: &Connection) -> Result<Vec<Path>, Failure> {
     let mut whole = Vec::new();
     for root in confirmed(connection.roots(Linearizable).await?)? {
-        match confirmed(connection.settled(root.path.clone()).await?)? {
+        let Some(settled) = unless_gone(connection.settled(root.path.clone()).await)? else { continue };
+        match confirmed(settled)? {
             settled if !settled.whole => {
                 emit(&format!("{} is not whole, so the upgrade will not wait for it\n", root.path))?;
             }

@@ -23,7 +23,6 @@ use super::input::TaskInput;
 use super::interrupts::Interrupts;
 use super::streams::{TaskProgress, TaskStreams};
 use super::task_output::{RETRY_LIMIT, TaskOutput};
-use crate::commands::delete::is_gone_error;
 use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::{human, stderr};
@@ -216,7 +215,7 @@ impl<'c> Task<'c> {
             match self.connection.explain(path.clone(), Freshness::Linearizable).await {
                 Ok(read) if read.view.confirmed => return Ok(read.value),
                 // A node without a leader may not know the task yet, whereas only a leader answers a change.
-                Err(failure) if is_gone_error(&failure) && self.renew().await.is_err_and(is_deleted) => {
+                Err(failure) if failure.is_gone() && self.renew().await.is_err_and(is_deleted) => {
                     return Err(format!(
                         "the task was deleted, by an operator or after {time} without contact: see `pando events` and `pando logs {path}`"
                     ));

@@ -14,6 +14,7 @@ use super::{build_of, session_of};
 use crate::connection::Connection;
 use crate::exit::{Code, Failure};
 use crate::output::emit;
+use crate::stderr;
 use crate::waiting::{self, WaitProgress};
 
 /// A node checks its new program and the other voters before it shows a handover. If it shows none for this long after
@@ -26,6 +27,8 @@ pub struct UpgradeWay {
     pub obstacle: Option<String>,
     /// The build of the node's guard, if the node tells it.
     pub guard: Option<String>,
+    /// The stage of its current or last handover.
+    pub stage: HandoverStage,
 }
 
 pub async fn check(connection: &Connection, cluster: &ClusterRow, node: &NodeName) -> Result<UpgradeWay, Failure> {
@@ -35,14 +38,16 @@ pub async fn check(connection: &Connection, cluster: &ClusterRow, node: &NodeNam
         format!("the cluster does not use version {} of the rules yet", HANDOVER.since)
     } else {
         match connection.handover(node, HandoverStep::Check).await {
-            Ok(status) => return Ok(UpgradeWay { obstacle: status.obstacle, guard: Some(status.guard) }),
+            Ok(status) => {
+                return Ok(UpgradeWay { obstacle: status.obstacle, guard: Some(status.guard), stage: status.stage });
+            }
             Err(failure) if matches!(failure.rejection(), Some(Rejection::BadRequest(_))) => {
                 "the node that answers this command is too old for a handover".into()
             }
             Err(failure) => return Err(failure),
         }
     };
-    Ok(UpgradeWay { obstacle: Some(obstacle), guard: None })
+    Ok(UpgradeWay { obstacle: Some(obstacle), guard: None, stage: HandoverStage::Idle })
 }
 
 /// Says what the handover will interrupt.
@@ -55,11 +60,41 @@ pub fn name_costs(node: &NodeName) -> Result<(), Failure> {
 
 /// Begins the handover, and waits until the new program has renewed the lease.
 pub async fn hand_over(connection: &Connection, node: &NodeName, force: bool, limit: Duration) -> Result<(), Failure> {
-    let mut earlier = begin(connection, node, force).await?;
-    let asked = Instant::now();
+    let earlier = begin(connection, node, force).await?;
     emit(&format!(
         "{node} extends its lease to at least {HANDOVER_LEASE:?} for the handover; if its machine dies now, the failover takes that long\n"
     ))?;
+    let status = follow(connection, node, earlier, limit).await?;
+    if status.guard == status.running { Ok(()) } else { name_guard(&status.guard) }
+}
+
+/// Reports the last handover of a node that already runs its installed build. It waits for one that is under way.
+pub async fn report_last(
+    connection: &Connection,
+    node: &NodeName,
+    stage: &HandoverStage,
+    limit: Duration,
+) -> Result<(), Failure> {
+    match stage {
+        HandoverStage::Busy(_) => {
+            follow(connection, node, None, limit).await?;
+        }
+        HandoverStage::Failed(why) => {
+            stderr::eprint_message(format_args!("pando: warning: the last handover of {node} has failed: {why}"));
+        }
+        HandoverStage::Idle | HandoverStage::Done { .. } => {}
+    }
+    Ok(())
+}
+
+/// Waits for the end of a handover. It has not begun while the node shows the status `earlier`.
+async fn follow(
+    connection: &Connection,
+    node: &NodeName,
+    mut earlier: Option<HandoverStatus>,
+    limit: Duration,
+) -> Result<HandoverStatus, Failure> {
+    let asked = Instant::now();
     let failed = |why: &str| Failure {
         code: Some(Code::Failed),
         error: Some(anyhow!("the upgrade of {node} has failed: {why}")),
@@ -87,7 +122,7 @@ pub async fn hand_over(connection: &Connection, node: &NodeName, force: bool, li
     };
     let (kept, status) = waiting::until(&format!("the handover of {node}"), asked, limit, poll).await?;
     emit(&format!("{node} runs {}; children that kept running: {kept}\n", status.running))?;
-    if status.guard == status.running { Ok(()) } else { name_guard(&status.guard) }
+    Ok(status)
 }
 
 /// Asks the node to begin. If the reply is lost, this returns the status from before the request. The node keeps
@@ -121,17 +156,21 @@ mod tests {
     const DONE: HandoverStage = HandoverStage::Done { kept: 3 };
     const AMPLE: Duration = Duration::from_secs(60);
 
-    /// Upgrades a node whose reply to the start is lost. It shows these stages in turn, and stays at the last one.
-    async fn hand_over_without_reply(stages: Vec<HandoverStage>, limit: Duration) -> Result<(), Failure> {
+    /// A node whose reply to the start is lost. It shows these stages in turn, and stays at the last one.
+    fn node_with(stages: Vec<HandoverStage>) -> ScriptedCluster {
         let watched = AtomicUsize::new(0);
-        let cluster = ScriptedCluster::start(1, move |call, _| {
+        ScriptedCluster::start(1, move |call, _| {
             if matches!(call, Call::Handover { step: HandoverStep::Begin { .. }, .. }) {
                 return ScriptedAnswer::Answer(Box::new(Err(Rejection::Unknown)));
             }
             let mut status = HandoverStatus::default();
             status.stage = stages[watched.fetch_add(1, Ordering::SeqCst).min(stages.len() - 1)].clone();
             ScriptedAnswer::Answer(Box::new(Ok(Reply::Handover(Box::new(status)))))
-        });
+        })
+    }
+
+    async fn hand_over_without_reply(stages: Vec<HandoverStage>, limit: Duration) -> Result<(), Failure> {
+        let cluster = node_with(stages);
         let connection = Connection::to(&cluster.context()).unwrap();
         hand_over(&connection, &"n1".parse().unwrap(), false, limit).await
     }
@@ -141,6 +180,16 @@ mod tests {
         for earlier in [HandoverStage::Idle, DONE, HandoverStage::Failed("its disk hangs".into())] {
             let stages = vec![earlier.clone(), earlier, HandoverStage::Busy("it has just begun".into()), DONE];
             hand_over_without_reply(stages, AMPLE).await.unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn a_repeated_upgrade_ends_as_the_handover_that_is_under_way() {
+        let busy = HandoverStage::Busy("it renews its lease".into());
+        for (end, succeeds) in [(DONE, true), (HandoverStage::Failed("its lease has ended".into()), false)] {
+            let cluster = node_with(vec![busy.clone(), end]);
+            let connection = Connection::to(&cluster.context()).unwrap();
+            assert_eq!(report_last(&connection, &"n1".parse().unwrap(), &busy, AMPLE).await.is_ok(), succeeds);
         }
     }
 
