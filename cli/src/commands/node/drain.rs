@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::iter::successors;
 use std::time::Duration;
 
 use anyhow::anyhow;
@@ -133,10 +134,18 @@ fn progress_of(
     }
     let failed: BTreeSet<&Path> = rows.iter().filter(|row| row.state == State::Failed).map(|row| &row.path).collect();
     let is_under_way = |row: &&TreeRow| moving.contains(&row.path) && is_awaited(row, &failed);
+    let is_held = |row: &&TreeRow| successors(Some(row.path.clone()), Path::parent).any(|path| failed.contains(&path));
     let mut must_leave = rows.iter().filter(|row| !staying.contains(&row.path));
-    let missing = must_leave.find(|row| row.node.as_ref() == Some(node) || is_under_way(row));
+    let missing = must_leave.find(|row| row.node.as_ref() == Some(node) || (is_under_way(row) && !is_held(row)));
     Ok(match missing {
-        None if there as usize == staying.len() => WaitProgress::There(moved(moving, staying, rows)),
+        None if there as usize == staying.len() => match rows.iter().find(|row| is_under_way(row) && is_held(row)) {
+            Some(TreeRow { path, .. }) => {
+                return Err(Failure::failed(anyhow!(
+                    "{node} is drained, but {path} has failed and stays down: `pando explain {path}` says why"
+                )));
+            }
+            None => WaitProgress::There(moved(moving, staying, rows)),
+        },
         None => WaitProgress::NotYet(remaining),
         Some(first) => {
             let why = first.waiting.as_deref().unwrap_or("it moves");
@@ -229,6 +238,15 @@ mod tests {
         );
         assert_eq!(judged(0, &["/t/a"], &elsewhere(State::Running)), Ok("1 moved children are ready".into()));
         assert_eq!(judged(0, &[], &elsewhere(State::Starting)), Ok("0 moved children are ready".into()));
+    }
+
+    #[test]
+    fn a_drain_fails_at_once_if_only_a_child_is_missing_that_has_failed_for_good() {
+        let (drained, moving) = ([node(NodeState::Draining, 0)], BTreeSet::from([path("/t/a")]));
+        let held = row("/t/a", State::Failed, None);
+        assert!(judged(0, &["/t/a", "/t/b"], &[held.clone(), row("/t/b", State::Starting, Some("n2"))]).is_err());
+        let failure = progress_of(&drained[0].name, &moving, BTreeSet::new(), &drained, &[held]).err().unwrap();
+        assert!(failure.error.unwrap().to_string().contains("/t/a has failed and stays down"));
     }
 
     #[test]
