@@ -48,8 +48,8 @@ impl ReloadCommand {
             }
             for row in running {
                 match self.reload(connection, row).await {
-                    // The children of a template come and go all the time.
-                    Err(failure) if has_named_children && failure.is_gone() => {
+                    // The children of a template come and go all the time, and a pool can shrink.
+                    Err(failure) if row.path != self.path && failure.is_gone() => {
                         output::emit(&format!("{} is gone and needs no reload\n", row.path))?;
                     }
                     reloaded => reloaded?,

@@ -14,6 +14,7 @@ use crate::context::Target;
 use crate::exit::Failure;
 use crate::message_text::{key, preview};
 use crate::output::{self, OutputFormat, Table};
+use crate::waiting::unless_gone;
 use crate::{human, values};
 
 /// Lists and cancels scheduled messages
@@ -89,7 +90,8 @@ async fn list(connection: &Connection, path: Option<Path>, limit: u32, reading: 
         upcoming.schedules.extend(mailbox.schedules);
         let (mut left, mut after) = (mailbox.scheduled.min(limit.into()) as u32, (0, 0));
         while left > 0 {
-            let page = connection.scheduled(mailbox.path.clone(), after, left, whole, reading.freshness()).await?;
+            let page = connection.scheduled(mailbox.path.clone(), after, left, whole, reading.freshness()).await;
+            let Some(page) = unless_gone(page)? else { break };
             if !page.view.confirmed {
                 view = page.view;
             }

@@ -110,11 +110,13 @@ async fn discover_children(request: ApiRequest) -> ApiResult {
 }
 
 async fn named_ports(request: &ApiRequest, path: Option<Path>, name: &str) -> ApiResult<BTreeMap<Incarnation, u16>> {
-    match request.api.query(&request.caller, Query::Where(path), Freshness::Linearizable).await? {
-        (Found::Instances(rows), _) => {
+    match request.api.query(&request.caller, Query::Where(path), Freshness::Linearizable).await {
+        Ok((Found::Instances(rows), _)) => {
             Ok(rows.iter().filter_map(|row| row.incarnation.zip(*row.ports.get(name)?)).collect())
         }
-        _ => Err(mismatch().into()),
+        Ok(_) => Err(mismatch().into()),
+        Err(Rejection::NoSuchPath { .. }) => Ok(BTreeMap::new()),
+        Err(refusal) => Err(refusal.into()),
     }
 }
 
