@@ -1,5 +1,6 @@
 //! Polls the cluster until a condition holds or a time limit passes, and shows a progress line meanwhile.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::anyhow;
@@ -91,6 +92,39 @@ pub async fn until_whole(
 ) -> Result<Settled, Failure> {
     let mut readiness = ReadinessWatch::new(path.clone(), limit.time());
     follow(connection, path, started, limit, |at, seen| readiness.judge(at, &seen.settled)).await
+}
+
+/// Waits for several trees at the same time, and gives a sentence for each. A tree that is deleted lacks nothing.
+pub async fn until_all_whole(
+    connection: &Connection,
+    trees: &[Path],
+    started: Instant,
+    limit: Duration,
+) -> Result<String, Failure> {
+    let mut watches = Vec::from_iter(trees.iter().map(|tree| (tree, ReadinessWatch::new(tree.clone(), limit))));
+    let mut done = BTreeMap::new();
+    let poll = async || {
+        let mut missing = None;
+        watches.retain(|(tree, _)| !done.contains_key(tree));
+        for (tree, watch) in &mut watches {
+            let sentence = match unless_gone(connection.deployment(tree.clone()).await)? {
+                None => format!("{tree} no longer exists\n"),
+                Some(read) if !read.view.confirmed => return Ok(WaitProgress::Unsure(unconfirmed(&read.view))),
+                Some(read) => match watch.judge(started.elapsed(), &read.value.settled) {
+                    ReadinessVerdict::Ready => whole(tree, &read.value.settled),
+                    ReadinessVerdict::NotYet(seen) => {
+                        missing.get_or_insert_with(|| format!("{tree}: {seen}"));
+                        continue;
+                    }
+                    ReadinessVerdict::Hopeless(why) => return Err(Failure::failed(anyhow!(why))),
+                },
+            };
+            done.insert(*tree, sentence);
+        }
+        Ok(missing.map_or(WaitProgress::There(()), WaitProgress::NotYet))
+    };
+    until("the trees to be whole", started, limit, poll).await?;
+    Ok(done.into_values().collect())
 }
 
 /// Waits until a tree is whole with the spec that it has just got. See [`DeployWatch::new`] for the last two arguments.

@@ -349,3 +349,30 @@ async fn an_upgrade_goes_on_if_a_pool_is_deleted_while_its_workers_move() {
         assert!(Ran::of(&upgrade.wait_with_output().unwrap()).with_code(0).stdout.contains("/t no longer exists"));
     }
 }
+
+#[tokio::test]
+async fn a_handover_is_cancelled_at_once_if_a_moved_worker_fails_for_good() {
+    let (installation, cluster) = Installation::with_cluster(1, 1).await;
+    let broken = cluster.folder().join("broken");
+    let worker = format!("[ ! -e {} ] && exec {}/pando work -- cat", broken.display(), programs::folder().display());
+    let pool = format!("id = 'mail'\ncount = 2\nmailbox = {{}}\ncommand = ['sh', '-c', '{worker}']");
+    cluster.bring_up(&format!("name = 't'\nwhen_spent = 'hold'\n[[children]]\n{pool}")).await;
+    fs::write(broken, "").unwrap();
+
+    installation.install(&new_program());
+    let mut upgrade =
+        cluster.cli_command(&["node", "upgrade", "n2"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    wait_until("the upgrade", SOON, async || upgrade.try_wait().unwrap(), Option::is_some).await;
+    assert!(Ran::of(&upgrade.wait_with_output().unwrap()).with_code(1).stderr.contains("/t/mail is not whole"));
+}
+
+#[tokio::test]
+async fn an_upgrade_watches_all_trees_at_the_same_time() {
+    let (installation, cluster) = Installation::with_cluster(1, 0).await;
+    // Each tree must stay whole for half a second. One after the other, they would exceed the timeout.
+    let trees = Vec::from_iter((0..50).map(|number| sleepers(&format!("name = 't{number}'"), &["a"])));
+    futures_util::future::join_all(trees.iter().map(|tree| cluster.bring_up(tree))).await;
+    installation.install(&new_program());
+    let said = cluster.done(&["node", "upgrade", "n1", "--timeout", "20s"]);
+    assert_eq!(said.matches("is whole: 1 of 1").count(), 50, "{said}");
+}

@@ -10,7 +10,7 @@ use pando_protocol::added::HANDOVER;
 use pando_protocol::deploy::{MoveGoal, PlannedChange};
 use pando_protocol::handover::{HandoverStatus, HandoverStep};
 use pando_protocol::ids::{NodeName, Path};
-use pando_protocol::message::{Answer, Call, Change, Found, Freshness, Query, Reply};
+use pando_protocol::message::{Answer, Call, Change, Found, Freshness, Query, Reply, Settled};
 use pando_protocol::rejection::Rejection;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -121,32 +121,39 @@ impl Api {
         let Some(Found::Moves(moves)) = self.confirmed(Query::Moves(goal)).await else { return Err(NO_LEADER.into()) };
         for of_pool in moves.chunk_by(|one, other| one.path.parent() == other.path.parent()) {
             let Some(pool) = of_pool[0].path.parent() else { continue };
-            if !self.is_whole(&pool).await.ok_or(NO_LEADER)? {
+            if !self.pool_state(&pool).await?.is_some_and(|settled| settled.whole) {
                 continue;
             }
             self.children.handover().wait_for(format!("the workers of {pool} move away in turn"));
             let moving = self.own_change(Change::Planned(PlannedChange::Move(of_pool.to_vec())));
             moving.await.map_err(|why| format!("the workers of {pool} cannot move: {why}"))?;
-            let deadline = Instant::now() + MOVE_LIMIT * of_pool.len() as u32;
-            while self.is_whole(&pool).await != Some(true) {
-                if Instant::now() > deadline {
-                    return Err(format!(
-                        "{pool} is not whole after the move of its workers: see `pando explain {pool}`"
-                    ));
-                }
-                sleep(POLL_EVERY).await;
-            }
+            self.await_moves(&pool, Instant::now() + MOVE_LIMIT * of_pool.len() as u32).await?;
         }
         Ok(())
     }
 
-    /// A pool that was deleted meanwhile lacks nothing. The answer is `None` if no leader confirms it.
-    async fn is_whole(&self, pool: &Path) -> Option<bool> {
+    /// Waits until the pool is whole again or deleted. This fails at once if the pool cannot recover by itself.
+    async fn await_moves(&self, pool: &Path, deadline: Instant) -> Result<(), String> {
+        loop {
+            let is_hopeless = match self.pool_state(pool).await {
+                Ok(Some(settled)) if !settled.whole => settled.failed.is_some() || settled.stuck.is_some(),
+                Ok(_) => return Ok(()),
+                Err(_) => false,
+            };
+            if is_hopeless || Instant::now() > deadline {
+                return Err(format!("{pool} is not whole after the move of its workers: see `pando explain {pool}`"));
+            }
+            sleep(POLL_EVERY).await;
+        }
+    }
+
+    /// The state of a pool, or `None` if it was deleted.
+    async fn pool_state(&self, pool: &Path) -> Result<Option<Settled>, &'static str> {
         let read = Call::Read { query: Query::Settled(pool.clone()), freshness: Freshness::Linearizable };
         match self.own_reply(read).await {
-            Ok(Reply::Found { found: Found::Settled(settled), view }) if view.confirmed => Some(settled.whole),
-            Err(Rejection::NoSuchPath { .. }) => Some(true),
-            _ => None,
+            Ok(Reply::Found { found: Found::Settled(settled), view }) if view.confirmed => Ok(Some(settled)),
+            Err(Rejection::NoSuchPath { .. }) => Ok(None),
+            _ => Err(NO_LEADER),
         }
     }
 }

@@ -9,6 +9,7 @@ use anyhow::anyhow;
 use clap::Args;
 use pando_protocol::added;
 use pando_protocol::deploy::{MoveGoal, PlannedChange};
+use pando_protocol::handover::HandoverStage;
 use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::message::Change;
 use pando_protocol::message::Freshness::Linearizable;
@@ -112,6 +113,9 @@ impl UpgradeCommand {
             let old_guard = guard.filter(|guard| *guard != build.name);
             if old_guard.is_none() || !self.restart {
                 in_place::report_last(connection, node, &stage, self.timeout).await?;
+                if matches!(stage, HandoverStage::Busy(_)) {
+                    self.wait_for_return(connection, &cluster, None, Some(build), Instant::now()).await?;
+                }
                 emit(&format!("{node} already runs {}, the build that is installed on its machine\n", build.name))?;
                 return old_guard.map_or(Ok(()), |guard| in_place::name_guard(&guard));
             }
@@ -144,22 +148,27 @@ impl UpgradeCommand {
             restart(connection, node, installed.as_ref(), self.force).await?;
         }
         let ending = (!is_in_place).then_some(session);
+        self.wait_for_return(connection, &cluster, ending, installed.as_ref(), started).await?;
+        emit(&waiting::until_all_whole(connection, &trees, started, self.timeout).await?)
+    }
 
+    /// Waits until the node has caught up. After a restart, its session must be another than `ending`.
+    async fn wait_for_return(
+        &self,
+        connection: &Connection,
+        cluster: &ClusterRow,
+        ending: Option<SessionId>,
+        installed: Option<&Build>,
+        started: Instant,
+    ) -> Result<(), Failure> {
+        let node = &self.node;
         let mut goal = None;
-        let poll = async || poll_return(connection, node, ending, installed.as_ref(), &mut goal).await;
+        let poll = async || poll_return(connection, node, ending, installed, &mut goal).await;
         waiting::until(&format!("{node} to return"), started, self.timeout, poll).await?;
         if cluster.voters.iter().any(|voter| voter.name == *node) {
             wait_for_reconnects(node, cluster.builds.len(), started, self.timeout).await?;
         }
-        emit(&format!("{node} is up and has caught up\n"))?;
-        let limit = WaitLimit(Some(self.timeout));
-        for tree in &trees {
-            match unless_gone(waiting::until_whole(connection, tree, started, limit).await)? {
-                Some(settled) => emit(&waiting::whole(tree, &settled))?,
-                None => emit(&format!("{tree} no longer exists\n"))?,
-            }
-        }
-        Ok(())
+        emit(&format!("{node} is up and has caught up\n"))
     }
 }
 
