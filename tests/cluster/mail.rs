@@ -237,7 +237,7 @@ async fn the_example_of_three_policies_runs_and_shows_what_the_manual_says() {
     let output = tokio::task::spawn_blocking(move || script.output().expect("it runs")).await.expect("it ends");
     let (code, said) = said(&output);
     assert_eq!(code, Some(0), "{said}");
-    assert!(said.contains("/poison/thrice") && said.contains("max_attempts allows no more"), "{said}");
+    assert!(said.contains("/poison/thrice") && said.contains("max_crashes allows no more"), "{said}");
     for (pool, dead, charged) in [("once", 3, 3), ("thrice", 3, 9)] {
         let expected = Ledger { enqueued: 100, done: 97, dead, charged };
         assert_eq!(settled(&cluster, &format!("/poison/{pool}")).await, expected, "{pool}");
