@@ -137,6 +137,31 @@ fn only_an_operator_gives_it_another_node() {
 }
 
 #[test]
+fn a_released_child_may_be_colocated_with_one_that_stays_elsewhere() {
+    let children = [("app", STAY), ("db", STAY)];
+    let mut world = with(&written("name = 't'", &children));
+    assert_ne!(world.node_of("/t/app"), world.node_of(DB));
+    let colocate = Change::Apply(written("name = 't'\ncolocate = true", &children));
+    world.stop(DB);
+    assert!(change(&mut world, colocate.clone()).unwrap_err().contains("stays elsewhere"));
+
+    rehome(&mut world, NewHome::Any).unwrap();
+    change(&mut world, colocate).unwrap();
+    world.start(DB);
+    assert_eq!(Some(node_of(&mut world, DB)), world.node_of("/t/app"));
+}
+
+#[test]
+fn a_refused_spec_names_the_new_home_of_a_moved_child() {
+    let mut world = with(&spec(STAY));
+    assert_eq!(node_of(&mut world, DB), "n1");
+    world.stop(DB);
+    rehome(&mut world, NewHome::Node("n3".parse().unwrap())).unwrap();
+    let refusal = change(&mut world, Change::Apply(spec(&format!("{STAY}\ncount = 2")))).unwrap_err();
+    assert!(refusal.contains("stays with its folder on n3"), "{refusal}");
+}
+
+#[test]
 fn pinned_children_and_their_group_start_again_on_their_drained_node() {
     for keys in ["place = { stay = true, prefer = ['host=n1'] }", "place.node = 'n1'", "place.require = ['host=n1']"] {
         for root in ["", "colocate = true", "strategy = 'one_for_all'"] {

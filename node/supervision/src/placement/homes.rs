@@ -125,7 +125,7 @@ pub(crate) fn refuse_to_uproot(cluster: &Cluster, spec: &TreeSpec) -> Result<(),
         let (Work::Process(new) | Work::Pool(Pool { process: new, .. })) = work else { continue };
         let colocated = colocated_in(spec, &top);
         for path in cluster.walk(&top) {
-            let Some((old, node)) = cluster.process(&path).zip(last_node(cluster, &path)) else { continue };
+            let Some((old, node)) = cluster.process(&path).zip(node_to_stay_on(cluster, &path)) else { continue };
             let has_labels = cluster.nodes.get(node).is_none_or(|known| new.place.require.is_subset(&known.labels));
             let is_allowed = has_labels && new.place.node.as_ref().is_none_or(|named| named == node);
             let why = if old.home_folder().is_some() && matches!(work, Work::Pool(_)) == (path == top) {
@@ -137,10 +137,9 @@ pub(crate) fn refuse_to_uproot(cluster: &Cluster, spec: &TreeSpec) -> Result<(),
                     "stays on {node}, which its new place excludes: to move it, stop it, copy its folder, apply the spec and run `pando rehome {path} --to NODE`"
                 )
             } else if let Some(by) = &colocated
-                && let home = old.only_node().unwrap_or(node)
-                && *shared_nodes.entry(by.clone()).or_insert(home) != home
+                && *shared_nodes.entry(by.clone()).or_insert(node) != node
             {
-                format!("stays on {home}, but another child of {by} stays elsewhere: set colocate = false there")
+                format!("stays on {node}, but another child of {by} stays elsewhere: set colocate = false there")
             } else {
                 continue;
             };
@@ -148,6 +147,17 @@ pub(crate) fn refuse_to_uproot(cluster: &Cluster, spec: &TreeSpec) -> Result<(),
         }
     }
     Ok(())
+}
+
+/// The node on which a child stays if its next spec has `place.stay`. An operator may have moved or released its home
+/// since its last run.
+fn node_to_stay_on<'c>(cluster: &'c Cluster, path: &Path) -> Option<&'c NodeName> {
+    let process = cluster.process(path)?;
+    match process.home_folder() {
+        Some(_) => process.only_node(),
+        None if process.spec.place.stay => None,
+        None => last_node(cluster, path),
+    }
 }
 
 /// The outermost supervisor above `path` that has `colocate` in this spec.
