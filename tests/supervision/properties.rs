@@ -122,6 +122,11 @@ fn sequences_with_policies_that_found_a_fault_of_the_rules_pass() {
         (planned::run, 202_612_300_504, "the checks took a new spare for the removed worker with its path"),
         (on_demand::run, 202_612_300_241, "the checks missed a nested group that started and moved in one step"),
         (outages::run, 202_612_300_504, "the simulated runner acted on a state from before its confirmed adoption"),
+        (jobs::run, 147, "the checks wanted another node for a run whose time was missed"),
+        (planned::run_with_homes, 713, "a spec was refused because of the former node of a released child"),
+        (planned::run, 527, "the checks counted a spare worker in the spread of a regular one"),
+        (planned::run, 836, "the checks counted a spare worker in the rank of a node"),
+        (planned::run_with_homes, 800_199, "the checks took a new child on every node for the removed one"),
     ] {
         run(seed, COMMANDS).unwrap_or_else(|broken| panic!("{fault}: {broken}"));
     }
@@ -165,7 +170,10 @@ fn sequences_reach<const N: usize>(kinds: [EventKind; N], run: fn(u64, usize) ->
             Ok(sim) => reached
                 .iter_mut()
                 .for_each(|(kind, times)| *times += sim.events.iter().filter(|event| event.kind == *kind).count()),
-            Err(broken) => failures.push(format!("PANDO_SEED={seed} PANDO_SEQUENCES=1: {broken}")),
+            Err(broken) => {
+                println!("seed {seed} has failed; the report follows at the end");
+                failures.push(format!("PANDO_SEED={seed} PANDO_SEQUENCES=1: {broken}"));
+            }
         }
     }
     println!("{reached:?}");

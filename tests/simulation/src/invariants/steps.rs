@@ -106,7 +106,12 @@ fn counters_only_grow(before: &Cluster, after: &Cluster) -> Result<(), Broken> {
     let fewer = |(path, member): (&Path, &Arc<Member>)| {
         before.member(path).is_some_and(|old| member.charged_restarts() < old.charged_restarts()).then(|| path.clone())
     };
-    match after.members.iter().filter_map(fewer).find(|path| !is_new_spare(before, after, path)) {
+    // A pool on every node replaces a removed child in the step in which it ends.
+    let is_replaced = |path: &Path| {
+        before.member(path).is_some_and(|old| old.removed)
+            && after.process(path).is_some_and(|new| new.spec.on_every_node)
+    };
+    match after.members.iter().filter_map(fewer).find(|path| !is_new_spare(before, after, path) && !is_replaced(path)) {
         Some(path) => Err(format!("{path} has fewer restarts than before")),
         None => Ok(()),
     }

@@ -9,7 +9,7 @@ use pando_protocol::message::{Change, DifferenceKind};
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{ProcessSpec, Restart};
 use pando_supervision::cluster::{
-    Cluster, DownReason, Group, Member, Node, Pending, ProcessPhase, Run, Stage, StopReason, SupervisorPhase,
+    Cluster, DownReason, Group, JobStart, Member, Node, Pending, ProcessPhase, Run, Stage, StopReason, SupervisorPhase,
 };
 use pando_supervision::{Applied, Command, Done, Event, EventKind};
 
@@ -118,8 +118,12 @@ fn destination<'a>(cluster: &'a Cluster, path: &Path) -> Option<&'a NodeName> {
     Some(&run.plan.as_ref()?.destination.as_ref()?.node)
 }
 
-/// The node on which a child counts when its siblings are placed.
-fn counted_on<'a>(cluster: &'a Cluster, path: &Path) -> Option<&'a NodeName> {
+/// The node on which a child counts when its sibling is placed. A spare worker counts only for other spares.
+fn counted_on<'a>(cluster: &'a Cluster, path: &Path, placed: &Path) -> Option<&'a NodeName> {
+    let is_spare = |path: &Path| cluster.member(path).is_some_and(Member::is_spare);
+    if cluster.head.rules >= 8 && is_spare(path) && !is_spare(placed) {
+        return None;
+    }
     destination(cluster, path).or(whereabouts(cluster, path))
 }
 
@@ -188,7 +192,7 @@ fn has_no_better_value(step: Step<'_>, path: &Path, siblings: &[&Path]) -> Resul
         step.after.nodes.get(node)?.labels.iter().find(|label| label.key == key).map(|l| l.value.clone())
     };
     let alike = siblings.iter().filter(|other| spread_key(step.after, other) == Some(key));
-    let theirs: Vec<&NodeName> = alike.filter_map(|other| counted_on(step.after, other)).collect();
+    let theirs: Vec<&NodeName> = alike.filter_map(|other| counted_on(step.after, other, path)).collect();
     let crowd = |node: &NodeName| theirs.iter().filter(|other| value(other) == value(node)).count();
     let place = &process.spec.place;
     let preferred = |node: &Node| place.prefer.iter().filter(|label| node.labels.contains(label)).count();
@@ -266,14 +270,14 @@ fn rank(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node)
         let alike = siblings.filter(|other| {
             cluster.process(other).is_some_and(|process| process.spec.place.spread.as_ref() == Some(key))
         });
-        let there = alike.filter_map(|other| cluster.nodes.get(counted_on(cluster, other)?));
+        let there = alike.filter_map(|other| cluster.nodes.get(counted_on(cluster, other, path)?));
         there.filter(|other| value(other, key) == value(node, key)).count()
     });
     let preferred = -i64::try_from(preferred).unwrap_or(0);
     let is_counted = cluster.head.rules >= 7 && cluster.supervisor(&parent).is_some_and(|above| above.is_pool);
     let is_fellow = |other: &&Path| is_counted && *other != path && other.parent().as_ref() == Some(&parent);
     let fellows = cluster.members.keys().filter(is_fellow);
-    let workers = fellows.filter(|other| counted_on(cluster, other) == Some(name)).count();
+    let workers = fellows.filter(|other| counted_on(cluster, other, path) == Some(name)).count();
     let incoming = cluster.members.keys().filter(|other| destination(cluster, other) == Some(name)).count();
     let is_last = [process.refused_by.contains(name), node.is_late, node.is_avoided(cluster.head.now)];
     (is_last, preferred, penalty, [crowd, workers, others(node, name, run).1 + incoming])
@@ -294,6 +298,9 @@ fn what_never_started_is_tried_elsewhere(step: Step<'_>) -> Result<(), String> {
     }
     if step.before.wanted_spec(path) != Some(&process.spec) && process.spec.job.is_some() {
         return Ok(()); // Its new spec may not ask for this run any more.
+    }
+    if process.job.as_ref().is_some_and(|job| job.start == JobStart::Dropped) {
+        return Ok(()); // Its time was missed or the job was paused, so the run must not start anywhere.
     }
     let had_room = |node: &Node| {
         let used: u64 = node.sessions.values().map(|session| u64::from(session.used)).sum();

@@ -55,24 +55,29 @@ fn play(generator: &mut Generator, mut dice: Dice, commands: usize) -> Result<()
 
 /// A child may rightly wait forever for a stopped dependency, so the dependencies are removed first.
 pub(super) fn finish(sim: &mut Sim) -> Result<(), String> {
+    let mut evidence = String::new();
     for _ in 0..2 {
         for tree in sim.cluster.trees.clone().values() {
             let mut spec = tree.as_ref().clone();
             spec.policies.after.clear();
             spec.policies.update.values_mut().for_each(|policy| policy.otherwise = Otherwise::Halt);
             let write = sim.write(1, Change::Apply(spec));
-            sim.step(Command::Write(write))?;
+            if let Err(refusal) = sim.step(Command::Write(write))?.outcome {
+                evidence += &format!("\nthe spec without dependencies was refused: {refusal}");
+            }
         }
         let has_dependencies = sim.cluster.kept_specs().any(|spec| !spec.policies.after.is_empty());
         let waits = ["its dependency", "the dependency", "has not succeeded yet"];
         let waits_for_one = |text: &str| waits.iter().any(|wait| text.contains(wait));
         match heal(sim, None) {
             // Before the first healing, a spec can be refused because no node is up.
-            Err(broken) if has_dependencies && waits_for_one(&broken) && broken.starts_with("after healing") => {}
+            Err(broken) if has_dependencies && waits_for_one(&broken) && broken.starts_with("after healing") => {
+                evidence += &format!("\n{broken}");
+            }
             healed => return healed,
         }
     }
-    Err("children still wait for dependencies that were removed".into())
+    Err(format!("children still wait for dependencies that were removed{evidence}"))
 }
 
 pub(super) fn with_policies(dice: &mut Dice, cluster: &Cluster, change: Change) -> Change {
