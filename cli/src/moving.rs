@@ -46,7 +46,7 @@ async fn make_together(connection: &Connection, together: &[Move], limit: WaitLi
         if nodes.get(path) == Some(&Some(from)) {
             stderr::eprint_message(format_args!(
                 "pando: warning: {path} stays on {from}, because {to} could not take it or get its files: see \
-                     `pando explain {path}`"
+                 `pando explain {path}`"
             ));
         } else {
             count += 1;

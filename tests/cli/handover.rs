@@ -13,6 +13,9 @@ use std::time::Duration;
 use pando_tests::cluster::{Cluster, Options, SOON, free_socket, sleepers, state_of};
 use pando_tests::wait::wait_until;
 use pando_tests::{needs, programs};
+use tokio::io::AsyncReadExt;
+use tokio::process::Child;
+use tokio::time::timeout;
 
 use super::{Ran, pando};
 
@@ -172,6 +175,16 @@ async fn all_nodes_are_upgraded_and_no_process_line_or_new_connection_is_lost() 
     .await;
 }
 
+/// Starts `pando`, which is killed if the test fails.
+fn in_background(cluster: &Cluster, words: &[&str]) -> Child {
+    let mut command = tokio::process::Command::from(cluster.cli_command(words));
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true).spawn().unwrap()
+}
+
+async fn ended(command: Child) -> Ran {
+    Ran::of(&timeout(SOON, command.wait_with_output()).await.expect("the command ends").unwrap())
+}
+
 fn expect_greeting(address: std::net::SocketAddr) {
     let (mut client, mut greeting) = (TcpStream::connect(address).unwrap(), String::new());
     client.set_read_timeout(Some(SOON)).unwrap();
@@ -292,15 +305,13 @@ async fn a_handover_ends_an_open_ask_and_an_attached_task_with_an_error() {
     let waiting = async || cluster.done(&["mailbox", "ls", "/t/mail"]);
     wait_until("the open ask", SOON, waiting, |said| said.contains("in a delay")).await;
     let before = pids(&cluster).await;
-    let mut run = cluster.cli_command(&["run", "--", "sh", "-c", "echo; exec sleep 1000"]);
-    let mut run = run.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    run.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    let mut run = in_background(&cluster, &["run", "--", "sh", "-c", "echo; exec sleep 1000"]);
+    run.stdout.as_mut().unwrap().read_u8().await.unwrap();
 
     installation.install(&new_program());
     cluster.done(&["node", "upgrade", "n1"]);
 
-    wait_until("the end of the task", SOON, async || run.try_wait().unwrap(), Option::is_some).await;
-    let ran = Ran::of(&run.wait_with_output().unwrap());
+    let ran = ended(run).await;
     assert!(ran.code != Some(0) && ran.stderr.contains("upgraded"), "{ran:#?}");
     wait_until("the answer", SOON, async || cluster.done(&["logs", "/t/asker"]), |log| log.contains("may or may not"))
         .await;
@@ -338,15 +349,14 @@ async fn an_upgrade_goes_on_if_a_pool_is_deleted_while_its_workers_move() {
         format!("id = 'mail'\ncount = 4\nmailbox = {{}}\nupdate.healthy_for = '10m'\nupdate.within = '1h'\n{command}");
     for words in [&["node", "upgrade", "n2"][..], &["node", "upgrade", "n2", "--restart"]] {
         cluster.bring_up(&format!("name = 't'\n[[children]]\n{pool}")).await;
-        let mut upgrade = cluster.cli_command(words).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let upgrade = in_background(&cluster, words);
         let on_n1 = async || {
             let rows = cluster.tree().await;
             rows.iter().filter(|row| row.node.as_ref().is_some_and(|node| node.as_str() == "n1")).count()
         };
         wait_until("the first move", SOON, on_n1, |count| *count == 3).await;
         cluster.done(&["delete", "t", "--purge", "--wait"]);
-        wait_until("the upgrade", SOON, async || upgrade.try_wait().unwrap(), Option::is_some).await;
-        assert!(Ran::of(&upgrade.wait_with_output().unwrap()).with_code(0).stdout.contains("/t no longer exists"));
+        assert!(ended(upgrade).await.with_code(0).stdout.contains("/t no longer exists"));
     }
 }
 
@@ -360,10 +370,8 @@ async fn a_handover_is_cancelled_at_once_if_a_moved_worker_fails_for_good() {
     fs::write(broken, "").unwrap();
 
     installation.install(&new_program());
-    let mut upgrade =
-        cluster.cli_command(&["node", "upgrade", "n2"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    wait_until("the upgrade", SOON, async || upgrade.try_wait().unwrap(), Option::is_some).await;
-    assert!(Ran::of(&upgrade.wait_with_output().unwrap()).with_code(1).stderr.contains("/t/mail is not whole"));
+    let upgrade = in_background(&cluster, &["node", "upgrade", "n2"]);
+    assert!(ended(upgrade).await.with_code(1).stderr.contains("/t/mail is not whole"));
 }
 
 #[tokio::test]
