@@ -53,6 +53,20 @@ fn a_pause_drops_a_run_that_has_not_started() {
 }
 
 #[test]
+fn a_dropped_run_is_not_retried_after_a_failed_start() {
+    let mut world = with(&cron("retries = 2"));
+    fire(&mut world);
+    // The report of the failed start arrives only after the pause.
+    let (run, sim) = (world.run(JOB).unwrap().clone(), &mut world.sim);
+    sim.act(&run.node).unwrap();
+    let failure = ExitHow::StartFailed("no such program".into());
+    sim.runners.get_mut(&run.node).unwrap().exit(run.incarnation, failure, None, sim.now, &mut sim.copies);
+    ask(&mut world, JobAction::Pause).unwrap();
+    world.advance(ms(60_000));
+    assert_eq!((world.run(JOB), job(&world).failed), (None, 1));
+}
+
+#[test]
 fn the_times_of_an_outage_count_as_skipped_and_make_the_job_overdue() {
     let mut world = with(&cron("missed = 'skip'"));
     world.advance(ms(3 * 86_400_000));

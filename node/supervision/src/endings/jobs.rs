@@ -128,9 +128,11 @@ impl Transition<'_> {
             let then = if is_cron { "" } else { "; runs again" };
             return self.begin_afresh(path, cause, format!("{name} {result}{then}"), start_delay);
         }
+        // A dropped run without a process must not get one, neither on another node nor in a retry.
+        let must_not_start = ending.is_dropped && *class == CauseClass::StartFailed;
         if *class == CauseClass::StartFailed
             && is_same_kind
-            && !ending.is_dropped
+            && !must_not_start
             && self.has_another_node(path, run, cause)
         {
             self.job(path).occasion = Some(occasion);
@@ -139,7 +141,7 @@ impl Transition<'_> {
         if self.job(path).excuse == JobExcuse::Granted {
             self.job(path).excuse = JobExcuse::Used;
         }
-        if !has_succeeded && is_same_kind && occasion.failures < retries {
+        if !has_succeeded && is_same_kind && !must_not_start && occasion.failures < retries {
             let failures = occasion.failures + 1;
             // A run that has timed out counts as unhealthy, and not as a requested stop.
             let counted = if run.stopping == Some(StopReason::Timeout) { CauseClass::Unhealthy } else { *class };
