@@ -146,6 +146,9 @@ fn a_released_child_may_be_colocated_with_one_that_stays_elsewhere() {
     assert!(change(&mut world, colocate.clone()).unwrap_err().contains("stays elsewhere"));
 
     rehome(&mut world, NewHome::Any).unwrap();
+    let named = [("app", STAY), ("db", "place = { stay = true, node = 'n3' }")];
+    let apart = Change::Apply(written("name = 't'\ncolocate = true", &named));
+    assert!(change(&mut world, apart).unwrap_err().contains("stays elsewhere"));
     change(&mut world, colocate).unwrap();
     world.start(DB);
     assert_eq!(Some(node_of(&mut world, DB)), world.node_of("/t/app"));

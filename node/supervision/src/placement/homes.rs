@@ -8,7 +8,7 @@ use pando_protocol::cause::ExitHow;
 use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::message::Difference;
 use pando_protocol::rejection::Rejection;
-use pando_protocol::spec::{Pool, TreeSpec, Work};
+use pando_protocol::spec::{Pool, ProcessSpec, TreeSpec, Work};
 
 use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Cluster, Home, HomeFolder, Process, Run, Stage, Tie};
@@ -125,7 +125,7 @@ pub(crate) fn refuse_to_uproot(cluster: &Cluster, spec: &TreeSpec) -> Result<(),
         let (Work::Process(new) | Work::Pool(Pool { process: new, .. })) = work else { continue };
         let colocated = colocated_in(spec, &top);
         for path in cluster.walk(&top) {
-            let Some((old, node)) = cluster.process(&path).zip(node_to_stay_on(cluster, &path)) else { continue };
+            let Some((old, node)) = cluster.process(&path).zip(node_to_stay_on(cluster, &path, new)) else { continue };
             let has_labels = cluster.nodes.get(node).is_none_or(|known| new.place.require.is_subset(&known.labels));
             let is_allowed = has_labels && new.place.node.as_ref().is_none_or(|named| named == node);
             let why = if old.home_folder().is_some() && matches!(work, Work::Pool(_)) == (path == top) {
@@ -151,11 +151,11 @@ pub(crate) fn refuse_to_uproot(cluster: &Cluster, spec: &TreeSpec) -> Result<(),
 
 /// The node on which a child stays if its next spec has `place.stay`. An operator may have moved or released its home
 /// since its last run.
-fn node_to_stay_on<'c>(cluster: &'c Cluster, path: &Path) -> Option<&'c NodeName> {
+fn node_to_stay_on<'c>(cluster: &'c Cluster, path: &Path, next: &'c ProcessSpec) -> Option<&'c NodeName> {
     let process = cluster.process(path)?;
     match process.home_folder() {
         Some(_) => process.only_node(),
-        None if process.spec.place.stay => None,
+        None if process.spec.place.stay => next.place.node.as_ref(),
         None => last_node(cluster, path),
     }
 }
