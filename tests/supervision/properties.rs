@@ -127,6 +127,10 @@ fn sequences_with_policies_that_found_a_fault_of_the_rules_pass() {
         (planned::run, 527, "the checks counted a spare worker in the spread of a regular one"),
         (planned::run, 836, "the checks counted a spare worker in the rank of a node"),
         (planned::run_with_homes, 800_199, "the checks took a new child on every node for the removed one"),
+        (planned::run_with_homes, 810_018, "the checks missed a significant child that ended and got its update"),
+        (outages::run, 810_573, "the checks took the reservation of a returning node for a choice"),
+        (planned::run, 810_363, "the checks wanted an added child to wait for a dismissed spare"),
+        (planned::run, 810_439, "the checks missed an update that ended a backoff in the step of the crash"),
     ] {
         run(seed, COMMANDS).unwrap_or_else(|broken| panic!("{fault}: {broken}"));
     }

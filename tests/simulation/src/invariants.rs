@@ -24,6 +24,7 @@ mod on_demand;
 mod policies;
 mod steps;
 
+pub(crate) use policies::has_its_turn;
 pub use steps::check_step;
 
 /// A rule that does not hold, with the evidence.

@@ -109,6 +109,7 @@ fn counters_only_grow(before: &Cluster, after: &Cluster) -> Result<(), Broken> {
     // A pool on every node replaces a removed child in the step in which it ends.
     let is_replaced = |path: &Path| {
         before.member(path).is_some_and(|old| old.removed)
+            && after.member(path).is_some_and(|new| !new.removed)
             && after.process(path).is_some_and(|new| new.spec.on_every_node)
     };
     match after.members.iter().filter_map(fewer).find(|path| !is_new_spare(before, after, path) && !is_replaced(path)) {
@@ -180,7 +181,8 @@ fn a_crash_restart_waits_at_least_its_shortest_delay(before: &Cluster, after: &C
                 }
             }
         };
-        if wait < old.backoff.shortest(0) {
+        // A new spec ends the backoff.
+        if wait < old.backoff.shortest(0) && !has_its_turn(before, after, path) {
             return Err(format!("{path} restarts after {wait:?}"));
         }
     }
@@ -248,7 +250,12 @@ fn only_what_came_to_its_own_end_ends_its_supervisor(before: &Cluster, after: &C
                 && before.run(child).is_some()
                 && before.run(child) != after.run(child)
                 && before.trees.get(&child.tree()) != after.trees.get(&child.tree());
-            (is_over(after) || is_reverted)
+            // An outdated child that has ended may also get its turn in the update, and is then to start again.
+            let is_updated = before.member(child).is_some_and(|child| child.significant)
+                && before.run(child).is_some()
+                && after.run(child).is_none()
+                && has_its_turn(before, after, child);
+            (is_over(after) || is_reverted || is_updated)
                 && !is_over(before)
                 && came_to_its_own_end(before, after, child) != Some(false)
         };

@@ -17,9 +17,10 @@ impl Handovers {
     /// An added process has started too early.
     pub fn check(&mut self, Step { before, after, .. }: Step<'_>) -> Result<(), String> {
         let removed = after.members.iter().filter(|(_, member)| member.removed && after.head.rules >= 4);
-        // A despawned child cannot come back under another name, so nothing waits for it.
-        let template_stays = |path: &Path| path.parent().and_then(|at| after.member(&at)).is_some_and(|at| !at.removed);
-        let removed = removed.filter(|(path, member)| !(member.is_spawned() && template_stays(path)));
+        // A despawned child or a dismissed spare cannot come back under another name, so nothing waits for it.
+        let parent_stays = |path: &Path| path.parent().and_then(|at| after.member(&at)).is_some_and(|at| !at.removed);
+        let removed =
+            removed.filter(|(path, member)| !((member.is_spawned() || member.is_spare()) && parent_stays(path)));
         let removed: Vec<_> =
             removed.filter_map(|(path, _)| Some((path.clone(), after.run(path)?.incarnation))).collect();
         if removed.is_empty() {

@@ -14,6 +14,7 @@ use pando_supervision::state::history::HISTORY_KEPT;
 use pando_supervision::{Applied, Command, Done, EventKind};
 
 use super::payers::{Expected, Payers, Step, late_charges};
+use crate::invariants::has_its_turn;
 
 /// What every budget has paid for, and how far every backoff is.
 #[derive(Debug, Clone, Default)]
@@ -240,7 +241,7 @@ impl Ledger {
         let delays = group_starts(step.before, path).into_iter().chain(delays_in_its_group(step.before, path));
         let until = delays.fold(step.after.head.rate_limited_until, Duration::max);
         let longest = longest.max(until.saturating_sub(step.now()));
-        if wait < shortest || wait > longest {
+        if (wait < shortest && !has_its_turn(step.before, step.after, path)) || wait > longest {
             return Err(format!("delay {n} of {path} is {wait:?}, expected {shortest:?} to {longest:?}"));
         }
         let (before, after) = (old.charged_restarts(), new.charged_restarts());
@@ -283,7 +284,9 @@ fn waits(step: Step<'_>, path: &Path) -> Option<Duration> {
 fn waits_without_paying(step: Step<'_>, path: &Path) -> Result<(), String> {
     let Some(member) = step.before.member(path) else { return Ok(()) };
     match waits(step, path) {
-        Some(wait) if wait < member.backoff.shortest(0) => Err(format!("{path} restarts after {wait:?}")),
+        Some(wait) if wait < member.backoff.shortest(0) && !has_its_turn(step.before, step.after, path) => {
+            Err(format!("{path} restarts after {wait:?}"))
+        }
         Some(_) | None => Ok(()),
     }
 }

@@ -146,6 +146,7 @@ fn those_placed_in_one_go_are_spread(step: Step<'_>) -> Result<(), String> {
             let of_copy = step.before.copy_of(path).map(|copy| &copy.node);
             step.after.run(path).is_none() && last_node == whereabouts(step.after, path)
                 || of_copy.is_some() && of_copy == whereabouts(step.after, path)
+                || is_reserved_by_its_returning_node(step, path)
         };
         let is_new = |path: &Path| {
             whereabouts(step.after, path) != whereabouts(step.before, path) && !runs_on(path) && !returns(path)
@@ -172,6 +173,15 @@ fn those_placed_in_one_go_are_spread(step: Step<'_>) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+/// A node that returns reserves slots for the children that it has lost and that still wait.
+fn is_reserved_by_its_returning_node(step: Step<'_>, path: &Path) -> bool {
+    let Some(place) = step.after.process(path).and_then(|process| process.reservation.as_ref()) else { return false };
+    let cause = step.after.member(path).and_then(|member| member.last_cause()?.innermost());
+    step.before.session(&place.node, place.session).is_none()
+        && step.after.pending_at(path).is_some()
+        && cause.is_some_and(|cause| cause.class == CauseClass::NodeLost && cause.node.as_ref() == Some(&place.node))
 }
 
 fn spread_key<'a>(cluster: &'a Cluster, path: &Path) -> Option<&'a str> {
@@ -299,7 +309,9 @@ fn what_never_started_is_tried_elsewhere(step: Step<'_>) -> Result<(), String> {
     if step.before.wanted_spec(path) != Some(&process.spec) && process.spec.job.is_some() {
         return Ok(()); // Its new spec may not ask for this run any more.
     }
-    if process.job.as_ref().is_some_and(|job| job.start == JobStart::Dropped) {
+    if process.job.as_ref().is_some_and(|job| job.start == JobStart::Dropped)
+        && process.occasion().is_some_and(|occasion| occasion.failures == 0)
+    {
         return Ok(()); // Its time was missed or the job was paused, so the run must not start anywhere.
     }
     let had_room = |node: &Node| {
