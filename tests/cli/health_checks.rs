@@ -133,6 +133,19 @@ async fn a_template_reloads_each_of_its_children() {
     }
 }
 
+#[tokio::test]
+async fn a_reload_skips_a_worker_that_has_ended_before_its_turn() {
+    let cluster = Cluster::start().await;
+    let script = "trap 'touch done; echo reloaded' HUP; echo up
+        until test $PANDO_PATH = /t/a/2 -a -e done; do sleep 0.1; done";
+    apply(&cluster, script, "count = 4\nrestart = 'transient'").await;
+    for index in 0..4 {
+        shows(&cluster, &format!("logs t/a/{index}"), "up").await;
+    }
+    assert!(pando(&cluster, "reload t/a").with_code(0).stdout.contains("/t/a/2 has ended and needs no reload"));
+    shows(&cluster, "logs t/a/3", "reloaded").await;
+}
+
 /// It must answer its signal within a second, so it starts no program for that. It crashes if another reload is under way.
 const RELOADS: &str = r#"
 import os, signal, socket, time

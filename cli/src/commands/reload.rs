@@ -6,12 +6,14 @@ use anyhow::anyhow;
 use clap::Args;
 use pando_protocol::ids::Path;
 use pando_protocol::message::Freshness;
+use pando_protocol::rejection::Rejection;
 use pando_protocol::view::{Kind, TreeRow};
 use tokio::time::{Instant, sleep};
 
 use crate::connection::{Connection, with};
 use crate::context::Target;
 use crate::exit::Failure;
+use crate::waiting::unless_gone;
 use crate::{human, output, values};
 
 /// A child has this long to send `RELOADING=1`, or to die of its new configuration, before the next one is asked.
@@ -21,7 +23,7 @@ const POLL: Duration = Duration::from_millis(50);
 /// Asks a child, or each child of a pool or template in turn, to reload its configuration
 ///
 /// The child gets its reload_signal, which is SIGHUP by default. If it then sends RELOADING=1, the command waits for
-/// its READY=1. The command stops at the first child that exits or does not finish.
+/// its READY=1. The command stops at the first child that exits after its signal, or does not finish.
 #[derive(Debug, Args)]
 pub struct ReloadCommand {
     /// The child, pool or template
@@ -51,6 +53,9 @@ impl ReloadCommand {
                     // The children of a template come and go all the time, and a pool can shrink.
                     Err(failure) if row.path != self.path && failure.is_gone() => {
                         output::emit(&format!("{} is gone and needs no reload\n", row.path))?;
+                    }
+                    Err(failure) if row.path != self.path && has_ended_before(connection, row, &failure).await? => {
+                        output::emit(&format!("{} has ended and needs no reload\n", row.path))?;
                     }
                     reloaded => reloaded?,
                 }
@@ -100,4 +105,16 @@ impl ReloadCommand {
             }
         }
     }
+}
+
+/// Whether the signal was refused, and the listed run is over. A later run reads its configuration when it starts.
+async fn has_ended_before(connection: &Connection, listed: &TreeRow, failure: &Failure) -> Result<bool, Failure> {
+    if !matches!(failure.rejection(), Some(Rejection::WrongState { .. })) {
+        return Ok(false);
+    }
+    // The node of the child knows of its end a moment before the leader.
+    sleep(REACTION).await;
+    let read = unless_gone(connection.tree(Some(listed.path.clone()), Freshness::Linearizable).await)?;
+    Ok(read
+        .is_none_or(|read| read.view.confirmed && read.value.iter().all(|row| row.incarnation != listed.incarnation)))
 }
