@@ -83,8 +83,8 @@ pub async fn fit_to_rules(connection: &Connection, sources: &mut SpecSources) ->
 /// Gives the pools of a spec the sizes that they have in the cluster.
 ///
 /// Fails if the cluster is too old to show its spec.
-pub async fn keep_sizes(connection: &Connection, spec: &mut TreeSpec) -> Result<(), Failure> {
-    match connection.spec(spec.name.clone(), None, false).await {
+pub async fn keep_sizes(connection: &Connection, spec: &mut TreeSpec, freshness: Freshness) -> Result<(), Failure> {
+    match connection.spec(spec.name.clone(), None, false, freshness).await {
         Err(failure) if matches!(failure.rejection(), Some(Rejection::NoSuchTree(_))) => {}
         current => spec.keep_sizes_of(&current?.value),
     }

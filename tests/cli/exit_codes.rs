@@ -125,6 +125,13 @@ async fn without_a_leader_reads_show_what_is_known_and_end_with_3() {
     assert!(stale.stderr.starts_with(&format!("view of {left}, ")), "{stale:#?}");
     let status = pando(&cluster, "cluster status --output json").with_code(3).json();
     assert_eq!(status["view"]["confirmed"], serde_json::json!(false));
+    // Only a leader knows that something does not exist.
+    for line in ["tree new", "explain t/new", "spec new"] {
+        assert!(pando(&cluster, line).with_code(3).stderr.contains("in the last known state there is no"));
+    }
+    pando(&cluster, "tree new --stale").with_code(4);
+    spec_file(&cluster, "new.toml", "name = 'new'\n[[children]]\nid = 'a'\ncommand = ['true']\n");
+    assert!(pando(&cluster, "diff new.toml --keep-size --stale").with_code(0).stdout.contains("/new"));
     let write = pando(&cluster, "stop t/a").with_code(3);
     assert!(write.stderr.contains("a majority of the voters must be up"), "{write:#?}");
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use pando_protocol::ids::Path;
-use pando_protocol::message::{Change, DifferenceKind};
+use pando_protocol::message::{Change, DifferenceKind, Freshness};
 use pando_protocol::spec_file::SpecSources;
 use tokio::time::Instant;
 
@@ -15,7 +15,7 @@ use crate::context::Target;
 use crate::exit::Failure;
 use crate::spec_input::{SpecInput, fit_to_rules, hint_at_edition, keep_sizes, warn_about_labels};
 use crate::values::LeftoverFlags;
-use crate::waiting::WaitLimit;
+use crate::waiting::{WaitLimit, WaitProgress};
 use crate::{advice, differences, human, output, stderr, waiting};
 
 /// Creates or updates a tree from a spec file: starts, stops, adds and removes children to match it
@@ -61,8 +61,13 @@ impl ApplyCommand {
     async fn apply(&self, connection: &Connection, sources: SpecSources) -> Result<(), Failure> {
         connection.send_files(&sources).await?;
         let mut spec = sources.bundle.spec;
-        if self.keep_size {
-            keep_sizes(connection, &mut spec).await?;
+        let mut read_sizes =
+            async || keep_sizes(connection, &mut spec, Freshness::Linearizable).await.map(WaitProgress::There);
+        if self.keep_size && self.wait {
+            waiting::until("the sizes of the pools", Instant::now(), WaitLimit(self.timeout).time(), read_sizes)
+                .await?;
+        } else if self.keep_size {
+            read_sizes().await?;
         }
         let (root, limit, fingerprint) = (Path::root(&spec.name), WaitLimit(self.timeout), spec.fingerprint());
         let advice = advice::on_default_budgets(&spec);

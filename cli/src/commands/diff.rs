@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use clap::Args;
 use pando_protocol::ids::Path;
 use pando_protocol::json::DifferenceJson;
-use pando_protocol::message::Difference;
+use pando_protocol::message::{Difference, Freshness};
 use pando_protocol::spec::TreeSpec;
 use pando_protocol::spec_file::{ChangedValue, changed_values};
 
@@ -54,7 +54,7 @@ pub async fn show_differences(
     reading: Reading,
 ) -> Result<bool, Failure> {
     if keeps_sizes {
-        keep_sizes(connection, &mut spec).await?;
+        keep_sizes(connection, &mut spec, reading.freshness()).await?;
     }
     let read = connection.diff(spec.clone(), reading.freshness()).await?;
     let differs = !read.value.is_empty();
@@ -79,7 +79,8 @@ pub async fn show_differences(
 
 /// There are no values to show for a new tree, or if the cluster is too old to show its spec.
 async fn changed(connection: &Connection, mut new: TreeSpec) -> BTreeMap<Path, Vec<ChangedValue>> {
-    let Ok(old) = connection.spec(new.name.clone(), None, true).await.map(|read| read.value) else {
+    let Ok(old) = connection.spec(new.name.clone(), None, true, Freshness::Linearizable).await.map(|read| read.value)
+    else {
         return BTreeMap::new();
     };
     // No valid spec has a hidden value.

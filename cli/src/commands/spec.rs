@@ -2,6 +2,7 @@
 
 use clap::{Args, ValueEnum};
 use pando_protocol::ids::TreeName;
+use pando_protocol::message::Freshness;
 use pando_protocol::spec_file::{to_json, to_toml};
 
 use crate::connection::{Reading, with};
@@ -35,7 +36,10 @@ enum SpecFormat {
 impl SpecCommand {
     /// Prints the spec.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        let read = with(target, async |connection| connection.spec(self.tree, self.number, true).await).await?;
+        let read = with(target, async |connection| {
+            connection.spec(self.tree, self.number, true, Freshness::Linearizable).await
+        })
+        .await?;
         match self.output {
             SpecFormat::Toml => output::emit(&to_toml(&read.value))?,
             SpecFormat::Json => output::emit_json(&to_json(&read.value))?,

@@ -16,11 +16,10 @@ impl Connection {
         tree: TreeName,
         number: Option<u64>,
         with_secrets: bool,
+        freshness: Freshness,
     ) -> Result<Read<TreeSpec>, Failure> {
         let take = |found| if let Found::Spec(spec) = found { Some(*spec) } else { None };
-        let ask = |with_secrets| {
-            self.read(Query::Spec { tree: tree.clone(), number, with_secrets }, Freshness::Linearizable, take)
-        };
+        let ask = |with_secrets| self.read(Query::Spec { tree: tree.clone(), number, with_secrets }, freshness, take);
         match ask(with_secrets).await {
             Err(failure) if with_secrets && matches!(failure.rejection(), Some(Rejection::Forbidden { .. })) => {
                 ask(false).await

@@ -16,7 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::live::RecentLiveRuns;
-use super::read::as_of_now;
+use super::read::{as_of_now, unconfirmed_refusal};
 use super::{Api, reports};
 use crate::read_queue::{Busy, ReadQueue};
 
@@ -99,7 +99,7 @@ impl Api {
     ) -> Result<Bytes, Rejection> {
         let queue = if query == Query::Roots { &self.reads.sums } else { &self.reads.queue };
         let view = self.catch_up(control, freshness).await?;
-        let question = codec::encode::<ANSWER_LIMIT>(&(&query, &view))
+        let question = codec::encode::<ANSWER_LIMIT>(&(&query, freshness, &view))
             .map_err(|error| Rejection::BadRequest(error.to_string()))?;
         let live = self.recent_live_runs(control.cluster(), &query).await;
         let (control, memory) = (control.clone(), self.memory.clone());
@@ -109,6 +109,9 @@ impl Api {
                 reports::ensure_memory(&cluster, 3, &memory)?;
             }
             let mut found = reports::find(&cluster, query);
+            if !view.confirmed {
+                found = found.map_err(|refusal| unconfirmed_refusal(refusal, freshness));
+            }
             found.iter_mut().for_each(|found| live.add_to(found));
             Ok(encoded(&found.map(|found| Reply::Found { found, view })))
         };

@@ -18,6 +18,20 @@ use super::{Api, reports, versions};
 /// A read that finds no leader in this time is answered from the local state.
 const READ_LIMIT: Duration = Duration::from_secs(2);
 
+/// Adjusts a refusal that comes from a state which no leader has confirmed. That state may be older than the thing that
+/// the client asks for, so the client must not take it for missing, unless it has asked for stale data.
+pub(super) fn unconfirmed_refusal(refusal: Rejection, freshness: Freshness) -> Rejection {
+    match refusal {
+        Rejection::BadSpec { .. }
+        | Rejection::BadRequest(_)
+        | Rejection::Busy { .. }
+        | Rejection::Internal(_)
+        | Rejection::NoLeader { .. } => refusal,
+        _ if freshness == Freshness::Stale => refusal,
+        _ => no_leader(READ_LIMIT, &format!("in the last known state {refusal}")),
+    }
+}
+
 impl Api {
     /// Answers a query as fresh as it asks.
     pub(super) async fn read(&self, query: Query, freshness: Freshness) -> Answer {
@@ -53,7 +67,7 @@ impl Api {
                 return answer;
             }
         }
-        let mut found = self.find(control, query).await?;
+        let mut found = self.find(control, query).await.map_err(|refusal| unconfirmed_refusal(refusal, freshness))?;
         if let Found::Cluster(row) = &mut found {
             versions::add_builds(control, row);
         }

@@ -79,8 +79,8 @@ async fn discover_children(request: ApiRequest) -> ApiResult {
     let ChildTargetParams { path, port, add_index, port_name } = request.params()?;
     let path = parsed(path.as_deref(), input::path)?.or_else(|| request.caller.within.clone());
     let query = Query::Tree(path.clone());
-    let rows = match request.api.query(&request.caller, query, Freshness::Linearizable).await {
-        Ok((Found::Tree(rows), _)) => rows,
+    let rows = match last_known(&request, query).await {
+        Ok(Found::Tree(rows)) => rows,
         Ok(_) => return Err(mismatch().into()),
         // After an error, Prometheus would keep the targets of a deleted tree.
         Err(Rejection::NoSuchPath { .. }) => Vec::new(),
@@ -109,9 +109,18 @@ async fn discover_children(request: ApiRequest) -> ApiResult {
     block_in_place(|| request.json(&LazyList(rows.iter().filter(|row| row.pid.is_some()).filter_map(target))))
 }
 
+/// Without a leader, this gives the last known state, even if that lacks the path.
+async fn last_known(request: &ApiRequest, query: Query) -> Result<Found, Rejection> {
+    let (found, _) = match request.api.query(&request.caller, query.clone(), Freshness::Linearizable).await {
+        Err(Rejection::NoLeader { .. }) => request.api.query(&request.caller, query, Freshness::Stale).await?,
+        answer => answer?,
+    };
+    Ok(found)
+}
+
 async fn named_ports(request: &ApiRequest, path: Option<Path>, name: &str) -> ApiResult<BTreeMap<Incarnation, u16>> {
-    match request.api.query(&request.caller, Query::Where(path), Freshness::Linearizable).await {
-        Ok((Found::Instances(rows), _)) => {
+    match last_known(request, Query::Where(path)).await {
+        Ok(Found::Instances(rows)) => {
             Ok(rows.iter().filter_map(|row| row.incarnation.zip(*row.ports.get(name)?)).collect())
         }
         Ok(_) => Err(mismatch().into()),
