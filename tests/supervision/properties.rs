@@ -131,6 +131,7 @@ fn sequences_with_policies_that_found_a_fault_of_the_rules_pass() {
         (outages::run, 810_573, "the checks took the reservation of a returning node for a choice"),
         (planned::run, 810_363, "the checks wanted an added child to wait for a dismissed spare"),
         (planned::run, 810_439, "the checks missed an update that ended a backoff in the step of the crash"),
+        (planned::run_with_homes, 1_000, "the checks took a new spare for a waiting worker that was scaled away"),
     ] {
         run(seed, COMMANDS).unwrap_or_else(|broken| panic!("{fault}: {broken}"));
     }

@@ -124,9 +124,9 @@ pub(super) fn a_run_starts_only_while_its_dependencies_are_ready(
     Ok(())
 }
 
-/// A spare worker can take the path of a removed worker that ends in the same step.
+/// A spare worker can take the path of a worker that is removed, or whose removal ends, in the same step.
 pub(super) fn is_new_spare(before: &Cluster, after: &Cluster, path: &Path) -> bool {
-    before.member(path).is_none_or(|member| member.removed)
+    before.member(path).is_none_or(|member| member.removed || (!member.is_spare() && before.run(path).is_none()))
         && after.member(path).is_some_and(|member| member.is_spare() && !member.removed)
 }
 
