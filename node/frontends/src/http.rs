@@ -34,6 +34,7 @@ use self::credentials::ViewerCheck;
 pub use self::health::{HttpState, SCRAPE_QUEUE_LIMIT};
 use self::problem::{HttpProblem, ProblemKind};
 use self::rate::RequestRate;
+pub use self::text_format::prefers_plain_text;
 use self::tls::HttpsAcceptor;
 pub use self::v1::openapi;
 use crate::web::{self, Dashboard};

@@ -2,6 +2,7 @@
 //!
 //! `.ci/fuzz` runs them under libFuzzer. The test program `wire` includes this module too, and runs them on their seeds.
 
+mod accept;
 mod archive;
 mod child;
 mod codec;
@@ -24,7 +25,7 @@ use pando_protocol::codec::{FRAME_LIMIT, MEMORY_FACTOR};
 
 use super::{peak_while, peer, raft, runner, storage as files};
 
-pub const TARGETS: [Target; 12] = [
+pub const TARGETS: [Target; 13] = [
     Target { name: "codec", parsers: codec::PARSERS, most_bytes: MOST_BYTES },
     Target { name: "spec", parsers: spec::PARSERS, most_bytes: MOST_BYTES },
     Target { name: "worker", parsers: worker::PARSERS, most_bytes: MOST_BYTES },
@@ -37,6 +38,7 @@ pub const TARGETS: [Target; 12] = [
     Target { name: "image", parsers: image::PARSERS, most_bytes: MOST_FOR_UNPACKING },
     Target { name: "variables", parsers: variables::PARSERS, most_bytes: MOST_BYTES },
     Target { name: "states", parsers: states::PARSERS, most_bytes: MOST_BYTES },
+    Target { name: "accept", parsers: accept::PARSERS, most_bytes: MOST_BYTES },
 ];
 
 /// The most memory that one input may take. The codec allows as much for a full frame, and inputs are far smaller.

@@ -1,4 +1,4 @@
-//! The Raft log, snapshots, backups, and the logs of children.
+//! The Raft log, snapshots, backups, the floor of the numbers, and the logs of children.
 //!
 //! A changed byte would rarely get past a checksum, so the checksums of the log and of snapshots are repaired first.
 
@@ -26,7 +26,17 @@ pub const PARSERS: &[Parser] = &[
     Parser { name: "damaged-snapshot", read: snapshot, seeds: |project, _| golden(project, "snapshot") },
     Parser { name: "backup", read: backup, seeds: |_, _| vec![backup_of(&some_records())] },
     Parser { name: "output", read: output, seeds: |_, _| OUTPUTS.map(Vec::from).into() },
+    Parser { name: "number-floor", read: number_floor, seeds: |_, _| vec!["7000000 9000000\n".into()] },
 ];
+
+/// A file that exists gives a floor or an error. It is never ignored.
+fn number_floor(bytes: &[u8]) -> bool {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("number-floor"), bytes).unwrap();
+    let loaded = pando_node::number_floor::load(folder.path());
+    assert!(!matches!(loaded, Ok(None)));
+    loaded.is_ok()
+}
 
 /// What a voter leaves of a log at its start, it can open again without another cut.
 fn log(files: &[Vec<u8>]) -> bool {

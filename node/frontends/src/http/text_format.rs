@@ -10,7 +10,12 @@ pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 /// Whether the header `Accept` ranks plain text above OpenMetrics.
 pub fn is_preferred(headers: &HeaderMap) -> bool {
     let accepted: Vec<&str> = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok()).collect();
-    let accepted = accepted.join(",").to_ascii_lowercase();
+    prefers_plain_text(&accepted.join(","))
+}
+
+/// Whether this list of media types ranks plain text above OpenMetrics.
+pub fn prefers_plain_text(accepted: &str) -> bool {
+    let accepted = accepted.to_ascii_lowercase();
     let quality = |kind: &str| {
         let qualities = accepted.split(',').filter_map(|range| {
             let mut parts = range.split(';').map(str::trim);
