@@ -90,6 +90,13 @@ pub struct Read<T> {
     pub view: ViewAge,
 }
 
+impl<T> Read<T> {
+    /// The data for a command that acts on it. Fails with exit code 3 unless a leader has confirmed it.
+    pub fn confirmed(self) -> Result<T, Failure> {
+        if self.view.confirmed { Ok(self.value) } else { Err(Failure::unreached(anyhow!(unconfirmed(&self.view)))) }
+    }
+}
+
 /// A process that got a signal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Killed {

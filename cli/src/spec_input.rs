@@ -7,7 +7,7 @@ use anyhow::anyhow;
 use clap::Args;
 use pando_protocol::added::{DEPLOYING, IMAGE_SIGNALS};
 use pando_protocol::ids::TreeName;
-use pando_protocol::message::Freshness;
+use pando_protocol::message::{Freshness, ViewAge};
 use pando_protocol::on_demand::assignments;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::sentences;
@@ -80,15 +80,21 @@ pub async fn fit_to_rules(connection: &Connection, sources: &mut SpecSources) ->
     Ok(())
 }
 
-/// Gives the pools of a spec the sizes that they have in the cluster.
+/// Gives the pools of a spec the sizes that they have in the cluster. Returns the view that they come from, if no leader
+/// has confirmed it.
 ///
 /// Fails if the cluster is too old to show its spec.
-pub async fn keep_sizes(connection: &Connection, spec: &mut TreeSpec, freshness: Freshness) -> Result<(), Failure> {
-    match connection.spec(spec.name.clone(), None, false, freshness).await {
-        Err(failure) if matches!(failure.rejection(), Some(Rejection::NoSuchTree(_))) => {}
-        current => spec.keep_sizes_of(&current?.value),
-    }
-    Ok(())
+pub async fn keep_sizes(
+    connection: &Connection,
+    spec: &mut TreeSpec,
+    freshness: Freshness,
+) -> Result<Option<ViewAge>, Failure> {
+    let current = match connection.spec(spec.name.clone(), None, false, freshness).await {
+        Err(failure) if matches!(failure.rejection(), Some(Rejection::NoSuchTree(_))) => return Ok(None),
+        current => current?,
+    };
+    spec.keep_sizes_of(&current.value);
+    Ok(Some(current.view).filter(|view| !view.confirmed))
 }
 
 /// Warns about each label in `spread` that no node has, and about children on every node that no node matches.

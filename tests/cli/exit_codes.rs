@@ -136,6 +136,40 @@ async fn without_a_leader_reads_show_what_is_known_and_end_with_3() {
     assert!(write.stderr.contains("a majority of the voters must be up"), "{write:#?}");
 }
 
+#[tokio::test]
+async fn without_a_leader_no_command_builds_on_the_last_known_state() {
+    let mut cluster = Cluster::start().await;
+    let spec = "name = 't'
+        [[children]]\nid = 'pool'\ncount = 2\ncommand = ['sleep', 'infinity']\nmailbox = {}
+        [[children]]\nid = 'job'\ncron = '0 0 1 1 *'\ncommand = ['true']";
+    spec_file(&cluster, "t.toml", spec);
+    pando(&cluster, "apply t.toml").with_code(0);
+    let leader = cluster.leader().await;
+    let left = ["n1", "n2", "n3"].into_iter().find(|name| *name != leader).expect("a follower");
+    let ask = |cluster: &Cluster, line: &str| super::roles::pando_as(cluster, "admin", left, line);
+    wait_until("the tree", SOON, async || ask(&cluster, "tree t --stale"), |ran| ran.code == Some(0)).await;
+    for name in ["n1", "n2", "n3"].into_iter().filter(|name| *name != left) {
+        cluster.node(name).kill();
+    }
+    let mut wrong = Vec::new();
+    for (line, message) in [
+        ("apply t.toml --keep-size", "no leader; view of"),
+        ("apply t.toml --keep-size --wait --timeout 4s", "gave up waiting for the sizes"),
+        ("job run t/job --wait", "no leader; view of"),
+        ("dead-letters purge t/pool --dry-run", "no leader; view of"),
+        ("mailbox purge t/pool", "no leader; view of"),
+        ("certs revoke n1", "no leader; view of"),
+        ("node disk n9", "no leader; view of"),
+        ("logs t/new", "in the last known state there is no"),
+    ] {
+        let ran = ask(&cluster, line);
+        if ran.code != Some(3) || !ran.stderr.contains(message) {
+            wrong.push((line, ran));
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
 #[test]
 fn without_a_cluster_every_command_ends_with_3_and_says_how_to_name_one() {
     for line in ["tree", "status", "events", "wait shop", "kill shop/web", "node ls", "cluster status"] {

@@ -142,7 +142,9 @@ async fn a_reload_skips_a_worker_that_has_ended_before_its_turn() {
     for index in 0..4 {
         shows(&cluster, &format!("logs t/a/{index}"), "up").await;
     }
-    assert!(pando(&cluster, "reload t/a").with_code(0).stdout.contains("/t/a/2 has ended and needs no reload"));
+    assert!(
+        pando(&cluster, "reload t/a").with_code(0).stdout.contains("/t/a/2 is skipped, because its process has ended")
+    );
     shows(&cluster, "logs t/a/3", "reloaded").await;
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anyhow::anyhow;
 use clap::Args;
 use pando_protocol::ids::Path;
 use pando_protocol::message::{Change, DifferenceKind, Freshness};
@@ -10,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::commands::diff::show_differences;
 use crate::commands::job::NextTimes;
-use crate::connection::{Connection, Reading, with};
+use crate::connection::{Connection, Reading, unconfirmed, with};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::spec_input::{SpecInput, fit_to_rules, hint_at_edition, keep_sizes, warn_about_labels};
@@ -61,20 +62,22 @@ impl ApplyCommand {
     async fn apply(&self, connection: &Connection, sources: SpecSources) -> Result<(), Failure> {
         connection.send_files(&sources).await?;
         let mut spec = sources.bundle.spec;
-        let mut read_sizes =
-            async || keep_sizes(connection, &mut spec, Freshness::Linearizable).await.map(WaitProgress::There);
+        let (begun, limit) = (Instant::now(), WaitLimit(self.timeout));
+        let mut read_sizes = async || match keep_sizes(connection, &mut spec, Freshness::Linearizable).await? {
+            Some(view) => Err(Failure::unreached(anyhow!(unconfirmed(&view)))),
+            None => Ok(WaitProgress::There(())),
+        };
         if self.keep_size && self.wait {
-            waiting::until("the sizes of the pools", Instant::now(), WaitLimit(self.timeout).time(), read_sizes)
-                .await?;
+            waiting::until("the sizes of the pools", begun, limit.time(), read_sizes).await?;
         } else if self.keep_size {
             read_sizes().await?;
         }
-        let (root, limit, fingerprint) = (Path::root(&spec.name), WaitLimit(self.timeout), spec.fingerprint());
+        let (root, fingerprint) = (Path::root(&spec.name), spec.fingerprint());
         let advice = advice::on_default_budgets(&spec);
-        let (begun, next_times) = (Instant::now(), NextTimes::of(&spec));
+        let next_times = NextTimes::of(&spec);
         let change = Change::apply(spec.clone(), self.leaving.leftover());
         let changed = match self.wait {
-            true => connection.change_within(change, limit.time()).await?,
+            true => connection.change_within(change, limit.time().saturating_sub(begun.elapsed())).await?,
             false => connection.change(change).await?,
         };
         let same = format!("{root} already matches the spec: nothing was changed");

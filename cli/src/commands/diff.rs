@@ -53,9 +53,7 @@ pub async fn show_differences(
     keeps_sizes: bool,
     reading: Reading,
 ) -> Result<bool, Failure> {
-    if keeps_sizes {
-        keep_sizes(connection, &mut spec, reading.freshness()).await?;
-    }
+    let unconfirmed = if keeps_sizes { keep_sizes(connection, &mut spec, reading.freshness()).await? } else { None };
     let read = connection.diff(spec.clone(), reading.freshness()).await?;
     let differs = !read.value.is_empty();
     match reading.output {
@@ -74,7 +72,7 @@ pub async fn show_differences(
         OutputFormat::Json => output::emit_json(&Vec::from_iter(read.value.into_iter().map(DifferenceJson::from)))?,
     }
     warn_about_labels(connection, &spec).await;
-    reading.judge(&read.view).map(|()| differs)
+    reading.judge(&unconfirmed.unwrap_or(read.view)).map(|()| differs)
 }
 
 /// There are no values to show for a new tree, or if the cluster is too old to show its spec.

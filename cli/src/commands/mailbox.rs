@@ -206,7 +206,7 @@ async fn purge(connection: &Connection, path: Path, ids: Vec<String>, is_sure: b
         return output::emit(&format!("{} of {path} purged\n", human::count(purged, "waiting message")));
     }
     let read = connection.mailboxes(Some(path.clone()), Freshness::Linearizable).await?;
-    let waiting = read.value.iter().filter(|row| row.path == path).map(|row| row.waiting).sum();
+    let waiting = read.confirmed()?.iter().filter(|row| row.path == path).map(|row| row.waiting).sum();
     let what = human::count(if ids.is_empty() { waiting } else { ids.len() as u64 }, "waiting message");
     Err(Failure::usage(anyhow!("this deletes {what} of {path} for good: confirm with --yes; nothing was changed")))
 }

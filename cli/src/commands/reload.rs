@@ -10,7 +10,7 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::view::{Kind, TreeRow};
 use tokio::time::{Instant, sleep};
 
-use crate::connection::{Connection, with};
+use crate::connection::{Connection, Read, Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::waiting::unless_gone;
@@ -38,8 +38,9 @@ impl ReloadCommand {
     /// Reloads them.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         with(target, async |connection| {
-            let rows = connection.tree(Some(self.path.clone()), Freshness::Linearizable).await?.value;
-            let running = self.running(&rows)?;
+            let Read { value: rows, view } = connection.tree(Some(self.path.clone()), Freshness::Linearizable).await?;
+            let judge_view = || Reading::default().judge(&view);
+            let running = self.running(&rows).map_err(|refusal| judge_view().err().unwrap_or(refusal))?;
             let has_named_children = rows.iter().skip(1).any(|row| row.path.index().is_none());
             let is_nested = rows.iter().skip(1).any(|row| row.kind == Kind::Supervisor);
             if is_nested || (has_named_children && !connection.settled(self.path.clone()).await?.value.can_spawn) {
@@ -55,12 +56,16 @@ impl ReloadCommand {
                         output::emit(&format!("{} is gone and needs no reload\n", row.path))?;
                     }
                     Err(failure) if row.path != self.path && has_ended_before(connection, row, &failure).await? => {
-                        output::emit(&format!("{} has ended and needs no reload\n", row.path))?;
+                        output::emit(&format!(
+                            "{} is skipped, because its process has ended or the cluster has given it up\n",
+                            row.path
+                        ))?;
                     }
                     reloaded => reloaded?,
                 }
             }
-            Ok(())
+            // Signals need no leader, but without one the list may lack a child.
+            if rows.len() > 1 { judge_view() } else { Ok(()) }
         })
         .await
     }
@@ -113,8 +118,16 @@ async fn has_ended_before(connection: &Connection, listed: &TreeRow, failure: &F
         return Ok(false);
     }
     // The node of the child knows of its end a moment before the leader.
-    sleep(REACTION).await;
-    let read = unless_gone(connection.tree(Some(listed.path.clone()), Freshness::Linearizable).await)?;
-    Ok(read
-        .is_none_or(|read| read.view.confirmed && read.value.iter().all(|row| row.incarnation != listed.incarnation)))
+    let began = Instant::now();
+    loop {
+        let is_last = began.elapsed() >= REACTION;
+        let read = unless_gone(connection.tree(Some(listed.path.clone()), Freshness::Linearizable).await)?;
+        let is_over = read.is_none_or(|read| {
+            read.view.confirmed && read.value.iter().all(|row| row.incarnation != listed.incarnation)
+        });
+        if is_over || is_last {
+            return Ok(is_over);
+        }
+        sleep(POLL).await;
+    }
 }

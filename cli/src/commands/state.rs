@@ -167,7 +167,7 @@ async fn delete(connection: &Connection, path: &Path, keys: Option<Vec<String>>,
         return output::emit(&format!("the state of {} of {path} is deleted\n", human::count(deleted, "key")));
     }
     let read = connection.keys(path.clone(), String::new(), 1, false, Freshness::Linearizable).await?;
-    let what = human::count(keys.map_or(read.value.summary.states, |keys| keys.len() as u64), "key");
+    let what = human::count(keys.map_or(read.confirmed()?.summary.states, |keys| keys.len() as u64), "key");
     Err(Failure::usage(anyhow!(
         "this deletes the state of {what} of {path} for good: confirm with --yes; nothing was changed"
     )))

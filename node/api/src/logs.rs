@@ -18,9 +18,8 @@ use pando_node_host::threads::Pool;
 use pando_node_host::transport::IncomingStream;
 use pando_protocol::ids::Path;
 use pando_protocol::logs::{LogReadOptions, LogRequest};
-use pando_protocol::message::{Item, Query};
+use pando_protocol::message::{Freshness, Item, Query};
 use pando_protocol::rejection::Rejection;
-use pando_supervision::tree::specs;
 
 use self::collector::LogCollector;
 use self::sender::{LogSender, send_collected};
@@ -102,7 +101,8 @@ impl Api {
         Ok(is_known)
     }
 
-    /// Asks the nodes about a path that the cluster does not have. It is refused unless one of them still has a line.
+    /// Asks the nodes about a path that this node does not know. It is refused unless one of them still has a line, or
+    /// the leader knows it.
     async fn find_removed(&self, request: &mut LogRequest, sink: &ItemSink) -> Result<(), Rejection> {
         let path = request.path.clone();
         let options = LogReadOptions { recursive: request.options.recursive, ..LogReadOptions::default() };
@@ -123,9 +123,12 @@ impl Api {
                 }
             }
         }
-        _ = sink.send(notes).await;
-        let nearest = self.control.as_ref().and_then(|control| specs::nearest(&control.cluster(), &path));
-        Err(Rejection::NoSuchPath { path, nearest })
+        // Only a leader knows that the path does not exist.
+        if let Err(refusal) = Box::pin(self.read_state(Query::Tree(Some(path)), Freshness::Linearizable)).await {
+            _ = sink.send(notes).await;
+            return Err(refusal);
+        }
+        self.resolve(request).map(drop)
     }
 
     fn is_large(&self, request: &LogRequest) -> bool {

@@ -12,7 +12,7 @@ use pando_protocol::message::Freshness;
 use pando_protocol::token::Revocation;
 
 use super::failure;
-use crate::connection::{Connection, is_too_old, unconfirmed, with};
+use crate::connection::{Connection, Reading, is_too_old, with};
 use crate::context::{self, Environment, Target};
 use crate::exit::Failure;
 use crate::{output, stderr};
@@ -86,8 +86,7 @@ async fn renew_near(ca: &Path, authority: &Authority, nodes: bool, target: &Targ
 
 async fn revocations(target: &Target) -> Result<Vec<Revocation>, Failure> {
     match with(target, async |connection| connection.revocations(Freshness::Linearizable).await).await {
-        Ok(read) if read.view.confirmed => Ok(read.value),
-        Ok(read) => Err(Failure::unreached(anyhow!(unconfirmed(&read.view)))),
+        Ok(read) => read.confirmed(),
         Err(failure) if is_too_old(&failure) => Ok(Vec::new()),
         Err(failure) => Err(failure),
     }
@@ -125,9 +124,9 @@ pub(super) fn identity_folders_near(ca: &Path, authority: &Authority) -> Result<
 /// Renews every node that answers, and fails afterwards if one did not.
 async fn renew_nodes(authority: &Authority, target: &Target) -> Result<(), Failure> {
     with(target, async |connection| {
-        let nodes = connection.nodes(Freshness::Linearizable).await?.value;
+        let nodes = connection.nodes(Freshness::Linearizable).await?;
         let renew = |node| async move { (node, renew_node(authority, connection, node).await) };
-        let mut renewals = stream::iter(nodes.iter().map(|row| &row.name)).map(renew).buffered(AT_ONCE);
+        let mut renewals = stream::iter(nodes.value.iter().map(|row| &row.name)).map(renew).buffered(AT_ONCE);
         let mut failed = Vec::new();
         while let Some((node, renewed)) = renewals.next().await {
             match renewed {
@@ -139,7 +138,8 @@ async fn renew_nodes(authority: &Authority, target: &Target) -> Result<(), Failu
             }
         }
         match failed.is_empty() {
-            true => Ok(()),
+            // The renewal works without a leader, but the list may then lack a new node.
+            true => Reading::default().judge(&nodes.view),
             false => Err(Failure::failed(anyhow!("run this command again once it can reach {}", failed.join(", ")))),
         }
     })

@@ -26,7 +26,7 @@ pub async fn revoke(name: NodeName, target: &Target) -> Result<(), Failure> {
     let known = with(target, async |connection| {
         ensure_removed(connection, &name).await?;
         let known = KnownHolders::find(connection, &own).await;
-        if connection.cluster(Freshness::Linearizable).await?.value.rules < Some(NODES_SINCE) {
+        if connection.cluster(Freshness::Linearizable).await?.confirmed()?.rules < Some(NODES_SINCE) {
             let why = format!("the certificate of a node can be revoked only under version {NODES_SINCE} of the rules");
             if known.nodes.contains(name.as_str()) && !known.clients.contains(name.as_str()) {
                 return Err(Failure::refused(anyhow!("{name} was a node, and {why}: finish the upgrade first")));
@@ -62,13 +62,14 @@ pub async fn list_revoked(reading: Reading, target: &Target) -> Result<(), Failu
 }
 
 async fn ensure_removed(connection: &Connection, name: &NodeName) -> Result<(), Failure> {
-    let step = if connection.members(Freshness::Linearizable).await?.value.iter().any(|member| member.name == *name) {
-        format!("run `pando cluster members remove {name}`, stop it")
-    } else if connection.nodes(Freshness::Linearizable).await?.value.iter().any(|node| node.name == *name) {
-        "stop it".to_owned()
-    } else {
-        return Ok(());
-    };
+    let step =
+        if connection.members(Freshness::Linearizable).await?.confirmed()?.iter().any(|member| member.name == *name) {
+            format!("run `pando cluster members remove {name}`, stop it")
+        } else if connection.nodes(Freshness::Linearizable).await?.confirmed()?.iter().any(|node| node.name == *name) {
+            "stop it".to_owned()
+        } else {
+            return Ok(());
+        };
     Err(Failure::refused(anyhow!(
         "{name} is a node of the cluster, so it cannot be revoked yet: {step} and run `pando node remove {name}`"
     )))

@@ -86,8 +86,8 @@ impl Purge {
             if !yes {
                 let some = connection.dead_letters(path, &which.letters(), 0, false, Freshness::Linearizable).await?;
                 let count = match which.since {
-                    Some(_) => all(connection, &which, false, Freshness::Linearizable).await?.value.len() as u64,
-                    None => some.value.total,
+                    Some(_) => all(connection, &which, false, Freshness::Linearizable).await?.confirmed()?.len() as u64,
+                    None => some.confirmed()?.total,
                 };
                 let what = human::count(count, "dead letter");
                 return Err(Failure::usage(anyhow!(
@@ -111,7 +111,7 @@ async fn check_ids(connection: &Connection, which: &DeadLetterFilter) -> Result<
     if which.ids.is_empty() {
         return Ok(());
     }
-    let found = all(connection, which, false, Freshness::Linearizable).await?.value;
+    let found = all(connection, which, false, Freshness::Linearizable).await?.confirmed()?;
     let found: BTreeSet<&str> = found.iter().map(|letter| letter.id.as_str()).collect();
     for id in which.ids.iter().filter(|id| !found.contains(id.as_str())) {
         let Err(failure) = connection.dead_letter(which.path.clone(), id.clone(), Freshness::Linearizable).await else {
@@ -129,7 +129,7 @@ async fn check_ids(connection: &Connection, which: &DeadLetterFilter) -> Result<
 
 async fn show(connection: &Connection, which: &DeadLetterFilter, participle: &str) -> Result<(), Failure> {
     check_ids(connection, which).await?;
-    let letters = all(connection, which, false, Freshness::Linearizable).await?.value;
+    let letters = all(connection, which, false, Freshness::Linearizable).await?.confirmed()?;
     let count = human::count(letters.len() as u64, "dead letter");
     let table = rows::list(&which.path, &letters, human::now(), output::wants_colour());
     output::emit(&format!("{table}\n{count} would be {participle}: nothing was changed\n"))
@@ -163,10 +163,7 @@ impl DeadLetterBatches<'_> {
         let mut progress = ProgressLine::new();
         loop {
             let read = self.connection.dead_letters(path, &asked, after, false, Freshness::Linearizable).await?;
-            if !read.view.confirmed {
-                return Err(Failure::unreached(anyhow!(crate::connection::unconfirmed(&read.view))));
-            }
-            let SomeLetters { letters, .. } = read.value;
+            let SomeLetters { letters, .. } = read.confirmed()?;
             let Some(last) = letters.last() else {
                 return if moved == 0 { self.connection.move_messages(change(none)).await } else { Ok(moved) };
             };

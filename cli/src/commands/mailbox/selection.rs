@@ -7,7 +7,7 @@ use pando_protocol::ids::Path;
 use pando_protocol::mail::{MessageFilter, MessageState, Treatment};
 use pando_protocol::message::{Change, Freshness};
 
-use crate::connection::{Connection, unconfirmed};
+use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::{human, output};
 
@@ -48,7 +48,7 @@ pub async fn retry(connection: &Connection, path: &Path, ids: Vec<String>, flags
         numbers = matching(connection, path, &filter).await?.0;
     }
     for id in ids {
-        numbers.push(connection.message(path.clone(), id, Freshness::Linearizable).await?.value.number);
+        numbers.push(connection.message(path.clone(), id, Freshness::Linearizable).await?.confirmed()?.number);
     }
     output::emit(&match treat(connection, path, &numbers, Treatment::Retry).await? {
         0 => format!("no such message of {path} waits for a retry: nothing was changed\n"),
@@ -79,18 +79,16 @@ pub async fn purge(connection: &Connection, path: &Path, flags: FilterFlags, is_
 /// The numbers of the messages that match, and how many of them are in flight.
 async fn matching(connection: &Connection, path: &Path, filter: &MessageFilter) -> Result<(Vec<u64>, u64), Failure> {
     // Senders may be faster than this command, so it reads no further page once it has as many messages as there are now.
-    let mailboxes = connection.mailboxes(Some(path.clone()), Freshness::Linearizable).await?.value;
+    let mailboxes = connection.mailboxes(Some(path.clone()), Freshness::Linearizable).await?.confirmed()?;
     let most: u64 = mailboxes.iter().map(|row| row.waiting + row.in_flight).sum();
     let (mut numbers, mut in_flight) = (Vec::new(), 0);
     loop {
         let after = numbers.last().copied().unwrap_or(0);
         let page = connection.messages(path.clone(), filter, after, u32::MAX, false, Freshness::Linearizable).await?;
-        if !page.view.confirmed {
-            return Err(Failure::unreached(anyhow!(unconfirmed(&page.view))));
-        }
-        numbers.extend(page.value.iter().map(|row| row.number));
-        in_flight += page.value.iter().filter(|row| row.state == MessageState::InFlight).count() as u64;
-        if page.value.is_empty() || numbers.len() as u64 >= most {
+        let page = page.confirmed()?;
+        numbers.extend(page.iter().map(|row| row.number));
+        in_flight += page.iter().filter(|row| row.state == MessageState::InFlight).count() as u64;
+        if page.is_empty() || numbers.len() as u64 >= most {
             return Ok((numbers, in_flight));
         }
     }

@@ -65,6 +65,7 @@ impl DiskCommand {
         let mut nodes = connection.nodes(Freshness::Linearizable).await?;
         nodes.value.retain(|row| self.node.as_ref().is_none_or(|node| row.name == *node));
         if let Some(node) = self.node.clone().filter(|_| nodes.value.is_empty()) {
+            nodes.confirmed()?;
             return Err(Rejection::NoSuchNode(node).into());
         }
         let ask = stream::iter(nodes.value).map(async |row| match row.session {

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use self::in_place::UpgradeWay;
 use super::staying::{names, staying_on};
-use crate::connection::{Connection, Read, unconfirmed, with};
+use crate::connection::{Connection, with};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::emit;
@@ -68,9 +68,9 @@ impl UpgradeCommand {
         }
         let poll = async || {
             let jobs = BTreeSet::from_iter(
-                confirmed(connection.jobs(None, Linearizable).await?)?.into_iter().map(|job| job.path),
+                connection.jobs(None, Linearizable).await?.confirmed()?.into_iter().map(|job| job.path),
             );
-            let mut rows = confirmed(connection.tree(None, Linearizable).await?)?;
+            let mut rows = connection.tree(None, Linearizable).await?.confirmed()?;
             rows.retain(|row| {
                 row.node.as_ref() == Some(&self.node) && jobs.contains(&row.path) && row.state != State::Waiting
             });
@@ -104,7 +104,7 @@ impl UpgradeCommand {
         let session = session_of(connection, node).await?.ok_or_else(|| {
             Failure::refused(anyhow!("node {node} is not up: start it, and it runs the program that is installed"))
         })?;
-        let cluster = confirmed(connection.cluster(Linearizable).await?)?;
+        let cluster = connection.cluster(Linearizable).await?.confirmed()?;
         let installed = installed_build(connection, &cluster, node).await?;
         let UpgradeWay { obstacle, guard, stage } = in_place::check(connection, &cluster, node).await?;
         // Without a build id after the version, two different builds can have the same name.
@@ -122,7 +122,7 @@ impl UpgradeCommand {
         }
         // The node checks this again, but an old one cannot, and leadership should not move in vain.
         if !self.force
-            && let Some(why) = no_majority_without(node, &confirmed(connection.members(Linearizable).await?)?)
+            && let Some(why) = no_majority_without(node, &connection.members(Linearizable).await?.confirmed()?)
         {
             return Err(Rejection::WrongNodeState { node: node.clone(), why }.into());
         }
@@ -189,15 +189,15 @@ async fn installed_build(
 
 /// Workers that cannot move stop with their node, as all other children do.
 async fn move_workers_away(connection: &Connection, node: &NodeName) -> Result<(), Failure> {
-    let moves = confirmed(connection.moves(MoveGoal::Leave(node.clone())).await?)?;
+    let moves = connection.moves(MoveGoal::Leave(node.clone())).await?.confirmed()?;
     for of_pool in moves.chunk_by(|one, other| one.path.parent() == other.path.parent()) {
         let Some(pool) = of_pool[0].path.parent() else { continue };
         let Some(settled) = unless_gone(connection.settled(pool).await)? else { continue };
-        if confirmed(settled)?.whole {
+        if settled.confirmed()?.whole {
             moving::make(connection, of_pool, WaitLimit(None)).await?;
         }
     }
-    let rows = confirmed(connection.tree(None, Linearizable).await?)?;
+    let rows = connection.tree(None, Linearizable).await?.confirmed()?;
     let staying = rows.iter().filter(|row| row.node.as_ref() == Some(node) && row.path.index().is_some());
     for pool in BTreeSet::from_iter(staying.filter_map(|row| row.path.parent())) {
         stderr::eprint_message(format_args!(
@@ -210,11 +210,11 @@ async fn move_workers_away(connection: &Connection, node: &NodeName) -> Result<(
 /// Names the children outside pools that may start on another node, and so leave their folders behind.
 async fn name_single_children(connection: &Connection, node: &NodeName) -> Result<(), Failure> {
     let staying = staying_on(connection, node).await?;
-    let rows = confirmed(connection.tree(None, Linearizable).await?)?;
+    let rows = connection.tree(None, Linearizable).await?.confirmed()?;
     let here = rows.iter().filter(|row| row.node.as_ref() == Some(node)).map(|row| &row.path);
     let single =
         names(here.filter(|path| path.index().is_none() && path.name() != node.as_str() && !staying.contains(path)));
-    if !single.is_empty() && confirmed(connection.nodes(Linearizable).await?)?.len() > 1 {
+    if !single.is_empty() && connection.nodes(Linearizable).await?.confirmed()?.len() > 1 {
         emit(&format!("these children may start on another node, without the content of their folders: {single}\n"))?;
     }
     Ok(())
@@ -223,9 +223,9 @@ async fn name_single_children(connection: &Connection, node: &NodeName) -> Resul
 /// A tree that is broken before the upgrade must not hold it up.
 async fn whole_trees(connection: &Connection) -> Result<Vec<Path>, Failure> {
     let mut whole = Vec::new();
-    for root in confirmed(connection.roots(Linearizable).await?)? {
+    for root in connection.roots(Linearizable).await?.confirmed()? {
         let Some(settled) = unless_gone(connection.settled(root.path.clone()).await)? else { continue };
-        match confirmed(settled)? {
+        match settled.confirmed()? {
             settled if !settled.whole => {
                 emit(&format!("{} is not whole, so the upgrade will not wait for it\n", root.path))?;
             }
@@ -268,7 +268,7 @@ async fn poll_return(
         session if session == ending => return Ok(WaitProgress::NotYet("it has not stopped yet".into())),
         Some(_) => {}
     }
-    let cluster = confirmed(connection.cluster(Linearizable).await?)?;
+    let cluster = connection.cluster(Linearizable).await?.confirmed()?;
     if let Some(build) = installed.filter(|build| !runs(&cluster, node, build)) {
         return Ok(WaitProgress::NotYet(format!("it is up, but not with {}", build.name)));
     }
@@ -290,7 +290,7 @@ async fn wait_for_reconnects(voter: &NodeName, nodes: usize, started: Instant, l
 }
 
 async fn session_of(connection: &Connection, node: &NodeName) -> Result<Option<SessionId>, Failure> {
-    let rows = confirmed(connection.nodes(Linearizable).await?)?;
+    let rows = connection.nodes(Linearizable).await?.confirmed()?;
     let row = rows.iter().find(|row| row.name == *node).ok_or_else(|| Rejection::NoSuchNode(node.clone()))?;
     Ok(row.session.filter(|_| row.state != NodeState::Leaving))
 }
@@ -301,10 +301,6 @@ fn runs(cluster: &ClusterRow, node: &NodeName, build: &Build) -> bool {
 
 fn build_of<'a>(cluster: &'a ClusterRow, node: &NodeName) -> Option<&'a Build> {
     cluster.builds.iter().find(|row| row.node == *node)?.build.as_ref()
-}
-
-fn confirmed<T>(read: Read<T>) -> Result<T, Failure> {
-    if read.view.confirmed { Ok(read.value) } else { Err(Failure::unreached(anyhow!(unconfirmed(&read.view)))) }
 }
 
 #[cfg(test)]

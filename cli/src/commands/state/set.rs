@@ -13,7 +13,7 @@ use pando_protocol::message::{Change, Freshness};
 
 use super::export;
 use crate::commands::send::content;
-use crate::connection::{Connection, unconfirmed};
+use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::{human, output, values};
 
@@ -88,12 +88,10 @@ async fn present_keys(
     let (mut present, mut after) = (Vec::new(), String::new());
     while states.last_key_value().is_some_and(|(last, _)| after < *last) {
         let page = connection.keys(path.clone(), after, u32::MAX, false, Freshness::Linearizable).await?;
-        if !page.view.confirmed {
-            return Err(Failure::unreached(anyhow!(unconfirmed(&page.view))));
-        }
-        let Some(last) = page.value.keys.last() else { break };
+        let page = page.confirmed()?;
+        let Some(last) = page.keys.last() else { break };
         after = last.key.clone();
-        present.extend(page.value.keys.into_iter().filter(|row| states.contains_key(&row.key)));
+        present.extend(page.keys.into_iter().filter(|row| states.contains_key(&row.key)));
     }
     Ok(present)
 }
@@ -105,7 +103,7 @@ async fn ensure_all_can_be_set(
     present: &[KeyRow],
     weight: u64,
 ) -> Result<(), Failure> {
-    let mailboxes = connection.mailboxes(Some(path.clone()), Freshness::Linearizable).await?.value;
+    let mailboxes = connection.mailboxes(Some(path.clone()), Freshness::Linearizable).await?.confirmed()?;
     let Some(mailbox) = mailboxes.iter().find(|row| row.path == *path) else { return Ok(()) };
     let busy = present.iter().find(|row| row.messages > 0 && row.held_by.is_none());
     if let Some(KeyRow { key, .. }) = busy.filter(|_| !mailbox.paused || mailbox.in_flight > 0) {
