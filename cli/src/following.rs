@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::anyhow;
 use futures_util::FutureExt;
 use pando_protocol::client::ClientError;
-use pando_protocol::message::{Call, Item};
+use pando_protocol::message::{Call, Freshness, Item};
 use pando_protocol::rejection::Rejection;
 use tokio::time::{Instant, sleep};
 
@@ -43,9 +43,10 @@ pub async fn run(
     let mut last_received = Instant::now();
     let mut again = false;
     let mut has_warned = false;
+    let (mut has_printed, mut has_sought_leader) = (false, false);
     loop {
         let end = once(connection, call(again), &mut last_received, &mut |item| {
-            has_warned = false;
+            (has_warned, has_printed) = (false, true);
             take(item)
         })
         .await?;
@@ -55,6 +56,14 @@ pub async fn run(
             && last_received.elapsed() <= RECONNECT_LIMIT
         {
             sleep(PAUSE).await;
+            continue;
+        }
+        // A read moves the connection to an endpoint that has a leader.
+        if matches!(end, StreamEnd::Broke(ClientError::Refused(Rejection::NoLeader { .. })))
+            && !has_printed
+            && !std::mem::replace(&mut has_sought_leader, true)
+            && connection.nodes(Freshness::Linearizable).await.is_ok_and(|read| read.view.confirmed)
+        {
             continue;
         }
         let why = match end {
@@ -137,6 +146,7 @@ fn is_temporary(error: &ClientError) -> bool {
 mod tests {
     use std::cell::Cell;
 
+    use pando_protocol::message::{Found, Reply, ViewAge};
     use pando_protocol::view::EventRow;
 
     use super::*;
@@ -173,5 +183,22 @@ mod tests {
         let failure = followed.await.unwrap_err();
         assert_eq!(failure.error.unwrap().to_string(), "bad request: enough");
         assert_eq!(numbers, [1, 2, 3, 4]);
+    }
+
+    #[tokio::test]
+    async fn a_stream_that_is_refused_without_a_leader_is_asked_again_once_a_read_has_found_one() {
+        let cluster = ScriptedCluster::start(2, |call, asked| {
+            if matches!(call, Call::Read { .. }) {
+                let view = ViewAge { answered_by: "n1".parse().unwrap(), leader: None, confirmed: true, age_ms: 0 };
+                return ScriptedAnswer::Answer(Box::new(Ok(Reply::Found { found: Found::Nodes(Vec::new()), view })));
+            }
+            let no_leader = Rejection::NoLeader { waited: Duration::ZERO, why: String::new() };
+            let refusal = if asked == 1 { no_leader } else { Rejection::BadRequest("asked again".into()) };
+            ScriptedAnswer::GoAway(vec![Item::Failed(refusal)])
+        });
+        let connection = Connection::to(&cluster.context()).unwrap();
+        let call = |_| Call::Events { after: 0, last: None, follow: false };
+        let failure = run(&connection, false, call, |_| Ok(String::new())).await.unwrap_err();
+        assert_eq!(failure.error.unwrap().to_string(), "bad request: asked again");
     }
 }

@@ -11,7 +11,7 @@ use pando_protocol::readiness::{DeployWatch, ReadinessVerdict, ReadinessWatch};
 use pando_protocol::sentences;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::connection::{Connection, Read, unconfirmed};
+use crate::connection::{CALL_LIMIT, Connection, Read, unconfirmed};
 use crate::exit::{Code, Failure};
 use crate::human;
 use crate::stderr::eprint_message;
@@ -78,6 +78,20 @@ pub async fn until<T>(
             eprint_message(format_args!("pando: {line}"));
         }
         sleep_until(Instant::now() + PAUSE).await;
+    }
+}
+
+/// Repeats a read that a change builds on until it reaches a leader. It tries for as long as the change would.
+pub async fn for_leader<T>(mut read: impl AsyncFnMut() -> Result<T, Failure>) -> Result<T, Failure> {
+    let deadline = Instant::now() + CALL_LIMIT;
+    loop {
+        let asked = Instant::now();
+        match read().await {
+            Err(Failure { code: Some(Code::Unreached), .. }) if Instant::now() + asked.elapsed() < deadline => {
+                sleep_until(Instant::now() + PAUSE).await;
+            }
+            outcome => return outcome,
+        }
     }
 }
 

@@ -151,8 +151,7 @@ async fn without_a_leader_no_command_builds_on_the_last_known_state() {
     for name in ["n1", "n2", "n3"].into_iter().filter(|name| *name != left) {
         cluster.node(name).kill();
     }
-    let mut wrong = Vec::new();
-    for (line, message) in [
+    let cases = [
         ("apply t.toml --keep-size", "no leader; view of"),
         ("apply t.toml --keep-size --wait --timeout 4s", "gave up waiting for the sizes"),
         ("job run t/job --wait", "no leader; view of"),
@@ -161,13 +160,18 @@ async fn without_a_leader_no_command_builds_on_the_last_known_state() {
         ("certs revoke n1", "no leader; view of"),
         ("node disk n9", "no leader; view of"),
         ("logs t/new", "in the last known state there is no"),
-    ] {
-        let ran = ask(&cluster, line);
-        if ran.code != Some(3) || !ran.stderr.contains(message) {
-            wrong.push((line, ran));
+        ("mailbox show t", "no leader; view of"),
+        ("reload t", "no leader; view of"),
+    ];
+    std::thread::scope(|scope| {
+        for (line, message) in cases {
+            let cluster = &cluster;
+            scope.spawn(move || {
+                let ran = ask(cluster, line);
+                assert!(ran.code == Some(3) && ran.stderr.contains(message), "{line}: {ran:#?}");
+            });
         }
-    }
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    });
 }
 
 #[test]

@@ -203,3 +203,16 @@ async fn a_child_can_trigger_the_watchdog_without_having_one() {
     apply(&cluster, script, "restart = 'temporary'\nready.notify = true").await;
     assert!(first_ending(&cluster, "/t/a").await.message.contains("WATCHDOG=trigger"));
 }
+
+#[tokio::test]
+async fn a_reload_without_a_leader_does_not_claim_that_the_child_has_survived() {
+    let mut cluster = Cluster::start().await;
+    let script = "trap 'exit 1' HUP; echo up; while sleep 0.1; do :; done";
+    apply(&cluster, script, "on_disconnect = 'continue'\nplace.node = 'n1'").await;
+    shows(&cluster, "logs t/a", "up").await;
+    for name in ["n2", "n3"] {
+        cluster.node(name).kill();
+    }
+    let ran = super::roles::pando_as(&cluster, "admin", "n1", "reload t/a").with_code(3);
+    assert!(ran.stderr.contains("has got its signal, but the outcome is unknown"), "{ran:#?}");
+}

@@ -63,14 +63,14 @@ impl ApplyCommand {
         connection.send_files(&sources).await?;
         let mut spec = sources.bundle.spec;
         let (begun, limit) = (Instant::now(), WaitLimit(self.timeout));
-        let mut read_sizes = async || match keep_sizes(connection, &mut spec, Freshness::Linearizable).await? {
+        let read_sizes = async || match keep_sizes(connection, &mut spec, Freshness::Linearizable).await? {
             Some(view) => Err(Failure::unreached(anyhow!(unconfirmed(&view)))),
             None => Ok(WaitProgress::There(())),
         };
         if self.keep_size && self.wait {
             waiting::until("the sizes of the pools", begun, limit.time(), read_sizes).await?;
         } else if self.keep_size {
-            read_sizes().await?;
+            waiting::for_leader(read_sizes).await?;
         }
         let (root, fingerprint) = (Path::root(&spec.name), spec.fingerprint());
         let advice = advice::on_default_budgets(&spec);

@@ -119,7 +119,10 @@ async fn run_and_wait(
 ) -> Result<(), Failure> {
     let started = Instant::now();
     let by_path = |jobs: Vec<JobRow>| BTreeMap::from_iter(jobs.into_iter().map(|job| (job.path.clone(), job)));
-    let before = by_path(connection.jobs(Some(path.clone()), Freshness::Linearizable).await?.confirmed()?);
+    let before = by_path(
+        waiting::for_leader(async || connection.jobs(Some(path.clone()), Freshness::Linearizable).await?.confirmed())
+            .await?,
+    );
     let counts = |path: &Path| before.get(path).map_or((0, 0), |job| (job.succeeded, job.failed));
     let runs = connection.change(change).await?.differences;
     let what = format!("the run of {path}");

@@ -182,6 +182,7 @@ async fn show(target: &Target, path: Path, reading: Reading) -> Result<(), Failu
     let read =
         with(target, async |connection| connection.mailboxes(Some(path.clone()), reading.freshness()).await).await?;
     let Some(row) = read.value.iter().find(|row| row.path == path) else {
+        reading.judge(&read.view)?;
         return Err(Failure::refused(anyhow!(
             "{path} has no mailbox of its own: `pando mailbox ls {path}` lists those below it"
         )));

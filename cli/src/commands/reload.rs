@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use crate::connection::{Connection, Read, Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::waiting::unless_gone;
+use crate::waiting::{for_leader, unless_gone};
 use crate::{human, output, values};
 
 /// A child has this long to send `RELOADING=1`, or to die of its new configuration, before the next one is asked.
@@ -44,6 +44,7 @@ impl ReloadCommand {
             let has_named_children = rows.iter().skip(1).any(|row| row.path.index().is_none());
             let is_nested = rows.iter().skip(1).any(|row| row.kind == Kind::Supervisor);
             if is_nested || (has_named_children && !connection.settled(self.path.clone()).await?.value.can_spawn) {
+                judge_view()?;
                 return Err(Failure::refused(anyhow!(
                     "{0} is a supervisor: name a child, a pool or a template; `pando tree {0}` shows them",
                     self.path
@@ -88,10 +89,10 @@ impl ReloadCommand {
         let earlier = live.reloads;
         loop {
             sleep(POLL).await;
-            let row = match connection.tree(Some(path.clone()), Freshness::Linearizable).await {
-                Err(failure) if failure.is_gone() => None,
-                read => read?.value.pop(),
-            };
+            let read = async || connection.tree(Some(path.clone()), Freshness::Linearizable).await?.confirmed();
+            let row = unless_gone(for_leader(read).await)
+                .map_err(|why| why.context(format!("{path} has got its signal, but the outcome is unknown")))?
+                .and_then(|mut rows| rows.pop());
             let Some(row) = row.filter(|row| row.incarnation.is_some_and(|run| run.0 == sent.incarnation)) else {
                 return Err(Failure::failed(anyhow!(
                     "{path} ended after its reload signal: `pando history {path}` or `pando events` says how"

@@ -105,6 +105,11 @@ impl Api {
     /// the leader knows it.
     async fn find_removed(&self, request: &mut LogRequest, sink: &ItemSink) -> Result<(), Rejection> {
         let path = request.path.clone();
+        let Err(refusal) = Box::pin(self.read_state(Query::Tree(Some(path.clone())), Freshness::Linearizable)).await
+        else {
+            return self.resolve(request).map(drop);
+        };
+        let verb = if matches!(refusal, Rejection::NoSuchPath { .. }) { "is" } else { "may be" };
         let options = LogReadOptions { recursive: request.options.recursive, ..LogReadOptions::default() };
         let probe = LogRequest { path: path.clone(), tail: 1, follow: false, options };
         let (mut collector, mut notes) = (LogCollector::start(probe, self.log_nodes()), Vec::new());
@@ -114,7 +119,7 @@ impl Api {
                     Item::Log(line) => {
                         request.options.recursive = line.path.is_some();
                         let note =
-                            format!("{path} is gone from the cluster: these lines are still on the nodes' disks");
+                            format!("{path} {verb} gone from the cluster: these lines are still on the nodes' disks");
                         _ = sink.send(vec![Item::Note(note)]).await;
                         return Ok(());
                     }
@@ -123,12 +128,8 @@ impl Api {
                 }
             }
         }
-        // Only a leader knows that the path does not exist.
-        if let Err(refusal) = Box::pin(self.read_state(Query::Tree(Some(path)), Freshness::Linearizable)).await {
-            _ = sink.send(notes).await;
-            return Err(refusal);
-        }
-        self.resolve(request).map(drop)
+        _ = sink.send(notes).await;
+        Err(refusal)
     }
 
     fn is_large(&self, request: &LogRequest) -> bool {

@@ -12,7 +12,7 @@ use pando_protocol::message::Freshness;
 use pando_protocol::token::Revocation;
 
 use super::failure;
-use crate::connection::{Connection, Reading, is_too_old, with};
+use crate::connection::{Connection, is_too_old, with};
 use crate::context::{self, Environment, Target};
 use crate::exit::Failure;
 use crate::{output, stderr};
@@ -138,8 +138,10 @@ async fn renew_nodes(authority: &Authority, target: &Target) -> Result<(), Failu
             }
         }
         match failed.is_empty() {
-            // The renewal works without a leader, but the list may then lack a new node.
-            true => Reading::default().judge(&nodes.view),
+            true if nodes.view.confirmed => Ok(()),
+            true => Err(Failure::unreached(anyhow!(
+                "there is no leader, so a new node may be left out: run this command again later"
+            ))),
             false => Err(Failure::failed(anyhow!("run this command again once it can reach {}", failed.join(", ")))),
         }
     })

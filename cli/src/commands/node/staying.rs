@@ -9,14 +9,16 @@ use pando_protocol::message::Freshness;
 
 use crate::connection::Connection;
 use crate::exit::Failure;
+use crate::waiting;
 
 /// The runs that stay on a node. A cluster with older rules knows none.
 pub async fn staying_on(connection: &Connection, node: &NodeName) -> Result<BTreeSet<Path>, Failure> {
     if connection.cluster(Freshness::Stale).await?.value.rules < Some(added::HOMES.since) {
         return Ok(BTreeSet::new());
     }
-    let runs = connection.moves(MoveGoal::Staying(node.clone())).await?;
-    Ok(runs.value.into_iter().filter(|_| runs.view.confirmed).map(|run| run.path).collect())
+    let runs =
+        waiting::for_leader(async || connection.moves(MoveGoal::Staying(node.clone())).await?.confirmed()).await?;
+    Ok(runs.into_iter().map(|run| run.path).collect())
 }
 
 /// Names the first twenty paths.
