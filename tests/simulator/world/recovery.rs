@@ -19,6 +19,9 @@ const RECOVERY_MS: u64 = 15_000;
 /// A handover that fails at each of its limits, and its lease, must end within this time.
 const LONGEST_HANDOVER_MS: u64 = 250_000;
 
+/// The messages of a key need one commit each. For that, a starved leader must get a processor up to this many times.
+const TURNS_PER_MESSAGE: u64 = 3;
+
 /// What a run waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
@@ -51,7 +54,11 @@ impl World {
             if now() >= deadline {
                 violate("the cluster recovers", missing);
             }
+            let handled = self.books.handled.len();
             (0..20).for_each(|_| self.step(false));
+            // A starved leader works off a backlog slowly. Only handled messages earn time, so a stall is still found.
+            let leader = &self.machines[self.availability.leader];
+            deadline += (self.books.handled.len() - handled) as u64 * TURNS_PER_MESSAGE * leader.condition.starved_ms;
         }
     }
 
@@ -88,6 +95,12 @@ impl World {
         if let Some(machine) = self.unbroken_machines().find(|machine| !is_up(machine)) {
             return Some(format!("{} is not up", machine.name()));
         }
+        // Voters lag while work goes on, so the work is the better explanation.
+        if phase != Phase::Joining
+            && let Some(missing) = self.missing_children(cluster).or_else(|| self.unfinished_work(cluster, phase))
+        {
+            return Some(missing);
+        }
         let is_current = |machine: &&Machine| {
             let applied = |control: &Control| control.published.borrow().applied;
             machine
@@ -98,13 +111,8 @@ impl World {
         // A detour does not carry the log, so a voter stays behind if its link to the leader never heals.
         let lacks_link =
             |voter: usize| shared().network.cuts.iter().any(|(from, to)| *to == voter && *from < self.setup.voters);
-        if voters < (0..self.setup.voters).filter(|voter| !self.is_broken(*voter) && !lacks_link(*voter)).count() {
-            return Some(format!("{voters} voters have caught up"));
-        }
-        if phase == Phase::Joining {
-            return None;
-        }
-        self.missing_children(cluster).or_else(|| self.unfinished_work(cluster, phase))
+        let wanted = (0..self.setup.voters).filter(|voter| !self.is_broken(*voter) && !lacks_link(*voter)).count();
+        (voters < wanted).then(|| format!("{voters} of {wanted} voters have caught up"))
     }
 
     fn missing_children(&self, cluster: &Cluster) -> Option<String> {
