@@ -5,6 +5,7 @@ mod deploys;
 mod files;
 mod mail;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::anyhow;
@@ -28,7 +29,7 @@ use pando_protocol::task_streams::{TaskCall, TaskReply};
 use pando_protocol::token::TokenRow;
 use pando_protocol::trouble::Trouble;
 use pando_protocol::view::{AvoidedNode, ClusterRow, Explanation, HistoryRow, MemberRow, NodeRow, SpecRow, TreeRow};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 pub use self::deploys::is_too_old;
 pub use self::mail::{SendMode, SomeLetters};
@@ -43,7 +44,9 @@ pub const CALL_LIMIT: Duration = Duration::from_secs(10);
 /// A call that makes progress may take this long, on slow disks or thin links.
 pub const LONGEST_CALL: Duration = Duration::from_secs(600);
 /// A call has at least this long, whatever limit the user set: a limit of zero asks how it is now.
-const SHORTEST_CALL: Duration = Duration::from_secs(1);
+pub const SHORTEST_CALL: Duration = Duration::from_secs(1);
+/// The pause before a read that has reached no leader is repeated.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// A change that takes longer than this says so, on a terminal.
 const PROGRESS_AFTER: Duration = Duration::from_millis(500);
 /// The line of progress is renewed this often.
@@ -93,8 +96,13 @@ pub struct Read<T> {
 impl<T> Read<T> {
     /// The data for a command that acts on it. Fails with exit code 3 unless a leader has confirmed it.
     pub fn confirmed(self) -> Result<T, Failure> {
-        if self.view.confirmed { Ok(self.value) } else { Err(Failure::unreached(anyhow!(unconfirmed(&self.view)))) }
+        if self.view.confirmed { Ok(self.value) } else { Err(no_leader(&self.view)) }
     }
+}
+
+/// The failure of a command that cannot go on, because no leader has confirmed this view.
+pub fn no_leader(view: &ViewAge) -> Failure {
+    Failure::unreached(anyhow!("{}: a majority of the voters must be up; `pando status` shows them", unconfirmed(view)))
 }
 
 /// A process that got a signal.
@@ -111,6 +119,7 @@ pub struct Killed {
 /// A client, ready to ask. Dials when it is first asked something.
 pub struct Connection {
     client: Client,
+    waits_for_leader: AtomicBool,
 }
 
 /// Opens a connection to the named cluster for the length of `work`, and closes it in an orderly way.
@@ -133,12 +142,18 @@ impl Connection {
             let folder = context.identity.display();
             Failure::usage(anyhow::Error::new(error).context(format!("the identity in {folder} cannot be used")))
         })?;
-        Ok(Self { client: Client::new(identity, context.endpoints.clone())? })
+        Ok(Self { client: Client::new(identity, context.endpoints.clone())?, waits_for_leader: AtomicBool::new(false) })
     }
 
     /// The same with another limit for finding a node that answers, for nodes that are just starting.
     pub fn with_dial_limit(self, limit: Duration) -> Self {
-        Self { client: self.client.with_dial_limit(limit) }
+        Self { client: self.client.with_dial_limit(limit), ..self }
+    }
+
+    /// From now on, each read that reaches no leader is repeated for [`CALL_LIMIT`], as a change is. A command calls this
+    /// if it acts on what it reads. The last answer can still be unconfirmed.
+    pub fn let_reads_wait_for_leader(&self) {
+        self.waits_for_leader.store(true, Ordering::Relaxed);
     }
 
     /// Connects now, so that calls which begin together share the connection.
@@ -267,6 +282,16 @@ impl Connection {
     pub async fn cluster(&self, freshness: Freshness) -> Result<Read<ClusterRow>, Failure> {
         self.read(Query::Cluster, freshness, |found| if let Found::Cluster(row) = found { Some(row) } else { None })
             .await
+    }
+
+    /// Whether the cluster uses at least this version of the rules.
+    pub async fn has_rules(&self, version: u32, freshness: Freshness) -> Result<bool, Failure> {
+        let mut rules = self.cluster(Freshness::Stale).await?.value.rules;
+        // The version never falls, so only a "no" can be out of date.
+        if rules < Some(version) && freshness == Freshness::Linearizable {
+            rules = self.cluster(freshness).await?.confirmed()?.rules;
+        }
+        Ok(rules >= Some(version))
     }
 
     /// The id of the cluster. It is `None` if the cluster has none yet, or if the node is too old to tell.
@@ -412,13 +437,34 @@ impl Connection {
         freshness: Freshness,
         take: impl FnOnce(Found) -> Option<T>,
     ) -> Result<Read<T>, Failure> {
-        match self.client.call_patiently(Call::Read { query, freshness }, CALL_LIMIT, LONGEST_CALL).await? {
+        let is_repeated = freshness == Freshness::Linearizable && self.waits_for_leader.load(Ordering::Relaxed);
+        let (call, deadline) = (Call::Read { query, freshness }, Instant::now() + CALL_LIMIT);
+        let reply = loop {
+            let asked = Instant::now();
+            let answer = self.client.call_patiently(call.clone(), CALL_LIMIT, LONGEST_CALL).await;
+            let has_time = Instant::now() + asked.elapsed() < deadline;
+            if !(is_repeated && has_time && lacks_leader(&answer)) {
+                break answer?;
+            }
+            sleep(RETRY_PAUSE).await;
+        };
+        match reply {
             Reply::Found { found, view } => match take(found) {
                 Some(value) => Ok(Read { value, view }),
                 None => Err(mismatched_answer()),
             },
             other => Err(unexpected(&other)),
         }
+    }
+}
+
+fn lacks_leader(answer: &Result<Reply, ClientError>) -> bool {
+    match answer {
+        Ok(Reply::Found { view, .. }) => !view.confirmed,
+        Err(
+            ClientError::Refused(Rejection::NoLeader { .. } | Rejection::Busy { .. }) | ClientError::Unreachable { .. },
+        ) => true,
+        _ => false,
     }
 }
 
@@ -465,6 +511,21 @@ mod tests {
         assert_eq!(Reading::default().judge(&read.view).unwrap_err().code, Some(Code::Unreached));
         assert!(Reading { stale: true, ..Reading::default() }.judge(&read.view).is_ok());
         assert!(Reading::default().judge(&view(true)).is_ok());
+    }
+
+    #[tokio::test]
+    async fn a_read_waits_for_a_leader_only_if_the_command_asks_for_that() {
+        let cluster = ScriptedCluster::start(1, |_, asked| {
+            ScriptedAnswer::Answer(Box::new(match asked {
+                4 => Err(Rejection::NoLeader { waited: Duration::ZERO, why: String::new() }),
+                _ => Ok(Reply::Found { found: Found::Nodes(Vec::new()), view: view(asked > 4) }),
+            }))
+        });
+        let connection = Connection::to(&cluster.context()).unwrap();
+        assert!(!connection.nodes(Freshness::Linearizable).await.unwrap().view.confirmed);
+        connection.let_reads_wait_for_leader();
+        assert!(!connection.nodes(Freshness::Stale).await.unwrap().view.confirmed);
+        assert!(connection.nodes(Freshness::Linearizable).await.unwrap().view.confirmed);
     }
 
     #[tokio::test]

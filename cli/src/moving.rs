@@ -39,9 +39,7 @@ async fn make_together(connection: &Connection, together: &[Move], limit: WaitLi
     connection.change(Change::Planned(PlannedChange::Move(together.to_vec()))).await?;
     output::emit(&render(together))?;
     waiting::until_whole(connection, &at, Instant::now(), limit).await?;
-    let rows =
-        waiting::for_leader(async || connection.tree(Some(at.clone()), Freshness::Linearizable).await?.confirmed())
-            .await?;
+    let rows = connection.tree(Some(at), Freshness::Linearizable).await?.confirmed()?;
     let nodes: BTreeMap<&Path, _> = rows.iter().map(|row| (&row.path, row.node.as_ref())).collect();
     let mut count = 0;
     for Move { path, from, to } in together {

@@ -67,13 +67,15 @@ pub fn hint_at_edition(sources: &SpecSources) {
 }
 
 /// Leaves out empty folders and an explicit SIGTERM if the cluster cannot take them, so that such a spec still applies.
-pub async fn fit_to_rules(connection: &Connection, sources: &mut SpecSources) -> Result<(), Failure> {
-    if sources.bundle.spec.stops_image_with_sigterm()
-        && connection.cluster(Freshness::Stale).await?.value.rules < Some(IMAGE_SIGNALS.since)
-    {
+pub async fn fit_to_rules(
+    connection: &Connection,
+    sources: &mut SpecSources,
+    freshness: Freshness,
+) -> Result<(), Failure> {
+    if sources.bundle.spec.stops_image_with_sigterm() && !connection.has_rules(IMAGE_SIGNALS.since, freshness).await? {
         sources.bundle.spec.leave_out_explicit_sigterm();
     }
-    if sources.has_empty_folders() && connection.cluster(Freshness::Stale).await?.value.rules < Some(DEPLOYING.since) {
+    if sources.has_empty_folders() && !connection.has_rules(DEPLOYING.since, freshness).await? {
         sources.leave_out_empty_folders();
         stderr::eprint_message(format_args!("pando: warning: empty folders are left out until all nodes are upgraded"));
     }

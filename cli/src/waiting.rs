@@ -11,7 +11,7 @@ use pando_protocol::readiness::{DeployWatch, ReadinessVerdict, ReadinessWatch};
 use pando_protocol::sentences;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::connection::{CALL_LIMIT, Connection, Read, unconfirmed};
+use crate::connection::{Connection, Read, unconfirmed};
 use crate::exit::{Code, Failure};
 use crate::human;
 use crate::stderr::eprint_message;
@@ -25,6 +25,9 @@ const FIRST_POLL_LIMIT: Duration = Duration::from_secs(1);
 
 /// Without a terminal, the first line of progress is printed after this time. The pauses then double.
 const FIRST_REPORT: Duration = Duration::from_secs(3);
+
+/// If the last poll has had no answer for this long, the error says so.
+const LONG_SILENCE: Duration = Duration::from_secs(2);
 
 /// What one look at the cluster showed.
 pub enum WaitProgress<T> {
@@ -54,6 +57,7 @@ pub async fn until<T>(
     let mut code = Code::Unreached;
     let mut last_seen = "no answer yet".to_owned();
     loop {
+        let asked = Instant::now();
         match timeout_at(deadline.max(first_deadline), poll()).await {
             Ok(Ok(WaitProgress::There(value))) => return Ok(value),
             Ok(Ok(WaitProgress::NotYet(seen))) => (code, last_seen) = (Code::Failed, seen),
@@ -65,6 +69,9 @@ pub async fn until<T>(
                 last_seen = error.map_or_else(|| "the cluster was not reached".into(), |error| format!("{error:#}"));
             }
             Ok(Err(failure)) => return Err(failure),
+            Err(_) if asked.elapsed() >= LONG_SILENCE => {
+                last_seen += &format!("; no leader has answered for {}", human::duration(asked.elapsed()));
+            }
             Err(_) => {}
         }
         if Instant::now() + PAUSE > deadline {
@@ -78,20 +85,6 @@ pub async fn until<T>(
             eprint_message(format_args!("pando: {line}"));
         }
         sleep_until(Instant::now() + PAUSE).await;
-    }
-}
-
-/// Repeats a read that a change builds on until it reaches a leader. It tries for as long as the change would.
-pub async fn for_leader<T>(mut read: impl AsyncFnMut() -> Result<T, Failure>) -> Result<T, Failure> {
-    let deadline = Instant::now() + CALL_LIMIT;
-    loop {
-        let asked = Instant::now();
-        match read().await {
-            Err(Failure { code: Some(Code::Unreached), .. }) if Instant::now() + asked.elapsed() < deadline => {
-                sleep_until(Instant::now() + PAUSE).await;
-            }
-            outcome => return outcome,
-        }
     }
 }
 
@@ -308,6 +301,19 @@ mod tests {
         });
         let error = waited.await.unwrap_err().error.unwrap();
         assert_eq!(error.to_string(), "gave up waiting for /shop after 8.0 s; last seen: short");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_end_of_the_wait_says_if_the_last_answer_is_old() {
+        let started = Instant::now();
+        let waited = until::<()>("/shop", started, Duration::from_secs(5), async || {
+            if started.elapsed() >= Duration::from_secs(1) {
+                std::future::pending::<()>().await;
+            }
+            Ok(WaitProgress::NotYet("short".into()))
+        });
+        let error = waited.await.unwrap_err().error.unwrap().to_string();
+        assert!(error.ends_with("last seen: short; no leader has answered for 4.0 s"), "{error}");
     }
 
     #[tokio::test(start_paused = true)]

@@ -152,9 +152,12 @@ async fn without_a_leader_no_command_builds_on_the_last_known_state() {
         cluster.node(name).kill();
     }
     let cases = [
-        ("apply t.toml --keep-size", "no leader; view of"),
+        ("apply t.toml --keep-size", "the spec was not applied: no leader; view of"),
         ("apply t.toml --keep-size --wait --timeout 4s", "gave up waiting for the sizes"),
-        ("job run t/job --wait", "no leader; view of"),
+        ("job run t/job --wait", "no run was started: no leader; view of"),
+        ("job run t/job --wait --timeout 1s", "no leader has answered within --timeout"),
+        ("token revoke --all", "tokens may be left: no leader"),
+        ("rebalance", "a majority of the voters must be up"),
         ("dead-letters purge t/pool --dry-run", "no leader; view of"),
         ("mailbox purge t/pool", "no leader; view of"),
         ("certs revoke n1", "no leader; view of"),

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use anyhow::anyhow;
 use clap::Args;
 use pando_protocol::ids::Path;
 use pando_protocol::message::{Change, DifferenceKind, Freshness};
@@ -11,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::commands::diff::show_differences;
 use crate::commands::job::NextTimes;
-use crate::connection::{Connection, Reading, unconfirmed, with};
+use crate::connection::{Connection, Reading, no_leader, with};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::spec_input::{SpecInput, fit_to_rules, hint_at_edition, keep_sizes, warn_about_labels};
@@ -49,7 +48,7 @@ impl ApplyCommand {
         hint_at_edition(&sources);
         advice::hint_at_staying(&sources);
         with(target, async |connection| {
-            fit_to_rules(connection, &mut sources).await?;
+            fit_to_rules(connection, &mut sources, Freshness::Linearizable).await?;
             if self.dry_run {
                 show_differences(connection, sources.bundle.spec, self.keep_size, Reading::default()).await.map(drop)
             } else {
@@ -63,14 +62,15 @@ impl ApplyCommand {
         connection.send_files(&sources).await?;
         let mut spec = sources.bundle.spec;
         let (begun, limit) = (Instant::now(), WaitLimit(self.timeout));
-        let read_sizes = async || match keep_sizes(connection, &mut spec, Freshness::Linearizable).await? {
-            Some(view) => Err(Failure::unreached(anyhow!(unconfirmed(&view)))),
+        let mut read_sizes = async || match keep_sizes(connection, &mut spec, Freshness::Linearizable).await? {
+            Some(view) => Err(no_leader(&view)),
             None => Ok(WaitProgress::There(())),
         };
         if self.keep_size && self.wait {
             waiting::until("the sizes of the pools", begun, limit.time(), read_sizes).await?;
         } else if self.keep_size {
-            waiting::for_leader(read_sizes).await?;
+            connection.let_reads_wait_for_leader();
+            read_sizes().await.map_err(|why| why.context("the spec was not applied"))?;
         }
         let (root, fingerprint) = (Path::root(&spec.name), spec.fingerprint());
         let advice = advice::on_default_budgets(&spec);

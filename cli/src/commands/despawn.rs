@@ -12,7 +12,7 @@ use super::delete::until_gone;
 use crate::connection::with;
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::{differences, human, values};
+use crate::{differences, human, output, values};
 
 /// Stops a spawned child, then forgets it
 #[derive(Debug, Args)]
@@ -35,10 +35,15 @@ impl DespawnCommand {
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let (child, begun) = (self.name.map(|name| self.path.child(&name)).unwrap_or(self.path), Instant::now());
         let same = format!("{child} does not exist or is already stopping: nothing was changed");
-        differences::make(target, Change::OnDemand(OnDemandChange::Despawn(child.clone())), &same).await?;
-        if self.wait {
-            with(target, async |connection| until_gone(connection, &child, begun, self.timeout).await).await?;
+        let change = Change::OnDemand(OnDemandChange::Despawn(child.clone()));
+        if !self.wait {
+            return differences::make(target, change, &same).await;
         }
-        Ok(())
+        with(target, async |connection| {
+            let changed = connection.change_within(change, self.timeout).await?;
+            output::emit(&differences::render(&changed.differences, &same, output::wants_colour()))?;
+            until_gone(connection, &child, begun, self.timeout).await
+        })
+        .await
     }
 }

@@ -39,7 +39,7 @@ impl DiffCommand {
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let mut sources = self.input.read()?;
         let differs = with(target, async |connection| {
-            fit_to_rules(connection, &mut sources).await?;
+            fit_to_rules(connection, &mut sources, self.reading.freshness()).await?;
             show_differences(connection, sources.bundle.spec, self.keep_size, self.reading).await
         });
         if differs.await? && self.exit_code { Err(Failure::already_reported(Code::Failed)) } else { Ok(()) }

@@ -16,7 +16,7 @@ use pando_protocol::spec::{MAX_TIME, Pool, ProcessSpec, TreeSpec, Work};
 use pando_protocol::view::{NodeRow, NodeState};
 use tokio::time::Instant;
 
-use crate::connection::{Connection, Reading, unconfirmed, with};
+use crate::connection::{Connection, Reading, SHORTEST_CALL, unconfirmed, with};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::{self, Cell, OutputFormat, Style, Table};
@@ -110,6 +110,16 @@ async fn list(connection: &Connection, path: Option<Path>, reading: Reading) -> 
     reading.judge(&read.view)
 }
 
+/// The jobs at and below a path, as a leader confirms them within `limit`.
+async fn jobs_within(connection: &Connection, path: &Path, limit: Duration) -> Result<Vec<JobRow>, Failure> {
+    connection.let_reads_wait_for_leader();
+    let read = connection.jobs(Some(path.clone()), Freshness::Linearizable);
+    match tokio::time::timeout(limit.max(SHORTEST_CALL), read).await {
+        Ok(read) => read?.confirmed(),
+        Err(_) => Err(Failure::unreached(anyhow!("no leader has answered within --timeout: see `pando status`"))),
+    }
+}
+
 /// Starts a job, or that of every node, and waits until all those runs have ended.
 async fn run_and_wait(
     connection: &Connection,
@@ -119,14 +129,13 @@ async fn run_and_wait(
 ) -> Result<(), Failure> {
     let started = Instant::now();
     let by_path = |jobs: Vec<JobRow>| BTreeMap::from_iter(jobs.into_iter().map(|job| (job.path.clone(), job)));
-    let before = by_path(
-        waiting::for_leader(async || connection.jobs(Some(path.clone()), Freshness::Linearizable).await?.confirmed())
-            .await?,
-    );
+    let limit = timeout.unwrap_or(MAX_TIME);
+    let before = jobs_within(connection, path, limit).await;
+    let before = by_path(before.map_err(|why| why.context("no run was started"))?);
     let counts = |path: &Path| before.get(path).map_or((0, 0), |job| (job.succeeded, job.failed));
-    let runs = connection.change(change).await?.differences;
+    let runs = connection.change_within(change, limit.saturating_sub(started.elapsed())).await?.differences;
     let what = format!("the run of {path}");
-    let ended = waiting::until(&what, started, timeout.unwrap_or(MAX_TIME), async || {
+    let ended = waiting::until(&what, started, limit, async || {
         let read = connection.jobs(Some(path.clone()), Freshness::Linearizable).await?;
         let jobs = by_path(read.value);
         let goes_on = |job: &JobRow| job.active && (job.succeeded, job.failed) == counts(&job.path);

@@ -206,6 +206,7 @@ async fn purge(connection: &Connection, path: Path, ids: Vec<String>, is_sure: b
         let purged = connection.move_messages(change).await?;
         return output::emit(&format!("{} of {path} purged\n", human::count(purged, "waiting message")));
     }
+    connection.let_reads_wait_for_leader();
     let read = connection.mailboxes(Some(path.clone()), Freshness::Linearizable).await?;
     let waiting = read.confirmed()?.iter().filter(|row| row.path == path).map(|row| row.waiting).sum();
     let what = human::count(if ids.is_empty() { waiting } else { ids.len() as u64 }, "waiting message");

@@ -33,17 +33,17 @@ impl RebalanceCommand {
     /// Makes the moves, or prints them.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         with(target, async |connection| {
-            let read = connection.moves(MoveGoal::Rebalance(self.path)).await?;
-            Reading::default().judge(&read.view)?;
-            if read.value.is_empty() {
+            connection.let_reads_wait_for_leader();
+            let moves = connection.moves(MoveGoal::Rebalance(self.path)).await?.confirmed()?;
+            if moves.is_empty() {
                 output::emit("no move would spread the children better\n")?;
                 return explain_avoided(connection).await;
             }
             if self.dry_run {
-                output::emit(&moving::render(&read.value))?;
+                output::emit(&moving::render(&moves))?;
                 return explain_avoided(connection).await;
             }
-            let count = moving::make(connection, &read.value, WaitLimit(self.timeout)).await?;
+            let count = moving::make(connection, &moves, WaitLimit(self.timeout)).await?;
             output::emit(&format!("made {}\n", human::count(count as u64, "move")))?;
             explain_avoided(connection).await
         })

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use crate::connection::{Connection, Read, Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::waiting::{for_leader, unless_gone};
+use crate::waiting::unless_gone;
 use crate::{human, output, values};
 
 /// A child has this long to send `RELOADING=1`, or to die of its new configuration, before the next one is asked.
@@ -50,6 +50,7 @@ impl ReloadCommand {
                     self.path
                 )));
             }
+            connection.let_reads_wait_for_leader();
             for row in running {
                 match self.reload(connection, row).await {
                     // The children of a template come and go all the time, and a pool can shrink.
@@ -89,8 +90,8 @@ impl ReloadCommand {
         let earlier = live.reloads;
         loop {
             sleep(POLL).await;
-            let read = async || connection.tree(Some(path.clone()), Freshness::Linearizable).await?.confirmed();
-            let row = unless_gone(for_leader(read).await)
+            let read = connection.tree(Some(path.clone()), Freshness::Linearizable).await;
+            let row = unless_gone(read.and_then(Read::confirmed))
                 .map_err(|why| why.context(format!("{path} has got its signal, but the outcome is unknown")))?
                 .and_then(|mut rows| rows.pop());
             let Some(row) = row.filter(|row| row.incarnation.is_some_and(|run| run.0 == sent.incarnation)) else {

@@ -7,7 +7,7 @@ use pando_protocol::ids::Path;
 use pando_protocol::message::Change;
 use tokio::time::Instant;
 
-use crate::connection::with;
+use crate::connection::{LONGEST_CALL, with};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::waiting::WaitLimit;
@@ -34,7 +34,9 @@ impl RestartCommand {
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { path, wait, timeout } = self;
         with(target, async |connection| {
-            let (begun, changed) = (Instant::now(), connection.change(Change::Restart(path.clone())).await?);
+            let begun = Instant::now();
+            let changed =
+                connection.change_within(Change::Restart(path.clone()), timeout.unwrap_or(LONGEST_CALL)).await?;
             let same = format!("{path} is restarting");
             output::emit(&differences::render(&changed.differences, &same, output::wants_colour()))?;
             if !wait {

@@ -9,7 +9,7 @@ use pando_protocol::message::Change;
 use pando_protocol::view::SpecRow;
 use tokio::time::Instant;
 
-use crate::connection::{Connection, Reading, with};
+use crate::connection::{Connection, LONGEST_CALL, Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::{OutputFormat, Table};
@@ -65,7 +65,8 @@ impl RevertCommand {
             true => Change::Planned(PlannedChange::RevertKeepingSizes { tree, to, leftover }),
             false => Change::Revert { tree, to, leftover },
         };
-        let changed = connection.change(change).await?;
+        let limit = self.timeout.filter(|_| self.wait).unwrap_or(LONGEST_CALL);
+        let changed = connection.change_within(change, limit).await?;
         let same = format!("{root} has that spec now: no child had to be changed");
         output::emit(&differences::render(&changed.differences, &same, output::wants_colour()))?;
         if !self.wait {

@@ -14,6 +14,7 @@ use std::time::Duration;
 use anyhow::anyhow;
 use clap::Args;
 use pando_protocol::ids::TreeName;
+use pando_protocol::message::Freshness;
 use pando_protocol::on_demand::ABANDON_AFTER;
 use pando_protocol::spec_file::{SpecSources, read_task_sources};
 use ring::rand::{SystemRandom, generate};
@@ -59,7 +60,7 @@ impl RunCommand {
     }
 
     async fn attempts(&self, connection: &Connection, mut sources: SpecSources, time: Duration) -> Result<u8, Failure> {
-        crate::spec_input::fit_to_rules(connection, &mut sources).await?;
+        crate::spec_input::fit_to_rules(connection, &mut sources, Freshness::Linearizable).await?;
         connection.send_files(&sources).await?;
         let mut interrupts = Interrupts::catch().map_err(Failure::failed)?;
         let most = self.retry.unwrap_or(0);

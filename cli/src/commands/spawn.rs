@@ -52,7 +52,7 @@ impl SpawnCommand {
         }
         with(target, async |connection| {
             let before = events(connection, 0, Some(1)).await?.last().map_or(0, |event| event.number);
-            let changed = connection.change(change).await?;
+            let changed = connection.change_within(change, self.timeout).await?;
             output::emit(&differences::render(&changed.differences, &same, output::wants_colour()))?;
             match waiting::until_whole(connection, &child, begun, WaitLimit(Some(self.timeout))).await {
                 Err(failure) if failure.is_gone() => report_end(connection, &child, before).await,

@@ -162,6 +162,7 @@ async fn show(connection: &Connection, path: &Path, key: &str, reading: Reading)
 }
 
 async fn delete(connection: &Connection, path: &Path, keys: Option<Vec<String>>, is_sure: bool) -> Result<(), Failure> {
+    connection.let_reads_wait_for_leader();
     if is_sure {
         let deleted = connection.move_messages(Change::DeleteStates { from: path.clone(), keys }).await?;
         return output::emit(&format!("the state of {} of {path} is deleted\n", human::count(deleted, "key")));

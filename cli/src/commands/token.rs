@@ -88,18 +88,20 @@ impl TokenCommand {
 /// Revokes tokens until the leader confirms that none is left, because an admin's token can create others meanwhile.
 async fn revoke_all(target: &Target) -> Result<(), Failure> {
     with(target, async |connection| {
+        connection.let_reads_wait_for_leader();
         for _ in 0..REVOCATION_ROUNDS {
             let read = connection.tokens(Freshness::Linearizable).await?;
-            if read.value.is_empty() && read.view.confirmed {
+            let tokens = read.confirmed().map_err(|why| why.context("tokens may be left"))?;
+            if tokens.is_empty() {
                 return output::emit("no token is left\n");
             }
-            for TokenRow { name, .. } in read.value {
+            for TokenRow { name, .. } in tokens {
                 connection.change(Change::Token(TokenChange::Revoke(name.clone()))).await?;
                 output::emit(&format!("token {name} is revoked\n"))?;
             }
         }
         Err(Failure::failed(anyhow::anyhow!(
-            "tokens may be left, because there is no leader or somebody creates new ones: check `pando status` and `pando events`"
+            "tokens may be left, because somebody creates new ones: check `pando events`"
         )))
     })
     .await

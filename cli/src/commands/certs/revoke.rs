@@ -15,7 +15,7 @@ use crate::connection::{Connection, Reading, with};
 use crate::context::{self, Environment, Target};
 use crate::exit::Failure;
 use crate::output::{self, OutputFormat, Table};
-use crate::{human, stderr, timestamp, waiting};
+use crate::{human, stderr, timestamp};
 
 /// From this version of the rules on, a revocation covers the certificates of a node.
 const NODES_SINCE: u32 = 8;
@@ -24,7 +24,8 @@ const NODES_SINCE: u32 = 8;
 pub async fn revoke(name: NodeName, target: &Target) -> Result<(), Failure> {
     let own = context::resolve(target, &Environment::of_process())?.identity;
     let known = with(target, async |connection| {
-        waiting::for_leader(async || ensure_removed(connection, &name).await).await?;
+        connection.let_reads_wait_for_leader();
+        ensure_removed(connection, &name).await?;
         let known = KnownHolders::find(connection, &own).await;
         if connection.cluster(Freshness::Linearizable).await?.confirmed()?.rules < Some(NODES_SINCE) {
             let why = format!("the certificate of a node can be revoked only under version {NODES_SINCE} of the rules");

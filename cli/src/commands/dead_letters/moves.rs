@@ -55,6 +55,7 @@ impl Redrive {
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { which, rate, dry_run } = self;
         with(target, async |connection| {
+            connection.let_reads_wait_for_leader();
             if dry_run {
                 return show(connection, &which, "redriven").await;
             }
@@ -79,6 +80,7 @@ impl Purge {
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { which, dry_run, yes } = self;
         with(target, async |connection| {
+            connection.let_reads_wait_for_leader();
             if dry_run {
                 return show(connection, &which, "purged").await;
             }

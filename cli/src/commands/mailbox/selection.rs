@@ -9,7 +9,7 @@ use pando_protocol::message::{Change, Freshness};
 
 use crate::connection::Connection;
 use crate::exit::Failure;
-use crate::{human, output, waiting};
+use crate::{human, output};
 
 /// The most messages in one change.
 const BATCH: usize = 1_000;
@@ -41,6 +41,7 @@ impl FilterFlags {
 
 /// Lets the messages with these ids, or else those that match, skip the rest of their delay.
 pub async fn retry(connection: &Connection, path: &Path, ids: Vec<String>, flags: FilterFlags) -> Result<(), Failure> {
+    connection.let_reads_wait_for_leader();
     let mut numbers = Vec::new();
     if ids.is_empty() {
         let mut filter = flags.filter();
@@ -48,13 +49,7 @@ pub async fn retry(connection: &Connection, path: &Path, ids: Vec<String>, flags
         numbers = matching(connection, path, &filter).await?.0;
     }
     for id in ids {
-        numbers.push(
-            waiting::for_leader(async || {
-                connection.message(path.clone(), id.clone(), Freshness::Linearizable).await?.confirmed()
-            })
-            .await?
-            .number,
-        );
+        numbers.push(connection.message(path.clone(), id, Freshness::Linearizable).await?.confirmed()?.number);
     }
     output::emit(&match treat(connection, path, &numbers, Treatment::Retry).await? {
         0 => format!("no such message of {path} waits for a retry: nothing was changed\n"),
@@ -64,6 +59,7 @@ pub async fn retry(connection: &Connection, path: &Path, ids: Vec<String>, flags
 
 /// Deletes the waiting messages that match.
 pub async fn purge(connection: &Connection, path: &Path, flags: FilterFlags, is_sure: bool) -> Result<(), Failure> {
+    connection.let_reads_wait_for_leader();
     let (mut numbers, in_flight) = matching(connection, path, &flags.filter()).await?;
     let matches = numbers.len() as u64;
     if !is_sure {
@@ -85,10 +81,7 @@ pub async fn purge(connection: &Connection, path: &Path, flags: FilterFlags, is_
 /// The numbers of the messages that match, and how many of them are in flight.
 async fn matching(connection: &Connection, path: &Path, filter: &MessageFilter) -> Result<(Vec<u64>, u64), Failure> {
     // Senders may be faster than this command, so it reads no further page once it has as many messages as there are now.
-    let mailboxes = waiting::for_leader(async || {
-        connection.mailboxes(Some(path.clone()), Freshness::Linearizable).await?.confirmed()
-    })
-    .await?;
+    let mailboxes = connection.mailboxes(Some(path.clone()), Freshness::Linearizable).await?.confirmed()?;
     let most: u64 = mailboxes.iter().map(|row| row.waiting + row.in_flight).sum();
     let (mut numbers, mut in_flight) = (Vec::new(), 0);
     loop {

@@ -53,7 +53,11 @@ impl Drain {
             let changed = connection.change(Change::Drain(node.clone())).await?;
             let moving: BTreeSet<Path> = changed.differences.into_iter().map(|difference| difference.path).collect();
             if no_wait {
-                let moving = &moving - &staying_on(connection, &node).await?;
+                connection.let_reads_wait_for_leader();
+                let unknown = |why: Failure| {
+                    why.context(format!("the drain of {node} has begun, but it is unknown which children stay"))
+                };
+                let moving = &moving - &staying_on(connection, &node).await.map_err(unknown)?;
                 let text = format!("{node} is being drained: {} will leave it\n", human::children(moving.len()));
                 return output::emit(&text);
             }

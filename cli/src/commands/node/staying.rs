@@ -9,15 +9,13 @@ use pando_protocol::message::Freshness;
 
 use crate::connection::Connection;
 use crate::exit::Failure;
-use crate::waiting;
 
 /// The runs that stay on a node. A cluster with older rules knows none.
 pub async fn staying_on(connection: &Connection, node: &NodeName) -> Result<BTreeSet<Path>, Failure> {
-    if connection.cluster(Freshness::Stale).await?.value.rules < Some(added::HOMES.since) {
+    if !connection.has_rules(added::HOMES.since, Freshness::Linearizable).await? {
         return Ok(BTreeSet::new());
     }
-    let runs =
-        waiting::for_leader(async || connection.moves(MoveGoal::Staying(node.clone())).await?.confirmed()).await?;
+    let runs = connection.moves(MoveGoal::Staying(node.clone())).await?.confirmed()?;
     Ok(runs.into_iter().map(|run| run.path).collect())
 }
 

@@ -101,6 +101,7 @@ impl UpgradeCommand {
 
     async fn upgrade(&self, connection: &Connection) -> Result<(), Failure> {
         let node = &self.node;
+        connection.let_reads_wait_for_leader();
         let session = session_of(connection, node).await?.ok_or_else(|| {
             Failure::refused(anyhow!("node {node} is not up: start it, and it runs the program that is installed"))
         })?;

@@ -40,6 +40,7 @@ pub struct SetStates {
 impl SetStates {
     /// Checks the whole file, and then loads it.
     pub async fn run(self, connection: &Connection) -> Result<(), Failure> {
+        connection.let_reads_wait_for_leader();
         let path = &self.path;
         // The connection must stay alive while a pipe is slow.
         let file = self.file.clone();
