@@ -25,8 +25,10 @@ const CLEAR_SOON: Duration = Duration::from_secs(10);
 /// The time that a node which has started allows for its children to return.
 const CHILDREN_BACK_AFTER: Duration = Duration::from_secs(30);
 const EXPIRE_EVERY: Duration = Duration::from_secs(600);
-/// Measuring the folders takes at most this part of the time, because a disk may stay nearly full for months.
+/// Measuring the folders usually takes this part of the time, because a disk may stay nearly full for months.
 const MEASURING_SHARE: u32 = 50;
+/// The longest pause between two measurements, because one may have hung on a frozen disk.
+const LONGEST_MEASURING_PAUSE: Duration = Duration::from_secs(1_800);
 
 impl Api {
     /// Runs the timers for ever.
@@ -132,7 +134,7 @@ impl Api {
                 let space = disk.space().unwrap_or_default();
                 let living = folders.iter().find(|folder| !folder.is_gone && space.has_margin_without(folder));
                 disk.set_largest_folder(living.or(folders.first()).cloned());
-                due = Instant::now() + CLEAR_SOON.max(began.elapsed() * MEASURING_SHARE);
+                due = Instant::now() + (began.elapsed() * MEASURING_SHARE).clamp(CLEAR_SOON, LONGEST_MEASURING_PAUSE);
             }
         }
     }

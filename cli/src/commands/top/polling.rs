@@ -18,6 +18,8 @@ use crate::exit::{Code, Failure};
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// Many events at once are one question.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(200);
+/// A slow answer delays the next question by at most this time. The wait for it can include hours after Ctrl-Z.
+const LONGEST_REST: Duration = Duration::from_secs(10);
 /// Pause before a broken stream is begun again.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The lines that were written last, of each node, when a log is opened.
@@ -59,7 +61,7 @@ pub async fn run(
     }
 }
 
-/// Asks for one kind of rows. The pause after an answer is no shorter than the wait for it: a slow link stays half free.
+/// Asks for one kind of rows. The pause after an answer grows with the wait for it, so a slow link stays half free.
 async fn poll<T>(
     ask: impl AsyncFn() -> Result<Read<Vec<T>>, Failure>,
     endpoint: &impl Fn() -> String,
@@ -82,7 +84,7 @@ async fn poll<T>(
             return Ok(());
         }
         let took = asked.elapsed();
-        sleep(took.max(SHORTEST_PAUSE)).await;
+        sleep(took.clamp(SHORTEST_PAUSE, LONGEST_REST)).await;
         // Poll again after an event, after the timeout, or if the event stream has ended.
         let _ = timeout(LONGEST_PAUSE.saturating_sub(took), happens.changed()).await;
     }
@@ -145,7 +147,7 @@ async fn explain(connection: &Connection, path: Path, freshness: Freshness, upda
         if updates.send(Update::Explained(path.clone(), result)).await.is_err() {
             return;
         }
-        sleep(asked.elapsed().max(LONGEST_PAUSE)).await;
+        sleep(asked.elapsed().clamp(LONGEST_PAUSE, LONGEST_REST)).await;
     }
 }
 
@@ -245,6 +247,11 @@ mod tests {
     async fn slow_answers_come_late_and_never_pile_up() {
         let asked = asked_within_a_minute(Duration::from_secs(3)).await;
         assert!((9..=11).contains(&asked), "half the link stays free: {asked}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_suspension_is_not_followed_by_an_equally_long_pause() {
+        assert_eq!(asked_within_a_minute(Duration::from_secs(40)).await, 2);
     }
 
     #[tokio::test(start_paused = true)]

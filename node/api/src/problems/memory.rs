@@ -32,6 +32,8 @@ const RELAPSE_WITHIN: Duration = Duration::from_secs(60);
 /// With more members than this, a list serves further callers for [`SHARED_FACTOR`] times as long as it took to make.
 const MANY_MEMBERS: usize = 500;
 const SHARED_FACTOR: u32 = 20;
+/// Making a list counts as at most this long. If the node was paused meanwhile, it would serve an old list for hours.
+const HIGHEST_COST: Duration = Duration::from_millis(500);
 /// A cause and the lines of standard error are cut to this many bytes, so that the longest list fits into one answer.
 const TEXT_BYTES: usize = 600;
 
@@ -94,7 +96,8 @@ impl ProblemMemory {
         past.stopping_since = facts.stopping_since;
         list.listed.sort_by_key(|problem| problem.severity);
         let list = Arc::new(list);
-        *lock(&self.last) = Some(Review { list: list.clone(), ended: Instant::now(), took: began.elapsed() });
+        let took = began.elapsed().min(HIGHEST_COST);
+        *lock(&self.last) = Some(Review { list: list.clone(), ended: Instant::now(), took });
         list
     }
 

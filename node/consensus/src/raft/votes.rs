@@ -31,6 +31,9 @@ use crate::storage::log::LogStore;
 const FREE_TERMS: u32 = 3;
 /// A voter's pause between campaigns doubles with each further term that elects no leader, but at most this many times.
 const MOST_DOUBLINGS: u32 = 4;
+/// After writing its vote, a voter waits at most this long for the others to write theirs. Its own write may have hung
+/// for hours on a full or frozen disk. Voters that need longer still refuse pre-votes while they write.
+const LONGEST_WAIT_FOR_VOTES: Duration = Duration::from_secs(2);
 
 /// Tracks whether an election is under way, so that this voter does not interrupt it with a new campaign. Clones share
 /// the state.
@@ -40,7 +43,7 @@ pub struct Election(watch::Sender<ElectionState>);
 #[derive(Debug, Clone, Copy, Default)]
 struct ElectionState {
     is_writing: bool,
-    /// The time until which the election counts as under way. If writing this voter's vote took 2 s, this is 2 s after
+    /// The time until which the election counts as under way. If writing this voter's vote took 1 s, this is 1 s after
     /// the write ended, so that the other voters have time to write theirs.
     under_way_until: Option<Instant>,
     /// The time before which this voter does not campaign, because several terms in a row have elected no leader.
@@ -65,8 +68,8 @@ impl Election {
         _ = self.0.subscribe().wait_for(|state| !state.is_writing).await;
     }
 
-    /// Waits until this voter's vote is on disk, and then for as long again as that write took. This gives the other
-    /// voters time to write their votes.
+    /// Waits until this voter's vote is on disk, and then for as long again as that write took, up to
+    /// [`LONGEST_WAIT_FOR_VOTES`]. This gives the other voters time to write their votes.
     pub(super) async fn settled(&self) {
         self.written().await;
         let end = self.0.borrow().under_way_until;
@@ -127,7 +130,7 @@ impl RaftLogStorage<Types> for VotingLog {
         let writing = async move {
             let begun = Instant::now();
             let written = log.save_vote(&vote).await;
-            let end = Instant::now() + begun.elapsed();
+            let end = Instant::now() + begun.elapsed().min(LONGEST_WAIT_FOR_VOTES);
             let under_way_until = Some(end);
             let paused_until = Some(end + pause);
             election.0.send_replace(ElectionState { is_writing: false, under_way_until, paused_until });

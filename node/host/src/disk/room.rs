@@ -20,6 +20,8 @@ const EVICT_UNTIL: u64 = 200;
 const SNAPSHOT_LEAVES: u64 = 5;
 /// After a search that has freed too little, the next one waits this many times as long as that search took.
 const REST_FACTOR: u32 = 20;
+/// The upper limit of that wait, because the search may have hung on a frozen disk.
+const LONGEST_REST: Duration = Duration::from_secs(60);
 
 /// Deletes the oldest data that the node can do without, until its argument returns true.
 pub type Evictor = Box<dyn Fn(&dyn Fn() -> bool) + Send + Sync>;
@@ -62,7 +64,8 @@ pub fn make(file: &File, bytes: u64) -> bool {
     let is_due = next.is_none_or(|next| next <= began) && !leaves(file, bytes, EVICT_BELOW);
     if let Some(evict) = EVICTOR.get().filter(|_| is_due) {
         evict(&|| leaves(file, bytes, EVICT_UNTIL));
-        *next = (!leaves(file, bytes, EVICT_BELOW)).then(|| began + began.elapsed() * REST_FACTOR);
+        let rest = (began.elapsed() * REST_FACTOR).min(LONGEST_REST);
+        *next = (!leaves(file, bytes, EVICT_BELOW)).then(|| Instant::now() + rest);
     }
     leaves(file, bytes, EVICT_BELOW)
 }
