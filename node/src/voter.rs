@@ -81,7 +81,8 @@ impl ControlPlane {
         parts.spawn(raising::fill_log_once_raised(control.clone(), log.clone()));
         parts.spawn(progress::watch(raft.clone(), control.clone(), troubles.clone()));
         parts.spawn(leader::watch(control.clone(), troubles.clone()));
-        parts.spawn(questions::answer(raft.clone(), folder.raft_id(), ends.questions, TRANSFER_LIMIT));
+        let write_gate = control.write_gate.clone();
+        parts.spawn(questions::answer(raft.clone(), folder.raft_id(), ends.questions, write_gate, TRANSFER_LIMIT));
 
         let (fail, failed) = watch::channel(None);
         let retention = Retention {
@@ -251,6 +252,7 @@ impl VoterTasks<'_> {
             raft: raft.clone(),
             published: published.clone(),
             leadership: control.leadership.clone(),
+            write_gate: control.write_gate.clone(),
             proposals: proposed,
             mail: mailed,
             wall,
@@ -278,7 +280,7 @@ impl VoterTasks<'_> {
 
     /// Adds and removes voters.
     fn manage_members(&mut self, wanted: mpsc::Receiver<ChangeRequest>) {
-        let Self { raft, control: Control { published, .. }, config, peers, .. } = *self;
+        let Self { raft, control: Control { published, write_gate, .. }, config, peers, .. } = *self;
         let membership_task = members::MembershipTask {
             raft: raft.clone(),
             peers: peers.clone(),
@@ -286,6 +288,7 @@ impl VoterTasks<'_> {
             session_is_over: config.times.lease + MARGIN,
             published: published.clone(),
             changes: wanted,
+            write_gate: write_gate.clone(),
         };
         self.spawn(membership_task.run());
     }

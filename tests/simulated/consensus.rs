@@ -48,9 +48,33 @@ fn a_wiped_voter_is_replaced_only_when_nothing_can_run_under_its_old_session() {
 
 #[test]
 fn a_new_leader_does_not_send_a_large_entry_to_followers_that_have_it() {
-    // The wrong clock makes n1 hand over just before the entry has arrived. Sending it again would take 1.6 s.
+    // The wrong clock makes n1 hand over as soon as the entry has arrived. Sending it again would take 1.6 s.
     let faults = "0+5000:thin:all:10 1500+1:large:all:1000 2551+284:clock-jump:leader:7200";
     let trace = simulate(&format!("--seeds 33 --faults {faults}"));
     let ((campaigned, _), (elected, _)) = (first(&trace, "no leader is known"), first(&trace, "this node leads"));
     assert!(elected - campaigned < LEASE / 4, "{trace}");
+}
+
+#[test]
+fn a_vote_that_hung_on_the_disk_for_long_does_not_delay_the_next_election_for_as_long() {
+    let faults = "1515+18378:full-disk:all 6281+5325:suspend:leader 13059+3432:suspend:n3";
+    let trace = simulate(&format!("--seeds 770186 --faults {faults}"));
+    assert_in_order(&trace, &["no leader is known", "this node leads"]);
+}
+
+#[test]
+fn a_leader_hands_over_only_after_a_large_entry_has_crossed_the_thin_links() {
+    for fault in ["1700+1:transfer:n2", "1700+4000:shutdown:leader"] {
+        let trace =
+            simulate(&format!("--seeds 33 --seconds 6 --faults 0+6000:thin:all:10 1500+1:large:all:1000 {fault}"));
+        let ((campaigned, _), (elected, winner)) =
+            (first(&trace, "no leader is known"), first(&trace, "this node leads"));
+        assert!(winner != "n1" && elected - campaigned < LEASE / 4, "{trace}");
+    }
+}
+
+#[test]
+fn a_leader_refuses_to_hand_over_to_a_voter_that_stays_behind() {
+    let trace = simulate("--seeds 2 --seconds 5 --faults 0+5000:freeze:n2 1000+1:transfer:n2");
+    assert!(!trace.split_once("FAULT").unwrap().1.contains("no leader is known"), "{trace}");
 }

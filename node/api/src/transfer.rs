@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use pando_node_consensus::control::{Control, Leadership};
+use pando_node_consensus::control::{Control, Leadership, Urgency};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::{Answer, Reply};
 use pando_protocol::rejection::Rejection;
@@ -15,7 +15,7 @@ const MOST_TRIES: usize = 2;
 impl Api {
     /// Passes on the leadership of this node.
     pub(super) async fn transfer_here(&self, control: &Control, to: Option<NodeName>) -> Answer {
-        let moved = control.transfer(to.clone()).await;
+        let moved = control.transfer(to.clone(), Urgency::of(&self.troubles)).await;
         moved.map(|leader| Reply::Transferred { leader }).map_err(|why| refusal(self.own.clone(), to, why))
     }
 }

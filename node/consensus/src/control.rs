@@ -5,6 +5,7 @@
 mod node_changes;
 mod published;
 mod twins;
+mod write_gate;
 
 use std::fmt;
 use std::sync::Arc;
@@ -27,9 +28,11 @@ use tokio::time::Instant;
 pub use self::node_changes::NodeChanges;
 pub use self::published::{EVENT_BACKLOG, EventFeed, Published};
 pub use self::twins::RefusedTwins;
+pub use self::write_gate::WriteGate;
 use crate::instruments::Instruments;
 use crate::storage::format::StoredMembership;
 pub use crate::storage::retention::OnDisk;
+use crate::troubles::{TroubleKind, Troubles};
 
 /// The capacity of each queue of commands that wait to be written to the Raft log. If a queue is full, its senders
 /// wait.
@@ -58,6 +61,8 @@ pub struct Control {
     questions: mpsc::Sender<RaftQuestion>,
     /// The queue of requests that change the members of the Raft group.
     changes: mpsc::Sender<ChangeRequest>,
+    /// Pauses new log entries during a transfer of leadership.
+    pub write_gate: WriteGate,
     /// The replicated state. It is updated after each log entry, before the entry's commands are answered. A task that
     /// gets an answer therefore finds its change here.
     pub published: watch::Receiver<Published>,
@@ -272,9 +277,29 @@ pub enum RaftQuestion {
     Transfer {
         /// The new leader. `None` chooses the voter with the most complete log.
         to: Option<NodeName>,
+        /// What happens if voters are behind.
+        urgency: Urgency,
         /// Receives the name of the new leader, or an error message with advice.
         reply: oneshot::Sender<Result<NodeName, String>>,
     },
+}
+
+/// What a transfer of leadership does if the successor or the majority lacks a part of the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Urgency {
+    /// The leader waits for them, and keeps leading if they stay behind.
+    Normal,
+    /// The leader waits for them, and then hands over in any case. It waits only briefly for the election.
+    Leaving,
+    /// The leader hands over at once, because it cannot replicate its log.
+    Stalled,
+}
+
+impl Urgency {
+    /// The urgency for a leader that keeps running, and has these troubles.
+    pub fn of(troubles: &Troubles) -> Self {
+        if troubles.has_found(TroubleKind::LogStalled) { Self::Stalled } else { Self::Normal }
+    }
 }
 
 /// A request to the leader's membership task to add, promote or remove a member.
@@ -430,6 +455,7 @@ impl Control {
             published,
             leadership: ends.leadership.subscribe(),
             node_changes: NodeChanges::default(),
+            write_gate: WriteGate::default(),
             events,
             instruments,
             on_disk: ends.on_disk.subscribe(),
@@ -607,9 +633,9 @@ impl Control {
 
     /// Transfers leadership from this node to `to`, or else to the voter with the most complete log. Returns the new
     /// leader, or an error message with advice.
-    pub async fn transfer(&self, to: Option<NodeName>) -> Result<NodeName, String> {
+    pub async fn transfer(&self, to: Option<NodeName>, urgency: Urgency) -> Result<NodeName, String> {
         let (reply, moved) = oneshot::channel();
-        _ = self.questions.send(RaftQuestion::Transfer { to, reply }).await;
+        _ = self.questions.send(RaftQuestion::Transfer { to, urgency, reply }).await;
         moved.await.unwrap_or_else(|_| Err("the node is stopping".into()))
     }
 

@@ -15,7 +15,7 @@ use pando_protocol::message::Channel;
 use pando_protocol::view::{MemberRole, MemberRow};
 use tokio::time::timeout;
 
-use crate::control::Control;
+use crate::control::{Control, Urgency};
 use crate::troubles::{TroubleKind, Troubles};
 
 const CHECK_EVERY: Duration = Duration::from_millis(500);
@@ -37,7 +37,7 @@ pub async fn watch(control: Control, disk: Disk, peers: Peers, troubles: Trouble
             let why = if is_full { "its disk is full" } else { "only the other voters can commit" };
             tracing::warn!(%successor, "this node hands over leadership, because {why}");
             // A node whose disk hangs never learns the result. If it still leads, the next check tries again.
-            _ = control.transfer(Some(successor)).await;
+            _ = control.transfer(Some(successor), Urgency::of(&troubles)).await;
         }
     }
 }

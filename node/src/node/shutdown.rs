@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use pando_node_api::program_switch::AfterShutdown;
-use pando_node_consensus::control::{Control, members_of};
+use pando_node_consensus::control::{Control, Urgency, members_of};
 use pando_node_consensus::freshness::FreshnessTracker;
 use pando_node_host::handover::KeptDescriptors;
 use pando_node_host::threads::Pool;
@@ -20,8 +20,8 @@ use crate::handover::{Handover, HandoverRecord};
 use crate::systemd;
 use crate::voter::ControlPlane;
 
-/// Leadership has this long to move away from a node that shuts down.
-const HAND_OVER_LIMIT: Duration = Duration::from_secs(1);
+/// Leadership has this long to move away from a node that shuts down. The voters may have to catch up first.
+const HAND_OVER_LIMIT: Duration = Duration::from_millis(3_500);
 /// The guard has this long to end after everything was stopped.
 const GUARD_LIMIT: Duration = Duration::from_secs(2);
 
@@ -169,7 +169,7 @@ async fn stay(
 
 async fn move_leadership(control: &Control) {
     if control.leads() {
-        _ = tokio::time::timeout(HAND_OVER_LIMIT, control.transfer(None)).await;
+        _ = tokio::time::timeout(HAND_OVER_LIMIT, control.transfer(None, Urgency::Leaving)).await;
     }
 }
 

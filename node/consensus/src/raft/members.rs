@@ -39,7 +39,7 @@ use super::introductions::{introduce, introduce_new_member, probe, send_request}
 use super::types::{LogId, RaftId, Types, Voter};
 use super::wire::{Introduction, Request};
 use super::{Raft, questions};
-use crate::control::{ChangeRequest, NotChanged, Published, members_of};
+use crate::control::{ChangeRequest, NotChanged, Published, Urgency, WriteGate, members_of};
 use crate::storage::format::StoredMembership;
 
 /// The task that adds, promotes and removes Raft members. It runs on every voter, but acts only on the leader.
@@ -59,6 +59,8 @@ pub struct MembershipTask {
     pub published: watch::Receiver<Published>,
     /// The requests of operators.
     pub changes: mpsc::Receiver<ChangeRequest>,
+    /// Pauses new log entries while a leader that is removed hands over.
+    pub write_gate: WriteGate,
 }
 
 /// For each Raft member and the new address that it advertises, the time of the last failed attempt to store that
@@ -134,7 +136,9 @@ impl MembershipTask {
                     continue;
                 }
                 Step::HandOver => {
-                    let moved = questions::transfer(&self.raft, now.leader, None, RETRY_FOR).await;
+                    let moved =
+                        questions::transfer(&self.raft, now.leader, None, Urgency::Normal, &self.write_gate, RETRY_FOR)
+                            .await;
                     // Report a failed transfer of leadership only if this node still leads. Otherwise answer
                     // `NotLeader`, so that the request to remove this node is repeated on the next leader.
                     let still_leads = self.raft.metrics().borrow_watched().current_leader == Some(now.leader);

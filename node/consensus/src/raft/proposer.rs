@@ -26,7 +26,7 @@ use super::sealed::Sealed;
 use super::types::{CommittedLeaderId, Outcomes, Types};
 use super::{Raft, effort};
 use crate::admission::{Admission, Capacities, capacity_command, is_memory_short};
-use crate::control::{Leadership, NotProposed, Proposal, Published};
+use crate::control::{Leadership, NotProposed, Proposal, Published, WriteGate};
 use crate::instruments::Durations;
 use crate::schedules::{self, JobHold};
 use crate::troubles::WallClock;
@@ -58,6 +58,8 @@ pub struct Proposer {
     pub proposals: mpsc::Receiver<Proposal>,
     /// The waiting messages for mailboxes. They enter the log after all other waiting commands.
     pub mail: mpsc::Receiver<Proposal>,
+    /// Pauses new entries during a transfer of leadership.
+    pub write_gate: WriteGate,
     /// The wall clock, whose time is recorded in each log entry.
     pub wall: WallClock,
     /// How long a new leader waits before it starts cron jobs. At first it may still consider a dead node alive, and a
@@ -167,6 +169,7 @@ impl Proposer {
                     () = tokio::time::sleep_until(tick) => (last_tick, is_tick) = (clock.now(), true),
                 }
             }
+            self.write_gate.pass().await;
             // Add newly arrived commands to those that did not fit into the last entry. Then remove the ones that must
             // not be written.
             receive_new(&mut self.proposals, &mut self.mail, &mut waiting);

@@ -10,20 +10,27 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::Raft;
-use super::types::{RaftId, moment};
-use crate::control::RaftQuestion;
+use super::types::{LogId, RaftId, moment};
+use crate::control::{RaftQuestion, Urgency, WriteGate};
 
 /// Answers the requests that list members or transfer leadership. Each transfer runs in a task of its own, and may take
 /// up to `limit`.
-pub async fn answer(raft: Raft, own: RaftId, mut questions: mpsc::Receiver<RaftQuestion>, limit: Duration) {
+pub async fn answer(
+    raft: Raft,
+    own: RaftId,
+    mut questions: mpsc::Receiver<RaftQuestion>,
+    gate: WriteGate,
+    limit: Duration,
+) {
     while let Some(question) = questions.recv().await {
         match question {
             RaftQuestion::Voters(reply) => _ = reply.send(voters(&raft)),
             RaftQuestion::Members(reply) => _ = reply.send(members(&raft)),
-            RaftQuestion::Transfer { to, reply } => {
+            RaftQuestion::Transfer { to, urgency, reply } => {
+                let gate = gate.clone();
                 let raft = raft.clone();
                 drop(tokio::spawn(async move {
-                    _ = reply.send(transfer(&raft, own, to, limit).await);
+                    _ = reply.send(transfer(&raft, own, to, urgency, &gate, limit).await);
                 }));
             }
         }
@@ -65,30 +72,54 @@ pub(super) fn members(raft: &Raft) -> Vec<MemberRow> {
     rows
 }
 
-/// Transfers leadership from this node, and returns the new leader within `limit`. The text of an error says why the
-/// transfer failed, and what to do.
+/// Transfers leadership from this node, and returns the new leader after about `limit` at most. The text of an error
+/// says why the transfer failed, and what to do.
+///
+/// The successor and a majority should first have the whole log. Otherwise the next leader must send the missing
+/// entries before it can renew a lease, and on a thin link that can outlast the leases.
 pub(super) async fn transfer(
     raft: &Raft,
     own: RaftId,
     to: Option<NodeName>,
+    urgency: Urgency,
+    gate: &WriteGate,
     limit: Duration,
 ) -> Result<NodeName, String> {
     let begun = Instant::now();
+    let term = raft.metrics().borrow_watched().current_term;
+    let committed = raft.metrics().borrow_watched().local_committed;
+    let mut pause = None;
     let target = loop {
-        match choose(&voters(raft), own, to.as_ref(), &answering(raft)) {
-            Ok(target) => break target,
+        let voters = voters(raft);
+        let is_late = begun.elapsed() >= limit.min(CATCH_UP_WITHIN);
+        match choose(&voters, own, to.as_ref(), &answering(raft)) {
+            Ok(target) if target.raft_id == own => return Ok(target.name),
+            _ if raft.metrics().borrow_watched().current_term > term => {
+                return Err("another election has begun: check with `pando cluster status` who leads".into());
+            }
+            Ok(target) if urgency == Urgency::Stalled => break target,
+            Ok(target) if pause.is_some() && has_caught_up(&target, &voters) => break target,
+            Ok(target) if is_late && urgency == Urgency::Leaving => break target,
+            Ok(target) if is_late => {
+                let behind =
+                    if target.lag == Some(0) { "most voters are".into() } else { format!("{} is", target.name) };
+                return Err(format!("{behind} behind: check the lag with `pando cluster status`, and try again"));
+            }
+            // A successor that is far behind does not hold up any write.
+            Ok(target) if matched(raft, target.raft_id) < committed => {}
+            Ok(_) => pause = Some(gate.pause()),
             // The successor is silent, so wait briefly and choose again. A voter that has just started, or has not yet
             // heard from this leader, will answer the next heartbeat.
-            Err(NotChosen::Silent(_)) if begun.elapsed() < ANSWERED_WITHIN => tokio::time::sleep(PAUSE).await,
+            Err(NotChosen::Silent(_)) if begun.elapsed() < ANSWERED_WITHIN => {}
             Err(NotChosen::Silent(why) | NotChosen::Never(why)) => return Err(why),
         }
+        tokio::time::sleep(PAUSE).await;
     };
-    if target.raft_id == own {
-        return Ok(target.name);
-    }
-    let term = raft.metrics().borrow_watched().current_term;
     raft.trigger().transfer_leader(target.raft_id).await.map_err(|fatal| fatal.to_string())?;
-    let wait = raft.wait(Some(limit.saturating_sub(begun.elapsed())));
+    // From now on, openraft refuses new entries itself.
+    drop(pause);
+    let left = if urgency == Urgency::Leaving { Duration::ZERO } else { limit.saturating_sub(begun.elapsed()) };
+    let wait = raft.wait(Some(left.max(SHORTEST_ELECTION_WAIT)));
     let elected = wait.metrics(
         |now| now.current_leader.is_some_and(|leader| leader == target.raft_id || now.current_term > term),
         "an election has ended",
@@ -108,6 +139,19 @@ pub(super) async fn transfer(
             target.name
         )),
     }
+}
+
+/// Whether the successor and a majority of the voters have the leader's whole log.
+fn has_caught_up(successor: &VoterRow, voters: &[VoterRow]) -> bool {
+    let complete = voters.iter().filter(|voter| voter.lag == Some(0)).count();
+    successor.lag == Some(0) && complete * 2 > voters.len()
+}
+
+/// The last entry that a voter has acknowledged to this leader.
+fn matched(raft: &Raft, voter: RaftId) -> Option<LogId> {
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow_watched();
+    *metrics.replication.as_ref()?.get(&voter)?
 }
 
 /// The voters that answered this leader a moment ago.
@@ -163,8 +207,13 @@ fn choose(
 /// A voter counts as up if it has answered a heartbeat within this time. A transfer of leadership also waits this long
 /// for a silent successor. The time covers many heartbeats in a LAN, and two in a wide area network.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(1);
-/// The pause before a transfer of leadership checks again which voters answer.
-const PAUSE: Duration = Duration::from_millis(20);
+/// A transfer of leadership waits this long for the voters to catch up. In that time, 1 MiB reaches two voters at
+/// 10 Mbit/s.
+const CATCH_UP_WITHIN: Duration = Duration::from_millis(2_500);
+/// A transfer of leadership waits at least this long for the result of the election.
+const SHORTEST_ELECTION_WAIT: Duration = Duration::from_secs(1);
+/// The pause before a transfer of leadership checks the voters again. It is short, because writes may be waiting.
+const PAUSE: Duration = Duration::from_millis(5);
 
 #[cfg(test)]
 mod tests {
@@ -192,7 +241,8 @@ mod tests {
             tokio::time::timeout(LIMIT, chosen).await.expect("n2 answers");
             n2.raft.shutdown().await.unwrap();
             if is_chosen() {
-                return transfer(&n1.raft, 1, to.map(|name| name.parse().unwrap()), LIMIT * 2).await;
+                let to = to.map(|name| name.parse().unwrap());
+                return transfer(&n1.raft, 1, to, Urgency::Stalled, &WriteGate::default(), LIMIT * 2).await;
             }
         }
         panic!("the leader noticed the death too early");
@@ -230,6 +280,16 @@ mod tests {
         assert!(is_silent(choose(Some("n2"), &[3])));
         let unknown = NotChosen::Never("only another voter can lead; the others are: n2, n3".into());
         assert_eq!(choose(Some("n9"), &[2, 3]), Err(unknown));
+    }
+
+    #[test]
+    fn the_successor_and_a_majority_must_have_the_whole_log() {
+        let may_second_lead = |lags: &[u64]| {
+            let voters = Vec::from_iter((1..).zip(lags).map(|(id, lag)| voter("n", id, *lag)));
+            has_caught_up(&voters[1], &voters)
+        };
+        assert!(may_second_lead(&[0, 0, 9]) && may_second_lead(&[0, 0, 9, 0, 9]));
+        assert!(!may_second_lead(&[0, 1, 0]) && !may_second_lead(&[0, 0, 1, 1, 1]));
     }
 
     #[test]

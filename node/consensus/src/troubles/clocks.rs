@@ -17,7 +17,7 @@ use pando_protocol::ids::NodeName;
 use tokio::time::Instant;
 
 use super::{TroubleKind, Troubles};
-use crate::control::Control;
+use crate::control::{Control, Urgency};
 
 /// Two clocks agree if they differ by at most this many milliseconds. NTP keeps them far closer.
 const TOLERANCE: u64 = 2_000;
@@ -177,8 +177,8 @@ async fn ask_voters(clock: &WallClock, own: &NodeName, peers: &Peers, directory:
 async fn hand_over(control: &Control, witness: NodeName) {
     // This leader's clock is wrong, so transfer the leadership. Prefer `witness`, a voter whose clock agrees with the
     // majority. If that fails, for example because `witness` has died, take any voter.
-    let moved = match control.transfer(Some(witness)).await {
-        Err(_) if control.leads() => control.transfer(None).await,
+    let moved = match control.transfer(Some(witness), Urgency::Normal).await {
+        Err(_) if control.leads() => control.transfer(None, Urgency::Normal).await,
         moved => moved,
     };
     match moved {

@@ -13,7 +13,10 @@ fn start_task(voter: &TestVoter, configured: Configured) -> mpsc::Sender<ChangeR
     let raft = voter.raft.clone();
     let peers = voter.peers.clone();
     let published = voter.published.clone();
-    tokio::spawn(MembershipTask { raft, peers, configured, session_is_over: LIMIT, published, changes }.run());
+    let write_gate = WriteGate::default();
+    tokio::spawn(
+        MembershipTask { raft, peers, configured, session_is_over: LIMIT, published, changes, write_gate }.run(),
+    );
     sender
 }
 
