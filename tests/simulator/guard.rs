@@ -75,6 +75,11 @@ impl Guard {
         }
     }
 
+    /// The session of the newest renewal.
+    pub fn session(&self) -> Option<SessionId> {
+        self.renewal.map(|(session, _)| session)
+    }
+
     /// The session of the newest renewal, and how long its children may still run. It is `None` while the guard is paused.
     pub fn lease_left(&self) -> Option<(SessionId, Duration)> {
         let (session, renewal) = self.renewal.filter(|_| !self.is_paused && !self.is_killed)?;

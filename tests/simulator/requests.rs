@@ -1,13 +1,14 @@
 //! Checks that a healthy node answers quickly, whatever is wrong with a minority of the other nodes.
 //!
-//! A node is *healthy* if it is served, and its link neither loses packets nor is thin. Its own disk does not matter. The
-//! leader and a majority of the voters must have such links, and working disks too.
+//! A node is *healthy* if it has a session and is served, and its link neither loses packets nor is thin. Its own disk
+//! does not matter. The leader and a majority of the voters must have such links, and working disks too.
 
 use pando_supervision::Cluster;
 
 use crate::availability::Availability;
 use crate::books::Books;
 use crate::clients::Clients;
+use crate::guard::Guard;
 use crate::machine::Machine;
 use crate::schedule::SLOWEST_HEALTHY_SYNC_MS;
 use crate::surroundings::{now, shared, violate, with_lease};
@@ -70,8 +71,10 @@ impl Requests {
         }
         let can_commit = commits_quickly(machines, availability);
         for (index, since) in self.healthy_since.iter_mut().enumerate() {
-            let mut nodes = cluster.nodes.iter();
-            let is_up = nodes.any(|(name, node)| name == machines[index].name() && node.current.is_some());
+            // A wiped node waits until its old session has ended. Meanwhile no beat tells it who leads.
+            let held = machines[index].guard.as_ref().and_then(Guard::session);
+            let is_up =
+                held.is_some() && cluster.nodes.get(machines[index].name()).is_some_and(|node| node.current == held);
             if !(can_commit && is_up && availability.is_served(index, now) && has_good_link(index)) {
                 *since = now;
             }
