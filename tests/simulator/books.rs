@@ -37,4 +37,6 @@ pub struct Crash {
     /// The name of the poison message. The program `crasher` has none.
     pub message: Option<String>,
     pub session: SessionId,
+    /// Whether the node had already told the worker to stop.
+    pub is_during_stop: bool,
 }

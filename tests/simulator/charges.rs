@@ -3,7 +3,8 @@
 //! A crash can go uncharged only if its session ends or is being emptied before the report arrives. If the same child
 //! or message crashes again while that session is still in normal use, the cluster must have charged the first crash.
 //!
-//! The switch to version 7 of the rules is the only other exception. It drops the crashes that have no payer yet.
+//! There are two other exceptions. A message is not charged while its worker is being stopped, as for a handover. And
+//! the switch to version 7 of the rules drops the crashes that have no payer yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,7 +48,7 @@ impl Charges {
         }
     }
 
-    pub fn check(&mut self, Crash { message, session }: Crash, cluster: &Cluster) {
+    pub fn check(&mut self, Crash { message, session, is_during_stop }: Crash, cluster: &Cluster) {
         let is_current = |session| cluster.nodes.values().any(|node| node.current == Some(session));
         if !is_current(session) {
             return;
@@ -55,6 +56,9 @@ impl Charges {
         let (charged, last) = self.accounts.entry(message.clone()).or_default();
         *charged +=
             u32::from(last.replace(session).is_some_and(|last| is_current(last) && !self.emptied.contains(&last)));
+        if is_during_stop {
+            *last = None;
+        }
         match message {
             None if *charged > MAX_RESTARTS => {
                 violate("budgets are exact", format!("a budget of {MAX_RESTARTS} allowed {charged} restarts"));

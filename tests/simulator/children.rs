@@ -45,6 +45,8 @@ struct Worker {
     waiting: VecDeque<(Value, String)>,
     /// When it will be done with the first of them.
     busy_until: Option<u64>,
+    /// Whether it has read the line `stop`.
+    is_stopping: bool,
 }
 
 impl Child {
@@ -126,13 +128,14 @@ impl Child {
     /// Lets it run for a millisecond. Returns its ending if it is over.
     pub fn step(&mut self, now: u64, books: &mut Books) -> Option<RunEnding> {
         if let Some(poison) = self.worker.as_mut().and_then(|worker| worker.work(now, books)) {
-            books.new_crashes.push(Crash { message: Some(poison), session: self.session });
+            let is_during_stop = !self.is_steady() || self.worker.as_ref().is_some_and(|worker| worker.is_stopping);
+            books.new_crashes.push(Crash { message: Some(poison), session: self.session, is_during_stop });
             self.end_at(now, EndedHow::Code(1), false);
         }
         let (_, how, is_killed) = self.end.take_if(|(at, ..)| *at <= now)?;
         if self.program == CRASHER && how == EndedHow::Code(1) {
             books.crashes += 1;
-            books.new_crashes.push(Crash { message: None, session: self.session });
+            books.new_crashes.push(Crash { message: None, session: self.session, is_during_stop: false });
         }
         if how == EndedHow::Code(0) {
             books.succeeded.insert(self.path.clone());
@@ -146,7 +149,8 @@ impl Worker {
     fn connect(path: &[u8]) -> Option<Self> {
         let socket = UnixStream::connect(OsStr::from_bytes(path)).ok()?;
         socket.set_nonblocking(true).expect("a socket can be made non-blocking");
-        let mut worker = Self { socket, unread: Vec::new(), waiting: VecDeque::new(), busy_until: None };
+        let mut worker =
+            Self { socket, unread: Vec::new(), waiting: VecDeque::new(), busy_until: None, is_stopping: false };
         worker.send(&json!({"type": "ready", "starts": true, "prefetch": 3}));
         Some(worker)
     }
@@ -195,6 +199,7 @@ impl Worker {
             let mut line: Value = serde_json::from_slice(&self.unread[..length]).expect("the node sends lines of JSON");
             self.unread.drain(..=length);
             assert_ne!(line["type"], "error", "the node refused a correct line: {line}");
+            self.is_stopping |= line["type"] == "stop";
             if let Some(name) = line["payload"].as_str().and_then(|payload| payload.split(' ').next()) {
                 let name = name.to_owned();
                 line["payload"].take();
