@@ -50,7 +50,7 @@ impl Drain {
         let Self { node, deadline, wait: _, no_wait, allow_staying } = self;
         let started = Instant::now();
         with(target, async |connection| {
-            let changed = connection.change_within(Change::Drain(node.clone()), deadline).await?;
+            let changed = connection.change(Change::Drain(node.clone())).await?;
             let moving: BTreeSet<Path> = changed.differences.into_iter().map(|difference| difference.path).collect();
             if no_wait {
                 connection.let_reads_wait_for_leader();
