@@ -114,7 +114,9 @@ async fn once(
             Some(item) => item,
             None => items.next().await,
         };
-        if matches!(item, Ok(Some(_))) || opened.elapsed() >= WORKING {
+        // Each failed try can bring notes and a refusal, so these do not show that the stream works.
+        let has_content = matches!(&item, Ok(Some(item)) if !matches!(item, Item::Note(_) | Item::Failed(_)));
+        if has_content || opened.elapsed() >= WORKING {
             *last_received = Instant::now();
         }
         match item {
@@ -183,6 +185,20 @@ mod tests {
         let failure = followed.await.unwrap_err();
         assert_eq!(failure.error.unwrap().to_string(), "bad request: enough");
         assert_eq!(numbers, [1, 2, 3, 4]);
+    }
+
+    #[tokio::test]
+    async fn notes_and_refusals_do_not_extend_the_time_for_reconnecting() {
+        let cluster = ScriptedCluster::start(1, |_, _| {
+            ScriptedAnswer::GoAway(vec![Item::Note("n2 does not answer".into()), Item::Failed(Rejection::Unknown)])
+        });
+        let connection = Connection::to(&cluster.context()).unwrap();
+        let call = Call::Events { after: 0, last: None, follow: true };
+        let began = Instant::now();
+        let mut last_received = began;
+        let end = once(&connection, call, &mut last_received, &mut |_| Ok(String::new())).await.unwrap();
+        assert!(matches!(end, StreamEnd::Broke(ClientError::Refused(Rejection::Unknown))));
+        assert_eq!(last_received, began);
     }
 
     #[tokio::test]
