@@ -7,8 +7,11 @@ use std::fs;
 use std::io::Read;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use pando_protocol::ids::SessionId;
-use pando_tests::cluster::{Cluster, Options, SOON, Timers, said, sleepers};
+use pando_protocol::mail::NewMessage;
+use pando_protocol::message::{Call, Change};
+use pando_tests::cluster::{Cluster, Options, SOON, Timers, name, path, said, sleepers};
 use pando_tests::rules::is_long_run;
 use pando_tests::wait::wait_until;
 use pando_tests::{needs, network, programs, slow_disk};
@@ -54,6 +57,52 @@ async fn a_write_waits_for_a_slow_log_but_not_for_one_that_stands_still() {
         assert!(code != Some(0) && output.contains("may"), "{output}");
     }
     slow_disk::set(cluster.folder(), Duration::ZERO);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn steady_writes_do_not_keep_a_slower_voter_from_taking_over() {
+    if !needs::programs(&["cc"]) {
+        return;
+    }
+    let cluster = with_workers(Options { prefix: |_| slow_disk::preload(Duration::ZERO), ..Options::default() }).await;
+    cluster.done(&["stop", "/w/pool"]);
+    let successor = cluster.others(&cluster.leader().await).remove(0);
+    // The others commit several entries during each fsync of the successor, so only a pause lets it catch up.
+    slow_disk::set(&cluster.folder().join(&successor), Duration::from_millis(150));
+    let send = async || {
+        let change = Change::Send { to: path("/w/pool"), messages: vec![NewMessage::of("x")], asks: None };
+        cluster.change(change).await.expect("the message is accepted");
+    };
+    let writers = join_all((0..4).map(|_| async {
+        loop {
+            send().await;
+        }
+    }));
+    let transfer = async {
+        send().await;
+        let call = async || cluster.client().call(Call::Transfer { to: Some(name(&successor)) }, SOON).await;
+        wait_until("the transfer", SOON, call, Result::is_ok).await
+    };
+    tokio::select! {
+        _ = writers => unreachable!("the writers never end"),
+        _ = transfer => {}
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_transfer_names_the_voter_that_is_behind_and_writes_go_on() {
+    if !needs::programs(&["cc"]) {
+        return;
+    }
+    let cluster = with_children(Options { prefix: |_| slow_disk::preload(Duration::ZERO), ..Options::default() }).await;
+    let leader = cluster.leader().await;
+    let (successor, address) = (cluster.others(&leader).remove(0), cluster.address(&leader));
+    slow_disk::set(&cluster.folder().join(&successor), slow_disk::HANGS);
+    cluster.done(&["stop", "/t/a", "--endpoints", address]);
+    let (code, output) = said(&cluster.cli(&["cluster", "transfer", &successor, "--endpoints", address]));
+    assert!(code == Some(4) && output.contains(&format!("{successor} is behind")), "{code:?}: {output}");
+    cluster.done(&["stop", "/t/b", "--endpoints", address]);
+    slow_disk::set(&cluster.folder().join(&successor), Duration::ZERO);
 }
 
 #[test]
