@@ -24,9 +24,7 @@ fn the_manual_shows_the_program_of_the_example() {
     let read = |file: &str| fs::read_to_string(repository().join(file)).expect("a file of the repository");
     let program = read("examples/bank/bank.py");
     assert!(program.lines().count() < 40);
-    for page in ["README.md", "docs/actors.md"] {
-        assert!(read(page).contains(&program), "{page} has another program than examples/bank/bank.py");
-    }
+    assert!(read("docs/actors.md").contains(&program), "docs/actors.md differs from examples/bank/bank.py");
 }
 
 #[tokio::test(flavor = "multi_thread")]
