@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use pando_node_consensus::control::Control;
 use pando_supervision::Cluster;
+use pando_supervision::cluster::SupervisorPhase;
 
 use super::World;
 use crate::children::Child;
@@ -63,11 +64,17 @@ impl World {
     }
 
     /// How long the remaining runs of the crashing child take. After a long outage, most of them are left.
+    /// A crash whose report was lost with its session is not charged, so only the charged restarts count.
     fn time_to_spend_budget(&self) -> Option<u64> {
         let (_, cluster) = self.safety.newest()?;
-        let crasher = cluster.process(&"/budget/crasher".parse().expect("a path"))?;
-        let run_ms: u64 = crasher.spec.command.args[0].parse().expect("a number");
-        Some(run_ms * u64::from((MAX_RESTARTS + 1).saturating_sub(self.books.crashes)))
+        let root = cluster.supervisor(&"/budget".parse().expect("a path"))?;
+        if matches!(root.phase, SupervisorPhase::Failed(_)) {
+            return Some(0);
+        }
+        let crasher = "/budget/crasher".parse().expect("a path");
+        let run_ms: u64 = cluster.process(&crasher)?.spec.command.args[0].parse().expect("a number");
+        let charged: u64 = cluster.member(&crasher)?.restarts.values().sum();
+        Some(run_ms * u64::from(MAX_RESTARTS + 1).saturating_sub(charged))
     }
 
     /// When the last message that was lost in a trial may be tried again, if any waits for that.
