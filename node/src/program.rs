@@ -23,6 +23,7 @@ use pando_node_host::{builds, threads};
 use rustix::process::{Resource, getrlimit};
 use tracing::Level;
 
+pub use self::exec::Envelope;
 use crate::config::{Arguments, Config, environment};
 use crate::node::NodeEnd;
 use crate::{host, logging, node, systemd};

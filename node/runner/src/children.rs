@@ -16,7 +16,7 @@ mod guard_loss;
 mod guard_queue;
 mod liveness;
 mod machine;
-mod marker;
+pub mod marker;
 mod network_check;
 mod notify;
 mod oom;

@@ -23,8 +23,9 @@ use crate::logging;
 /// Its value is the version of the handover, a colon, and the descriptor of the file.
 const VARIABLE: &str = "PANDO_HANDOVER";
 
+/// The content of the file that carries a handover.
 #[derive(Serialize, Deserialize)]
-struct Envelope {
+pub struct Envelope {
     record: Vec<u8>,
     descriptors: Vec<RawFd>,
     /// The limit of open files with which the process has started. A later guard passes it on to the children.

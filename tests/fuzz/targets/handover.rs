@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use pando_node::handover::Inheritance;
+use pando_node::program::Envelope;
 use pando_node_guard::messages::Confinement;
 use pando_node_host::handover::InheritedDescriptors;
 use pando_protocol::codec::{FRAME_LIMIT, decode, encode};
@@ -26,6 +27,7 @@ pub const PARSERS: &[Parser] = &[
     Parser { name: "children", read: saved::<SavedChildren>, seeds: |_, _| seed(&children()) },
     Parser { name: "scope", read: scope, seeds: |_, _| vec![SCOPE.into()] },
     Parser { name: "record", read: record, seeds: |_, _| seed(&whole_record()) },
+    Parser { name: "envelope", read: saved::<Envelope>, seeds: |_, _| seed(&envelope()) },
 ];
 
 const SCOPE: &str = "boot,1,2,4026531836,0,0123456789abcdef0123456789abcdef";
@@ -86,4 +88,9 @@ fn whole_record() -> impl Serialize {
     let node_socket = (DESCRIPTOR, "socket", vec![(DESCRIPTOR, "unread", "unwritten")]);
     let sockets = (services, Some([DESCRIPTOR; 2]), Some(node_socket));
     ("mark", "build", false, session(), children(), RoutingTable::default(), sockets)
+}
+
+fn envelope() -> impl Serialize {
+    let record = encode::<FRAME_LIMIT>(&whole_record()).unwrap();
+    (record, vec![DESCRIPTOR], Some(1_024u64), Some("the new program cannot be started"))
 }

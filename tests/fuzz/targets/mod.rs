@@ -9,6 +9,7 @@ mod codec;
 mod dns;
 mod handover;
 mod image;
+mod marker;
 mod notify;
 mod packing;
 mod samples;
@@ -25,7 +26,7 @@ use pando_protocol::codec::{FRAME_LIMIT, MEMORY_FACTOR};
 
 use super::{peak_while, peer, raft, runner, storage as files};
 
-pub const TARGETS: [Target; 13] = [
+pub const TARGETS: [Target; 14] = [
     Target { name: "codec", parsers: codec::PARSERS, most_bytes: MOST_BYTES },
     Target { name: "spec", parsers: spec::PARSERS, most_bytes: MOST_BYTES },
     Target { name: "worker", parsers: worker::PARSERS, most_bytes: MOST_BYTES },
@@ -39,6 +40,7 @@ pub const TARGETS: [Target; 13] = [
     Target { name: "variables", parsers: variables::PARSERS, most_bytes: MOST_BYTES },
     Target { name: "states", parsers: states::PARSERS, most_bytes: MOST_BYTES },
     Target { name: "accept", parsers: accept::PARSERS, most_bytes: MOST_BYTES },
+    Target { name: "marker", parsers: marker::PARSERS, most_bytes: MOST_BYTES },
 ];
 
 /// The most memory that one input may take. The codec allows as much for a full frame, and inputs are far smaller.
