@@ -73,7 +73,7 @@ impl World {
         }
         let crasher = "/budget/crasher".parse().expect("a path");
         let run_ms: u64 = cluster.process(&crasher)?.spec.command.args[0].parse().expect("a number");
-        let charged: u64 = cluster.member(&crasher)?.restarts.values().sum();
+        let charged: u64 = cluster.member(&crasher)?.charged_restarts();
         Some(run_ms * u64::from(MAX_RESTARTS + 1).saturating_sub(charged))
     }
 
