@@ -28,7 +28,7 @@ use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_change};
 use rustix::process::{Gid, Uid};
 use serde::{Deserialize, Serialize};
 
-use self::accounts::Account;
+pub use self::accounts::Account;
 pub(crate) use self::program::StartedContainer;
 use self::runtime::Runc;
 pub(crate) use self::runtime::forget;

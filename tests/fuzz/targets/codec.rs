@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use pando_node_host::transport::cluster_id_check::Handshake;
 use pando_protocol::client::frames::FrameBuffer;
 use pando_protocol::codec::{CodecError, FRAME_LIMIT, LENGTH_BYTES, decode, encode, to_version_1};
 use pando_protocol::message::{Answer, Call, Change, Found, Item, Query};
@@ -35,6 +36,7 @@ pub const PARSERS: &[Parser] = &[
     body::<PeerCall>("PeerCall"),
     body::<PeerAnswer>("PeerAnswer"),
     body::<PeerItem>("PeerItem"),
+    body::<Handshake>("Card"),
     body::<wire::Envelope>("RaftEnvelope"),
     body::<Result<wire::Answer, String>>("RaftAnswer"),
     body::<wire::AppendHeader>("RaftAppendHeader"),

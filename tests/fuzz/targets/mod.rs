@@ -3,10 +3,12 @@
 //! `.ci/fuzz` runs them under libFuzzer. The test program `wire` includes this module too, and runs them on their seeds.
 
 mod accept;
+mod accounts;
 mod archive;
 mod child;
 mod codec;
 mod dns;
+mod errors;
 mod handover;
 mod image;
 mod marker;
@@ -26,7 +28,7 @@ use pando_protocol::codec::{FRAME_LIMIT, MEMORY_FACTOR};
 
 use super::{peak_while, peer, raft, runner, storage as files};
 
-pub const TARGETS: [Target; 14] = [
+pub const TARGETS: [Target; 16] = [
     Target { name: "codec", parsers: codec::PARSERS, most_bytes: MOST_BYTES },
     Target { name: "spec", parsers: spec::PARSERS, most_bytes: MOST_BYTES },
     Target { name: "worker", parsers: worker::PARSERS, most_bytes: MOST_BYTES },
@@ -41,6 +43,8 @@ pub const TARGETS: [Target; 14] = [
     Target { name: "states", parsers: states::PARSERS, most_bytes: MOST_BYTES },
     Target { name: "accept", parsers: accept::PARSERS, most_bytes: MOST_BYTES },
     Target { name: "marker", parsers: marker::PARSERS, most_bytes: MOST_BYTES },
+    Target { name: "accounts", parsers: accounts::PARSERS, most_bytes: MOST_BYTES },
+    Target { name: "errors", parsers: errors::PARSERS, most_bytes: MOST_BYTES },
 ];
 
 /// The most memory that one input may take. The codec allows as much for a full frame, and inputs are far smaller.

@@ -9,10 +9,14 @@ use super::image_paths;
 
 /// The user of a container.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Account {
+pub struct Account {
+    /// The id of the user.
     pub uid: u32,
+    /// The id of the primary group.
     pub gid: u32,
+    /// The ids of all groups, with the primary one first.
     pub groups: Vec<u32>,
+    /// The home folder inside the image.
     pub home: String,
 }
 

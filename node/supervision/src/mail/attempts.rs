@@ -173,7 +173,7 @@ pub fn main_line(text: &str) -> Option<&str> {
 impl Attempt {
     /// The first line of the error. For a Python traceback or a command's output, it is the last line that is not
     /// indented.
-    pub(crate) fn error_line(&self) -> &str {
+    pub fn error_line(&self) -> &str {
         let first = self.why.trim().lines().next().unwrap_or_default().trim_end();
         let is_output = first.ends_with("(most recent call last):")
             || first.starts_with("exit code ")
