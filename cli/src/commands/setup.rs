@@ -1,7 +1,8 @@
 //! `pando setup`: writes the file from which each machine sets its node up.
 
+mod arguments;
+
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
@@ -10,17 +11,16 @@ use pando_protocol::client::certs::{Authority, Issued};
 use pando_protocol::client::identity::{CA_FILE, Role};
 use pando_protocol::client::node_file::setting;
 use pando_protocol::ids::NodeName;
-use pando_protocol::input;
 use pando_protocol::replace::FileReplacement;
 use pando_protocol::spec::Label;
 
+use self::arguments::{Machine, PORT, label, machine};
 use super::certs::{ADMIN, Validity, admin_name, failure, remember, report};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::{self, shell_word};
 use crate::{stderr, values};
 
-const PORT: u16 = 7400;
 /// The file in the CA's folder with the settings that all nodes share.
 const SHARED_FILE: &str = "cluster.env";
 const VOTERS: &str = "PANDO_NODE_VOTERS";
@@ -56,12 +56,6 @@ pub struct SetupCommand {
     labels: Vec<(Option<NodeName>, Vec<Label>)>,
     #[command(flatten)]
     validity: Validity,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Machine {
-    name: NodeName,
-    address: String,
 }
 
 /// What all nodes of a cluster share.
@@ -219,30 +213,6 @@ fn steps_for(name: &NodeName, host: &str, file: &Path) -> String {
 fn write(file: &Path, text: &str) -> Result<(), Failure> {
     let written = FileReplacement::of(file).keeping_access(0o600).write(text.as_bytes());
     written.map_err(|error| Failure::failed(error).context(format!("{} cannot be written", file.display())))
-}
-
-fn label(text: &str) -> Result<(Option<NodeName>, Vec<Label>), String> {
-    let (node, labels) = text.split_once(':').map_or((None, text), |(node, labels)| (Some(node.trim()), labels));
-    let node = node.map(str::parse::<NodeName>).transpose().map_err(|error| error.to_string())?;
-    Ok((node, labels.split(',').map(|label| label.trim().parse()).collect::<Result<_, _>>()?))
-}
-
-fn machine(text: &str) -> Result<Machine, String> {
-    let (name, host) = text.split_once('=').ok_or_else(|| format!("{text:?} has no name: write n1=10.0.0.1"))?;
-    let name: NodeName = name.trim().parse().map_err(|error: pando_protocol::ids::BadName| error.to_string())?;
-    if name.as_str().contains('_') || name.as_str().ends_with('-') {
-        return Err(format!("{name} cannot be used in a certificate: use a-z, 0-9 and -, and do not end with -"));
-    }
-    // The printed commands would take such a host for a flag.
-    if host.trim().starts_with('-') {
-        return Err(format!("{host:?} is not a host: write an address such as 10.0.0.1 or n1.example.com"));
-    }
-    let address = match host.trim().trim_matches(['[', ']']).parse::<IpAddr>() {
-        Ok(ip) => SocketAddr::new(ip, PORT).to_string(),
-        Err(_) if host.contains(':') => host.into(),
-        Err(_) => format!("{}:{PORT}", host.trim()),
-    };
-    Ok(Machine { name, address: input::address(&address)? })
 }
 
 #[cfg(test)]

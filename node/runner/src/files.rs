@@ -51,6 +51,7 @@ pub use self::folder::{FileFolder, SparingWriter};
 use self::folder_turns::{FolderTurns, StepLength};
 use self::install::ChildFolder;
 pub use self::leftovers::RecentStarts;
+pub use self::release::installed_paths;
 use self::shared_work::SharedWork;
 pub use self::unpacked::{unpack_into, unpacked_folder};
 

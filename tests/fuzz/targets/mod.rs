@@ -11,11 +11,13 @@ mod dns;
 mod errors;
 mod handover;
 mod image;
+mod installed;
 mod marker;
 mod notify;
 mod packing;
 mod samples;
 mod scratch;
+mod setup;
 mod spec;
 mod states;
 mod storage;
@@ -28,7 +30,7 @@ use pando_protocol::codec::{FRAME_LIMIT, MEMORY_FACTOR};
 
 use super::{peak_while, peer, raft, runner, storage as files};
 
-pub const TARGETS: [Target; 16] = [
+pub const TARGETS: [Target; 18] = [
     Target { name: "codec", parsers: codec::PARSERS, most_bytes: MOST_BYTES },
     Target { name: "spec", parsers: spec::PARSERS, most_bytes: MOST_BYTES },
     Target { name: "worker", parsers: worker::PARSERS, most_bytes: MOST_BYTES },
@@ -45,6 +47,8 @@ pub const TARGETS: [Target; 16] = [
     Target { name: "marker", parsers: marker::PARSERS, most_bytes: MOST_BYTES },
     Target { name: "accounts", parsers: accounts::PARSERS, most_bytes: MOST_BYTES },
     Target { name: "errors", parsers: errors::PARSERS, most_bytes: MOST_BYTES },
+    Target { name: "installed", parsers: installed::PARSERS, most_bytes: MOST_BYTES },
+    Target { name: "setup", parsers: setup::PARSERS, most_bytes: MOST_BYTES },
 ];
 
 /// The most memory that one input may take. The codec allows as much for a full frame, and inputs are far smaller.

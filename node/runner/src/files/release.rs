@@ -112,7 +112,11 @@ pub(super) fn is_installed(packages: &[Package], child: &mut FolderWriter) -> bo
 
 /// The paths in a child's folder that came from packages.
 pub(super) fn earlier_paths(child: &mut FolderWriter) -> BTreeSet<PathBuf> {
-    let Ok(list) = child.read(LIST.as_ref()) else { return BTreeSet::new() };
+    child.read(LIST.as_ref()).map(installed_paths).unwrap_or_default()
+}
+
+/// Reads the paths in a file `.pando-packages`. Each returned path is relative, and has no `..`.
+pub fn installed_paths(list: impl Read) -> BTreeSet<PathBuf> {
     let names = BufReader::new(list.take(MAX_LIST)).split(0).skip(1).map_while(Result::ok);
     names.filter_map(|name| below(OsStr::from_bytes(&name).as_ref()).ok()).collect()
 }
