@@ -30,6 +30,16 @@ enum StreamEnd {
     Broke(ClientError),
 }
 
+impl StreamEnd {
+    /// Tells the user why the stream is opened again.
+    fn warning(&self) -> &'static str {
+        match self {
+            Self::Broke(ClientError::Refused(Rejection::NoLeader { .. })) => "the node has no leader; trying again",
+            _ => "lost the connection to the node; continuing with another node",
+        }
+    }
+}
+
 /// Prints the text that `take` makes of each item. That text must be safe for a terminal. With `follow`, a stream that
 /// ends or breaks is opened again. `call` makes each request, and its argument says whether a stream has broken before.
 ///
@@ -66,6 +76,7 @@ pub async fn run(
         {
             continue;
         }
+        let warning: &str = end.warning();
         let why = match end {
             StreamEnd::Finished if !follow => return Ok(()),
             StreamEnd::Finished => "the node closed the stream".into(),
@@ -83,7 +94,7 @@ pub async fn run(
             )));
         }
         if !std::mem::replace(&mut has_warned, true) {
-            stderr::eprint_message("pando: lost the connection to the node; continuing with another node");
+            stderr::eprint_message(format_args!("pando: {warning}"));
         }
         again = true;
         sleep(PAUSE).await;
@@ -185,6 +196,13 @@ mod tests {
         let failure = followed.await.unwrap_err();
         assert_eq!(failure.error.unwrap().to_string(), "bad request: enough");
         assert_eq!(numbers, [1, 2, 3, 4]);
+    }
+
+    #[test]
+    fn a_missing_leader_is_not_reported_as_a_lost_connection() {
+        let no_leader = Rejection::NoLeader { waited: Duration::ZERO, why: String::new() };
+        assert!(StreamEnd::Broke(ClientError::Refused(no_leader)).warning().contains("no leader"));
+        assert!(StreamEnd::Finished.warning().contains("lost the connection"));
     }
 
     #[tokio::test]
