@@ -3,9 +3,10 @@
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use pando_tests::cluster::{Cluster, Options, SOON};
+use pando_tests::namespace;
 use pando_tests::rules::on_demand::spawn;
 use pando_tests::wait::{wait_until, wait_until_blocking};
 use rustix::process::{Pid, Signal, kill_process};
@@ -196,4 +197,29 @@ async fn ten_thousand_children_wait_together_and_then_run_once_and_disappear() {
     let mut ran: Vec<String> = ran().lines().map(String::from).collect();
     ran.sort();
     assert!(ran == children);
+}
+
+#[tokio::test]
+async fn the_files_of_a_mount_that_a_task_leaves_are_not_deleted() {
+    if !namespace::is_inside() {
+        return namespace::run_again(&["--mount"]);
+    }
+    let mut cluster = start(1, 0).await;
+    let disk = cluster.folder().join("disk");
+    fs::create_dir(&disk).unwrap();
+    fs::write(disk.join("data"), "precious").unwrap();
+    let script = r#"mkdir mnt && mount --bind "$0" mnt && pwd"#;
+    let task = Ran::of(&cluster.cli(&["run", "--", "sh", "-c", script, disk.to_str().unwrap()])).with_code(0);
+    let folder = PathBuf::from(task.stdout.trim());
+
+    let log = || cluster.node("n1").log_tail(1_000);
+    let log = wait_until_blocking("the deletion to fail", SOON, log, |log| log.contains("cannot be deleted"));
+    assert_eq!(fs::read_to_string(disk.join("data")).unwrap(), "precious");
+    assert!(log.contains("unmount that first"), "{log}");
+
+    assert!(Command::new("umount").arg(folder.join("mnt")).status().unwrap().success());
+    cluster.node("n1").kill();
+    cluster.node("n1").start();
+    cluster.all_up().await;
+    nothing_is_left(&mut cluster).await;
 }

@@ -1,9 +1,15 @@
 //! Reads information about processes from `/proc`.
 #![expect(clippy::disallowed_methods, reason = "the kernel's own files are on no disk")]
 
+mod memberships;
+mod mounts;
+
 use std::{fs, io};
 
 use rustix::process::Pid;
+
+pub use self::memberships::Membership;
+pub use self::mounts::{ensure_no_mount_in, lists_mount_in};
 
 /// The fields of `/proc/PID/stat` that Pando uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,7 +36,8 @@ impl Stat {
         Ok(read(pid, "stat")?.and_then(|text| Self::parse(pid, &text)))
     }
 
-    fn parse(pid: Pid, text: &str) -> Option<Self> {
+    /// Reads the content of `/proc/PID/stat`.
+    pub fn parse(pid: Pid, text: &str) -> Option<Self> {
         // The name is in parentheses and may contain any character.
         let (name, fields) = text.split_once('(')?.1.rsplit_once(')')?;
         let fields: Vec<&str> = fields.split_whitespace().collect();
@@ -41,7 +48,7 @@ impl Stat {
         // A process whose first thread has ended looks like a zombie, although its other threads still run.
         let is_dead = matches!(state, "Z" | "X") && matches!(threads, "0" | "1");
         let number = |at: usize| fields.get(at).and_then(|field| field.parse::<u64>().ok()).unwrap_or(0);
-        let cpu_ticks = (11..=14).map(number).sum();
+        let cpu_ticks = (11..=14).map(number).fold(0, u64::saturating_add);
         let pages = number(21);
         Some(Self {
             pid,

@@ -8,6 +8,7 @@ use std::path::{Path as FilePath, PathBuf};
 use std::{fs, io};
 
 use pando_node_guard::container;
+use pando_node_guard::procfs::ensure_no_mount_in;
 use pando_node_host::threads::DiskThreads;
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::spec::{OnDisconnect, ProcessSpec};
@@ -78,10 +79,11 @@ pub fn discard_leftovers(work: &FilePath) {
     }
 }
 
-/// Deletes a folder. If that fails, the next start of the node deletes the rest.
+/// Deletes a folder, unless its run has left a mount in it. If that fails, the next start of the node deletes the
+/// rest.
 #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
 fn delete(folder: &FilePath) {
-    if let Err(error) = fs::remove_dir_all(folder)
+    if let Err(error) = ensure_no_mount_in(folder).and_then(|()| fs::remove_dir_all(folder))
         && error.kind() != io::ErrorKind::NotFound
     {
         tracing::warn!(folder = %folder.display(), %error, "the folder of a run cannot be deleted");

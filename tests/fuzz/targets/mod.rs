@@ -15,6 +15,7 @@ mod installed;
 mod marker;
 mod notify;
 mod packing;
+mod procfs;
 mod samples;
 mod scratch;
 mod setup;
@@ -30,7 +31,7 @@ use pando_protocol::codec::{FRAME_LIMIT, MEMORY_FACTOR};
 
 use super::{peak_while, peer, raft, runner, storage as files};
 
-pub const TARGETS: [Target; 18] = [
+pub const TARGETS: [Target; 19] = [
     Target { name: "codec", parsers: codec::PARSERS, most_bytes: MOST_BYTES },
     Target { name: "spec", parsers: spec::PARSERS, most_bytes: MOST_BYTES },
     Target { name: "worker", parsers: worker::PARSERS, most_bytes: MOST_BYTES },
@@ -49,6 +50,7 @@ pub const TARGETS: [Target; 18] = [
     Target { name: "errors", parsers: errors::PARSERS, most_bytes: MOST_BYTES },
     Target { name: "installed", parsers: installed::PARSERS, most_bytes: MOST_BYTES },
     Target { name: "setup", parsers: setup::PARSERS, most_bytes: MOST_BYTES },
+    Target { name: "procfs", parsers: procfs::PARSERS, most_bytes: MOST_BYTES },
 ];
 
 /// The most memory that one input may take. The codec allows as much for a full frame, and inputs are far smaller.

@@ -155,7 +155,7 @@ fn has_ended(handle: &OwnedFd) -> bool {
 
 /// Field 22 of `/proc/<pid>/stat`.
 fn start_time(pid: u32) -> io::Result<u64> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
+    let stat = String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/stat"))?).into_owned();
     // The second field is the program's name in parentheses and may hold anything; the third follows the last of them.
     let after_name = stat.rsplit_once(')').map(|(_, rest)| rest).unwrap_or_default();
     let field = after_name.split_whitespace().nth(22 - 3).and_then(|field| field.parse().ok());

@@ -12,7 +12,7 @@ use rustix::fs::{Access, access, getxattr};
 use rustix::process::{Pid, geteuid};
 
 use super::{LEAF, members};
-use crate::procfs::Stat;
+use crate::procfs::{Membership, Stat};
 
 /// The cgroup below which the node may create others, or the reason why there is none.
 pub(super) fn delegated_cgroup() -> Result<PathBuf, String> {
@@ -39,8 +39,8 @@ pub(super) fn delegated_cgroup() -> Result<PathBuf, String> {
 /// The cgroup in which this node was started, even if it has since moved into the child cgroup `pando-node`. Returns
 /// `None` without cgroup v2.
 pub(super) fn own_cgroup() -> Option<PathBuf> {
-    let memberships = fs::read_to_string("/proc/self/cgroup").ok()?;
-    let path = memberships.lines().find_map(|line| line.strip_prefix("0::/")).filter(|path| !path.starts_with(".."))?;
+    let membership = Membership::own().ok()?.into_iter().find(|membership| membership.controllers.is_empty())?;
+    let path = Some(membership.path).filter(|path| !path.starts_with(".."))?;
     let mut own = Path::new(MOUNT).join(path);
     if own.ends_with(LEAF) {
         own.pop();

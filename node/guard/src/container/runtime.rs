@@ -15,6 +15,7 @@ use serde_json::Value;
 use super::program::exit_code;
 use super::{ContainerPlan, cannot, changes_folder};
 use crate::marks::limit_of;
+use crate::procfs::Membership;
 use crate::runc::find_runc;
 use crate::{MARK_VARIABLE, procfs};
 
@@ -95,16 +96,14 @@ impl Runc {
 /// short. If a cgroup is still in use, the record stays, so that the next start of a container tries again.
 pub(crate) fn forget(mark: &[u8], run: u64) {
     let name = name(mark, run);
+    let Ok(memberships) = Membership::own() else { return };
     let mut is_in_use = false;
     // If the node has no cgroups of its own, runc creates one in each hierarchy, below or beside that of its caller.
-    for line in fs::read_to_string("/proc/self/cgroup").unwrap_or_default().lines() {
-        let Some((controllers, own)) = line.split_once(':').and_then(|(_, rest)| rest.split_once(":/")) else {
-            continue;
-        };
+    for Membership { controllers, path } in memberships {
         let hierarchies =
             [controllers.trim_start_matches("name=")].into_iter().chain(controllers.is_empty().then_some("unified"));
         for hierarchy in hierarchies.map(|folder| Path::new("/sys/fs/cgroup").join(folder)) {
-            for parent in Path::new(own).ancestors() {
+            for parent in path.ancestors() {
                 let removed = fs::remove_dir(hierarchy.join(parent).join(&name));
                 is_in_use |= removed.is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy);
             }

@@ -2,9 +2,10 @@
 #![expect(clippy::disallowed_methods, reason = "the kernel's own files are on no disk")]
 
 use std::fmt;
-use std::fs::read_to_string;
+use std::fs::{self, read_to_string};
 use std::path::Path;
 
+use pando_node_guard::procfs::Membership;
 use rustix::process::{Resource, getrlimit};
 
 /// The tightest limit, and how much of it is used.
@@ -30,7 +31,7 @@ pub fn read(flag: Option<u64>) -> MemoryReading {
     if crate::simulated::simulator().is_some() {
         return MemoryReading { usable: flag.unwrap_or(UNLIMITED), used: 0, source: "the simulator" };
     }
-    let text = |file: &str| read_to_string(file).unwrap_or_default();
+    let text = |file: &str| String::from_utf8_lossy(&fs::read(file).unwrap_or_default()).into_owned();
     let status = text("/proc/self/status");
     let own = |key: &str| number(&status, key).unwrap_or_default();
     let used = own("RssAnon:") << 10;
@@ -40,7 +41,7 @@ pub fn read(flag: Option<u64>) -> MemoryReading {
     let ulimit = |resource, taken| getrlimit(resource).current.map(|limit| limit.saturating_sub(taken) / 4 * 3);
     let limits = [
         (flag, "--memory-limit"),
-        (of_cgroups(&text("/proc/self/cgroup"), Path::new("/sys/fs/cgroup"), used), "its cgroup"),
+        (of_cgroups(&Membership::own().unwrap_or_default(), Path::new("/sys/fs/cgroup"), used), "its cgroup"),
         (ulimit(Resource::As, program + stacks), "ulimit -v"),
         (ulimit(Resource::Data, stacks), "ulimit -d"),
         (
@@ -55,18 +56,16 @@ pub fn read(flag: Option<u64>) -> MemoryReading {
 
 /// The bytes that this process may use under its cgroup and that cgroup's parents. In a container, only the top folder
 /// may exist.
-fn of_cgroups(memberships: &str, root: &Path, own: u64) -> Option<u64> {
-    let of_hierarchy = |line: &str| {
-        let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
-        let (top, files) = match controllers {
+fn of_cgroups(memberships: &[Membership], root: &Path, own: u64) -> Option<u64> {
+    let of_hierarchy = |Membership { controllers, path }: &Membership| {
+        let (top, files) = match controllers.as_str() {
             "" => (root.to_owned(), &VERSION_2),
             _ if controllers.split(',').any(|name| name == "memory") => (root.join(controllers), &VERSION_1),
             _ => return None,
         };
-        let groups = Path::new(group.trim_start_matches('/')).ancestors();
-        groups.filter_map(|group| files.left_to(own, &top.join(group))).min()
+        path.ancestors().filter_map(|group| files.left_to(own, &top.join(group))).min()
     };
-    memberships.lines().filter_map(of_hierarchy).min()
+    memberships.iter().filter_map(of_hierarchy).min()
 }
 
 struct CgroupFiles {
@@ -109,10 +108,10 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         for (file, text) in files {
             let file = root.path().join(file);
-            std::fs::create_dir_all(file.parent().unwrap()).unwrap();
-            std::fs::write(file, text).unwrap();
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, text).unwrap();
         }
-        of_cgroups(memberships, root.path(), 100)
+        of_cgroups(&Membership::parse_all(memberships.as_bytes()), root.path(), 100)
     }
 
     #[test]

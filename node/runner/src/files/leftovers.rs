@@ -5,12 +5,11 @@
 #![expect(clippy::disallowed_methods, reason = "on a thread of its own")]
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt;
 use std::path::{Path as FilePath, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::{fs, io};
 
+use pando_node_guard::procfs::ensure_no_mount_in;
 use pando_protocol::ids::Path;
 use tokio::time::Instant;
 
@@ -83,9 +82,8 @@ impl NodeFiles {
         // listed as gone again.
         let aside = folder.with_file_name(format!("removed-{:016x}", rand::random::<u64>()));
         on_own_thread(move || {
-            if has_mount(&folder)? {
-                return Err("another file system is mounted in it: unmount that first".into());
-            }
+            // A mounted file system does not count in the size that the operator has confirmed.
+            ensure_no_mount_in(&folder).map_err(|error| error.to_string())?;
             match is_gone().and_then(|()| fs::rename(&folder, &aside)).and_then(|()| fs::remove_dir_all(&aside)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.to_string()),
                 _ => Ok(()),
@@ -124,57 +122,4 @@ fn only_folders(top: PathBuf) -> Option<Vec<PathBuf>> {
         found.push(folder);
     }
     Some(found)
-}
-
-/// A mounted file system does not count in the size that the operator has confirmed.
-fn has_mount(folder: &FilePath) -> Result<bool, String> {
-    let Ok(folder) = folder.canonicalize() else { return Ok(false) };
-    let table = fs::read("/proc/self/mounts")
-        .map_err(|error| format!("the node cannot read /proc/self/mounts to look for mounts in it: {error}"))?;
-    Ok(lists_mount_in(&table, &folder))
-}
-
-fn lists_mount_in(table: &[u8], folder: &FilePath) -> bool {
-    let lines = table.split(|byte| *byte == b'\n');
-    let mut points = lines.filter_map(|line| line.split(|byte| *byte == b' ').nth(1));
-    points.any(|point| unescaped(point).starts_with(folder))
-}
-
-/// The kernel writes some bytes of a mount point as a backslash and three octal digits.
-fn unescaped(mut text: &[u8]) -> PathBuf {
-    let mut bytes: Vec<u8> = Vec::new();
-    loop {
-        let (byte, rest) = match text {
-            [b'\\', high @ b'0'..=b'3', middle @ b'0'..=b'7', low @ b'0'..=b'7', rest @ ..] => {
-                ((high - b'0') * 64 + (middle - b'0') * 8 + (low - b'0'), rest)
-            }
-            [byte, rest @ ..] => (*byte, rest),
-            [] => return OsString::from_vec(bytes).into(),
-        };
-        bytes.push(byte);
-        text = rest;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_mount_is_found_whatever_the_data_folder_is_called() {
-        let names: [(&[u8], &[u8]); 6] = [
-            (b"data", b"data"),
-            (b"my data", br"my\040data"),
-            (br"my\x20data", br"my\134x20data"),
-            (br"\040", br"\134040"),
-            (b"a\tb\n", br"a\011b\012"),
-            (b"donn\xe9es", b"donn\xe9es"),
-        ];
-        for (name, listed) in names {
-            let table = [b"/dev/a / ext4 rw 0 0\n/dev/b /", listed, b"/work/db/disk ext4 rw 0 0\n"].concat();
-            let data = FilePath::new("/").join(OsString::from_vec(name.into()));
-            let found = ["work/db", "work/db/disk", "work/d"].map(|child| lists_mount_in(&table, &data.join(child)));
-            assert_eq!(found, [true, true, false], "{data:?}");
-        }
-    }
 }
