@@ -106,14 +106,19 @@ pub(crate) fn has_executed(pid: Pid) -> Option<bool> {
     Some(flags & i64::from(libc::PF_FORKNOEXEC) == 0)
 }
 
-/// Parses a process id.
+/// Parses a process id. A negative number is none: `kill` would take it for a group, or for all processes.
 pub fn parse_pid(text: &str) -> Option<Pid> {
-    Pid::from_raw(text.parse().ok()?)
+    Pid::from_raw(text.parse().ok().filter(|id: &i32| *id > 0)?)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_positive_number_is_a_process_id() {
+        assert_eq!(["1", "0", "-1", "4294967295"].map(parse_pid), [Some(Pid::INIT), None, None, None]);
+    }
 
     #[test]
     fn a_zombie_is_dead_only_if_it_has_no_other_thread() {

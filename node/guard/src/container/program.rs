@@ -27,7 +27,8 @@ impl StartedContainer {
     /// Reads the report that [`Self::attend`] has written.
     pub fn from_report(report: &[u8]) -> Option<Self> {
         let [STARTED_TAG, signal, pid @ ..] = report else { return None };
-        Some(Self { program: Pid::from_raw(i32::from_ne_bytes(pid.try_into().ok()?))?, stop_signal: Signal(*signal) })
+        let pid: i32 = u32::from_ne_bytes(pid.try_into().ok()?).try_into().ok()?;
+        Some(Self { program: Pid::from_raw(pid)?, stop_signal: Signal(*signal) })
     }
 
     /// Reports the start to the reaper, and returns the exit code when the program has ended.
