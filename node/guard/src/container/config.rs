@@ -75,8 +75,15 @@ pub(super) fn process(
             "bounding": CAPABILITIES, "effective": held, "permitted": held, "inheritable": ambient, "ambient": ambient,
         },
         "terminal": plan.has_terminal,
+        "consoleSize": plan.has_terminal.then(console_size),
         "noNewPrivileges": true,
     }))
+}
+
+/// The size of this process's terminal. runc copies it too, but only after the program has started.
+fn console_size() -> Option<Value> {
+    let size = rustix::termios::tcgetwinsize(std::io::stdin()).ok()?;
+    Some(json!({ "height": size.ws_row, "width": size.ws_col }))
 }
 
 /// Describes the whole container. It shares the network of its node. `first` is its process 1, unless that is the
