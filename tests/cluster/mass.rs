@@ -77,7 +77,9 @@ async fn three_hundred_children_of_a_lost_node_start_elsewhere_at_the_pace_of_th
     }
     let there = cluster.children("n1").len();
     assert!(there >= CHILDREN, "all are where they prefer to be: {there}");
-    let (before, terms) = (starts(&file).len(), cluster.status().await.term);
+    // A child is ready before its shell has written the line.
+    let first = wait_until("their first lines", SOON, async || starts(&file), |starts| starts.len() >= CHILDREN).await;
+    let (before, terms) = (first.len(), cluster.status().await.term);
 
     // Through nodes that live on: what is measured is the leader, not how a client leaves a dead node.
     let (writer, (go_on, going)) = (cluster.client_of_some(&cluster.others("n1")), watch::channel(true));
