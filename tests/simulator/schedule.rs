@@ -19,8 +19,8 @@ pub const SLOWEST_HEALTHY_SYNC_MS: u64 = 8;
 /// With `--network wan`, leases and elections take this many times as long.
 pub const WAN_SCALE: u64 = 10;
 
-/// The rules of the last two releases.
-const RELEASED_RULES: [u32; 2] = [7, 6];
+/// The rules of the last three releases.
+const RELEASED_RULES: [u32; 3] = [7, 8, 6];
 
 /// The shape of a cluster. The voters come first, and then the agents. The last agent may be made a voter.
 #[derive(Debug, Clone)]

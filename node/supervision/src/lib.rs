@@ -61,4 +61,4 @@ pub use state::cluster;
 
 /// The newest version of the state machine's behavior that this build supports. Raise it with the first change of that
 /// behavior after a release.
-pub const RULES: u32 = versions::RULES_8;
+pub const RULES: u32 = versions::RULES_9;

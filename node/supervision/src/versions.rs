@@ -27,6 +27,8 @@ pub const RULES_7: u32 = 7;
 /// The version of the rules in which each change to a member, node, tree or mailbox automatically queues its follow-up
 /// work, such as placement or delivery. See `state/agenda.rs`. It also avoids nodes that have had a setback.
 pub const RULES_8: u32 = 8;
+/// The version of release 0.9. It is the only one that may still change.
+pub const RULES_9: u32 = 9;
 
 impl Cluster {
     /// Whether the cluster follows the rules of this version, or newer ones.
