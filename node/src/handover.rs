@@ -35,16 +35,17 @@ pub struct Inheritance {
     pub(crate) failure: Option<String>,
 }
 
+/// The saved state of a node. `tests/wire/handover.rs` holds its encoding to that of the releases.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct HandoverRecord {
-    pub mark: String,
-    pub guard_build: String,
+pub struct HandoverRecord {
+    pub(crate) mark: String,
+    pub(crate) guard_build: String,
     /// Whether the node was asked to shut down after it had frozen.
-    pub must_stop: bool,
-    pub session: SavedSession,
-    pub children: SavedChildren,
-    pub routes: Arc<RoutingTable>,
-    pub sockets: SavedSockets,
+    pub(crate) must_stop: bool,
+    pub(crate) session: SavedSession,
+    pub(crate) children: SavedChildren,
+    pub(crate) routes: Arc<RoutingTable>,
+    pub(crate) sockets: SavedSockets,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -114,61 +115,5 @@ impl LastingSockets {
         self.pause_node_socket.cancel();
         let node_socket = self.node_socket.await.ok().and_then(Result::ok).map(|socket| socket.save(kept));
         SavedSockets { services, dns: self.dns.map(|dns| dns.save(kept)), node_socket }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::path::Path;
-
-    use pando_node_host::handover::HANDOVER_VERSION;
-    use pando_protocol::files::Checksum;
-
-    /// The files with the types that one build sends to another in a handover, or to the guard of another build. The
-    /// golden files cover the types of `pando-protocol`.
-    const SOURCES: [&str; 24] = [
-        "src/handover.rs",
-        "src/program/exec.rs",
-        "api/src/node_socket/handover.rs",
-        "frontends/src/services/dns.rs",
-        "frontends/src/services/handover.rs",
-        "guard/src/container.rs",
-        "guard/src/messages.rs",
-        "guard/src/cgroups/run.rs",
-        "guard/src/clock.rs",
-        "host/src/handover.rs",
-        "runner/src/children/driver/handover.rs",
-        "runner/src/children/machine.rs",
-        "runner/src/children/notify/handover.rs",
-        "runner/src/children/ports.rs",
-        "runner/src/children/setup.rs",
-        "runner/src/children/table/handover.rs",
-        "runner/src/lease.rs",
-        "runner/src/lease/times.rs",
-        "runner/src/logs/capture/handover.rs",
-        "runner/src/logs/capture/last_lines.rs",
-        "runner/src/logs/capture/splitter.rs",
-        "runner/src/record.rs",
-        "runner/src/session/handover.rs",
-        "runner/src/session/runs/handover.rs",
-    ];
-
-    #[test]
-    fn the_types_of_a_handover_change_only_with_its_version() {
-        let mut definitions = String::new();
-        for file in SOURCES {
-            let source = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file)).unwrap();
-            for rest in source.split("Deserialize)]\n").skip(1) {
-                let end = ["\n}\n", ");\n"].into_iter().filter_map(|end| rest.find(end)).min().unwrap();
-                let lines = rest[..end].lines().map(str::trim);
-                definitions.extend(lines.filter(|line| !line.starts_with("//")));
-            }
-        }
-        let digest = Checksum::of(definitions.as_bytes()).to_string();
-        assert_eq!(
-            (HANDOVER_VERSION, &digest[..12]),
-            (1, "867c1cc6c7e9"),
-            "if the encoding of a released build has changed, raise HANDOVER_VERSION; then enter the new digest"
-        );
     }
 }

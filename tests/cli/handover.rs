@@ -10,6 +10,7 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
+use pando_supervision::RULES;
 use pando_tests::cluster::{Cluster, Options, SOON, free_socket, sleepers, state_of};
 use pando_tests::wait::wait_until;
 use pando_tests::{needs, programs};
@@ -29,7 +30,8 @@ impl Installation {
 
     async fn with_options(options: Options) -> (Self, Cluster) {
         let installation = Self(tempfile::tempdir().unwrap());
-        installation.install(env!("CARGO_BIN_EXE_other-node").as_ref());
+        let first = options.program.as_deref().unwrap_or(env!("CARGO_BIN_EXE_other-node").as_ref());
+        installation.install(first);
         let cluster = Cluster::with(Options { program: Some(installation.link()), ..options }).await;
         (installation, cluster)
     }
@@ -102,10 +104,21 @@ for number in itertools.count():
 
 #[tokio::test]
 async fn all_nodes_are_upgraded_and_no_process_line_or_new_connection_is_lost() {
+    upgrade_all_nodes_from(env!("CARGO_BIN_EXE_other-node").into()).await;
+}
+
+#[tokio::test]
+#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
+async fn release_0_8_hands_over_its_children_and_its_guard() {
+    upgrade_all_nodes_from(programs::of_release("0.8").join("pando-node")).await;
+}
+
+async fn upgrade_all_nodes_from(program: PathBuf) {
     if !needs::programs(&["python3"]) {
         return;
     }
-    let (installation, mut cluster) = Installation::with_cluster(3, 1).await;
+    let options = Options { agents: 1, program: Some(program), ..Options::default() };
+    let (installation, mut cluster) = Installation::with_options(options).await;
     let (single, pool) = (free_socket(), free_socket());
     let server = |port| {
         format!(
@@ -149,6 +162,7 @@ async fn all_nodes_are_upgraded_and_no_process_line_or_new_connection_is_lost() 
         assert!(said.contains("extends its lease") && said.contains("its guard still runs"), "{said}");
         assert_eq!(fs::read_link(format!("/proc/{}/exe", cluster.node(node).pid())).unwrap(), new_program());
     }
+    wait_until("the new rules", SOON, async || cluster.status().await.rules, |rules| *rules == Some(RULES)).await;
     drop(stop);
     clients.join().unwrap();
 
@@ -163,6 +177,8 @@ async fn all_nodes_are_upgraded_and_no_process_line_or_new_connection_is_lost() 
 
     let db = cluster.row("/t/db").await;
     cluster.done(&["kill", "/t/db"]);
+    let db = cluster.runs_anew("/t/db", &db).await;
+    cluster.done(&["restart", "/t/db"]);
     cluster.runs_anew("/t/db", &db).await;
     let home = cluster.home("/t/counter").await;
     cluster.node(&home).kill_with_guard();

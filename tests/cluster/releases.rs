@@ -15,52 +15,46 @@ use tokio_util::sync::CancellationToken;
 
 use super::versions::{a_new_key_waits_for_upgrades_from, upgrade};
 
-fn second_release() -> PathBuf {
-    std::env::var_os("PANDO_SECOND_RELEASE").expect("PANDO_SECOND_RELEASE").into()
-}
-
-fn third_release() -> PathBuf {
-    std::env::var_os("PANDO_THIRD_RELEASE").expect("PANDO_THIRD_RELEASE").into()
-}
-
-fn first_release() -> PathBuf {
-    std::env::var_os("PANDO_FIRST_RELEASE").expect("PANDO_FIRST_RELEASE").into()
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
+async fn nodes_of_release_0_2_are_named_as_too_old_for_a_new_key() {
+    a_new_key_waits_for_upgrades_from(programs::of_release("0.2").join("pando-node"), 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the programs of the first release in PANDO_FIRST_RELEASE; `.ci/long` builds them"]
-async fn nodes_of_the_first_release_are_named_as_too_old_for_a_new_key() {
-    a_new_key_waits_for_upgrades_from(first_release().join("pando-node"), 2).await;
+#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
+async fn nodes_of_release_0_6_are_named_as_too_old_for_a_new_key() {
+    a_new_key_waits_for_upgrades_from(programs::of_release("0.6").join("pando-node"), 6).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the programs of the second release in PANDO_SECOND_RELEASE; `.ci/long` builds them"]
-async fn nodes_of_the_second_release_are_named_as_too_old_for_a_new_key() {
-    a_new_key_waits_for_upgrades_from(second_release().join("pando-node"), 6).await;
+#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
+async fn both_command_lines_work_at_each_step_of_an_upgrade_from_release_0_2() {
+    upgrade_under_old_and_new_leaders(programs::of_release("0.2")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the programs of the first release in PANDO_FIRST_RELEASE; `.ci/long` builds them"]
-async fn both_command_lines_work_at_each_step_of_an_upgrade_from_the_first_release() {
-    upgrade_under_old_and_new_leaders(first_release()).await;
+#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
+async fn both_command_lines_work_at_each_step_of_an_upgrade_from_release_0_6() {
+    upgrade_under_old_and_new_leaders(programs::of_release("0.6")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the programs of the second release in PANDO_SECOND_RELEASE; `.ci/long` builds them"]
-async fn both_command_lines_work_at_each_step_of_an_upgrade_from_the_second_release() {
-    upgrade_under_old_and_new_leaders(second_release()).await;
+#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
+async fn both_command_lines_work_at_each_step_of_an_upgrade_from_release_0_7() {
+    upgrade_under_old_and_new_leaders(programs::of_release("0.7")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the programs of the third release in PANDO_THIRD_RELEASE; `.ci/long` builds them"]
-async fn both_command_lines_work_at_each_step_of_an_upgrade_from_the_third_release() {
-    upgrade_under_old_and_new_leaders(third_release()).await;
+#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
+async fn both_command_lines_work_at_each_step_of_an_upgrade_from_release_0_8() {
+    upgrade_under_old_and_new_leaders(programs::of_release("0.8")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the programs of the second release in PANDO_SECOND_RELEASE; `.ci/long` builds them"]
-async fn nodes_of_the_second_release_lose_no_bytes_in_silence_and_serve_no_restricted_address() {
-    let program = Some(second_release().join("pando-node"));
+#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
+async fn nodes_of_release_0_6_lose_no_bytes_in_silence_and_serve_no_restricted_address() {
+    let program = Some(programs::of_release("0.6").join("pando-node"));
     let mut cluster = Cluster::with(Options { voters: 1, agents: 1, program, ..Options::default() }).await;
     cluster.apply(&(sleepers("name = 't'", &["w"]) + "ports.http = 'auto'")).await;
     std::fs::write(cluster.folder().join("input"), "exit 3").unwrap();
@@ -84,21 +78,27 @@ async fn nodes_of_the_second_release_lose_no_bytes_in_silence_and_serve_no_restr
     wait_until_blocking("the note", SOON, nodes, |list| list.contains("too old for allow"));
     assert!(!cluster.node("n2").log_tail(10_000).contains("accepts the clients"));
     let new = cluster.cli_command(&[]);
-    let mut old = Command::new(second_release().join("pando"));
+    let mut old = Command::new(programs::of_release("0.6").join("pando"));
     old.args(["run", "echo", "text"]).envs(new.get_envs().filter_map(|(name, value)| Some((name, value?))));
     assert_eq!(said(&old.output().unwrap()), (Some(0), "text\n".into()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the programs of the second release in PANDO_SECOND_RELEASE; `.ci/long` builds them"]
-async fn a_cluster_that_holds_its_rules_goes_back_to_the_second_release() {
-    go_back_to(second_release(), 6).await;
+#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
+async fn a_cluster_that_holds_its_rules_goes_back_to_release_0_6() {
+    go_back_to(programs::of_release("0.6"), 6).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the programs of the third release in PANDO_THIRD_RELEASE; `.ci/long` builds them"]
-async fn a_cluster_that_holds_its_rules_goes_back_to_the_third_release() {
-    go_back_to(third_release(), 7).await;
+#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
+async fn a_cluster_that_holds_its_rules_goes_back_to_release_0_7() {
+    go_back_to(programs::of_release("0.7"), 7).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
+async fn a_cluster_that_holds_its_rules_goes_back_to_release_0_8() {
+    go_back_to(programs::of_release("0.8"), 8).await;
 }
 
 /// Upgrades a cluster that holds the rules of this release, uses it, and starts the release again.

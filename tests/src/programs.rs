@@ -15,6 +15,15 @@ pub fn folder() -> PathBuf {
     named.unwrap_or_else(|| FOLDER.get_or_init(build).clone())
 }
 
+/// The folder with `pando` and `pando-node` of a release, such as `0.8`.
+///
+/// # Panics
+/// If `PANDO_RELEASES` is not set.
+pub fn of_release(number: &str) -> PathBuf {
+    let releases = std::env::var_os("PANDO_RELEASES").expect("PANDO_RELEASES is not set: run `.ci/long upgrades`");
+    PathBuf::from(releases).join(number)
+}
+
 /// Makes [`folder`] give the programs of another build in this whole process. `None` ends that.
 pub fn use_other(folder: Option<PathBuf>) {
     *OTHER.lock().expect("a lock") = folder;

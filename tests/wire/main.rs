@@ -10,6 +10,8 @@ mod desired;
 mod frames;
 mod fuzz;
 mod golden;
+mod guard;
+mod handover;
 mod samples;
 
 use std::fmt::Debug;
