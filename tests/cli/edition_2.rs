@@ -128,9 +128,34 @@ async fn an_ask_in_a_handler_ends_before_the_handler_is_killed() {
         message.text and pando.ask_blocking('/t/w', '', key=message.text)
     except Exception as error:
         return type(error).__name__";
-    let cluster = python(handler, "mailbox = { handling_timeout = '8s', max_attempts = 1 }").await;
+    let cluster = python(handler, "mailbox = { handling_timeout = '8s' }").await;
     assert!(pando(&cluster, "ask t/w a --key a").with_code(0).stdout.contains("Refused"));
     assert!(pando(&cluster, "ask t/w b --key a").with_code(0).stdout.contains("Timeout"));
+}
+
+/// Starts a handler that runs `before`, and then asks a worker that takes this many seconds.
+async fn asking_command(before: &str, seconds: u32, limit: &str) -> Cluster {
+    let slow = format!("id = 'slow'\ncommand = ['pando', 'work', '--', 'sleep', '{seconds}']\nmailbox = {{}}");
+    let keys = format!("mailbox.handling_timeout = '{limit}'\n[[children]]\n{slow}");
+    start("'pando', 'work', '--', 'sh'", &format!("{before}\npando ask /t/slow x; echo $?"), &keys).await
+}
+
+#[tokio::test]
+async fn an_ask_under_pando_work_may_use_most_of_the_handling_timeout() {
+    let cluster = asking_command("", 9, "16s").await;
+    assert_eq!(pando(&cluster, "ask t/w x").with_code(0).stdout, "0\n");
+}
+
+#[tokio::test]
+async fn progress_extends_an_ask_under_pando_work() {
+    let cluster = asking_command("while sleep 0.2 && touch $PANDO_PROGRESS; do :; done >&- 2>&- &", 6, "4s").await;
+    assert_eq!(pando(&cluster, "ask t/w x").with_code(0).stdout, "0\n");
+}
+
+#[tokio::test]
+async fn a_late_ask_under_pando_work_ends_before_the_handler_is_killed() {
+    let cluster = asking_command("sleep 4", 99, "7s").await;
+    assert_eq!(pando(&cluster, "ask t/w x").with_code(0).stdout, "5\n");
 }
 
 #[tokio::test]

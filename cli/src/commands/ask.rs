@@ -44,8 +44,8 @@ pub struct AskCommand {
     file: Option<PathBuf>,
     #[command(flatten)]
     labels: Labels,
-    /// How long to wait for the reply, from the start of the command [default: 30s, but under `pando work` at most half
-    /// of the handling_timeout]
+    /// How long to wait for the reply, from the start of the command [default: 30s, but under `pando work` only until just
+    /// before the handling_timeout runs out]
     #[arg(long, value_name = "DURATION", value_parser = human::parse_duration)]
     timeout: Option<Duration>,
     /// Exit as soon as an attempt fails or its worker dies. The message is still retried. A message that is only given
@@ -60,24 +60,30 @@ impl AskCommand {
         let begun = Instant::now();
         let Self { path, text, file, labels, timeout, fail_fast } = self;
         let message = labels.message(content::payload(text, file.as_deref())?)?;
-        let timeout = timeout.unwrap_or_else(in_handler::default_timeout);
-        if let Some(node) = sender::own_node(target).await? {
-            in_handler::refuse_own_key(&path, &message)?;
-            let mut options = AskOptions::from(timeout);
-            options.fail_fast = fail_fast;
-            return node.ask(path.as_str(), message, options).await?.map_or(Ok(()), |reply| print(&reply));
+        let to = path.clone();
+        let ask = async move |timeout: Duration| {
+            if let Some(node) = sender::own_node(target).await? {
+                in_handler::refuse_own_key(&path, &message)?;
+                let mut options = AskOptions::from(timeout);
+                options.fail_fast = fail_fast;
+                return node.ask(path.as_str(), message, options).await?.map_or(Ok(()), |reply| print(&reply));
+            }
+            let reply = with(target, async |connection| {
+                let given = message.id.clone();
+                let Sent { first, accepted, known, .. } =
+                    connection.send_one(&path, message, SendMode::Ask, timeout).await?;
+                let number = known.first().map_or(first, |known| known.number);
+                let id = given.map_or_else(|| format!("#{number}"), |id| id.to_string());
+                let question = AwaitedReply { path, id, number, is_new: accepted > 0, begun, timeout, fail_fast };
+                question.reply(connection).await
+            })
+            .await?;
+            reply.map_or(Ok(()), |reply| print(&reply))
+        };
+        match timeout {
+            Some(timeout) => ask(timeout).await,
+            None => in_handler::with_default_timeout(&to, ask).await,
         }
-        let reply = with(target, async |connection| {
-            let given = message.id.clone();
-            let Sent { first, accepted, known, .. } =
-                connection.send_one(&path, message, SendMode::Ask, timeout).await?;
-            let number = known.first().map_or(first, |known| known.number);
-            let id = given.map_or_else(|| format!("#{number}"), |id| id.to_string());
-            let question = AwaitedReply { path, id, number, is_new: accepted > 0, begun, timeout, fail_fast };
-            question.reply(connection).await
-        })
-        .await?;
-        reply.map_or(Ok(()), |reply| print(&reply))
     }
 }
 

@@ -8,8 +8,8 @@ from ._errors import Refused
 from ._message import Message, current
 
 DEFAULT_TIMEOUT = 30.0
-# An ask may use this share of the time that its handler has left. The rest is for the node's answer and the handler's reaction.
-SHARE = 0.8
+# The time for the node's answer and the handler's reaction. They get at most a fifth of what is left. `pando ask` has the same rule.
+REACTION = 0.5
 # An older node does not say its `handling_timeout`, so the default one is assumed.
 USUAL_HANDLING_TIMEOUT = 30.0
 
@@ -30,7 +30,7 @@ def refuse_own_key(running: Message, to: str, key: str | None) -> None:
 
 def default_timeout(running: Message) -> float:
     if running._handling_timeout is None:
-        return USUAL_HANDLING_TIMEOUT * SHARE
+        return USUAL_HANDLING_TIMEOUT - REACTION
     left = running._progress_at + running._handling_timeout - time.monotonic()
     # If the time is over and the worker still lives, an update has raised the limit.
-    return min(left * SHARE, DEFAULT_TIMEOUT) if left > 0 else DEFAULT_TIMEOUT
+    return min(left - min(REACTION, left / 5), DEFAULT_TIMEOUT) if left > 0 else DEFAULT_TIMEOUT

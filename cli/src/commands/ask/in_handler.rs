@@ -1,21 +1,87 @@
 //! Keeps an `ask` of a command under `pando work` from waiting until that command is killed as hung.
 
-use std::env;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
+use std::{env, fs};
 
 use anyhow::anyhow;
 use pando_protocol::ids::Path;
 use pando_protocol::mail::NewMessage;
 use pando_protocol::worker::TIMEOUT_VARIABLE;
+use tokio::time::{Instant, sleep};
 
-use crate::exit::Failure;
+use crate::exit::{Code, Failure};
 
 const USUAL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time for the handler to react to a timeout. It gets at most a fifth of what is left. The Python library has the
+/// same rule.
+const REACTION: Duration = Duration::from_millis(500);
+/// A wait of this length is not extended by progress. The node can then end it, and say what became of the message.
+const ALMOST_USUAL: Duration = Duration::from_secs(29);
 
-/// How long an `ask` without `--timeout` waits.
-pub fn default_timeout() -> Duration {
-    let millis = env::var("PANDO_MESSAGE_ID").and(env::var(TIMEOUT_VARIABLE)).ok().and_then(|text| text.parse().ok());
-    millis.map_or(USUAL_TIMEOUT, |millis| USUAL_TIMEOUT.min(Duration::from_millis(millis) / 2))
+/// Runs an `ask` that has no `--timeout`. In a handler, it ends just before that handler's deadline.
+pub async fn with_default_timeout(
+    to: &Path,
+    ask: impl AsyncFnOnce(Duration) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let Some(deadline) = HandlerDeadline::of_process() else { return ask(USUAL_TIMEOUT).await };
+    let wait = deadline.longest_wait();
+    if wait >= ALMOST_USUAL {
+        return ask(wait).await;
+    }
+    // A message without an id cannot be asked for again, so the node gets the whole time at once.
+    tokio::select! {
+        biased;
+        result = ask(USUAL_TIMEOUT) => result,
+        () = deadline.until_near() => Err(Failure::coded(Code::NoReply, anyhow!(
+            "no reply of {to} came within the handling_timeout of this handler: `pando mailbox ls {to}` shows whether \
+             the message waits there"
+        ))),
+    }
+}
+
+/// The time at which the handler around this command counts as hung.
+struct HandlerDeadline {
+    /// An older node does not say it.
+    handling_timeout: Option<Duration>,
+    /// The start of this command, which counts if the time of the last progress is unknown.
+    begun: Instant,
+}
+
+impl HandlerDeadline {
+    fn of_process() -> Option<Self> {
+        env::var_os("PANDO_MESSAGE_ID")?;
+        let millis = env::var(TIMEOUT_VARIABLE).ok().and_then(|text| text.parse().ok());
+        Some(Self { handling_timeout: millis.map(Duration::from_millis), begun: Instant::now() })
+    }
+
+    fn longest_wait(&self) -> Duration {
+        let Some(limit) = self.handling_timeout else { return USUAL_TIMEOUT - REACTION };
+        let spent = last_progress().and_then(|at| at.elapsed().ok()).unwrap_or_else(|| self.begun.elapsed());
+        match limit.checked_sub(spent) {
+            Some(left) => USUAL_TIMEOUT.min(left - REACTION.min(left / 5)),
+            // If the time is over and the handler still lives, an update has raised the limit.
+            None => USUAL_TIMEOUT,
+        }
+    }
+
+    async fn until_near(&self) {
+        loop {
+            let before = last_progress();
+            sleep(self.longest_wait()).await;
+            match (before, last_progress()) {
+                // The handler has ended, and has left this command in the background.
+                (Some(_), None) => return std::future::pending().await,
+                (before, after) if before == after => return,
+                _ => {}
+            }
+        }
+    }
+}
+
+/// When the handler started, or last reported progress. An older `pando work` leaves the time at zero.
+fn last_progress() -> Option<SystemTime> {
+    let file = fs::metadata(env::var_os("PANDO_PROGRESS")?).ok()?;
+    file.modified().ok().filter(|at| *at != SystemTime::UNIX_EPOCH)
 }
 
 /// Refuses a message that could run only after the message of this handler.
