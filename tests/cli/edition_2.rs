@@ -109,8 +109,8 @@ async fn failing_messages_are_found_by_key_and_error_and_can_be_retried_or_purge
 #[tokio::test]
 async fn a_restart_lets_the_subprocess_of_a_handler_finish() {
     let handler = "
-    message.state['out'] = subprocess.getoutput('echo > began; until test -e go; do sleep 0.1; done; sleep 1; echo whole')";
-    for command in ["'python3'", "'sh', '-c', 'python3 $0; true'"] {
+    message.state['out'] = subprocess.getoutput('echo > began; until test -e go; do sleep 0.1; done; sleep 2; echo whole')";
+    for command in ["'python3'", "'sh', '-c', 'python3 $0; true'", "'sh', '-c', 'trap : TERM; python3 $0; true'"] {
         let cluster = start(command, &program(handler), "mailbox = {}\nshutdown = '60s'").await;
         pando(&cluster, "send t/w x --key a").with_code(0);
         wait_until_blocking("the subprocess", SOON, || read(&cluster, "began"), |text| !text.is_empty());
@@ -118,6 +118,42 @@ async fn a_restart_lets_the_subprocess_of_a_handler_finish() {
         spec_file(&cluster, "go", "");
         until_count(&cluster, "done", 1);
         assert_eq!(pando(&cluster, "state show t/w a").json()["out"], "whole");
+    }
+}
+
+/// Finishes its message at the line `stop`, but then waits for a signal. It saves through a new subprocess.
+const SAVES_ON_SIGNAL: &str = r#"
+import os, signal, socket, subprocess, time
+signals = []
+for number in signal.SIGTERM, signal.SIGINT:
+    signal.signal(number, lambda *_: signals.append(1))
+node = socket.socket(socket.AF_UNIX)
+node.connect(os.environ["PANDO_SOCKET"])
+node.sendall(b'{"type":"ready"}\n')
+lines = node.makefile()
+lines.readline()
+subprocess.run("echo > began", shell=True)
+lines.readline()
+node.sendall(b'{"type":"done","id":"m"}\n')
+while not signals:
+    time.sleep(0.05)
+subprocess.run("sleep 1; echo > saved", shell=True)
+"#;
+
+#[tokio::test]
+async fn a_worker_below_a_script_gets_the_stop_signal_after_its_last_message() {
+    for (script, signal) in [
+        ("trap : TERM; python3 $0; true", "SIGTERM"),
+        ("python3 $0; true", "SIGINT"),
+        ("(trap : TERM; (trap : TERM; python3 $0; true); true); true", "SIGTERM"),
+        ("exec python3 $0", "SIGTERM"),
+    ] {
+        let keys = format!("mailbox = {{}}\nshutdown = '10m'\nstop_signal = '{signal}'");
+        let cluster = start(&format!("'bash', '-c', '{script}'"), SAVES_ON_SIGNAL, &keys).await;
+        pando(&cluster, "send t/w x --id m").with_code(0);
+        wait_until_blocking("the message", SOON, || read(&cluster, "began"), |text| !text.is_empty());
+        pando(&cluster, "stop t/w").with_code(0);
+        wait_until_blocking(script, SOON, || read(&cluster, "saved"), |text| !text.is_empty());
     }
 }
 

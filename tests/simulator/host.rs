@@ -14,7 +14,7 @@ use futures_util::stream::BoxStream;
 use pando_node::host::Host;
 use pando_node_guard::cgroups::Cgroups;
 use pando_node_guard::messages::Configuration;
-use pando_node_guard::{BootTime, GuardLock, LOCK_FILE};
+use pando_node_guard::{BootTime, GuardLock, LOCK_FILE, SparedProcesses};
 use pando_node_host::handover::{InheritedDescriptors, KeptDescriptors};
 use pando_node_runner::children::{ChildOptions, ChildrenError, GuardProcess, Machine, SavedGuard, Victims};
 use pando_node_runner::record::scope::ProcessScope;
@@ -84,6 +84,11 @@ impl Host for PlayedHost {
 impl Machine for PlayedHost {
     fn now(&self) -> BootTime {
         BootTime::after_boot(Duration::from_millis(self.0.clock.load(Ordering::Relaxed)))
+    }
+
+    /// A played child has no subprocesses, and its process id is made up.
+    fn signal_next_level(&self, _: &mut SparedProcesses) -> io::Result<bool> {
+        Ok(false)
     }
 
     fn adopt_guard(

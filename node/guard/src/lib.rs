@@ -53,6 +53,7 @@ mod rules;
 mod runc;
 pub mod sentinel;
 pub mod socket;
+mod spared;
 mod sweep;
 pub mod sys;
 pub mod tree;
@@ -65,6 +66,7 @@ pub use obituary::{LONGEST_OBITUARY, OBITUARY_LIMIT, ObituaryContext, SendObitua
 pub use own_child::OwnChild;
 pub use remedy::remedy;
 pub use rules::{GuardAction, GuardInput, GuardRules};
+pub use spared::SparedProcesses;
 pub use sweep::{SweepError, find_marked, sweep};
 
 /// How long before the end of a lease the guard kills the children. The node subtracts this margin when it computes the

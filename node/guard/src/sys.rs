@@ -231,6 +231,13 @@ pub fn signal_process(pid: Pid, signal: i32) -> io::Result<()> {
     }
 }
 
+/// Whether a process is in this process group. Unlike the call of rustix, this accepts kernel threads, whose group is 0.
+pub fn is_in_group(pid: Pid, group: Pid) -> bool {
+    // SAFETY: `getpgid` touches no memory of this process.
+    let found = unsafe { libc::getpgid(pid.as_raw_nonzero().get()) };
+    found == group.as_raw_nonzero().get()
+}
+
 /// Sends a signal to a process group.
 pub fn signal_group(group: Pid, signal: i32) -> io::Result<()> {
     // SAFETY: `kill` touches no memory of this process.

@@ -29,6 +29,7 @@ mod reloads;
 mod run;
 mod secrets;
 mod setup;
+mod subprocesses;
 mod table;
 mod traffic;
 mod usage;

@@ -54,6 +54,7 @@ enum WorkerOrder {
 #[derive(Debug)]
 pub struct WorkerHandle {
     orders: mpsc::UnboundedSender<WorkerOrder>,
+    is_handling: watch::Receiver<bool>,
 }
 
 impl WorkerHandle {
@@ -76,9 +77,27 @@ impl WorkerHandle {
         let connection = SocketState::Awaited(socket);
         let lines = Lines::of(MAX_LINE);
         let out = Vec::new();
-        let task = WorkerTask { incarnation, report, state, handling, held_up, connection, lines, out, written: 0 };
+        let is_handling = watch::Sender::new(false);
+        let handle = Self { orders, is_handling: is_handling.subscribe() };
+        let task = WorkerTask {
+            incarnation,
+            report,
+            state,
+            handling,
+            is_handling,
+            held_up,
+            connection,
+            lines,
+            out,
+            written: 0,
+        };
         tokio::spawn(task.run(received).instrument(tracing::warn_span!("worker", %path, %incarnation)));
-        Self { orders }
+        handle
+    }
+
+    /// Shows whether the worker has a started message that it can still settle. The channel closes after the run's end.
+    pub fn watch_handling(&self) -> watch::Receiver<bool> {
+        self.is_handling.clone()
     }
 
     /// Applies the limits of a changed spec.
@@ -127,6 +146,7 @@ struct WorkerTask {
     state: WorkerState,
     handling: Handling,
     held_up: watch::Receiver<bool>,
+    is_handling: watch::Sender<bool>,
     connection: SocketState,
     lines: Lines,
     /// The lines that are being written to the worker. The first `written` bytes were sent already.
@@ -148,6 +168,9 @@ impl WorkerTask {
             let held_up = *self.held_up.borrow_and_update();
             self.state.hold_up(held_up, Instant::now());
             self.write();
+            if *self.is_handling.borrow() != self.state.is_handling() {
+                self.is_handling.send_replace(self.state.is_handling());
+            }
             let wants_write = self.written < self.out.len();
             let input = tokio::select! {
                 biased;

@@ -1,5 +1,5 @@
-//! The two things that running children needs from the machine: the clock for leases and a guard process. A simulation
-//! replaces both.
+//! What running children needs from the machine: the clock for leases, signals and a guard process. A simulation
+//! replaces them.
 
 use std::collections::HashSet;
 use std::fmt::Debug;
@@ -12,7 +12,7 @@ use std::process::{Command, Stdio};
 use futures_util::future::BoxFuture;
 use pando_node_guard::procfs::Stat;
 use pando_node_guard::sentinel::Sentinel;
-use pando_node_guard::{BootTime, GuardLock, OwnChild, kill_descendants, sweep};
+use pando_node_guard::{BootTime, GuardLock, OwnChild, SparedProcesses, kill_descendants, sweep};
 use pando_node_host::handover::{DescriptorNumber, InheritedDescriptors, KeptDescriptors};
 use pando_node_host::threads::Pool;
 use pando_protocol::ids::Incarnation;
@@ -25,6 +25,9 @@ use super::{ChildOptions, ChildrenError, guard_loss};
 pub trait Machine: Debug + Send + Sync {
     /// The current time on the clock that the guard uses for leases.
     fn now(&self) -> BootTime;
+
+    /// Sends the stop signal to the topmost of these processes. Returns whether others are left.
+    fn signal_next_level(&self, spared: &mut SparedProcesses) -> io::Result<bool>;
 
     /// Starts the guard, and gives it its end of the socket.
     fn start_guard(&self, options: &ChildOptions, socket: OwnedFd) -> Result<Box<dyn GuardProcess>, ChildrenError>;
@@ -90,6 +93,10 @@ pub struct ThisMachine;
 impl Machine for ThisMachine {
     fn now(&self) -> BootTime {
         BootTime::now()
+    }
+
+    fn signal_next_level(&self, spared: &mut SparedProcesses) -> io::Result<bool> {
+        spared.signal_next_level()
     }
 
     /// Also makes this process a subreaper, so that no process escapes if the guard dies.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
+use pando_node_guard::SparedProcesses;
 use pando_node_guard::messages::{EndedHow, RunEnding};
 use pando_node_host::threads::Pool;
 use pando_protocol::cause::ExitHow;
@@ -15,6 +16,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::Machine;
 use super::board::{BoardEntry, RunBoard, ShownRun};
 use super::liveness::{await_trigger, watch_liveness};
 use super::notify::{NoticeWatch, NotifySocket};
@@ -23,6 +25,7 @@ use super::probe::{CheckResult, Probe, Prober};
 use super::ready::{await_readiness, recheck_readiness};
 use super::secrets::SecretEntry;
 use super::setup::RunSetup;
+use super::subprocesses::stop_subprocesses;
 use super::usage::UsageMeter;
 use crate::logs::capture::OutputPause;
 use crate::logs::writer::LogSettings;
@@ -92,6 +95,8 @@ pub struct LocalRun {
     pub stopping: bool,
     /// The connection to the worker, if the run has a mailbox.
     pub worker: Option<WorkerHandle>,
+    /// The task that sends the stop signal to the subprocesses of a worker.
+    subprocess_stop: Option<AbortOnDropHandle<()>>,
     /// The delivery settings, such as the prefetch, that the worker sent when it declared itself ready. They wait here
     /// until the start of its process has been reported to the cluster.
     pub worker_ready: Option<Readiness>,
@@ -160,6 +165,7 @@ impl LocalRun {
             stopping: false,
             remains: worker.is_none().then(Remains::default),
             worker,
+            subprocess_stop: None,
             worker_ready: None,
             verdict: None,
             output: Some(output),
@@ -172,10 +178,7 @@ impl LocalRun {
     /// Starts to read the run's `sd_notify` socket. Also adds the run to `board`, the shared list from which the rest
     /// of the node reads the ports, status and resource usage of runs.
     pub fn begin_watching(&mut self, incarnation: Incarnation, reporter: &Reporter, board: &RunBoard) {
-        let pid = |number: u32| Pid::from_raw(number.try_into().ok()?);
-        let Some((main, reaper)) = self.process.and_then(|process| pid(process.pid).zip(pid(process.reaper))) else {
-            return;
-        };
+        let Some((main, reaper)) = self.main_and_reaper() else { return };
         self.listener =
             self.notify.clone().map(|socket| spawn(socket.listen(main, reaper, self.prober(incarnation, reporter))));
         board.ports.show(incarnation, main, &self.ports);
@@ -238,6 +241,27 @@ impl LocalRun {
             board.drain(&ports, limit, is_alone).await;
             _ = reporter.send((incarnation, RunReport::ConnectionsOver));
         }));
+    }
+
+    /// Asks a worker to stop. Its subprocesses get the stop signal once its handlers have finished. In a container, only
+    /// process 1 gets it.
+    pub fn stop_worker(&mut self, most: Option<Duration>, machine: &Arc<dyn Machine>) {
+        let Some(worker) = &self.worker else { return };
+        if self.subprocess_stop.is_none()
+            && self.spec.image.is_none()
+            && let Some((main, reaper)) = self.main_and_reaper()
+        {
+            let spared = SparedProcesses::new(main, reaper, self.spec.stop_signal, machine.now());
+            let grace = self.spec.shutdown.limit().into_iter().chain(most).min();
+            self.subprocess_stop =
+                Some(spawn(stop_subprocesses(machine.clone(), spared, worker.watch_handling(), grace)));
+        }
+        worker.stop(most);
+    }
+
+    fn main_and_reaper(&self) -> Option<(Pid, Pid)> {
+        let pid = |number: u32| Pid::from_raw(number.try_into().ok()?);
+        self.process.and_then(|process| pid(process.pid).zip(pid(process.reaper)))
     }
 
     fn prober(&self, incarnation: Incarnation, reporter: &Reporter) -> Prober {

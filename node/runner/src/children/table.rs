@@ -32,7 +32,7 @@ use super::ports::RunPorts;
 use super::probe::{CheckResult, Probe};
 use super::run::{LocalRun, MainProcess};
 use super::setup::RunSetup;
-use super::{ChildOptions, ChildrenError, RunBoard, StartedRun, Victims};
+use super::{ChildOptions, ChildrenError, Machine, RunBoard, StartedRun, Victims};
 use crate::logs::capture::{OutputPause, Pipes, capture};
 use crate::logs::expiry::LOGS_KEPT_FOR;
 use crate::logs::writer::{LogSettings, LogWriter};
@@ -54,6 +54,7 @@ pub struct RunTable {
     /// Deletes the temporary folders of runs.
     pub folders: RunFolders,
     cgroups: Cgroups,
+    machine: Arc<dyn Machine>,
     logs: LogWriter,
     disk: Disk,
     /// When old paths were last forgotten.
@@ -102,6 +103,7 @@ impl RunTable {
             work: options.data.join("work"),
             folders: RunFolders::new(options.data.join("work")),
             cgroups: options.cgroups.clone(),
+            machine: options.machine.clone(),
             logs: LogWriter::start(options.disk.clone(), options.log_file_bytes)
                 .map_err(cannot("start the thread that writes logs"))?,
             disk: options.disk.clone(),
@@ -391,10 +393,11 @@ impl RunTable {
     }
 
     fn begin_stop(&mut self, incarnation: Incarnation, most: Option<Duration>, outbox: &mut GuardQueue) {
-        let Some(run) = self.runs.get(&incarnation) else { return };
-        match &run.worker {
-            Some(worker) if run.end.is_none() && run.spec.shutdown != Shutdown::BrutalKill => worker.stop(most),
-            _ => self.send_stop(incarnation, most, outbox),
+        let Some(run) = self.runs.get_mut(&incarnation) else { return };
+        if run.worker.is_some() && run.end.is_none() && run.spec.shutdown != Shutdown::BrutalKill {
+            run.stop_worker(most, &self.machine);
+        } else {
+            self.send_stop(incarnation, most, outbox);
         }
     }
 

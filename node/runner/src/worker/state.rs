@@ -220,6 +220,11 @@ impl WorkerState {
         self.held_up.is_some() && !self.stopping
     }
 
+    /// Whether the worker has a started message that it can still settle.
+    pub fn is_handling(&self) -> bool {
+        !self.last_progress.is_empty() && self.closed_since.is_none()
+    }
+
     /// Handles a line from the worker.
     pub fn handle_line(&mut self, line: Line<'_>, now: Instant, outputs: &mut Outputs) {
         self.last_sign_of_life = Some(now);
