@@ -81,15 +81,20 @@ async fn a_revoked_certificate_is_refused_everywhere_and_a_new_one_of_that_name_
     assert!(pando(&cluster, "certs revoke n2").with_code(4).stderr.contains("is a node"));
 
     cluster.node("n1").kill();
+    let certificate = cluster.folder().join("eve/cert.pem");
+    let before = std::fs::read(&certificate).unwrap();
+    assert!(pando(&cluster, "certs renew --ca ca").with_code(0).stderr.contains("stays revoked"));
+    assert_ne!(std::fs::read(&certificate).unwrap(), before);
     cluster.node("n1").start();
     cluster.all_up().await;
+    pando_as(&cluster, "eve", "n1", "tree").with_code(0);
     assert_eq!(pando(&cluster, "certs revoked --output json").json()[0]["name"], "anna");
     for line in ["certs renew --ca ca --nodes", "certs renew --ca ca"] {
         let ran = pando(&cluster, line).with_code(0);
         assert!(ran.stderr.contains("anna is not renewed") && ran.stdout.contains("viewer eve"), "{ran:#?}");
     }
-    let unasked = pando_as(&cluster, "anna", "n1", "certs renew --ca ca").with_code(4);
-    assert!(unasked.stdout.is_empty() && unasked.stderr.contains("name the folders"), "{unasked:#?}");
+    let unasked = pando_as(&cluster, "anna", "n1", "certs renew --ca ca").with_code(0);
+    assert!(unasked.stderr.contains("stays revoked"), "{unasked:#?}");
     pando_as(&cluster, "anna", "n1", "tree").with_code(4);
     pando(&cluster, "certs renew --ca ca anna").with_code(0);
     pando_as(&cluster, "anna", "n2", "tree").with_code(0);
@@ -165,10 +170,11 @@ async fn typos_in_a_revoked_name_and_in_the_path_of_a_token_are_pointed_out() {
     let cluster = cluster_with(&["t"]).await;
     pando(&cluster, "certs --ca ca --named-admin anna --operator olga=far/away").with_code(0);
     pando_as(&cluster, "far/away", "n1", "restart /t/web").with_code(0);
-    for (typo, advice) in [("ana", "`pando certs revoke anna`"), ("ogla", "`pando certs revoke olga`")] {
-        assert!(pando(&cluster, &format!("certs revoke {typo}")).with_code(1).stderr.contains(advice));
+    for (name, warns) in [("ana", true), ("zoe", true), ("olga", false)] {
+        let ran = pando(&cluster, &format!("certs revoke {name}")).with_code(0);
+        assert_eq!(ran.stderr.contains("check the spelling"), warns, "{ran:#?}");
+        assert!(ran.stdout.contains("are revoked") && !ran.stderr.contains("anna"), "{ran:#?}");
     }
-    assert!(pando(&cluster, "certs revoke zoe").with_code(0).stderr.contains("check the spelling"));
     for (name, path, warns) in [("a", "/t/web", false), ("b", "/t/wbe", true), ("c", "/ap/paymnts", true)] {
         let ran = pando(&cluster, &format!("token create {name} --role viewer --path {path}")).with_code(0);
         assert_eq!(ran.stderr.contains("check --path"), warns, "{ran:#?}");

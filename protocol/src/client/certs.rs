@@ -190,7 +190,7 @@ impl Authority {
         if self.has_valid_certificate(&holder, folder)? {
             return Ok(Issued::AlreadyThere);
         }
-        self.make(&holder, folder)?;
+        self.make(&holder, folder, SystemTime::now())?;
         Ok(Issued::Made)
     }
 
@@ -220,7 +220,16 @@ impl Authority {
     /// changes.
     pub fn renew(&self, folder: &Path) -> Result<PeerName, CertsError> {
         let holder = self.holder(folder)?;
-        self.make(&holder, folder)?;
+        self.make(&holder, folder, SystemTime::now())?;
+        Ok(holder)
+    }
+
+    /// Like [`Self::renew`], but the new certificate keeps the [time of creation](Self::made_at) of the old one. So a
+    /// revocation that covers the old certificate also covers the new one.
+    pub fn renew_keeping_age(&self, folder: &Path) -> Result<PeerName, CertsError> {
+        let holder = self.holder(folder)?;
+        let made = SystemTime::UNIX_EPOCH + Duration::from_millis(Self::made_at(folder)?);
+        self.make(&holder, folder, made.min(SystemTime::now()))?;
         Ok(holder)
     }
 
@@ -253,9 +262,11 @@ impl Authority {
         PeerName { name: name.clone(), role: Role::Node, cluster: self.cluster.clone() }
     }
 
-    fn make(&self, holder: &PeerName, folder: &Path) -> Result<(), CertsError> {
+    fn make(&self, holder: &PeerName, folder: &Path, made: SystemTime) -> Result<(), CertsError> {
         let key = new_key()?;
-        let certificate = certificate_params(holder, self.validity)?.signed_by(&key, &self.issuer)?;
+        let mut params = certificate_params(holder, self.validity)?;
+        params.not_before = (made - BACKDATED).into();
+        let certificate = params.signed_by(&key, &self.issuer)?;
         create_folder(folder)?;
         write_atomically(&folder.join(KEY_FILE), &key.serialize_pem(), 0o600)?;
         write_atomically(&folder.join(CERTIFICATE_FILE), &certificate.pem(), 0o644)?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::anyhow;
 use futures_util::{StreamExt, stream};
 use pando_protocol::client::certs::Authority;
-use pando_protocol::client::identity::{Identity, IdentityError, Role};
+use pando_protocol::client::identity::{Identity, IdentityError, PeerName, Role};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Freshness;
 use pando_protocol::token::Revocation;
@@ -53,7 +53,7 @@ async fn renew_near(ca: &Path, authority: &Authority, nodes: bool, target: &Targ
         Ok(own) if authority.holder(&own.identity).is_ok() => own.identity,
         // The renewal of the nodes fails next, and says why.
         _ if nodes => return Ok(()),
-        Err(why) if *target != Target::default() => return Err(why),
+        Err(why) if *target != Target::default() => return renew_without_answer(authority, &folders, why),
         // The CA may be kept on a computer without a network.
         _ => {
             stderr::eprint_message(
@@ -68,9 +68,10 @@ async fn renew_near(ca: &Path, authority: &Authority, nodes: bool, target: &Targ
     {
         renew_folders(authority, &[folders.remove(index)])?;
     }
-    let revoked = revocations(target).await.map_err(|why| {
-        why.context("the cluster does not say which certificates are revoked, so name the folders to renew")
-    })?;
+    let revoked = match revocations(target).await {
+        Ok(revoked) => revoked,
+        Err(why) => return renew_without_answer(authority, &folders, why),
+    };
     for folder in folders {
         let holder = authority.holder(&folder).map_err(failure)?;
         let made = Authority::made_at(&folder).map_err(failure)?;
@@ -82,6 +83,21 @@ async fn renew_near(ca: &Path, authority: &Authority, nodes: bool, target: &Targ
         }
     }
     Ok(())
+}
+
+/// Renews all folders in a way that lifts no revocation.
+fn renew_without_answer(authority: &Authority, folders: &[PathBuf], why: Failure) -> Result<(), Failure> {
+    let reason = why.error.map(|error| format!(": {error:#}")).unwrap_or_default();
+    stderr::eprint_message(format_args!("warning: the cluster does not say which certificates are revoked{reason}"));
+    stderr::eprint_message("all folders are renewed, but a revoked certificate stays revoked");
+    for folder in folders {
+        report_renewal(&authority.renew_keeping_age(folder).map_err(failure)?, folder)?;
+    }
+    Ok(())
+}
+
+fn report_renewal(holder: &PeerName, folder: &Path) -> Result<(), Failure> {
+    output::emit(&format!("{:<9}  {} {}: {}\n", "renewed", holder.role, holder.name, folder.display()))
 }
 
 async fn revocations(target: &Target) -> Result<Vec<Revocation>, Failure> {
@@ -98,8 +114,7 @@ pub(super) fn renew_folders(authority: &Authority, folders: &[PathBuf]) -> Resul
         authority.holder(folder).map_err(failure)?;
     }
     for folder in folders {
-        let holder = authority.renew(folder).map_err(failure)?;
-        output::emit(&format!("{:<9}  {} {}: {}\n", "renewed", holder.role, holder.name, folder.display()))?;
+        report_renewal(&authority.renew(folder).map_err(failure)?, folder)?;
     }
     Ok(())
 }

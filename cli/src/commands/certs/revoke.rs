@@ -7,7 +7,6 @@ use std::time::Duration;
 use anyhow::anyhow;
 use pando_protocol::client::identity::{Identity, Role};
 use pando_protocol::ids::NodeName;
-use pando_protocol::input::nearest;
 use pando_protocol::message::{Call, Change, Freshness, Item};
 use pando_protocol::token::{Revocation, TokenChange};
 
@@ -41,7 +40,7 @@ pub async fn revoke(name: NodeName, target: &Target) -> Result<(), Failure> {
     .await?;
     // Certificates count in whole seconds. One that the next command makes must be younger than the revocation.
     tokio::time::sleep(Duration::from_secs(1)).await;
-    known.check_spelling(name.as_str())?;
+    known.warn_if_unknown(name.as_str());
     stderr::eprint_message(format_args!("this covers no token: `pando token ls` shows whether {name} has created any"));
     output::emit(&format!("all certificates of {name} that have been made until now are revoked\n"))
 }
@@ -103,18 +102,13 @@ impl KnownHolders {
         known
     }
 
-    /// Warns of an unknown name, and fails if it resembles that of a person or program.
-    fn check_spelling(&self, name: &str) -> Result<(), Failure> {
-        if self.clients.contains(name) || self.nodes.contains(name) {
-            return Ok(());
+    /// Suggests no similar name, because that may belong to an innocent holder.
+    fn warn_if_unknown(&self, name: &str) {
+        if !self.clients.contains(name) && !self.nodes.contains(name) {
+            stderr::eprint_message(format_args!(
+                "warning: check the spelling of {name}, because no event and no folder beside your identity shows a \
+                 certificate of that name"
+            ));
         }
-        let unknown = "no event and no folder beside your identity shows a certificate of that name";
-        if let Some(similar) = nearest(name, self.clients.iter().map(String::as_str)) {
-            return Err(Failure::failed(anyhow!(
-                "{name} is revoked, but {unknown}: if you meant {similar}, run `pando certs revoke {similar}`"
-            )));
-        }
-        stderr::eprint_message(format_args!("warning: check the spelling of {name}, because {unknown}"));
-        Ok(())
     }
 }
