@@ -2,6 +2,7 @@
 
 mod answers;
 mod archive;
+mod fourth;
 mod grove;
 mod rows;
 mod second;
@@ -84,21 +85,39 @@ async fn the_programs_of_the_first_two_releases_still_work() {
 
 #[tokio::test]
 async fn the_rust_program_of_the_third_release_still_works() {
-    let cluster = node_with_current_rules().await;
-    let mut program = Command::new(env!("CARGO_BIN_EXE_outside-941eb369"));
-    program.arg(cluster.folder().join("admin")).arg(cluster.address("n1"));
-    assert_eq!(Ran::of(&program.output().unwrap()).with_code(0).stdout, "every check has passed\n");
+    assert_rust_program_passes(env!("CARGO_BIN_EXE_outside-941eb369")).await;
+}
+
+#[tokio::test]
+async fn the_rust_program_of_the_fourth_release_still_works() {
+    assert_rust_program_passes(env!("CARGO_BIN_EXE_outside-33ffd81e")).await;
 }
 
 #[tokio::test]
 async fn the_python_program_of_the_third_release_still_works() {
+    assert_python_program_passes("941eb369.py").await;
+}
+
+#[tokio::test]
+async fn the_python_program_of_the_fourth_release_still_works() {
+    assert_python_program_passes("33ffd81e.py").await;
+}
+
+async fn assert_rust_program_passes(file: &str) {
+    let cluster = node_with_current_rules().await;
+    let mut program = Command::new(file);
+    program.arg(cluster.folder().join("admin")).arg(cluster.address("n1"));
+    assert_eq!(Ran::of(&program.output().unwrap()).with_code(0).stdout, "every check has passed\n");
+}
+
+async fn assert_python_program_passes(file: &str) {
     if !needs::programs(&["python3"]) {
         return;
     }
     let mut cluster = node_with_current_rules().await;
     let python = |role: &str| {
         let mut command = Command::new("python3");
-        command.arg("-B").arg(repository().join("tests/outside/941eb369.py")).arg(role);
+        command.arg("-B").arg(repository().join("tests/outside").join(file)).arg(role);
         command.env("PYTHONPATH", repository().join("protocol/python"));
         command
     };

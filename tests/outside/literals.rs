@@ -218,3 +218,26 @@ literals! {
     worker::FromWorker::DoneWith { id effects }
     worker::FromWorker::RetryAfter { id error after }
 }
+
+// Release 0.8 (33ffd81e) adds these.
+literals! {
+    child::Response::Problems { cluster problems }
+    handover::HandoverStage::Done { kept }
+    handover::HandoverStep::Begin { force }
+    mail::Word::Hung { error }
+    message::Call::Disk { node remove }
+    message::Call::Handover { node step }
+    message::Change::SetStates { of states }
+    message::Change::TreatWaiting { of numbers treatment }
+    message::Query::MatchingMessages { of filter after limit whole }
+    operation::Operation::SetStates { of states }
+    operation::Operation::TreatWaiting { of numbers treatment }
+    session::LeaderWord::GrantedFor { nonce session lease }
+    session::LeaderWord::Lacks { session refused expected }
+    session::LeaderWord::LeaseAdvice { index lease }
+    session::LeaderWord::RevokedNodes { index until }
+    session::LeaderWord::Twin { why }
+    session::Observation::GivenBack { path incarnation why }
+    task_streams::WindowSize { rows columns }
+    worker::ToWorker::Cancel { id }
+}

@@ -11,6 +11,8 @@ use pando_supervision::{Cluster, apply};
 use serde_json::Value;
 use tempfile::TempDir;
 
+use super::rows::text_of;
+
 pub fn unpacked(release: &str) -> TempDir {
     let folder = tempfile::tempdir().unwrap();
     let archive = format!("{}/fixtures/released/{release}.tar.gz", env!("CARGO_MANIFEST_DIR"));
@@ -34,6 +36,16 @@ pub fn shown(folder: &TempDir, name: &str) -> Vec<Value> {
 /// The rows in a file of `said/` that holds one list.
 pub fn shown_rows(folder: &TempDir, name: &str) -> Vec<Value> {
     shown(folder, name)[0].as_array().unwrap().clone()
+}
+
+/// The row of a member in the tree that the release showed.
+pub fn shown_row(folder: &TempDir, member: &str) -> Value {
+    shown_rows(folder, "tree.json").into_iter().find(|row| row["path"] == member).unwrap()
+}
+
+/// Whether a shown row is that of a job on every node. Its history and counters end with a stop or a restore.
+pub fn has_lost_its_runs(row: &Value) -> bool {
+    text_of(row, "path").contains("/sweep/")
 }
 
 /// Loads the snapshot of a voter, and applies its log. Returns each state from this event on.

@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use pando_protocol::client::Client;
 use pando_protocol::client::identity::Identity;
@@ -18,7 +18,7 @@ use tempfile::TempDir;
 use super::super::Ran;
 use super::super::dev::{Dev, run};
 use super::answers::Answers;
-use super::archive::shown;
+use super::archive::{has_lost_its_runs, shown};
 use super::rows::{assert_holds, path_of, text_of, without};
 
 /// Whether the calling test has its own network. If not, this has run it again in one, and the caller must return.
@@ -38,6 +38,8 @@ pub fn has_own_network() -> bool {
 pub struct Grove<'f> {
     /// The unpacked archive.
     pub folder: &'f TempDir,
+    /// The folder of `pando dev`.
+    pub data: PathBuf,
     /// The admin's client.
     pub client: Client,
     /// The address of the HTTP API of one node.
@@ -83,7 +85,7 @@ impl<'f> Grove<'f> {
         let nodes = nodes_of(&data);
         let endpoints = nodes.iter().map(|node| format!("127.0.0.1:{}", node["port"])).collect();
         let client = Client::new(Identity::load(&data.join("identities/admin")).unwrap(), endpoints).unwrap();
-        Self { folder, client, http: format!("127.0.0.1:{}", nodes[0]["http"]), dev }
+        Self { folder, data, client, http: format!("127.0.0.1:{}", nodes[0]["http"]), dev }
     }
 
     /// Runs `pando`, which must succeed.
@@ -105,6 +107,9 @@ impl<'f> Grove<'f> {
             |now: &Vec<String>| now.len() == expected.len() && with_fixed_order(now).eq(with_fixed_order(&expected));
         wait_until("the old members in their order, and no others", SOON, present, is_same).await;
         for member in shown(self.folder, "history.jsonl") {
+            if has_lost_its_runs(&member) {
+                continue;
+            }
             let now = self.client.ask(Query::History(path_of(&member, "path"))).await;
             let endings = member["history"].as_array().unwrap().iter();
             // A new stop may have been merged into the last one.
@@ -119,6 +124,12 @@ impl<'f> Grove<'f> {
                 answer.as_ref().is_ok_and(|text| text.contains("200 OK"))
             });
         }
+    }
+
+    /// The value of `--voters` for a further node.
+    pub fn voters(&self) -> String {
+        let voter = |node: &Value| format!("{}=127.0.0.1:{}", text_of(node, "name"), node["port"]);
+        nodes_of(&self.data).iter().map(voter).collect::<Vec<_>>().join(",")
     }
 
     /// Stops the cluster in order.
@@ -145,7 +156,7 @@ fn states(tree: &Value) -> Vec<String> {
 
 /// Leaves out the children of the pools on every node. They are listed in the order in which their nodes came up.
 fn with_fixed_order(states: &[String]) -> impl Iterator<Item = &String> {
-    states.iter().filter(|state| !state.contains("/exporter/"))
+    states.iter().filter(|state| !["/exporter/", "/sweep/", "/resting/"].iter().any(|pool| state.contains(pool)))
 }
 
 fn nodes_of(data: &Path) -> Vec<Value> {

@@ -34,14 +34,19 @@ pub async fn assert_content(folder: &TempDir, cluster: &impl Answers) {
         let query = Query::DeadLetter { of: path_of(&letter, "mailbox"), id: text_of(&letter, "id").into() };
         assert_holds("letter", &cluster.ask(query).await[0], &letter);
     }
-    for message in shown_rows(folder, "messages.json") {
-        let query = Query::Message { of: path_of(&message, "mailbox"), id: text_of(&message, "id").into() };
-        assert_holds("message", &cluster.ask(query).await[0], &message);
-    }
+    assert_messages(folder, cluster, "messages.json").await;
     assert_timetable(folder, cluster).await;
     assert_tokens(folder, cluster).await;
     for tree in shown(folder, "specs.jsonl") {
         assert_holds("specs", &cluster.ask(Query::Specs(path_of(&tree, "path").tree())).await, &tree["specs"]);
+    }
+}
+
+/// Checks the messages that a file of `said/` lists.
+pub async fn assert_messages(folder: &TempDir, cluster: &impl Answers, file: &str) {
+    for message in shown_rows(folder, file) {
+        let query = Query::Message { of: path_of(&message, "mailbox"), id: text_of(&message, "id").into() };
+        assert_holds("message", &cluster.ask(query).await[0], &message);
     }
 }
 
@@ -82,7 +87,9 @@ async fn assert_timetable(folder: &TempDir, cluster: &impl Answers) {
 }
 
 async fn assert_tokens(folder: &TempDir, cluster: &impl Answers) {
-    let mut tokens = shown_rows(folder, "tokens.json");
+    let listed = shown_rows(folder, "tokens.json");
+    assert_holds("listed tokens", &cluster.ask(Query::ListedTokens).await, &json!(listed));
+    let mut tokens: Vec<_> = listed.iter().map(|token| without(token, &["created_by"])).collect();
     assert_holds("tokens", &cluster.ask(Query::AllTokens).await, &json!(tokens));
     // Older clients cannot read the role of an operator.
     for token in tokens.iter_mut().filter(|token| token["role"] == "operator") {

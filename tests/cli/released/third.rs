@@ -1,11 +1,12 @@
 //! The data folder and the backup of release 941eb369.
 
 mod content;
-mod working;
+pub mod working;
 
 use std::fs;
 
 use pando_protocol::message::Query;
+use pando_supervision::Cluster;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -16,29 +17,14 @@ use super::rows::{assert_holds, without};
 use super::stored;
 
 /// The trees of the first set are in the snapshots, and those of the second set are only in the log.
-const SETS: [&str; 2] = ["early", "late"];
-const VOTERS: [&str; 3] = ["n1", "n2", "n3"];
+pub const SETS: [&str; 2] = ["early", "late"];
+pub const VOTERS: [&str; 3] = ["n1", "n2", "n3"];
 
 #[tokio::test]
 async fn each_voter_holds_what_the_third_release_showed() {
     let folder = unpacked("941eb369");
     for node in VOTERS {
-        let state = stored::checked_voter(&folder, node).await;
-        content::assert_kept(&folder, &state).await;
-        assert_eq!(state.ask(Query::ClusterId).await, shown_id(&folder));
-        let tree = state.ask(Query::Tree(None)).await;
-        assert_eq!(content::changed_verdicts(&folder, &tree), [""; 0]);
-        // No time passes for a stopped voter, so it also has its old workers and the old times of its schedules.
-        let mailboxes =
-            without(&shown(&folder, "mailbox.json")[0], &["enqueued_per_minute", "done_per_minute", "bytes"]);
-        assert_holds("mailboxes", &state.ask(Query::Mailboxes(None)).await, &mailboxes);
-        let jobs = state.ask(Query::Jobs(None)).await;
-        for (now, then) in jobs.as_array().unwrap().iter().zip(shown(&folder, "jobs.json")[0].as_array().unwrap()) {
-            // The next time of a paused job moves on each second.
-            if then["paused"] == false {
-                assert_holds("job", now, then);
-            }
-        }
+        checked_voter(&folder, node).await;
     }
 }
 
@@ -75,6 +61,26 @@ async fn the_backup_of_the_third_release_gives_a_working_cluster() {
     grove.stop();
 }
 
-fn shown_id(folder: &TempDir) -> Value {
+/// Checks a stopped voter of this release or a later one. Returns its state after the last shown event.
+pub async fn checked_voter(folder: &TempDir, node: &str) -> Cluster {
+    let state = stored::checked_voter(folder, node).await;
+    content::assert_kept(folder, &state).await;
+    assert_eq!(state.ask(Query::ClusterId).await, shown_id(folder));
+    let tree = state.ask(Query::Tree(None)).await;
+    assert_eq!(content::changed_verdicts(folder, &tree), [""; 0]);
+    // No time passes for a stopped voter, so it also has its old workers and the old times of its schedules.
+    let mailboxes = without(&shown(folder, "mailbox.json")[0], &["enqueued_per_minute", "done_per_minute", "bytes"]);
+    assert_holds("mailboxes", &state.ask(Query::Mailboxes(None)).await, &mailboxes);
+    let jobs = state.ask(Query::Jobs(None)).await;
+    for (now, then) in jobs.as_array().unwrap().iter().zip(shown(folder, "jobs.json")[0].as_array().unwrap()) {
+        // The next time of a paused job moves on each second.
+        if then["paused"] == false {
+            assert_holds("job", now, then);
+        }
+    }
+    state
+}
+
+pub fn shown_id(folder: &TempDir) -> Value {
     shown(folder, "cluster.json")[0]["id"].clone()
 }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::super::answers::Answers;
-use super::super::archive::{shown, shown_rows};
+use super::super::archive::{has_lost_its_runs, shown, shown_rows};
 use super::super::rows::{assert_holds, path_of, text_of, without};
 use super::super::stored;
 use super::SETS;
@@ -24,9 +24,17 @@ pub async fn assert_kept(folder: &TempDir, cluster: &impl Answers) {
     stored::assert_mailboxes(folder, cluster, changing_counters).await;
     assert_keys(folder, cluster).await;
     assert_specs(folder, cluster).await;
-    let jobs = without(&shown(folder, "jobs.json")[0], &TIMES_OF_JOBS);
-    assert_holds("jobs", &cluster.ask(Query::Jobs(None)).await, &jobs);
+    assert_holds("jobs", &cluster.ask(Query::Jobs(None)).await, &shown_jobs(folder));
     assert_holds("revocations", &cluster.ask(Query::Revocations).await, &shown(folder, "revoked.json")[0]);
+}
+
+/// The jobs that the release showed, with the fields that outlast a stop.
+pub fn shown_jobs(folder: &TempDir) -> Value {
+    let mut jobs = shown_rows(folder, "jobs.json");
+    for job in jobs.iter_mut().filter(|job| has_lost_its_runs(job)) {
+        *job = without(job, &["succeeded", "last_success", "last_duration_ms"]);
+    }
+    without(&json!(jobs), &TIMES_OF_JOBS)
 }
 
 /// The verdicts and reasons to wait that the release showed, and that `tree` does not have.
@@ -43,8 +51,10 @@ fn outlook(row: &Value) -> String {
 }
 
 fn changing_counters(now: &Value, then: &Value) -> Vec<&'static str> {
-    // The accounts hold replies, and the cluster forgets those after a minute.
-    if text_of(then, "path").ends_with("/accounts") && now["bytes"].as_u64() < then["bytes"].as_u64() {
+    // These mailboxes may hold replies, and the cluster forgets those after a minute.
+    let mailbox = text_of(then, "path");
+    let was_asked = ["/accounts", "/mail-early/", "/retries-"].iter().any(|part| mailbox.contains(part));
+    if was_asked && now["bytes"].as_u64() < then["bytes"].as_u64() {
         return vec!["bytes"];
     }
     Vec::new()

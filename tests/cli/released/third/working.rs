@@ -1,4 +1,4 @@
-//! Uses a running cluster that has the data of release 941eb369.
+//! Uses a running cluster that has the data of release 941eb369. The archive of 33ffd81e has these trees too.
 
 use std::fs;
 use std::io;
@@ -24,7 +24,12 @@ const STRANGER: &str = "192.0.2.1";
 /// Compares the cluster with `said/`, and then lets each kind of stored work go on.
 pub async fn assert_works(grove: &Grove<'_>) {
     grove.assert_runs_as_before().await;
-    let changed = async || content::changed_verdicts(grove.folder, &grove.client.ask(Query::Tree(None)).await);
+    let changed = async || {
+        let mut changed = content::changed_verdicts(grove.folder, &grove.client.ask(Query::Tree(None)).await);
+        // The verdicts of `/retries-*` fade with time, and the reason of `unmarked` names the data folder.
+        changed.retain(|verdict| !verdict.starts_with("/retries-") && !verdict.contains("/unmarked "));
+        changed
+    };
     wait_until("these verdicts", SOON, changed, Vec::is_empty).await;
     content::assert_kept(grove.folder, &grove.client).await;
     assert_lists_of_the_command_line(grove);
@@ -40,12 +45,10 @@ pub async fn assert_works(grove: &Grove<'_>) {
 }
 
 fn assert_lists_of_the_command_line(grove: &Grove<'_>) {
-    for (line, file) in [
-        ("job ls", "jobs.json"),
-        ("schedule ls", "schedule.json"),
-        ("token ls", "tokens.json"),
-        ("certs revoked", "revoked.json"),
-    ] {
+    assert_holds("job ls", &grove.pando("job ls --output json").json(), &content::shown_jobs(grove.folder));
+    for (line, file) in
+        [("schedule ls", "schedule.json"), ("token ls", "tokens.json"), ("certs revoked", "revoked.json")]
+    {
         let then = without(&shown(grove.folder, file)[0], &content::TIMES_OF_JOBS);
         assert_holds(line, &grove.pando(&format!("{line} --output json")).json(), &then);
     }
@@ -161,7 +164,7 @@ async fn assert_earlier_specs_come_back(grove: &Grove<'_>) {
     }
 }
 
-async fn row(grove: &Grove<'_>, member: &str) -> Value {
+pub async fn row(grove: &Grove<'_>, member: &str) -> Value {
     grove.client.ask(Query::Tree(Some(path(member)))).await[0].clone()
 }
 

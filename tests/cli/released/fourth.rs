@@ -1,0 +1,78 @@
+//! The data folder and the backup of release 0.8 (33ffd81e). It has the trees of the third release, and four new ones.
+
+mod agents;
+mod cron;
+mod homes;
+mod retries;
+mod watch;
+
+use pando_protocol::message::Query;
+use pando_supervision::report;
+use serde_json::json;
+
+use super::answers::Answers;
+use super::archive::{shown, unpacked};
+use super::grove::{Grove, has_own_network};
+use super::rows::{assert_holds, without};
+use super::stored;
+use super::third::{self, SETS, VOTERS, shown_id};
+
+#[tokio::test]
+async fn each_voter_holds_what_the_fourth_release_showed() {
+    let folder = unpacked("33ffd81e");
+    // Only a running leader knows the age of a lease.
+    let nodes = without(&shown(&folder, "nodes.json")[0], &["lease_age_ms"]);
+    for node in VOTERS {
+        let state = third::checked_voter(&folder, node).await;
+        retries::assert_kept(&folder, &state).await;
+        // A stopped voter has forgotten no reply, so the bytes of its mailboxes are the same too.
+        stored::assert_mailboxes(&folder, &state, |_, _| Vec::new()).await;
+        assert_holds("nodes", &json!(report::nodes(&state)), &nodes);
+    }
+}
+
+#[tokio::test]
+async fn the_folder_of_the_fourth_release_gives_a_working_cluster() {
+    if !has_own_network() {
+        return;
+    }
+    let folder = unpacked("33ffd81e");
+    watch::remove_old_alerts(&folder);
+    let grove = Grove::open(&folder);
+    assert_eq!(grove.client.ask(Query::ClusterId).await, shown_id(&folder));
+    for set in SETS {
+        assert!(grove.pando(&format!("logs /cron-{set}/report")).stdout.contains("2024-02-28T21:00:00Z"));
+    }
+    assert_works(&grove).await;
+    agents::assert_lost_ones_are_avoided(&grove).await;
+    grove.stop();
+}
+
+#[tokio::test]
+async fn the_backup_of_the_fourth_release_gives_a_working_cluster() {
+    if !has_own_network() {
+        return;
+    }
+    let folder = unpacked("33ffd81e");
+    let grove = Grove::restore(&folder);
+    homes::restore_folders(&grove).await;
+    assert_works(&grove).await;
+    // A backup holds neither the id of its cluster nor its nodes.
+    assert_ne!(grove.client.ask(Query::ClusterId).await, shown_id(&folder));
+    assert_eq!(agents::node_names(&grove).await, VOTERS);
+    grove.stop();
+}
+
+/// Compares the cluster with `said/`, and then lets each kind of stored work go on.
+async fn assert_works(grove: &Grove<'_>) {
+    watch::assert_old_problems(grove).await;
+    retries::assert_kept(grove.folder, &grove.client).await;
+    third::working::assert_works(grove).await;
+    for set in SETS {
+        retries::assert_go_on(grove, set).await;
+        watch::assert_goes_on(grove, set).await;
+        homes::assert_go_on(grove, set).await;
+        cron::assert_goes_on(grove, set).await;
+    }
+    agents::assert_retired_ones_are_refused(grove).await;
+}

@@ -1,0 +1,72 @@
+//! The trees `/homes-*` have children that stay with their folders. Each run appends a line to the file `rows` there.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use pando_tests::cluster::SOON;
+use pando_tests::wait::{wait_until, wait_until_blocking};
+use serde_json::Value;
+
+use super::super::archive::shown_row;
+use super::super::grove::Grove;
+use super::super::rows::text_of;
+use super::super::third::working::row;
+use super::SETS;
+
+const MARKER: &str = ".pando-home";
+const PUT_ASIDE: &str = "marker-put-aside";
+/// The children with `place.stay` whose nodes still exist.
+const STAYING: [&str; 4] = ["db/0", "db/1", "moved", "unmarked"];
+
+/// Checks that the children of a restored backup wait for their folders, and moves those out of the archive.
+pub async fn restore_folders(grove: &Grove<'_>) {
+    for set in SETS {
+        for name in STAYING {
+            let child = format!("/homes-{set}/{name}");
+            assert_waits_for_marker(grove, &child).await;
+            let old = home(grove, &grove.folder.path().join("data"), &child);
+            let new = home(grove, &grove.data, &child);
+            assert!(!new.join("rows").exists(), "{child} has run without its data");
+            fs::create_dir_all(&new).unwrap();
+            // The marker comes last, because it lets the child start.
+            let marker = if name == "unmarked" { PUT_ASIDE } else { MARKER };
+            for file in ["rows", marker] {
+                fs::rename(old.join(file), new.join(file)).unwrap();
+            }
+        }
+    }
+}
+
+pub async fn assert_go_on(grove: &Grove<'_>, set: &str) {
+    let unmarked = format!("/homes-{set}/unmarked");
+    assert_waits_for_marker(grove, &unmarked).await;
+    let folder = home(grove, &grove.data, &unmarked);
+    assert_eq!(runs_in(&folder), 1);
+    fs::rename(folder.join(PUT_ASIDE), folder.join(MARKER)).unwrap();
+    for name in STAYING {
+        let child = format!("/homes-{set}/{name}");
+        let folder = home(grove, &grove.data, &child);
+        wait_until_blocking(&format!("a run of {child} in its folder"), SOON, || runs_in(&folder), |runs| *runs > 1);
+    }
+    assert_runs_on(grove, &format!("/homes-{set}/named"), "n2").await;
+}
+
+async fn assert_waits_for_marker(grove: &Grove<'_>, child: &str) {
+    let names_marker = |row: &Value| row["waiting"].as_str().is_some_and(|reason| reason.contains(MARKER));
+    let now = wait_until(child, SOON, async || row(grove, child).await, names_marker).await;
+    assert_eq!(now["node"], shown_row(grove.folder, child)["node"], "{child}");
+}
+
+async fn assert_runs_on(grove: &Grove<'_>, child: &str, node: &str) {
+    let now = wait_until(child, SOON, async || row(grove, child).await, |row| row["state"] == "running").await;
+    assert_eq!(now["node"], node, "{child}");
+}
+
+/// The working folder of a child below this folder of `pando dev`, on the node that the release showed.
+fn home(grove: &Grove<'_>, data: &Path, child: &str) -> PathBuf {
+    data.join(format!("{}/data/work{child}", text_of(&shown_row(grove.folder, child), "node")))
+}
+
+fn runs_in(folder: &Path) -> usize {
+    fs::read_to_string(folder.join("rows")).unwrap().lines().count()
+}

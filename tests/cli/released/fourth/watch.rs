@@ -1,0 +1,59 @@
+//! The problems of the cluster, and the trees `/watch-*`, whose `pando alert` appends them to the file `calls`.
+
+use std::fs;
+
+use pando_protocol::message::Query;
+use pando_tests::cluster::SOON;
+use pando_tests::wait::wait_until;
+use serde_json::Value;
+use tempfile::TempDir;
+
+use super::super::answers::Answers;
+use super::super::archive::{shown, shown_row};
+use super::super::grove::Grove;
+use super::super::rows::text_of;
+use super::super::third::working::row;
+use super::SETS;
+
+/// Removes the calls that the release has made, so that they cannot pass for new ones.
+pub fn remove_old_alerts(folder: &TempDir) {
+    for set in SETS {
+        let alert = shown_row(folder, &format!("/watch-{set}/alert"));
+        let calls = format!("data/{}/data/work/watch-{set}/alert/calls", text_of(&alert, "node"));
+        fs::remove_file(folder.path().join(calls)).unwrap();
+    }
+}
+
+/// Waits for the problems that follow from the stored state. The others begin or end as time passes.
+pub async fn assert_old_problems(grove: &Grove<'_>) {
+    let expected = lasting(&shown(grove.folder, "status.json")[0]["problems"]);
+    let missing = async || {
+        let now = lasting(&grove.client.ask(Query::Problems(None)).await);
+        expected.iter().filter(|problem| !now.contains(problem)).collect::<Vec<_>>()
+    };
+    wait_until("these problems", SOON, missing, Vec::is_empty).await;
+}
+
+pub async fn assert_goes_on(grove: &Grove<'_>, set: &str) {
+    wait_for_text(grove, &format!("/watch-{set}/alert"), "cwd/calls", &format!("/homes-{set}/orphan")).await;
+    let command = if set == "early" { "sleep 18551d" } else { "sleep 18552d" };
+    let first = wait_for_text(grove, &format!("/watch-{set}/ports/0"), "cmdline", command).await;
+    let second = wait_for_text(grove, &format!("/watch-{set}/ports/1"), "cmdline", command).await;
+    assert_ne!(first["node"], second["node"]);
+}
+
+fn lasting(problems: &Value) -> Vec<String> {
+    let kinds = ["update_halted", "failed", "data_missing", "job_failed", "quarantined", "dead_letters"];
+    let rows = problems.as_array().unwrap().iter().filter(|row| kinds.contains(&text_of(row, "kind")));
+    rows.map(|row| ["id", "kind", "subject", "severity"].map(|key| text_of(row, key)).join(" ")).collect()
+}
+
+/// Waits until a file of the child's process in `/proc` contains this text. Returns the row of the child.
+async fn wait_for_text(grove: &Grove<'_>, child: &str, file: &str, text: &str) -> Value {
+    let look = async || {
+        let row = row(grove, child).await;
+        let content = fs::read_to_string(format!("/proc/{}/{file}", row["pid"])).unwrap_or_default();
+        (row, content.replace('\0', " "))
+    };
+    wait_until(&format!("{text:?} in {file} of {child}"), SOON, look, |(_, content)| content.contains(text)).await.0
+}
