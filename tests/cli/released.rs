@@ -4,6 +4,7 @@ mod answers;
 mod archive;
 mod fourth;
 mod grove;
+mod patient_dev;
 mod rows;
 mod second;
 mod stored;

@@ -16,9 +16,10 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::super::Ran;
-use super::super::dev::{Dev, run};
+use super::super::dev::run;
 use super::answers::Answers;
 use super::archive::{has_lost_its_runs, shown};
+use super::patient_dev::PatientDev;
 use super::rows::{assert_holds, path_of, text_of, without};
 
 /// Whether the calling test has its own network. If not, this has run it again in one, and the caller must return.
@@ -44,7 +45,7 @@ pub struct Grove<'f> {
     pub client: Client,
     /// The address of the HTTP API of one node.
     pub http: String,
-    dev: Dev,
+    dev: PatientDev,
 }
 
 impl<'f> Grove<'f> {
@@ -78,7 +79,7 @@ impl<'f> Grove<'f> {
     }
 
     fn start(folder: &'f TempDir, data: &str) -> Self {
-        let dev = Dev::start(folder.path(), &format!("dev --data {data}"));
+        let dev = PatientDev::start(folder.path(), data);
         let status = || run(folder.path(), "cluster status --output json").with_code(0).json();
         wait_until_blocking("the current rules", SOON, status, |status| status["rules"] == RULES);
         let data = folder.path().join(data);
@@ -134,7 +135,7 @@ impl<'f> Grove<'f> {
 
     /// Stops the cluster in order.
     pub fn stop(mut self) {
-        self.dev.interrupt(self.folder.path());
+        self.dev.interrupt();
     }
 }
 

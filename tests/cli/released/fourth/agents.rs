@@ -44,7 +44,7 @@ fn start(grove: &Grove<'_>, name: &str) -> NodeProcess {
         home,
         free_address("127.0.0.1"),
         &grove.voters(),
-        Timers::SHORT.flags(),
+        Timers::PATIENT.flags(),
     );
     agent.start();
     agent
