@@ -10,7 +10,9 @@ use crate::stderr;
 pub fn hint_at_staying(sources: &SpecSources) {
     let volumes = sources.declared_volumes();
     for (path, child) in sources.bundle.spec.children() {
-        let (Work::Process(spec) | Work::Pool(Pool { process: spec, .. })) = &child.work else { continue };
+        let (Work::Process(spec) | Work::Pool(Pool { process: spec, .. })) = &child.work else {
+            continue;
+        };
         let may_leave_data = spec.on_demand.is_none() && !spec.place.stay;
         let sign = match volumes.get(&path) {
             _ if !may_leave_data => continue,
@@ -35,7 +37,9 @@ pub fn on_default_budgets(spec: &TreeSpec) -> Vec<(Path, String)> {
     let has_independent_children =
         spec.root.children.len() > 1 && spec.root.children.iter().any(spends_budget) && !spec.root.strategy.is_group();
     let of_root = has_independent_children.then_some((root, "all children stop until you restart the tree"));
-    let of_pools = pools.into_iter().map(|pool| (pool, "its healthy children are restarted too"));
+    let of_pools = pools
+        .into_iter()
+        .map(|pool| (pool, "its healthy children are restarted too"));
     let warning = |(path, effect)| {
         let text = format!(
             "the children of {path} share the default restart budget: if one of them keeps crashing, {effect}. \

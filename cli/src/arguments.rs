@@ -141,7 +141,10 @@ mod tests {
     fn help_shows_the_path_before_the_text() {
         for line in ["pando help send", "pando ask --help"] {
             let help = parse(line).unwrap_err();
-            assert!(help.exit_code() == 0 && help.to_string().contains("[OPTIONS] <PATH> <TEXT|"), "{help}");
+            assert!(
+                help.exit_code() == 0 && help.to_string().contains("[OPTIONS] <PATH> <TEXT|"),
+                "{help}"
+            );
         }
     }
 
@@ -280,16 +283,28 @@ mod tests {
     #[test]
     fn a_word_where_a_number_belongs_is_refused_with_what_was_expected() {
         for (line, expected) in [
-            ("pando logs shop/web --tail x", "expected how many lines, a whole number"),
-            ("pando logs shop/web --tail=-1", "expected how many lines, a whole number"),
+            (
+                "pando logs shop/web --tail x",
+                "expected how many lines, a whole number",
+            ),
+            (
+                "pando logs shop/web --tail=-1",
+                "expected how many lines, a whole number",
+            ),
             ("pando logs shop/web --tail 99999999999", "too large"),
-            ("pando events --after x", "expected the number of an event, a whole number"),
+            (
+                "pando events --after x",
+                "expected the number of an event, a whole number",
+            ),
             ("pando dev --nodes x", "expected how many nodes, a whole number"),
             ("pando dev --nodes 0", "expected 1 to 32 nodes"),
             ("pando dev --nodes 33", "expected 1 to 32 nodes"),
             ("pando scale shop/orders x", "expected how many workers, a whole number"),
             ("pando scale shop/orders 0", "expected 1 or more workers"),
-            ("pando send shop/orders --lines - --skip x", "expected how many lines, a whole number"),
+            (
+                "pando send shop/orders --lines - --skip x",
+                "expected how many lines, a whole number",
+            ),
             (
                 "pando dead-letters redrive shop/orders --rate x",
                 "expected how many messages per second, a whole number",
@@ -297,7 +312,10 @@ mod tests {
             ("pando dev --voters x", "expected 1, 3 or 5"),
         ] {
             let error = parse(line).map(|_| ()).unwrap_err().to_string();
-            assert!(error.contains(expected) && !error.contains("invalid digit"), "{line}: {error}");
+            assert!(
+                error.contains(expected) && !error.contains("invalid digit"),
+                "{line}: {error}"
+            );
         }
     }
 }

@@ -66,7 +66,11 @@ pub struct Reading {
 impl Reading {
     /// How fresh answers must be.
     pub fn freshness(self) -> Freshness {
-        if self.stale { Freshness::Stale } else { Freshness::Linearizable }
+        if self.stale {
+            Freshness::Stale
+        } else {
+            Freshness::Linearizable
+        }
     }
 
     /// Call this after printing the data. If no leader has confirmed the view, it prints the view's age. The command
@@ -76,7 +80,11 @@ impl Reading {
             return Ok(());
         }
         if self.stale {
-            stderr::eprint_message(format_args!("view of {}, {} old", view.answered_by, human::millis(view.age_ms)));
+            stderr::eprint_message(format_args!(
+                "view of {}, {} old",
+                view.answered_by,
+                human::millis(view.age_ms)
+            ));
             return Ok(());
         }
         stderr::eprint_message(unconfirmed(view));
@@ -96,13 +104,20 @@ pub struct Read<T> {
 impl<T> Read<T> {
     /// The data for a command that acts on it. Fails with exit code 3 unless a leader has confirmed it.
     pub fn confirmed(self) -> Result<T, Failure> {
-        if self.view.confirmed { Ok(self.value) } else { Err(no_leader(&self.view)) }
+        if self.view.confirmed {
+            Ok(self.value)
+        } else {
+            Err(no_leader(&self.view))
+        }
     }
 }
 
 /// The failure of a command that cannot go on, because no leader has confirmed this view.
 pub fn no_leader(view: &ViewAge) -> Failure {
-    Failure::unreached(anyhow!("{}: a majority of the voters must be up; `pando status` shows them", unconfirmed(view)))
+    Failure::unreached(anyhow!(
+        "{}: a majority of the voters must be up; `pando status` shows them",
+        unconfirmed(view)
+    ))
 }
 
 /// A process that got a signal.
@@ -142,12 +157,18 @@ impl Connection {
             let folder = context.identity.display();
             Failure::usage(anyhow::Error::new(error).context(format!("the identity in {folder} cannot be used")))
         })?;
-        Ok(Self { client: Client::new(identity, context.endpoints.clone())?, waits_for_leader: AtomicBool::new(false) })
+        Ok(Self {
+            client: Client::new(identity, context.endpoints.clone())?,
+            waits_for_leader: AtomicBool::new(false),
+        })
     }
 
     /// The same with another limit for finding a node that answers, for nodes that are just starting.
     pub fn with_dial_limit(self, limit: Duration) -> Self {
-        Self { client: self.client.with_dial_limit(limit), ..self }
+        Self {
+            client: self.client.with_dial_limit(limit),
+            ..self
+        }
     }
 
     /// From now on, each read that reaches no leader is repeated for [`CALL_LIMIT`], as a change is. A command calls this
@@ -173,13 +194,25 @@ impl Connection {
 
     /// The rows of all trees, or of what lies at and below a path.
     pub async fn tree(&self, at: Option<Path>, freshness: Freshness) -> Result<Read<Vec<TreeRow>>, Failure> {
-        self.read(Query::Tree(at), freshness, |found| if let Found::Tree(rows) = found { Some(rows) } else { None })
-            .await
+        self.read(Query::Tree(at), freshness, |found| {
+            if let Found::Tree(rows) = found {
+                Some(rows)
+            } else {
+                None
+            }
+        })
+        .await
     }
 
     /// The same as [`Self::tree`], with the memory and CPU of each child if the cluster is new enough.
     pub async fn usage(&self, at: Option<Path>, freshness: Freshness) -> Result<Read<Vec<TreeRow>>, Failure> {
-        let take = |found| if let Found::Tree(rows) = found { Some(rows) } else { None };
+        let take = |found| {
+            if let Found::Tree(rows) = found {
+                Some(rows)
+            } else {
+                None
+            }
+        };
         match self.read(Query::Usage(at.clone()), freshness, take).await {
             Err(failure) if matches!(failure.rejection(), Some(Rejection::BadRequest(_))) => {
                 self.tree(at, freshness).await
@@ -190,7 +223,13 @@ impl Connection {
 
     /// The first row of each tree.
     pub async fn roots(&self, freshness: Freshness) -> Result<Read<Vec<TreeRow>>, Failure> {
-        let take = |found| if let Found::Tree(rows) = found { Some(rows) } else { None };
+        let take = |found| {
+            if let Found::Tree(rows) = found {
+                Some(rows)
+            } else {
+                None
+            }
+        };
         match self.read(Query::Roots, freshness, take).await {
             // A node of the first release does not know this query.
             Err(failure) if matches!(failure.rejection(), Some(Rejection::BadRequest(_))) => {
@@ -204,7 +243,13 @@ impl Connection {
 
     /// The nodes that get new children last. An older node knows of none.
     pub async fn avoided_nodes(&self, freshness: Freshness) -> Result<Vec<AvoidedNode>, Failure> {
-        let take = |found| if let Found::AvoidedNodes(nodes) = found { Some(nodes) } else { None };
+        let take = |found| {
+            if let Found::AvoidedNodes(nodes) = found {
+                Some(nodes)
+            } else {
+                None
+            }
+        };
         match self.read(Query::AvoidedNodes, freshness, take).await {
             Err(failure) if is_too_old(&failure) => Ok(Vec::new()),
             read => Ok(read?.value),
@@ -213,7 +258,13 @@ impl Connection {
 
     /// The lease that a new session gets. An older node does not show it.
     pub async fn lease(&self) -> Result<Option<Duration>, Failure> {
-        let take = |found| if let Found::Lease(lease) = found { Some(lease) } else { None };
+        let take = |found| {
+            if let Found::Lease(lease) = found {
+                Some(lease)
+            } else {
+                None
+            }
+        };
         match self.read(Query::Lease, Freshness::Stale, take).await {
             Err(failure) if is_too_old(&failure) => Ok(None),
             read => Ok(Some(read?.value)),
@@ -222,7 +273,13 @@ impl Connection {
 
     /// The troubles that the answering voter knows of. An older node knows of none.
     pub async fn troubles(&self) -> Result<Vec<Trouble>, Failure> {
-        let take = |found| if let Found::Troubles(troubles) = found { Some(troubles) } else { None };
+        let take = |found| {
+            if let Found::Troubles(troubles) = found {
+                Some(troubles)
+            } else {
+                None
+            }
+        };
         match self.read(Query::Troubles, Freshness::Stale, take).await {
             Err(failure) if is_too_old(&failure) => Ok(Vec::new()),
             read => Ok(read?.value),
@@ -231,13 +288,29 @@ impl Connection {
 
     /// The problems of the cluster.
     pub async fn problems(&self, freshness: Freshness) -> Result<Read<Vec<Problem>>, Failure> {
-        let take = |found| if let Found::Problems(problems) = found { Some(problems) } else { None };
+        let take = |found| {
+            if let Found::Problems(problems) = found {
+                Some(problems)
+            } else {
+                None
+            }
+        };
         self.read(Query::Problems(None), freshness, take).await
     }
 
     /// What takes the space on a node, after it has deleted the folders in `remove`.
     pub async fn disk(&self, node: &NodeName, remove: Vec<Path>) -> Result<DiskUsage, Failure> {
-        match self.client.call(Call::Disk { node: node.clone(), remove }, LONGEST_CALL).await? {
+        match self
+            .client
+            .call(
+                Call::Disk {
+                    node: node.clone(),
+                    remove,
+                },
+                LONGEST_CALL,
+            )
+            .await?
+        {
             Reply::Disk(usage) => Ok(*usage),
             other => Err(unexpected(&other)),
         }
@@ -245,43 +318,86 @@ impl Connection {
 
     /// The jobs at and below a path, or all.
     pub async fn jobs(&self, at: Option<Path>, freshness: Freshness) -> Result<Read<Vec<JobRow>>, Failure> {
-        let take = |found| if let Found::Jobs(rows) = found { Some(rows) } else { None };
+        let take = |found| {
+            if let Found::Jobs(rows) = found {
+                Some(rows)
+            } else {
+                None
+            }
+        };
         self.read(Query::Jobs(at), freshness, take).await
     }
 
     /// The kept specs of a tree.
     pub async fn specs(&self, tree: TreeName) -> Result<Read<Vec<SpecRow>>, Failure> {
-        let take = |found| if let Found::Specs(rows) = found { Some(rows) } else { None };
+        let take = |found| {
+            if let Found::Specs(rows) = found {
+                Some(rows)
+            } else {
+                None
+            }
+        };
         self.read(Query::Specs(tree), Freshness::Linearizable, take).await
     }
 
     /// Why a member is as it is.
     pub async fn explain(&self, path: Path, freshness: Freshness) -> Result<Read<Explanation>, Failure> {
-        let take = |found| if let Found::Explanation(explanation) = found { Some(*explanation) } else { None };
+        let take = |found| {
+            if let Found::Explanation(explanation) = found {
+                Some(*explanation)
+            } else {
+                None
+            }
+        };
         self.read(Query::Explain(path), freshness, take).await
     }
 
     /// How the runs of a member ended.
     pub async fn history(&self, path: Path, freshness: Freshness) -> Result<Read<Vec<HistoryRow>>, Failure> {
-        let take = |found| if let Found::History(rows) = found { Some(rows) } else { None };
+        let take = |found| {
+            if let Found::History(rows) = found {
+                Some(rows)
+            } else {
+                None
+            }
+        };
         self.read(Query::History(path), freshness, take).await
     }
 
     /// Where the processes at and below a path run and listen.
     pub async fn instances(&self, at: Option<Path>, freshness: Freshness) -> Result<Read<Vec<InstanceRow>>, Failure> {
-        let take = |found| if let Found::Instances(rows) = found { Some(rows) } else { None };
+        let take = |found| {
+            if let Found::Instances(rows) = found {
+                Some(rows)
+            } else {
+                None
+            }
+        };
         self.read(Query::Where(at), freshness, take).await
     }
 
     /// The nodes.
     pub async fn nodes(&self, freshness: Freshness) -> Result<Read<Vec<NodeRow>>, Failure> {
-        self.read(Query::Nodes, freshness, |found| if let Found::Nodes(rows) = found { Some(rows) } else { None }).await
+        self.read(Query::Nodes, freshness, |found| {
+            if let Found::Nodes(rows) = found {
+                Some(rows)
+            } else {
+                None
+            }
+        })
+        .await
     }
 
     /// The voters and the leader.
     pub async fn cluster(&self, freshness: Freshness) -> Result<Read<ClusterRow>, Failure> {
-        self.read(Query::Cluster, freshness, |found| if let Found::Cluster(row) = found { Some(row) } else { None })
-            .await
+        self.read(Query::Cluster, freshness, |found| {
+            if let Found::Cluster(row) = found {
+                Some(row)
+            } else {
+                None
+            }
+        })
+        .await
     }
 
     /// Whether the cluster uses at least this version of the rules.
@@ -297,18 +413,33 @@ impl Connection {
     /// The id of the cluster. It is `None` if the cluster has none yet, or if the node is too old to tell.
     pub async fn cluster_id(&self) -> Option<pando_protocol::ids::ClusterId> {
         let take = |found| if let Found::ClusterId(id) = found { id } else { None };
-        self.read(Query::ClusterId, Freshness::Stale, take).await.ok().map(|read| read.value)
+        self.read(Query::ClusterId, Freshness::Stale, take)
+            .await
+            .ok()
+            .map(|read| read.value)
     }
 
     /// Voters and learners.
     pub async fn members(&self, freshness: Freshness) -> Result<Read<Vec<MemberRow>>, Failure> {
-        self.read(Query::Members, freshness, |found| if let Found::Members(rows) = found { Some(rows) } else { None })
-            .await
+        self.read(Query::Members, freshness, |found| {
+            if let Found::Members(rows) = found {
+                Some(rows)
+            } else {
+                None
+            }
+        })
+        .await
     }
 
     /// The tokens.
     pub async fn tokens(&self, freshness: Freshness) -> Result<Read<Vec<TokenRow>>, Failure> {
-        let take = |found| if let Found::Tokens(rows) = found { Some(rows) } else { None };
+        let take = |found| {
+            if let Found::Tokens(rows) = found {
+                Some(rows)
+            } else {
+                None
+            }
+        };
         match self.read(Query::AllTokens, freshness, take).await {
             Err(failure) if is_too_old(&failure) => self.read(Query::Tokens(None), freshness, take).await,
             read => read,
@@ -317,13 +448,25 @@ impl Connection {
 
     /// What applying a spec would do.
     pub async fn diff(&self, spec: TreeSpec, freshness: Freshness) -> Result<Read<Vec<Difference>>, Failure> {
-        let take = |found| if let Found::Differences(rows) = found { Some(rows) } else { None };
+        let take = |found| {
+            if let Found::Differences(rows) = found {
+                Some(rows)
+            } else {
+                None
+            }
+        };
         self.read(Query::Diff(spec), freshness, take).await
     }
 
     /// Whether a member is settled.
     pub async fn settled(&self, path: Path) -> Result<Read<Settled>, Failure> {
-        let take = |found| if let Found::Settled(settled) = found { Some(settled) } else { None };
+        let take = |found| {
+            if let Found::Settled(settled) = found {
+                Some(settled)
+            } else {
+                None
+            }
+        };
         self.read(Query::Settled(path), Freshness::Linearizable, take).await
     }
 
@@ -343,7 +486,10 @@ impl Connection {
                 break reply?;
             }
             if begun.elapsed() >= limit {
-                progress.show(&format!("waiting for slow disks or links ({})", human::duration(begun.elapsed())));
+                progress.show(&format!(
+                    "waiting for slow disks or links ({})",
+                    human::duration(begun.elapsed())
+                ));
             } else if begun.elapsed() >= PROGRESS_AFTER {
                 let (waited, limit) = (human::duration(begun.elapsed()), human::duration(limit));
                 progress.show(&format!("waiting for a leader ({waited} of at most {limit})"));
@@ -371,7 +517,11 @@ impl Connection {
 
     /// The build that is installed on a node's machine. With `restart`, the node switches to it.
     pub async fn upgrade(&self, node: NodeName, restart: bool, force: bool) -> Result<Build, Failure> {
-        match self.client.call(Call::Upgrade { node, restart, force }, CALL_LIMIT).await? {
+        match self
+            .client
+            .call(Call::Upgrade { node, restart, force }, CALL_LIMIT)
+            .await?
+        {
             Reply::Installed(build) => Ok(build),
             other => Err(unexpected(&other)),
         }
@@ -379,7 +529,17 @@ impl Connection {
 
     /// Checks, begins or watches the upgrade of a node in place.
     pub async fn handover(&self, node: &NodeName, step: HandoverStep) -> Result<HandoverStatus, Failure> {
-        match self.client.call(Call::Handover { node: node.clone(), step }, CALL_LIMIT).await? {
+        match self
+            .client
+            .call(
+                Call::Handover {
+                    node: node.clone(),
+                    step,
+                },
+                CALL_LIMIT,
+            )
+            .await?
+        {
             Reply::Handover(status) => Ok(*status),
             other => Err(unexpected(&other)),
         }
@@ -397,14 +557,22 @@ impl Connection {
 
     async fn signal(&self, call: Call) -> Result<Killed, Failure> {
         match self.client.call(call, CALL_LIMIT).await? {
-            Reply::Killed { incarnation, node, pid } => Ok(Killed { incarnation: incarnation.0, node, pid }),
+            Reply::Killed { incarnation, node, pid } => Ok(Killed {
+                incarnation: incarnation.0,
+                node,
+                pid,
+            }),
             other => Err(unexpected(&other)),
         }
     }
 
     /// Feeds the input of a task, or takes its output.
     pub async fn task_stream(&self, call: TaskCall) -> Result<TaskReply, Failure> {
-        match self.client.call_patiently(Call::Task(call), CALL_LIMIT, LONGEST_CALL).await? {
+        match self
+            .client
+            .call_patiently(Call::Task(call), CALL_LIMIT, LONGEST_CALL)
+            .await?
+        {
             Reply::Task(reply) => Ok(reply),
             other => Err(unexpected(&other)),
         }
@@ -420,7 +588,11 @@ impl Connection {
 
     /// Changes who takes part in Raft. What is so already is done.
     pub async fn change_members(&self, change: MemberChange) -> Result<MembersChanged, Failure> {
-        match self.client.call_patiently(Call::Members(change), CALL_LIMIT, LONGEST_CALL).await? {
+        match self
+            .client
+            .call_patiently(Call::Members(change), CALL_LIMIT, LONGEST_CALL)
+            .await?
+        {
             Reply::MembersChanged(changed) => Ok(changed),
             other => Err(unexpected(&other)),
         }
@@ -497,19 +669,37 @@ mod tests {
     use crate::scripted_node::{ScriptedAnswer, ScriptedCluster};
 
     fn view(confirmed: bool) -> ViewAge {
-        ViewAge { answered_by: "n2".parse().unwrap(), leader: None, confirmed, age_ms: 4_200 }
+        ViewAge {
+            answered_by: "n2".parse().unwrap(),
+            leader: None,
+            confirmed,
+            age_ms: 4_200,
+        }
     }
 
     #[tokio::test]
     async fn a_view_that_no_leader_confirmed_ends_the_command_with_3_unless_it_was_asked_for() {
         let cluster = ScriptedCluster::start(1, |_, _| {
-            ScriptedAnswer::Answer(Box::new(Ok(Reply::Found { found: Found::Nodes(Vec::new()), view: view(false) })))
+            ScriptedAnswer::Answer(Box::new(Ok(Reply::Found {
+                found: Found::Nodes(Vec::new()),
+                view: view(false),
+            })))
         });
         let connection = Connection::to(&cluster.context()).unwrap();
         let read = connection.nodes(Freshness::Linearizable).await.unwrap();
         assert_eq!(unconfirmed(&read.view), "no leader; view of n2, 4.2 s old");
-        assert_eq!(Reading::default().judge(&read.view).unwrap_err().code, Some(Code::Unreached));
-        assert!(Reading { stale: true, ..Reading::default() }.judge(&read.view).is_ok());
+        assert_eq!(
+            Reading::default().judge(&read.view).unwrap_err().code,
+            Some(Code::Unreached)
+        );
+        assert!(
+            Reading {
+                stale: true,
+                ..Reading::default()
+            }
+            .judge(&read.view)
+            .is_ok()
+        );
         assert!(Reading::default().judge(&view(true)).is_ok());
     }
 
@@ -517,8 +707,14 @@ mod tests {
     async fn a_read_waits_for_a_leader_only_if_the_command_asks_for_that() {
         let cluster = ScriptedCluster::start(1, |_, asked| {
             ScriptedAnswer::Answer(Box::new(match asked {
-                4 => Err(Rejection::NoLeader { waited: Duration::ZERO, why: String::new() }),
-                _ => Ok(Reply::Found { found: Found::Nodes(Vec::new()), view: view(asked > 4) }),
+                4 => Err(Rejection::NoLeader {
+                    waited: Duration::ZERO,
+                    why: String::new(),
+                }),
+                _ => Ok(Reply::Found {
+                    found: Found::Nodes(Vec::new()),
+                    view: view(asked > 4),
+                }),
             }))
         });
         let connection = Connection::to(&cluster.context()).unwrap();
@@ -531,12 +727,24 @@ mod tests {
     #[tokio::test]
     async fn an_answer_to_another_question_is_an_error_and_no_panic() {
         let cluster = ScriptedCluster::start(1, |_, _| {
-            ScriptedAnswer::Answer(Box::new(Ok(Reply::Found { found: Found::Nodes(Vec::new()), view: view(true) })))
+            ScriptedAnswer::Answer(Box::new(Ok(Reply::Found {
+                found: Found::Nodes(Vec::new()),
+                view: view(true),
+            })))
         });
         let connection = Connection::to(&cluster.context()).unwrap();
         let failure = connection.tree(None, Freshness::Stale).await.unwrap_err();
         assert_eq!(failure.code, Some(Code::Failed));
-        let failure = connection.kill("/shop/web".parse().unwrap(), Signal::KILL).await.unwrap_err();
-        assert!(failure.error.unwrap().to_string().contains("may be of different versions"));
+        let failure = connection
+            .kill("/shop/web".parse().unwrap(), Signal::KILL)
+            .await
+            .unwrap_err();
+        assert!(
+            failure
+                .error
+                .unwrap()
+                .to_string()
+                .contains("may be of different versions")
+        );
     }
 }

@@ -92,14 +92,18 @@ impl Environment {
     pub fn dev_folder(&self) -> Result<PathBuf, Failure> {
         match &self.state_home {
             Some(state) => Ok(Path::new(state).join("pando/dev")),
-            None => Ok(self.home("the data of `pando dev`", "--data")?.join(".local/state/pando/dev")),
+            None => Ok(self
+                .home("the data of `pando dev`", "--data")?
+                .join(".local/state/pando/dev")),
         }
     }
 
     fn home(&self, what: &str, instead: &str) -> Result<&Path, Failure> {
         let home = self.home.as_ref().map(Path::new);
         home.ok_or_else(|| {
-            Failure::usage(anyhow!("HOME is not set, so there is no place for {what}: set HOME or {instead}"))
+            Failure::usage(anyhow!(
+                "HOME is not set, so there is no place for {what}: set HOME or {instead}"
+            ))
         })
     }
 }
@@ -164,7 +168,11 @@ impl Contexts {
     fn named(&self, name: &str, file: &Path) -> Result<&Context, Failure> {
         self.contexts.get(name).ok_or_else(|| {
             let known: Vec<&str> = self.contexts.keys().map(String::as_str).collect();
-            let known = if known.is_empty() { "it has none".into() } else { format!("it has {}", known.join(", ")) };
+            let known = if known.is_empty() {
+                "it has none".into()
+            } else {
+                format!("it has {}", known.join(", "))
+            };
             Failure::usage(anyhow!("there is no context {name:?} in {}: {known}", file.display()))
         })
     }
@@ -172,18 +180,26 @@ impl Contexts {
 
 /// Writes a file aside and renames it over `file`, so that a reader sees the old text or the new one. Makes its folder.
 pub fn replace_file(file: &Path, text: &str) -> anyhow::Result<()> {
-    let Some(folder) = file.parent() else { bail!("{} names no file", file.display()) };
+    let Some(folder) = file.parent() else {
+        bail!("{} names no file", file.display())
+    };
     fs::create_dir_all(folder).with_context(|| format!("cannot make the folder {}", folder.display()))?;
     // Several commands may run at once.
     let replacement = FileReplacement::of(file).through(file.with_extension(format!("{}.new", std::process::id())));
-    replacement.write(text.as_bytes()).with_context(|| format!("cannot replace {}", file.display()))
+    replacement
+        .write(text.as_bytes())
+        .with_context(|| format!("cannot replace {}", file.display()))
 }
 
 /// The cluster that the flags, the environment and the context file name together.
 ///
 /// Fails with exit code 3 if no cluster is named.
 pub fn resolve(flags: &Target, environment: &Environment) -> Result<Context, Failure> {
-    let flag_context = flags.context.as_deref().map(|name| named_in_file(name, environment)).transpose()?;
+    let flag_context = flags
+        .context
+        .as_deref()
+        .map(|name| named_in_file(name, environment))
+        .transpose()?;
     let from_flags = |value: fn(&Context) -> &[String]| flag_context.as_ref().map(|context| value(context).to_vec());
     let mut endpoints = Some(flags.endpoints.clone()).filter(|given| !given.is_empty());
     endpoints = endpoints.or_else(|| from_flags(|context| &context.endpoints));
@@ -194,14 +210,22 @@ pub fn resolve(flags: &Target, environment: &Environment) -> Result<Context, Fai
     identity = identity.or_else(|| flag_context.as_ref().map(|context| context.identity.clone()));
     identity = identity.or_else(|| environment.identity.as_ref().map(PathBuf::from));
     if let (Some(endpoints), Some(identity)) = (&endpoints, &identity) {
-        return Ok(Context { endpoints: endpoints.clone(), identity: identity.clone(), data: None });
+        return Ok(Context {
+            endpoints: endpoints.clone(),
+            identity: identity.clone(),
+            data: None,
+        });
     }
     let rest = remembered(environment)?;
     let data = rest.as_ref().and_then(|context| context.data.clone());
     let endpoints = endpoints.or_else(|| rest.as_ref().map(|context| context.endpoints.clone()));
     let identity = identity.or_else(|| rest.map(|context| context.identity));
     match (endpoints, identity) {
-        (Some(endpoints), Some(identity)) => Ok(Context { endpoints, identity, data }),
+        (Some(endpoints), Some(identity)) => Ok(Context {
+            endpoints,
+            identity,
+            data,
+        }),
         (None, _) => Err(nothing_known(environment)),
         (Some(_), None) => Err(Failure::unreached(anyhow!(
             "no identity is known, and nodes only accept clients with a certificate: name a folder with --identity \
@@ -213,9 +237,17 @@ pub fn resolve(flags: &Target, environment: &Environment) -> Result<Context, Fai
 /// Whether the user has named a cluster. A context that `pando dev` has made current does not count, so that the children
 /// of that cluster have the same permissions as in production.
 pub fn is_cluster_named(flags: &Target, environment: &Environment) -> bool {
-    let Environment { endpoints, identity, context, pando_home, .. } = environment;
+    let Environment {
+        endpoints,
+        identity,
+        context,
+        pando_home,
+        ..
+    } = environment;
     *flags != Target::default()
-        || [endpoints, identity, context, pando_home].iter().any(|variable| variable.is_some())
+        || [endpoints, identity, context, pando_home]
+            .iter()
+            .any(|variable| variable.is_some())
         || remembered(environment).is_ok_and(|current| current.is_some_and(|current| current.data.is_none()))
 }
 
@@ -226,7 +258,11 @@ fn remembered(environment: &Environment) -> Result<Option<Context>, Failure> {
     }
     let file = environment.context_file()?;
     let contexts = Contexts::read(&file)?;
-    contexts.current.as_ref().map(|name| contexts.named(name, &file).cloned()).transpose()
+    contexts
+        .current
+        .as_ref()
+        .map(|name| contexts.named(name, &file).cloned())
+        .transpose()
 }
 
 fn named_in_file(name: &str, environment: &Environment) -> Result<Context, Failure> {
@@ -241,7 +277,10 @@ fn nothing_known(environment: &Environment) -> Failure {
              name the cluster with --endpoints HOST:PORT --identity DIR"
         ));
     }
-    let file = environment.context_file().map(|file| file.display().to_string()).unwrap_or_default();
+    let file = environment
+        .context_file()
+        .map(|file| file.display().to_string())
+        .unwrap_or_default();
     Failure::unreached(anyhow!(
         "no cluster is known: no --endpoints, no PANDO_ENDPOINTS, and no context in {file}; `pando dev` starts a cluster here, \
          --endpoints HOST:PORT --identity DIR names another"
@@ -250,8 +289,12 @@ fn nothing_known(environment: &Environment) -> Failure {
 
 fn parse_endpoints(text: &OsString) -> Result<Vec<String>, Failure> {
     let text = text.to_string_lossy();
-    let parsed: Result<Vec<String>, String> =
-        text.trim().trim_end_matches(',').split(',').map(input::address).collect();
+    let parsed: Result<Vec<String>, String> = text
+        .trim()
+        .trim_end_matches(',')
+        .split(',')
+        .map(input::address)
+        .collect();
     parsed.map_err(|error| Failure::usage(anyhow!("PANDO_ENDPOINTS: {error}")))
 }
 
@@ -260,11 +303,18 @@ mod tests {
     use super::*;
 
     fn environment(folder: &Path) -> Environment {
-        Environment { pando_home: Some(folder.into()), ..Environment::default() }
+        Environment {
+            pando_home: Some(folder.into()),
+            ..Environment::default()
+        }
     }
 
     fn context(port: u16, identity: &str) -> Context {
-        Context { endpoints: vec![format!("127.0.0.1:{port}")], identity: identity.into(), data: None }
+        Context {
+            endpoints: vec![format!("127.0.0.1:{port}")],
+            identity: identity.into(),
+            data: None,
+        }
     }
 
     #[test]
@@ -282,22 +332,40 @@ mod tests {
         environment.endpoints = Some("127.0.0.1:3".into());
         assert_eq!(resolve(&Target::default(), &environment).unwrap(), context(3, "/other"));
 
-        let named = Target { context: Some("dev".into()), ..Target::default() };
+        let named = Target {
+            context: Some("dev".into()),
+            ..Target::default()
+        };
         assert_eq!(resolve(&named, &environment).unwrap(), context(2, "/dev"));
 
-        let flags = Target { endpoints: vec!["127.0.0.1:4".into()], identity: Some("/flag".into()), context: None };
+        let flags = Target {
+            endpoints: vec!["127.0.0.1:4".into()],
+            identity: Some("/flag".into()),
+            context: None,
+        };
         assert_eq!(resolve(&flags, &environment).unwrap(), context(4, "/flag"));
     }
 
     #[test]
     fn a_current_context_names_a_cluster_unless_pando_dev_wrote_it() {
         let folder = tempfile::tempdir().unwrap();
-        let environment = Environment { home: Some(folder.path().into()), ..Environment::default() };
+        let environment = Environment {
+            home: Some(folder.path().into()),
+            ..Environment::default()
+        };
         let file = environment.context_file().unwrap();
         assert!(!is_cluster_named(&Target::default(), &environment));
         Contexts::remember(&file, "prod", context(1, "/prod")).unwrap();
         assert!(is_cluster_named(&Target::default(), &environment));
-        Contexts::remember(&file, "dev", Context { data: Some("/data".into()), ..context(2, "/dev") }).unwrap();
+        Contexts::remember(
+            &file,
+            "dev",
+            Context {
+                data: Some("/data".into()),
+                ..context(2, "/dev")
+            },
+        )
+        .unwrap();
         assert!(!is_cluster_named(&Target::default(), &environment));
     }
 
@@ -326,10 +394,19 @@ mod tests {
 
     #[test]
     fn the_file_stands_in_the_first_folder_that_is_named() {
-        let mut environment = Environment { home: Some("/home/ada".into()), ..Environment::default() };
-        assert_eq!(environment.context_file().unwrap(), Path::new("/home/ada/.config/pando/context.json"));
+        let mut environment = Environment {
+            home: Some("/home/ada".into()),
+            ..Environment::default()
+        };
+        assert_eq!(
+            environment.context_file().unwrap(),
+            Path::new("/home/ada/.config/pando/context.json")
+        );
         environment.config_home = Some("/config".into());
-        assert_eq!(environment.context_file().unwrap(), Path::new("/config/pando/context.json"));
+        assert_eq!(
+            environment.context_file().unwrap(),
+            Path::new("/config/pando/context.json")
+        );
         environment.pando_home = Some("/pando".into());
         assert_eq!(environment.context_file().unwrap(), Path::new("/pando/context.json"));
     }

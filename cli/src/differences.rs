@@ -28,12 +28,25 @@ pub fn render_with(
     if differences.is_empty() {
         return format!("{same}\n");
     }
-    let width = differences.iter().map(|difference| difference.path.as_str().len()).max().unwrap_or_default();
-    differences.iter().map(|difference| line(difference, width, colour) + &below(difference)).collect()
+    let width = differences
+        .iter()
+        .map(|difference| difference.path.as_str().len())
+        .max()
+        .unwrap_or_default();
+    differences
+        .iter()
+        .map(|difference| line(difference, width, colour) + &below(difference))
+        .collect()
 }
 
 fn line(difference: &Difference, width: usize, colour: bool) -> String {
-    let Difference { path, what, keys, waits_for, at_once } = difference;
+    let Difference {
+        path,
+        what,
+        keys,
+        waits_for,
+        at_once,
+    } = difference;
     let (sign, style, word) = match what {
         DifferenceKind::Added => ("+", Style::Green, "added"),
         DifferenceKind::Removed => ("-", Style::Red, "removed"),
@@ -43,9 +56,15 @@ fn line(difference: &Difference, width: usize, colour: bool) -> String {
         DifferenceKind::Stopped => ("x", Style::Yellow, "stopped"),
         DifferenceKind::Moved => (">", Style::Yellow, "moves"),
     };
-    let keys = if keys.is_empty() { String::new() } else { format!(" ({})", keys.join(", ")) };
+    let keys = if keys.is_empty() {
+        String::new()
+    } else {
+        format!(" ({})", keys.join(", "))
+    };
     let waits = match (what, waits_for) {
-        (_, None) => at_once.map(|count| format!("; in turn, {count} at a time")).unwrap_or_default(),
+        (_, None) => at_once
+            .map(|count| format!("; in turn, {count} at a time"))
+            .unwrap_or_default(),
         (DifferenceKind::Changed, Some(above)) => format!("; it stays down until `pando start {above}`"),
         (_, Some(old)) if old == path => "; starts after the old process has ended".into(),
         (_, Some(old)) => format!("; starts after {old} and any other removed children have ended"),

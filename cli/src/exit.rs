@@ -65,13 +65,19 @@ impl Failure {
 
     /// A failure with `code` whose message was already printed.
     pub fn already_reported(code: Code) -> Self {
-        Self { code: Some(code), error: None }
+        Self {
+            code: Some(code),
+            error: None,
+        }
     }
 
     /// Standard output cannot be written. A closed pipe (`pando events | head`) ends the command quietly.
     pub fn from_output(error: io::Error) -> Self {
         if error.kind() == io::ErrorKind::BrokenPipe {
-            return Self { code: None, error: None };
+            return Self {
+                code: None,
+                error: None,
+            };
         }
         Self::failed(anyhow::Error::new(error).context("standard output cannot be written"))
     }
@@ -83,7 +89,10 @@ impl Failure {
 
     /// Whether the cluster has answered that a path or a tree does not exist.
     pub fn is_gone(&self) -> bool {
-        matches!(self.rejection(), Some(Rejection::NoSuchPath { .. } | Rejection::NoSuchTree(_)))
+        matches!(
+            self.rejection(),
+            Some(Rejection::NoSuchPath { .. } | Rejection::NoSuchTree(_))
+        )
     }
 
     /// Adds a description of the attempted action to the error.
@@ -101,7 +110,10 @@ impl Failure {
     }
 
     fn with(code: Code, error: anyhow::Error) -> Self {
-        Self { code: Some(code), error: Some(error) }
+        Self {
+            code: Some(code),
+            error: Some(error),
+        }
     }
 }
 
@@ -157,11 +169,20 @@ mod tests {
     #[test]
     fn what_the_cluster_says_decides_the_exit_code() {
         let code = |rejection: Rejection| Failure::from(rejection).code;
-        assert_eq!(code(Rejection::NoSuchTree("shop".parse().unwrap())), Some(Code::Refused));
+        assert_eq!(
+            code(Rejection::NoSuchTree("shop".parse().unwrap())),
+            Some(Code::Refused)
+        );
         assert_eq!(code(Rejection::Unknown), Some(Code::Failed));
-        let no_leader = Rejection::NoLeader { waited: Duration::from_secs(2), why: "two voters are down".into() };
+        let no_leader = Rejection::NoLeader {
+            waited: Duration::from_secs(2),
+            why: "two voters are down".into(),
+        };
         assert_eq!(code(no_leader), Some(Code::Unreached));
-        assert_eq!(Failure::from(ClientError::Unreachable { tried: Vec::new() }).code, Some(Code::Unreached));
+        assert_eq!(
+            Failure::from(ClientError::Unreachable { tried: Vec::new() }).code,
+            Some(Code::Unreached)
+        );
     }
 
     #[test]

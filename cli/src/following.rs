@@ -72,7 +72,10 @@ pub async fn run(
         if matches!(end, StreamEnd::Broke(ClientError::Refused(Rejection::NoLeader { .. })))
             && !has_printed
             && !std::mem::replace(&mut has_sought_leader, true)
-            && connection.nodes(Freshness::Linearizable).await.is_ok_and(|read| read.view.confirmed)
+            && connection
+                .nodes(Freshness::Linearizable)
+                .await
+                .is_ok_and(|read| read.view.confirmed)
         {
             continue;
         }
@@ -113,7 +116,11 @@ async fn once(
     };
     let (mut text, opened) = (String::new(), Instant::now());
     loop {
-        let ready = if text.len() < PRINTED_AT_ONCE { items.next().now_or_never() } else { None };
+        let ready = if text.len() < PRINTED_AT_ONCE {
+            items.next().now_or_never()
+        } else {
+            None
+        };
         if !text.is_empty() && !matches!(ready, Some(Ok(Some(Item::Log(_) | Item::Event(_))))) {
             // Another thread waits for a slow reader such as a pager, so that this one keeps the connection alive.
             let text = std::mem::take(&mut text);
@@ -167,7 +174,9 @@ mod tests {
 
     /// Sends two events, then goes away; the third time it is asked it refuses.
     fn two_events(call: Call, asked: usize) -> ScriptedAnswer {
-        let Call::Events { after, .. } = call else { return ScriptedAnswer::GoAway(Vec::new()) };
+        let Call::Events { after, .. } = call else {
+            return ScriptedAnswer::GoAway(Vec::new());
+        };
         if asked > 2 {
             return ScriptedAnswer::GoAway(vec![Item::Failed(Rejection::BadRequest("enough".into()))]);
         }
@@ -176,7 +185,16 @@ mod tests {
 
     fn event(number: u64) -> EventRow {
         let (kind, text) = (String::new(), String::new());
-        EventRow { number, cluster_time_ms: 0, at: 0, kind, path: None, node: None, text, by: None }
+        EventRow {
+            number,
+            cluster_time_ms: 0,
+            at: 0,
+            kind,
+            path: None,
+            node: None,
+            text,
+            by: None,
+        }
     }
 
     #[tokio::test]
@@ -185,7 +203,11 @@ mod tests {
         let connection = Connection::to(&cluster.context()).unwrap();
         let last = Cell::new(0);
         let mut numbers = Vec::new();
-        let call = |_| Call::Events { after: last.get(), last: None, follow: true };
+        let call = |_| Call::Events {
+            after: last.get(),
+            last: None,
+            follow: true,
+        };
         let followed = run(&connection, true, call, |item| {
             if let Item::Event(row) = item {
                 last.set(row.number);
@@ -200,22 +222,41 @@ mod tests {
 
     #[test]
     fn a_missing_leader_is_not_reported_as_a_lost_connection() {
-        let no_leader = Rejection::NoLeader { waited: Duration::ZERO, why: String::new() };
-        assert!(StreamEnd::Broke(ClientError::Refused(no_leader)).warning().contains("no leader"));
+        let no_leader = Rejection::NoLeader {
+            waited: Duration::ZERO,
+            why: String::new(),
+        };
+        assert!(
+            StreamEnd::Broke(ClientError::Refused(no_leader))
+                .warning()
+                .contains("no leader")
+        );
         assert!(StreamEnd::Finished.warning().contains("lost the connection"));
     }
 
     #[tokio::test]
     async fn notes_and_refusals_do_not_extend_the_time_for_reconnecting() {
         let cluster = ScriptedCluster::start(1, |_, _| {
-            ScriptedAnswer::GoAway(vec![Item::Note("n2 does not answer".into()), Item::Failed(Rejection::Unknown)])
+            ScriptedAnswer::GoAway(vec![
+                Item::Note("n2 does not answer".into()),
+                Item::Failed(Rejection::Unknown),
+            ])
         });
         let connection = Connection::to(&cluster.context()).unwrap();
-        let call = Call::Events { after: 0, last: None, follow: true };
+        let call = Call::Events {
+            after: 0,
+            last: None,
+            follow: true,
+        };
         let began = Instant::now();
         let mut last_received = began;
-        let end = once(&connection, call, &mut last_received, &mut |_| Ok(String::new())).await.unwrap();
-        assert!(matches!(end, StreamEnd::Broke(ClientError::Refused(Rejection::Unknown))));
+        let end = once(&connection, call, &mut last_received, &mut |_| Ok(String::new()))
+            .await
+            .unwrap();
+        assert!(matches!(
+            end,
+            StreamEnd::Broke(ClientError::Refused(Rejection::Unknown))
+        ));
         assert_eq!(last_received, began);
     }
 
@@ -223,15 +264,34 @@ mod tests {
     async fn a_stream_that_is_refused_without_a_leader_is_asked_again_once_a_read_has_found_one() {
         let cluster = ScriptedCluster::start(2, |call, asked| {
             if matches!(call, Call::Read { .. }) {
-                let view = ViewAge { answered_by: "n1".parse().unwrap(), leader: None, confirmed: true, age_ms: 0 };
-                return ScriptedAnswer::Answer(Box::new(Ok(Reply::Found { found: Found::Nodes(Vec::new()), view })));
+                let view = ViewAge {
+                    answered_by: "n1".parse().unwrap(),
+                    leader: None,
+                    confirmed: true,
+                    age_ms: 0,
+                };
+                return ScriptedAnswer::Answer(Box::new(Ok(Reply::Found {
+                    found: Found::Nodes(Vec::new()),
+                    view,
+                })));
             }
-            let no_leader = Rejection::NoLeader { waited: Duration::ZERO, why: String::new() };
-            let refusal = if asked == 1 { no_leader } else { Rejection::BadRequest("asked again".into()) };
+            let no_leader = Rejection::NoLeader {
+                waited: Duration::ZERO,
+                why: String::new(),
+            };
+            let refusal = if asked == 1 {
+                no_leader
+            } else {
+                Rejection::BadRequest("asked again".into())
+            };
             ScriptedAnswer::GoAway(vec![Item::Failed(refusal)])
         });
         let connection = Connection::to(&cluster.context()).unwrap();
-        let call = |_| Call::Events { after: 0, last: None, follow: false };
+        let call = |_| Call::Events {
+            after: 0,
+            last: None,
+            follow: false,
+        };
         let failure = run(&connection, false, call, |_| Ok(String::new())).await.unwrap_err();
         assert_eq!(failure.error.unwrap().to_string(), "bad request: asked again");
     }

@@ -4,21 +4,56 @@ use clap::Command;
 
 const GROUPS: [(&str, &[&str]); 8] = [
     ("Try Pando", &["dev"]),
-    ("Deploy", &["apply", "check", "diff", "spec", "revert", "delete", "wait"]),
+    (
+        "Deploy",
+        &["apply", "check", "diff", "spec", "revert", "delete", "wait"],
+    ),
     (
         "See what happens",
-        &["status", "tree", "explain", "logs", "history", "events", "where", "top", "dashboard", "alert"],
+        &[
+            "status",
+            "tree",
+            "explain",
+            "logs",
+            "history",
+            "events",
+            "where",
+            "top",
+            "dashboard",
+            "alert",
+        ],
     ),
-    ("Control children", &["start", "stop", "restart", "reload", "scale", "kill", "quarantine", "rehome"]),
+    (
+        "Control children",
+        &[
+            "start",
+            "stop",
+            "restart",
+            "reload",
+            "scale",
+            "kill",
+            "quarantine",
+            "rehome",
+        ],
+    ),
     ("Run work on request", &["run", "exec", "job", "spawn", "despawn"]),
-    ("Work with messages", &["send", "ask", "mailbox", "dead-letters", "schedule", "state", "work"]),
-    ("Manage the cluster", &["setup", "node", "rebalance", "cluster", "certs", "token"]),
+    (
+        "Work with messages",
+        &["send", "ask", "mailbox", "dead-letters", "schedule", "state", "work"],
+    ),
+    (
+        "Manage the cluster",
+        &["setup", "node", "rebalance", "cluster", "certs", "token"],
+    ),
     ("Get help", &["completions", "man"]),
 ];
 
 const EXAMPLES: [(&str, &[&str]); 24] = [
     ("dev", &["--nodes 3"]),
-    ("setup", &["--cluster prod n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3", "n4=10.0.0.4"]),
+    (
+        "setup",
+        &["--cluster prod n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3", "n4=10.0.0.4"],
+    ),
     ("apply", &["shop.toml --wait"]),
     ("diff", &["shop.toml --exit-code"]),
     ("check", &["shop.toml"]),
@@ -39,7 +74,10 @@ const EXAMPLES: [(&str, &[&str]); 24] = [
     ("mailbox", &["/shop/orders", "pause /shop/orders"]),
     ("dead-letters", &["ls /shop/orders", "redrive /shop/orders --dry-run"]),
     ("node", &["ls", "drain n2", "disk"]),
-    ("certs", &["--ca ca --operator olga", "renew --ca ca --nodes", "revoke olga"]),
+    (
+        "certs",
+        &["--ca ca --operator olga", "renew --ca ca --nodes", "revoke olga"],
+    ),
     ("token", &["create ci --role admin --path /shop"]),
 ];
 
@@ -57,11 +95,14 @@ pub fn complete(mut command: Command) -> Command {
     }
     for (name, examples) in EXAMPLES {
         let lines: Vec<_> = examples.iter().map(|words| format!("  pando {name} {words}")).collect();
-        command = command
-            .mut_subcommand(name, |subcommand| subcommand.after_help(format!("Examples:\n{}", lines.join("\n"))));
+        command = command.mut_subcommand(name, |subcommand| {
+            subcommand.after_help(format!("Examples:\n{}", lines.join("\n")))
+        });
     }
     let end = "Options:\n{options}\n\n`pando help COMMAND` explains a command.";
-    command.help_template(format!("{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{list}{end}"))
+    command.help_template(format!(
+        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{list}{end}"
+    ))
 }
 
 fn entry(subcommand: &Command) -> String {
@@ -96,7 +137,10 @@ mod tests {
 
     #[test]
     fn every_example_is_a_valid_command() {
-        for (name, words) in EXAMPLES.iter().flat_map(|(name, all)| all.iter().map(move |words| (name, words))) {
+        for (name, words) in EXAMPLES
+            .iter()
+            .flat_map(|(name, all)| all.iter().map(move |words| (name, words)))
+        {
             let line = ["pando", name].into_iter().chain(words.split(' '));
             if let Err(error) = complete(CommandLine::command()).try_get_matches_from(line) {
                 panic!("pando {name} {words}: {error}");

@@ -29,7 +29,9 @@ pub fn key(headers: &Headers) -> String {
 /// The key, the expiry, the headers, the payload, and the state that the message met.
 pub fn content(headers: &Headers, payload: &str, base64: Option<&str>, bytes: u64, now: u64, colour: bool) -> String {
     let (mut text, mut headers) = (String::new(), headers.clone());
-    let Marks { key, state, expires, .. } = Marks::take_from(&mut headers);
+    let Marks {
+        key, state, expires, ..
+    } = Marks::take_from(&mut headers);
     text.extend(key.map(|key| format!("  key: {}\n", one_line(&key))));
     text.extend(expires.map(|time| format!("  expiry: {}\n", describe_due(time, now))));
     for (name, value) in &headers {
@@ -60,7 +62,10 @@ pub fn attempts(attempts: &[AttemptRow], left_out: u32, now: u64, colour: bool) 
     if attempts.is_empty() {
         return text + "\nno attempt was made\n";
     }
-    text.push_str(&format!("\n{}\n", Style::Dim.paint("attempts, the oldest first", colour)));
+    text.push_str(&format!(
+        "\n{}\n",
+        Style::Dim.paint("attempts, the oldest first", colour)
+    ));
     for attempt in attempts {
         text.push_str(&describe_attempt(attempt, now));
     }
@@ -74,8 +79,20 @@ pub fn attempts(attempts: &[AttemptRow], left_out: u32, now: u64, colour: bool) 
 }
 
 fn describe_attempt(attempt: &AttemptRow, now: u64) -> String {
-    let AttemptRow { life, worker, node, incarnation, began, ended, how, class: _, why, stderr, charged, payer } =
-        attempt;
+    let AttemptRow {
+        life,
+        worker,
+        node,
+        incarnation,
+        began,
+        ended,
+        how,
+        class: _,
+        why,
+        stderr,
+        charged,
+        payer,
+    } = attempt;
     let how = match how {
         AttemptEnd::Crashed => "crashed",
         AttemptEnd::Failed => "failed",
@@ -83,7 +100,11 @@ fn describe_attempt(attempt: &AttemptRow, now: u64) -> String {
         AttemptEnd::NodeLost => "its node was lost",
         AttemptEnd::Returned => "returned",
     };
-    let paid = if *charged { "charged".to_owned() } else { format!("not charged: {payer}") };
+    let paid = if *charged {
+        "charged".to_owned()
+    } else {
+        format!("not charged: {payer}")
+    };
 
     let (when, took) = (human::ago(*ended, now), human::millis(ended.saturating_sub(*began)));
     let mut text =

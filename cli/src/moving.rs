@@ -14,7 +14,11 @@ use crate::{output, stderr, waiting};
 
 /// One line for each move.
 pub fn render(moves: &[Move]) -> String {
-    let width = moves.iter().map(|one| one.path.as_str().len()).max().unwrap_or_default();
+    let width = moves
+        .iter()
+        .map(|one| one.path.as_str().len())
+        .max()
+        .unwrap_or_default();
     moves
         .iter()
         .map(|Move { path, from, to }| format!("> {:width$}  moves from {from} to {to}\n", path.as_str()))
@@ -36,7 +40,9 @@ pub async fn make(connection: &Connection, moves: &[Move], limit: WaitLimit) -> 
 /// Makes the moves of one pool or single child.
 async fn make_together(connection: &Connection, together: &[Move], limit: WaitLimit) -> Result<usize, Failure> {
     let at = unit(&together[0].path);
-    connection.change(Change::Planned(PlannedChange::Move(together.to_vec()))).await?;
+    connection
+        .change(Change::Planned(PlannedChange::Move(together.to_vec())))
+        .await?;
     output::emit(&render(together))?;
     waiting::until_whole(connection, &at, Instant::now(), limit).await?;
     let rows = connection.tree(Some(at), Freshness::Linearizable).await?.confirmed()?;

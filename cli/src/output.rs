@@ -32,13 +32,20 @@ pub fn emit(text: &str) -> Result<(), Failure> {
 
 /// Writes a payload to standard output. A file or a pipe gets the exact bytes, and a terminal gets safe text.
 pub fn emit_bytes(bytes: &[u8]) -> Result<(), Failure> {
-    if io::stdout().is_terminal() { emit(&String::from_utf8_lossy(bytes)) } else { emit_unfiltered(bytes) }
+    if io::stdout().is_terminal() {
+        emit(&String::from_utf8_lossy(bytes))
+    } else {
+        emit_unfiltered(bytes)
+    }
 }
 
 /// Writes bytes that the caller has made safe, and flushes.
 pub fn emit_unfiltered(bytes: &[u8]) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
-    stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(Failure::from_output)
+    stdout
+        .write_all(bytes)
+        .and_then(|()| stdout.flush())
+        .map_err(Failure::from_output)
 }
 
 /// Writes one value as readable JSON.

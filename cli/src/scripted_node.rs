@@ -46,7 +46,9 @@ impl ScriptedCluster {
         let (script, asked): (Arc<Script>, _) = (Arc::new(script), Arc::new(AtomicUsize::new(0)));
         let (mut running, mut endpoints) = (JoinSet::new(), Vec::new());
         for _ in 0..nodes {
-            let endpoint = quic::bind(&node, "127.0.0.1:0".parse().unwrap(), &Tuning::lan()).unwrap().endpoint;
+            let endpoint = quic::bind(&node, "127.0.0.1:0".parse().unwrap(), &Tuning::lan())
+                .unwrap()
+                .endpoint;
             endpoints.push(endpoint.local_addr().unwrap().to_string());
             let (script, asked) = (script.clone(), asked.clone());
             running.spawn(async move {
@@ -61,12 +63,20 @@ impl ScriptedCluster {
                 }
             });
         }
-        Self { folder, endpoints, _nodes: running }
+        Self {
+            folder,
+            endpoints,
+            _nodes: running,
+        }
     }
 
     /// How to speak to them.
     pub fn context(&self) -> Context {
-        Context { endpoints: self.endpoints.clone(), identity: self.folder.path().join("admin"), data: None }
+        Context {
+            endpoints: self.endpoints.clone(),
+            identity: self.folder.path().join("admin"),
+            data: None,
+        }
     }
 }
 

@@ -59,9 +59,10 @@ impl Sender<'_> {
     /// Sends messages now or later. All of them are accepted, or none.
     pub async fn send(self, to: &Path, messages: Vec<NewMessage>, when: Option<SendTime>) -> Result<Receipt, Failure> {
         Ok(match self {
-            Self::Cluster(connection) => {
-                connection.send(to, messages, SendMode::Send(when), LONGEST_CALL).await?.into()
-            }
+            Self::Cluster(connection) => connection
+                .send(to, messages, SendMode::Send(when), LONGEST_CALL)
+                .await?
+                .into(),
             Self::OwnNode(node) => node.send_all(to.as_str(), messages, when).await?.into(),
         })
     }
@@ -69,9 +70,10 @@ impl Sender<'_> {
     /// Works like [`Self::send`], for a single message.
     pub async fn send_one(self, to: &Path, message: NewMessage, when: Option<SendTime>) -> Result<Receipt, Failure> {
         match self {
-            Self::Cluster(connection) => {
-                Ok(connection.send_one(to, message, SendMode::Send(when), LONGEST_CALL).await?.into())
-            }
+            Self::Cluster(connection) => Ok(connection
+                .send_one(to, message, SendMode::Send(when), LONGEST_CALL)
+                .await?
+                .into()),
             Self::OwnNode(_) => self.send(to, vec![message], when).await,
         }
     }
@@ -88,19 +90,51 @@ pub fn is_unsure(failure: &Failure) -> bool {
 }
 
 fn kind_of(failure: &Failure) -> Option<ErrorKind> {
-    failure.error.as_ref()?.downcast_ref::<SendError>().map(|error| error.kind)
+    failure
+        .error
+        .as_ref()?
+        .downcast_ref::<SendError>()
+        .map(|error| error.kind)
 }
 
 impl From<Sent> for Receipt {
-    fn from(Sent { first, accepted, known, duplicates, due }: Sent) -> Self {
-        Self { first_id: format!("#{first}"), accepted, known: known.len() as u64, known_as: duplicates, due }
+    fn from(
+        Sent {
+            first,
+            accepted,
+            known,
+            duplicates,
+            due,
+        }: Sent,
+    ) -> Self {
+        Self {
+            first_id: format!("#{first}"),
+            accepted,
+            known: known.len() as u64,
+            known_as: duplicates,
+            due,
+        }
     }
 }
 
 impl From<Accepted> for Receipt {
-    fn from(Accepted { ids, duplicates, known_as, due, .. }: Accepted) -> Self {
+    fn from(
+        Accepted {
+            ids,
+            duplicates,
+            known_as,
+            due,
+            ..
+        }: Accepted,
+    ) -> Self {
         let accepted = (ids.len() as u64).saturating_sub(duplicates);
-        Self { first_id: ids.into_iter().next().unwrap_or_default(), accepted, known: duplicates, known_as, due }
+        Self {
+            first_id: ids.into_iter().next().unwrap_or_default(),
+            accepted,
+            known: duplicates,
+            known_as,
+            due,
+        }
     }
 }
 

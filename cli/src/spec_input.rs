@@ -47,9 +47,16 @@ impl SpecInput {
             stderr::eprint_lines(&format!("{:#}", anyhow::Error::new(error)));
             Failure::already_reported(Code::Usage)
         })?;
-        let of_files =
-            sources.check_own_files().map_err(|mistake| Failure::usage(anyhow!(sentences::warning(&mistake))))?;
-        for warning in sources.bundle.warnings().iter().chain(&of_files).map(sentences::warning) {
+        let of_files = sources
+            .check_own_files()
+            .map_err(|mistake| Failure::usage(anyhow!(sentences::warning(&mistake))))?;
+        for warning in sources
+            .bundle
+            .warnings()
+            .iter()
+            .chain(&of_files)
+            .map(sentences::warning)
+        {
             stderr::eprint_message(format_args!("pando: warning: {warning}"));
         }
         Ok(sources)
@@ -77,7 +84,9 @@ pub async fn fit_to_rules(
     }
     if sources.has_empty_folders() && !connection.has_rules(DEPLOYING.since, freshness).await? {
         sources.leave_out_empty_folders();
-        stderr::eprint_message(format_args!("pando: warning: empty folders are left out until all nodes are upgraded"));
+        stderr::eprint_message(format_args!(
+            "pando: warning: empty folders are left out until all nodes are upgraded"
+        ));
     }
     Ok(())
 }
@@ -110,7 +119,11 @@ pub async fn warn_about_labels(connection: &Connection, spec: &TreeSpec) {
         processes.filter(|(_, one)| one.place.spread.is_some() || one.place.node.is_some() || one.on_every_node),
     );
     // This is only advice, so the command goes on without an answer.
-    let nodes = if processes.is_empty() { None } else { connection.nodes(Freshness::Stale).await.ok() };
+    let nodes = if processes.is_empty() {
+        None
+    } else {
+        connection.nodes(Freshness::Stale).await.ok()
+    };
     let Some(nodes) = nodes else { return };
     let labels = nodes.value.iter().flat_map(|node| &node.labels);
     let mut known: BTreeSet<&str> = labels.filter_map(|label| label.split('=').next()).collect();
@@ -121,14 +134,23 @@ pub async fn warn_about_labels(connection: &Connection, spec: &TreeSpec) {
                  with --label {key}=VALUE; the workers of a pool prefer different nodes anyway"
             ));
         }
-        if let Some(name) =
-            process.place.node.as_ref().filter(|name| nodes.value.iter().all(|node| node.name != **name))
+        if let Some(name) = process
+            .place
+            .node
+            .as_ref()
+            .filter(|name| nodes.value.iter().all(|node| node.name != **name))
         {
             stderr::eprint_message(format_args!(
                 "pando: warning: {path} cannot run, because there is no node {name}: see `pando node ls`"
             ));
         }
-        let matches = |node: &NodeRow| process.place.require.iter().all(|one| node.labels.contains(&one.to_string()));
+        let matches = |node: &NodeRow| {
+            process
+                .place
+                .require
+                .iter()
+                .all(|one| node.labels.contains(&one.to_string()))
+        };
         if process.on_every_node && !nodes.value.iter().any(matches) {
             stderr::eprint_message(format_args!(
                 "pando: warning: {path} runs nowhere, because no node has the labels of its place.require: `pando \

@@ -39,7 +39,10 @@ pub struct ProgressLine {
 impl ProgressLine {
     /// Nothing is shown yet.
     pub fn new() -> Self {
-        Self { shown: false, is_terminal: io::stderr().is_terminal() }
+        Self {
+            shown: false,
+            is_terminal: io::stderr().is_terminal(),
+        }
     }
 
     /// Whether the line is shown at all.
@@ -84,9 +87,19 @@ pub struct Picture {
 impl Picture {
     /// Draws `text`, cut to the terminal.
     pub fn draw(&mut self, text: &str) -> Result<(), Failure> {
-        let Some((rows, columns)) = size() else { return output::emit(text) };
-        let back = if self.lines > 0 { format!("\x1b[{}A\r", self.lines) } else { String::new() };
-        let (frame, lines) = fit(&safe_text::lines(text, output::wants_colour()).replace('\t', " "), rows, columns);
+        let Some((rows, columns)) = size() else {
+            return output::emit(text);
+        };
+        let back = if self.lines > 0 {
+            format!("\x1b[{}A\r", self.lines)
+        } else {
+            String::new()
+        };
+        let (frame, lines) = fit(
+            &safe_text::lines(text, output::wants_colour()).replace('\t', " "),
+            rows,
+            columns,
+        );
         self.lines = lines;
         // Written over line by line, and cleared only where something else stood: nothing flickers.
         output::emit_unfiltered((back + &frame.replace('\n', "\x1b[K\n") + "\x1b[J").as_bytes())
@@ -98,7 +111,11 @@ impl Picture {
 fn fit(text: &str, rows: usize, columns: usize) -> (String, usize) {
     let available = rows.saturating_sub(1).max(2);
     let all: Vec<&str> = text.lines().collect();
-    let shown = if all.len() > available { available - 1 } else { all.len() };
+    let shown = if all.len() > available {
+        available - 1
+    } else {
+        all.len()
+    };
     let mut frame: String = all[..shown].iter().map(|line| clip(line, columns) + "\n").collect();
     if shown < all.len() {
         frame.push_str(&format!("… {} more lines\n", all.len() - shown));
@@ -112,7 +129,9 @@ fn clip(line: &str, columns: usize) -> String {
     if visible(line).count() <= columns {
         return line.into();
     }
-    let end = visible(line).nth(columns.saturating_sub(1)).map_or(line.len(), |(at, _)| at);
+    let end = visible(line)
+        .nth(columns.saturating_sub(1))
+        .map_or(line.len(), |(at, _)| at);
     let reset = if line.contains('\x1b') { "\x1b[0m" } else { "" };
     format!("{}…{reset}", &line[..end])
 }

@@ -26,7 +26,10 @@ impl LeftoverFlags {
         match self {
             Self { dead_letter: true, .. } => Leftover::DeadLetter,
             Self { purge: true, .. } => Leftover::Purge,
-            Self { dead_letter: false, purge: false } => Leftover::Refuse,
+            Self {
+                dead_letter: false,
+                purge: false,
+            } => Leftover::Refuse,
         }
     }
 }
@@ -37,7 +40,10 @@ pub fn tree_name(text: &str) -> Result<TreeName, String> {
     if root.depth() == 1 {
         return Ok(root.tree());
     }
-    Err(format!("{text:?} lies inside a tree: expected the name of a whole tree, like {}", root.tree()))
+    Err(format!(
+        "{text:?} lies inside a tree: expected the name of a whole tree, like {}",
+        root.tree()
+    ))
 }
 
 /// Reads the path of a folder that a command creates.
@@ -49,7 +55,11 @@ pub fn folder() -> impl TypedValueParser<Value = PathBuf> {
 pub fn number<T: std::str::FromStr>(text: &str, what: &str) -> Result<T, String> {
     let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let expected = || format!("expected {what}, a whole number such as 20");
-    if is_number { text.parse().map_err(|_| format!("too large: {}", expected())) } else { Err(expected()) }
+    if is_number {
+        text.parse().map_err(|_| format!("too large: {}", expected()))
+    } else {
+        Err(expected())
+    }
 }
 
 #[cfg(test)]

@@ -65,7 +65,10 @@ pub async fn until<T>(
                 (code, last_seen, deadline) = (Code::Failed, seen, Instant::now() + limit);
             }
             Ok(Ok(WaitProgress::Unsure(seen))) => last_seen = seen,
-            Ok(Err(Failure { code: Some(Code::Unreached), error })) => {
+            Ok(Err(Failure {
+                code: Some(Code::Unreached),
+                error,
+            })) => {
                 last_seen = error.map_or_else(|| "the cluster was not reached".into(), |error| format!("{error:#}"));
             }
             Ok(Err(failure)) => return Err(failure),
@@ -76,9 +79,15 @@ pub async fn until<T>(
         }
         if Instant::now() + PAUSE > deadline {
             let error = anyhow!(sentences::gave_up(what, deadline - started, &last_seen));
-            return Err(Failure { code: Some(code), error: Some(error) });
+            return Err(Failure {
+                code: Some(code),
+                error: Some(error),
+            });
         }
-        let line = format!("waiting for {what} ({}): {last_seen}", human::duration(started.elapsed()));
+        let line = format!(
+            "waiting for {what} ({}): {last_seen}",
+            human::duration(started.elapsed())
+        );
         progress.show(&line);
         if !progress.is_visible() && started.elapsed() >= next_report {
             next_report = started.elapsed() * 2;
@@ -98,7 +107,10 @@ pub async fn until_whole(
     limit: WaitLimit,
 ) -> Result<Settled, Failure> {
     let mut readiness = ReadinessWatch::new(path.clone(), limit.time());
-    follow(connection, path, started, limit, |at, seen| readiness.judge(at, &seen.settled)).await
+    follow(connection, path, started, limit, |at, seen| {
+        readiness.judge(at, &seen.settled)
+    })
+    .await
 }
 
 /// Waits for several trees at the same time, and gives a sentence for each. A tree that is deleted lacks nothing.
@@ -108,7 +120,11 @@ pub async fn until_all_whole(
     started: Instant,
     limit: Duration,
 ) -> Result<String, Failure> {
-    let mut watches = Vec::from_iter(trees.iter().map(|tree| (tree, ReadinessWatch::new(tree.clone(), limit))));
+    let mut watches = Vec::from_iter(
+        trees
+            .iter()
+            .map(|tree| (tree, ReadinessWatch::new(tree.clone(), limit))),
+    );
     let mut done = BTreeMap::new();
     let poll = async || {
         let mut missing = None;
@@ -232,7 +248,11 @@ mod tests {
     }
 
     fn settled(ready: u32, failed: Option<&str>) -> Settled {
-        let missing = if ready < 2 { vec!["/shop/web waits for a node with disk=ssd".to_owned()] } else { Vec::new() };
+        let missing = if ready < 2 {
+            vec!["/shop/web waits for a node with disk=ssd".to_owned()]
+        } else {
+            Vec::new()
+        };
         let failed = failed.map(str::to_owned);
         Settled {
             whole: ready == 2,
@@ -250,17 +270,31 @@ mod tests {
 
     #[test]
     fn a_whole_tree_names_its_failed_cron_jobs() {
-        let text = whole(&"/shop".parse().unwrap(), &Settled { whole: true, ..settled(1, None) });
-        assert_eq!(text, "/shop is whole, except for 1 failed or overdue job: `pando job ls /shop` says why\n");
+        let text = whole(
+            &"/shop".parse().unwrap(),
+            &Settled {
+                whole: true,
+                ..settled(1, None)
+            },
+        );
+        assert_eq!(
+            text,
+            "/shop is whole, except for 1 failed or overdue job: `pando job ls /shop` says why\n"
+        );
     }
 
     #[test]
     fn a_tree_that_failed_is_not_waited_for() {
         let mut shop = ReadinessWatch::new("/shop".parse().unwrap(), Duration::MAX);
-        let failure = judge(&mut shop, Duration::ZERO, settled(0, Some("6 crashes in 10 s"))).err().unwrap();
+        let failure = judge(&mut shop, Duration::ZERO, settled(0, Some("6 crashes in 10 s")))
+            .err()
+            .unwrap();
         assert_eq!(failure.code, Some(Code::Failed));
         let text = format!("{:#}", failure.error.unwrap());
-        assert!(text.contains("6 crashes in 10 s") && text.contains("`pando restart shop`"), "{text}");
+        assert!(
+            text.contains("6 crashes in 10 s") && text.contains("`pando restart shop`"),
+            "{text}"
+        );
     }
 
     #[test]
@@ -300,7 +334,10 @@ mod tests {
             })
         });
         let error = waited.await.unwrap_err().error.unwrap();
-        assert_eq!(error.to_string(), "gave up waiting for /shop after 8.0 s; last seen: short");
+        assert_eq!(
+            error.to_string(),
+            "gave up waiting for /shop after 8.0 s; last seen: short"
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -313,7 +350,10 @@ mod tests {
             Ok(WaitProgress::NotYet("short".into()))
         });
         let error = waited.await.unwrap_err().error.unwrap().to_string();
-        assert!(error.ends_with("last seen: short; no leader has answered for 4.0 s"), "{error}");
+        assert!(
+            error.ends_with("last seen: short; no leader has answered for 4.0 s"),
+            "{error}"
+        );
     }
 
     #[tokio::test(start_paused = true)]

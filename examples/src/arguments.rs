@@ -23,7 +23,12 @@ pub struct Arguments {
 impl Arguments {
     /// What this process was started with. Text that is no UTF-8 is replaced, and then refused as unknown.
     pub fn of_this_process() -> Self {
-        Self { left: std::env::args_os().skip(1).map(|text| text.to_string_lossy().into_owned()).collect() }
+        Self {
+            left: std::env::args_os()
+                .skip(1)
+                .map(|text| text.to_string_lossy().into_owned())
+                .collect(),
+        }
     }
 
     /// Takes a switch such as `--check`; whether it was there.
@@ -37,7 +42,9 @@ impl Arguments {
     /// # Errors
     /// The value is missing or is no `expected`.
     pub fn value<T: FromStr>(&mut self, name: &str, expected: &str) -> Result<Option<T>, BadArguments> {
-        let Some(at) = self.left.iter().position(|text| text == name) else { return Ok(None) };
+        let Some(at) = self.left.iter().position(|text| text == name) else {
+            return Ok(None);
+        };
         self.left.remove(at);
         if at == self.left.len() {
             return Err(BadArguments(format!("{name} needs a value: {expected}")));
@@ -80,7 +87,11 @@ pub struct Span(pub Duration);
 impl FromStr for Span {
     type Err = BadArguments;
     fn from_str(text: &str) -> Result<Self, BadArguments> {
-        let bad = || BadArguments(format!("{text:?} is not a time span: expected something like 500ms, 3s or 2m"));
+        let bad = || {
+            BadArguments(format!(
+                "{text:?} is not a time span: expected something like 500ms, 3s or 2m"
+            ))
+        };
         let digits = text.bytes().take_while(u8::is_ascii_digit).count();
         let number: u32 = text[..digits].parse().map_err(|_| bad())?;
         let unit = match &text[digits..] {
@@ -98,7 +109,9 @@ mod tests {
     use super::*;
 
     fn arguments(texts: &[&str]) -> Arguments {
-        Arguments { left: texts.iter().map(ToString::to_string).collect() }
+        Arguments {
+            left: texts.iter().map(ToString::to_string).collect(),
+        }
     }
 
     #[test]

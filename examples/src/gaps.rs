@@ -55,7 +55,11 @@ pub struct Watch {
 impl Watch {
     /// A watch that has seen nothing, and tells of a silence of one run from `silence` on.
     pub fn new(silence: Duration) -> Self {
-        Self { silence, last: None, since: None }
+        Self {
+            silence,
+            last: None,
+            since: None,
+        }
     }
 
     /// Takes an answer; `None` where it shows nothing new.
@@ -69,7 +73,10 @@ impl Watch {
         if answer.from.incarnation < last.from.incarnation {
             // An answer may arrive late; only one to a question asked after the new run answered proves anything.
             let proven = self.since.is_some_and(|since| answer.asked > since);
-            return proven.then(|| Seen::TwoCopies { old: answer.from, new: last.from.clone() });
+            return proven.then(|| Seen::TwoCopies {
+                old: answer.from,
+                new: last.from.clone(),
+            });
         }
         let lasted = answer.answered.saturating_duration_since(last.answered);
         let moved = answer.from != last.from;
@@ -105,9 +112,16 @@ mod tests {
     use super::*;
 
     fn take(watch: &mut Watch, start: Instant, node: &str, incarnation: u64, asked: u64, answered: u64) -> String {
-        let from = Run { node: node.into(), incarnation };
+        let from = Run {
+            node: node.into(),
+            incarnation,
+        };
         let at = |milliseconds| start + Duration::from_millis(milliseconds);
-        let seen = watch.take(Answer { from, asked: at(asked), answered: at(answered) });
+        let seen = watch.take(Answer {
+            from,
+            asked: at(asked),
+            answered: at(answered),
+        });
         seen.map(|seen| seen.to_string()).unwrap_or_default()
     }
 
@@ -116,8 +130,14 @@ mod tests {
         let (mut watch, start) = (Watch::new(Duration::from_millis(100)), Instant::now());
         assert_eq!(take(&mut watch, start, "n1", 12, 0, 1), "first answer: n1/12");
         assert_eq!(take(&mut watch, start, "n1", 12, 20, 21), "");
-        assert_eq!(take(&mut watch, start, "n3", 19, 50, 55), "gap of 34 ms: n1/12 -> n3/19");
-        assert_eq!(take(&mut watch, start, "n3", 19, 300, 301), "gap of 246 ms: n3/19 -> n3/19");
+        assert_eq!(
+            take(&mut watch, start, "n3", 19, 50, 55),
+            "gap of 34 ms: n1/12 -> n3/19"
+        );
+        assert_eq!(
+            take(&mut watch, start, "n3", 19, 300, 301),
+            "gap of 246 ms: n3/19 -> n3/19"
+        );
     }
 
     #[test]
@@ -126,6 +146,9 @@ mod tests {
         take(&mut watch, start, "n1", 12, 0, 1);
         take(&mut watch, start, "n3", 19, 50, 55);
         assert_eq!(take(&mut watch, start, "n1", 12, 54, 56), "");
-        assert_eq!(take(&mut watch, start, "n1", 12, 57, 58), "two copies: n1/12 answered after n3/19");
+        assert_eq!(
+            take(&mut watch, start, "n1", 12, 57, 58),
+            "two copies: n1/12 answered after n3/19"
+        );
     }
 }

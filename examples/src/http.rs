@@ -75,7 +75,10 @@ fn run_in(answer: &str) -> Option<Run> {
     let node = body.split_once("\"node\":\"")?.1.split_once('"')?.0.to_owned();
     let number = body.split_once("\"incarnation\":")?.1;
     let digits = number.bytes().take_while(u8::is_ascii_digit).count();
-    Some(Run { node, incarnation: number[..digits].parse().ok()? })
+    Some(Run {
+        node,
+        incarnation: number[..digits].parse().ok()?,
+    })
 }
 
 /// A text as a JSON string.
@@ -100,7 +103,10 @@ mod tests {
     use std::thread;
 
     fn run(node: &str, incarnation: u64) -> Run {
-        Run { node: node.into(), incarnation }
+        Run {
+            node: node.into(),
+            incarnation,
+        }
     }
 
     #[test]
@@ -123,7 +129,11 @@ mod tests {
 
     #[test]
     fn an_answer_of_another_program_is_refused() {
-        for other in ["", "HTTP/1.1 200 OK\r\n\r\n{}", "HTTP/1.1 500 Oh\r\n\r\n{\"node\":\"n1\",\"incarnation\":1}"] {
+        for other in [
+            "",
+            "HTTP/1.1 200 OK\r\n\r\n{}",
+            "HTTP/1.1 500 Oh\r\n\r\n{\"node\":\"n1\",\"incarnation\":1}",
+        ] {
             assert_eq!(run_in(other), None, "{other:?}");
         }
     }

@@ -15,7 +15,10 @@ pub struct Run {
 impl Run {
     /// The run that this process is.
     pub fn of_this_process() -> Self {
-        Self { node: variable("PANDO_NODE"), incarnation: variable("PANDO_INCARNATION").parse().unwrap_or(0) }
+        Self {
+            node: variable("PANDO_NODE"),
+            incarnation: variable("PANDO_INCARNATION").parse().unwrap_or(0),
+        }
     }
 }
 

@@ -19,10 +19,21 @@ struct Program {
 impl Program {
     fn start(program: &str, arguments: &[&str], folder: &Path, incarnation: u64) -> Self {
         let mut command = Command::new(program);
-        command.args(arguments).current_dir(folder).env("PANDO_NODE", "n1").env("PANDO_PATH", "/shop/child");
-        command.env("PANDO_INCARNATION", incarnation.to_string()).env_remove("NOTIFY_SOCKET");
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = command.spawn().unwrap_or_else(|why| panic!("{program} does not start: {why}"));
+        command
+            .args(arguments)
+            .current_dir(folder)
+            .env("PANDO_NODE", "n1")
+            .env("PANDO_PATH", "/shop/child");
+        command
+            .env("PANDO_INCARNATION", incarnation.to_string())
+            .env_remove("NOTIFY_SOCKET");
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        let mut child = command
+            .spawn()
+            .unwrap_or_else(|why| panic!("{program} does not start: {why}"));
         let lines = BufReader::new(child.stdout.take().expect("its standard output is a pipe"));
         Self { child, lines }
     }
@@ -50,7 +61,9 @@ impl Program {
         };
         let mut complaints = String::new();
         let stderr = self.child.stderr.as_mut().expect("its standard error is a pipe");
-        stderr.read_to_string(&mut complaints).expect("its standard error can be read");
+        stderr
+            .read_to_string(&mut complaints)
+            .expect("its standard error can be read");
         assert_eq!(status.code(), Some(code), "{status}: {complaints}");
         complaints
     }
@@ -105,7 +118,12 @@ fn load_tells_the_gap_while_web_moves_to_another_run() {
     let port = fs::read_to_string(folder.0.join("port")).expect("web wrote its port");
     let url = format!("http://127.0.0.1:{port}/");
 
-    let mut load = Program::start(LOAD, &["--silence", "20s", "--gaps", "1", "--within", "30s", &url], &folder.0, 1);
+    let mut load = Program::start(
+        LOAD,
+        &["--silence", "20s", "--gaps", "1", "--within", "30s", &url],
+        &folder.0,
+        1,
+    );
     load.line_with("first answer: n1/12");
     drop(first);
     let mut second = Program::start(WEB, &["--port", &port, "--bind", "127.0.0.1"], &folder.0, 19);
@@ -132,7 +150,9 @@ fn feed_crashes_with_its_reasons_on_a_signal_and_after_its_time() {
     let folder = Folder::new("signal");
     let mut feed = Program::start(FEED, &["subscription", "--crash-after", "30s"], &folder.0, 1);
     feed.line_with("subscription: heartbeat 1");
-    let kill = Command::new("sh").args(["-c", &format!("kill -USR1 {}", feed.child.id())]).status();
+    let kill = Command::new("sh")
+        .args(["-c", &format!("kill -USR1 {}", feed.child.id())])
+        .status();
     assert!(kill.is_ok_and(|status| status.success()));
     assert!(feed.ends_with(1).contains("SIGUSR1 came"));
 

@@ -78,8 +78,10 @@ pub fn keep(cluster_id_check: ClusterIdCheck, directory: &Directory, disk: Disk)
         }
     };
     let save_id = async move {
-        while let Ok(Some(id)) =
-            handshake.wait_for(|handshake| handshake.cluster != saved).await.map(|handshake| handshake.cluster)
+        while let Ok(Some(id)) = handshake
+            .wait_for(|handshake| handshake.cluster != saved)
+            .await
+            .map(|handshake| handshake.cluster)
         {
             tracing::info!(%id, "this node knows its cluster id");
             save(&disk, FILE, format!("{id}\n")).await;
@@ -97,7 +99,12 @@ pub async fn follow_state(cluster_id_check: ClusterIdCheck, control: Control, fr
             tokio::time::sleep(CHECK_FOR_RESTORE).await;
         }
         cluster_id_check.note_restore();
-        save(&disk, RESTORED, "A backup was restored into this cluster, so it never yields to another.\n".into()).await;
+        save(
+            &disk,
+            RESTORED,
+            "A backup was restored into this cluster, so it never yields to another.\n".into(),
+        )
+        .await;
     };
     let take_id = async {
         let id = identify(&control).await;
@@ -137,14 +144,21 @@ pub async fn until_superseded(cluster_id_check: &ClusterIdCheck, disk: &Disk) ->
 /// Waits until the state has an id. If this node leads and the rules allow it, it proposes one. Returns `None` if Raft has ended.
 async fn identify(control: &Control) -> Option<ClusterId> {
     let mut published = control.published.clone();
-    published.wait_for(|now| now.cluster.head.rules >= added::CLUSTER_ID.since).await.ok()?;
+    published
+        .wait_for(|now| now.cluster.head.rules >= added::CLUSTER_ID.since)
+        .await
+        .ok()?;
     loop {
         if let Some(id) = published.borrow_and_update().cluster.head.cluster_id {
             return Some(id);
         }
         if control.leads() {
             let id = ClusterId(rand::rng().next_u64());
-            if control.propose(Command::Identify(id)).await.is_ok_and(|outcome| outcome.is_ok()) {
+            if control
+                .propose(Command::Identify(id))
+                .await
+                .is_ok_and(|outcome| outcome.is_ok())
+            {
                 continue;
             }
         }

@@ -110,7 +110,13 @@ pub struct Arguments {
 #[derive(Debug, Args)]
 struct TimeArguments {
     /// The kind of network between the nodes; sets the defaults of all times below
-    #[arg(long, env = "PANDO_NODE_NETWORK", value_enum, ignore_case = true, default_value = "lan")]
+    #[arg(
+        long,
+        env = "PANDO_NODE_NETWORK",
+        value_enum,
+        ignore_case = true,
+        default_value = "lan"
+    )]
     network: NetworkProfile,
     /// Time between two Raft heartbeats, in milliseconds
     #[arg(long, env = "PANDO_NODE_HEARTBEAT", value_name = "MS", value_parser = values::milliseconds)]
@@ -327,7 +333,10 @@ impl Arguments {
         let listed = listed.concat();
         let mut voters: BTreeMap<NodeName, String> = BTreeMap::new();
         for (voter, address) in listed {
-            if let Some((other, _)) = voters.iter().find(|(other, known)| **known == address && **other != voter) {
+            if let Some((other, _)) = voters
+                .iter()
+                .find(|(other, known)| **known == address && **other != voter)
+            {
                 return Err(ConfigError::OneAddress(other.clone(), voter, address));
             }
             if voters.insert(voter.clone(), address).is_some() {
@@ -387,7 +396,14 @@ impl Arguments {
 
 impl TimeArguments {
     fn check(self) -> Result<Times, ConfigError> {
-        let Self { network, heartbeat, election_min, election_max, beat, lease } = self;
+        let Self {
+            network,
+            heartbeat,
+            election_min,
+            election_max,
+            beat,
+            lease,
+        } = self;
         let profile = Times::of(network);
         let or = |ms: Option<u64>, usual: Duration| ms.map_or(usual, Duration::from_millis);
         let times = Times {
@@ -414,7 +430,10 @@ impl TimeArguments {
             )));
         }
         if times.lease < times.election_max * ELECTIONS_IN_A_LEASE {
-            return Err(ConfigError::ShortLease { lease: times.lease, election: times.election_max });
+            return Err(ConfigError::ShortLease {
+                lease: times.lease,
+                election: times.election_max,
+            });
         }
         Ok(times)
     }
@@ -427,7 +446,17 @@ mod tests {
     use super::*;
 
     fn parse(more: &[&str]) -> Result<Config, String> {
-        let base = ["pando-node", "--name", "n1", "--data", "d", "--identity", "i", "--advertise", "h1:7400"];
+        let base = [
+            "pando-node",
+            "--name",
+            "n1",
+            "--data",
+            "d",
+            "--identity",
+            "i",
+            "--advertise",
+            "h1:7400",
+        ];
         let arguments = Arguments::try_parse_from(base.iter().chain(more)).map_err(|error| error.to_string())?;
         arguments.check().map_err(|error| error.to_string())
     }
@@ -436,14 +465,22 @@ mod tests {
 
     #[test]
     fn the_usage_names_the_word_that_starts_a_node() {
-        let help = Arguments::try_parse_from(["/usr/bin/pando-node", "--help"]).unwrap_err().to_string();
+        let help = Arguments::try_parse_from(["/usr/bin/pando-node", "--help"])
+            .unwrap_err()
+            .to_string();
         assert!(help.contains("Usage: pando-node run "), "{help}");
     }
 
     #[test]
     fn a_profile_sets_the_times_and_each_can_be_set_alone() {
         let config = parse(&[THREE[0], THREE[1], "--lease", "4000"]).unwrap();
-        assert_eq!(config.times, Times { lease: Duration::from_secs(4), ..Times::of(NetworkProfile::Lan) });
+        assert_eq!(
+            config.times,
+            Times {
+                lease: Duration::from_secs(4),
+                ..Times::of(NetworkProfile::Lan)
+            }
+        );
         assert!(config.lease_growth.is_none() && parse(&[THREE[0], THREE[1]]).unwrap().lease_growth.is_some());
         assert_eq!(config.voters.len(), 3);
     }
@@ -454,16 +491,30 @@ mod tests {
         let has_ipv6 = std::net::UdpSocket::bind("[::]:0").is_ok();
         assert_eq!(parse(&voters).unwrap().family_warning().is_none(), has_ipv6);
         let narrow = parse(&[voters[0], voters[1], "--listen", "0.0.0.0:7400"]).unwrap();
-        assert!(narrow.family_warning().unwrap().contains("cannot use [fd00::2]:7400: write --listen :7400"));
+        assert!(
+            narrow
+                .family_warning()
+                .unwrap()
+                .contains("cannot use [fd00::2]:7400: write --listen :7400")
+        );
     }
 
     #[test]
     fn every_flag_has_its_environment_variable() {
         let command = Arguments::command();
-        let flags = command.get_arguments().filter(|flag| !matches!(flag.get_id().as_str(), "help" | "version"));
+        let flags = command
+            .get_arguments()
+            .filter(|flag| !matches!(flag.get_id().as_str(), "help" | "version"));
         for flag in flags {
-            let variable = flag.get_env().and_then(|variable| variable.to_str()).unwrap_or_default();
-            assert!(variable.starts_with("PANDO_NODE_"), "--{} has {variable:?}", flag.get_long().unwrap_or_default());
+            let variable = flag
+                .get_env()
+                .and_then(|variable| variable.to_str())
+                .unwrap_or_default();
+            assert!(
+                variable.starts_with("PANDO_NODE_"),
+                "--{} has {variable:?}",
+                flag.get_long().unwrap_or_default()
+            );
         }
     }
 
@@ -474,7 +525,10 @@ mod tests {
             assert!(why.contains(because), "{why}");
         };
         refused(&["--voters", "n1=h1:7400,n1=h2:7400,n3=h3:1"], "names n1 twice");
-        refused(&["--voters", "n1=h1:7400,n2=h2:7400,n3=h2:7400"], "both n2 and n3 answer at h2:7400");
+        refused(
+            &["--voters", "n1=h1:7400,n2=h2:7400,n3=h2:7400"],
+            "both n2 and n3 answer at h2:7400",
+        );
         refused(&["--voters", "n1=h9:7400"], "make them the same");
         refused(&["--voters", "n1"], "looks like n1=10.0.0.1:7400");
         refused(&[THREE[0], THREE[1], "--lease", "1000"], "6 times the longest election");

@@ -62,9 +62,19 @@ async fn golden_bytes_of_what_nodes_send_and_keep_are_written_and_read_as_they_w
 }
 
 fn raft_messages(golden: &mut Golden) {
-    golden.values("RaftAppendHeader", &[append_header(Some(log_id(7))), append_header(None)]);
-    let payloads = [Payload::Blank, Payload::Batch(batch()), Payload::Membership(membership())];
-    let entries = payloads.map(|payload| Entry { log_id: log_id(300), payload });
+    golden.values(
+        "RaftAppendHeader",
+        &[append_header(Some(log_id(7))), append_header(None)],
+    );
+    let payloads = [
+        Payload::Blank,
+        Payload::Batch(batch()),
+        Payload::Membership(membership()),
+    ];
+    let entries = payloads.map(|payload| Entry {
+        log_id: log_id(300),
+        payload,
+    });
     for entry in &entries {
         // What is really sent is put together from parts.
         let frame = codec::frame(entry).unwrap();
@@ -80,7 +90,11 @@ fn raft_messages(golden: &mut Golden) {
         AppendAnswer::Refused("it is for another voter".into()),
     ];
     golden.values("RaftAppendAnswer", &answers);
-    let ballot = Ballot { vote: vote(false), last: Some(log_id(7)), transfer: true };
+    let ballot = Ballot {
+        vote: vote(false),
+        last: Some(log_id(7)),
+        transfer: true,
+    };
     let header = SnapshotHeader {
         vote: vote(true),
         last: Some(log_id(7)),
@@ -89,8 +103,16 @@ fn raft_messages(golden: &mut Golden) {
     };
     let requests = [
         Request::Vote(ballot),
-        Request::PreVote(Ballot { last: None, transfer: false, ..ballot }),
-        Request::Transfer(Transfer { from: vote(true), to: u64::MAX, last: Some(log_id(7)) }),
+        Request::PreVote(Ballot {
+            last: None,
+            transfer: false,
+            ..ballot
+        }),
+        Request::Transfer(Transfer {
+            from: vote(true),
+            to: u64::MAX,
+            last: Some(log_id(7)),
+        }),
         Request::Snapshot(header),
         Request::WhoAreYou,
         Request::ClusterExists(Members {
@@ -104,8 +126,20 @@ fn raft_messages(golden: &mut Golden) {
         }),
         Request::HaveYouTakenPart,
     ];
-    golden.values("RaftEnvelope", &requests.map(|request| Envelope { to: Some(u64::MAX), request }));
-    golden.values("RaftChunk", &[Chunk { bytes: Bytes::from_static(b"bytes"), last: true }]);
+    golden.values(
+        "RaftEnvelope",
+        &requests.map(|request| Envelope {
+            to: Some(u64::MAX),
+            request,
+        }),
+    );
+    golden.values(
+        "RaftChunk",
+        &[Chunk {
+            bytes: Bytes::from_static(b"bytes"),
+            last: true,
+        }],
+    );
     let progress = [
         SnapshotProgress::Taken,
         SnapshotProgress::Installing,
@@ -113,12 +147,27 @@ fn raft_messages(golden: &mut Golden) {
         SnapshotProgress::Failed("the disk is full".into()),
     ];
     golden.values("RaftProgress", &progress);
-    let introduction = Introduction { name: "n1".parse().unwrap(), raft_id: u64::MAX, initialised: true, rules: 1 };
+    let introduction = Introduction {
+        name: "n1".parse().unwrap(),
+        raft_id: u64::MAX,
+        initialised: true,
+        rules: 1,
+    };
     let answers: [Result<Answer, String>; 8] = [
-        Ok(Answer::Vote(VoteAnswer { vote: vote(false), granted: true, last: Some(log_id(7)) })),
+        Ok(Answer::Vote(VoteAnswer {
+            vote: vote(false),
+            granted: true,
+            last: Some(log_id(7)),
+        })),
         Ok(Answer::Transfer(TransferAnswer::Accepted)),
-        Ok(Answer::Transfer(TransferAnswer::VoteChanged { expected: vote(true), actual: vote(false) })),
-        Ok(Answer::Transfer(TransferAnswer::NotFlushed { expected: Some(log_id(8)), actual: Some(log_id(7)) })),
+        Ok(Answer::Transfer(TransferAnswer::VoteChanged {
+            expected: vote(true),
+            actual: vote(false),
+        })),
+        Ok(Answer::Transfer(TransferAnswer::NotFlushed {
+            expected: Some(log_id(8)),
+            actual: Some(log_id(7)),
+        })),
         Ok(Answer::IAm(introduction)),
         Ok(Answer::Noted),
         Err("it is for another voter".into()),
@@ -128,18 +177,43 @@ fn raft_messages(golden: &mut Golden) {
 }
 
 fn messages_between_nodes(golden: &mut Golden) {
-    let task =
-        |step| PeerCall::Task(TaskCall::new("/t/a".parse().unwrap(), "n1".parse().unwrap(), Incarnation(4), step));
+    let task = |step| {
+        PeerCall::Task(TaskCall::new(
+            "/t/a".parse().unwrap(),
+            "n1".parse().unwrap(),
+            Incarnation(4),
+            step,
+        ))
+    };
     let path: pando_protocol::ids::Path = "/shop/web".parse().unwrap();
-    let call = Call::Kill { path: path.clone(), signal: Signal::KILL };
+    let call = Call::Kill {
+        path: path.clone(),
+        signal: Signal::KILL,
+    };
     let checksum = Checksum([7; 32]);
-    let file = ChildFile { to: "app".into(), checksum, mode: 0o755, url: Some("https://example.com/app".into()) };
+    let file = ChildFile {
+        to: "app".into(),
+        checksum,
+        mode: 0o755,
+        url: Some("https://example.com/app".into()),
+    };
     let calls = [
         PeerCall::Lead(call),
-        PeerCall::Signal { path: path.clone(), signal: Signal(10) },
+        PeerCall::Signal {
+            path: path.clone(),
+            signal: Signal(10),
+        },
         PeerCall::Reload(path.clone()),
-        PeerCall::Live { below: Some(path.clone()), with_usage: true },
-        PeerCall::Logs { path, tail: 100, follow: true, options: None },
+        PeerCall::Live {
+            below: Some(path.clone()),
+            with_usage: true,
+        },
+        PeerCall::Logs {
+            path,
+            tail: 100,
+            follow: true,
+            options: None,
+        },
         PeerCall::Capacity,
         PeerCall::Files(PeerFileCall::Has([checksum].into())),
         PeerCall::Files(PeerFileCall::Put("content".into())),
@@ -147,16 +221,26 @@ fn messages_between_nodes(golden: &mut Golden) {
         PeerCall::Files(PeerFileCall::Download(file)),
         PeerCall::Ports,
         PeerCall::Unserved,
-        PeerCall::Upgrade { restart: true, force: false },
+        PeerCall::Upgrade {
+            restart: true,
+            force: false,
+        },
         PeerCall::IsLeaving,
         PeerCall::Clock,
-        PeerCall::Troubles(vec![Trouble::new("slow_disk", "n1".parse().unwrap(), "it is slow".into(), "check it")]),
+        PeerCall::Troubles(vec![Trouble::new(
+            "slow_disk",
+            "n1".parse().unwrap(),
+            "it is slow".into(),
+            "check it",
+        )]),
         task(StreamStep::Read(300)),
         task(StreamStep::Write(300, vec![0, 255].into())),
         task(StreamStep::Close),
         PeerCall::Replies,
         PeerCall::Certificate(Some("pem".into())),
-        PeerCall::Sample(NodeSample(METRICS.map(|metric| (metric, Some("/t".parse().unwrap()), 300)).into())),
+        PeerCall::Sample(NodeSample(
+            METRICS.map(|metric| (metric, Some("/t".parse().unwrap()), 300)).into(),
+        )),
         PeerCall::Trends,
         PeerCall::CanWrite,
         PeerCall::Disk(vec!["/t".parse().unwrap()]),
@@ -167,7 +251,10 @@ fn messages_between_nodes(golden: &mut Golden) {
     ];
     golden.values("PeerCall", &calls);
     // The test `wire` has samples of everything in a spec, so these calls are compared without a survey.
-    let command = pando_protocol::spec::Command { program: "app".into(), args: Vec::new() };
+    let command = pando_protocol::spec::Command {
+        program: "app".into(),
+        args: Vec::new(),
+    };
     let spec = pando_protocol::spec::ProcessSpec::new(command);
     let check = PeerCall::Files(PeerFileCall::Check(vec!["/t/a".parse().unwrap()], spec.clone().into()));
     let bytes = codec::encode::<{ codec::FRAME_LIMIT }>(&check).unwrap();
@@ -175,15 +262,38 @@ fn messages_between_nodes(golden: &mut Golden) {
     let prepare = PeerCall::Files(PeerFileCall::Prepare(spec.into()));
     let bytes = codec::encode::<{ codec::FRAME_LIMIT }>(&prepare).unwrap();
     golden.bytes("PeerPrepare", &[("the files of a process".into(), bytes)]);
-    let awaited = AwaitedReply { of: "/shop/orders".parse().unwrap(), number: 300, by: "till".parse().unwrap() };
+    let awaited = AwaitedReply {
+        of: "/shop/orders".parse().unwrap(),
+        number: 300,
+        by: "till".parse().unwrap(),
+    };
     golden.values("AwaitedReply", &[awaited]);
-    let limits = ResourceLimits { memory: Some(1), millicores: Some(2), processes: Some(3), open_files: Some(4) };
-    let usage = Some(ResourceUsage { memory_bytes: 5, cpu_ms: 6, cpu_percent: 7, limits });
-    let live = LiveRun { status: Some("busy".into()), reloading: true, stopping: false, reloads: Some(8), usage };
+    let limits = ResourceLimits {
+        memory: Some(1),
+        millicores: Some(2),
+        processes: Some(3),
+        open_files: Some(4),
+    };
+    let usage = Some(ResourceUsage {
+        memory_bytes: 5,
+        cpu_ms: 6,
+        cpu_percent: 7,
+        limits,
+    });
+    let live = LiveRun {
+        status: Some("busy".into()),
+        reloading: true,
+        stopping: false,
+        reloads: Some(8),
+        usage,
+    };
     let answers = [
         PeerAnswer::Led(Err(Rejection::Unknown)),
         PeerAnswer::NotLeader,
-        PeerAnswer::Signalled { incarnation: Incarnation(300), pid: 4_242 },
+        PeerAnswer::Signalled {
+            incarnation: Incarnation(300),
+            pid: 4_242,
+        },
         PeerAnswer::NotSignalled("it does not run here".into()),
         PeerAnswer::Lost,
         PeerAnswer::IsLeaving(true),
@@ -192,7 +302,11 @@ fn messages_between_nodes(golden: &mut Golden) {
         PeerAnswer::CanWrite(true),
         PeerAnswer::Trends(trends()),
         PeerAnswer::Live(vec![(Incarnation(4), live)]),
-        PeerAnswer::Capacity(Capacity { planned: 300, now: 200, limit: "128 MiB".into() }),
+        PeerAnswer::Capacity(Capacity {
+            planned: 300,
+            now: 200,
+            limit: "128 MiB".into(),
+        }),
         PeerAnswer::Files(PeerFileAnswer::Has([checksum].into())),
         PeerAnswer::Files(PeerFileAnswer::Content("content".into())),
         PeerAnswer::Files(PeerFileAnswer::Failed("why".into())),
@@ -224,9 +338,18 @@ fn messages_between_nodes(golden: &mut Golden) {
             PeerItem::Note("a note".into()),
         ],
     );
-    let obituary = Obituary { node: "n1".parse().unwrap(), session: SessionId(3), how: "signal 9".into() };
+    let obituary = Obituary {
+        node: "n1".parse().unwrap(),
+        session: SessionId(3),
+        how: "signal 9".into(),
+    };
     golden.values("FirstWord", &[FirstWord::Hold, FirstWord::Obituary(obituary)]);
-    let member = session::Member { name: "n1".parse().unwrap(), raft_id: 5, address: "n1:1".into(), votes: true };
+    let member = session::Member {
+        name: "n1".parse().unwrap(),
+        raft_id: 5,
+        address: "n1:1".into(),
+        votes: true,
+    };
     let (cluster, address) = (Some(pando_protocol::ids::ClusterId(300)), Some("n1:2".into()));
     golden.values(
         "Card",
@@ -238,15 +361,31 @@ fn messages_between_nodes(golden: &mut Golden) {
         }],
     );
     let name = || "n1".parse().unwrap();
-    golden.values("Hop", &[Hop::To { voter: name(), channel: 6 }, Hop::From { node: name(), channel: 6 }]);
+    golden.values(
+        "Hop",
+        &[
+            Hop::To {
+                voter: name(),
+                channel: 6,
+            },
+            Hop::From {
+                node: name(),
+                channel: 6,
+            },
+        ],
+    );
 }
 
 fn payloads(golden: &mut Golden) {
     let members: types::Membership = membership().try_into().unwrap();
-    let payloads =
-        [EntryPayload::Blank, EntryPayload::Normal(Sealed::new(&batch()).unwrap()), EntryPayload::Membership(members)];
-    let written =
-        payloads.each_ref().map(|payload| (format!("{payload:?}"), encode_payload(payload).unwrap().to_vec()));
+    let payloads = [
+        EntryPayload::Blank,
+        EntryPayload::Normal(Sealed::new(&batch()).unwrap()),
+        EntryPayload::Membership(members),
+    ];
+    let written = payloads
+        .each_ref()
+        .map(|payload| (format!("{payload:?}"), encode_payload(payload).unwrap().to_vec()));
     for bytes in golden.bytes("stored-payload", &written) {
         assert!(
             payloads.contains(&decode_payload(&bytes.clone().into()).unwrap()),
@@ -264,25 +403,53 @@ async fn log_file(golden: &mut Golden) {
     let folder = tempfile::tempdir().unwrap();
     let options = LogOptions::default();
     let mut log = LogStore::open(folder.path(), &options).unwrap();
-    RaftLogStorage::<Types>::save_vote(&mut log, &vote(true).into()).await.unwrap();
-    RaftLogStorageExt::<Types>::blocking_append(&mut log, (0..4).map(entry)).await.unwrap();
-    RaftLogStorage::<Types>::save_committed(&mut log, Some(log_id(1).into())).await.unwrap();
-    RaftLogStorage::<Types>::truncate_after(&mut log, Some(log_id(2).into())).await.unwrap();
-    RaftLogStorage::<Types>::purge(&mut log, log_id(0).into()).await.unwrap();
-    RaftLogStorageExt::<Types>::blocking_append(&mut log, [entry(3)]).await.unwrap();
+    RaftLogStorage::<Types>::save_vote(&mut log, &vote(true).into())
+        .await
+        .unwrap();
+    RaftLogStorageExt::<Types>::blocking_append(&mut log, (0..4).map(entry))
+        .await
+        .unwrap();
+    RaftLogStorage::<Types>::save_committed(&mut log, Some(log_id(1).into()))
+        .await
+        .unwrap();
+    RaftLogStorage::<Types>::truncate_after(&mut log, Some(log_id(2).into()))
+        .await
+        .unwrap();
+    RaftLogStorage::<Types>::purge(&mut log, log_id(0).into())
+        .await
+        .unwrap();
+    RaftLogStorageExt::<Types>::blocking_append(&mut log, [entry(3)])
+        .await
+        .unwrap();
     drop(log);
-    let files: Vec<_> = fs::read_dir(folder.path()).unwrap().map(|file| file.unwrap().path()).collect();
-    let files: Vec<_> = files.iter().filter(|file| file.extension().is_some_and(|kind| kind == "wal")).collect();
-    let [file] = files[..] else { panic!("{files:?}: expected one file") };
+    let files: Vec<_> = fs::read_dir(folder.path())
+        .unwrap()
+        .map(|file| file.unwrap().path())
+        .collect();
+    let files: Vec<_> = files
+        .iter()
+        .filter(|file| file.extension().is_some_and(|kind| kind == "wal"))
+        .collect();
+    let [file] = files[..] else {
+        panic!("{files:?}: expected one file")
+    };
     let name = file.file_name().unwrap().to_owned();
-    let written = [(format!("{} with a record of each kind", name.display()), fs::read(file).unwrap())];
+    let written = [(
+        format!("{} with a record of each kind", name.display()),
+        fs::read(file).unwrap(),
+    )];
     for bytes in golden.bytes("log", &written) {
         let former = tempfile::tempdir().unwrap();
         fs::write(former.path().join(&name), bytes).unwrap();
         let mut log = LogStore::open(former.path(), &options).unwrap();
-        let read = RaftLogReader::<Types>::try_get_log_entries(&mut log, 1..).await.unwrap();
+        let read = RaftLogReader::<Types>::try_get_log_entries(&mut log, 1..)
+            .await
+            .unwrap();
         assert_eq!(read, [entry(1), entry(2), entry(3)]);
-        assert_eq!(RaftLogReader::<Types>::read_vote(&mut log).await.unwrap(), Some(vote(true).into()));
+        assert_eq!(
+            RaftLogReader::<Types>::read_vote(&mut log).await.unwrap(),
+            Some(vote(true).into())
+        );
     }
 }
 
@@ -291,10 +458,20 @@ fn snapshot_file(golden: &mut Golden) {
     apply(&mut cluster, stamp(), Command::Tick);
     let members: types::Membership = membership().try_into().unwrap();
     let membership = StoredMembership::new(Some(log_id(1).into()), members);
-    let header = Header { applied: Some(log_id(7).into()), membership, rules: 1 };
+    let header = Header {
+        applied: Some(log_id(7).into()),
+        membership,
+        rules: 1,
+    };
     let folder = tempfile::tempdir().unwrap();
-    SnapshotStore::open(folder.path()).unwrap().write(&header, &cluster).unwrap();
-    let written = [("the state after one tick".into(), fs::read(folder.path().join("snapshot")).unwrap())];
+    SnapshotStore::open(folder.path())
+        .unwrap()
+        .write(&header, &cluster)
+        .unwrap();
+    let written = [(
+        "the state after one tick".into(),
+        fs::read(folder.path().join("snapshot")).unwrap(),
+    )];
     for bytes in golden.bytes("snapshot", &written) {
         let former = tempfile::tempdir().unwrap();
         fs::write(former.path().join("snapshot"), bytes).unwrap();
@@ -307,7 +484,10 @@ fn identity_file(golden: &mut Golden) {
     let open = |folder: &Path| DataFolder::open(folder, "shop", &"n1".parse().unwrap(), || u64::MAX).unwrap();
     let folder = tempfile::tempdir().unwrap();
     drop(open(folder.path()));
-    let written = [("node n1 of cluster shop".into(), fs::read(folder.path().join("node.id")).unwrap())];
+    let written = [(
+        "node n1 of cluster shop".into(),
+        fs::read(folder.path().join("node.id")).unwrap(),
+    )];
     for bytes in golden.bytes("node-id", &written) {
         let former = tempfile::tempdir().unwrap();
         fs::write(former.path().join("node.id"), bytes).unwrap();
@@ -317,7 +497,11 @@ fn identity_file(golden: &mut Golden) {
 }
 
 async fn session_file(golden: &mut Golden) {
-    let here = || "b,8,77,4026531836,1000,0123456789abcdef0123456789abcdef".parse::<ProcessScope>().unwrap();
+    let here = || {
+        "b,8,77,4026531836,1000,0123456789abcdef0123456789abcdef"
+            .parse::<ProcessScope>()
+            .unwrap()
+    };
     let folder = tempfile::tempdir().unwrap();
     let mut record = SessionRecord::open(folder.path(), here()).unwrap();
     record.begin(SessionId(3), &BTreeSet::new());
@@ -339,20 +523,42 @@ fn members_file(golden: &mut Golden) {
         address: format!("{name}:7400"),
         votes,
     };
-    let members = Members { index: 300, members: vec![member("n1", u64::MAX, true), member("n4", 4, false)] };
+    let members = Members {
+        index: 300,
+        members: vec![member("n1", u64::MAX, true), member("n4", 4, false)],
+    };
     let folder = tempfile::tempdir().unwrap();
-    fs::write(folder.path().join(directory::FILE), directory::encode(&members).unwrap()).unwrap();
-    let written = [("a voter and a learner".into(), fs::read(folder.path().join(directory::FILE)).unwrap())];
+    fs::write(
+        folder.path().join(directory::FILE),
+        directory::encode(&members).unwrap(),
+    )
+    .unwrap();
+    let written = [(
+        "a voter and a learner".into(),
+        fs::read(folder.path().join(directory::FILE)).unwrap(),
+    )];
     for bytes in golden.bytes("members", &written) {
         let former = tempfile::tempdir().unwrap();
         fs::write(former.path().join(directory::FILE), bytes).unwrap();
         let known = Directory::open(former.path(), BTreeMap::new()).watch().borrow().clone();
-        assert_eq!(known, KnownMembers { members: members.clone(), is_announced: false });
+        assert_eq!(
+            known,
+            KnownMembers {
+                members: members.clone(),
+                is_announced: false
+            }
+        );
     }
 }
 
 fn append_header(place: Option<LogId>) -> AppendHeader {
-    AppendHeader { to: u64::MAX, vote: vote(true), previous: place, committed: place, entries: 3 }
+    AppendHeader {
+        to: u64::MAX,
+        vote: vote(true),
+        previous: place,
+        committed: place,
+        entries: 3,
+    }
 }
 
 fn leader() -> TermLeader {
@@ -360,24 +566,42 @@ fn leader() -> TermLeader {
 }
 
 fn log_id(index: u64) -> LogId {
-    LogId { leader: leader(), index }
+    LogId {
+        leader: leader(),
+        index,
+    }
 }
 
 fn vote(committed: bool) -> Vote {
-    Vote { leader: leader(), committed }
+    Vote {
+        leader: leader(),
+        committed,
+    }
 }
 
 fn membership() -> Membership {
-    let member = RaftMember { name: "n1".parse().ok(), address: "n1:7400".into() };
-    Membership { configs: vec![BTreeSet::from([7])], nodes: BTreeMap::from([(7, member)]) }
+    let member = RaftMember {
+        name: "n1".parse().ok(),
+        address: "n1:7400".into(),
+    };
+    Membership {
+        configs: vec![BTreeSet::from([7])],
+        nodes: BTreeMap::from([(7, member)]),
+    }
 }
 
 fn batch() -> Batch {
-    Batch { stamp: stamp(), commands: vec![Command::Tick] }
+    Batch {
+        stamp: stamp(),
+        commands: vec![Command::Tick],
+    }
 }
 
 fn stamp() -> Stamp {
-    Stamp { at: Duration::from_millis(1_234), wall: 1_700_000_000_000 }
+    Stamp {
+        at: Duration::from_millis(1_234),
+        wall: 1_700_000_000_000,
+    }
 }
 
 const METRICS: [Metric; 11] = [
@@ -395,9 +619,15 @@ const METRICS: [Metric; 11] = [
 ];
 
 fn trends() -> TrendRecord {
-    let (mut record, path, node) = (TrendRecord::default(), || "/t".parse().unwrap(), || "n1".parse().unwrap());
+    let (mut record, path, node) = (
+        TrendRecord::default(),
+        || "/t".parse().unwrap(),
+        || "n1".parse().unwrap(),
+    );
     record.begin(300);
-    METRICS.into_iter().for_each(|metric| record.set(300, metric, (Some(path()), Some(node())), 7));
+    METRICS
+        .into_iter()
+        .for_each(|metric| record.set(300, metric, (Some(path()), Some(node())), 7));
     record.mark(1, 400, Mark::Deploy(path()));
     record.mark(2, 500, Mark::NodeLost(node()));
     record.note_troubles([("slow_disk".into(), node())].into_iter(), 600);

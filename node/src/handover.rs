@@ -84,7 +84,11 @@ impl Handover {
 impl Inheritance {
     /// Decodes the record of a [`Handover`].
     pub fn new(record: &[u8], descriptors: InheritedDescriptors, failure: Option<String>) -> Result<Self> {
-        Ok(Self { record: codec::decode::<_, ANSWER_LIMIT>(record)?, descriptors, failure })
+        Ok(Self {
+            record: codec::decode::<_, ANSWER_LIMIT>(record)?,
+            descriptors,
+            failure,
+        })
     }
 
     /// Continues the use of the data folder. This kills no process, and proves no session to be over.
@@ -97,12 +101,18 @@ impl Inheritance {
     }
 
     pub(crate) fn take_sockets(&mut self) -> io::Result<InheritedSockets> {
-        let SavedSockets { services, dns, node_socket } = std::mem::take(&mut self.record.sockets);
+        let SavedSockets {
+            services,
+            dns,
+            node_socket,
+        } = std::mem::take(&mut self.record.sockets);
         let inherited = &mut self.descriptors;
         Ok(InheritedSockets {
             services: ServiceHandover::resume(services, inherited)?,
             dns: dns.map(|saved| DnsSockets::resume(saved, inherited)).transpose()?,
-            node_socket: node_socket.map(|saved| NodeSocket::resume(saved, inherited)).transpose()?,
+            node_socket: node_socket
+                .map(|saved| NodeSocket::resume(saved, inherited))
+                .transpose()?,
         })
     }
 }
@@ -113,7 +123,16 @@ impl LastingSockets {
         // A child may need the node socket to answer its open connections, so that socket pauses last.
         let services = self.services.save(kept).await;
         self.pause_node_socket.cancel();
-        let node_socket = self.node_socket.await.ok().and_then(Result::ok).map(|socket| socket.save(kept));
-        SavedSockets { services, dns: self.dns.map(|dns| dns.save(kept)), node_socket }
+        let node_socket = self
+            .node_socket
+            .await
+            .ok()
+            .and_then(Result::ok)
+            .map(|socket| socket.save(kept));
+        SavedSockets {
+            services,
+            dns: self.dns.map(|dns| dns.save(kept)),
+            node_socket,
+        }
     }
 }

@@ -25,7 +25,10 @@ use tokio::signal::unix::{SignalKind, signal};
 /// The guard and the reapers of an earlier node process have this long to release the data folder.
 const LOCK_LIMIT: Duration = Duration::from_secs(10);
 
-const STOP_SIGNALS: [i32; 2] = [SignalKind::terminate().as_raw_value(), SignalKind::interrupt().as_raw_value()];
+const STOP_SIGNALS: [i32; 2] = [
+    SignalKind::terminate().as_raw_value(),
+    SignalKind::interrupt().as_raw_value(),
+];
 
 /// The operating system of a node.
 pub trait Host: Send + Sync {
@@ -64,7 +67,11 @@ impl Host for Linux {
     fn take_folder(&self, data: &Path) -> Result<(GuardLock, String, ProcessScope)> {
         let lock = GuardLock::acquire(data, LOCK_LIMIT).context("cannot lock the data folder")?;
         let mark = mark(data).map_err(|error| {
-            let advice = format!("cannot mark {}: {}, then start the node again", data.display(), remedy(&error));
+            let advice = format!(
+                "cannot mark {}: {}, then start the node again",
+                data.display(),
+                remedy(&error)
+            );
             anyhow::Error::new(error).context(advice)
         })?;
         let killed = sweep(&mark).context("processes of a former run of this node do not die")?;
@@ -92,8 +99,10 @@ impl Host for Linux {
             let mut signals = signal(kind)?;
             io::Result::Ok(stream::poll_fn(move |context| signals.poll_recv(context)).map(move |()| name))
         };
-        let both =
-            stream::select(listen(SignalKind::terminate(), "SIGTERM")?, listen(SignalKind::interrupt(), "SIGINT")?);
+        let both = stream::select(
+            listen(SignalKind::terminate(), "SIGTERM")?,
+            listen(SignalKind::interrupt(), "SIGINT")?,
+        );
         sys::release_signals(&STOP_SIGNALS);
         Ok(both.boxed())
     }
@@ -123,5 +132,12 @@ impl Host for Linux {
 pub fn report_death(context: &ObituaryContext<'_>) -> io::Result<ObituaryReply> {
     let identity = Identity::load(context.identity).map_err(io::Error::other)?;
     let voter = context.voter;
-    transport::obituary::send(&identity, voter.cluster, &voter.address, &voter.name, context.obituary, context.limit)
+    transport::obituary::send(
+        &identity,
+        voter.cluster,
+        &voter.address,
+        &voter.name,
+        context.obituary,
+        context.limit,
+    )
 }

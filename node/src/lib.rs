@@ -11,7 +11,14 @@
 //! Each part is a crate that uses only those below it. [`node::run`] builds them and connects them with handles and
 //! channels.
 
-#![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test keeps no lease"))]
+#![cfg_attr(
+    test,
+    allow(
+        clippy::disallowed_methods,
+        clippy::disallowed_types,
+        reason = "a test keeps no lease"
+    )
+)]
 
 mod cluster_id;
 pub mod config;

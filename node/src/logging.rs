@@ -45,10 +45,14 @@ pub fn start(warn: impl Fn(String)) -> FlushOnDrop {
     pando_node_guard::sys::use_one_c_heap();
     let thread = std::thread::Builder::new().name("pando-stderr".into());
     if let Err(error) = thread.spawn(|| BACKLOG.copy_to(io::stderr())) {
-        warn(format!("the node logs nothing, because it cannot start a thread: {error}"));
+        warn(format!(
+            "the node logs nothing, because it cannot start a thread: {error}"
+        ));
     }
-    let logging =
-        tracing_subscriber::fmt().with_env_filter(filter).with_writer(LineWriter(Level::INFO)).with_ansi(false);
+    let logging = tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_writer(LineWriter(Level::INFO))
+        .with_ansi(false);
     // Otherwise a line that cannot be formatted is reported with `eprintln!`, which may block or panic.
     logging.log_internal_errors(false).init();
     FlushOnDrop(())
@@ -72,8 +76,12 @@ impl MakeWriter<'_> for LineWriter {
 impl Write for LineWriter {
     fn write(&mut self, text: &[u8]) -> io::Result<usize> {
         let priority = journal::priority(self.0).as_bytes();
-        let lines = text.split_inclusive(|byte| *byte == b'\n').flat_map(|line| [priority, line]);
-        (&BACKLOG).write_all(&lines.collect::<Vec<_>>().concat()).map(|()| text.len())
+        let lines = text
+            .split_inclusive(|byte| *byte == b'\n')
+            .flat_map(|line| [priority, line]);
+        (&BACKLOG)
+            .write_all(&lines.collect::<Vec<_>>().concat())
+            .map(|()| text.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -137,7 +145,9 @@ mod tests {
             .finish();
         tracing::subscriber::with_default(subscriber, log);
         let text = String::from_utf8(written.0.lock().unwrap().clone()).unwrap();
-        text.lines().map(|line| line.rsplit(": ").next().unwrap().to_owned()).collect()
+        text.lines()
+            .map(|line| line.rsplit(": ").next().unwrap().to_owned())
+            .collect()
     }
 
     #[test]

@@ -14,7 +14,10 @@ static ALLOCATOR: Jemalloc = Jemalloc;
 ///   threads have caches of their own.
 /// - What is larger than 256 KiB, batches and snapshots on their way, is given back to the system at once: 15 MB less with a million
 ///   messages. From 64 KiB on it would be 30, and a message would cost the leader a sixth more.
-#[allow(unsafe_code, reason = "the name by which jemalloc finds it; nobody else has one that begins so")]
+#[allow(
+    unsafe_code,
+    reason = "the name by which jemalloc finds it; nobody else has one that begins so"
+)]
 #[unsafe(export_name = "_rjem_malloc_conf")]
 pub static OPTIONS: &[u8; 36] = b"narenas:1,oversize_threshold:262144\0";
 

@@ -59,7 +59,10 @@ type SessionService = (Control, LeaseTaskHandle);
 ///
 /// After an error the process must exit, and the guard then kills the remaining children.
 pub async fn run(config: Config, inheritance: Option<Inheritance>) -> Result<NodeEnd> {
-    StartedNode::start(config, Arc::new(Linux), inheritance).await?.run().await
+    StartedNode::start(config, Arc::new(Linux), inheritance)
+        .await?
+        .run()
+        .await
 }
 
 /// A node that answers requests, but does not run children yet.
@@ -89,14 +92,26 @@ impl StartedNode {
         let (mut early_signals, mut inherited) = (None, InheritedSockets::default());
         if let Some(inheritance) = &mut inheritance {
             let missed = stream::iter(inheritance.record.must_stop.then_some("a request during the handover"));
-            early_signals = Some(missed.chain(host.stop_signals().context("cannot listen for signals")?).boxed());
+            early_signals = Some(
+                missed
+                    .chain(host.stop_signals().context("cannot listen for signals")?)
+                    .boxed(),
+            );
             inherited = inheritance.take_sockets().context("cannot take over the sockets")?;
         }
         let mut tasks = JoinSet::new();
         let (resources, claim) = Resources::open(config, host, inheritance.as_mut(), &mut tasks).await?;
-        let Resources { config, credentials, stop, .. } = &resources;
+        let Resources {
+            config,
+            credentials,
+            stop,
+            ..
+        } = &resources;
         let (tcp, web) = crate::resources::listen(config, &resources.cluster).await?;
-        let dns = config.dns.map(|address| inherited.dns.map_or_else(|| DnsSockets::open(address), Ok)).transpose()?;
+        let dns = config
+            .dns
+            .map(|address| inherited.dns.map_or_else(|| DnsSockets::open(address), Ok))
+            .transpose()?;
         let voter = match config.takes_part() {
             true => Some(ControlPlane::start(&resources).await?),
             false => None,
@@ -105,7 +120,9 @@ impl StartedNode {
         let ((obituaries, died), (tunnels, dialled)) =
             (mpsc::channel(OBITUARIES_WAITING), mpsc::channel(TUNNELS_WAITING));
         tasks.spawn(liveness::serve(tcp, credentials.clone(), obituaries, tunnels, stop.clone()).boxed());
-        let sessions = control.clone().map(|control| serve_sessions(control, died, &resources, &mut tasks));
+        let sessions = control
+            .clone()
+            .map(|control| serve_sessions(control, died, &resources, &mut tasks));
         if let Some(control) = control.clone().filter(|_| resources.traces.is_on()) {
             let follow = pando_node_frontends::event_traces::follow(
                 control,
@@ -119,8 +136,15 @@ impl StartedNode {
         let node_socket = pando_node_host::simulated::simulator().is_none().then(open).transpose();
         let node_socket = node_socket.context("cannot open the socket through which children send")?;
         let socket_name = node_socket.as_ref().map(|socket| socket.name().to_owned());
-        let runner =
-            RunnerParts::start(claim, inheritance, sessions.clone(), socket_name, &resources, &mut tasks).await?;
+        let runner = RunnerParts::start(
+            claim,
+            inheritance,
+            sessions.clone(),
+            socket_name,
+            &resources,
+            &mut tasks,
+        )
+        .await?;
         tasks.spawn(checks::watch(&resources, control, runner.handle.clone()));
         let local = LocalChildren::new(
             config.name.clone(),
@@ -132,7 +156,12 @@ impl StartedNode {
         tasks.spawn(until_stopped(stop, report));
         let (api, dashboard) = serve_api(voter.as_ref(), sessions, &local, &resources, &mut tasks);
         tasks.spawn_on(
-            services::serve(service_setup(&resources, &api, inherited.services.clone()), dialled, stop.clone()).boxed(),
+            services::serve(
+                service_setup(&resources, &api, inherited.services.clone()),
+                dialled,
+                stop.clone(),
+            )
+            .boxed(),
             &Pool::Work.handle(),
         );
         tasks.spawn_on(until_stopped(stop, api.clone().run_handovers()), &Pool::Work.handle());
@@ -151,21 +180,41 @@ impl StartedNode {
             );
         }
         if let Some(dns) = dns {
-            tasks.spawn_on(dns.serve(api.clone(), config.advertise.clone(), stop.clone()), &Pool::Read.handle());
+            tasks.spawn_on(
+                dns.serve(api.clone(), config.advertise.clone(), stop.clone()),
+                &Pool::Read.handle(),
+            );
         }
         // Simulated children use no memory, CPU or folders, and a simulation needs no plots and no list of problems.
         if pando_node_host::simulated::simulator().is_none() {
             tasks.spawn_on(until_stopped(stop, api.clone().keep_room()), &Pool::Work.handle());
             tasks.spawn_on(until_stopped(stop, api.clone().watch_problems()), &Pool::Work.handle());
             let counts = resources.service_counts.clone();
-            let connections = move || counts.read().into_iter().map(|service| (service.path, service.open)).collect();
-            tasks.spawn_on(until_stopped(stop, api.clone().keep_trends(Box::new(connections))), &Pool::Work.handle());
+            let connections = move || {
+                counts
+                    .read()
+                    .into_iter()
+                    .map(|service| (service.path, service.open))
+                    .collect()
+            };
+            tasks.spawn_on(
+                until_stopped(stop, api.clone().keep_trends(Box::new(connections))),
+                &Pool::Work.handle(),
+            );
         }
         let freshness = api.freshness.clone();
         if let Some(web) = web {
             serve_http(web, api, dashboard, &resources, &mut tasks);
         }
-        Ok(Self { resources, voter, freshness, runner, sockets, early_signals, tasks })
+        Ok(Self {
+            resources,
+            voter,
+            freshness,
+            runner,
+            sockets,
+            early_signals,
+            tasks,
+        })
     }
 
     /// Begins a handover, and shows its progress.
@@ -187,8 +236,13 @@ fn serve_sessions(
     tasks: &mut JoinSet<()>,
 ) -> SessionService {
     let Resources { config, stop, .. } = resources;
-    let (lease_task, handle) =
-        LeaseTask::new(control.clone(), config.times.lease, config.lease_growth, died, stop.clone());
+    let (lease_task, handle) = LeaseTask::new(
+        control.clone(),
+        config.times.lease,
+        config.lease_growth,
+        died,
+        stop.clone(),
+    );
     tasks.spawn(lease_task.run().boxed());
     let hand_over = stalled_leader::watch(
         control.clone(),
@@ -197,8 +251,14 @@ fn serve_sessions(
         resources.troubles.clone(),
     );
     tasks.spawn(until_stopped(stop, hand_over));
-    tasks.spawn_on(until_stopped(stop, control.clone().signal_node_changes()), &Pool::Work.handle());
-    tasks.spawn_on(until_stopped(stop, services::derive_routes(control.clone())), &Pool::Work.handle());
+    tasks.spawn_on(
+        until_stopped(stop, control.clone().signal_node_changes()),
+        &Pool::Work.handle(),
+    );
+    tasks.spawn_on(
+        until_stopped(stop, services::derive_routes(control.clone())),
+        &Pool::Work.handle(),
+    );
     (control, handle)
 }
 
@@ -210,7 +270,17 @@ fn serve_api(
     resources: &Resources,
     tasks: &mut JoinSet<()>,
 ) -> (Arc<Api>, Arc<Dashboard>) {
-    let Resources { config, cluster, endpoint, peers, directory, memory, traces, stop, .. } = resources;
+    let Resources {
+        config,
+        cluster,
+        endpoint,
+        peers,
+        directory,
+        memory,
+        traces,
+        stop,
+        ..
+    } = resources;
     let (control, lease_task) = sessions.clone().unzip();
     let (freshness, freshness_ends) = control.as_ref().map(|_| FreshnessTracker::new()).unzip();
     let api = Arc::new(Api {
@@ -247,7 +317,10 @@ fn serve_api(
         );
         tasks.spawn(until_stopped(stop, identify));
         tasks.spawn(until_stopped(stop, api.clone().follow_revoked_nodes(control.clone())));
-        tasks.spawn_on(until_stopped(stop, api.clone().fetch_files_of_moves(control.clone())), &Pool::Work.handle());
+        tasks.spawn_on(
+            until_stopped(stop, api.clone().fetch_files_of_moves(control.clone())),
+            &Pool::Work.handle(),
+        );
         let follow =
             pando_node_api::file_upkeep::run(resources.files.clone(), resources.disk.clone(), control, freshness);
         tasks.spawn_on(until_stopped(stop, follow), &Pool::Work.handle());
@@ -300,7 +373,13 @@ fn serve_http(
     resources: &Resources,
     tasks: &mut JoinSet<()>,
 ) {
-    let Resources { config, credentials, memory, stop, .. } = resources;
+    let Resources {
+        config,
+        credentials,
+        memory,
+        stop,
+        ..
+    } = resources;
     let http_state = http::HttpState {
         abilities: resources.cgroups.enforcement.abilities,
         node: config.name.clone(),
@@ -314,7 +393,10 @@ fn serve_http(
         lease: config.times.lease,
         credentials: credentials.clone(),
     };
-    tasks.spawn_on(web.serve(http_state, api, dashboard, stop.clone()), &Pool::Work.handle());
+    tasks.spawn_on(
+        web.serve(http_state, api, dashboard, stop.clone()),
+        &Pool::Work.handle(),
+    );
 }
 
 /// The runner, with its guard and its connections to the voters.
@@ -337,10 +419,20 @@ impl RunnerParts {
         resources: &Resources,
         tasks: &mut JoinSet<()>,
     ) -> Result<Self> {
-        let Resources { config, peers, directory, tuning, stop, .. } = resources;
+        let Resources {
+            config,
+            peers,
+            directory,
+            tuning,
+            stop,
+            ..
+        } = resources;
         let FolderClaim { lock, mark, record } = claim;
-        let split =
-            |Inheritance { record, descriptors, failure }| ((record.children, descriptors), (record.session, failure));
+        let split = |Inheritance {
+                         record,
+                         descriptors,
+                         failure,
+                     }| ((record.children, descriptors), (record.session, failure));
         let (handed_over, session) = inheritance.map(split).unzip();
         let (children, events) = launch_children(resources, lock, mark.clone(), node_socket, handed_over).await?;
         let telling = keep_guard_updated(
@@ -363,11 +455,21 @@ impl RunnerParts {
             slots: config.slots,
             pid: resources.host.pid(),
         };
-        let (voters, voter_events, links) =
-            connect(own_voter, &resources.build, peers, directory, &resources.troubles.detours, tuning.dial, stop);
+        let (voters, voter_events, links) = connect(
+            own_voter,
+            &resources.build,
+            peers,
+            directory,
+            &resources.troubles.detours,
+            tuning.dial,
+            stop,
+        );
         let voters = voters.with_window(resources.memory.for_deliveries());
-        let pace =
-            LeaseTimes { beat: config.times.beat, lease: config.times.lease, may_grow: config.lease_growth.is_some() };
+        let pace = LeaseTimes {
+            beat: config.times.beat,
+            lease: config.times.lease,
+            may_grow: config.lease_growth.is_some(),
+        };
         let (mut runner, handle) =
             Runner::new(facts, pace, voters, children.clone(), record, || rand::rng().next_u64());
         if let Some((session, failure)) = session {
@@ -379,7 +481,14 @@ impl RunnerParts {
             stop_requested: CancellationToken::new(),
             stop: CancellationToken::new(),
         };
-        Ok(Self { runner, handle, feeds, children, links, mark })
+        Ok(Self {
+            runner,
+            handle,
+            feeds,
+            children,
+            links,
+            mark,
+        })
     }
 }
 
@@ -390,10 +499,20 @@ async fn launch_children(
     node_socket: Option<String>,
     handed_over: Option<(SavedChildren, InheritedDescriptors)>,
 ) -> Result<(ChildProcesses, mpsc::Receiver<ChildEvent>)> {
-    let Resources { config, directory, disk, traces, files, .. } = resources;
+    let Resources {
+        config,
+        directory,
+        disk,
+        traces,
+        files,
+        ..
+    } = resources;
     // runc accepts only absolute paths without links.
     #[expect(clippy::disallowed_methods, reason = "once, before any child runs")]
-    let data = config.data.canonicalize().context("cannot resolve the path of the data folder")?;
+    let data = config
+        .data
+        .canonicalize()
+        .context("cannot resolve the path of the data folder")?;
     let mut options = ChildOptions::new(config.name.clone(), data, mark, lock).context("cannot find this program")?;
     options.identity.clone_from(&config.identity);
     options.voters = obituary_recipients(&config.name, directory, None);
@@ -405,5 +524,8 @@ async fn launch_children(
     options.disk = disk.clone();
     options.machine = resources.host.machine();
     options.cgroups = resources.cgroups.clone();
-    Pool::Lease.run(ChildProcesses::launch(options)).await.context("cannot start the guard")
+    Pool::Lease
+        .run(ChildProcesses::launch(options))
+        .await
+        .context("cannot start the guard")
 }

@@ -25,7 +25,10 @@ pub async fn record(data: &Path) -> Result<String> {
     let folder = match StoppedFolder::open(data) {
         Err(DataFolderError::InUse(_)) => bail!("a node is running on {}: stop it first", data.display()),
         Err(DataFolderError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
-            bail!("{} is not the data folder of a node: name the folder that holds node.id", data.display())
+            bail!(
+                "{} is not the data folder of a node: name the folder that holds node.id",
+                data.display()
+            )
         }
         opened => opened?,
     };
@@ -64,7 +67,10 @@ pub fn load(data: &Path) -> Result<Option<NumberFloor>> {
     };
     let parse = || {
         let (incarnation, message) = text.trim().split_once(' ')?;
-        Some(NumberFloor { incarnation: incarnation.parse().ok()?, message: message.parse().ok()? })
+        Some(NumberFloor {
+            incarnation: incarnation.parse().ok()?,
+            message: message.parse().ok()?,
+        })
     };
     let floor =
         parse().with_context(|| format!("{} is damaged: run `pando-node skip-numbers` again", file.display()))?;

@@ -66,9 +66,10 @@ pub fn main(rules: u32) -> ExitCode {
             ExitCode::SUCCESS
         }
         Some("check") => check(&Vec::from_iter(std::iter::once(program).chain(args)), rules),
-        Some("reload") => {
-            complete(reload::run(environment::parse(&Vec::from_iter(std::iter::once(program).chain(args)), warn)))
-        }
+        Some("reload") => complete(reload::run(environment::parse(
+            &Vec::from_iter(std::iter::once(program).chain(args)),
+            warn,
+        ))),
         Some("backup") => complete(backup::BackupArguments::parse_from(std::iter::once(program).chain(args)).save()),
         Some("skip-numbers") => {
             complete(skip_numbers::SkipArguments::parse_from(std::iter::once(program).chain(args)).run())
@@ -98,7 +99,11 @@ pub fn main(rules: u32) -> ExitCode {
 }
 
 fn warn(what: String) {
-    _ = writeln!(io::stderr(), "{}pando-node: warning: {what}", journal::priority(Level::WARN));
+    _ = writeln!(
+        io::stderr(),
+        "{}pando-node: warning: {what}",
+        journal::priority(Level::WARN)
+    );
 }
 
 fn print_error(why: &str) {
@@ -122,16 +127,26 @@ fn check(args: &[OsString], rules: u32) -> ExitCode {
             HttpPorts::check(https, &config.identity, identity.cluster())?;
         }
         config.family_warning().into_iter().for_each(warn);
-        let program = CheckedProgram { build: builds::own(rules), handover: Some(HANDOVER_VERSION) };
+        let program = CheckedProgram {
+            build: builds::own(rules),
+            handover: Some(HANDOVER_VERSION),
+        };
         anyhow::Ok(writeln!(io::stdout(), "{}", serde_json::to_string(&program)?)?)
     };
-    let Err(error) = checked() else { return ExitCode::SUCCESS };
+    let Err(error) = checked() else {
+        return ExitCode::SUCCESS;
+    };
     _ = writeln!(io::stderr(), "pando-node: {error:#}");
     ExitCode::from(USAGE)
 }
 
 fn complete(command: impl Future<Output = anyhow::Result<()>>) -> ExitCode {
-    let run = || tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(command);
+    let run = || {
+        tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?
+            .block_on(command)
+    };
     ended(run())
 }
 
@@ -165,12 +180,14 @@ fn run(arguments: Arguments, rules: u32) -> ExitCode {
             return ExitCode::from(START_AGAIN);
         }
     };
-    let ended = runtime.block_on(node::run(config, inheritance)).and_then(|end| match end {
-        NodeEnd::ShutDown(next) => Ok(next),
-        NodeEnd::HandsOver(handover) => {
-            match exec::hand_over(handover, open_files).context("the handover has failed")? {}
-        }
-    });
+    let ended = runtime
+        .block_on(node::run(config, inheritance))
+        .and_then(|end| match end {
+            NodeEnd::ShutDown(next) => Ok(next),
+            NodeEnd::HandsOver(handover) => {
+                match exec::hand_over(handover, open_files).context("the handover has failed")? {}
+            }
+        });
     // Blocking reads of standard input and logs must not hold up the end.
     runtime.shutdown_timeout(Duration::from_millis(200));
     let switch = |next| program_switch::switch_if_wanted(next, open_files, logging::flush);
@@ -181,7 +198,11 @@ fn run(arguments: Arguments, rules: u32) -> ExitCode {
             tracing::error!(why, "the node ends");
             logging::flush();
             print_error(&why);
-            ExitCode::from(if pando_node_host::restart::is_restart_forbidden() { USAGE } else { START_AGAIN })
+            ExitCode::from(if pando_node_host::restart::is_restart_forbidden() {
+                USAGE
+            } else {
+                START_AGAIN
+            })
         }
     }
 }

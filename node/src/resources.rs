@@ -90,7 +90,10 @@ impl Resources {
             None => FolderClaim::take(&config, host.clone(), &disk).await?,
         };
         let cgroups = host.cgroups(&claim.mark);
-        let build = Build { enforces: Some(cgroups.enforcement.clone()), ..builds::own(config.rules) };
+        let build = Build {
+            enforces: Some(cgroups.enforcement.clone()),
+            ..builds::own(config.rules)
+        };
         let cluster = identity.cluster().to_owned();
         let folder = DataFolder::open(&config.data, &cluster, &config.name, || rand::rng().next_u64())
             .context("cannot use the data folder")?;
@@ -111,8 +114,12 @@ impl Resources {
             node = %config.name, cluster, raft_id = folder.raft_id(), listen = %config.listen, http = ?config.http,
             send_buffer = bound.send_buffer, receive_buffer = bound.receive_buffer, "the node starts"
         );
-        let (credentials, renewal) =
-            Credentials::renewable(config.identity.clone(), (files, identity), bound.endpoint.clone(), tuning.clone());
+        let (credentials, renewal) = Credentials::renewable(
+            config.identity.clone(),
+            (files, identity),
+            bound.endpoint.clone(),
+            tuning.clone(),
+        );
         let peers = Peers::new(bound.endpoint.clone(), credentials.clone(), &tuning);
         let traces = traces_of(&config, &cluster).await?;
         let stop = CancellationToken::new();
@@ -121,7 +128,10 @@ impl Resources {
         let directory = Directory::open(&config.data, config.voters.clone());
         tasks.spawn(directory.clone().persist(disk.clone(), stop.clone()).boxed());
         cluster_id::load(&config, &directory, peers.cluster_id_check())?;
-        tasks.spawn(until_stopped(&stop, cluster_id::keep(peers.cluster_id_check().clone(), &directory, disk.clone())));
+        tasks.spawn(until_stopped(
+            &stop,
+            cluster_id::keep(peers.cluster_id_check().clone(), &directory, disk.clone()),
+        ));
         let memory = Memory::new(config.memory_limit);
         tracing::info!(limit = %memory.reading(), "the memory of this node");
         let files = NodeFiles::new(&config.data).connected(config.name.clone(), peers.clone(), directory.clone());
@@ -175,19 +185,35 @@ impl FolderClaim {
         let (lock, mark, here) = Pool::Work.blocking(move || host.take_folder(&data)).await?;
         let record = SessionRecord::open(&config.data, here)
             .with_context(|| format!("cannot read the sessions of this node in {}", config.data.display()))?;
-        Ok(Self { lock, mark, record: record.on(disk.clone()) })
+        Ok(Self {
+            lock,
+            mark,
+            record: record.on(disk.clone()),
+        })
     }
 }
 
 /// Opens the TCP port for other nodes, and the HTTP ports if there are any.
 pub(crate) async fn listen(config: &Config, cluster: &str) -> Result<(NodeListener, Option<HttpPorts>)> {
     let tcp = NodeListener::open(config.listen).with_context(|| format!("cannot listen on {}, TCP", config.listen))?;
-    Ok((tcp, HttpPorts::open(config.http, config.https.as_ref(), config.http_rate, &config.identity, cluster).await?))
+    Ok((
+        tcp,
+        HttpPorts::open(
+            config.http,
+            config.https.as_ref(),
+            config.http_rate,
+            &config.identity,
+            cluster,
+        )
+        .await?,
+    ))
 }
 
 #[expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
 async fn traces_of(config: &Config, cluster: &str) -> Result<Traces> {
-    let Some(collector) = config.collector.clone() else { return Ok(Traces::off()) };
+    let Some(collector) = config.collector.clone() else {
+        return Ok(Traces::off());
+    };
     let (cluster, node) = (cluster.to_owned(), config.name.clone());
     let traces = tokio::task::spawn_blocking(move || Traces::to(&collector, &cluster, &node)).await?;
     traces.map_err(anyhow::Error::msg).context("cannot send traces")

@@ -27,23 +27,56 @@ async fn what_should_run_arrives_whole_where_no_frame_takes_all_of_it() {
     let (near, mut far) = (cluster.node("n1"), cluster.node("n2"));
     let directory = Directory::new(BTreeMap::from([("n2".parse().unwrap(), far.address.clone())]));
     let stop = CancellationToken::new();
-    let (_voters, mut received, _tasks) =
-        connect(None, &pando_node_host::builds::own(1), &near.peers, &directory, &Detours::default(), LIMIT, &stop);
+    let (_voters, mut received, _tasks) = connect(
+        None,
+        &pando_node_host::builds::own(1),
+        &near.peers,
+        &directory,
+        &Detours::default(),
+        LIMIT,
+        &stop,
+    );
     let mut streams: Vec<IncomingStream> = Vec::new();
     while streams.len() < 3 {
-        streams.push(timeout(LIMIT, far.streams.recv()).await.expect("three streams").unwrap());
+        streams.push(
+            timeout(LIMIT, far.streams.recv())
+                .await
+                .expect("three streams")
+                .unwrap(),
+        );
     }
-    let at = streams.iter().position(|stream| stream.channel == Channel::Session).unwrap();
+    let at = streams
+        .iter()
+        .position(|stream| stream.channel == Channel::Session)
+        .unwrap();
     let session = streams.remove(at);
-    let command = Command { program: "true".into(), args: vec!["x".repeat(FRAME_LIMIT / 10)] };
+    let command = Command {
+        program: "true".into(),
+        args: vec!["x".repeat(FRAME_LIMIT / 10)],
+    };
     let spec = Arc::new(ProcessSpec::new(command));
     let path = |number: u64| format!("/t/a{number}").parse().unwrap();
     let run = (0..25).map(|number| {
         let (path, incarnation, spec) = (path(number), Incarnation(number), spec.clone());
-        Wanted { path, incarnation, after: None, delay: Duration::ZERO, spec }
+        Wanted {
+            path,
+            incarnation,
+            after: None,
+            delay: Duration::ZERO,
+            spec,
+        }
     });
-    let end = (25..30).map(|number| Ending { path: path(number), incarnation: Incarnation(number), stop: None });
-    let message = LeaderWord::Desired(Desired { session: SESSION, index: 7, run: run.collect(), end: end.collect() });
+    let end = (25..30).map(|number| Ending {
+        path: path(number),
+        incarnation: Incarnation(number),
+        stop: None,
+    });
+    let message = LeaderWord::Desired(Desired {
+        session: SESSION,
+        index: 7,
+        run: run.collect(),
+        end: end.collect(),
+    });
     let (sender, receiver) = mpsc::channel(1);
     tokio::spawn(stream::write(session.writer, receiver));
     for _ in 0..2 {

@@ -59,7 +59,11 @@ impl StreamHandlers {
             Channel::Client => self.api.clone().serve_client(stream),
             _ => Box::pin(self.clone().pass(stream)),
         };
-        if is_on_main_thread && !is_urgent { Pool::Work.run(serving).await } else { serving.await }
+        if is_on_main_thread && !is_urgent {
+            Pool::Work.run(serving).await
+        } else {
+            serving.await
+        }
     }
 
     async fn pass(self: Arc<Self>, stream: IncomingStream) {
@@ -88,7 +92,11 @@ impl StreamHandlers {
 
 async fn serve_raft(service: &Service, stream: IncomingStream) {
     let (peer, is_append) = (stream.peer.clone(), stream.channel == Channel::RaftAppend);
-    let served = if is_append { service.serve_append(stream).await } else { service.serve_call(stream).await };
+    let served = if is_append {
+        service.serve_append(stream).await
+    } else {
+        service.serve_call(stream).await
+    };
     if let Err(error) = served {
         tracing::debug!(%peer, %error, "a raft stream ended");
     }

@@ -33,7 +33,12 @@ pub fn pause_watchdog() {
 
 /// The `WatchdogSec` of the unit. `$WATCHDOG_PID` names the launcher, so it is not compared.
 fn watchdog() -> Option<Duration> {
-    std::env::var("WATCHDOG_USEC").ok()?.parse().ok().filter(|micros| *micros > 0).map(Duration::from_micros)
+    std::env::var("WATCHDOG_USEC")
+        .ok()?
+        .parse()
+        .ok()
+        .filter(|micros| *micros > 0)
+        .map(Duration::from_micros)
 }
 
 /// Keeps the status text current, and feeds the watchdog while the threads of the node run.
@@ -53,7 +58,10 @@ pub async fn report(children: LocalChildren, troubles: Troubles) {
         if let Some(trouble) = troubles.all().first() {
             status += &format!("; warning: {}", one_line(&trouble.message));
         }
-        notify(&format!("STATUS={status}{}", if watchdog().is_some() { "\nWATCHDOG=1" } else { "" }));
+        notify(&format!(
+            "STATUS={status}{}",
+            if watchdog().is_some() { "\nWATCHDOG=1" } else { "" }
+        ));
         tokio::time::sleep(pause).await;
         for pool in [Pool::Lease, Pool::Work] {
             _ = pool.handle().spawn(async {}).await;
@@ -63,7 +71,9 @@ pub async fn report(children: LocalChildren, troubles: Troubles) {
 
 /// Sends lines such as `READY=1` to systemd, if it has asked for them. This never blocks.
 pub fn notify(lines: &str) {
-    let Some(socket) = std::env::var_os(SOCKET_VARIABLE) else { return };
+    let Some(socket) = std::env::var_os(SOCKET_VARIABLE) else {
+        return;
+    };
     let send = || {
         let address = match socket.as_bytes().strip_prefix(b"@") {
             Some(name) => SocketAddr::from_abstract_name(name),

@@ -55,34 +55,83 @@ pub struct ControlPlane {
 impl ControlPlane {
     /// Opens what the node kept and starts Raft on it.
     pub async fn start(resources: &Resources) -> Result<Self> {
-        let Resources { config, folder, disk, credentials, peers, directory, memory, troubles, stop, .. } = resources;
+        let Resources {
+            config,
+            folder,
+            disk,
+            credentials,
+            peers,
+            directory,
+            memory,
+            troubles,
+            stop,
+            ..
+        } = resources;
         let floor = crate::number_floor::load(&config.data)?;
-        let rules = Rules { known: config.rules, ..RULES };
-        let log_bytes = config.log_bytes.unwrap_or_else(|| default_log_bytes(DiskSpace::of_folder(&config.data)));
+        let rules = Rules {
+            known: config.rules,
+            ..RULES
+        };
+        let log_bytes = config
+            .log_bytes
+            .unwrap_or_else(|| default_log_bytes(DiskSpace::of_folder(&config.data)));
         let (mut storage, machine) = VoterStorage::open(log_bytes, folder, memory, rules)?;
         storage.log = storage.log.on(disk.clone());
         let state_ended = machine.end();
         let raft = start_raft(machine, &storage, config, folder, credentials, peers).await?;
-        let VoterStorage { log, snapshots, published, events, instruments, election } = storage;
+        let VoterStorage {
+            log,
+            snapshots,
+            published,
+            events,
+            instruments,
+            election,
+        } = storage;
         // No follower answers between two heartbeats of an idle leader.
         let quorum_check = leadership::quorum_check(&raft, config.times.heartbeat * 2);
-        let (mut control, ends) =
-            Control::new(config.name.clone(), published.clone(), events, instruments, quorum_check);
+        let (mut control, ends) = Control::new(
+            config.name.clone(),
+            published.clone(),
+            events,
+            instruments,
+            quorum_check,
+        );
         control.floor = floor;
-        let mut parts = VoterTasks { raft: &raft, control: &control, config, peers, stop, tasks: JoinSet::new() };
+        let mut parts = VoterTasks {
+            raft: &raft,
+            control: &control,
+            config,
+            peers,
+            stop,
+            tasks: JoinSet::new(),
+        };
         parts.propose(ends.proposals, ends.mail, memory, troubles.clock.clone());
         parts.lead(ends.proofs, credentials, directory, &election);
         parts.manage_members(ends.changes);
         if let Some(version) = config.hold_rules {
-            tracing::info!(version, "--hold-rules keeps the cluster from raising its rules above this version");
+            tracing::info!(
+                version,
+                "--hold-rules keeps the cluster from raising its rules above this version"
+            );
             parts.spawn(raising::warn_if_above(control.clone(), version));
         }
-        parts.spawn(raising::raise(raft.clone(), control.clone(), peers.clone(), config.offered_rules()));
+        parts.spawn(raising::raise(
+            raft.clone(),
+            control.clone(),
+            peers.clone(),
+            config.offered_rules(),
+        ));
         parts.spawn(raising::fill_log_once_raised(control.clone(), log.clone()));
         parts.spawn(progress::watch(raft.clone(), control.clone(), troubles.clone()));
         parts.spawn(leader::watch(control.clone(), troubles.clone()));
         let write_gate = control.write_gate.clone();
-        parts.spawn(questions::answer(raft.clone(), folder.raft_id(), ends.questions, write_gate, TRANSFER_LIMIT));
+        parts.spawn(questions::answer(
+            raft.clone(),
+            folder.raft_id(),
+            ends.questions,
+            write_gate,
+            TRANSFER_LIMIT,
+        ));
 
         let (fail, failed) = watch::channel(None);
         let retention = Retention {
@@ -114,12 +163,34 @@ impl ControlPlane {
                 ended = follow => ended,
             }
         };
-        parts.spawn(run_vital_tasks(raft.clone(), peers.clone(), beginning, retention, follow, fail));
+        parts.spawn(run_vital_tasks(
+            raft.clone(),
+            peers.clone(),
+            beginning,
+            retention,
+            follow,
+            fail,
+        ));
         let tasks = parts.tasks;
         let (own, directory, rules) = (config.name.clone(), directory.clone(), config.offered_rules());
-        let service =
-            Service { raft: raft.clone(), log: log.clone(), snapshots, own, directory, evidence, rules, election };
-        Ok(Self { control, service, raft, log, failed, tasks })
+        let service = Service {
+            raft: raft.clone(),
+            log: log.clone(),
+            snapshots,
+            own,
+            directory,
+            evidence,
+            rules,
+            election,
+        };
+        Ok(Self {
+            control,
+            service,
+            raft,
+            log,
+            failed,
+            tasks,
+        })
     }
 
     /// Why the control plane cannot go on, once that is so: the process must end then. Its tasks end only with the node, so
@@ -192,8 +263,19 @@ impl VoterStorage {
         let log = log.with_metrics(instruments.sync.clone());
         let snapshot = published.borrow().applied.map(|applied| applied.index);
         log.ensure_follows(snapshot).context("cannot use the log")?;
-        log.ensure_known_rules(snapshot, rules.known).context("cannot use the log")?;
-        Ok((Self { log, snapshots, published, events, instruments, election: Election::default() }, machine))
+        log.ensure_known_rules(snapshot, rules.known)
+            .context("cannot use the log")?;
+        Ok((
+            Self {
+                log,
+                snapshots,
+                published,
+                events,
+                instruments,
+                election: Election::default(),
+            },
+            machine,
+        ))
     }
 }
 
@@ -205,19 +287,46 @@ async fn start_raft(
     credentials: &Credentials,
     peers: &Peers,
 ) -> Result<Raft> {
-    let VoterStorage { log, instruments, election, .. } = storage;
+    let VoterStorage {
+        log,
+        instruments,
+        election,
+        ..
+    } = storage;
     let times = config.times;
-    let raft_times =
-        RaftTimes { heartbeat: times.heartbeat, election_min: times.election_min, election_max: times.election_max };
+    let raft_times = RaftTimes {
+        heartbeat: times.heartbeat,
+        election_min: times.election_min,
+        election_max: times.election_max,
+    };
     let raft_config = raft_config(credentials.now().cluster(), &raft_times)
         .validate()
         .context("the Raft timeouts are inconsistent")?;
-    let (deadlines, progress) = (Deadlines::of(times.heartbeat, times.election_max), instruments.replication.clone());
-    let network = Network { peers: peers.clone(), deadlines, election: election.clone(), progress };
+    let (deadlines, progress) = (
+        Deadlines::of(times.heartbeat, times.election_max),
+        instruments.replication.clone(),
+    );
+    let network = Network {
+        peers: peers.clone(),
+        deadlines,
+        election: election.clone(),
+        progress,
+    };
     let log = VotingLog::new(log.clone(), folder.raft_id(), election.clone(), times.election_max);
-    Raft::new(folder.raft_id(), Arc::new(raft_config), network, log, machine.with_metrics(instruments.clone()))
-        .await
-        .map_err(|error| anyhow!("raft does not start: {}", error.fatal().map_or_else(|| error.to_string(), reason)))
+    Raft::new(
+        folder.raft_id(),
+        Arc::new(raft_config),
+        network,
+        log,
+        machine.with_metrics(instruments.clone()),
+    )
+    .await
+    .map_err(|error| {
+        anyhow!(
+            "raft does not start: {}",
+            error.fatal().map_or_else(|| error.to_string(), reason)
+        )
+    })
 }
 
 /// Starts the tasks that work beside Raft.
@@ -244,8 +353,17 @@ impl VoterTasks<'_> {
         memory: &Memory,
         wall: WallClock,
     ) {
-        let Self { raft, control, config, peers, stop, .. } = *self;
-        let Control { published, instruments, .. } = control;
+        let Self {
+            raft,
+            control,
+            config,
+            peers,
+            stop,
+            ..
+        } = *self;
+        let Control {
+            published, instruments, ..
+        } = control;
         let capacities = Capacities::new(config.name.clone(), memory.clone());
         self.spawn(ask_capacities(capacities.clone(), control.clone(), peers.clone()));
         let proposer = Proposer {
@@ -272,15 +390,37 @@ impl VoterTasks<'_> {
         directory: &Directory,
         election: &Election,
     ) {
-        let Self { raft, control, config: Config { times, .. }, .. } = *self;
+        let Self {
+            raft,
+            control,
+            config: Config { times, .. },
+            ..
+        } = *self;
         self.spawn(leadership::prove(raft.clone(), asked, times.election_max));
-        self.spawn(leader_record::keep_current(raft.clone(), control.clone(), directory.clone()));
-        self.spawn(campaign::watch_leader(raft.clone(), credentials.clone(), times.election_max, election.clone()));
+        self.spawn(leader_record::keep_current(
+            raft.clone(),
+            control.clone(),
+            directory.clone(),
+        ));
+        self.spawn(campaign::watch_leader(
+            raft.clone(),
+            credentials.clone(),
+            times.election_max,
+            election.clone(),
+        ));
     }
 
     /// Adds and removes voters.
     fn manage_members(&mut self, wanted: mpsc::Receiver<ChangeRequest>) {
-        let Self { raft, control: Control { published, write_gate, .. }, config, peers, .. } = *self;
+        let Self {
+            raft,
+            control: Control {
+                published, write_gate, ..
+            },
+            config,
+            peers,
+            ..
+        } = *self;
         let membership_task = members::MembershipTask {
             raft: raft.clone(),
             peers: peers.clone(),
@@ -339,7 +479,9 @@ async fn ask_capacities(capacities: Capacities, control: Control, peers: Peers) 
     let (control, peers) = (&control, &peers);
     let members = || async move {
         _ = control.leadership.clone().wait_for(|leadership| leadership.leads).await;
-        let members = members_of(&control.published.borrow().membership).into_iter().flat_map(|all| all.members);
+        let members = members_of(&control.published.borrow().membership)
+            .into_iter()
+            .flat_map(|all| all.members);
         members.map(|member| (member.name, member.address)).collect()
     };
     let ask = |name, address: String| async move {

@@ -2,7 +2,11 @@
 //!
 //! Honest bodies are bred, not written down: random bytes that decode are encoded again and wounded from then on, so that a new
 //! variant is reached without a sample of it. `PANDO_SEED` sets the seed.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test keeps no lease")]
+#![allow(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "a test keeps no lease"
+)]
 
 use std::fmt::Debug;
 
@@ -23,7 +27,10 @@ const BODIES: usize = 10_000;
 const KEPT: usize = 200;
 
 fn dice(name: &str) -> StdRng {
-    let seed = std::env::var("PANDO_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(0x0070_616e_646f);
+    let seed = std::env::var("PANDO_SEED")
+        .ok()
+        .and_then(|seed| seed.parse().ok())
+        .unwrap_or(0x0070_616e_646f);
     println!("{name}: PANDO_SEED={seed}");
     StdRng::seed_from_u64(seed)
 }
@@ -81,7 +88,10 @@ fn no_bytes_make_it_panic<T: Serialize + DeserializeOwned + Debug>(name: &str) {
             honest[at] = again;
         }
     }
-    assert!(read >= 5 && refused >= 20, "{name}: {read} read, {refused} refused: the bytes say nothing");
+    assert!(
+        read >= 5 && refused >= 20,
+        "{name}: {read} read, {refused} refused: the bytes say nothing"
+    );
 }
 
 #[test]
@@ -117,13 +127,22 @@ fn what_node_guard_and_reapers_say_is_a_value_or_an_error() {
 #[test]
 fn a_stream_of_wounded_frames_gives_bodies_or_an_error_and_keeps_no_more_than_came() {
     let mut dice = dice("stream");
-    let honest = [frame(&"one").unwrap(), frame(&vec![7u8; 3_000]).unwrap(), frame(&"three").unwrap()].concat();
+    let honest = [
+        frame(&"one").unwrap(),
+        frame(&vec![7u8; 3_000]).unwrap(),
+        frame(&"three").unwrap(),
+    ]
+    .concat();
     let (mut whole, mut refused, mut waiting) = (0, 0, 0);
     for _ in 0..BODIES {
         let mut stream = honest.clone();
         if dice.random_bool(0.5) {
             // Into a length: of the first frame, or of the second.
-            let at = if dice.random_bool(0.5) { 0 } else { frame(&"one").unwrap().len() };
+            let at = if dice.random_bool(0.5) {
+                0
+            } else {
+                frame(&"one").unwrap().len()
+            };
             stream[at + dice.random_range(0..LENGTH_BYTES)] = dice.random();
         }
         (0..dice.random_range(0..3)).for_each(|_| wound(&mut stream, &mut dice));
@@ -151,5 +170,8 @@ fn a_stream_of_wounded_frames_gives_bodies_or_an_error_and_keeps_no_more_than_ca
             Err(_) => refused += 1,
         }
     }
-    assert!(whole > 100 && refused > 100 && waiting > 100, "{whole} whole, {refused} refused, {waiting} waiting");
+    assert!(
+        whole > 100 && refused > 100 && waiting > 100,
+        "{whole} whole, {refused} refused, {waiting} waiting"
+    );
 }

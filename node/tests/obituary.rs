@@ -1,7 +1,11 @@
 //! A guard whose node dies: everything is gone, and then the death is reported.
 //!
 //! Without the test harness, because the guard is a process that has never had a second thread: this program calls itself.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test keeps no lease")]
+#![allow(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "a test keeps no lease"
+)]
 
 use std::fs;
 use std::io::{self, Write};
@@ -34,13 +38,20 @@ fn main() {
 fn report(context: &ObituaryContext<'_>) -> io::Result<ObituaryReply> {
     let left = find_marked(&mark(context.identity)?)?.len();
     let line = format!("{} {} {} left\n", context.obituary.node, context.obituary.session, left);
-    fs::OpenOptions::new().create(true).append(true).open(&context.voter.address)?.write_all(line.as_bytes())?;
+    fs::OpenOptions::new()
+        .create(true)
+        .append(true)
+        .open(&context.voter.address)?
+        .write_all(line.as_bytes())?;
     Ok(ObituaryReply::Recorded)
 }
 
 fn the_death_of_a_node_is_reported_once_all_is_gone() {
     let mut guard = Guard::launch();
-    guard.start(1, "trap '' TERM; setsid sleep 600 & setsid sh -c 'setsid sleep 600 & sleep 600' & sleep 600");
+    guard.start(
+        1,
+        "trap '' TERM; setsid sleep 600 & setsid sh -c 'setsid sleep 600 & sleep 600' & sleep 600",
+    );
     guard.start(2, "sleep 600");
     let obituary = guard.data.path().join("obituary");
     drop(guard.socket);
@@ -64,7 +75,10 @@ fn a_node_that_hangs_loses_its_children_at_the_kill_time() {
     // An older kill time cannot be taken back, so this session gets a successor.
     let session = SessionId(8);
     guard.say(
-        &ToGuard::Renew { session, renewal: Renewal::lasting(BootTime::now(), Duration::from_secs(3)) },
+        &ToGuard::Renew {
+            session,
+            renewal: Renewal::lasting(BootTime::now(), Duration::from_secs(3)),
+        },
         Vec::new(),
     );
     guard.session = session;
@@ -94,8 +108,18 @@ impl Guard {
         let mark = mark(data.path()).expect("a mark");
         let (ours, theirs) = socket::pair().expect("a socket");
         let program = std::env::current_exe().expect("this program");
-        let process = Command::new(program).arg("guard").stdin(Stdio::from(theirs)).spawn().expect("the guard starts");
-        let mut guard = Self { data, mark, process, socket: ours, session: SessionId(7) };
+        let process = Command::new(program)
+            .arg("guard")
+            .stdin(Stdio::from(theirs))
+            .spawn()
+            .expect("the guard starts");
+        let mut guard = Self {
+            data,
+            mark,
+            process,
+            socket: ours,
+            session: SessionId(7),
+        };
         guard.configure();
         guard
     }
@@ -106,26 +130,45 @@ impl Guard {
         let configuration = Configuration {
             node: "n1".parse().expect("a name"),
             identity: self.data.path().to_str().expect("a text").into(),
-            voters: vec![VoterAddress { name: "n2".parse().expect("a name"), address, cluster: None }],
+            voters: vec![VoterAddress {
+                name: "n2".parse().expect("a name"),
+                address,
+                cluster: None,
+            }],
             obituary_limit: LIMIT,
         };
         self.say(&ToGuard::Configure(configuration), vec![lock.share().expect("a copy")]);
         assert_eq!(self.hear(), FromGuard::Configured);
         let kill_at = BootTime::now().plus(Duration::from_secs(600));
         self.say(
-            &ToGuard::Renew { session: self.session, renewal: Renewal::lasting(kill_at, Duration::ZERO) },
+            &ToGuard::Renew {
+                session: self.session,
+                renewal: Renewal::lasting(kill_at, Duration::ZERO),
+            },
             Vec::new(),
         );
-        assert_eq!(self.hear(), FromGuard::Renewed { session: self.session, kill_at });
+        assert_eq!(
+            self.hear(),
+            FromGuard::Renewed {
+                session: self.session,
+                kill_at
+            }
+        );
     }
 
     fn start(&mut self, number: u64, script: &str) {
-        let run = RunId { incarnation: Incarnation(number), probe: 0 };
+        let run = RunId {
+            incarnation: Incarnation(number),
+            probe: 0,
+        };
         let order = StartOrder {
             run,
             session: self.session,
             command: ["sh", "-c", script].map(Into::into).into(),
-            environment: vec![b"PATH=/usr/bin:/bin".into(), format!("PANDO_MARK={}", self.mark).into_bytes()],
+            environment: vec![
+                b"PATH=/usr/bin:/bin".into(),
+                format!("PANDO_MARK={}", self.mark).into_bytes(),
+            ],
             folder: Path::new("/").to_str().expect("a text").into(),
             make_folder: false,
             confinement: Box::default(),

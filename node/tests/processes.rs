@@ -1,5 +1,9 @@
 //! The guard, its reapers and the node's side of them, with real processes.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test keeps no lease")]
+#![allow(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "a test keeps no lease"
+)]
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -44,25 +48,44 @@ async fn an_exit_is_reported_with_code_signal_and_last_error_lines() {
 async fn a_failed_start_says_why() {
     let mut node = Node::launch().await;
     let mut missing = sh("");
-    missing.command = Command { program: "no-such-program".into(), args: Vec::new() };
+    missing.command = Command {
+        program: "no-such-program".into(),
+        args: Vec::new(),
+    };
     let mut folder = sh("");
     folder.cwd = Some("/no/such/folder".into());
     let mut forbidden = sh("");
-    forbidden.command = Command { program: "/etc/passwd".into(), args: Vec::new() };
+    forbidden.command = Command {
+        program: "/etc/passwd".into(),
+        args: Vec::new(),
+    };
     let mut script = sh("");
-    script.command = Command { program: "./script".into(), args: Vec::new() };
+    script.command = Command {
+        program: "./script".into(),
+        args: Vec::new(),
+    };
     let own = node.data.path().join("work/shop/web");
     fs::create_dir_all(&own).unwrap();
     fs::write(own.join("script"), "#!/no/such/interpreter\n").unwrap();
     fs::set_permissions(own.join("script"), fs::Permissions::from_mode(0o755)).unwrap();
     for (number, spec, expected) in [
-        (1, missing, "no program \"no-such-program\" in the PATH of n1".to_owned()),
-        (2, folder, "cannot enter the working folder /no/such/folder: No such file".to_owned()),
+        (
+            1,
+            missing,
+            "no program \"no-such-program\" in the PATH of n1".to_owned(),
+        ),
+        (
+            2,
+            folder,
+            "cannot enter the working folder /no/such/folder: No such file".to_owned(),
+        ),
         (3, forbidden, "cannot run /etc/passwd: Permission denied".to_owned()),
         (4, script, "cannot run ./script: the interpreter".to_owned()),
     ] {
         let exit = node.run_to_end(number, &spec).await;
-        let ExitHow::StartFailed(why) = &exit.how else { panic!("{exit:?}") };
+        let ExitHow::StartFailed(why) = &exit.how else {
+            panic!("{exit:?}")
+        };
         assert!(why.contains(&expected), "{why}");
         assert_eq!(exit.ran, Duration::ZERO);
         // Where a program was looked for is evidence: it stands beside the message and not in it.
@@ -86,9 +109,24 @@ async fn a_failed_start_explains_shell_syntax_and_quotes_odd_paths() {
         ("true", "/no\nfolder", r#"the working folder "/no\nfolder": No such"#),
     ];
     for (number, (program, cwd, expected)) in (1..).zip(cases) {
-        let command = Command { program: program.into(), args: Vec::new() };
-        let exit = node.run_to_end(number, &ProcessSpec { command, cwd: Some(cwd.into()), ..sh("") }).await;
-        assert!(matches!(&exit.how, ExitHow::StartFailed(why) if why.contains(expected)), "{exit:?}");
+        let command = Command {
+            program: program.into(),
+            args: Vec::new(),
+        };
+        let exit = node
+            .run_to_end(
+                number,
+                &ProcessSpec {
+                    command,
+                    cwd: Some(cwd.into()),
+                    ..sh("")
+                },
+            )
+            .await;
+        assert!(
+            matches!(&exit.how, ExitHow::StartFailed(why) if why.contains(expected)),
+            "{exit:?}"
+        );
     }
     node.leave().await;
 }
@@ -97,7 +135,11 @@ async fn a_failed_start_explains_shell_syntax_and_quotes_odd_paths() {
 fn saving_server(wrapper: &str) -> ProcessSpec {
     let server = "trap 'trap \"\" TERM; sleep 0.2; echo saved >&2; exit' TERM; trap 'echo reloaded >&2' HUP; \
                   echo up $PANDO_INCARNATION; while :; do sleep 0.01; done";
-    ProcessSpec { env: [("SERVER".into(), server.into())].into(), shutdown: Shutdown::Infinity, ..sh(wrapper) }
+    ProcessSpec {
+        env: [("SERVER".into(), server.into())].into(),
+        shutdown: Shutdown::Infinity,
+        ..sh(wrapper)
+    }
 }
 
 #[tokio::test]
@@ -120,7 +162,10 @@ async fn a_server_below_a_shell_gets_its_grace_period() {
         }
         let exit = node.exit_of(number).await;
         let said = exit.stderr.unwrap();
-        assert!(said.contains("saved") && exit.left_behind == 0, "{wrapper}, {signal:?}: {said}");
+        assert!(
+            said.contains("saved") && exit.left_behind == 0,
+            "{wrapper}, {signal:?}: {said}"
+        );
     }
     node.leave().await;
 }
@@ -133,7 +178,11 @@ async fn a_signal_that_the_main_process_handles_reaches_no_other_process() {
     node.wait_for_line("up").await;
     node.signal(Incarnation(1), Signal(1)).await.unwrap();
     let exit = node.exit_of(1).await;
-    assert_eq!((exit.how, exit.left_behind), (ExitHow::Code(7), 1), "the sleep lived until it was killed");
+    assert_eq!(
+        (exit.how, exit.left_behind),
+        (ExitHow::Code(7), 1),
+        "the sleep lived until it was killed"
+    );
     node.leave().await;
 }
 
@@ -142,7 +191,13 @@ async fn a_subprocess_that_ignores_the_stop_signal_is_killed_after_the_grace_per
     let mut node = Node::launch().await;
     let grace = Duration::from_millis(500);
     let spec = sh("(trap '' TERM; echo up; exec sleep 600); echo over");
-    node.start(1, &ProcessSpec { shutdown: Shutdown::Grace(grace), ..spec });
+    node.start(
+        1,
+        &ProcessSpec {
+            shutdown: Shutdown::Grace(grace),
+            ..spec
+        },
+    );
     node.wait_for_line("up").await;
     let asked = Instant::now();
     node.children.order(ChildOrder::Stop(Incarnation(1)));
@@ -175,14 +230,22 @@ async fn a_child_begins_with_a_clean_slate() {
     // The shell adds the last three by itself.
     let allowed = "PATH HOME LANG TZ PANDO_PATH PANDO_INCARNATION PANDO_NODE PANDO_TREE PANDO_SESSION PANDO_MARK PWD OLDPWD \
                    SHLVL _";
-    assert!(names.iter().all(|name| allowed.split_whitespace().any(|known| known == *name)), "{names:?}");
+    assert!(
+        names
+            .iter()
+            .all(|name| allowed.split_whitespace().any(|known| known == *name)),
+        "{names:?}"
+    );
     // The fourth is the folder that `ls` reads.
     assert_eq!(lines[1].trim(), "0 1 2 3");
     assert_eq!(lines[2..4], ["500", "0000000000000000"]);
     // The C library keeps 32 and 33 for itself, and lets nobody reset them.
     let ignored = u64::from_str_radix(&lines[4], 16).unwrap() & !(0b11 << 31);
     assert_eq!(ignored, 0, "{}", lines[4]);
-    assert_eq!(PathBuf::from(&lines[5]), node.data.path().join("work/shop/web").canonicalize().unwrap());
+    assert_eq!(
+        PathBuf::from(&lines[5]),
+        node.data.path().join("work/shop/web").canonicalize().unwrap()
+    );
     assert_eq!(lines[6], "/dev/null");
     assert_eq!(lines[7], lines[8], "a process group of its own");
     // The session is 0 if its leader is outside of this PID namespace, and `getsid` of rustix panics then.
@@ -209,7 +272,10 @@ async fn a_stop_is_polite_for_as_long_as_its_grace_and_then_it_is_not() {
     let asked = Instant::now();
     node.children.order(ChildOrder::Stop(Incarnation(2)));
     let exit = node.exit_of(2).await;
-    assert_eq!((exit.how, exit.out_of_memory), (ExitHow::Signal(Signal::KILL), OutOfMemory::No));
+    assert_eq!(
+        (exit.how, exit.out_of_memory),
+        (ExitHow::Signal(Signal::KILL), OutOfMemory::No)
+    );
     assert!(asked.elapsed() >= Duration::from_millis(200));
     node.leave().await;
 }
@@ -235,23 +301,41 @@ async fn at_its_kill_time_a_session_dies_for_good() {
     let kill_at = BootTime::now();
     // A renewal takes nothing back, so the session needs a kill time of its own from the start.
     let session = SessionId(2);
-    node.children.order(ChildOrder::Renew(session, Renewal::lasting(BootTime::now(), Duration::from_secs(3))));
+    node.children.order(ChildOrder::Renew(
+        session,
+        Renewal::lasting(BootTime::now(), Duration::from_secs(3)),
+    ));
     node.start_under(session, 2, &sh("setsid sleep 600 & sleep 600"));
     node.pid_of(2).await;
-    node.wait_for("the fence", |event| *event == ChildEvent::Guard(FromGuard::Fenced { session })).await;
+    node.wait_for("the fence", |event| {
+        *event == ChildEvent::Guard(FromGuard::Fenced { session })
+    })
+    .await;
     assert!(BootTime::now().since(kill_at) >= Duration::from_secs(3));
     assert_eq!(node.exit_of(2).await.how, ExitHow::Signal(Signal::KILL));
-    node.wait_for("the end", |event| *event == ChildEvent::Guard(FromGuard::Gone { session })).await;
-    node.children.order(ChildOrder::Renew(session, Renewal::lasting(BootTime::now(), LIMIT)));
+    node.wait_for("the end", |event| {
+        *event == ChildEvent::Guard(FromGuard::Gone { session })
+    })
+    .await;
+    node.children
+        .order(ChildOrder::Renew(session, Renewal::lasting(BootTime::now(), LIMIT)));
     node.start_under(session, 3, &sh("sleep 600"));
     node.wait_for("the refusal", |event| {
-        matches!(event, ChildEvent::Observed(Observation::NeverStarted { incarnation: Incarnation(3), .. }))
+        matches!(
+            event,
+            ChildEvent::Observed(Observation::NeverStarted {
+                incarnation: Incarnation(3),
+                ..
+            })
+        )
     })
     .await;
     node.children.order(ChildOrder::EndSession(SESSION));
     assert_eq!(node.exit_of(1).await.how, ExitHow::Signal(Signal::KILL));
-    node.wait_for("the end of the first", |event| *event == ChildEvent::Guard(FromGuard::Gone { session: SESSION }))
-        .await;
+    node.wait_for("the end of the first", |event| {
+        *event == ChildEvent::Guard(FromGuard::Gone { session: SESSION })
+    })
+    .await;
     assert!(node.left().is_empty());
     node.leave().await;
 }
@@ -259,7 +343,10 @@ async fn at_its_kill_time_a_session_dies_for_good() {
 #[tokio::test]
 async fn the_tree_of_a_killed_reaper_is_killed_and_named() {
     let mut node = Node::launch().await;
-    node.start(1, &sh("setsid sh -c 'setsid sleep 600 & sleep 600' & echo up; sleep 600"));
+    node.start(
+        1,
+        &sh("setsid sh -c 'setsid sleep 600 & sleep 600' & echo up; sleep 600"),
+    );
     let pid = node.pid_of(1).await;
     node.wait_for_line("up").await;
     kill(parent(pid), "KILL");
@@ -286,11 +373,17 @@ async fn a_stopped_reaper_does_not_hold_up_a_kill() {
 #[tokio::test]
 async fn when_the_guard_dies_everything_dies_and_the_lock_stays_held() {
     let mut node = Node::launch().await;
-    node.start(1, &sh("setsid sh -c 'setsid sleep 600 & sleep 600' & echo up; sleep 600"));
+    node.start(
+        1,
+        &sh("setsid sh -c 'setsid sleep 600 & sleep 600' & echo up; sleep 600"),
+    );
     let pid = node.pid_of(1).await;
     node.wait_for_line("up").await;
     kill(parent(parent(pid)), "KILL");
-    node.wait_for("the loss", |event| *event == ChildEvent::GuardLost { nothing_left: true }).await;
+    node.wait_for("the loss", |event| {
+        *event == ChildEvent::GuardLost { nothing_left: true }
+    })
+    .await;
     assert!(node.left().is_empty());
     assert!(GuardLock::acquire(node.data.path(), Duration::ZERO).is_err());
     assert_eq!(node.signal(Incarnation(1), Signal::TERM).await, None);
@@ -304,7 +397,10 @@ async fn when_the_guard_dies_a_stopped_reaper_is_killed_too() {
     let (reaper, guard) = (parent(pid), parent(parent(pid)));
     kill(reaper, "STOP");
     kill(guard, "KILL");
-    node.wait_for("the loss", |event| *event == ChildEvent::GuardLost { nothing_left: true }).await;
+    node.wait_for("the loss", |event| {
+        *event == ChildEvent::GuardLost { nothing_left: true }
+    })
+    .await;
     assert!(node.left().is_empty());
 }
 
@@ -323,9 +419,17 @@ async fn a_guard_that_hangs_holds_up_no_node_that_goes() {
 #[tokio::test]
 async fn when_the_node_dies_everything_dies_and_the_lock_is_free() {
     let mut node = Node::launch().await;
-    node.start(1, &sh("setsid sh -c 'trap \"\" TERM; sleep 600' & trap '' TERM; sleep 600"));
+    node.start(
+        1,
+        &sh("setsid sh -c 'trap \"\" TERM; sleep 600' & trap '' TERM; sleep 600"),
+    );
     node.pid_of(1).await;
-    let Node { data, mark, children, events } = node;
+    let Node {
+        data,
+        mark,
+        children,
+        events,
+    } = node;
     drop((children, events));
     let lock = tokio::task::spawn_blocking({
         let data = data.path().to_owned();
@@ -347,7 +451,13 @@ async fn a_probe_makes_ready_and_leaves_nothing() {
     node.start(1, &spec);
     let pid = node.pid_of(1).await;
     node.wait_for("ready", |event| {
-        matches!(event, ChildEvent::Observed(Observation::Ready { incarnation: Incarnation(1), .. }))
+        matches!(
+            event,
+            ChildEvent::Observed(Observation::Ready {
+                incarnation: Incarnation(1),
+                ..
+            })
+        )
     })
     .await;
     // The shell and its sleep.
@@ -361,7 +471,11 @@ async fn what_is_not_ready_in_time_is_killed_as_unready() {
     let mut node = Node::launch().await;
     let within = Duration::from_millis(200);
     let mut spec = sh("sleep 600");
-    spec.ready = Ready::Exec { command: shell("sleep 600"), within, interval: Duration::from_millis(10) };
+    spec.ready = Ready::Exec {
+        command: shell("sleep 600"),
+        within,
+        interval: Duration::from_millis(10),
+    };
     let exit = node.run_to_end(1, &spec).await;
     assert_eq!((exit.how, exit.healthy), (ExitHow::Unready(within), None));
     assert_eq!(exit.probe_failure.as_deref(), Some("did not finish in time"));
@@ -379,7 +493,13 @@ async fn a_child_says_that_it_is_ready_and_may_go_on_notifying() {
     spec.ready = Ready::Notify { within: LIMIT };
     node.start(1, &spec);
     node.wait_for("ready", |event| {
-        matches!(event, ChildEvent::Observed(Observation::Ready { incarnation: Incarnation(1), .. }))
+        matches!(
+            event,
+            ChildEvent::Observed(Observation::Ready {
+                incarnation: Incarnation(1),
+                ..
+            })
+        )
     })
     .await;
     node.wait_for_line("all sent").await;
@@ -393,7 +513,9 @@ async fn a_child_says_that_it_is_ready_and_may_go_on_notifying() {
 fn says_ready_to_its_notify_socket() {
     use std::os::linux::net::SocketAddrExt;
     use std::os::unix::net::{SocketAddr, UnixDatagram};
-    let Ok(name) = std::env::var("NOTIFY_SOCKET") else { return };
+    let Ok(name) = std::env::var("NOTIFY_SOCKET") else {
+        return;
+    };
     let address = SocketAddr::from_abstract_name(name.strip_prefix('@').unwrap()).unwrap();
     let socket = UnixDatagram::unbound().unwrap();
     socket.send_to_addr(b"STATUS=here\nREADY=1\n", &address).unwrap();
@@ -410,7 +532,8 @@ fn says_ready_to_its_notify_socket() {
 #[tokio::test]
 async fn all_output_of_a_run_that_has_ended_reaches_its_log() {
     let mut node = Node::launch().await;
-    node.run_to_end(1, &sh("seq 1 20000; echo wrong >&2; printf unfinished")).await;
+    node.run_to_end(1, &sh("seq 1 20000; echo wrong >&2; printf unfinished"))
+        .await;
     let lines = node.wait_for_lines(20_002).await;
     assert_eq!(lines.len(), 20_002, "none is lost");
     assert!(lines.contains(&"unfinished".to_owned()) && lines.contains(&"wrong".to_owned()));
@@ -437,12 +560,20 @@ async fn an_incarnation_runs_once_and_older_ones_never() {
 async fn many_runs_at_once_all_end_once() {
     let mut node = Node::launch().await;
     for number in 1..=40 {
-        node.start_at(&format!("/shop/worker-{number}"), number, &sh("setsid sleep 600 & exit 1"));
+        node.start_at(
+            &format!("/shop/worker-{number}"),
+            number,
+            &sh("setsid sleep 600 & exit 1"),
+        );
     }
     let mut seen = BTreeSet::new();
     while seen.len() < 40 {
-        let event = node.wait_for("an exit", |event| matches!(event, ChildEvent::Exited { .. })).await;
-        let ChildEvent::Exited { incarnation, exit, .. } = event else { unreachable!() };
+        let event = node
+            .wait_for("an exit", |event| matches!(event, ChildEvent::Exited { .. }))
+            .await;
+        let ChildEvent::Exited { incarnation, exit, .. } = event else {
+            unreachable!()
+        };
         assert_eq!(exit.how, ExitHow::Code(1));
         assert!(seen.insert(incarnation), "{incarnation} ended twice");
     }
@@ -453,7 +584,10 @@ async fn many_runs_at_once_all_end_once() {
 #[tokio::test]
 async fn a_worker_makes_its_run_ready_settles_and_is_accused_of_what_it_started() {
     let mut node = Node::launch().await;
-    let mut spec = ProcessSpec { mailbox: Some(MailboxSpec::default()), ..sh("") };
+    let mut spec = ProcessSpec {
+        mailbox: Some(MailboxSpec::default()),
+        ..sh("")
+    };
     spec.command = own("works_on_messages");
     node.start(1, &spec);
     let mut kinds = Vec::new();
@@ -462,7 +596,13 @@ async fn a_worker_makes_its_run_ready_settles_and_is_accused_of_what_it_started(
         kinds.extend(event_kind(&event));
         if let ChildEvent::Observed(Observation::WorkerReady { readiness, .. }) = event {
             // As many as it may have, which its mailbox says.
-            assert_eq!(readiness, Readiness { starts: true, prefetch: u32::MAX });
+            assert_eq!(
+                readiness,
+                Readiness {
+                    starts: true,
+                    prefetch: u32::MAX
+                }
+            );
             break;
         }
     }
@@ -473,35 +613,67 @@ async fn a_worker_makes_its_run_ready_settles_and_is_accused_of_what_it_started(
         message(3, 9, "for another run"),
     ]));
     let settled = node.settlements(2).await;
-    let done = |hand, reply: &str| Settlement { hand, word: Word::Done { reply: Some(reply.into()) } };
+    let done = |hand, reply: &str| Settlement {
+        hand,
+        word: Word::Done {
+            reply: Some(reply.into()),
+        },
+    };
     assert_eq!(settled, [done(1, "did one"), done(2, "did two")]);
-    node.children.order(ChildOrder::Deliver(vec![message(4, 1, "kill"), message(5, 1, "five")]));
-    let event = node.wait_for("an exit", |event| matches!(event, ChildEvent::Exited { .. })).await;
-    let ChildEvent::Exited { exit, started, .. } = event else { unreachable!() };
+    node.children
+        .order(ChildOrder::Deliver(vec![message(4, 1, "kill"), message(5, 1, "five")]));
+    let event = node
+        .wait_for("an exit", |event| matches!(event, ChildEvent::Exited { .. }))
+        .await;
+    let ChildEvent::Exited { exit, started, .. } = event else {
+        unreachable!()
+    };
     assert_eq!((exit.how, started), (ExitHow::Signal(Signal::KILL), vec![4]));
-    assert_eq!(fs::read_dir(node.data.path().join("sockets")).unwrap().count(), 0, "its socket is gone");
+    assert_eq!(
+        fs::read_dir(node.data.path().join("sockets")).unwrap().count(),
+        0,
+        "its socket is gone"
+    );
     node.leave().await;
 }
 
 #[tokio::test]
 async fn a_worker_that_is_stopped_finishes_and_gives_back_before_its_end() {
     let mut node = Node::launch().await;
-    let mut spec = ProcessSpec { mailbox: Some(MailboxSpec::default()), ..sh("") };
+    let mut spec = ProcessSpec {
+        mailbox: Some(MailboxSpec::default()),
+        ..sh("")
+    };
     spec.command = own("works_on_messages");
     spec.shutdown = Shutdown::Grace(LIMIT);
     // SIGURG, which does nothing by itself: the word is enough.
     spec.stop_signal = Signal(23);
     node.start(1, &spec);
-    node.wait_for("ready", |event| matches!(event, ChildEvent::Observed(Observation::WorkerReady { .. }))).await;
-    node.children.order(ChildOrder::Deliver(vec![message(1, 1, "until stop"), message(2, 1, "two")]));
+    node.wait_for("ready", |event| {
+        matches!(event, ChildEvent::Observed(Observation::WorkerReady { .. }))
+    })
+    .await;
+    node.children.order(ChildOrder::Deliver(vec![
+        message(1, 1, "until stop"),
+        message(2, 1, "two"),
+    ]));
     node.wait_for_line("it has begun").await;
     node.children.order(ChildOrder::Stop(Incarnation(1)));
     let settled = node.settlements(2).await;
-    let word = |hand| settled.iter().find(|settlement| settlement.hand == hand).map(|settlement| &settlement.word);
+    let word = |hand| {
+        settled
+            .iter()
+            .find(|settlement| settlement.hand == hand)
+            .map(|settlement| &settlement.word)
+    };
     assert!(matches!(word(1), Some(Word::Done { .. })), "{settled:?}");
     assert_eq!(word(2), Some(&Word::Returned));
-    let event = node.wait_for("an exit", |event| matches!(event, ChildEvent::Exited { .. })).await;
-    let ChildEvent::Exited { exit, started, .. } = event else { unreachable!() };
+    let event = node
+        .wait_for("an exit", |event| matches!(event, ChildEvent::Exited { .. }))
+        .await;
+    let ChildEvent::Exited { exit, started, .. } = event else {
+        unreachable!()
+    };
     assert_eq!((exit.how, started), (ExitHow::Code(0), vec![]));
     node.leave().await;
 }
@@ -515,13 +687,28 @@ async fn a_worker_that_hangs_closes_its_socket_or_talks_nonsense_is_killed() {
         (3, "babble", "Misbehaved(\"too many lines", false),
     ] {
         let handling_timeout = if word == "hang" { Duration::from_secs(2) } else { LIMIT };
-        let mailbox = Some(MailboxSpec { handling_timeout, ..MailboxSpec::default() });
-        node.start(number, &ProcessSpec { mailbox, command: own("works_on_messages"), ..sh("") });
+        let mailbox = Some(MailboxSpec {
+            handling_timeout,
+            ..MailboxSpec::default()
+        });
+        node.start(
+            number,
+            &ProcessSpec {
+                mailbox,
+                command: own("works_on_messages"),
+                ..sh("")
+            },
+        );
         let of_it = |event: &ChildEvent| matches!(event, ChildEvent::Observed(Observation::WorkerReady { incarnation, .. }) if incarnation.0 == number);
         node.wait_for("ready", of_it).await;
-        node.children.order(ChildOrder::Deliver(vec![message(number, number, word)]));
-        let event = node.wait_for("an exit", |event| matches!(event, ChildEvent::Exited { .. })).await;
-        let ChildEvent::Exited { exit, started, .. } = event else { unreachable!() };
+        node.children
+            .order(ChildOrder::Deliver(vec![message(number, number, word)]));
+        let event = node
+            .wait_for("an exit", |event| matches!(event, ChildEvent::Exited { .. }))
+            .await;
+        let ChildEvent::Exited { exit, started, .. } = event else {
+            unreachable!()
+        };
         assert!(format!("{:?}", exit.how).starts_with(expected), "{exit:?}");
         assert_eq!(started, if accused { vec![number] } else { vec![] }, "{word}");
     }
@@ -554,22 +741,32 @@ fn message(number: u64, run: u64, payload: &str) -> Hand {
 /// The command that runs one of the ignored tests here.
 fn own(test: &str) -> Command {
     let program = std::env::current_exe().unwrap().to_str().unwrap().into();
-    Command { program, args: ["--ignored", "--exact", "--nocapture", test].map(Into::into).into() }
+    Command {
+        program,
+        args: ["--ignored", "--exact", "--nocapture", test].map(Into::into).into(),
+    }
 }
 
 #[test]
 #[ignore = "the child of other tests"]
 fn works_on_messages() {
-    let Some(path) = std::env::var_os("PANDO_SOCKET") else { return };
+    let Some(path) = std::env::var_os("PANDO_SOCKET") else {
+        return;
+    };
     let stream = UnixStream::connect(path).unwrap();
-    let mut lines =
-        BufReader::new(stream.try_clone().unwrap()).split(b'\n').map(|line| ToWorker::parse(&line.unwrap()));
+    let mut lines = BufReader::new(stream.try_clone().unwrap())
+        .split(b'\n')
+        .map(|line| ToWorker::parse(&line.unwrap()));
     let say = |word: FromWorker| {
         let mut line = Vec::new();
         word.write(&mut line);
         (&stream).write_all(&line).unwrap();
     };
-    say(FromWorker::Ready { starts: true, prefetch: None, concurrency: None });
+    say(FromWorker::Ready {
+        starts: true,
+        prefetch: None,
+        concurrency: None,
+    });
     while let Some(Ok(ToWorker::Message(message))) = lines.next() {
         let id = message.id;
         say(FromWorker::Started { id: id.clone() });
@@ -586,12 +783,20 @@ fn works_on_messages() {
             }
             "until stop" => {
                 println!("it has begun");
-                let Some(Ok(ToWorker::Message(other))) = lines.next() else { panic!("no other message") };
+                let Some(Ok(ToWorker::Message(other))) = lines.next() else {
+                    panic!("no other message")
+                };
                 assert_eq!(lines.next(), Some(Ok(ToWorker::Stop)));
-                say(FromWorker::Done { ids: vec![id], reply: None });
+                say(FromWorker::Done {
+                    ids: vec![id],
+                    reply: None,
+                });
                 return say(FromWorker::Returned { ids: vec![other.id] });
             }
-            text => say(FromWorker::Done { ids: vec![id], reply: Some(format!("did {text}").as_str().into()) }),
+            text => say(FromWorker::Done {
+                ids: vec![id],
+                reply: Some(format!("did {text}").as_str().into()),
+            }),
         }
     }
 }
@@ -617,8 +822,16 @@ impl Node {
         let mut options = ChildOptions::new("n1".parse().unwrap(), data.path().into(), mark.clone(), lock).unwrap();
         options.program = PROGRAM.into();
         let (children, events) = ChildProcesses::launch(options).await.unwrap();
-        children.order(ChildOrder::Renew(SESSION, Renewal::lasting(BootTime::now(), Duration::from_secs(600))));
-        Self { data, mark, children, events }
+        children.order(ChildOrder::Renew(
+            SESSION,
+            Renewal::lasting(BootTime::now(), Duration::from_secs(600)),
+        ));
+        Self {
+            data,
+            mark,
+            children,
+            events,
+        }
     }
 
     fn start(&self, number: u64, spec: &ProcessSpec) {
@@ -661,8 +874,12 @@ impl Node {
     async fn settlements(&mut self, count: usize) -> Vec<Settlement> {
         let mut settled = Vec::new();
         while settled.len() < count {
-            let event = self.wait_for("settlements", |event| matches!(event, ChildEvent::Settled { .. })).await;
-            let ChildEvent::Settled { settlements, .. } = event else { unreachable!() };
+            let event = self
+                .wait_for("settlements", |event| matches!(event, ChildEvent::Settled { .. }))
+                .await;
+            let ChildEvent::Settled { settlements, .. } = event else {
+                unreachable!()
+            };
             settled.extend(settlements);
         }
         settled
@@ -673,7 +890,9 @@ impl Node {
             "an exit",
             |event| matches!(event, ChildEvent::Exited { incarnation: Incarnation(other), .. } if *other == number),
         );
-        let ChildEvent::Exited { exit, .. } = event.await else { unreachable!() };
+        let ChildEvent::Exited { exit, .. } = event.await else {
+            unreachable!()
+        };
         exit
     }
 
@@ -682,7 +901,9 @@ impl Node {
             "a start",
             |event| matches!(event, ChildEvent::Observed(Observation::Started { incarnation: Incarnation(other), .. }) if *other == number),
         );
-        let ChildEvent::Observed(Observation::Started { pid, .. }) = event.await else { unreachable!() };
+        let ChildEvent::Observed(Observation::Started { pid, .. }) = event.await else {
+            unreachable!()
+        };
         pid
     }
 
@@ -725,11 +946,17 @@ impl Node {
     }
 
     fn left(&self) -> Vec<i32> {
-        find_marked(&self.mark).unwrap().into_iter().map(|pid| pid.as_raw_nonzero().get()).collect()
+        find_marked(&self.mark)
+            .unwrap()
+            .into_iter()
+            .map(|pid| pid.as_raw_nonzero().get())
+            .collect()
     }
 
     async fn leave(self) {
-        tokio::time::timeout(LIMIT, self.children.shutdown(Duration::ZERO)).await.expect("all is gone in time");
+        tokio::time::timeout(LIMIT, self.children.shutdown(Duration::ZERO))
+            .await
+            .expect("all is gone in time");
         assert!(self.left().is_empty());
         // A process that another test of this program is just forking has a copy until its exec.
         GuardLock::acquire(self.data.path(), LIMIT).expect("guard and reapers are gone");
@@ -741,7 +968,10 @@ fn web() -> Path {
 }
 
 fn shell(script: &str) -> Command {
-    Command { program: "sh".into(), args: vec!["-c".into(), script.into()] }
+    Command {
+        program: "sh".into(),
+        args: vec!["-c".into(), script.into()],
+    }
 }
 
 fn sh(script: &str) -> ProcessSpec {
@@ -750,10 +980,20 @@ fn sh(script: &str) -> ProcessSpec {
 
 fn parent(pid: u32) -> u32 {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
-    stat.rsplit_once(')').unwrap().1.split_whitespace().nth(1).unwrap().parse().unwrap()
+    stat.rsplit_once(')')
+        .unwrap()
+        .1
+        .split_whitespace()
+        .nth(1)
+        .unwrap()
+        .parse()
+        .unwrap()
 }
 
 fn kill(pid: u32, signal: &str) {
-    let status = StdCommand::new("kill").args(["-s", signal, &pid.to_string()]).status().unwrap();
+    let status = StdCommand::new("kill")
+        .args(["-s", signal, &pid.to_string()])
+        .status()
+        .unwrap();
     assert!(status.success(), "kill -s {signal} {pid}");
 }

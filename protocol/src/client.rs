@@ -75,7 +75,11 @@ enum AttemptFailure {
     /// Nothing was sent.
     Unreachable(Vec<(String, String)>),
     /// The request was sent, but the reply was lost. It may have taken effect, unless the node refused the connection.
-    Lost { endpoint: String, why: String, may_be_done: bool },
+    Lost {
+        endpoint: String,
+        why: String,
+        may_be_done: bool,
+    },
     /// The request was sent, but no reply came in time.
     Late { endpoint: String },
     /// The reply cannot be read.
@@ -92,7 +96,9 @@ impl Client {
             return Err(ClientError::Unusable(text.to_owned()));
         }
         if let Some(bad) = endpoints.iter().find(|endpoint| !has_port(endpoint)) {
-            return Err(ClientError::Unusable(format!("endpoint {bad:?} is not host:port, such as 127.0.0.1:7070")));
+            return Err(ClientError::Unusable(format!(
+                "endpoint {bad:?} is not host:port, such as 127.0.0.1:7070"
+            )));
         }
         Ok(Self {
             identity,
@@ -134,7 +140,10 @@ impl Client {
     /// The endpoint in use; `None` before the first answer and after its connection was lost.
     pub fn endpoint(&self) -> Option<String> {
         let current = lock(&self.current);
-        current.connection.as_ref().map(|(index, _)| self.endpoints[*index].clone())
+        current
+            .connection
+            .as_ref()
+            .map(|(index, _)| self.endpoints[*index].clone())
     }
 
     /// The endpoint in use. Without a connection, this is the endpoint that will be dialled first.
@@ -146,7 +155,10 @@ impl Client {
     /// Connects to a node, unless the client has a connection. Use this before many concurrent calls, because each of
     /// them would otherwise dial a connection of its own.
     pub async fn connect(&self) -> Result<(), ClientError> {
-        match self.connection(Instant::now() + self.dial_limit, &BTreeSet::new()).await {
+        match self
+            .connection(Instant::now() + self.dial_limit, &BTreeSet::new())
+            .await
+        {
             Err(AttemptFailure::Unreachable(tried)) => Err(ClientError::Unreachable { tried }),
             _ => Ok(()),
         }
@@ -165,7 +177,10 @@ impl Client {
     /// `limit` while the node shows signs of life, but no longer than `at_most` in total.
     pub async fn call_patiently(&self, call: Call, limit: Duration, at_most: Duration) -> Result<Reply, ClientError> {
         let until = Instant::now() + limit;
-        let deadlines = Deadlines { until, latest: until + at_most.saturating_sub(limit) };
+        let deadlines = Deadlines {
+            until,
+            latest: until + at_most.saturating_sub(limit),
+        };
         let may_repeat = matches!(
             call,
             Call::Read { .. }
@@ -220,7 +235,11 @@ impl Client {
                 AttemptFailure::Lost { may_be_done, .. } if may_be_done && !may_repeat => {
                     return Err(Rejection::Unknown.into());
                 }
-                AttemptFailure::Lost { endpoint, why, may_be_done } => {
+                AttemptFailure::Lost {
+                    endpoint,
+                    why,
+                    may_be_done,
+                } => {
                     is_unknown |= may_be_done && call.has_effect();
                     tried.push((endpoint, why));
                 }
@@ -256,20 +275,30 @@ impl Client {
         let latest = begun + at_most.max(limit);
         let Ok(mut numbered) = timeout_at(latest, self.numbering.next(random)).await else {
             let why = "the first change of this client has had no answer yet".to_owned();
-            return Err(Rejection::NoLeader { waited: begun.elapsed(), why }.into());
+            return Err(Rejection::NoLeader {
+                waited: begun.elapsed(),
+                why,
+            }
+            .into());
         };
         let call = Call::Write(numbered.write(change));
         let mut may_be_applied = false;
         loop {
             let asked = Instant::now();
-            let each = Deadlines { until: until.min(asked + ATTEMPT), latest };
+            let each = Deadlines {
+                until: until.min(asked + ATTEMPT),
+                latest,
+            };
             let failure = match self.attempt_write(&call, each).await {
                 Ok(Err(Rejection::Unknown)) => {
                     may_be_applied = true;
                     Rejection::Unknown.into()
                 }
                 Ok(Err(Rejection::NoLeader { waited: _, why })) => {
-                    let no_leader = Rejection::NoLeader { waited: begun.elapsed(), why };
+                    let no_leader = Rejection::NoLeader {
+                        waited: begun.elapsed(),
+                        why,
+                    };
                     // Give up now if too little time is left for another node to search for a leader. That attempt
                     // would end in a timeout, which tells the user less than "no leader".
                     if !may_be_applied && Instant::now() + asked.elapsed() * 2 > until {
@@ -289,9 +318,15 @@ impl Client {
                 }
                 Err(AttemptFailure::Protocol { endpoint, why }) => return Err(ClientError::Protocol { endpoint, why }),
                 Err(AttemptFailure::Unreachable(tried)) => ClientError::Unreachable { tried },
-                Err(AttemptFailure::Lost { endpoint, why, may_be_done }) => {
+                Err(AttemptFailure::Lost {
+                    endpoint,
+                    why,
+                    may_be_done,
+                }) => {
                     may_be_applied |= may_be_done;
-                    ClientError::Unreachable { tried: vec![(endpoint, why)] }
+                    ClientError::Unreachable {
+                        tried: vec![(endpoint, why)],
+                    }
                 }
                 Err(AttemptFailure::Late { endpoint }) => {
                     may_be_applied = true;
@@ -299,7 +334,11 @@ impl Client {
                 }
             };
             if Instant::now() + PAUSE >= until {
-                return Err(if may_be_applied { Rejection::Unknown.into() } else { failure });
+                return Err(if may_be_applied {
+                    Rejection::Unknown.into()
+                } else {
+                    failure
+                });
             }
             // All nodes pass changes on to the same leader, so another node is no help if this one is busy.
             if !matches!(failure, ClientError::Refused(Rejection::Busy { .. })) {
@@ -327,9 +366,19 @@ impl Client {
                 return Err(refusal.into());
             }
             match timeout_at(until, frames::ask(&connection, Channel::Client, &call)).await {
-                Ok(Ok(reader)) => return Ok(Items { reader, endpoint, over: false, _connection: connection }),
+                Ok(Ok(reader)) => {
+                    return Ok(Items {
+                        reader,
+                        endpoint,
+                        over: false,
+                        _connection: connection,
+                    });
+                }
                 Ok(Err(FrameError::Codec(error))) => {
-                    return Err(ClientError::Protocol { endpoint, why: error.to_string() });
+                    return Err(ClientError::Protocol {
+                        endpoint,
+                        why: error.to_string(),
+                    });
                 }
                 Ok(Err(lost)) => tried.push((endpoint, lost.to_string())),
                 Err(_) => tried.push((endpoint, DialError::Silent(self.dial_limit).to_string())),
@@ -342,7 +391,10 @@ impl Client {
     /// Closes the connection, and waits at most 50 ms until the close packet is sent. Call this before the process
     /// ends.
     pub async fn close(&self) {
-        let open = lock(&self.current).connection.take().filter(|(_, connection)| connection.close_reason().is_none());
+        let open = lock(&self.current)
+            .connection
+            .take()
+            .filter(|(_, connection)| connection.close_reason().is_none());
         let Some(endpoint) = self.socket.get() else { return };
         let sent = |connection: &Connection| connection.stats().udp_tx.datagrams;
         let before = open.map(|(_, connection)| (sent(&connection), connection));
@@ -378,10 +430,19 @@ impl Client {
         });
         let failure = match answered.await {
             Some(Ok(answer)) => return Ok((index, answer)),
-            Some(Err(FrameError::Codec(error))) => AttemptFailure::Protocol { endpoint, why: error.to_string() },
+            Some(Err(FrameError::Codec(error))) => AttemptFailure::Protocol {
+                endpoint,
+                why: error.to_string(),
+            },
             Some(Err(lost)) => {
-                let may_be_done = !connection.close_reason().is_some_and(|reason| quic::is_refusal(&reason));
-                AttemptFailure::Lost { endpoint, why: lost.to_string(), may_be_done }
+                let may_be_done = !connection
+                    .close_reason()
+                    .is_some_and(|reason| quic::is_refusal(&reason));
+                AttemptFailure::Lost {
+                    endpoint,
+                    why: lost.to_string(),
+                    may_be_done,
+                }
             }
             None => AttemptFailure::Late { endpoint },
         };
@@ -409,7 +470,9 @@ impl Client {
         let mut passed_over = asked.clone();
         while too_old(&found.1, call).is_some() {
             passed_over.insert(found.0);
-            let Ok(next) = self.connection(until, &passed_over).await else { break };
+            let Ok(next) = self.connection(until, &passed_over).await else {
+                break;
+            };
             found = next;
         }
         Ok(found)
@@ -428,7 +491,11 @@ impl Client {
         };
         // If another endpoint has already answered, the client is only looking for a better answer, so it allows less
         // time for this dial.
-        let limit = if asked.is_empty() { self.dial_limit } else { self.dial_limit.min(SECOND_DIAL) };
+        let limit = if asked.is_empty() {
+            self.dial_limit
+        } else {
+            self.dial_limit.min(SECOND_DIAL)
+        };
         let (index, connection) = Box::pin(self.race(first, until.min(Instant::now() + limit), asked)).await?;
         lock(&self.current).connection = Some((index, connection.clone()));
         Ok((index, connection))
@@ -445,10 +512,13 @@ impl Client {
         let all = self.endpoints.len();
         let begun = Instant::now();
         let name = any_node(self.identity.cluster());
-        let socket =
-            self.socket().map_err(|why| AttemptFailure::Unreachable(vec![("this machine".to_owned(), why)]))?;
+        let socket = self
+            .socket()
+            .map_err(|why| AttemptFailure::Unreachable(vec![("this machine".to_owned(), why)]))?;
         let mut race = JoinSet::new();
-        let order = (0..all).map(|turn| (first + turn) % all).filter(|index| !asked.contains(index));
+        let order = (0..all)
+            .map(|turn| (first + turn) % all)
+            .filter(|index| !asked.contains(index));
         for (turn, index) in order.enumerate() {
             let socket = socket.clone();
             let endpoint = self.endpoints[index].clone();
@@ -490,7 +560,9 @@ impl Client {
 }
 
 fn has_port(endpoint: &str) -> bool {
-    endpoint.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
+    endpoint
+        .rsplit_once(':')
+        .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
 }
 
 fn too_large(limit: usize) -> Rejection {

@@ -203,19 +203,38 @@ pub fn read_sources_from(
     folder: &Path,
     options: &ReadOptions,
 ) -> Result<SpecSources, SpecFileError> {
-    read_stream(file_name, None, source, Surroundings { folder: Some(folder), options: Some(options) })
+    read_stream(
+        file_name,
+        None,
+        source,
+        Surroundings {
+            folder: Some(folder),
+            options: Some(options),
+        },
+    )
 }
 
 fn read_file(path: &Path, options: Option<&ReadOptions>) -> Result<SpecSources, SpecFileError> {
-    let unreadable = |source| SpecFileError::Unreadable { file: path.to_owned(), source };
+    let unreadable = |source| SpecFileError::Unreadable {
+        file: path.to_owned(),
+        source,
+    };
     // Check that this is a regular file before opening it, because opening a pipe would block until it has a writer.
     let metadata = path.metadata().map_err(unreadable)?;
     if !metadata.is_file() {
         return Err(SpecFileError::NotAFile(path.to_owned()));
     }
     let format = Format::of(path).ok_or_else(|| SpecFileError::UnknownKind(path.to_owned()))?;
-    let around = Surroundings { folder: path.parent(), options };
-    read_stream(&path.display().to_string(), Some(format), File::open(path).map_err(unreadable)?, around)
+    let around = Surroundings {
+        folder: path.parent(),
+        options,
+    };
+    read_stream(
+        &path.display().to_string(),
+        Some(format),
+        File::open(path).map_err(unreadable)?,
+        around,
+    )
 }
 
 /// Reads the spec of a tree from a stream. Without a `format`, the spec is JSON if it begins with a brace, else TOML.
@@ -241,17 +260,29 @@ fn read_stream(
     around: Surroundings<'_>,
 ) -> Result<SpecSources, SpecFileError> {
     let mut bytes = Vec::new();
-    let unreadable = |source| SpecFileError::Unreadable { file: file_name.into(), source };
+    let unreadable = |source| SpecFileError::Unreadable {
+        file: file_name.into(),
+        source,
+    };
     if source.take(MAX_FILE + 1).read_to_end(&mut bytes).map_err(unreadable)? as u64 > MAX_FILE {
-        return Err(SpecFileError::TooLarge { file_name: file_name.into() });
+        return Err(SpecFileError::TooLarge {
+            file_name: file_name.into(),
+        });
     }
     if is_wide_text(&bytes) {
         return Err(not_utf8(file_name.into(), &[]));
     }
     let bytes = without_bom(&bytes);
     let text = str::from_utf8(bytes).map_err(|error| not_utf8(file_name.into(), &bytes[..error.valid_up_to()]))?;
-    let first = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with(['/', '*', '#']));
-    let guess = if first.is_some_and(|line| line.starts_with('{')) { Format::Json } else { Format::Toml };
+    let first = text
+        .lines()
+        .map(str::trim)
+        .find(|line| !line.is_empty() && !line.starts_with(['/', '*', '#']));
+    let guess = if first.is_some_and(|line| line.starts_with('{')) {
+        Format::Json
+    } else {
+        Format::Toml
+    };
     parse_sources(file_name, format.unwrap_or(guess), text, around)
 }
 
@@ -267,7 +298,9 @@ fn parse_sources(
     around: Surroundings<'_>,
 ) -> Result<SpecSources, SpecFileError> {
     if text.len() as u64 > MAX_FILE {
-        return Err(SpecFileError::TooLarge { file_name: file_name.into() });
+        return Err(SpecFileError::TooLarge {
+            file_name: file_name.into(),
+        });
     }
     // Remove a byte order mark and convert CRLF to LF, so that a multi-line string has the same value whichever editor
     // saved the file. The lines and columns of mistakes are not affected.
@@ -277,17 +310,23 @@ fn parse_sources(
         Format::Json => json::parse(text),
     };
     let document = document.map_err(|findings| characters::explain(text, findings));
-    document.and_then(|document| walk::tree(text, document, around)).map_err(|findings| SpecFileError::Mistakes {
-        file_name: file_name.into(),
-        mistakes: mistake::located(text, findings),
-    })
+    document
+        .and_then(|document| walk::tree(text, document, around))
+        .map_err(|findings| SpecFileError::Mistakes {
+            file_name: file_name.into(),
+            mistakes: mistake::located(text, findings),
+        })
 }
 
 /// A hint for the error about an unreadable spec file. It names the valid extensions if the path has another one,
 /// because a typo there may be why the file was not found.
 fn extension_hint(path: &Path) -> &'static str {
     let is_foreign = path.extension().is_some() && Format::of(path).is_none();
-    if is_foreign { " (expected a name that ends in .toml or .json)" } else { "" }
+    if is_foreign {
+        " (expected a name that ends in .toml or .json)"
+    } else {
+        ""
+    }
 }
 
 fn instead_of_file(path: &Path) -> &'static str {
@@ -302,7 +341,11 @@ fn not_utf8(file_name: String, before: &[u8]) -> SpecFileError {
     let before = String::from_utf8_lossy(before);
     let line = before.matches('\n').count() + 1;
     let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
-    SpecFileError::NotUtf8 { file_name, line, column }
+    SpecFileError::NotUtf8 {
+        file_name,
+        line,
+        column,
+    }
 }
 
 struct Listed<'a>(&'a str, &'a [Mistake]);

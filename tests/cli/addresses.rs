@@ -64,7 +64,11 @@ impl EchoClient {
         let mut line = String::new();
         BufReader::new(&socket).read_line(&mut line)?;
         let (path, pid) = line.trim().split_once(' ').ok_or(io::ErrorKind::UnexpectedEof)?;
-        Ok(Self { socket, path: path.into(), pid: pid.parse().unwrap() })
+        Ok(Self {
+            socket,
+            path: path.into(),
+            pid: pid.parse().unwrap(),
+        })
     }
 
     fn to_worker(address: SocketAddr, path: &str) -> Self {
@@ -76,7 +80,10 @@ impl EchoClient {
         let (sent, mut received): (Vec<u8>, _) = ((0..length).map(|at| (at % 251) as u8).collect(), Vec::new());
         std::thread::scope(|scope| {
             scope.spawn(|| {
-                (&self.socket).write_all(&sent).and_then(|()| self.socket.shutdown(Shutdown::Write)).unwrap();
+                (&self.socket)
+                    .write_all(&sent)
+                    .and_then(|()| self.socket.shutdown(Shutdown::Write))
+                    .unwrap();
             });
             (&self.socket).read_to_end(&mut received).unwrap();
         });
@@ -84,23 +91,36 @@ impl EchoClient {
     }
 
     fn expect_reset(mut self) {
-        assert_eq!(self.socket.read(&mut [0]).map_err(|error| error.kind()), Err(io::ErrorKind::ConnectionReset));
+        assert_eq!(
+            self.socket.read(&mut [0]).map_err(|error| error.kind()),
+            Err(io::ErrorKind::ConnectionReset)
+        );
     }
 }
 
 #[tokio::test]
 async fn no_new_connection_fails_after_a_kill_of_the_child_its_node_the_leader_or_the_listening_node() {
-    let Some((mut cluster, address)) = start(Options::default(), "").await else { return };
+    let Some((mut cluster, address)) = start(Options::default(), "").await else {
+        return;
+    };
     for _ in 0..3 {
         let old = EchoClient::connect(address);
         send(old.pid, Signal::KILL);
         assert_ne!(EchoClient::connect(address).pid, old.pid);
     }
     for round in 0..3 {
-        let victims = [cluster.home("/t/web").await, cluster.leader().await, cluster.service_entry().await];
+        let victims = [
+            cluster.home("/t/web").await,
+            cluster.leader().await,
+            cluster.service_entry().await,
+        ];
         cluster.node(&victims[round]).kill();
-        let waiting: Vec<_> = (0..50).map(|_| TcpStream::connect(address).expect("the port is open")).collect();
-        waiting.into_iter().for_each(|client| EchoClient::greeted(client).unwrap().echo(100));
+        let waiting: Vec<_> = (0..50)
+            .map(|_| TcpStream::connect(address).expect("the port is open"))
+            .collect();
+        waiting
+            .into_iter()
+            .for_each(|client| EchoClient::greeted(client).unwrap().echo(100));
         cluster.node(&victims[round]).start();
         cluster.all_up().await;
         cluster.caught_up().await;
@@ -109,8 +129,15 @@ async fn no_new_connection_fails_after_a_kill_of_the_child_its_node_the_leader_o
 
 #[tokio::test]
 async fn agents_share_connections_in_a_pool_and_avoid_a_node_that_hangs() {
-    let options = Options { voters: 1, agents: 2, timers: Timers::Lease(Duration::from_secs(6)), ..Options::default() };
-    let Some((mut cluster, address)) = start(options, "count = 4").await else { return };
+    let options = Options {
+        voters: 1,
+        agents: 2,
+        timers: Timers::Lease(Duration::from_secs(6)),
+        ..Options::default()
+    };
+    let Some((mut cluster, address)) = start(options, "count = 4").await else {
+        return;
+    };
     // The agents get the port and all workers.
     cluster.done(&["node", "drain", "n1"]);
     cluster.node("n1").kill();
@@ -124,7 +151,10 @@ async fn agents_share_connections_in_a_pool_and_avoid_a_node_that_hangs() {
 
     let hung = if entry == "n2" { "n3" } else { "n2" };
     let rows = cluster.tree().await;
-    let worker = rows.iter().find(|row| row.node.as_ref().is_some_and(|node| node.as_str() == hung)).unwrap();
+    let worker = rows
+        .iter()
+        .find(|row| row.node.as_ref().is_some_and(|node| node.as_str() == hung))
+        .unwrap();
     let open = EchoClient::to_worker(address, worker.path.as_str());
     cluster.node(hung).signal(Signal::STOP);
     (0..4).for_each(|_| EchoClient::connect(address).echo(100));
@@ -133,35 +163,71 @@ async fn agents_share_connections_in_a_pool_and_avoid_a_node_that_hangs() {
 
 #[tokio::test]
 async fn a_stopping_worker_finishes_its_connections_and_new_ones_wait_for_a_worker() {
-    let options = Options { voters: 1, agents: 1, ..Options::default() };
-    let Some((cluster, address)) = start(options, "count = 2").await else { return };
+    let options = Options {
+        voters: 1,
+        agents: 1,
+        ..Options::default()
+    };
+    let Some((cluster, address)) = start(options, "count = 2").await else {
+        return;
+    };
     let open = ["/t/web/0", "/t/web/1"].map(|path| EchoClient::to_worker(address, path));
     cluster.done(&["stop", "/t/web/0"]);
-    let answering = || (0..6).map(|_| EchoClient::connect(address).path).collect::<BTreeSet<_>>();
-    wait_until_blocking("only the other worker to answer", SOON, answering, |paths| paths.iter().eq(["/t/web/1"]));
+    let answering = || {
+        (0..6)
+            .map(|_| EchoClient::connect(address).path)
+            .collect::<BTreeSet<_>>()
+    };
+    wait_until_blocking("only the other worker to answer", SOON, answering, |paths| {
+        paths.iter().eq(["/t/web/1"])
+    });
     cluster.done(&["stop", "/t/web/1"]);
     open.into_iter().for_each(|client| client.echo(1_000_000));
-    wait_until_blocking("both workers to end", SOON, || cluster.all_children().len(), |count| *count == 0);
+    wait_until_blocking(
+        "both workers to end",
+        SOON,
+        || cluster.all_children().len(),
+        |count| *count == 0,
+    );
 
     let waiting = TcpStream::connect(address).unwrap();
     cluster.done(&["start", "/t/web/0"]);
     let client = EchoClient::greeted(waiting).unwrap();
 
     // A new `service` restarts nothing. The open connection then delays the stop only for `drain`.
-    cluster.apply(&spec(address, "count = 2").replace("'60s'", "'50ms'").replace("'50s'", "'50ms'")).await;
+    cluster
+        .apply(
+            &spec(address, "count = 2")
+                .replace("'60s'", "'50ms'")
+                .replace("'50s'", "'50ms'"),
+        )
+        .await;
     assert_eq!(cluster.row("/t/web/0").await.pid, Some(client.pid));
     cluster.done(&["stop", "/t/web/0"]);
-    wait_until_blocking("the worker to end", SOON, || cluster.all_children().len(), |count| *count == 0);
+    wait_until_blocking(
+        "the worker to end",
+        SOON,
+        || cluster.all_children().len(),
+        |count| *count == 0,
+    );
     let refusal = TcpStream::connect(address).and_then(EchoClient::greeted).unwrap_err();
     assert_eq!(refusal.kind(), io::ErrorKind::ConnectionReset);
 }
 
 #[tokio::test]
 async fn a_port_that_is_taken_is_refused_or_shown() {
-    let options = Options { voters: 1, agents: 1, ..Options::default() };
-    let Some((cluster, address)) = start(options, "").await else { return };
-    let fixed =
-        format!("name = 'u'\n[[children]]\nid = 'web'\ncommand = ['true']\ncount = 2\nport = {}", address.port() - 1);
+    let options = Options {
+        voters: 1,
+        agents: 1,
+        ..Options::default()
+    };
+    let Some((cluster, address)) = start(options, "").await else {
+        return;
+    };
+    let fixed = format!(
+        "name = 'u'\n[[children]]\nid = 'web'\ncommand = ['true']\ncount = 2\nport = {}",
+        address.port() - 1
+    );
     for second in [fixed, spec(address, "").replace("name = 't'", "name = 'u'")] {
         spec_file(&cluster, "u.toml", &second);
         let refused = pando(&cluster, "apply u.toml");
@@ -176,8 +242,15 @@ async fn a_port_that_is_taken_is_refused_or_shown() {
     cluster.apply(&spec(taken, "")).await;
     let note = format!("cannot serve /t/web at {taken}: another program uses the port");
     let nodes = || cluster.done(&["node", "ls"]);
-    wait_until_blocking("both nodes to report it", SOON, nodes, |list| list.matches(&note).count() == 2);
-    _ = wait_until_blocking("the old port to close", SOON, || TcpStream::connect(address), Result::is_err);
+    wait_until_blocking("both nodes to report it", SOON, nodes, |list| {
+        list.matches(&note).count() == 2
+    });
+    _ = wait_until_blocking(
+        "the old port to close",
+        SOON,
+        || TcpStream::connect(address),
+        Result::is_err,
+    );
     drop(stranger);
     wait_until_blocking("the nodes to get the port", SOON, nodes, |list| !list.contains(&note));
     EchoClient::connect(taken).echo(100);
@@ -186,11 +259,30 @@ async fn a_port_that_is_taken_is_refused_or_shown() {
 
 #[tokio::test]
 async fn clients_beyond_the_limit_wait_and_leave_the_node_its_descriptors() {
-    let prefix = |_: &str| ["sh", "-c", "ulimit -n 200 && exec \"$@\"", "sh"].map(String::from).into();
-    let Some((cluster, address)) = start(Options { voters: 1, prefix, ..Options::default() }, "").await else { return };
+    let prefix = |_: &str| {
+        ["sh", "-c", "ulimit -n 200 && exec \"$@\"", "sh"]
+            .map(String::from)
+            .into()
+    };
+    let Some((cluster, address)) = start(
+        Options {
+            voters: 1,
+            prefix,
+            ..Options::default()
+        },
+        "",
+    )
+    .await
+    else {
+        return;
+    };
     let clients: Vec<_> = (0..120).map(|_| TcpStream::connect(address).unwrap()).collect();
-    cluster.bring_up(&pando_tests::cluster::sleepers("name = 'u'", &["a"])).await;
-    clients.into_iter().for_each(|client| EchoClient::greeted(client).unwrap().echo(1));
+    cluster
+        .bring_up(&pando_tests::cluster::sleepers("name = 'u'", &["a"]))
+        .await;
+    clients
+        .into_iter()
+        .for_each(|client| EchoClient::greeted(client).unwrap().echo(1));
 }
 
 #[tokio::test]
@@ -200,11 +292,19 @@ async fn one_service_cannot_take_all_tunnels_to_a_node() {
     }
     // The agent accepts 200 / 8 = 25 tunnels, and one service may have 18 of them.
     let prefix = |node: &str| match node {
-        "n2" => ["sh", "-c", "ulimit -n 200 && exec \"$@\"", "sh"].map(String::from).into(),
+        "n2" => ["sh", "-c", "ulimit -n 200 && exec \"$@\"", "sh"]
+            .map(String::from)
+            .into(),
         _ => Vec::new(),
     };
     let own_flags = |node: &str| vec![format!("--label=name={node}")];
-    let options = Options { voters: 1, agents: 1, prefix, own_flags, ..Options::default() };
+    let options = Options {
+        voters: 1,
+        agents: 1,
+        prefix,
+        own_flags,
+        ..Options::default()
+    };
     let (mut cluster, crowded, other) = (Cluster::with(options).await, free_socket(), free_socket());
     // Without the agent, the voter gets the ports.
     cluster.node("n2").terminate();
@@ -213,7 +313,12 @@ async fn one_service_cannot_take_all_tunnels_to_a_node() {
     cluster.apply(&spec(crowded, far)).await;
     cluster.apply(&spec(other, far).replacen("'t'", "'u'", 1)).await;
     for address in [crowded, other] {
-        _ = wait_until_blocking("the voter to listen", SOON, || TcpStream::connect(address), Result::is_ok);
+        _ = wait_until_blocking(
+            "the voter to listen",
+            SOON,
+            || TcpStream::connect(address),
+            Result::is_ok,
+        );
     }
     cluster.node("n2").start();
     // The agent must know the worker too. The leader sends it those routes before a later order.
@@ -223,14 +328,24 @@ async fn one_service_cannot_take_all_tunnels_to_a_node() {
 
     let mut served: Vec<_> = (0..18).map(|_| EchoClient::connect(crowded)).collect();
     let waiting: Vec<_> = (0..20).map(|_| TcpStream::connect(crowded).unwrap()).collect();
-    let warns = || cluster.node("n2").log_tail(10_000).contains("too many connections to one service");
+    let warns = || {
+        cluster
+            .node("n2")
+            .log_tail(10_000)
+            .contains("too many connections to one service")
+    };
     wait_until_blocking("the warning", SOON, warns, |has_warned| *has_warned);
     EchoClient::connect(other).echo(1);
     waiting[0].set_read_timeout(Some(Duration::from_millis(200))).unwrap();
     assert!(waiting[0].peek(&mut [0]).is_err(), "the 19th client waits");
     served.clear();
     let greeted = |client| std::thread::spawn(|| EchoClient::greeted(client).unwrap().echo(1));
-    waiting.into_iter().map(greeted).collect::<Vec<_>>().into_iter().for_each(|client| client.join().unwrap());
+    waiting
+        .into_iter()
+        .map(greeted)
+        .collect::<Vec<_>>()
+        .into_iter()
+        .for_each(|client| client.join().unwrap());
 }
 
 #[tokio::test]
@@ -239,30 +354,54 @@ async fn where_and_dns_name_the_automatic_ports() {
         return;
     }
     let dns = free_socket();
-    let options = Options { voters: 1, agents: 1, flags: vec![format!("--dns={dns}")], ..Options::default() };
+    let options = Options {
+        voters: 1,
+        agents: 1,
+        flags: vec![format!("--dns={dns}")],
+        ..Options::default()
+    };
     let Some((mut cluster, address)) = start(options, "count = 2\nready = { tcp = ':echo', within = '60s' }").await
     else {
         return;
     };
     let dig = |words: &str| {
         let server = ["-r", "@127.0.0.1", "-p", &dns.port().to_string()];
-        Ran::of(&Command::new("dig").args(server).args(words.split(' ')).output().unwrap()).stdout
+        Ran::of(
+            &Command::new("dig")
+                .args(server)
+                .args(words.split(' '))
+                .output()
+                .unwrap(),
+        )
+        .stdout
     };
     let answers =
         |words: &str, text: &str| wait_until_blocking(text, SOON, || dig(words), |answer| answer.contains(text));
-    UdpSocket::bind("127.0.0.1:0").unwrap().send_to(b"no query", dns).unwrap();
+    UdpSocket::bind("127.0.0.1:0")
+        .unwrap()
+        .send_to(b"no query", dns)
+        .unwrap();
     for index in 0..2 {
         let port = || pando(&cluster, "where /t/web --output json").json()[index]["ports"]["echo"].as_u64();
         let port = wait_until_blocking("its port", SOON, port, Option::is_some).unwrap();
         let direct = format!("127.0.0.1:{port}");
-        assert_eq!(EchoClient::connect(direct.parse().unwrap()).path, format!("/t/web/{index}"));
+        assert_eq!(
+            EchoClient::connect(direct.parse().unwrap()).path,
+            format!("/t/web/{index}")
+        );
         let line = format!("{direct}  {address}\n");
         wait_until_blocking(&line, SOON, || cluster.done(&["where"]), |table| table.contains(&line));
-        answers("+short _echo._tcp.web.t.pando SRV", &format!("0 1 {port} {index}.web.t.pando.\n"));
+        answers(
+            "+short _echo._tcp.web.t.pando SRV",
+            &format!("0 1 {port} {index}.web.t.pando.\n"),
+        );
     }
     answers("+short Web.T.pando", "127.0.0.1\n");
     answers("+short 1.web.t.pando", "127.0.0.1\n");
-    answers("+short +tcp web.t.pando SRV", &format!("0 1 {} web.t.pando.\n", address.port()));
+    answers(
+        "+short +tcp web.t.pando SRV",
+        &format!("0 1 {} web.t.pando.\n", address.port()),
+    );
     answers("web.t.pando AAAA", "NOERROR");
     answers("gone.t.pando", "NXDOMAIN");
     answers("web.t.invalid", "REFUSED");
@@ -273,5 +412,8 @@ async fn where_and_dns_name_the_automatic_ports() {
     cluster.node("n1").start();
     let is_final = |answer: &String| answer.contains("NOERROR") || answer.contains("NXDOMAIN");
     let first = wait_until_blocking("an answer", SOON, || dig("web.t.pando SRV"), is_final);
-    assert!(first.contains(&format!("0 1 {} web.t.pando.", address.port())), "{first}");
+    assert!(
+        first.contains(&format!("0 1 {} web.t.pando.", address.port())),
+        "{first}"
+    );
 }

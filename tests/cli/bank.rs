@@ -24,7 +24,10 @@ fn the_manual_shows_the_program_of_the_example() {
     let read = |file: &str| fs::read_to_string(repository().join(file)).expect("a file of the repository");
     let program = read("examples/bank/bank.py");
     assert!(program.lines().count() < 40);
-    assert!(read("docs/actors.md").contains(&program), "docs/actors.md differs from examples/bank/bank.py");
+    assert!(
+        read("docs/actors.md").contains(&program),
+        "docs/actors.md differs from examples/bank/bank.py"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -32,7 +35,11 @@ async fn every_transfer_counts_once_while_workers_nodes_and_leaders_die_and_pois
     if !needs::programs(&["python3"]) {
         return;
     }
-    let mut cluster = Cluster::with(Options { http: true, ..Options::default() }).await;
+    let mut cluster = Cluster::with(Options {
+        http: true,
+        ..Options::default()
+    })
+    .await;
     open_accounts(&cluster).await;
     deploy_poisoned_workers_and_a_teller(&cluster);
     let mut teller = OutsideTeller::start(&mut cluster);
@@ -40,7 +47,10 @@ async fn every_transfer_counts_once_while_workers_nodes_and_leaders_die_and_pois
         teller.wait_for_file(&cluster, name).await;
     }
 
-    for (worker, neighbour) in [("/bank/accounts/0", "/bank/teller"), ("/bank/accounts/1", "/bank/accounts/2")] {
+    for (worker, neighbour) in [
+        ("/bank/accounts/0", "/bank/teller"),
+        ("/bank/accounts/1", "/bank/accounts/2"),
+    ] {
         for (key, poison) in [("a0", "raise"), ("a1", "exit")] {
             let order = json!({ "amount": 7, "to": "a2", "poison": poison }).to_string();
             cluster.done(&["send", BANK, "--key", key, &order]);
@@ -48,8 +58,13 @@ async fn every_transfer_counts_once_while_workers_nodes_and_leaders_die_and_pois
         let kill = async || pando(&cluster, &format!("kill {worker}"));
         wait_until("a worker to be killed", SOON, kill, |ran| ran.code == Some(0)).await;
         money_moves(&cluster).await;
-        let home =
-            wait_until("a child to run", SOON, async || cluster.row(neighbour).await.node, Option::is_some).await;
+        let home = wait_until(
+            "a child to run",
+            SOON,
+            async || cluster.row(neighbour).await.node,
+            Option::is_some,
+        )
+        .await;
         kill_and_restart(&mut cluster, home.expect("a node").as_str()).await;
         let leader = cluster.leader().await;
         kill_and_restart(&mut cluster, &leader).await;
@@ -65,10 +80,25 @@ async fn every_transfer_counts_once_while_workers_nodes_and_leaders_die_and_pois
         }
     }
     let is_empty = |row: &MailboxRow| row.waiting + row.in_flight == 0;
-    let row = wait_until("all transfers to arrive", SOON, async || mailbox(&cluster).await, is_empty).await;
-    assert_eq!(row.dead, 4, "only the poison is dead: {:#?}", pando(&cluster, "dead-letters ls bank/accounts"));
+    let row = wait_until(
+        "all transfers to arrive",
+        SOON,
+        async || mailbox(&cluster).await,
+        is_empty,
+    )
+    .await;
+    assert_eq!(
+        row.dead,
+        4,
+        "only the poison is dead: {:#?}",
+        pando(&cluster, "dead-letters ls bank/accounts")
+    );
     let balances = balances(&cluster).await;
-    assert_eq!(balances.values().sum::<i64>(), ACCOUNTS * OPENING_BALANCE, "{balances:?}");
+    assert_eq!(
+        balances.values().sum::<i64>(),
+        ACCOUNTS * OPENING_BALANCE,
+        "{balances:?}"
+    );
     assert_eq!(balances, expected);
 }
 
@@ -90,8 +120,15 @@ async fn open_accounts(cluster: &Cluster) {
 
 /// Nothing here gives up or slows down, however the faults coincide.
 fn deploy_poisoned_workers_and_a_teller(cluster: &Cluster) {
-    let (example, fixtures) = (repository().join("examples/bank"), repository().join("tests/fixtures/bank"));
-    let (worker, teller, folder) = (fixtures.join("poisoned.py"), fixtures.join("teller.py"), cluster.folder());
+    let (example, fixtures) = (
+        repository().join("examples/bank"),
+        repository().join("tests/fixtures/bank"),
+    );
+    let (worker, teller, folder) = (
+        fixtures.join("poisoned.py"),
+        fixtures.join("teller.py"),
+        cluster.folder(),
+    );
     let spec = format!(
         r#"
         name = "bank"
@@ -128,7 +165,13 @@ async fn kill_and_restart(cluster: &mut Cluster, node: &str) {
 /// Waits for more messages than one round of both tellers has, so that the next fault meets new ones.
 async fn money_moves(cluster: &Cluster) {
     let enough = mailbox(cluster).await.done + 60;
-    wait_until("more transfers", SOON, async || mailbox(cluster).await, |row| row.done >= enough).await;
+    wait_until(
+        "more transfers",
+        SOON,
+        async || mailbox(cluster).await,
+        |row| row.done >= enough,
+    )
+    .await;
 }
 
 async fn mailbox(cluster: &Cluster) -> MailboxRow {
@@ -139,10 +182,19 @@ async fn mailbox(cluster: &Cluster) -> MailboxRow {
 }
 
 async fn balances(cluster: &Cluster) -> BTreeMap<String, i64> {
-    let all = Query::Keys { of: path(BANK), after: String::new(), limit: 100, whole: true };
-    let Found::Keys { keys, .. } = cluster.ask(all).await else { panic!("the answer has no keys") };
+    let all = Query::Keys {
+        of: path(BANK),
+        after: String::new(),
+        limit: 100,
+        whole: true,
+    };
+    let Found::Keys { keys, .. } = cluster.ask(all).await else {
+        panic!("the answer has no keys")
+    };
     let balance = |state: &str| serde_json::from_str::<Value>(state).ok()?["balance"].as_i64();
-    keys.into_iter().map(|row| (row.key, balance(&row.state).expect("a balance"))).collect()
+    keys.into_iter()
+        .map(|row| (row.key, balance(&row.state).expect("a balance")))
+        .collect()
 }
 
 /// The teller that uses the HTTP API of all nodes.
@@ -150,20 +202,38 @@ struct OutsideTeller(Child);
 
 impl OutsideTeller {
     fn start(cluster: &mut Cluster) -> Self {
-        let token = pando(cluster, "token create teller --role producer").with_code(0).stdout;
-        let urls: Vec<String> =
-            cluster.nodes().map(|node| format!("http://{}", node.http().expect("a port"))).collect();
+        let token = pando(cluster, "token create teller --role producer")
+            .with_code(0)
+            .stdout;
+        let urls: Vec<String> = cluster
+            .nodes()
+            .map(|node| format!("http://{}", node.http().expect("a port")))
+            .collect();
         let mut command = Command::new("python3");
-        command.arg(repository().join("tests/fixtures/bank/teller.py")).arg("outside").arg(cluster.folder());
-        command.env("PYTHONPATH", repository().join("examples/bank")).env_remove("PANDO_NODE_SOCKET");
-        Self(command.env("PANDO_URLS", urls.join(",")).env("PANDO_TOKEN", token).spawn().expect("Python starts"))
+        command
+            .arg(repository().join("tests/fixtures/bank/teller.py"))
+            .arg("outside")
+            .arg(cluster.folder());
+        command
+            .env("PYTHONPATH", repository().join("examples/bank"))
+            .env_remove("PANDO_NODE_SOCKET");
+        Self(
+            command
+                .env("PANDO_URLS", urls.join(","))
+                .env("PANDO_TOKEN", token)
+                .spawn()
+                .expect("Python starts"),
+        )
     }
 
     /// Reads a file that either teller writes. The outside one must not fail meanwhile.
     async fn wait_for_file(&mut self, cluster: &Cluster, name: &str) -> String {
         let look = async || {
             let ended = self.0.try_wait().expect("the state of the teller");
-            assert!(ended.is_none_or(|status| status.success()), "the teller has failed: {ended:?}");
+            assert!(
+                ended.is_none_or(|status| status.success()),
+                "the teller has failed: {ended:?}"
+            );
             fs::read_to_string(cluster.folder().join(name)).ok()
         };
         wait_until(name, SOON, look, Option::is_some).await.unwrap_or_default()

@@ -18,37 +18,76 @@ async fn a_member_is_stopped_started_restarted_and_killed_and_each_verb_says_wha
     let cluster = one_node().await;
     spec_file(&cluster, "t.toml", CALM);
     let applied = pando(&cluster, "apply t.toml --wait").with_code(0);
-    assert_eq!(applied.stdout, "+ /t       added\n+ /t/stay  added\n/t is whole: 1 of 1 ready\n");
+    assert_eq!(
+        applied.stdout,
+        "+ /t       added\n+ /t/stay  added\n/t is whole: 1 of 1 ready\n"
+    );
     let again = pando(&cluster, "apply t.toml").with_code(0);
     assert_eq!(again.stdout, "/t already matches the spec: nothing was changed\n");
 
-    assert_eq!(pando(&cluster, "stop t/stay").with_code(0).stdout, "x /t/stay  stopped\n");
-    assert!(pando(&cluster, "stop t/stay").with_code(0).stdout.contains("stopped already"));
-    wait_until("the stop", SOON, async || cluster.row("/t/stay").await, |row| row.pid.is_none()).await;
+    assert_eq!(
+        pando(&cluster, "stop t/stay").with_code(0).stdout,
+        "x /t/stay  stopped\n"
+    );
+    assert!(
+        pando(&cluster, "stop t/stay")
+            .with_code(0)
+            .stdout
+            .contains("stopped already")
+    );
+    wait_until(
+        "the stop",
+        SOON,
+        async || cluster.row("/t/stay").await,
+        |row| row.pid.is_none(),
+    )
+    .await;
     let refused = pando(&cluster, "kill t/stay").with_code(4);
     assert!(refused.stderr.contains("has no process that runs now"), "{refused:#?}");
     // What an operator stopped is not missed.
     let stopped = pando(&cluster, "wait t").with_code(0).stdout;
-    assert!(stopped.starts_with("/t is stopped: nothing in it is meant to run"), "{stopped}");
+    assert!(
+        stopped.starts_with("/t is stopped: nothing in it is meant to run"),
+        "{stopped}"
+    );
 
-    assert_eq!(pando(&cluster, "start t/stay").with_code(0).stdout, "> /t/stay  started\n");
+    assert_eq!(
+        pando(&cluster, "start t/stay").with_code(0).stdout,
+        "> /t/stay  started\n"
+    );
     cluster.whole("/t").await;
     let first = cluster.row("/t/stay").await.incarnation;
-    assert_eq!(pando(&cluster, "restart t/stay").with_code(0).stdout, "~ /t/stay  restarted\n");
-    wait_until("the restart", SOON, async || cluster.row("/t/stay").await, |row| row.incarnation > first).await;
+    assert_eq!(
+        pando(&cluster, "restart t/stay").with_code(0).stdout,
+        "~ /t/stay  restarted\n"
+    );
+    wait_until(
+        "the restart",
+        SOON,
+        async || cluster.row("/t/stay").await,
+        |row| row.incarnation > first,
+    )
+    .await;
     cluster.whole("/t").await;
 
     let row = cluster.row("/t/stay").await;
     let (incarnation, pid) = (row.incarnation.expect("a run"), row.pid.expect("a process"));
     let killed = pando(&cluster, "kill t/stay TERM").with_code(0);
-    assert_eq!(killed.stdout, format!("sent SIGTERM to /t/stay: incarnation {incarnation} on n1, pid {pid}\n"));
+    assert_eq!(
+        killed.stdout,
+        format!("sent SIGTERM to /t/stay: incarnation {incarnation} on n1, pid {pid}\n")
+    );
     let signal = |rows: &Vec<pando_protocol::view::HistoryRow>| {
-        rows.iter().any(|row| row.cause.signal.as_deref() == Some("SIGTERM") && row.charged)
+        rows.iter()
+            .any(|row| row.cause.signal.as_deref() == Some("SIGTERM") && row.charged)
     };
     wait_until("the crash", SOON, async || cluster.history("/t/stay").await, signal).await;
 
     assert_eq!(pando(&cluster, "delete t --wait").with_code(0).stdout, "/t is gone\n");
-    assert_eq!(pando(&cluster, "tree").with_code(0).stdout, "no trees yet: `pando apply FILE` starts one\n");
+    assert_eq!(
+        pando(&cluster, "tree").with_code(0).stdout,
+        "no trees yet: `pando apply FILE` starts one\n"
+    );
     assert_eq!(pando(&cluster, "tree --output json").with_code(0).json(), json!([]));
 }
 

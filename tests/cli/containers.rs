@@ -31,9 +31,15 @@ fn prepare(cluster: &Cluster, script: &str, keys: &str) {
 
 /// `config` replaces the settings of the image, unless it is empty.
 fn prepare_with(cluster: &Cluster, config: &str, script: &str, keys: &str) {
-    let arch = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+    let arch = if cfg!(target_arch = "aarch64") {
+        "arm64"
+    } else {
+        "amd64"
+    };
     let (mut shell, shared) = (Command::new("sh"), cluster.folder().join("shared"));
-    fs::create_dir_all(&shared).and_then(|()| fs::set_permissions(&shared, fs::Permissions::from_mode(0o777))).unwrap();
+    fs::create_dir_all(&shared)
+        .and_then(|()| fs::set_permissions(&shared, fs::Permissions::from_mode(0o777)))
+        .unwrap();
     assert!(
         shell
             .args(["-c", include_str!("../cgroups/make-image")])
@@ -47,7 +53,11 @@ fn prepare_with(cluster: &Cluster, config: &str, script: &str, keys: &str) {
     spec_file(cluster, "main.sh", script);
     let mounts = format!("mounts = ['/usr:ro', '{}:/shared']", shared.display());
     let child = format!("id = 'a'\nimage = 'app.tar'\nfiles = ['main.sh']\n{mounts}\n{keys}");
-    spec_file(cluster, "t.toml", &format!("name = 't'\nintensity = 'unlimited'\n[[children]]\n{child}"));
+    spec_file(
+        cluster,
+        "t.toml",
+        &format!("name = 't'\nintensity = 'unlimited'\n[[children]]\n{child}"),
+    );
 }
 
 #[tokio::test]
@@ -58,12 +68,19 @@ async fn a_container_gets_the_settings_of_its_image_and_of_its_spec() {
     let cluster = one_node().await;
     let script = "trap 'echo stopped; exit' TERM\ntouch /usr/new 2>/dev/null && echo wrote\n\
                   echo pid $$ as $(id -u) in $PWD with $A $B $PANDO_PATH\ntouch /dev/shm/up\nsleep 999 & wait";
-    prepare(&cluster, script, "env.B = 'spec'\nready.exec = ['test', '-e', '/dev/shm/up']");
+    prepare(
+        &cluster,
+        script,
+        "env.B = 'spec'\nready.exec = ['test', '-e', '/dev/shm/up']",
+    );
     pando(&cluster, "apply t.toml --wait").with_code(0);
     pando(&cluster, "stop t/a").with_code(0);
     shows(&cluster, "logs t/a", "stopped").await;
     let logs = pando(&cluster, "logs t/a").stdout;
-    assert!(logs.contains("pid 1 as 1234 in /etc with image spec /t/a") && !logs.contains("wrote"), "{logs}");
+    assert!(
+        logs.contains("pid 1 as 1234 in /etc with image spec /t/a") && !logs.contains("wrote"),
+        "{logs}"
+    );
 
     fs::remove_dir(cluster.folder().join("shared")).unwrap();
     pando(&cluster, "start t/a").with_code(0);
@@ -71,7 +88,13 @@ async fn a_container_gets_the_settings_of_its_image_and_of_its_spec() {
 }
 
 fn edit_spec(cluster: &Cluster, old: &str, new: &str) {
-    spec_file(cluster, "t.toml", &fs::read_to_string(cluster.folder().join("t.toml")).unwrap().replace(old, new));
+    spec_file(
+        cluster,
+        "t.toml",
+        &fs::read_to_string(cluster.folder().join("t.toml"))
+            .unwrap()
+            .replace(old, new),
+    );
 }
 
 #[tokio::test]
@@ -80,9 +103,16 @@ async fn a_program_that_cannot_be_executed_is_a_failed_start() {
         return;
     }
     let cluster = one_node().await;
-    prepare(&cluster, "#!/no/interpreter\n", "restart = 'temporary'\ncommand = ['/gunicron']");
+    prepare(
+        &cluster,
+        "#!/no/interpreter\n",
+        "restart = 'temporary'\ncommand = ['/gunicron']",
+    );
     fs::set_permissions(cluster.folder().join("main.sh"), fs::Permissions::from_mode(0o755)).unwrap();
-    for why in ["exec: \"/gunicron\"", "its program is not for this machine, or the image lacks the interpreter"] {
+    for why in [
+        "exec: \"/gunicron\"",
+        "its program is not for this machine, or the image lacks the interpreter",
+    ] {
         pando(&cluster, "apply t.toml --wait").with_code(1);
         shows(&cluster, "history t/a", &format!("the container cannot start: {why}")).await;
         edit_spec(&cluster, "/gunicron", "/pando/main.sh");
@@ -96,7 +126,9 @@ async fn an_image_keeps_its_entry_point_its_stop_signal_and_its_volume() {
     }
     let cluster = start(0).await;
     let seed = cluster.folder().join("image/layer/var/data");
-    fs::create_dir_all(&seed).and_then(|()| fs::write(seed.join("rows"), "seed\n")).unwrap();
+    fs::create_dir_all(&seed)
+        .and_then(|()| fs::write(seed.join("rows"), "seed\n"))
+        .unwrap();
     std::os::unix::fs::chown(seed.join("rows"), Some(77), None).unwrap();
     let config = r#""Entrypoint": ["sh", "/entry.sh"], "Cmd": ["old"], "Env": ["A=a b"],
         "StopSignal": "SIGWINCH", "Volumes": {"/var/data/": {}}"#;
@@ -109,13 +141,21 @@ async fn an_image_keeps_its_entry_point_its_stop_signal_and_its_volume() {
         "args = ['$A:$PORT']\nport = 81\nexpand_env = true\nready.exec = ['test', '-e', '/up']",
     );
     edit_spec(&cluster, "mounts = [", "mounts = ['./main.sh:/entry.sh:ro', ");
-    assert!(pando(&cluster, "apply t.toml --wait").with_code(0).stderr.contains("place.stay = true"));
+    assert!(
+        pando(&cluster, "apply t.toml --wait")
+            .with_code(0)
+            .stderr
+            .contains("place.stay = true")
+    );
 
     edit_spec(&cluster, "port = 81", "port = 82\nstop_signal = 'TERM'");
     pando(&cluster, "apply t.toml --wait").with_code(0);
     shows(&cluster, "logs t/a", "got WINCH").await;
     let rows = exec(&cluster, "cat /var/data/rows; stat -c %u /var/data/rows").with_code(0);
-    assert_eq!((rows.stdout.as_str(), rows.stderr.as_str()), ("seed\na b:81\na b:82\n77\n", ""));
+    assert_eq!(
+        (rows.stdout.as_str(), rows.stderr.as_str()),
+        ("seed\na b:81\na b:82\n77\n", "")
+    );
     use_terminal(&cluster);
 
     exec(&cluster, "cd /pando/.volumes/var && mv data moved && ln -s moved data").with_code(0);
@@ -130,14 +170,38 @@ async fn what_a_tree_had_under_older_rules_runs_as_before_and_only_new_archives_
         return;
     }
     let own_flags = |_: &str| vec!["--hold-rules=7".into()];
-    let mut cluster = Cluster::with(Options { voters: 1, agents: 0, own_flags, ..Options::default() }).await;
-    wait_until("the rules", SOON, async || cluster.status().await, |row| row.rules == Some(7)).await;
+    let mut cluster = Cluster::with(Options {
+        voters: 1,
+        agents: 0,
+        own_flags,
+        ..Options::default()
+    })
+    .await;
+    wait_until(
+        "the rules",
+        SOON,
+        async || cluster.status().await,
+        |row| row.rules == Some(7),
+    )
+    .await;
     let config = r#""Cmd": ["sh", "/pando/main.sh"], "StopSignal": "SIGWINCH""#;
     let script = "for name in WINCH TERM; do trap \"echo got $name in $ROUND; exit\" $name; done\n\
                   touch /up\nsleep 999 & wait";
-    prepare_with(&cluster, config, script, "env.ROUND = 'first'\nready.exec = ['test', '-e', '/up']");
+    prepare_with(
+        &cluster,
+        config,
+        script,
+        "env.ROUND = 'first'\nready.exec = ['test', '-e', '/up']",
+    );
     let pack = "for n in old new; do echo >$n; tar -c $n | head -c 1024 >$n.tar; done; tar -cJf new.txz new";
-    assert!(Command::new("sh").args(["-c", pack]).current_dir(cluster.folder()).status().unwrap().success());
+    assert!(
+        Command::new("sh")
+            .args(["-c", pack])
+            .current_dir(cluster.folder())
+            .status()
+            .unwrap()
+            .success()
+    );
     let refuses = |cluster: &Cluster, why: &str| {
         let ran = pando(cluster, "apply t.toml").with_code(4);
         assert!(ran.stderr.contains(why), "{ran:#?}");
@@ -150,13 +214,23 @@ async fn what_a_tree_had_under_older_rules_runs_as_before_and_only_new_archives_
     // The pieces have arrived. Without the check, the tree is stored as an older build stored it.
     let sources =
         pando_protocol::spec_file::read_sources(&cluster.folder().join("t.toml"), &Default::default()).unwrap();
-    cluster.client_of("n1").change(Change::Apply(sources.bundle.spec), SOON).await.unwrap();
+    cluster
+        .client_of("n1")
+        .change(Change::Apply(sources.bundle.spec), SOON)
+        .await
+        .unwrap();
     cluster.whole("/t").await;
     cluster.node("n1").kill();
     fs::remove_dir_all(cluster.node("n1").data().join("files/unpacked")).unwrap();
     cluster.node("n1").remove_flag("--hold-rules=7");
     cluster.node("n1").start();
-    wait_until("the raise", SOON, async || cluster.status().await, |row| row.rules > Some(7)).await;
+    wait_until(
+        "the raise",
+        SOON,
+        async || cluster.status().await,
+        |row| row.rules > Some(7),
+    )
+    .await;
     pando(&cluster, "diff t.toml").with_code(0);
     edit_spec(&cluster, "'first'", "'second'");
     pando(&cluster, "apply t.toml --wait").with_code(0);
@@ -178,7 +252,12 @@ async fn a_user_without_an_account_has_group_0_and_may_bind_low_ports() {
     }
     let cluster = one_node().await;
     let config = r#""User": "1001", "Entrypoint": [""], "Cmd": ["sh", "/pando/main.sh"]"#;
-    prepare_with(&cluster, config, "echo $(id -u):$(id -g) $(grep CapEff /proc/self/status)", "restart = 'temporary'");
+    prepare_with(
+        &cluster,
+        config,
+        "echo $(id -u):$(id -g) $(grep CapEff /proc/self/status)",
+        "restart = 'temporary'",
+    );
     pando(&cluster, "apply t.toml").with_code(0);
     shows(&cluster, "logs t/a", "1001:0 CapEff: 0000000000000400").await;
 }
@@ -210,7 +289,9 @@ async fn a_later_start_removes_the_record_of_a_container_whose_reaper_was_killed
     let (traces, before) = (record_and_cgroups(&cluster), cluster.row("/t/a").await);
     let parent = |pid: &Pid| procfs::parse_pid(&procfs::status(*pid, "PPid:")?);
     let mut ancestors = std::iter::successors(Pid::from_raw(before.pid.unwrap() as i32), parent);
-    let reaper = ancestors.find(|pid| procfs::status(*pid, "Name:").as_deref() == Some("pando-reaper")).unwrap();
+    let reaper = ancestors
+        .find(|pid| procfs::status(*pid, "Name:").as_deref() == Some("pando-reaper"))
+        .unwrap();
     kill_process(reaper, Signal::KILL).unwrap();
     cluster.runs_anew("/t/a", &before).await;
     let left_after_restart = async || {
@@ -223,12 +304,18 @@ async fn a_later_start_removes_the_record_of_a_container_whose_reaper_was_killed
 /// What runc has created for the only container of this cluster.
 fn record_and_cgroups(cluster: &Cluster) -> Vec<PathBuf> {
     let folder = cluster.folder().to_str().unwrap();
-    let mut records = fs::read_dir("/run/pando-runc").unwrap().map(|entry| entry.unwrap().path());
+    let mut records = fs::read_dir("/run/pando-runc")
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
     let record = records
         .find(|one| fs::read_to_string(one.join("state.json")).is_ok_and(|state| state.contains(folder)))
         .unwrap();
     let state: serde_json::Value = serde_json::from_slice(&fs::read(record.join("state.json")).unwrap()).unwrap();
-    let cgroups = state["cgroup_paths"].as_object().unwrap().values().map(|path| path.as_str().unwrap().into());
+    let cgroups = state["cgroup_paths"]
+        .as_object()
+        .unwrap()
+        .values()
+        .map(|path| path.as_str().unwrap().into());
     [record].into_iter().chain(cgroups).collect()
 }
 
@@ -241,7 +328,11 @@ async fn a_worker_in_a_container_handles_messages() {
     let worker = "import json, os, socket\nlink = socket.socket(socket.AF_UNIX)\nlink.connect(os.environ['PANDO_SOCKET'])\n\
                   link.sendall(b'{\"type\": \"ready\"}\\n')\nfor line in link.makefile():\n\
                   \x20print('got', json.loads(line).get('payload'), flush=True)";
-    prepare(&cluster, &format!("exec /usr/bin/python3 <<'END'\n{worker}\nEND"), "mailbox = {}\nshutdown = '100ms'");
+    prepare(
+        &cluster,
+        &format!("exec /usr/bin/python3 <<'END'\n{worker}\nEND"),
+        "mailbox = {}\nshutdown = '100ms'",
+    );
     pando(&cluster, "apply t.toml --wait").with_code(0);
     pando(&cluster, "send t/a hello").with_code(0);
     shows(&cluster, "logs t/a", "got hello").await;

@@ -29,17 +29,27 @@ async fn one_spec_is_checked_applied_compared_and_printed_under_another_name() {
     pando(&cluster, "apply site.toml --name staging --var key=first --wait").with_code(0);
     let diff = pando(&cluster, "diff site.toml --name staging --var key=second --exit-code").with_code(1);
     assert!(diff.stdout.contains(r#"env.KEY: "first" -> "second""#), "{diff:#?}");
-    spec_file(&cluster, "printed.toml", &pando(&cluster, "spec staging").with_code(0).stdout);
+    spec_file(
+        &cluster,
+        "printed.toml",
+        &pando(&cluster, "spec staging").with_code(0).stdout,
+    );
     pando(&cluster, "diff printed.toml --exit-code").with_code(0);
 
     pando(&cluster, "scale staging/web 3").with_code(0);
-    pando(&cluster, "apply site.toml --name staging --var key=second --keep-size --wait").with_code(0);
+    pando(
+        &cluster,
+        "apply site.toml --name staging --var key=second --keep-size --wait",
+    )
+    .with_code(0);
     pando(&cluster, "restart staging/web --wait").with_code(0);
     assert_eq!(cluster.history("/staging/web/2").await.len(), 2);
 
     cluster.issue("eve", Role::Viewer);
     let viewer = cluster.folder().join("eve").display().to_string();
-    let shown = Ran::of(&cluster.cli(&["--identity", &viewer, "spec", "staging"])).with_code(0).stdout;
+    let shown = Ran::of(&cluster.cli(&["--identity", &viewer, "spec", "staging"]))
+        .with_code(0)
+        .stdout;
     assert!(shown.contains("KEY") && !shown.contains("second"), "{shown}");
 }
 
@@ -47,8 +57,15 @@ async fn one_spec_is_checked_applied_compared_and_printed_under_another_name() {
 async fn apply_fails_with_the_cause_if_a_child_ends_abnormally_for_good() {
     let cluster = one_node().await;
     let migrate = "id = 'migrate'\ncommand = ['sh', '-c', 'exit 3']\nrestart = 'temporary'\nready.notify = true";
-    for dependent in ["", "[[children]]\nid = 'web'\ncommand = ['sleep', 'infinity']\nafter = 'migrate'"] {
-        spec_file(&cluster, "t.toml", &format!("name = 't'\n[[children]]\n{migrate}\n{dependent}"));
+    for dependent in [
+        "",
+        "[[children]]\nid = 'web'\ncommand = ['sleep', 'infinity']\nafter = 'migrate'",
+    ] {
+        spec_file(
+            &cluster,
+            "t.toml",
+            &format!("name = 't'\n[[children]]\n{migrate}\n{dependent}"),
+        );
         let failed = pando(&cluster, "apply t.toml --wait").with_code(1);
         assert!(failed.stderr.contains("exit code 3"), "{failed:#?}");
         pando(&cluster, "delete t --wait").with_code(0);
@@ -60,10 +77,17 @@ async fn a_large_folder_arrives_with_its_links_and_empty_folders_and_without_wha
     let cluster = one_node().await;
     let app = cluster.folder().join("app");
     fs::create_dir_all(app.join("tmp/pids")).unwrap();
-    fs::write(app.join("large"), Vec::from_iter((0..1_500_000_u32).flat_map(u32::to_le_bytes))).unwrap();
+    fs::write(
+        app.join("large"),
+        Vec::from_iter((0..1_500_000_u32).flat_map(u32::to_le_bytes)),
+    )
+    .unwrap();
     fs::write(app.join(".env"), "secret").unwrap();
     symlink("large", app.join("link")).unwrap();
-    let test = format!("test -d app/tmp/pids -a -L app/link -a ! -e app/.env && cmp app/large {}/large", app.display());
+    let test = format!(
+        "test -d app/tmp/pids -a -L app/link -a ! -e app/.env && cmp app/large {}/large",
+        app.display()
+    );
     let files = "files = [{ from = 'app', exclude = '.env', keep_links = true }]";
     let child = format!("id = 'test'\njob = true\ncommand = ['sh', '-c', {test:?}]\n{files}");
     spec_file(&cluster, "t.toml", &format!("name = 't'\n[[children]]\n{child}"));
@@ -78,16 +102,31 @@ async fn apply_says_so_if_nothing_runs_its_spec() {
     pando(&cluster, "apply t.toml --wait").with_code(0);
     pando(&cluster, "stop t").with_code(0);
     spec_file(&cluster, "t.toml", &job("false"));
-    assert!(pando(&cluster, "apply t.toml --wait").with_code(1).stderr.contains("`pando start /t`"));
+    assert!(
+        pando(&cluster, "apply t.toml --wait")
+            .with_code(1)
+            .stderr
+            .contains("`pando start /t`")
+    );
 
     let child = "id = 'a'\ncommand = ['true']\ncount = 'every_node'\nplace.require = ['zone=typo']";
     spec_file(&cluster, "u.toml", &format!("name = 'u'\n[[children]]\n{child}"));
-    assert!(pando(&cluster, "apply u.toml").with_code(0).stderr.contains("/u/a runs nowhere"));
+    assert!(
+        pando(&cluster, "apply u.toml")
+            .with_code(0)
+            .stderr
+            .contains("/u/a runs nowhere")
+    );
 }
 
 #[tokio::test]
 async fn workers_move_with_their_files_in_a_drain_and_come_back_with_a_rebalance() {
-    let cluster = Cluster::with(Options { voters: 1, agents: 1, ..Options::default() }).await;
+    let cluster = Cluster::with(Options {
+        voters: 1,
+        agents: 1,
+        ..Options::default()
+    })
+    .await;
     let agent = cluster.others("n1").remove(0);
     fs::write(cluster.folder().join("large"), vec![7; 3 << 20]).unwrap();
     let child =
@@ -98,7 +137,10 @@ async fn workers_move_with_their_files_in_a_drain_and_come_back_with_a_rebalance
     pando(&cluster, "node drain n1").with_code(0);
     pando(&cluster, "node undrain n1").with_code(0);
     let plan = pando(&cluster, "rebalance --dry-run").with_code(0).stdout;
-    assert!(plan.contains(&format!("moves from {agent} to n1")) && homes().await.len() == 1, "{plan}");
+    assert!(
+        plan.contains(&format!("moves from {agent} to n1")) && homes().await.len() == 1,
+        "{plan}"
+    );
     assert!(pando(&cluster, "rebalance").with_code(0).stdout.contains("made 1 move"));
     assert_eq!(homes().await.len(), 2);
 }

@@ -21,10 +21,15 @@ fn command(folder: &Path, line: &str) -> Command {
     }
     // The nodes inherit these variables.
     for flag in Timers::SHORT.flags() {
-        let (name, value) = flag.trim_start_matches('-').split_once('=').expect("a flag with a value");
+        let (name, value) = flag
+            .trim_start_matches('-')
+            .split_once('=')
+            .expect("a flag with a value");
         command.env(format!("PANDO_NODE_{}", name.to_uppercase().replace('-', "_")), value);
     }
-    command.env("PANDO_HOME", folder.join("home")).env("XDG_STATE_HOME", folder.join("state"));
+    command
+        .env("PANDO_HOME", folder.join("home"))
+        .env("XDG_STATE_HOME", folder.join("state"));
     command
 }
 
@@ -39,8 +44,13 @@ fn a_killed_dev_is_not_said_to_start_a_node() {
     let log = folder.join("dev.log");
     let printed = || fs::read_to_string(&log).unwrap_or_default();
     let file = File::create(&log).expect("a log");
-    let mut dev = Dev(command(folder, "dev --nodes 1 --data my-grove").stdout(file).spawn().expect("pando runs"));
-    wait_until_blocking("the cluster", SOON, printed, |text| text.contains("Ctrl-C here stops everything."));
+    let mut dev = Dev(command(folder, "dev --nodes 1 --data my-grove")
+        .stdout(file)
+        .spawn()
+        .expect("pando runs"));
+    wait_until_blocking("the cluster", SOON, printed, |text| {
+        text.contains("Ctrl-C here stops everything.")
+    });
     let mark = fs::read_to_string(folder.join("my-grove/n1/data/mark")).expect("the mark of the node");
     dev.signal(Signal::KILL);
     dev.0.wait().expect("its end");
@@ -48,8 +58,14 @@ fn a_killed_dev_is_not_said_to_start_a_node() {
     wait_until_blocking("the node to follow", SOON, left, |left| *left == 0);
     let refused = || run(folder, "dev kill n1 --data my-grove");
     let refused = wait_until_blocking("the node to be known as dead", SOON, refused, |ran| ran.code == Some(4));
-    assert!(refused.stderr.contains("no `pando dev` runs in this folder"), "{refused:#?}");
-    assert!(refused.stderr.contains("`pando dev --data my-grove` starts this node"), "{refused:#?}");
+    assert!(
+        refused.stderr.contains("no `pando dev` runs in this folder"),
+        "{refused:#?}"
+    );
+    assert!(
+        refused.stderr.contains("`pando dev --data my-grove` starts this node"),
+        "{refused:#?}"
+    );
     assert!(!refused.stderr.contains("dev start"), "{refused:#?}");
 }
 
@@ -61,10 +77,15 @@ impl Dev {
     pub fn start(folder: &Path, line: &str) -> Self {
         let log = folder.join("dev.log");
         let file = File::create(&log).expect("a log");
-        let child = command(folder, line).stdout(file.try_clone().expect("a descriptor")).stderr(file).spawn();
+        let child = command(folder, line)
+            .stdout(file.try_clone().expect("a descriptor"))
+            .stderr(file)
+            .spawn();
         let dev = Self(child.expect("pando runs"));
         let printed = || said(folder);
-        wait_until_blocking("the cluster", SOON, printed, |text| text.contains("Ctrl-C here stops everything."));
+        wait_until_blocking("the cluster", SOON, printed, |text| {
+            text.contains("Ctrl-C here stops everything.")
+        });
         dev
     }
 
@@ -77,7 +98,10 @@ impl Dev {
     }
 
     fn signal(&self, signal: Signal) {
-        let pid = i32::try_from(self.0.id()).ok().and_then(Pid::from_raw).expect("a process id");
+        let pid = i32::try_from(self.0.id())
+            .ok()
+            .and_then(Pid::from_raw)
+            .expect("a process id");
         _ = kill_process(pid, signal);
     }
 }
@@ -102,21 +126,56 @@ fn a_cluster_on_this_machine_is_known_to_the_next_command_and_leaves_no_process(
     let folder = folder.path();
     let mut dev = Dev::start(folder, "dev --nodes 1");
 
-    assert_eq!(run(folder, "node ls --output json").with_code(0).json()[0]["name"], "n1");
-    let pid =
-        || run(folder, "node ls --output json").json()[0]["pid"].as_i64().and_then(|pid| Pid::from_raw(pid as i32));
+    assert_eq!(
+        run(folder, "node ls --output json").with_code(0).json()[0]["name"],
+        "n1"
+    );
+    let pid = || {
+        run(folder, "node ls --output json").json()[0]["pid"]
+            .as_i64()
+            .and_then(|pid| Pid::from_raw(pid as i32))
+    };
     let node = wait_until_blocking("the process of the node", SOON, pid, Option::is_some);
-    assert_eq!(rustix::process::getsid(node).ok(), node, "the node has a session of its own");
+    assert_eq!(
+        rustix::process::getsid(node).ok(),
+        node,
+        "the node has a session of its own"
+    );
     let second = run(folder, "dev").with_code(4);
     assert!(second.stderr.contains("a `pando dev` runs in"), "{second:#?}");
     let unknown = run(folder, "dev kill n7").with_code(4);
-    assert!(unknown.stderr.contains("there is no node n7 in this cluster: it has n1"), "{unknown:#?}");
-    assert!(run(folder, "dev start n1").with_code(4).stderr.contains("n1 runs already"));
+    assert!(
+        unknown
+            .stderr
+            .contains("there is no node n7 in this cluster: it has n1"),
+        "{unknown:#?}"
+    );
+    assert!(
+        run(folder, "dev start n1")
+            .with_code(4)
+            .stderr
+            .contains("n1 runs already")
+    );
 
-    assert!(run(folder, "dev kill n1").with_code(0).stdout.starts_with("killed n1 (pid "));
-    assert!(run(folder, "dev kill n1").with_code(4).stderr.contains("n1 does not run: `pando dev start n1`"));
+    assert!(
+        run(folder, "dev kill n1")
+            .with_code(0)
+            .stdout
+            .starts_with("killed n1 (pid ")
+    );
+    assert!(
+        run(folder, "dev kill n1")
+            .with_code(4)
+            .stderr
+            .contains("n1 does not run: `pando dev start n1`")
+    );
     run(folder, "tree").with_code(3);
-    assert!(run(folder, "dev start n1").with_code(0).stdout.starts_with("started n1 (pid "));
+    assert!(
+        run(folder, "dev start n1")
+            .with_code(0)
+            .stdout
+            .starts_with("started n1 (pid ")
+    );
     let answers = || run(folder, "tree");
     wait_until_blocking("the node to answer again", SOON, answers, |ran| ran.code == Some(0));
 
@@ -168,12 +227,25 @@ fn certificates_are_made_once_and_a_context_beside_them() {
     let folder = folder.path();
     let line = "certs --ca ca --cluster grove --node n1 --node n2=keys/n2 --admin --endpoints 127.0.0.1:7400";
     let made = run(folder, line).with_code(0);
-    assert!(made.stdout.starts_with("made       CA of cluster grove: ca\n"), "{made:#?}");
-    for file in ["ca/ca.pem", "n1/cert.pem", "n1/key.pem", "keys/n2/cert.pem", "admin/cert.pem", "home/context.json"] {
+    assert!(
+        made.stdout.starts_with("made       CA of cluster grove: ca\n"),
+        "{made:#?}"
+    );
+    for file in [
+        "ca/ca.pem",
+        "n1/cert.pem",
+        "n1/key.pem",
+        "keys/n2/cert.pem",
+        "admin/cert.pem",
+        "home/context.json",
+    ] {
         assert!(folder.join(file).is_file(), "{file}");
     }
     let again = run(folder, line).with_code(0);
-    assert!(again.stdout.starts_with("was there  CA of cluster grove: ca\n"), "{again:#?}");
+    assert!(
+        again.stdout.starts_with("was there  CA of cluster grove: ca\n"),
+        "{again:#?}"
+    );
     let other = run(folder, "certs --ca ca --cluster forest --node n3").with_code(2);
     assert!(other.stderr.contains("grove"), "{other:#?}");
 }

@@ -9,7 +9,12 @@ use super::{Ran, pando, spec_file};
 
 /// A voter and agents that follow the newest rules.
 pub async fn start(agents: usize) -> Cluster {
-    let cluster = Cluster::with(Options { voters: 1, agents, ..Options::default() }).await;
+    let cluster = Cluster::with(Options {
+        voters: 1,
+        agents,
+        ..Options::default()
+    })
+    .await;
     let is_raised = |row: &pando_protocol::view::ClusterRow| row.rules == Some(pando_supervision::RULES);
     wait_until("the rules", SOON, async || cluster.status().await, is_raised).await;
     cluster
@@ -24,7 +29,11 @@ pub fn exec(cluster: &Cluster, script: &str) -> Ran {
 pub fn use_terminal(cluster: &Cluster) {
     let script =
         "stty size </dev/tty; read word; echo got $word; until stty size | grep '30 90'; do sleep 0.05; done; exec cat";
-    let mut terminal = Terminal::run(&mut cluster.cli_command(&["exec", "t/a", "--", "sh", "-c", script]), 34, 110);
+    let mut terminal = Terminal::run(
+        &mut cluster.cli_command(&["exec", "t/a", "--", "sh", "-c", script]),
+        34,
+        110,
+    );
     let sees = |terminal: &Terminal, text: &str| terminal.wait_for(text, SOON, |screen| screen.contains(text));
     sees(&terminal, "34 110");
     terminal.press("hello\r");
@@ -43,15 +52,25 @@ async fn a_command_runs_like_its_child_and_leaves_only_an_event() {
     spec_file(&cluster, ".env", "B=file");
     let keys =
         "command = ['sleep', 'infinity']\ncount = 1\nport = 8123\nenv.A = 'spec'\nenv_file = '.env'\nfiles = ['.env']";
-    spec_file(&cluster, "t.toml", &format!("name = 't'\n[[children]]\nid = 'a'\n{keys}"));
+    spec_file(
+        &cluster,
+        "t.toml",
+        &format!("name = 't'\n[[children]]\nid = 'a'\n{keys}"),
+    );
     pando(&cluster, "apply t.toml --wait").with_code(0);
     let expected = format!("spec file 8123 /t/a/0 {}\n", cluster.home("/t/a/0").await);
     assert_eq!(
-        exec(&cluster, "echo $A $B $PORT $PANDO_PATH $PANDO_NODE | tee kept; exit 3").with_code(3).stdout,
+        exec(&cluster, "echo $A $B $PORT $PANDO_PATH $PANDO_NODE | tee kept; exit 3")
+            .with_code(3)
+            .stdout,
         expected
     );
     pando(&cluster, "exec -n t/a -- no-such-program").with_code(127);
-    assert!(pando(&cluster, "exec -n t -- true").stderr.contains("no child with a program"));
+    assert!(
+        pando(&cluster, "exec -n t -- true")
+            .stderr
+            .contains("no child with a program")
+    );
     use_terminal(&cluster);
 
     pando(&cluster, "stop t/a").with_code(0);
@@ -59,7 +78,10 @@ async fn a_command_runs_like_its_child_and_leaves_only_an_event() {
     assert_eq!(exec(&cluster, "cat kept").with_code(0).stdout, expected);
     let events = pando(&cluster, "events --after 0").stdout;
     assert!(events.contains("runs \"sh\" like /t/a/0"), "{events}");
-    let task = events.split_whitespace().find(|word| word.starts_with("/exec-") && word.ends_with("/task")).unwrap();
+    let task = events
+        .split_whitespace()
+        .find(|word| word.starts_with("/exec-") && word.ends_with("/task"))
+        .unwrap();
     assert_eq!(pando(&cluster, &format!("logs {task}")).stdout, "");
 }
 
@@ -76,7 +98,12 @@ async fn a_variable_in_a_command_stays_one_argument_and_must_be_set() {
         );
         pando(&cluster, "apply t.toml --wait")
     };
-    assert!(apply("${A}:$C").with_code(0).stderr.contains("line 2 ends in a backslash"));
+    assert!(
+        apply("${A}:$C")
+            .with_code(0)
+            .stderr
+            .contains("line 2 ends in a backslash")
+    );
     shows(&cluster, "logs t/a", "<two words:c><$A>").await;
     shows(&cluster, "logs t/a", "line 2 ends in a backslash").await;
     apply("$D").with_code(1);

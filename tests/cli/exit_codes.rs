@@ -13,7 +13,12 @@ use super::{Ran, one_node, pando, spec_file};
 fn all_end_with(cluster: &Cluster, code: i32, cases: &[(&str, &str)]) {
     for (line, message) in cases {
         let ran = pando(cluster, line);
-        assert_eq!((ran.code, ran.stdout.as_str()), (Some(code), ""), "{line}: {}", ran.stderr);
+        assert_eq!(
+            (ran.code, ran.stdout.as_str()),
+            (Some(code), ""),
+            "{line}: {}",
+            ran.stderr
+        );
         assert!(ran.stderr.contains(message), "{line}: {}", ran.stderr);
     }
 }
@@ -26,14 +31,20 @@ fn alone(line: &str) -> Ran {
     for variable in ["PANDO_ENDPOINTS", "PANDO_IDENTITY", "PANDO_CONTEXT"] {
         command.env_remove(variable);
     }
-    command.env("PANDO_HOME", home.path().join("home")).env("XDG_STATE_HOME", home.path());
+    command
+        .env("PANDO_HOME", home.path().join("home"))
+        .env("XDG_STATE_HOME", home.path());
     Ran::of(&command.output().expect("pando runs"))
 }
 
 #[tokio::test]
 async fn what_the_cluster_refuses_ends_with_4_and_what_is_wrong_in_itself_with_2() {
     let cluster = one_node().await;
-    spec_file(&cluster, "t.toml", "name = \"t\"\n[[children]]\nid = \"web\"\ncommand = [\"sleep\", \"infinity\"]\n");
+    spec_file(
+        &cluster,
+        "t.toml",
+        "name = \"t\"\n[[children]]\nid = \"web\"\ncommand = [\"sleep\", \"infinity\"]\n",
+    );
     pando(&cluster, "apply t.toml --wait").with_code(0);
     all_end_with(
         &cluster,
@@ -51,7 +62,10 @@ async fn what_the_cluster_refuses_ends_with_4_and_what_is_wrong_in_itself_with_2
             ("kill /t", "a supervisor has no process"),
             ("delete nope", "there is no tree nope"),
             ("cluster transfer n9", "there is no other voter"),
-            ("cluster transfer", "node n1 could not pass on leadership: there is no other voter"),
+            (
+                "cluster transfer",
+                "node n1 could not pass on leadership: there is no other voter",
+            ),
         ],
     );
     spec_file(
@@ -66,9 +80,15 @@ async fn what_the_cluster_refuses_ends_with_4_and_what_is_wrong_in_itself_with_2
         &cluster,
         2,
         &[
-            ("apply bad.toml", "bad.toml:2:1: unknown key \"intensty\"; did you mean \"intensity\"?"),
+            (
+                "apply bad.toml",
+                "bad.toml:2:1: unknown key \"intensty\"; did you mean \"intensity\"?",
+            ),
             ("diff bad.toml", "bad.toml:2:1"),
-            ("apply endless.toml", "endless.toml:5:28: \"unlimited\" without a retry_delay"),
+            (
+                "apply endless.toml",
+                "endless.toml:5:28: \"unlimited\" without a retry_delay",
+            ),
             ("apply nowhere.toml", "nowhere.toml: cannot be read"),
             ("apply t.text", "expected a name that ends in .toml or .json"),
             ("tree --output yaml", "possible values: table, json"),
@@ -92,8 +112,12 @@ async fn what_was_tried_and_failed_ends_with_1_and_names_the_causes() {
     spec_file(&cluster, "down.toml", crashes);
     for line in ["apply down.toml --wait", "wait /down", "apply down.toml --wait"] {
         let ran = pando(&cluster, line).with_code(1);
-        for part in ["tree /down has failed", "exit code 7", "`pando explain /down` tells more", "`pando restart down`"]
-        {
+        for part in [
+            "tree /down has failed",
+            "exit code 7",
+            "`pando explain /down` tells more",
+            "`pando restart down`",
+        ] {
             assert!(ran.stderr.contains(part), "{line}: {ran:#?}");
         }
     }
@@ -104,22 +128,35 @@ async fn what_was_tried_and_failed_ends_with_1_and_names_the_causes() {
     pando(&cluster, "apply slow.toml").with_code(0);
     let ran = pando(&cluster, "wait /slow --timeout 0s").with_code(1);
     assert!(ran.stderr.contains("gave up waiting for /slow to be whole"), "{ran:#?}");
-    assert!(ran.stderr.contains("0 of 1 ready") && ran.stderr.contains("disk=ssd"), "{ran:#?}");
+    assert!(
+        ran.stderr.contains("0 of 1 ready") && ran.stderr.contains("disk=ssd"),
+        "{ran:#?}"
+    );
 }
 
 #[tokio::test]
 async fn without_a_leader_reads_show_what_is_known_and_end_with_3() {
     let mut cluster = Cluster::start().await;
-    spec_file(&cluster, "t.toml", "name = \"t\"\n[[children]]\nid = \"a\"\ncommand = [\"sleep\", \"infinity\"]\n");
+    spec_file(
+        &cluster,
+        "t.toml",
+        "name = \"t\"\n[[children]]\nid = \"a\"\ncommand = [\"sleep\", \"infinity\"]\n",
+    );
     pando(&cluster, "apply t.toml --wait").with_code(0);
     let leader = cluster.leader().await;
     // The one that is left knows no leader: it was none itself.
-    let left = ["n1", "n2", "n3"].into_iter().find(|name| *name != leader).expect("a follower");
+    let left = ["n1", "n2", "n3"]
+        .into_iter()
+        .find(|name| *name != leader)
+        .expect("a follower");
     for name in ["n1", "n2", "n3"].into_iter().filter(|name| *name != left) {
         cluster.node(name).kill();
     }
     let ran = pando(&cluster, "tree").with_code(3);
-    assert!(ran.stdout.contains("/t") && ran.stderr.contains(&format!("no leader; view of {left}")), "{ran:#?}");
+    assert!(
+        ran.stdout.contains("/t") && ran.stderr.contains(&format!("no leader; view of {left}")),
+        "{ran:#?}"
+    );
     let stale = pando(&cluster, "tree --stale --output json").with_code(0);
     assert_eq!(stale.json()[0]["path"].as_str(), Some("/t"));
     assert!(stale.stderr.starts_with(&format!("view of {left}, ")), "{stale:#?}");
@@ -127,13 +164,30 @@ async fn without_a_leader_reads_show_what_is_known_and_end_with_3() {
     assert_eq!(status["view"]["confirmed"], serde_json::json!(false));
     // Only a leader knows that something does not exist.
     for line in ["tree new", "explain t/new", "spec new"] {
-        assert!(pando(&cluster, line).with_code(3).stderr.contains("in the last known state there is no"));
+        assert!(
+            pando(&cluster, line)
+                .with_code(3)
+                .stderr
+                .contains("in the last known state there is no")
+        );
     }
     pando(&cluster, "tree new --stale").with_code(4);
-    spec_file(&cluster, "new.toml", "name = 'new'\n[[children]]\nid = 'a'\ncommand = ['true']\n");
-    assert!(pando(&cluster, "diff new.toml --keep-size --stale").with_code(0).stdout.contains("/new"));
+    spec_file(
+        &cluster,
+        "new.toml",
+        "name = 'new'\n[[children]]\nid = 'a'\ncommand = ['true']\n",
+    );
+    assert!(
+        pando(&cluster, "diff new.toml --keep-size --stale")
+            .with_code(0)
+            .stdout
+            .contains("/new")
+    );
     let write = pando(&cluster, "stop t/a").with_code(3);
-    assert!(write.stderr.contains("a majority of the voters must be up"), "{write:#?}");
+    assert!(
+        write.stderr.contains("a majority of the voters must be up"),
+        "{write:#?}"
+    );
 }
 
 #[tokio::test]
@@ -145,17 +199,35 @@ async fn without_a_leader_no_command_builds_on_the_last_known_state() {
     spec_file(&cluster, "t.toml", spec);
     pando(&cluster, "apply t.toml").with_code(0);
     let leader = cluster.leader().await;
-    let left = ["n1", "n2", "n3"].into_iter().find(|name| *name != leader).expect("a follower");
+    let left = ["n1", "n2", "n3"]
+        .into_iter()
+        .find(|name| *name != leader)
+        .expect("a follower");
     let ask = |cluster: &Cluster, line: &str| super::roles::pando_as(cluster, "admin", left, line);
-    wait_until("the tree", SOON, async || ask(&cluster, "tree t --stale"), |ran| ran.code == Some(0)).await;
+    wait_until(
+        "the tree",
+        SOON,
+        async || ask(&cluster, "tree t --stale"),
+        |ran| ran.code == Some(0),
+    )
+    .await;
     for name in ["n1", "n2", "n3"].into_iter().filter(|name| *name != left) {
         cluster.node(name).kill();
     }
     let cases = [
-        ("apply t.toml --keep-size", "the spec was not applied: no leader; view of"),
-        ("apply t.toml --keep-size --wait --timeout 4s", "gave up waiting for the sizes"),
+        (
+            "apply t.toml --keep-size",
+            "the spec was not applied: no leader; view of",
+        ),
+        (
+            "apply t.toml --keep-size --wait --timeout 4s",
+            "gave up waiting for the sizes",
+        ),
         ("job run t/job --wait", "no run was started: no leader; view of"),
-        ("job run t/job --wait --timeout 1s", "no leader has answered within --timeout"),
+        (
+            "job run t/job --wait --timeout 1s",
+            "no leader has answered within --timeout",
+        ),
         ("token revoke --all", "tokens may be left: no leader"),
         ("rebalance", "a majority of the voters must be up"),
         ("dead-letters purge t/pool --dry-run", "no leader; view of"),
@@ -179,9 +251,20 @@ async fn without_a_leader_no_command_builds_on_the_last_known_state() {
 
 #[test]
 fn without_a_cluster_every_command_ends_with_3_and_says_how_to_name_one() {
-    for line in ["tree", "status", "events", "wait shop", "kill shop/web", "node ls", "cluster status"] {
+    for line in [
+        "tree",
+        "status",
+        "events",
+        "wait shop",
+        "kill shop/web",
+        "node ls",
+        "cluster status",
+    ] {
         let ran = alone(line).with_code(3);
-        assert!(ran.stderr.contains("no cluster is known") && ran.stderr.contains("`pando dev` starts"), "{ran:#?}");
+        assert!(
+            ran.stderr.contains("no cluster is known") && ran.stderr.contains("`pando dev` starts"),
+            "{ran:#?}"
+        );
     }
     for line in ["dev kill n1", "dev start n1"] {
         let ran = alone(line).with_code(3);
@@ -200,11 +283,25 @@ async fn a_cluster_that_does_not_answer_ends_with_3() {
 #[tokio::test]
 async fn a_new_cluster_names_the_voter_that_it_waits_for() {
     // `true` runs in place of the node.
-    let prefix = |node: &str| if node == "n3" { vec!["true".to_owned()] } else { Vec::new() };
-    let cluster = Cluster::prepare(&Options { voters: 3, agents: 1, prefix, ..Options::default() });
+    let prefix = |node: &str| {
+        if node == "n3" {
+            vec!["true".to_owned()]
+        } else {
+            Vec::new()
+        }
+    };
+    let cluster = Cluster::prepare(&Options {
+        voters: 3,
+        agents: 1,
+        prefix,
+        ..Options::default()
+    });
     for node in ["n1", "n4"] {
         let ask = async || super::roles::pando_as(&cluster, "admin", node, "node ls");
-        let ran = wait_until("the name", SOON, ask, |ran| ran.stderr.contains("all its voters: start n3,")).await;
+        let ran = wait_until("the name", SOON, ask, |ran| {
+            ran.stderr.contains("all its voters: start n3,")
+        })
+        .await;
         assert!(!ran.with_code(3).stderr.contains("majority"));
     }
 }

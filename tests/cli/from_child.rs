@@ -15,7 +15,13 @@ use super::{Ran, pando, spec_file};
 /// A voter `n1` and an agent `n2`. The child `/t/on-NODE` runs on each, and may also use `/other/open`.
 async fn start() -> Cluster {
     let own_flags = |name: &str| vec![format!("--label=host={name}")];
-    let cluster = Cluster::with(Options { voters: 1, agents: 1, own_flags, ..Options::default() }).await;
+    let cluster = Cluster::with(Options {
+        voters: 1,
+        agents: 1,
+        own_flags,
+        ..Options::default()
+    })
+    .await;
     let is_raised = |row: &pando_protocol::view::ClusterRow| row.rules == Some(pando_supervision::RULES);
     wait_until("the rules", SOON, async || cluster.status().await, is_raised).await;
     let program = programs::folder().join("pando");
@@ -35,8 +41,16 @@ async fn start() -> Cluster {
         )
     };
     let workers = worker("echo", "cat", "") + &worker("idle", "cat", "max_messages = 2000");
-    cluster.bring_up(&format!("name = 't'\n{workers}{}{}", sender("n1"), sender("n2"))).await;
-    cluster.bring_up(&format!("name = 'other'\n{}{}", worker("open", "cat", ""), worker("closed", "cat", ""))).await;
+    cluster
+        .bring_up(&format!("name = 't'\n{workers}{}{}", sender("n1"), sender("n2")))
+        .await;
+    cluster
+        .bring_up(&format!(
+            "name = 'other'\n{}{}",
+            worker("open", "cat", ""),
+            worker("closed", "cat", "")
+        ))
+        .await;
     pando(&cluster, "mailbox pause t/idle").with_code(0);
     cluster
 }
@@ -44,7 +58,9 @@ async fn start() -> Cluster {
 /// The socket and the secret of the child on this node.
 async fn access(cluster: &Cluster, node: &str) -> (String, String) {
     let read = async || fs::read_to_string(cluster.folder().join(format!("{node}.run"))).ok();
-    let text = wait_until("the child's variables", SOON, read, Option::is_some).await.unwrap();
+    let text = wait_until("the child's variables", SOON, read, Option::is_some)
+        .await
+        .unwrap();
     let (socket, secret) = text.trim().split_once(' ').unwrap();
     (socket.into(), secret.into())
 }
@@ -53,7 +69,13 @@ async fn access(cluster: &Cluster, node: &str) -> (String, String) {
 fn in_child(cluster: &Cluster, (socket, secret): &(String, String), line: &str) -> Ran {
     let mut command = std::process::Command::new(programs::folder().join("pando"));
     command.args(line.split(' ')).current_dir(cluster.folder()).env_clear();
-    Ran::of(&command.env("PANDO_NODE_SOCKET", socket).env("PANDO_NODE_SECRET", secret).output().unwrap())
+    Ran::of(
+        &command
+            .env("PANDO_NODE_SOCKET", socket)
+            .env("PANDO_NODE_SECRET", secret)
+            .output()
+            .unwrap(),
+    )
 }
 
 #[tokio::test]
@@ -65,24 +87,64 @@ async fn a_child_sends_and_asks_within_its_tree_and_its_sends_to() {
         let run = |line: &str| in_child(&cluster, &access, line);
         assert_eq!(run("ask t/echo hello --key alice").with_code(0).stdout, "hello");
         assert_eq!(run("ask other/open hello --fail-fast").with_code(0).stdout, "hello");
-        assert_eq!(run("send t/idle --lines lines --output json").with_code(0).json()["accepted"], 3);
+        assert_eq!(
+            run("send t/idle --lines lines --output json").with_code(0).json()["accepted"],
+            3
+        );
         run(&format!("send t/idle later --id {node} --delay 1h")).with_code(0);
-        assert!(run(&format!("send t/idle later --id {node}")).with_code(0).stdout.contains("it is scheduled"));
-        assert!(run("send other/closed hello").with_code(4).stderr.contains("may not send to /other/closed"));
-        assert!(run("send t/missing hello").with_code(4).stderr.contains("there is no /t/missing"));
+        assert!(
+            run(&format!("send t/idle later --id {node}"))
+                .with_code(0)
+                .stdout
+                .contains("it is scheduled")
+        );
+        assert!(
+            run("send other/closed hello")
+                .with_code(4)
+                .stderr
+                .contains("may not send to /other/closed")
+        );
+        assert!(
+            run("send t/missing hello")
+                .with_code(4)
+                .stderr
+                .contains("there is no /t/missing")
+        );
         let named = format!("--endpoints {} --identity admin", cluster.address("n1"));
-        assert_eq!(run(&format!("ask other/closed hello {named}")).with_code(0).stdout, "hello");
+        assert_eq!(
+            run(&format!("ask other/closed hello {named}")).with_code(0).stdout,
+            "hello"
+        );
     }
 
     let old = access(&cluster, "n2").await;
     assert!(
-        in_child(&cluster, &old, "ask t/idle hello --timeout 3s").with_code(5).stderr.contains("stays in the mailbox")
+        in_child(&cluster, &old, "ask t/idle hello --timeout 3s")
+            .with_code(5)
+            .stderr
+            .contains("stays in the mailbox")
     );
     let wrong = (old.0.clone(), "0".repeat(64));
-    assert!(in_child(&cluster, &wrong, "send t/echo hello").with_code(4).stderr.contains("has this secret"));
+    assert!(
+        in_child(&cluster, &wrong, "send t/echo hello")
+            .with_code(4)
+            .stderr
+            .contains("has this secret")
+    );
     pando(&cluster, "restart t/on-n2").with_code(0);
-    wait_until("another secret", SOON, async || access(&cluster, "n2").await, |new| *new != old).await;
-    assert!(in_child(&cluster, &old, "send t/echo hello").with_code(4).stderr.contains("has this secret"));
+    wait_until(
+        "another secret",
+        SOON,
+        async || access(&cluster, "n2").await,
+        |new| *new != old,
+    )
+    .await;
+    assert!(
+        in_child(&cluster, &old, "send t/echo hello")
+            .with_code(4)
+            .stderr
+            .contains("has this secret")
+    );
 }
 
 #[tokio::test]
@@ -92,19 +154,41 @@ async fn overlapping_requests_keep_their_order_and_get_their_own_outcomes() {
     let node = NodeClient::connect_to(&socket, &secret).await.unwrap();
 
     // One message is wrong, and the last ten find no room.
-    let message = |index| NewMessage { id: (index == 700).then(|| "#1".into()), ..NewMessage::of("x").with_key("k") };
+    let message = |index| NewMessage {
+        id: (index == 700).then(|| "#1".into()),
+        ..NewMessage::of("x").with_key("k")
+    };
     let before = cluster.status().await.applied;
     let mut outcomes = join_all((0..2_011).map(|index| node.send("/t/idle", message(index)))).await;
-    assert!(cluster.status().await.applied - before < 1_000, "the sends share log entries");
+    assert!(
+        cluster.status().await.applied - before < 1_000,
+        "the sends share log entries"
+    );
     assert_eq!(outcomes.remove(700).unwrap_err().kind, ErrorKind::Refused);
-    assert!(outcomes.split_off(2_000).into_iter().all(|outcome| outcome.unwrap_err().kind == ErrorKind::Full));
-    let numbers: Vec<u64> = outcomes.into_iter().map(|id| id.unwrap()[1..].parse().unwrap()).collect();
+    assert!(
+        outcomes
+            .split_off(2_000)
+            .into_iter()
+            .all(|outcome| outcome.unwrap_err().kind == ErrorKind::Full)
+    );
+    let numbers: Vec<u64> = outcomes
+        .into_iter()
+        .map(|id| id.unwrap()[1..].parse().unwrap())
+        .collect();
     assert!(numbers.is_sorted_by(|one, next| one < next));
 
-    let ask =
-        |number: u32| node.ask_json::<u32>("/t/echo", json(&number).unwrap().with_key(format!("{}", number % 3)), SOON);
+    let ask = |number: u32| {
+        node.ask_json::<u32>(
+            "/t/echo",
+            json(&number).unwrap().with_key(format!("{}", number % 3)),
+            SOON,
+        )
+    };
     assert_eq!(join_all((0..20).map(ask)).await, Vec::from_iter((0..20).map(Ok)));
     let large = NewMessage::of(vec![b'x'; MAX_PAYLOAD]);
-    let reply = node.ask("/t/echo", large.clone(), Duration::from_secs(60)).await.unwrap();
+    let reply = node
+        .ask("/t/echo", large.clone(), Duration::from_secs(60))
+        .await
+        .unwrap();
     assert_eq!(reply, Some(large.payload));
 }

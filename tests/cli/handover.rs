@@ -25,14 +25,26 @@ struct Installation(tempfile::TempDir);
 
 impl Installation {
     async fn with_cluster(voters: usize, agents: usize) -> (Self, Cluster) {
-        Self::with_options(Options { voters, agents, ..Options::default() }).await
+        Self::with_options(Options {
+            voters,
+            agents,
+            ..Options::default()
+        })
+        .await
     }
 
     async fn with_options(options: Options) -> (Self, Cluster) {
         let installation = Self(tempfile::tempdir().unwrap());
-        let first = options.program.as_deref().unwrap_or(env!("CARGO_BIN_EXE_other-node").as_ref());
+        let first = options
+            .program
+            .as_deref()
+            .unwrap_or(env!("CARGO_BIN_EXE_other-node").as_ref());
         installation.install(first);
-        let cluster = Cluster::with(Options { program: Some(installation.link()), ..options }).await;
+        let cluster = Cluster::with(Options {
+            program: Some(installation.link()),
+            ..options
+        })
+        .await;
         (installation, cluster)
     }
 
@@ -48,7 +60,11 @@ impl Installation {
     /// Installs a shell script, which finds the new program in `$NEW`.
     fn install_script(&self, body: &str) {
         let script = self.0.path().join("script");
-        fs::write(&script, format!("#!/bin/bash\nNEW={}\n{body}\n", new_program().display())).unwrap();
+        fs::write(
+            &script,
+            format!("#!/bin/bash\nNEW={}\n{body}\n", new_program().display()),
+        )
+        .unwrap();
         fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
         self.install(&script);
     }
@@ -68,7 +84,11 @@ fn reload_of(cluster: &mut Cluster, node: &str) -> Command {
 
 /// The process id of each child but the mailbox workers.
 async fn pids(cluster: &Cluster) -> BTreeMap<String, u32> {
-    let rows = cluster.tree().await.into_iter().filter(|row| !row.path.as_str().starts_with("/t/mail"));
+    let rows = cluster
+        .tree()
+        .await
+        .into_iter()
+        .filter(|row| !row.path.as_str().starts_with("/t/mail"));
     rows.filter_map(|row| Some((row.path.to_string(), row.pid?))).collect()
 }
 
@@ -117,7 +137,11 @@ async fn upgrade_all_nodes_from(program: PathBuf) {
     if !needs::programs(&["python3"]) {
         return;
     }
-    let options = Options { agents: 1, program: Some(program), ..Options::default() };
+    let options = Options {
+        agents: 1,
+        program: Some(program),
+        ..Options::default()
+    };
     let (installation, mut cluster) = Installation::with_options(options).await;
     let (single, pool) = (free_socket(), free_socket());
     let server = |port| {
@@ -140,8 +164,19 @@ async fn upgrade_all_nodes_from(program: PathBuf) {
         ),
         "id = 'cron'\ncron = '* * * * * *'\nzone = 'UTC'\ncommand = ['sleep', '1000']".into(),
     ];
-    cluster.bring_up(&format!("name = 't'\n[[children]]\n{}", children.join("\n[[children]]\n"))).await;
-    let before = wait_until("the cron job", SOON, async || pids(&cluster).await, |pids| pids.len() == 6).await;
+    cluster
+        .bring_up(&format!(
+            "name = 't'\n[[children]]\n{}",
+            children.join("\n[[children]]\n")
+        ))
+        .await;
+    let before = wait_until(
+        "the cron job",
+        SOON,
+        async || pids(&cluster).await,
+        |pids| pids.len() == 6,
+    )
+    .await;
     wait_until(
         "the services",
         SOON,
@@ -159,10 +194,22 @@ async fn upgrade_all_nodes_from(program: PathBuf) {
     installation.install(&new_program());
     for node in ["n1", "n2", "n3", "n4"] {
         let said = cluster.done(&["node", "upgrade", node]);
-        assert!(said.contains("extends its lease") && said.contains("its guard still runs"), "{said}");
-        assert_eq!(fs::read_link(format!("/proc/{}/exe", cluster.node(node).pid())).unwrap(), new_program());
+        assert!(
+            said.contains("extends its lease") && said.contains("its guard still runs"),
+            "{said}"
+        );
+        assert_eq!(
+            fs::read_link(format!("/proc/{}/exe", cluster.node(node).pid())).unwrap(),
+            new_program()
+        );
     }
-    wait_until("the new rules", SOON, async || cluster.status().await.rules, |rules| *rules == Some(RULES)).await;
+    wait_until(
+        "the new rules",
+        SOON,
+        async || cluster.status().await.rules,
+        |rules| *rules == Some(RULES),
+    )
+    .await;
     drop(stop);
     clients.join().unwrap();
 
@@ -194,11 +241,22 @@ async fn upgrade_all_nodes_from(program: PathBuf) {
 /// Starts `pando`, which is killed if the test fails.
 fn in_background(cluster: &Cluster, words: &[&str]) -> Child {
     let mut command = tokio::process::Command::from(cluster.cli_command(words));
-    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true).spawn().unwrap()
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
+        .unwrap()
 }
 
 async fn ended(command: Child) -> Ran {
-    Ran::of(&timeout(SOON, command.wait_with_output()).await.expect("the command ends").unwrap())
+    Ran::of(
+        &timeout(SOON, command.wait_with_output())
+            .await
+            .expect("the command ends")
+            .unwrap(),
+    )
 }
 
 fn expect_greeting(address: std::net::SocketAddr) {
@@ -214,20 +272,34 @@ async fn a_reload_keeps_the_port_open_and_restarts_only_the_mailbox_worker() {
         return;
     }
     let dns = free_socket();
-    let options = Options { voters: 1, agents: 0, flags: vec![format!("--dns={dns}")], ..Options::default() };
+    let options = Options {
+        voters: 1,
+        agents: 0,
+        flags: vec![format!("--dns={dns}")],
+        ..Options::default()
+    };
     let (installation, mut cluster) = Installation::with_options(options).await;
     let expect_name = || {
-        let arguments = format!("-r @{} -p {} +short +tries=1 +time=30 web.t.pando", dns.ip(), dns.port());
+        let arguments = format!(
+            "-r @{} -p {} +short +tries=1 +time=30 web.t.pando",
+            dns.ip(),
+            dns.port()
+        );
         let answer = Command::new("dig").args(arguments.split(' ')).output().unwrap();
         assert!(answer.stdout.starts_with(b"127."), "{answer:?}");
     };
     let (address, pando_program) = (free_socket(), programs::folder().join("pando"));
-    let mail = format!("id = 'mail'\nmailbox = {{}}\ncommand = ['{}', 'work', '--', 'cat']", pando_program.display());
+    let mail = format!(
+        "id = 'mail'\nmailbox = {{}}\ncommand = ['{}', 'work', '--', 'cat']",
+        pando_program.display()
+    );
     let web = format!(
         "id = 'web'\ncommand = ['python3', '-c', '''{SERVER}''']\nports.main = 'auto'\nservice.port = {}",
         address.port()
     );
-    cluster.bring_up(&format!("name = 't'\n[[children]]\n{mail}\n[[children]]\n{web}")).await;
+    cluster
+        .bring_up(&format!("name = 't'\n[[children]]\n{mail}\n[[children]]\n{web}"))
+        .await;
     cluster.service_entry().await;
     let before = pids(&cluster).await;
 
@@ -242,7 +314,10 @@ async fn a_reload_keeps_the_port_open_and_restarts_only_the_mailbox_worker() {
     let variables =
         async || fs::read_to_string(format!("/proc/{}/environ", cluster.node("n1").sentinel())).unwrap_or_default();
     let program = format!("PROGRAM={}\0", new_program().display());
-    wait_until("a sentinel with the new program", SOON, variables, |all| all.contains(&program)).await;
+    wait_until("a sentinel with the new program", SOON, variables, |all| {
+        all.contains(&program)
+    })
+    .await;
     expect_name();
     assert_eq!(cluster.done(&["ask", "/t/mail", "again"]).trim(), "again");
     let history = cluster.history("/t/mail").await;
@@ -251,7 +326,11 @@ async fn a_reload_keeps_the_port_open_and_restarts_only_the_mailbox_worker() {
         "{history:?}"
     );
 
-    assert!(cluster.done(&["node", "upgrade", "n1"]).contains("--restart replaces the guard"));
+    assert!(
+        cluster
+            .done(&["node", "upgrade", "n1"])
+            .contains("--restart replaces the guard")
+    );
     cluster.done(&["node", "upgrade", "n1", "--restart"]);
     assert_ne!(pids(&cluster).await, before);
     assert!(!cluster.done(&["node", "upgrade", "n1"]).contains("guard"));
@@ -269,9 +348,17 @@ async fn a_program_that_cannot_take_over_never_leaves_children_without_a_node() 
     assert!(ran.stderr.contains("the new one cannot be started"), "{ran:#?}");
     installation.install(env!("CARGO_BIN_EXE_other-node").as_ref());
     let reload = reload_of(&mut cluster, "n2").output().unwrap();
-    assert!(String::from_utf8_lossy(&reload.stderr).contains("its last handover has failed"), "{reload:?}");
+    assert!(
+        String::from_utf8_lossy(&reload.stderr).contains("its last handover has failed"),
+        "{reload:?}"
+    );
     assert!(!reload.status.success());
-    assert!(pando(&cluster, "node upgrade n2").with_code(0).stderr.contains("the last handover of n2 has failed"));
+    assert!(
+        pando(&cluster, "node upgrade n2")
+            .with_code(0)
+            .stderr
+            .contains("the last handover of n2 has failed")
+    );
     assert_eq!(pids(&cluster).await, before);
 
     installation.install_script(r#"[ "$1" = check ] && exec $NEW "$@"; exit 1"#);
@@ -283,7 +370,10 @@ async fn a_program_that_cannot_take_over_never_leaves_children_without_a_node() 
 
     installation.install_script(r#"[ "$1" = check ] || exec $NEW "$@"; $NEW "$@" | sed 's/"handover":/&9/'"#);
     let said = cluster.done(&["node", "upgrade", "n3"]);
-    assert!(said.starts_with("the children of n3 must restart") && said.contains("3 of 3 ready"), "{said}");
+    assert!(
+        said.starts_with("the children of n3 must restart") && said.contains("3 of 3 ready"),
+        "{said}"
+    );
 }
 
 #[tokio::test]
@@ -315,9 +405,16 @@ async fn a_handover_ends_an_open_ask_and_an_attached_task_with_an_error() {
     let (installation, cluster) = Installation::with_cluster(1, 0).await;
     // The handler always fails, so the message waits for its retries.
     let pando_program = programs::folder().join("pando");
-    let mail = format!("id = 'mail'\nmailbox = {{}}\ncommand = ['{}', 'work', '--', 'false']", pando_program.display());
+    let mail = format!(
+        "id = 'mail'\nmailbox = {{}}\ncommand = ['{}', 'work', '--', 'false']",
+        pando_program.display()
+    );
     let asker = format!("id = 'asker'\nsends_to = ['/t/mail']\ncommand = ['python3', '-c', '''{ASKER}''']");
-    cluster.bring_up(&format!("edition = 2\nname = 't'\n[[children]]\n{mail}\n[[children]]\n{asker}")).await;
+    cluster
+        .bring_up(&format!(
+            "edition = 2\nname = 't'\n[[children]]\n{mail}\n[[children]]\n{asker}"
+        ))
+        .await;
     let waiting = async || cluster.done(&["mailbox", "ls", "/t/mail"]);
     wait_until("the open ask", SOON, waiting, |said| said.contains("in a delay")).await;
     let before = pids(&cluster).await;
@@ -329,8 +426,13 @@ async fn a_handover_ends_an_open_ask_and_an_attached_task_with_an_error() {
 
     let ran = ended(run).await;
     assert!(ran.code != Some(0) && ran.stderr.contains("upgraded"), "{ran:#?}");
-    wait_until("the answer", SOON, async || cluster.done(&["logs", "/t/asker"]), |log| log.contains("may or may not"))
-        .await;
+    wait_until(
+        "the answer",
+        SOON,
+        async || cluster.done(&["logs", "/t/asker"]),
+        |log| log.contains("may or may not"),
+    )
+    .await;
     assert_eq!(pids(&cluster).await["/t/asker"], before["/t/asker"]);
 }
 
@@ -341,17 +443,33 @@ async fn a_node_keeps_its_program_if_the_next_one_could_not_read_the_https_certi
     }
     let folder = tempfile::tempdir().unwrap();
     let request = "req -x509 -newkey ed25519 -nodes -subj /CN=localhost -keyout key.pem -out cert.pem";
-    assert!(Command::new("openssl").args(request.split(' ')).current_dir(&folder).output().unwrap().status.success());
+    assert!(
+        Command::new("openssl")
+            .args(request.split(' '))
+            .current_dir(&folder)
+            .output()
+            .unwrap()
+            .status
+            .success()
+    );
     let file = |kind: &str| format!("--https-{kind}={}/{kind}.pem", folder.path().display());
     let flags = vec![format!("--https={}", free_socket()), file("cert"), file("key")];
-    let (installation, cluster) = Installation::with_options(Options { voters: 1, flags, ..Options::default() }).await;
+    let (installation, cluster) = Installation::with_options(Options {
+        voters: 1,
+        flags,
+        ..Options::default()
+    })
+    .await;
     cluster.bring_up(&sleepers("name = 't'", &["a"])).await;
     let before = pids(&cluster).await;
 
     installation.install(&new_program());
     fs::remove_file(folder.path().join("cert.pem")).unwrap();
     let ran = pando(&cluster, "node upgrade n1").with_code(4);
-    assert!(ran.stderr.contains("n1 keeps running") && ran.stderr.contains("cert.pem"), "{ran:#?}");
+    assert!(
+        ran.stderr.contains("n1 keeps running") && ran.stderr.contains("cert.pem"),
+        "{ran:#?}"
+    );
     assert_eq!(pids(&cluster).await, before);
 }
 
@@ -359,7 +477,10 @@ async fn a_node_keeps_its_program_if_the_next_one_could_not_read_the_https_certi
 async fn an_upgrade_goes_on_if_a_pool_is_deleted_while_its_workers_move() {
     let (installation, cluster) = Installation::with_cluster(1, 1).await;
     installation.install(&new_program());
-    let command = format!("command = ['{}', 'work', '--', 'cat']", programs::folder().join("pando").display());
+    let command = format!(
+        "command = ['{}', 'work', '--', 'cat']",
+        programs::folder().join("pando").display()
+    );
     // The first worker that moves holds up the second one.
     let pool =
         format!("id = 'mail'\ncount = 4\nmailbox = {{}}\nupdate.healthy_for = '10m'\nupdate.within = '1h'\n{command}");
@@ -368,7 +489,9 @@ async fn an_upgrade_goes_on_if_a_pool_is_deleted_while_its_workers_move() {
         let upgrade = in_background(&cluster, words);
         let on_n1 = async || {
             let rows = cluster.tree().await;
-            rows.iter().filter(|row| row.node.as_ref().is_some_and(|node| node.as_str() == "n1")).count()
+            rows.iter()
+                .filter(|row| row.node.as_ref().is_some_and(|node| node.as_str() == "n1"))
+                .count()
         };
         wait_until("the first move", SOON, on_n1, |count| *count == 3).await;
         cluster.done(&["delete", "t", "--purge", "--wait"]);
@@ -380,14 +503,26 @@ async fn an_upgrade_goes_on_if_a_pool_is_deleted_while_its_workers_move() {
 async fn a_handover_is_cancelled_at_once_if_a_moved_worker_fails_for_good() {
     let (installation, cluster) = Installation::with_cluster(1, 1).await;
     let broken = cluster.folder().join("broken");
-    let worker = format!("[ ! -e {} ] && exec {}/pando work -- cat", broken.display(), programs::folder().display());
+    let worker = format!(
+        "[ ! -e {} ] && exec {}/pando work -- cat",
+        broken.display(),
+        programs::folder().display()
+    );
     let pool = format!("id = 'mail'\ncount = 2\nmailbox = {{}}\ncommand = ['sh', '-c', '{worker}']");
-    cluster.bring_up(&format!("name = 't'\nwhen_spent = 'hold'\n[[children]]\n{pool}")).await;
+    cluster
+        .bring_up(&format!("name = 't'\nwhen_spent = 'hold'\n[[children]]\n{pool}"))
+        .await;
     fs::write(broken, "").unwrap();
 
     installation.install(&new_program());
     let upgrade = in_background(&cluster, &["node", "upgrade", "n2"]);
-    assert!(ended(upgrade).await.with_code(1).stderr.contains("/t/mail is not whole"));
+    assert!(
+        ended(upgrade)
+            .await
+            .with_code(1)
+            .stderr
+            .contains("/t/mail is not whole")
+    );
 }
 
 #[tokio::test]

@@ -12,17 +12,36 @@ use super::{one_node, pando};
 
 /// Applies the tree `t` with the child `a`, which runs a script in the folder of the cluster.
 async fn apply(cluster: &Cluster, script: &str, keys: &str) {
-    let child = format!("id = 'a'\ncommand = ['sh', '-c', {script:?}]\ncwd = {:?}\n{keys}", cluster.folder());
-    cluster.apply(&format!("name = 't'\nintensity = 'unlimited'\n[[children]]\n{child}")).await;
+    let child = format!(
+        "id = 'a'\ncommand = ['sh', '-c', {script:?}]\ncwd = {:?}\n{keys}",
+        cluster.folder()
+    );
+    cluster
+        .apply(&format!("name = 't'\nintensity = 'unlimited'\n[[children]]\n{child}"))
+        .await;
 }
 
 /// Waits until the output of a command contains a text.
 pub async fn shows(cluster: &Cluster, line: &str, text: &str) -> String {
-    wait_until(text, SOON, async || pando(cluster, line).stdout, |shown| shown.contains(text)).await
+    wait_until(
+        text,
+        SOON,
+        async || pando(cluster, line).stdout,
+        |shown| shown.contains(text),
+    )
+    .await
 }
 
 async fn first_ending(cluster: &Cluster, child: &str) -> CauseRow {
-    wait_until("an ending", SOON, async || cluster.history(child).await, |rows| !rows.is_empty()).await.remove(0).cause
+    wait_until(
+        "an ending",
+        SOON,
+        async || cluster.history(child).await,
+        |rows| !rows.is_empty(),
+    )
+    .await
+    .remove(0)
+    .cause
 }
 
 fn touch(cluster: &Cluster, name: &str) {
@@ -39,13 +58,24 @@ async fn checks_begin_after_a_slow_start_never_overlap_and_are_killed_whole() {
         "restart = 'temporary'\nready = {{ exec = ['test', '-e', 'up'] }}\n\
          alive = {{ exec = ['sh', '-c', {check:?}], every = '10ms', timeout = '2s', failures = 2 }}"
     );
-    apply(&cluster, "trap 'sleep 0.2; touch graceful; exit 0' TERM; sleep 0.5; touch up; sleep 99 & wait", &keys).await;
+    apply(
+        &cluster,
+        "trap 'sleep 0.2; touch graceful; exit 0' TERM; sleep 0.5; touch up; sleep 99 & wait",
+        &keys,
+    )
+    .await;
     let cause = first_ending(&cluster, "/t/a").await;
     assert_eq!(
         (cause.class, cause.message.as_str()),
-        (CauseClass::Unhealthy, "the liveness check did not finish in time: stuck")
+        (
+            CauseClass::Unhealthy,
+            "the liveness check did not finish in time: stuck"
+        )
     );
-    assert_eq!(["early", "overlap", "graceful"].map(|name| cluster.folder().join(name).exists()), [false, false, true]);
+    assert_eq!(
+        ["early", "overlap", "graceful"].map(|name| cluster.folder().join(name).exists()),
+        [false, false, true]
+    );
     assert_eq!(cluster.children("n1"), [0_u32; 0]);
 }
 
@@ -56,8 +86,18 @@ async fn network_checks_say_why_they_fail_and_a_new_check_needs_no_restart() {
     }
     let (cluster, address) = (one_node().await, free_address("127.0.0.1"));
     let port = format!("port = {}", address.rsplit_once(':').unwrap().1);
-    apply(&cluster, "sleep 99", &format!("{port}\nready = {{ tcp = true, within = '300ms' }}")).await;
-    shows(&cluster, "history t/a", &format!("the probe could not connect to {address}")).await;
+    apply(
+        &cluster,
+        "sleep 99",
+        &format!("{port}\nready = {{ tcp = true, within = '300ms' }}"),
+    )
+    .await;
+    shows(
+        &cluster,
+        "history t/a",
+        &format!("the probe could not connect to {address}"),
+    )
+    .await;
 
     // The server answers with a redirect for a folder.
     fs::create_dir(cluster.folder().join("up")).unwrap();
@@ -66,12 +106,25 @@ async fn network_checks_say_why_they_fail_and_a_new_check_needs_no_restart() {
     apply(&cluster, server, &ready).await;
     cluster.whole("/t").await;
     let before = cluster.row("/t/a").await;
-    apply(&cluster, server, &format!("{ready}\nalive = {{ http = '/gone', every = '50ms' }}")).await;
-    shows(&cluster, "history t/a", &format!("the liveness check got HTTP 404 Not Found from {address}: <!DOCTYPE"))
-        .await;
+    apply(
+        &cluster,
+        server,
+        &format!("{ready}\nalive = {{ http = '/gone', every = '50ms' }}"),
+    )
+    .await;
+    shows(
+        &cluster,
+        "history t/a",
+        &format!("the liveness check got HTTP 404 Not Found from {address}: <!DOCTYPE"),
+    )
+    .await;
     let events = cluster.events().await;
     let until_unhealthy = events.iter().take_while(|event| event.kind != "child_unhealthy");
-    assert_eq!(until_unhealthy.filter(|event| event.kind == "child_ready").count(), 1, "{before:?} was restarted");
+    assert_eq!(
+        until_unhealthy.filter(|event| event.kind == "child_ready").count(),
+        1,
+        "{before:?} was restarted"
+    );
 }
 
 #[tokio::test]
@@ -86,10 +139,22 @@ async fn a_broken_dependency_takes_only_one_worker_of_a_pool_down() {
     shows(&cluster, "logs t/a/2", "worker 2 has 102").await;
     let before = cluster.tree().await;
     fs::remove_file(cluster.folder().join("database")).unwrap();
-    shows(&cluster, "explain t/a", "all 3 workers fail their liveness check, so a common dependency is probably down")
-        .await;
+    shows(
+        &cluster,
+        "explain t/a",
+        "all 3 workers fail their liveness check, so a common dependency is probably down",
+    )
+    .await;
     pando(&cluster, "cluster transfer").with_code(0);
-    let replaced = async || cluster.tree().await.iter().zip(&before).filter(|(new, old)| new.pid != old.pid).count();
+    let replaced = async || {
+        cluster
+            .tree()
+            .await
+            .iter()
+            .zip(&before)
+            .filter(|(new, old)| new.pid != old.pid)
+            .count()
+    };
     assert_eq!(wait_until("a restart", SOON, replaced, |count| *count > 0).await, 1);
     touch(&cluster, "database");
     cluster.whole("/t").await;
@@ -107,10 +172,19 @@ async fn systemds_client_extends_the_start_and_the_stop_and_feeds_the_watchdog()
         for n in $(seq 20); do systemd-notify WATCHDOG=1 \"STATUS=$n of $WATCHDOG_USEC\"; sleep 0.1; done; sleep 99 & wait";
     let keys = "restart = 'temporary'\nshutdown = '3s'\nready = { notify = true, within = '3s' }\nalive = { notify = true, every = '500ms' }";
     apply(&cluster, script, keys).await;
-    wait_until("the stop", SOON * 2, async || cluster.row("/t/a").await, |row| row.state == State::Stopping).await;
+    wait_until(
+        "the stop",
+        SOON * 2,
+        async || cluster.row("/t/a").await,
+        |row| row.state == State::Stopping,
+    )
+    .await;
     shows(&cluster, "tree", "stopping: 20 of 500000").await;
     touch(&cluster, "go");
-    assert_eq!(first_ending(&cluster, "/t/a").await.message, "the liveness check got no WATCHDOG=1 for 1.5s");
+    assert_eq!(
+        first_ending(&cluster, "/t/a").await.message,
+        "the liveness check got no WATCHDOG=1 for 1.5s"
+    );
     assert!(cluster.folder().join("saved").exists());
     let entries = cluster.status().await.applied;
     assert!(entries < 20, "{entries} log entries for 20 notifications");
@@ -127,7 +201,12 @@ async fn a_template_reloads_each_of_its_children() {
         pando(&cluster, &format!("spawn t/a {name} --wait")).with_code(0);
         shows(&cluster, &format!("logs t/a/{name}"), "up").await;
     }
-    assert!(pando(&cluster, "reload t/a").with_code(0).stdout.contains("/t/a/w is gone"));
+    assert!(
+        pando(&cluster, "reload t/a")
+            .with_code(0)
+            .stdout
+            .contains("/t/a/w is gone")
+    );
     for name in ["v", "x", "y"] {
         shows(&cluster, &format!("logs t/a/{name}"), "reloaded").await;
     }
@@ -143,7 +222,10 @@ async fn a_reload_skips_a_worker_that_has_ended_before_its_turn() {
         shows(&cluster, &format!("logs t/a/{index}"), "up").await;
     }
     assert!(
-        pando(&cluster, "reload t/a").with_code(0).stdout.contains("/t/a/2 is skipped, because its process has ended")
+        pando(&cluster, "reload t/a")
+            .with_code(0)
+            .stdout
+            .contains("/t/a/2 is skipped, because its process has ended")
     );
     shows(&cluster, "logs t/a/3", "reloaded").await;
 }
@@ -184,12 +266,24 @@ async fn a_pool_reloads_in_turns_and_a_bad_configuration_ends_only_its_first_wor
     let keys = "count = 2\nready = { notify = true, within = '1m' }\nreload_signal = 'SIGUSR2'";
     apply(&cluster, "exec python3 reloads.py", keys).await;
     cluster.whole("/t").await;
-    assert_eq!(pando(&cluster, "reload t/a").with_code(0).stdout.matches("has reloaded").count(), 2);
+    assert_eq!(
+        pando(&cluster, "reload t/a")
+            .with_code(0)
+            .stdout
+            .matches("has reloaded")
+            .count(),
+        2
+    );
     shows(&cluster, "explain t/a/1", "status    new").await;
 
     let second = cluster.row("/t/a/1").await.pid;
     touch(&cluster, "busy");
-    assert!(pando(&cluster, "reload t/a").with_code(1).stderr.contains("/t/a/0 ended after its reload signal"));
+    assert!(
+        pando(&cluster, "reload t/a")
+            .with_code(1)
+            .stderr
+            .contains("/t/a/0 ended after its reload signal")
+    );
     assert_eq!(cluster.row("/t/a/1").await.pid, second);
 }
 
@@ -201,7 +295,12 @@ async fn a_child_can_trigger_the_watchdog_without_having_one() {
     let cluster = one_node().await;
     let script = "systemd-notify --ready; systemd-notify WATCHDOG=trigger; exec sleep infinity";
     apply(&cluster, script, "restart = 'temporary'\nready.notify = true").await;
-    assert!(first_ending(&cluster, "/t/a").await.message.contains("WATCHDOG=trigger"));
+    assert!(
+        first_ending(&cluster, "/t/a")
+            .await
+            .message
+            .contains("WATCHDOG=trigger")
+    );
 }
 
 #[tokio::test]
@@ -214,5 +313,8 @@ async fn a_reload_without_a_leader_does_not_claim_that_the_child_has_survived() 
         cluster.node(name).kill();
     }
     let ran = super::roles::pando_as(&cluster, "admin", "n1", "reload t/a").with_code(3);
-    assert!(ran.stderr.contains("has got its signal, but the outcome is unknown"), "{ran:#?}");
+    assert!(
+        ran.stderr.contains("has got its signal, but the outcome is unknown"),
+        "{ran:#?}"
+    );
 }

@@ -23,15 +23,23 @@ async fn start(options: Options) -> Option<(Cluster, Curl)> {
     }
     let mut cluster = Cluster::with(Options { http: true, ..options }).await;
     cluster.apply(&spec()).await;
-    wait_until("the rules with tokens", SOON, async || cluster.status().await.rules, |rules| *rules == Some(RULES))
-        .await;
+    wait_until(
+        "the rules with tokens",
+        SOON,
+        async || cluster.status().await.rules,
+        |rules| *rules == Some(RULES),
+    )
+    .await;
     cluster.whole("/t").await;
     let admin = Curl::with_token(&mut cluster, "n1", "root --role admin");
     Some((cluster, admin))
 }
 
 fn one_voter() -> Options {
-    Options { voters: 1, ..Options::default() }
+    Options {
+        voters: 1,
+        ..Options::default()
+    }
 }
 
 /// A child that writes a line, and a pool that echoes its messages unless they are `reject` or `fail`.

@@ -13,25 +13,38 @@ use super::{one_node, pando, spec_file};
 /// A cron job that notes each start in a file, and then runs while the file `hold` exists.
 fn noting(cluster: &Cluster, cron: &str) -> String {
     let script = "echo $PANDO_SCHEDULED_FOR $PANDO_NODE >> starts; while test -e hold; do sleep 0.05; done";
-    let keys = format!("command = ['sh', '-c', '{script}']\ncwd = {:?}\ncron = '{cron}'", cluster.folder());
+    let keys = format!(
+        "command = ['sh', '-c', '{script}']\ncwd = {:?}\ncron = '{cron}'",
+        cluster.folder()
+    );
     format!("name = 't'\n[[children]]\nid = 'j'\n{keys}")
 }
 
 /// The time and the node of each start so far.
 fn starts(cluster: &Cluster) -> Vec<(u64, String)> {
     let text = fs::read_to_string(cluster.folder().join("starts")).unwrap_or_default();
-    let whole = text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n')?.split_once(' '));
-    whole.map(|(time, node)| (timestamp::parse(time, 0).unwrap(), node.to_owned())).collect()
+    let whole = text
+        .split_inclusive('\n')
+        .filter_map(|line| line.strip_suffix('\n')?.split_once(' '));
+    whole
+        .map(|(time, node)| (timestamp::parse(time, 0).unwrap(), node.to_owned()))
+        .collect()
 }
 
 async fn start_after(cluster: &Cluster, time: u64) -> (u64, String) {
     let last = async || starts(cluster).pop().filter(|(last, _)| *last > time);
-    wait_until("the job to start", SOON, last, Option::is_some).await.unwrap()
+    wait_until("the job to start", SOON, last, Option::is_some)
+        .await
+        .unwrap()
 }
 
 fn assert_no_time_ran_twice(cluster: &Cluster) {
     let starts = starts(cluster);
-    assert_eq!(starts.iter().map(|(time, _)| time).collect::<BTreeSet<_>>().len(), starts.len(), "{starts:?}");
+    assert_eq!(
+        starts.iter().map(|(time, _)| time).collect::<BTreeSet<_>>().len(),
+        starts.len(),
+        "{starts:?}"
+    );
 }
 
 #[tokio::test]
@@ -42,7 +55,10 @@ async fn no_time_runs_twice_although_the_leader_dies_at_that_moment() {
     for offset in [-3, 1, 6] {
         start_after(&cluster, human::now()).await;
         let (leader, due) = (cluster.leader().await, (human::now() + 500).next_multiple_of(1_000));
-        pass(Duration::from_millis(due.saturating_add_signed(offset).saturating_sub(human::now()))).await;
+        pass(Duration::from_millis(
+            due.saturating_add_signed(offset).saturating_sub(human::now()),
+        ))
+        .await;
         cluster.node(&leader).kill();
         cluster.node(&leader).wait_for_guard();
         start_after(&cluster, human::now()).await;
@@ -54,16 +70,32 @@ async fn no_time_runs_twice_although_the_leader_dies_at_that_moment() {
 
 #[tokio::test]
 async fn after_downtime_the_missed_time_runs_and_does_not_go_to_the_old_session() {
-    let mut cluster = Cluster::with(Options { voters: 1, ..Options::short_lease() }).await;
+    let mut cluster = Cluster::with(Options {
+        voters: 1,
+        ..Options::short_lease()
+    })
+    .await;
     cluster.apply(&noting(&cluster, "* * * * * *")).await;
     start_after(&cluster, 0).await;
     // No run may be under way when the node dies.
     pando(&cluster, "job pause t/j").with_code(0);
     let job = |cluster: &Cluster| pando(cluster, "job ls --output json").json()[0].clone();
-    wait_until("the run to end", SOON, async || job(&cluster), |job| job["active"] == false).await;
+    wait_until(
+        "the run to end",
+        SOON,
+        async || job(&cluster),
+        |job| job["active"] == false,
+    )
+    .await;
     let due = (human::now() / 1_000 + 4) * 1_000;
-    spec_file(&cluster, "t.toml", &noting(&cluster, &format!("{} * * * * *", due / 1_000 % 60)));
-    ["apply t.toml", "job resume t/j"].into_iter().for_each(|line| _ = pando(&cluster, line).with_code(0));
+    spec_file(
+        &cluster,
+        "t.toml",
+        &noting(&cluster, &format!("{} * * * * *", due / 1_000 % 60)),
+    );
+    ["apply t.toml", "job resume t/j"]
+        .into_iter()
+        .for_each(|line| _ = pando(&cluster, line).with_code(0));
     cluster.node("n1").kill();
     cluster.node("n1").wait_for_guard();
     // On a very busy machine, the time has come before the node died.
@@ -72,7 +104,10 @@ async fn after_downtime_the_missed_time_runs_and_does_not_go_to_the_old_session(
     cluster.node("n1").start();
     cluster.all_up().await;
     if was_down_in_time {
-        assert_eq!((start_after(&cluster, due - 1).await.0, job(&cluster)["failed"].as_u64()), (due, Some(0)));
+        assert_eq!(
+            (start_after(&cluster, due - 1).await.0, job(&cluster)["failed"].as_u64()),
+            (due, Some(0))
+        );
     }
 }
 
@@ -83,33 +118,69 @@ async fn a_run_that_dies_with_its_node_has_failed_and_the_next_time_runs_elsewhe
     cluster.apply(&noting(&cluster, "* * * * * *")).await;
     let (time, node) = start_after(&cluster, 0).await;
     let job = |cluster: &Cluster| pando(cluster, "job ls --output json").json()[0].clone();
-    wait_until("times to be skipped", SOON, async || job(&cluster), |job| job["skipped"].as_u64() > Some(0)).await;
+    wait_until(
+        "times to be skipped",
+        SOON,
+        async || job(&cluster),
+        |job| job["skipped"].as_u64() > Some(0),
+    )
+    .await;
     cluster.node(&node).kill();
     cluster.node(&node).wait_for_guard();
     assert_ne!(start_after(&cluster, time).await.1, node);
-    assert!(job(&cluster)["problem"].as_str().unwrap().contains(&format!("node {node} lost")));
+    assert!(
+        job(&cluster)["problem"]
+            .as_str()
+            .unwrap()
+            .contains(&format!("node {node} lost"))
+    );
     assert!(pando(&cluster, "status").stdout.contains("the job /t/j has failed"));
     fs::remove_file(cluster.folder().join("hold")).unwrap();
-    wait_until("a run to succeed", SOON, async || job(&cluster), |job| job["problem"].is_null()).await;
+    wait_until(
+        "a run to succeed",
+        SOON,
+        async || job(&cluster),
+        |job| job["problem"].is_null(),
+    )
+    .await;
     assert_no_time_ran_twice(&cluster);
 }
 
 #[tokio::test]
 async fn an_operator_sees_runs_and_pauses_jobs() {
-    let cluster = Cluster::with(Options { voters: 1, http: true, ..Options::default() }).await;
+    let cluster = Cluster::with(Options {
+        voters: 1,
+        http: true,
+        ..Options::default()
+    })
+    .await;
     let child = |id: &str, script: &str, keys: &str| {
-        format!("[[children]]\nid = '{id}'\ncommand = ['sh', '-c', '{script}']\ncwd = {:?}\n{keys}\n", cluster.folder())
+        format!(
+            "[[children]]\nid = '{id}'\ncommand = ['sh', '-c', '{script}']\ncwd = {:?}\n{keys}\n",
+            cluster.folder()
+        )
     };
-    let backup = child("backup", "echo saving; test -e disk", "cron = '0 3 29 2 *'\nzone = 'Europe/Berlin'");
+    let backup = child(
+        "backup",
+        "echo saving; test -e disk",
+        "cron = '0 3 29 2 *'\nzone = 'Europe/Berlin'",
+    );
     let slow = child("slow", "sleep 600", "cron = '0 3 29 2 *'\ntimeout = '100ms'");
     cluster.apply(&format!("name = 't'\n{backup}")).await;
     let migrate = child("migrate", "test -e database && sleep 0.2 && touch schema", "job = true");
-    let web = child("web", "test -e schema && exec sleep 600", "after = 'migrate'\nrestart = 'temporary'");
+    let web = child(
+        "web",
+        "test -e schema && exec sleep 600",
+        "after = 'migrate'\nrestart = 'temporary'",
+    );
     spec_file(&cluster, "t.toml", &format!("name = 't'\n{backup}{slow}{migrate}{web}"));
     let check = |lines: &[(&str, i32, &str)]| {
         for (line, code, expected) in lines {
             let ran = pando(&cluster, line).with_code(*code);
-            assert!(ran.stdout.contains(expected) || ran.stderr.contains(expected), "{line}: {ran:#?}");
+            assert!(
+                ran.stdout.contains(expected) || ran.stderr.contains(expected),
+                "{line}: {ran:#?}"
+            );
         }
     };
     check(&[
@@ -127,7 +198,9 @@ async fn an_operator_sees_runs_and_pauses_jobs() {
     ]);
     let metrics = cluster.get("n1", "/metrics").await.unwrap();
     assert_eq!(metrics.sample("pando_job_failed{path=\"/t/backup\"}"), Some(1.0));
-    ["disk", "database"].into_iter().for_each(|file| spec_file(&cluster, file, ""));
+    ["disk", "database"]
+        .into_iter()
+        .for_each(|file| spec_file(&cluster, file, ""));
     let before = human::now() / 1_000;
     check(&[
         ("job run t/backup --wait", 0, "has succeeded after"),
@@ -144,7 +217,10 @@ async fn an_operator_sees_runs_and_pauses_jobs() {
         let text = fs::read_to_string(repository().join(file)).unwrap();
         let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
         for name in words.filter(|word| word.starts_with("pando_job_")) {
-            assert!(metrics.sample(&format!("{name}{{path=\"/t/backup\"}}")).is_some(), "{file} names {name}");
+            assert!(
+                metrics.sample(&format!("{name}{{path=\"/t/backup\"}}")).is_some(),
+                "{file} names {name}"
+            );
         }
     }
 }
@@ -154,10 +230,18 @@ async fn output_that_nobody_asked_for_goes_to_the_log() {
     let cluster = one_node().await;
     let worker = "name = 't'\n[[children]]\nid = 'w'\ncommand = ['pando', 'work', '--', 'cat']";
     cluster.apply(&format!("{worker}\nmailbox = {{}}")).await;
-    assert_eq!(pando(&cluster, "ask t/w secret").with_code(0).stdout.trim_end(), "secret");
-    ["send t/w first", "send t/w second"].into_iter().for_each(|line| _ = pando(&cluster, line).with_code(0));
+    assert_eq!(
+        pando(&cluster, "ask t/w secret").with_code(0).stdout.trim_end(),
+        "secret"
+    );
+    ["send t/w first", "send t/w second"]
+        .into_iter()
+        .for_each(|line| _ = pando(&cluster, line).with_code(0));
     let log = async || pando(&cluster, "logs t/w").stdout;
-    let log = wait_until("the output", SOON, log, |log| log.contains("first\n") && log.contains("second\n")).await;
+    let log = wait_until("the output", SOON, log, |log| {
+        log.contains("first\n") && log.contains("second\n")
+    })
+    .await;
     assert!(!log.contains("secret"), "{log}");
 }
 
@@ -166,9 +250,18 @@ async fn apply_warns_about_a_cron_job_that_no_node_can_take() {
     let cluster = one_node().await;
     let spec = noting(&cluster, "@yearly");
     cluster.apply(&spec).await;
-    for (keys, is_warned) in [("", false), ("place.require = ['disk=ssd']", true), ("slots = 60000", true)] {
+    for (keys, is_warned) in [
+        ("", false),
+        ("place.require = ['disk=ssd']", true),
+        ("slots = 60000", true),
+    ] {
         spec_file(&cluster, "t.toml", &format!("{spec}\n{keys}"));
         let ran = pando(&cluster, "apply t.toml").with_code(0);
-        assert_eq!(ran.stderr.contains("/t/j cannot run yet"), is_warned, "{keys}: {}", ran.stderr);
+        assert_eq!(
+            ran.stderr.contains("/t/j cannot run yet"),
+            is_warned,
+            "{keys}: {}",
+            ran.stderr
+        );
     }
 }

@@ -48,8 +48,19 @@ pub fn start_actors(cluster: &Cluster) {
 }
 
 async fn actors() -> Cluster {
-    let cluster = Cluster::with(Options { voters: 1, http: true, ..Options::default() }).await;
-    wait_until("the rules with keys", SOON, async || cluster.status().await.rules, |rules| *rules == Some(RULES)).await;
+    let cluster = Cluster::with(Options {
+        voters: 1,
+        http: true,
+        ..Options::default()
+    })
+    .await;
+    wait_until(
+        "the rules with keys",
+        SOON,
+        async || cluster.status().await.rules,
+        |rules| *rules == Some(RULES),
+    )
+    .await;
     start_actors(&cluster);
     cluster
 }
@@ -65,7 +76,13 @@ fn until_printed(cluster: &Cluster, command: &str, text: &str) -> Ran {
 
 async fn until_metric(cluster: &Cluster, name: &str, value: f64) {
     let series = format!("pando_mailbox_{name}{{mailbox=\"/k/actor\"}}");
-    let look = async || cluster.get("n1", "/metrics").await.ok().and_then(|metrics| metrics.sample(&series));
+    let look = async || {
+        cluster
+            .get("n1", "/metrics")
+            .await
+            .ok()
+            .and_then(|metrics| metrics.sample(&series))
+    };
     wait_until(&series, SOON, look, |sample| *sample == Some(value)).await;
 }
 
@@ -85,11 +102,31 @@ async fn state_is_listed_shown_and_deleted() {
     assert!(pando(&cluster, "state ls k/actor").stdout.contains("2 keys with state"));
     until_metric(&cluster, "keys_with_state", 2.0).await;
 
-    assert!(pando(&cluster, "state delete k/actor --all").with_code(2).stderr.contains("the state of 2 keys"));
+    assert!(
+        pando(&cluster, "state delete k/actor --all")
+            .with_code(2)
+            .stderr
+            .contains("the state of 2 keys")
+    );
     pando(&cluster, "state delete k/actor alice typo --yes").with_code(4);
-    assert!(pando(&cluster, "state delete k/actor alice --yes").with_code(0).stdout.contains("1 key of"));
-    assert!(pando(&cluster, "state show k/actor alice").with_code(4).stderr.contains("has no state"));
-    assert!(pando(&cluster, "state delete k/actor --all --yes").with_code(0).stdout.contains("1 key of"));
+    assert!(
+        pando(&cluster, "state delete k/actor alice --yes")
+            .with_code(0)
+            .stdout
+            .contains("1 key of")
+    );
+    assert!(
+        pando(&cluster, "state show k/actor alice")
+            .with_code(4)
+            .stderr
+            .contains("has no state")
+    );
+    assert!(
+        pando(&cluster, "state delete k/actor --all --yes")
+            .with_code(0)
+            .stdout
+            .contains("1 key of")
+    );
     until_metric(&cluster, "state_bytes", 0.0).await;
     for wrong in ["--key=", "--key=a\tb", "--expires 0s"] {
         pando(&cluster, &format!("send k/actor lost {wrong}")).with_code(2);
@@ -108,10 +145,16 @@ async fn messages_and_dead_letters_show_their_key_state_and_expiry() {
     pando(&cluster, "send k/actor next --key alice --id next --expires 1h").with_code(0);
     pando(&cluster, "send k/actor later --key alice --delay 1h").with_code(0);
     let next = printed(&cluster, "mailbox show-message k/actor next");
-    assert!(next["expires"].is_u64() && next["key"] == "alice" && next["headers"] == json!({}), "{next}");
+    assert!(
+        next["expires"].is_u64() && next["key"] == "alice" && next["headers"] == json!({}),
+        "{next}"
+    );
     assert_eq!(printed(&cluster, "schedule ls")["messages"][0]["key"], "alice");
     for (command, shown) in [
-        ("dead-letters show k/actor bad", "state that it met, 6 bytes\n  │ before\n"),
+        (
+            "dead-letters show k/actor bad",
+            "state that it met, 6 bytes\n  │ before\n",
+        ),
         ("dead-letters ls k/actor", "alice"),
         ("mailbox show-message k/actor next", "  key: alice\n  expiry: "),
         ("mailbox ls k/actor --messages", "alice"),
@@ -126,7 +169,9 @@ async fn messages_and_dead_letters_show_their_key_state_and_expiry() {
 
     pando(&cluster, "send k/idle late --id late --expires 1ms").with_code(0);
     until_printed(&cluster, "dead-letters ls k/idle --cause expired", "late");
-    let late = pando(&cluster, "dead-letters show k/idle late --output json").with_code(0).stdout;
+    let late = pando(&cluster, "dead-letters show k/idle late --output json")
+        .with_code(0)
+        .stdout;
     assert!(late.contains("\"expires\": 1"), "{late}");
 }
 
@@ -135,7 +180,11 @@ async fn the_status_names_a_paused_mailbox_and_its_overfull_target() {
     let cluster = actors().await;
     pando(&cluster, "ask k/actor flood").with_code(0);
     pando(&cluster, "send k/actor next --key alice").with_code(0);
-    until_printed(&cluster, "status", "/k/actor is paused, because its results have overfilled /k/idle");
+    until_printed(
+        &cluster,
+        "status",
+        "/k/actor is paused, because its results have overfilled /k/idle",
+    );
     until_metric(&cluster, "paused_for_room", 1.0).await;
     pando(&cluster, "mailbox purge k/idle --yes").with_code(0);
     until_printed(&cluster, "state show k/actor alice", "next");
@@ -146,7 +195,12 @@ async fn the_status_names_a_paused_mailbox_and_its_overfull_target() {
 async fn an_export_restores_state_and_outlasts_its_tree() {
     let cluster = actors().await;
     pando(&cluster, "ask k/actor a --key alice --id order-1").with_code(0);
-    assert!(pando(&cluster, "ask k/actor b --key bob --id order-1").with_code(4).stderr.contains("another key"));
+    assert!(
+        pando(&cluster, "ask k/actor b --key bob --id order-1")
+            .with_code(4)
+            .stderr
+            .contains("another key")
+    );
     pando(&cluster, "ask k/actor binary --key bob").with_code(0);
     let export = printed(&cluster, "state ls k/actor");
     spec_file(&cluster, "states.json", &export.to_string());
@@ -154,7 +208,12 @@ async fn an_export_restores_state_and_outlasts_its_tree() {
     assert_eq!(printed(&cluster, "state ls k/idle"), export);
 
     pando(&cluster, "ask k/actor b --key alice").with_code(0);
-    assert!(pando(&cluster, "state set k/actor states.json").with_code(2).stderr.contains("--yes"));
+    assert!(
+        pando(&cluster, "state set k/actor states.json")
+            .with_code(2)
+            .stderr
+            .contains("--yes")
+    );
     pando(&cluster, "state set k/actor states.json --yes").with_code(0);
     assert_eq!(pando(&cluster, "ask k/actor c --key alice").stdout, "ac");
 

@@ -18,7 +18,12 @@ fn child(id: &str, script: &str) -> String {
 
 /// Repeats a command until it prints `wanted` so many times.
 fn printed(cluster: &Cluster, line: &str, wanted: &str, times: usize) -> String {
-    wait_until_blocking(wanted, SOON, || pando(cluster, line).stdout, |text| text.matches(wanted).count() == times)
+    wait_until_blocking(
+        wanted,
+        SOON,
+        || pando(cluster, line).stdout,
+        |text| text.matches(wanted).count() == times,
+    )
 }
 
 fn texts(log: &str) -> Vec<&str> {
@@ -37,7 +42,12 @@ impl Drop for Background {
 
 #[tokio::test]
 async fn logs_show_whole_trees_unfinished_and_long_lines_and_children_that_are_gone() {
-    let cluster = Cluster::with(Options { voters: 1, agents: 1, ..Options::default() }).await;
+    let cluster = Cluster::with(Options {
+        voters: 1,
+        agents: 1,
+        ..Options::default()
+    })
+    .await;
     let children = [
         child("prompt", "printf waiting"),
         child("long", "printf '%020000d\\n' 7"),
@@ -47,24 +57,45 @@ async fn logs_show_whole_trees_unfinished_and_long_lines_and_children_that_are_g
     cluster.bring_up(&format!("name = 't'\n{}", children.concat())).await;
     printed(&cluster, "logs /t/prompt", "| waiting [line continues]\n", 1);
     let long = printed(&cluster, "logs /t/long", "07\n", 1);
-    assert_eq!(texts(&long).join("\n").replace(" [line continues]\n", ""), format!("{:020000}", 7));
-    assert_eq!(texts(&printed(&cluster, "logs /t/order", "effect", 1)), ["cause", "effect"]);
+    assert_eq!(
+        texts(&long).join("\n").replace(" [line continues]\n", ""),
+        format!("{:020000}", 7)
+    );
+    assert_eq!(
+        texts(&printed(&cluster, "logs /t/order", "effect", 1)),
+        ["cause", "effect"]
+    );
 
     let tree = printed(&cluster, "logs /t", "Z /t/pool/", 3);
-    assert!(tree.lines().count() == 8 && tree.lines().map(|line| &line[..24]).is_sorted(), "{tree}");
+    assert!(
+        tree.lines().count() == 8 && tree.lines().map(|line| &line[..24]).is_sorted(),
+        "{tree}"
+    );
     // On a busy machine, the agent may not reach the voter in time. The command then warns and is repeated.
     let since = |time: &str| {
         let run = || pando(&cluster, &format!("logs /t --since {time}"));
-        wait_until_blocking("a log without warnings", SOON, run, |ran| ran.stderr.is_empty()).with_code(0).stdout
+        wait_until_blocking("a log without warnings", SOON, run, |ran| ran.stderr.is_empty())
+            .with_code(0)
+            .stdout
     };
-    assert_eq!([since("1h"), since(&tree[..24]), since("2999-01-01")], [&tree, &tree, ""]);
+    assert_eq!(
+        [since("1h"), since(&tree[..24]), since("2999-01-01")],
+        [&tree, &tree, ""]
+    );
     printed(&cluster, "logs /t/order --times", "Z n", 2);
-    assert!(pando(&cluster, "logs /t/pool --no-times").stdout.starts_with("/t/pool/"));
+    assert!(
+        pando(&cluster, "logs /t/pool --no-times")
+            .stdout
+            .starts_with("/t/pool/")
+    );
 
     pando(&cluster, "delete t --wait").with_code(0);
     for line in ["logs /t/pool/2", "logs /t"] {
         let gone = pando(&cluster, line).with_code(0);
-        assert!(gone.stdout.contains("| hello") && gone.stderr.contains("is gone"), "{gone:?}");
+        assert!(
+            gone.stdout.contains("| hello") && gone.stderr.contains("is gone"),
+            "{gone:?}"
+        );
     }
     pando(&cluster, "logs /t/never").with_code(4);
 }
@@ -83,7 +114,9 @@ async fn redirect_stderr_keeps_the_order_of_both_streams() {
 #[tokio::test]
 async fn a_reader_that_pauses_gets_every_line() {
     let cluster = one_node().await;
-    cluster.bring_up(&format!("name = 't'\n{}", child("a", "seq -f %01000.0f 4000"))).await;
+    cluster
+        .bring_up(&format!("name = 't'\n{}", child("a", "seq -f %01000.0f 4000")))
+        .await;
     printed(&cluster, "logs /t/a --tail 1", "4000\n", 1);
     let mut command = cluster.cli_command(&["logs", "/t/a", "--tail", "4000"]);
     let mut reader = Background(command.stdout(Stdio::piped()).spawn().unwrap());
@@ -111,9 +144,13 @@ async fn a_follower_gets_each_line_once_while_nodes_join_and_restart() {
         let origin = format!("/t/a {node} 1 | ");
         let numbers = || -> Vec<usize> {
             let text = fs::read_to_string(&file).unwrap();
-            text.lines().filter_map(|line| line.strip_prefix(&origin)?.parse().ok()).collect()
+            text.lines()
+                .filter_map(|line| line.strip_prefix(&origin)?.parse().ok())
+                .collect()
         };
-        wait_until_blocking("each line once", SOON, numbers, |numbers| numbers.iter().copied().eq(0..lines));
+        wait_until_blocking("each line once", SOON, numbers, |numbers| {
+            numbers.iter().copied().eq(0..lines)
+        });
     };
     let mut command = cluster.cli_command(&["logs", "/t", "--follow", "--no-times"]);
     let _follower = Background(command.stdout(File::create(&file).unwrap()).spawn().unwrap());
@@ -134,10 +171,18 @@ async fn a_follower_gets_each_line_once_while_nodes_join_and_restart() {
 
 #[tokio::test]
 async fn text_of_children_and_messages_neither_forges_lines_nor_controls_the_terminal() {
-    let mut cluster = Cluster::with(Options { voters: 1, http: true, ..Options::default() }).await;
+    let mut cluster = Cluster::with(Options {
+        voters: 1,
+        http: true,
+        ..Options::default()
+    })
+    .await;
     let address = cluster.node("n1").http().unwrap().to_owned();
     let check = |line: &str, text: &str| {
-        assert!(text.contains("forged") && !text.contains("\nforged"), "{line}: {text:?}");
+        assert!(
+            text.contains("forged") && !text.contains("\nforged"),
+            "{line}: {text:?}"
+        );
         assert!(!text.contains(['\x1b', '\x07', '\r', '\u{202e}']), "{line}: {text:?}");
     };
     let run = |line: &str| {
@@ -146,7 +191,11 @@ async fn text_of_children_and_messages_neither_forges_lines_nor_controls_the_ter
     };
     let program = cluster.cli_command(&[]).get_program().display().to_string();
     let command = format!("['{program}', 'work', '--', 'sh', '-c', 'cat >&2; exit 65']");
-    spec_file(&cluster, "m.toml", &format!("name = 'm'\n[[children]]\nid = 'w'\nmailbox = {{}}\ncommand = {command}"));
+    spec_file(
+        &cluster,
+        "m.toml",
+        &format!("name = 'm'\n[[children]]\nid = 'w'\nmailbox = {{}}\ncommand = {command}"),
+    );
     apply_with_mailboxes(&cluster, "m.toml").await.with_code(0);
     run("ask /m/w a\x1b]0;title\x07\rb\nforged\x1b[1A\u{202e}");
     printed(&cluster, "logs /m/w", "forged", 1);
@@ -174,7 +223,12 @@ async fn text_of_children_and_messages_neither_forges_lines_nor_controls_the_ter
     );
     for route in ["/readyz", "/readyz/t"] {
         let (mut stream, mut answer) = (TcpStream::connect(&address).unwrap(), String::new());
-        write!(stream, "GET {route} HTTP/1.0\r\nAuthorization: Bearer {}\r\n\r\n", token.stdout.trim()).unwrap();
+        write!(
+            stream,
+            "GET {route} HTTP/1.0\r\nAuthorization: Bearer {}\r\n\r\n",
+            token.stdout.trim()
+        )
+        .unwrap();
         stream.read_to_string(&mut answer).unwrap();
         check(route, answer.split_once("\r\n\r\n").unwrap().1);
     }

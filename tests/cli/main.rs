@@ -58,7 +58,11 @@ struct Ran {
 impl Ran {
     fn of(output: &Output) -> Self {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        Self { code: output.status.code(), stdout: text(&output.stdout), stderr: text(&output.stderr) }
+        Self {
+            code: output.status.code(),
+            stdout: text(&output.stdout),
+            stderr: text(&output.stderr),
+        }
     }
 
     /// Checks the exit code, and gives what stands on standard output.
@@ -90,7 +94,11 @@ fn pando(cluster: &Cluster, line: &str) -> Ran {
 
 /// A cluster of one voter.
 async fn one_node() -> Cluster {
-    Cluster::with(Options { voters: 1, ..Options::default() }).await
+    Cluster::with(Options {
+        voters: 1,
+        ..Options::default()
+    })
+    .await
 }
 
 /// Writes a spec file into the folder in which `pando` runs.

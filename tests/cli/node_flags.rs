@@ -16,15 +16,25 @@ fn node(cluster: &mut Cluster, advertise: &str) -> Command {
     let data = cluster.node("n1").data().with_file_name("own-data");
     let mut command = Command::new(programs::folder().join("pando-node"));
     command.args(["run", "--exit-with-stdin"]).current_dir(cluster.folder());
-    command.env("PANDO_NODE_IDENTITY", data.with_file_name("identity")).env("PANDO_NODE_DATA", data);
-    command.env("PANDO_NODE_NAME", "n1").env("PANDO_NODE_HTTP", "off").env("PANDO_NODE_LISTEN", cluster.address("n1"));
-    command.env("PANDO_NODE_ADVERTISE", advertise).env("PANDO_NODE_VOTERS", format!(" n1 = {advertise}, "));
+    command
+        .env("PANDO_NODE_IDENTITY", data.with_file_name("identity"))
+        .env("PANDO_NODE_DATA", data);
+    command
+        .env("PANDO_NODE_NAME", "n1")
+        .env("PANDO_NODE_HTTP", "off")
+        .env("PANDO_NODE_LISTEN", cluster.address("n1"));
+    command
+        .env("PANDO_NODE_ADVERTISE", advertise)
+        .env("PANDO_NODE_VOTERS", format!(" n1 = {advertise}, "));
     command
 }
 
 /// Provides certificates and an address. Its own node does not run.
 fn unstarted() -> Cluster {
-    let mut cluster = Cluster::prepare(&Options { voters: 1, ..Options::default() });
+    let mut cluster = Cluster::prepare(&Options {
+        voters: 1,
+        ..Options::default()
+    });
     cluster.node("n1").kill();
     cluster
 }
@@ -53,7 +63,10 @@ async fn a_bad_value_is_refused_with_its_variable_and_a_correction() {
     ] {
         let variable = format!("PANDO_NODE_{variable}");
         let ran = Ran::of(&node(&mut cluster, &address).env(&variable, value).output().unwrap()).with_code(2);
-        assert!(ran.stderr.contains(&variable) && ran.stderr.contains(advice), "{ran:#?}");
+        assert!(
+            ran.stderr.contains(&variable) && ran.stderr.contains(advice),
+            "{ran:#?}"
+        );
     }
 }
 
@@ -62,7 +75,10 @@ async fn a_corrected_address_and_loosely_written_variables_work() {
     let mut cluster = unstarted();
     let mut wrong = start(&mut node(&mut cluster, &free_address("127.0.0.1")));
     let members = async || pando(&cluster, "cluster members");
-    wait_until("the cluster to exist", SOON, members, |ran| ran.code == Some(0) && ran.stdout.contains("voter")).await;
+    wait_until("the cluster to exist", SOON, members, |ran| {
+        ran.code == Some(0) && ran.stdout.contains("voter")
+    })
+    .await;
     wrong.wait().unwrap();
 
     for name in ["ca.pem", "cert.pem", "key.pem"] {
@@ -72,23 +88,52 @@ async fn a_corrected_address_and_loosely_written_variables_work() {
     let (address, log) = (cluster.address("n1").to_owned(), cluster.node("n1").log());
     let mut command = node(&mut cluster, &address);
     let empty = ["LABELS", "SLOTS", "NETWORK", "LEASE", "OTLP", "OTLP_SHARE"].map(|name| (name, ""));
-    let loose = [("LABEL", "zone=a, disk=ssd"), ("JOIN", "No"), ("LOG_SIZE", "64MiB"), ("SLOT", "3")];
-    command.envs(empty.iter().chain(&loose).map(|(name, value)| (format!("PANDO_NODE_{name}"), value)));
-    let mut right = start(command.env("PANDO_LOG", "verbose").stderr(fs::File::create(&log).unwrap()));
-    wait_until("n1 to join", SOON, async || pando(&cluster, "node ls"), |ran| ran.stdout.contains("disk=ssd")).await;
+    let loose = [
+        ("LABEL", "zone=a, disk=ssd"),
+        ("JOIN", "No"),
+        ("LOG_SIZE", "64MiB"),
+        ("SLOT", "3"),
+    ];
+    command.envs(
+        empty
+            .iter()
+            .chain(&loose)
+            .map(|(name, value)| (format!("PANDO_NODE_{name}"), value)),
+    );
+    let mut right = start(
+        command
+            .env("PANDO_LOG", "verbose")
+            .stderr(fs::File::create(&log).unwrap()),
+    );
+    wait_until(
+        "n1 to join",
+        SOON,
+        async || pando(&cluster, "node ls"),
+        |ran| ran.stdout.contains("disk=ssd"),
+    )
+    .await;
     let member = async || pando(&cluster, "cluster members --output json").json()[0].clone();
     let member = wait_until("the new address", SOON, member, |member| member["address"] == address).await;
     assert_eq!(member["raft_id_text"], member["raft_id"].as_u64().unwrap().to_string());
     right.wait().unwrap();
     let log = fs::read_to_string(log).unwrap();
-    for expected in ["PANDO_NODE_SLOT is ignored", "\"verbose\" is ignored", "knows this node at", "is corrected"] {
+    for expected in [
+        "PANDO_NODE_SLOT is ignored",
+        "\"verbose\" is ignored",
+        "knows this node at",
+        "is corrected",
+    ] {
         assert!(log.contains(expected), "{expected}: {log}");
     }
 }
 
 #[tokio::test]
 async fn other_users_cannot_read_the_data_of_a_new_or_an_earlier_node() {
-    let mut cluster = Cluster::with(Options { voters: 1, ..Options::default() }).await;
+    let mut cluster = Cluster::with(Options {
+        voters: 1,
+        ..Options::default()
+    })
+    .await;
     let data = cluster.node("n1").data();
     let rights_of_others = |name: &str| fs::metadata(data.join(name)).unwrap().mode() & 0o077;
     assert_eq!(["log", "logs"].map(rights_of_others), [0, 0]);
@@ -117,7 +162,10 @@ async fn without_a_host_a_node_listens_on_both_families() {
     let mut running = start(node(&mut cluster, &address).env("PANDO_NODE_LISTEN", format!(":{port}")));
     for endpoint in [address, format!("127.0.0.1:{port}")] {
         let nodes = async || pando(&cluster, &format!("node ls --endpoints {endpoint}"));
-        wait_until("n1 to be up", SOON, nodes, |ran| ran.code == Some(0) && ran.stdout.contains(" up ")).await;
+        wait_until("n1 to be up", SOON, nodes, |ran| {
+            ran.code == Some(0) && ran.stdout.contains(" up ")
+        })
+        .await;
         std::net::TcpStream::connect(&endpoint).unwrap();
     }
     running.wait().unwrap();
@@ -131,9 +179,15 @@ async fn systemd_gets_the_status_signs_of_life_and_the_priority_of_each_line() {
     let (systemd, stream) = (UnixDatagram::bind(&socket).unwrap(), journal.metadata().unwrap());
     systemd.set_read_timeout(Some(SOON)).unwrap();
     let mut command = node(&mut cluster, &address);
-    command.env("NOTIFY_SOCKET", socket).env("WATCHDOG_USEC", "2000000").env("PANDO_NODE_SLOT", "3");
-    let mut running =
-        start(command.env("JOURNAL_STREAM", format!("{}:{}", stream.dev(), stream.ino())).stderr(journal));
+    command
+        .env("NOTIFY_SOCKET", socket)
+        .env("WATCHDOG_USEC", "2000000")
+        .env("PANDO_NODE_SLOT", "3");
+    let mut running = start(
+        command
+            .env("JOURNAL_STREAM", format!("{}:{}", stream.dev(), stream.ino()))
+            .stderr(journal),
+    );
     let wait_for = |words: &str| {
         let (mut buffer, end) = ([0; 1_024], std::time::Instant::now() + SOON);
         while !systemd
@@ -144,13 +198,21 @@ async fn systemd_gets_the_status_signs_of_life_and_the_priority_of_each_line() {
             assert!(std::time::Instant::now() < end, "{words}");
         }
     };
-    ["READY=1\nWATCHDOG_USEC=2000000", "STATUS=node n1 is up; children: 0", "\nWATCHDOG=1"]
-        .into_iter()
-        .for_each(wait_for);
+    [
+        "READY=1\nWATCHDOG_USEC=2000000",
+        "STATUS=node n1 is up; children: 0",
+        "\nWATCHDOG=1",
+    ]
+    .into_iter()
+    .for_each(wait_for);
     drop(running.stdin.take());
     wait_for("WATCHDOG_USEC=0");
     running.wait().unwrap();
     let log = fs::read_to_string(log).unwrap();
     assert!(log.starts_with("<4>pando-node: warning: PANDO_NODE_SLOT"), "{log}");
-    assert!(log.lines().any(|line| line.starts_with("<6>") && line.contains("the node starts")), "{log}");
+    assert!(
+        log.lines()
+            .any(|line| line.starts_with("<6>") && line.contains("the node starts")),
+        "{log}"
+    );
 }

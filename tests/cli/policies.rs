@@ -28,26 +28,60 @@ fn deploy(cluster: &Cluster, version: &str, otherwise: &str) -> Ran {
 }
 
 async fn metric(cluster: &Cluster, name: &str) -> Option<f64> {
-    cluster.get(&cluster.leader().await, "/metrics").await.unwrap().sample(&format!("pando_{name}{{tree=\"t\"}}"))
+    cluster
+        .get(&cluster.leader().await, "/metrics")
+        .await
+        .unwrap()
+        .sample(&format!("pando_{name}{{tree=\"t\"}}"))
 }
 
 #[tokio::test]
 async fn a_broken_version_halts_at_the_first_worker_and_is_reverted_after_a_node_loss() {
-    let mut cluster = Cluster::with(Options { http: true, ..Options::default() }).await;
+    let mut cluster = Cluster::with(Options {
+        http: true,
+        ..Options::default()
+    })
+    .await;
     let file = cluster.folder().join("starts");
-    let starts = || fs::read_to_string(&file).unwrap().lines().skip(3).collect::<Vec<_>>().join(" ");
+    let starts = || {
+        fs::read_to_string(&file)
+            .unwrap()
+            .lines()
+            .skip(3)
+            .collect::<Vec<_>>()
+            .join(" ")
+    };
     deploy(&cluster, "a", "halt").with_code(0);
-    assert!(pando(&cluster, "revert t").with_code(4).stderr.contains("no earlier spec"));
-    assert!(deploy(&cluster, "b", "halt").with_code(0).stdout.contains("restarted (env); in turn, 1 at a time"));
+    assert!(
+        pando(&cluster, "revert t")
+            .with_code(4)
+            .stderr
+            .contains("no earlier spec")
+    );
+    assert!(
+        deploy(&cluster, "b", "halt")
+            .with_code(0)
+            .stdout
+            .contains("restarted (env); in turn, 1 at a time")
+    );
     assert_eq!(starts(), "b0 b1 b2");
 
     let halted = deploy(&cluster, "broken", "halt").with_code(1);
-    assert!(halted.stderr.contains("exit code 3") && halted.stderr.contains("`pando revert t`"), "{halted:#?}");
+    assert!(
+        halted.stderr.contains("exit code 3") && halted.stderr.contains("`pando revert t`"),
+        "{halted:#?}"
+    );
     for line in ["tree", "explain t", "explain t/web/1"] {
-        assert!(pando(&cluster, line).stdout.contains("update halted, 0 of 3 done"), "{line}");
+        assert!(
+            pando(&cluster, line).stdout.contains("update halted, 0 of 3 done"),
+            "{line}"
+        );
     }
     assert_eq!(
-        [metric(&cluster, "updates_halted").await, metric(&cluster, "children_outdated").await],
+        [
+            metric(&cluster, "updates_halted").await,
+            metric(&cluster, "children_outdated").await
+        ],
         [Some(1.0), Some(2.0)]
     );
     let (before, home) = (cluster.row("/t/web/2").await, cluster.home("/t/web/2").await);
@@ -56,15 +90,31 @@ async fn a_broken_version_halts_at_the_first_worker_and_is_reverted_after_a_node
     pando(&cluster, "revert t --wait").with_code(0);
     assert_eq!(starts(), "b0 b1 b2 b2 b0");
 
-    assert!(deploy(&cluster, "broken", "revert").with_code(1).stderr.contains("the update was reverted"));
-    assert_eq!((starts().as_str(), metric(&cluster, "update_reverted").await), ("b0 b1 b2 b2 b0 b0", Some(1.0)));
+    assert!(
+        deploy(&cluster, "broken", "revert")
+            .with_code(1)
+            .stderr
+            .contains("the update was reverted")
+    );
+    assert_eq!(
+        (starts().as_str(), metric(&cluster, "update_reverted").await),
+        ("b0 b1 b2 b2 b0 b0", Some(1.0))
+    );
     let kept = pando(&cluster, "revert t --list --output json").with_code(0).json();
-    assert!(kept[0]["previous"] == true && kept[1]["current"] == true && kept[3]["complete"] == false, "{kept}");
+    assert!(
+        kept[0]["previous"] == true && kept[1]["current"] == true && kept[3]["complete"] == false,
+        "{kept}"
+    );
 }
 
 #[tokio::test]
 async fn clients_wait_for_their_database_and_a_broken_child_fails_alone() {
-    let cluster = Cluster::with(Options { voters: 1, http: true, ..Options::default() }).await;
+    let cluster = Cluster::with(Options {
+        voters: 1,
+        http: true,
+        ..Options::default()
+    })
+    .await;
     let folder = cluster.folder();
     let text = format!(
         r#"name = "t"
@@ -87,18 +137,30 @@ async fn clients_wait_for_their_database_and_a_broken_child_fails_alone() {
         cwd = {folder:?}"#
     );
     spec_file(&cluster, "t.toml", &text);
-    assert!(pando(&cluster, "apply t.toml --wait").with_code(1).stderr.contains("/t/report has failed and stays down"));
+    assert!(
+        pando(&cluster, "apply t.toml --wait")
+            .with_code(1)
+            .stderr
+            .contains("/t/report has failed and stays down")
+    );
     cluster.whole("/t/app").await;
     assert_eq!(metric(&cluster, "children_failed").await, Some(1.0));
 
     pando(&cluster, "stop t/db").with_code(0);
     let all_wait = |rows: &Vec<TreeRow>| rows.iter().filter(|row| row.state == State::Waiting).count() == 3;
     wait_until("the clients to wait", SOON, async || cluster.tree().await, all_wait).await;
-    assert!(pando(&cluster, "explain t/app/1").stdout.contains("its dependency /t/db is not ready"));
+    assert!(
+        pando(&cluster, "explain t/app/1")
+            .stdout
+            .contains("its dependency /t/db is not ready")
+    );
     fs::write(folder.join("fixed"), "").unwrap();
     for line in ["start t/db", "start t/report", "wait t"] {
         pando(&cluster, line).with_code(0);
     }
     let history = cluster.history("/t/app/1").await;
-    assert!(matches!(&history[..], [only] if only.count == 1 && !only.charged), "{history:#?}");
+    assert!(
+        matches!(&history[..], [only] if only.count == 1 && !only.charged),
+        "{history:#?}"
+    );
 }

@@ -34,17 +34,32 @@ async fn each_voter_holds_what_the_first_release_showed() {
         let state = &states[0];
         let rows: Vec<_> = state.events.values().map(|event| report::event_row(event)).collect();
         assert_holds("events", &json!(rows), &json!(events));
-        assert_holds("tree", &json!(report::tree(state, None)), &shown(&folder, "tree.json")[0]);
-        assert_holds("mailboxes", &json!(mailboxes(state, None).unwrap()), &shown(&folder, "mailbox.json")[0]);
+        assert_holds(
+            "tree",
+            &json!(report::tree(state, None)),
+            &shown(&folder, "tree.json")[0],
+        );
+        assert_holds(
+            "mailboxes",
+            &json!(mailboxes(state, None).unwrap()),
+            &shown(&folder, "mailbox.json")[0],
+        );
         for member in shown(&folder, "history.jsonl") {
             let name = member["path"].as_str().unwrap();
             // The histories were read one after another, while some children kept crashing.
             let is_shown = |state| json!(report::history(state, &path(name))) == member["history"];
             assert!(states.iter().any(is_shown), "{node}: {member:#}");
         }
-        let page = Page { after: 0, limit: 100, whole: true };
+        let page = Page {
+            after: 0,
+            limit: 100,
+            whole: true,
+        };
         let (letters, _) = dead_letters(state, &path("/poison/thrice"), &Letters::default(), page).unwrap();
-        assert_eq!(letters.len(), shown(&folder, "dead-letters.json")[0].as_array().unwrap().len());
+        assert_eq!(
+            letters.len(),
+            shown(&folder, "dead-letters.json")[0].as_array().unwrap().len()
+        );
     }
 }
 
@@ -61,9 +76,15 @@ fn a_cluster_of_the_first_release_starts_and_keeps_working() {
     let version = || pando("cluster status --output json").json()["rules"].clone();
     wait_until_blocking("the current rules", SOON, version, |version| *version == RULES);
     let events = shown(&folder, "events.json");
-    assert_eq!(pando("events --after 0 --output json").json_lines()[..events.len()], events);
+    assert_eq!(
+        pando("events --after 0 --output json").json_lines()[..events.len()],
+        events
+    );
     for letter in shown(&folder, "dead-letters.json")[0].as_array().unwrap() {
-        let line = format!("dead-letters show /poison/thrice {} --output json", letter["id"].as_str().unwrap());
+        let line = format!(
+            "dead-letters show /poison/thrice {} --output json",
+            letter["id"].as_str().unwrap()
+        );
         assert_holds(&line, &pando(&line).json(), letter);
     }
     assert!(pando("logs /shop/web").stdout.contains("n1/1 answers on"));
@@ -75,10 +96,17 @@ fn a_cluster_of_the_first_release_starts_and_keeps_working() {
 async fn the_programs_of_the_first_two_releases_still_work() {
     let cluster = node_with_current_rules().await;
     for (program, tree, read) in [
-        (env!("CARGO_BIN_EXE_outside-d9f8942"), "first", "event: supervisor_started"),
+        (
+            env!("CARGO_BIN_EXE_outside-d9f8942"),
+            "first",
+            "event: supervisor_started",
+        ),
         (env!("CARGO_BIN_EXE_outside-32b8368"), "second", "log of n1: got first"),
     ] {
-        let ran = Command::new(program).arg(cluster.folder().join("admin")).arg(cluster.address("n1")).output();
+        let ran = Command::new(program)
+            .arg(cluster.folder().join("admin"))
+            .arg(cluster.address("n1"))
+            .output();
         let expected = format!("known: false\nreply: SECOND\n{read}\nno such path: /{tree}/none\n");
         assert_eq!(Ran::of(&ran.unwrap()).with_code(0).stdout, expected);
     }
@@ -108,7 +136,10 @@ async fn assert_rust_program_passes(file: &str) {
     let cluster = node_with_current_rules().await;
     let mut program = Command::new(file);
     program.arg(cluster.folder().join("admin")).arg(cluster.address("n1"));
-    assert_eq!(Ran::of(&program.output().unwrap()).with_code(0).stdout, "every check has passed\n");
+    assert_eq!(
+        Ran::of(&program.output().unwrap()).with_code(0).stdout,
+        "every check has passed\n"
+    );
 }
 
 async fn assert_python_program_passes(file: &str) {
@@ -118,7 +149,10 @@ async fn assert_python_program_passes(file: &str) {
     let mut cluster = node_with_current_rules().await;
     let python = |role: &str| {
         let mut command = Command::new("python3");
-        command.arg("-B").arg(repository().join("tests/outside").join(file)).arg(role);
+        command
+            .arg("-B")
+            .arg(repository().join("tests/outside").join(file))
+            .arg(role);
         command.env("PYTHONPATH", repository().join("protocol/python"));
         command
     };
@@ -126,14 +160,32 @@ async fn assert_python_program_passes(file: &str) {
     super::spec_file(&cluster, "python.json", &spec);
     cluster.done(&["apply", "python.json", "--wait"]);
 
-    let token = super::pando(&cluster, "token create outside --role producer").with_code(0).stdout;
+    let token = super::pando(&cluster, "token create outside --role producer")
+        .with_code(0)
+        .stdout;
     let mut client = python("client");
-    client.env("PANDO_URLS", format!("http://{}", cluster.node("n1").http().unwrap())).env("PANDO_TOKEN", token.trim());
-    assert_eq!(Ran::of(&client.output().unwrap()).with_code(0).stdout, "every check has passed\n");
+    client
+        .env("PANDO_URLS", format!("http://{}", cluster.node("n1").http().unwrap()))
+        .env("PANDO_TOKEN", token.trim());
+    assert_eq!(
+        Ran::of(&client.output().unwrap()).with_code(0).stdout,
+        "every check has passed\n"
+    );
 }
 
 async fn node_with_current_rules() -> Cluster {
-    let cluster = Cluster::with(Options { voters: 1, http: true, ..Options::default() }).await;
-    wait_until("the rules", SOON, async || cluster.status().await, |row| row.rules == Some(RULES)).await;
+    let cluster = Cluster::with(Options {
+        voters: 1,
+        http: true,
+        ..Options::default()
+    })
+    .await;
+    wait_until(
+        "the rules",
+        SOON,
+        async || cluster.status().await,
+        |row| row.rules == Some(RULES),
+    )
+    .await;
     cluster
 }

@@ -134,7 +134,12 @@ pub fn pando_as(cluster: &Cluster, holder: &str, node: &str, line: &str) -> Ran 
 
 #[tokio::test]
 async fn a_viewer_reads_everything_and_changes_nothing_whichever_node_it_asks() {
-    let cluster = Cluster::with(Options { voters: 1, agents: 1, ..Options::default() }).await;
+    let cluster = Cluster::with(Options {
+        voters: 1,
+        agents: 1,
+        ..Options::default()
+    })
+    .await;
     spec_file(&cluster, "t.toml", &format!("{TREE}{FED}"));
     spec_file(&cluster, "states.json", r#"{"key":"alice","state":"1"}"#);
     apply_with_mailboxes(&cluster, "t.toml").await.with_code(0);
@@ -147,27 +152,47 @@ async fn a_viewer_reads_everything_and_changes_nothing_whichever_node_it_asks() 
         let before = cluster.row("/t/stay").await;
         for line in CHANGING {
             let ran = pando_as(&cluster, "eve", node, line).with_code(4);
-            assert!(ran.stderr.contains("needs a certificate with the role admin"), "{line} on {node}: {ran:#?}");
-            assert!(ran.stderr.contains("yours has the role viewer"), "{line} on {node}: {ran:#?}");
+            assert!(
+                ran.stderr.contains("needs a certificate with the role admin"),
+                "{line} on {node}: {ran:#?}"
+            );
+            assert!(
+                ran.stderr.contains("yours has the role viewer"),
+                "{line} on {node}: {ran:#?}"
+            );
         }
         for line in PRODUCING {
             let ran = pando_as(&cluster, "eve", node, line).with_code(4);
-            assert!(ran.stderr.contains("needs a certificate with the role producer or admin"), "{line}: {ran:#?}");
+            assert!(
+                ran.stderr
+                    .contains("needs a certificate with the role producer or admin"),
+                "{line}: {ran:#?}"
+            );
         }
         let after = cluster.row("/t/stay").await;
-        assert_eq!((after.incarnation, after.state), (before.incarnation, before.state), "nothing was changed");
+        assert_eq!(
+            (after.incarnation, after.state),
+            (before.incarnation, before.state),
+            "nothing was changed"
+        );
     }
 }
 
 #[tokio::test]
 async fn a_producer_is_refused_with_what_it_may_do_also_where_it_asks_for_a_stream() {
-    let cluster = Cluster::with(Options { voters: 1, agents: 1, ..Options::default() }).await;
+    let cluster = Cluster::with(Options {
+        voters: 1,
+        agents: 1,
+        ..Options::default()
+    })
+    .await;
     cluster.issue("till", Role::Producer);
     for node in ["n1", "n2"] {
         for line in ["tree", "events --follow", "logs /t/stay", "stop /t/stay"] {
             let ran = pando_as(&cluster, "till", node, line).with_code(4);
             assert!(
-                ran.stderr.contains("yours has the role producer, which may only put messages"),
+                ran.stderr
+                    .contains("yours has the role producer, which may only put messages"),
                 "{line}: {ran:#?}"
             );
         }
@@ -176,7 +201,12 @@ async fn a_producer_is_refused_with_what_it_may_do_also_where_it_asks_for_a_stre
 
 #[tokio::test]
 async fn a_producer_sends_and_asks_and_does_nothing_else() {
-    let cluster = Cluster::with(Options { voters: 1, agents: 1, ..Options::default() }).await;
+    let cluster = Cluster::with(Options {
+        voters: 1,
+        agents: 1,
+        ..Options::default()
+    })
+    .await;
     spec_file(&cluster, "t.toml", &format!("{TREE}{FED}"));
     spec_file(&cluster, "states.json", r#"{"key":"alice","state":"1"}"#);
     apply_with_mailboxes(&cluster, "t.toml").await.with_code(0);
@@ -193,27 +223,50 @@ async fn a_producer_sends_and_asks_and_does_nothing_else() {
         let before = pando(&cluster, "mailbox /t/fed --output json").with_code(0).json();
         for line in READING.iter().chain(&CHANGING) {
             let ran = pando_as(&cluster, "till", node, line).with_code(4);
-            assert!(ran.stderr.contains("yours has the role producer"), "{line} on {node}: {ran:#?}");
+            assert!(
+                ran.stderr.contains("yours has the role producer"),
+                "{line} on {node}: {ran:#?}"
+            );
         }
         let after = pando(&cluster, "mailbox /t/fed --output json").with_code(0).json();
-        assert_eq!((&after["waiting"], &after["paused"]), (&before["waiting"], &before["paused"]));
+        assert_eq!(
+            (&after["waiting"], &after["paused"]),
+            (&before["waiting"], &before["paused"])
+        );
     }
 }
 
 #[tokio::test]
 async fn the_certificate_of_a_node_asks_nothing_before_that_node_has_joined() {
-    let cluster = Cluster::with(Options { voters: 1, ..Options::default() }).await;
+    let cluster = Cluster::with(Options {
+        voters: 1,
+        ..Options::default()
+    })
+    .await;
     cluster.issue("n9", Role::Node);
-    for line in ["tree", "events --after 0", "logs /t/stay", "stop /t/stay", "cluster members remove n1"] {
+    for line in [
+        "tree",
+        "events --after 0",
+        "logs /t/stay",
+        "stop /t/stay",
+        "cluster members remove n1",
+    ] {
         let ran = pando_as(&cluster, "n9", "n1", line).with_code(4);
-        assert!(ran.stderr.contains("n9 has not, as far as this node knows"), "{line}: {ran:#?}");
+        assert!(
+            ran.stderr.contains("n9 has not, as far as this node knows"),
+            "{line}: {ran:#?}"
+        );
     }
     pando_as(&cluster, "n1/identity", "n1", "tree").with_code(0);
 }
 
 #[tokio::test]
 async fn every_verb_is_tried_with_the_roles_that_may_not_use_it() {
-    let cluster = Cluster::with(Options { voters: 1, ..Options::default() }).await;
+    let cluster = Cluster::with(Options {
+        voters: 1,
+        ..Options::default()
+    })
+    .await;
     pando(&cluster, "man pages").with_code(0);
     let pages = std::fs::read_dir(cluster.folder().join("pages")).expect("the pages");
     let names = pages.map(|page| page.expect("a page").file_name().into_string().expect("a name"));
@@ -221,7 +274,9 @@ async fn every_verb_is_tried_with_the_roles_that_may_not_use_it() {
     let is_leaf = |verb: &&String| !verbs.iter().any(|other| other.starts_with(&format!("{verb}-")));
     let tried = READING.iter().chain(&CHANGING).chain(&PRODUCING).chain(&OTHERS);
     let tried: Vec<String> = tried.map(|line| format!("pando-{}-", line.replace(' ', "-"))).collect();
-    let missing =
-        verbs.iter().filter(is_leaf).filter(|verb| !tried.iter().any(|line| line.starts_with(&format!("{verb}-"))));
+    let missing = verbs
+        .iter()
+        .filter(is_leaf)
+        .filter(|verb| !tried.iter().any(|line| line.starts_with(&format!("{verb}-"))));
     assert_eq!(missing.collect::<Vec<_>>(), Vec::<&String>::new(), "of {verbs:?}");
 }

@@ -22,27 +22,45 @@ async fn paused_with(cluster: &Cluster, schedules: &str) {
 }
 
 async fn queue(cluster: &Cluster, payload: &str) -> Vec<MessageRow> {
-    let found = cluster.ask(Query::Messages { of: path("/t/w"), after: 0, limit: 1_000, whole: true }).await;
-    let Found::Messages(rows) = found else { panic!("{found:?}") };
+    let found = cluster
+        .ask(Query::Messages {
+            of: path("/t/w"),
+            after: 0,
+            limit: 1_000,
+            whole: true,
+        })
+        .await;
+    let Found::Messages(rows) = found else {
+        panic!("{found:?}")
+    };
     rows.into_iter().filter(|row| row.payload == payload).collect()
 }
 
 /// Waits until the schedule with this payload has fired for a time after now, and returns all its times.
 async fn fired(cluster: &Cluster, payload: &str) -> Vec<u64> {
     let time = |row: &MessageRow| timestamp::parse(&row.headers[SCHEDULED_FOR], 0).unwrap();
-    let (now, times) = (human::now(), async || queue(cluster, payload).await.iter().map(time).collect::<Vec<_>>());
+    let (now, times) = (human::now(), async || {
+        queue(cluster, payload).await.iter().map(time).collect::<Vec<_>>()
+    });
     wait_until("the schedule to fire", SOON, times, |times| times.last() > Some(&now)).await
 }
 
 #[tokio::test]
 async fn each_time_fires_once_although_the_leader_dies_at_that_moment() {
     let mut cluster = Cluster::start().await;
-    paused_with(&cluster, "{ cron = '* * * * * *', payload = 'tick', missed_after = '1h' }").await;
+    paused_with(
+        &cluster,
+        "{ cron = '* * * * * *', payload = 'tick', missed_after = '1h' }",
+    )
+    .await;
     // The leader dies before, while and after it writes the entry.
     for offset in [-3, 1, 6] {
         let (leader, due) = (cluster.leader().await, (human::now() + 500).next_multiple_of(1_000));
         pando(&cluster, &format!("send t/w single --at {}", timestamp::full(due))).with_code(0);
-        pass(Duration::from_millis(due.saturating_add_signed(offset).saturating_sub(human::now()))).await;
+        pass(Duration::from_millis(
+            due.saturating_add_signed(offset).saturating_sub(human::now()),
+        ))
+        .await;
         cluster.node(&leader).kill();
         cluster.node(&leader).wait_for_guard();
         fired(&cluster, "tick").await;
@@ -54,7 +72,13 @@ async fn each_time_fires_once_although_the_leader_dies_at_that_moment() {
     assert!(times.windows(2).all(|pair| pair[0] + 1_000 == pair[1]), "{times:?}");
     assert_eq!(queue(&cluster, "single").await.len(), 3);
     pando(&cluster, "mailbox resume t/w").with_code(0);
-    wait_until("the worker", SOON, async || queue(&cluster, "single").await, Vec::is_empty).await;
+    wait_until(
+        "the worker",
+        SOON,
+        async || queue(&cluster, "single").await,
+        Vec::is_empty,
+    )
+    .await;
 }
 
 #[tokio::test]
@@ -86,15 +110,29 @@ async fn scheduled_messages_are_shown_restored_and_cancelled() {
     let (old, new) = (one_node().await, one_node().await);
     paused_with(&old, "{ cron = '0 3 29 2 *', zone = 'Europe/Berlin' }").await;
     spec_file(&old, "lines", &"x\n".repeat(1_500));
-    for line in ["send t/w --lines lines --delay 2h", "send t/w hello --id first --delay 1h"] {
+    for line in [
+        "send t/w --lines lines --delay 2h",
+        "send t/w hello --id first --delay 1h",
+    ] {
         assert!(pando(&old, line).with_code(0).stdout.contains("scheduled for"));
     }
     let before = pando(&old, "schedule ls --output json").json();
-    assert_eq!((before["messages"].as_array().unwrap().len(), &before["messages"][0]["id"]), (1_501, &"first".into()));
+    assert_eq!(
+        (
+            before["messages"].as_array().unwrap().len(),
+            &before["messages"][0]["id"]
+        ),
+        (1_501, &"first".into())
+    );
     let file = old.folder().join("backup").display().to_string();
     old.done(&["cluster", "snapshot", "save", &file]);
-    wait_until("the rules", SOON, async || new.status().await.rules, |rules| *rules == Some(pando_supervision::RULES))
-        .await;
+    wait_until(
+        "the rules",
+        SOON,
+        async || new.status().await.rules,
+        |rules| *rules == Some(pando_supervision::RULES),
+    )
+    .await;
     new.done(&["cluster", "snapshot", "restore", &file]);
     assert_eq!(pando(&new, "schedule ls --output json").json(), before);
     for (line, code, expected) in [
@@ -108,10 +146,17 @@ async fn scheduled_messages_are_shown_restored_and_cancelled() {
         ("schedule ls t --limit 1", 0, "-02-29T02:00:00.000Z"),
         ("schedule ls", 0, "(in 2 h)"),
         ("schedule cancel t/w", 2, "--all"),
-        ("schedule cancel t/w --id first", 0, "1 scheduled message of /t/w cancelled"),
+        (
+            "schedule cancel t/w --id first",
+            0,
+            "1 scheduled message of /t/w cancelled",
+        ),
         ("schedule cancel t/w --all", 0, "1500 scheduled messages"),
     ] {
         let ran = pando(&new, line).with_code(code);
-        assert!(ran.stdout.contains(expected) || ran.stderr.contains(expected), "{line}: {ran:#?}");
+        assert!(
+            ran.stdout.contains(expected) || ran.stderr.contains(expected),
+            "{line}: {ran:#?}"
+        );
     }
 }

@@ -43,14 +43,27 @@ struct Service {
 impl Service {
     /// `None` if Python is missing. `service` and `keys` go into the spec.
     async fn start(agents: usize, service: &str, keys: &str) -> Option<Self> {
-        Self::with(Options { voters: 1, agents, http: true, ..Options::default() }, service, keys).await
+        Self::with(
+            Options {
+                voters: 1,
+                agents,
+                http: true,
+                ..Options::default()
+            },
+            service,
+            keys,
+        )
+        .await
     }
 
     async fn with(options: Options, service: &str, keys: &str) -> Option<Self> {
         if !needs::programs(&["python3"]) {
             return None;
         }
-        let started = Self { cluster: Cluster::with(options).await, address: free_socket() };
+        let started = Self {
+            cluster: Cluster::with(options).await,
+            address: free_socket(),
+        };
         started.cluster.apply(&started.spec(service, keys)).await;
         started.cluster.whole("/t").await;
         started.cluster.service_entry().await;
@@ -79,8 +92,10 @@ impl Service {
     }
 
     async fn until_metric(&self, name: &str, label: &str, holds: fn(f64) -> bool) {
-        let (node, series) =
-            (self.cluster.service_entry().await, format!("pando_service_{name}{{path=\"/t/web\",{label}}}"));
+        let (node, series) = (
+            self.cluster.service_entry().await,
+            format!("pando_service_{name}{{path=\"/t/web\",{label}}}"),
+        );
         let read = async || self.cluster.get(&node, "/metrics").await.unwrap().sample(&series);
         wait_until(&series, SOON, read, |value| value.is_some_and(holds)).await;
     }
@@ -101,8 +116,13 @@ const LISTENS: &str = "ready = { tcp = true, within = '60s' }";
 #[tokio::test]
 async fn only_allowed_clients_connect_and_the_child_learns_their_address_on_any_node() {
     let (terms, keys) = ("proxy_protocol = true, allow = ", format!("count = 2\n{LISTENS}"));
-    let Some(mut service) = Service::start(1, &format!("{terms}['127.0.0.2/31']"), &keys).await else { return };
-    assert_ne!(service.cluster.home("/t/web/0").await, service.cluster.home("/t/web/1").await);
+    let Some(mut service) = Service::start(1, &format!("{terms}['127.0.0.2/31']"), &keys).await else {
+        return;
+    };
+    assert_ne!(
+        service.cluster.home("/t/web/0").await,
+        service.cluster.home("/t/web/1").await
+    );
     let mut workers = std::collections::BTreeSet::new();
     let ask = async || {
         let client = service.connect_from("127.0.0.3").await.unwrap();
@@ -113,35 +133,63 @@ async fn only_allowed_clients_connect_and_the_child_learns_their_address_on_any_
         workers.len()
     };
     wait_until("both workers to answer", SOON, ask, |count| *count == 2).await;
-    let stranger = async || service.connect_from("127.0.0.4").await.and_then(|client| exchange(&client, ""));
+    let stranger = async || {
+        service
+            .connect_from("127.0.0.4")
+            .await
+            .and_then(|client| exchange(&client, ""))
+    };
     assert_eq!(stranger().await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
-    service.until_metric("resets_total", "reason=\"not_allowed\"", |count| count == 1.0).await;
+    service
+        .until_metric("resets_total", "reason=\"not_allowed\"", |count| count == 1.0)
+        .await;
 
     // A new list restarts nothing.
-    service.cluster.apply(&service.spec(&format!("{terms}'127.0.0.4'"), &keys)).await;
+    service
+        .cluster
+        .apply(&service.spec(&format!("{terms}'127.0.0.4'"), &keys))
+        .await;
     let (pid, _) = wait_until("the new list", SOON, stranger, Result::is_ok).await.unwrap();
     assert!(workers.contains(&pid));
     let entry = service.cluster.service_entry().await;
-    assert!(service.cluster.node(&entry).log_tail(10_000).contains("not in service.allow"));
+    assert!(
+        service
+            .cluster
+            .node(&entry)
+            .log_tail(10_000)
+            .contains("not in service.allow")
+    );
 
     spec_file(&service.cluster, "open.toml", &service.spec("wait = '1s'", &keys));
-    assert!(pando(&service.cluster, "diff open.toml").with_code(0).stdout.contains("service.proxy_protocol"));
+    assert!(
+        pando(&service.cluster, "diff open.toml")
+            .with_code(0)
+            .stdout
+            .contains("service.proxy_protocol")
+    );
 }
 
 #[tokio::test]
 async fn a_restart_waits_for_an_answer_but_not_for_an_idle_connection() {
-    let Some(service) = Service::start(0, "drain = '30s', wait = '60s'", LISTENS).await else { return };
+    let Some(service) = Service::start(0, "drain = '30s', wait = '60s'", LISTENS).await else {
+        return;
+    };
     let (idle, mut busy) = (service.connect(), service.connect());
     let (old, _) = exchange(&idle, "hello\n").unwrap();
     exchange(&busy, "hello\n").unwrap();
-    service.until_metric("connections", "state=\"open\"", |count| count == 2.0).await;
+    service
+        .until_metric("connections", "state=\"open\"", |count| count == 2.0)
+        .await;
     busy.write_all(b"slow\n").unwrap();
     let began = Instant::now();
     service.cluster.done(&["restart", "/t/web"]);
     assert_eq!(exchange(&busy, "").unwrap(), (old, "slow\n".into()));
     let next = || exchange(&service.connect(), "hello\n").unwrap().0;
     wait_until_blocking("the new run to answer", SOON, next, |pid| *pid != old);
-    assert!(began.elapsed() < Duration::from_secs(30), "the idle connection has used up the drain");
+    assert!(
+        began.elapsed() < Duration::from_secs(30),
+        "the idle connection has used up the drain"
+    );
 }
 
 #[tokio::test]
@@ -156,22 +204,33 @@ async fn the_wait_of_a_client_does_not_run_out_during_a_restart_and_a_reset_is_c
         client.set_read_timeout(Some(Duration::from_millis(500))).unwrap();
         let mut writer = client;
         writer.write_all(b"hello\n").is_ok()
-            && client.peek(&mut [0]).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+            && client
+                .peek(&mut [0])
+                .is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
     };
     let waiting = wait_until_blocking("a client to wait", SOON, || service.connect(), is_waiting);
-    service.until_metric("connections", "state=\"waiting\"", |count| count >= 1.0).await;
+    service
+        .until_metric("connections", "state=\"waiting\"", |count| count >= 1.0)
+        .await;
 
     // With this, the client would be overdue at once if the time of the stop counted.
-    service.cluster.apply(&service.spec("drain = '1h', wait = '100ms'", &format!("count = 1\n{LISTENS}"))).await;
+    service
+        .cluster
+        .apply(&service.spec("drain = '1h', wait = '100ms'", &format!("count = 1\n{LISTENS}")))
+        .await;
     assert!((0..3).all(|_| is_waiting(&waiting)));
     service.cluster.done(&["stop", "/t/web/0"]);
     drop(holding);
-    service.until_metric("resets_total", "reason=\"no_worker\"", |count| count >= 1.0).await;
+    service
+        .until_metric("resets_total", "reason=\"no_worker\"", |count| count >= 1.0)
+        .await;
 }
 
 #[tokio::test]
 async fn a_worker_with_a_full_backlog_is_passed_over_for_its_neighbour() {
-    let Some(service) = Service::start(0, "wait = '1h'", &format!("count = 2\n{LISTENS}")).await else { return };
+    let Some(service) = Service::start(0, "wait = '1h'", &format!("count = 2\n{LISTENS}")).await else {
+        return;
+    };
     let frozen = service.cluster.row("/t/web/0").await.pid.unwrap();
     let port = || pando(&service.cluster, "where /t/web --output json").json()[0]["ports"]["main"].as_u64();
     let port = wait_until_blocking("its port", SOON, port, Option::is_some).unwrap();
@@ -184,7 +243,9 @@ async fn a_worker_with_a_full_backlog_is_passed_over_for_its_neighbour() {
 
 #[tokio::test]
 async fn an_early_answer_to_an_upload_arrives_well_before_the_reset() {
-    let Some(service) = Service::start(1, "wait = '60s'", &format!("count = 2\n{LISTENS}")).await else { return };
+    let Some(service) = Service::start(1, "wait = '60s'", &format!("count = 2\n{LISTENS}")).await else {
+        return;
+    };
     for _ in 0..4 {
         let (mut client, began) = (service.connect(), Instant::now());
         client.write_all(b"refuse\n").unwrap();
@@ -197,36 +258,74 @@ async fn an_early_answer_to_an_upload_arrives_well_before_the_reset() {
 #[tokio::test]
 async fn clients_beyond_the_limit_show_in_the_metrics_and_in_the_status() {
     // The node forwards 200 / 8 = 25 connections, and one service may have 18 of them.
-    let prefix = |_: &str| ["sh", "-c", "ulimit -n 200 && exec \"$@\"", "sh"].map(String::from).into();
-    let options = Options { voters: 1, http: true, prefix, ..Options::default() };
-    let Some(service) = Service::with(options, "wait = '60s'", LISTENS).await else { return };
+    let prefix = |_: &str| {
+        ["sh", "-c", "ulimit -n 200 && exec \"$@\"", "sh"]
+            .map(String::from)
+            .into()
+    };
+    let options = Options {
+        voters: 1,
+        http: true,
+        prefix,
+        ..Options::default()
+    };
+    let Some(service) = Service::with(options, "wait = '60s'", LISTENS).await else {
+        return;
+    };
     let clients: Vec<_> = (0..30).map(|_| service.connect()).collect();
-    service.until_metric("connections", "state=\"queued\"", |count| count == 12.0).await;
-    shows(&service.cluster, "status", "limit of connections, so new clients of /t/web wait").await;
+    service
+        .until_metric("connections", "state=\"queued\"", |count| count == 12.0)
+        .await;
+    shows(
+        &service.cluster,
+        "status",
+        "limit of connections, so new clients of /t/web wait",
+    )
+    .await;
     drop(clients);
-    service.until_metric("connections", "state=\"queued\"", |count| count == 0.0).await;
+    service
+        .until_metric("connections", "state=\"queued\"", |count| count == 0.0)
+        .await;
 }
 
 #[tokio::test]
 async fn checks_ask_as_a_client_does_and_a_worker_that_is_no_longer_ready_gets_no_clients() {
-    let host = if TcpListener::bind("[::1]:0").is_ok() { "::1" } else { "127.0.0.1" };
+    let host = if TcpListener::bind("[::1]:0").is_ok() {
+        "::1"
+    } else {
+        "127.0.0.1"
+    };
     let keys = format!(
         "count = 2\nenv = {{ HOST = '{host}', QUIET = 1 }}\n\
          ready = {{ http = '/', headers.Host = 'shop', within = '60s', timeout = '30s', every = '50ms', failures = 2 }}"
     );
-    let Some(service) = Service::start(0, "proxy_protocol = 'v1'", &keys).await else { return };
+    let Some(service) = Service::start(0, "proxy_protocol = 'v1'", &keys).await else {
+        return;
+    };
     let (cluster, before) = (&service.cluster, service.cluster.row("/t/web/0").await);
     let reaches_it = || (0..6).any(|_| Some(exchange(&service.connect(), "hello\n").unwrap().0) == before.pid);
     spec_file(cluster, "0", "");
     shows(cluster, "explain /t/web/0", "the readiness check got HTTP 503").await;
-    assert_eq!((cluster.row("/t/web/0").await.state, cluster.row("/t/web").await.alive), (State::Started, 1));
+    assert_eq!(
+        (cluster.row("/t/web/0").await.state, cluster.row("/t/web").await.alive),
+        (State::Started, 1)
+    );
     wait_until_blocking("the worker to get no clients", SOON, reaches_it, |reaches| !reaches);
     std::fs::remove_file(cluster.folder().join("0")).unwrap();
-    wait_until_blocking("the same process to get clients again", SOON, reaches_it, |reaches| *reaches);
+    wait_until_blocking("the same process to get clients again", SOON, reaches_it, |reaches| {
+        *reaches
+    });
 
     // The verdict ends with the key.
     spec_file(cluster, "0", "");
     shows(cluster, "explain /t/web/0", "the readiness check got HTTP 503").await;
-    cluster.apply(&service.spec("proxy_protocol = 'v1'", &keys.replace(", every = '50ms', failures = 2", ""))).await;
-    wait_until_blocking("the same process to get clients again", SOON, reaches_it, |reaches| *reaches);
+    cluster
+        .apply(&service.spec(
+            "proxy_protocol = 'v1'",
+            &keys.replace(", every = '50ms', failures = 2", ""),
+        ))
+        .await;
+    wait_until_blocking("the same process to get clients again", SOON, reaches_it, |reaches| {
+        *reaches
+    });
 }

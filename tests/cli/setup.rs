@@ -17,31 +17,70 @@ use super::{Ran, apply_with_mailboxes, one_node, pando, spec_file};
 fn run(folder: &Path, line: &str) -> Ran {
     let (program, words) = line.split_once(' ').unwrap();
     let mut command = Command::new(programs::folder().join(program));
-    Ran::of(&command.args(words.split(' ')).current_dir(folder).env_clear().env("HOME", folder).output().unwrap())
+    Ran::of(
+        &command
+            .args(words.split(' '))
+            .current_dir(folder)
+            .env_clear()
+            .env("HOME", folder)
+            .output()
+            .unwrap(),
+    )
 }
 
 /// Sets a node up in a folder of its own, and starts it as the service would. It ends with its standard input.
 fn start(folder: &Path, node: &str) -> tokio::process::Child {
-    run(folder, &format!("pando-node setup {node}.node --into {node} --no-start")).with_code(0);
+    run(
+        folder,
+        &format!("pando-node setup {node}.node --into {node} --no-start"),
+    )
+    .with_code(0);
     let settings = fs::read_to_string(folder.join(node).join("node.env")).unwrap();
     let mut command = tokio::process::Command::new(programs::folder().join("pando-node"));
     command
         .args("run --data data --identity identity --http off --exit-with-stdin".split(' '))
         .current_dir(folder.join(node));
-    command.envs(settings.lines().filter_map(setting)).stdin(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap()
+    command
+        .envs(settings.lines().filter_map(setting))
+        .stdin(Stdio::piped())
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap()
 }
 
 #[tokio::test]
 async fn three_nodes_and_a_fourth_start_from_their_files_which_hold_no_key_of_the_ca() {
     let temporary = tempfile::tempdir().unwrap();
     let (folder, [a, b, c, d]) = (temporary.path(), [(); 4].map(|()| free_address("127.0.0.1")));
-    let made = run(folder, &format!("pando setup --cluster prod --network wan n1={a} n2={b} n3={c}")).with_code(0);
-    assert_eq!(made.stdout.lines().filter(|line| line.starts_with("  scp ") || line.starts_with("  ssh ")).count(), 6);
+    let made = run(
+        folder,
+        &format!("pando setup --cluster prod --network wan n1={a} n2={b} n3={c}"),
+    )
+    .with_code(0);
+    assert_eq!(
+        made.stdout
+            .lines()
+            .filter(|line| line.starts_with("  scp ") || line.starts_with("  ssh "))
+            .count(),
+        6
+    );
     let key_of_ca = fs::read_to_string(folder.join("ca/ca.key")).unwrap();
-    assert!(!fs::read_to_string(folder.join("n1.node")).unwrap().contains(key_of_ca.trim()));
-    assert_eq!(fs::metadata(folder.join("n1.node")).unwrap().permissions().mode() & 0o777, 0o600);
+    assert!(
+        !fs::read_to_string(folder.join("n1.node"))
+            .unwrap()
+            .contains(key_of_ca.trim())
+    );
+    assert_eq!(
+        fs::metadata(folder.join("n1.node")).unwrap().permissions().mode() & 0o777,
+        0o600
+    );
     let mut nodes = Vec::from(["n1", "n2", "n3"].map(|node| start(folder, node)));
-    assert!(run(folder, &format!("pando setup n4={d}")).with_code(0).stdout.contains("agent n4"));
+    assert!(
+        run(folder, &format!("pando setup n4={d}"))
+            .with_code(0)
+            .stdout
+            .contains("agent n4")
+    );
     nodes.push(start(folder, "n4"));
     let status = async || run(folder, "pando status").stdout;
     wait_until("four nodes", SOON * 2, status, |text| {
@@ -50,7 +89,9 @@ async fn three_nodes_and_a_fourth_start_from_their_files_which_hold_no_key_of_th
     .await;
     assert!(
         !folder.join("n1.node").exists()
-            && fs::read_to_string(folder.join("n4/node.env")).unwrap().contains("NETWORK=wan")
+            && fs::read_to_string(folder.join("n4/node.env"))
+                .unwrap()
+                .contains("NETWORK=wan")
     );
     for mut node in nodes {
         node.wait().await.unwrap();
@@ -72,25 +113,43 @@ fn setup_refuses_what_would_split_a_cluster_or_replace_another_node() {
     refused("pando setup n1=127.0.0.9", 2, "if a voter has moved");
 
     let file = fs::read_to_string(folder.join("n1.node")).unwrap();
-    for (line, why) in [("PANDO_NODE_SLOTS=many", "PANDO_NODE_SLOTS"), ("PANDO_NODE_SLOT=5", "is ignored")] {
+    for (line, why) in [
+        ("PANDO_NODE_SLOTS=many", "PANDO_NODE_SLOTS"),
+        ("PANDO_NODE_SLOT=5", "is ignored"),
+    ] {
         fs::write(folder.join("wrong.node"), format!("{line}\n{file}")).unwrap();
         refused("pando-node setup wrong.node --into etc --no-start", 1, why);
     }
     assert!(!folder.join("etc").exists());
     fs::create_dir(folder.join("etc")).unwrap();
-    fs::write(folder.join("etc/node.env"), "# mine\nPANDO_NODE_SLOTS=5\nPANDO_NODE_NAME=old\n").unwrap();
+    fs::write(
+        folder.join("etc/node.env"),
+        "# mine\nPANDO_NODE_SLOTS=5\nPANDO_NODE_NAME=old\n",
+    )
+    .unwrap();
     run(folder, "pando-node setup n1.node --into etc --no-start").with_code(0);
     let settings = fs::read_to_string(folder.join("etc/node.env")).unwrap();
-    assert!(settings.starts_with("# mine\nPANDO_NODE_SLOTS=5\nPANDO_NODE_NAME=n1\n"), "{settings}");
+    assert!(
+        settings.starts_with("# mine\nPANDO_NODE_SLOTS=5\nPANDO_NODE_NAME=n1\n"),
+        "{settings}"
+    );
     refused("pando-node setup n2.node --into etc --no-start", 1, "already node n1");
     refused("pando-node setup old/n1.node --into etc --no-start", 1, "another CA");
-    refused("pando-node setup old/n1.node --into etc --no-start", 1, "keep its data folder");
+    refused(
+        "pando-node setup old/n1.node --into etc --no-start",
+        1,
+        "keep its data folder",
+    );
     assert!(folder.join("n2.node").exists());
 }
 
 /// Sets a node up from its file. Returns what the command has printed, and the node's settings.
 fn install(folder: &Path, node: &str) -> (String, BTreeMap<String, String>) {
-    let ran = run(folder, &format!("pando-node setup {node}.node --into {node} --no-start")).with_code(0);
+    let ran = run(
+        folder,
+        &format!("pando-node setup {node}.node --into {node} --no-start"),
+    )
+    .with_code(0);
     let settings = fs::read_to_string(folder.join(node).join("node.env")).unwrap();
     (ran.stdout, settings.lines().filter_map(setting).collect())
 }
@@ -99,9 +158,18 @@ fn install(folder: &Path, node: &str) -> (String, BTreeMap<String, String>) {
 fn labels_reach_all_nodes_or_one_and_stay_until_a_setup_names_others() {
     let temporary = tempfile::tempdir().unwrap();
     let folder = temporary.path();
-    assert!(run(folder, "pando setup n1=127.0.0.1 --label n2:disk=ssd").with_code(2).stderr.contains("names n2"));
+    assert!(
+        run(folder, "pando setup n1=127.0.0.1 --label n2:disk=ssd")
+            .with_code(2)
+            .stderr
+            .contains("names n2")
+    );
     run(folder, "pando setup n1=127.0.0.1 --label ssd").with_code(2);
-    run(folder, "pando setup n1=127.0.0.1 n2=127.0.0.2 --label zone=a --label n2:disk=ssd,cpu=fast").with_code(0);
+    run(
+        folder,
+        "pando setup n1=127.0.0.1 n2=127.0.0.2 --label zone=a --label n2:disk=ssd,cpu=fast",
+    )
+    .with_code(0);
     assert_eq!(install(folder, "n1").1["PANDO_NODE_LABELS"], "zone=a");
     assert_eq!(install(folder, "n2").1["PANDO_NODE_LABELS"], "zone=a,disk=ssd,cpu=fast");
 
@@ -159,17 +227,42 @@ async fn the_nightly_job_of_the_manual_saves_a_backup_from_which_a_deleted_tree_
     let job = job.replace("/var/backups/pando", "kept").replace("export PANDO_", "# ");
     let shell = |script: &str| {
         let mut command = Command::new("bash");
-        command.args(["-o", "pipefail", "-c", script]).current_dir(cluster.folder());
-        command.envs(cluster.cli_command(&[]).get_envs().filter_map(|(name, value)| Some((name, value?))));
-        Ran::of(&command.env("PATH", format!("{}:/usr/bin:/bin", programs::folder().display())).output().unwrap())
+        command
+            .args(["-o", "pipefail", "-c", script])
+            .current_dir(cluster.folder());
+        command.envs(
+            cluster
+                .cli_command(&[])
+                .get_envs()
+                .filter_map(|(name, value)| Some((name, value?))),
+        );
+        Ran::of(
+            &command
+                .env("PATH", format!("{}:/usr/bin:/bin", programs::folder().display()))
+                .output()
+                .unwrap(),
+        )
     };
     shell("mkdir kept && touch -d '20 days ago' kept/old.backup.gz").with_code(0);
     shell(&format!("export PANDO_IDENTITY=nowhere\n{job}")).with_code(2);
-    assert_eq!(shell("ls kept").stdout, "old.backup.gz\n", "a failed job deletes nothing, and leaves nothing");
+    assert_eq!(
+        shell("ls kept").stdout,
+        "old.backup.gz\n",
+        "a failed job deletes nothing, and leaves nothing"
+    );
     let nightly = shell(&job).with_code(0);
-    assert_eq!((nightly.stdout + &nightly.stderr, shell("ls kept").stdout.contains("old")), (String::new(), false));
+    assert_eq!(
+        (
+            nightly.stdout + &nightly.stderr,
+            shell("ls kept").stdout.contains("old")
+        ),
+        (String::new(), false)
+    );
     let warned = shell(&job.replace("save -", "save --stale -").replace("kept", "stale")).with_code(0);
-    assert!(!warned.stderr.is_empty() && !warned.stderr.contains("saved "), "the job prints warnings: {warned:?}");
+    assert!(
+        !warned.stderr.is_empty() && !warned.stderr.contains("saved "),
+        "the job prints warnings: {warned:?}"
+    );
 
     pando(&cluster, "send /other/w newer").with_code(0);
     let restore = "zcat kept/*.gz | pando cluster snapshot restore - --tree shop";
@@ -177,7 +270,10 @@ async fn the_nightly_job_of_the_manual_saves_a_backup_from_which_a_deleted_tree_
     pando(&cluster, "delete shop --purge --wait").with_code(0);
     shell("zcat kept/*.gz | head -c 200 | pando cluster snapshot inspect -").with_code(2);
     shell(restore).with_code(0);
-    assert_eq!(pando(&cluster, "tree /shop --output json").json()[0]["state"], "stopped");
+    assert_eq!(
+        pando(&cluster, "tree /shop --output json").json()[0]["state"],
+        "stopped"
+    );
     let waiting = |at| pando(&cluster, &format!("mailbox ls {at} --output json")).json()[0]["waiting"].clone();
     assert_eq!([waiting("/shop"), waiting("/other")], [1, 1]);
     pando(&cluster, "start /shop").with_code(0);
@@ -185,17 +281,39 @@ async fn the_nightly_job_of_the_manual_saves_a_backup_from_which_a_deleted_tree_
 
 #[tokio::test]
 async fn one_voter_holds_the_rules_until_it_starts_without_the_flag() {
-    let own_flags = |node: &str| if node == "n3" { vec!["--hold-rules=6".into()] } else { Vec::new() };
-    let mut cluster = Cluster::prepare(&Options { own_flags, ..Options::default() });
+    let own_flags = |node: &str| {
+        if node == "n3" {
+            vec!["--hold-rules=6".into()]
+        } else {
+            Vec::new()
+        }
+    };
+    let mut cluster = Cluster::prepare(&Options {
+        own_flags,
+        ..Options::default()
+    });
     let rules = |cluster: &Cluster| {
         let status = pando(cluster, "cluster status --output json");
-        (status.code == Some(0)).then(|| status.json()["rules"].as_u64()).flatten()
+        (status.code == Some(0))
+            .then(|| status.json()["rules"].as_u64())
+            .flatten()
     };
-    wait_until("the held version", SOON, async || rules(&cluster), |rules| *rules == Some(6)).await;
+    wait_until(
+        "the held version",
+        SOON,
+        async || rules(&cluster),
+        |rules| *rules == Some(6),
+    )
+    .await;
     for leader in ["n3", "n1"] {
         let transfer = async || pando(&cluster, &format!("cluster transfer {leader}"));
         wait_until("the transfer", SOON, transfer, |ran| ran.code == Some(0)).await;
-        assert!(pando(&cluster, "token create x --role operator").with_code(4).stderr.contains("--hold-rules"));
+        assert!(
+            pando(&cluster, "token create x --role operator")
+                .with_code(4)
+                .stderr
+                .contains("--hold-rules")
+        );
     }
     cluster.node("n3").kill();
     cluster.node("n3").remove_flag("--hold-rules=6");

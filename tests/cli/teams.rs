@@ -17,7 +17,13 @@ children = [{ id = "web", command = ["mail-worker"], count = 1, mailbox = {}, en
 "#;
 
 async fn cluster_with(trees: &[&str]) -> Cluster {
-    let cluster = Cluster::with(Options { voters: 1, agents: 1, http: true, ..Options::default() }).await;
+    let cluster = Cluster::with(Options {
+        voters: 1,
+        agents: 1,
+        http: true,
+        ..Options::default()
+    })
+    .await;
     for tree in trees {
         spec_file(&cluster, "t.toml", &POOLS.replace("NAME", tree));
         apply_with_mailboxes(&cluster, "t.toml").await.with_code(0);
@@ -27,7 +33,10 @@ async fn cluster_with(trees: &[&str]) -> Cluster {
 
 /// The status and the body of a page.
 fn curl(url: &str, flags: &[&str]) -> (u16, String) {
-    let output = Command::new("curl").args(["-sk", "--noproxy", "*", "-w", "%{http_code}", url]).args(flags).output();
+    let output = Command::new("curl")
+        .args(["-sk", "--noproxy", "*", "-w", "%{http_code}", url])
+        .args(flags)
+        .output();
     let mut body = String::from_utf8(output.unwrap().stdout).unwrap();
     (body.split_off(body.len() - 3).parse().unwrap(), body)
 }
@@ -47,19 +56,38 @@ async fn an_operator_steers_under_their_own_name_but_runs_no_new_program() {
     ] {
         pando_as(&cluster, "olga", "n2", line).with_code(0);
     }
-    for line in
-        ["apply t.toml", "revert t", "delete t", "run -- true", "token create x --role admin", "certs revoke anna"]
-    {
+    for line in [
+        "apply t.toml",
+        "revert t",
+        "delete t",
+        "run -- true",
+        "token create x --role admin",
+        "certs revoke anna",
+    ] {
         let ran = pando_as(&cluster, "olga", "n2", line);
-        assert!(ran.code != Some(0) && ran.stderr.contains("yours has the role operator"), "{line}: {ran:#?}");
+        assert!(
+            ran.code != Some(0) && ran.stderr.contains("yours has the role operator"),
+            "{line}: {ran:#?}"
+        );
     }
-    assert!(!pando_as(&cluster, "olga", "n1", "spec t").with_code(0).stdout.contains("swordfish"));
+    assert!(
+        !pando_as(&cluster, "olga", "n1", "spec t")
+            .with_code(0)
+            .stdout
+            .contains("swordfish")
+    );
     pando_as(&cluster, "anna", "n1", "token create night --role operator").with_code(0);
     assert_eq!(pando(&cluster, "token ls --output json").json()[0]["role"], "operator");
-    assert_eq!(pando(&cluster, "token ls --output json").json()[0]["created_by"], "anna");
+    assert_eq!(
+        pando(&cluster, "token ls --output json").json()[0]["created_by"],
+        "anna"
+    );
     assert!(pando(&cluster, "token ls").stdout.trim_end().ends_with("anna"));
     let events = pando(&cluster, "events --after 0").stdout;
-    assert!(events.contains("(by olga)") && events.contains("role operator (by anna)"), "{events}");
+    assert!(
+        events.contains("(by olga)") && events.contains("role operator (by anna)"),
+        "{events}"
+    );
 }
 
 #[tokio::test]
@@ -73,17 +101,44 @@ async fn a_revoked_certificate_is_refused_everywhere_and_a_new_one_of_that_name_
     pando(&cluster, "certs revoke anna").with_code(0);
     for node in ["n1", "n2"] {
         let is_refused = |ran: &Ran| ran.code == Some(4) && ran.stderr.contains("was revoked");
-        wait_until("the refusal", SOON, async || pando_as(&cluster, "anna", node, "tree"), is_refused).await;
+        wait_until(
+            "the refusal",
+            SOON,
+            async || pando_as(&cluster, "anna", node, "tree"),
+            is_refused,
+        )
+        .await;
         pando_as(&cluster, "eve", node, "tree").with_code(0);
     }
-    wait_until("the end of the stream", SOON, async || following.try_wait().unwrap(), Option::is_some).await;
-    assert!(Ran::of(&following.wait_with_output().unwrap()).with_code(4).stderr.contains("was revoked"));
-    assert!(pando(&cluster, "certs revoke n2").with_code(4).stderr.contains("is a node"));
+    wait_until(
+        "the end of the stream",
+        SOON,
+        async || following.try_wait().unwrap(),
+        Option::is_some,
+    )
+    .await;
+    assert!(
+        Ran::of(&following.wait_with_output().unwrap())
+            .with_code(4)
+            .stderr
+            .contains("was revoked")
+    );
+    assert!(
+        pando(&cluster, "certs revoke n2")
+            .with_code(4)
+            .stderr
+            .contains("is a node")
+    );
 
     cluster.node("n1").kill();
     let certificate = cluster.folder().join("eve/cert.pem");
     let before = std::fs::read(&certificate).unwrap();
-    assert!(pando(&cluster, "certs renew --ca ca").with_code(0).stderr.contains("stays revoked"));
+    assert!(
+        pando(&cluster, "certs renew --ca ca")
+            .with_code(0)
+            .stderr
+            .contains("stays revoked")
+    );
     assert_ne!(std::fs::read(&certificate).unwrap(), before);
     cluster.node("n1").start();
     cluster.all_up().await;
@@ -91,7 +146,10 @@ async fn a_revoked_certificate_is_refused_everywhere_and_a_new_one_of_that_name_
     assert_eq!(pando(&cluster, "certs revoked --output json").json()[0]["name"], "anna");
     for line in ["certs renew --ca ca --nodes", "certs renew --ca ca"] {
         let ran = pando(&cluster, line).with_code(0);
-        assert!(ran.stderr.contains("anna is not renewed") && ran.stdout.contains("viewer eve"), "{ran:#?}");
+        assert!(
+            ran.stderr.contains("anna is not renewed") && ran.stdout.contains("viewer eve"),
+            "{ran:#?}"
+        );
     }
     let unasked = pando_as(&cluster, "anna", "n1", "certs renew --ca ca").with_code(0);
     assert!(unasked.stderr.contains("stays revoked"), "{unasked:#?}");
@@ -105,20 +163,31 @@ fn a_ca_without_a_cluster_renews_all_folders_and_warns_of_revoked_ones() {
     let folder = tempfile::tempdir().unwrap();
     let run = |line: &str| {
         let mut command = Command::new(pando_tests::programs::folder().join("pando"));
-        command.env_clear().env("PANDO_HOME", folder.path()).current_dir(folder.path());
+        command
+            .env_clear()
+            .env("PANDO_HOME", folder.path())
+            .current_dir(folder.path());
         Ran::of(&command.args(line.split(' ')).output().unwrap()).with_code(0)
     };
     run("certs --ca ca --viewer eve");
     let ran = run("certs renew --ca ca");
-    assert!(ran.stdout.contains("viewer eve") && ran.stderr.contains("are renewed too"), "{ran:#?}");
+    assert!(
+        ran.stdout.contains("viewer eve") && ran.stderr.contains("are renewed too"),
+        "{ran:#?}"
+    );
 }
 
 /// Connects to a node, and returns why that closes the connection, if it soon does.
 async fn reason_of_refusal(identity: &Identity, cluster: &Cluster, node: &str) -> Option<String> {
     let (server, limit) = (identity.server_name(&node.parse().unwrap()), Duration::from_secs(2));
     let endpoint = quic::bind_dialler(identity, &quic::Tuning::lan()).unwrap().endpoint;
-    let connection = quic::dial(&endpoint, cluster.address(node), &server, limit).await.ok()?;
-    tokio::time::timeout(limit, connection.closed()).await.ok().map(|lost| quic::describe(&lost))
+    let connection = quic::dial(&endpoint, cluster.address(node), &server, limit)
+        .await
+        .ok()?;
+    tokio::time::timeout(limit, connection.closed())
+        .await
+        .ok()
+        .map(|lost| quic::describe(&lost))
 }
 
 async fn stop_and_remove(cluster: &mut Cluster, node: &str) {
@@ -129,15 +198,39 @@ async fn stop_and_remove(cluster: &mut Cluster, node: &str) {
 
 #[tokio::test]
 async fn a_removed_and_revoked_node_is_refused_by_voters_and_agents_until_it_has_a_new_certificate() {
-    let mut cluster = Cluster::with(Options { voters: 1, agents: 2, ..Options::default() }).await;
-    wait_until("the rules", SOON, async || cluster.status().await, |row| row.rules >= Some(8)).await;
-    assert!(pando(&cluster, "certs revoke n1").with_code(4).stderr.contains("members remove n1"));
+    let mut cluster = Cluster::with(Options {
+        voters: 1,
+        agents: 2,
+        ..Options::default()
+    })
+    .await;
+    wait_until(
+        "the rules",
+        SOON,
+        async || cluster.status().await,
+        |row| row.rules >= Some(8),
+    )
+    .await;
+    assert!(
+        pando(&cluster, "certs revoke n1")
+            .with_code(4)
+            .stderr
+            .contains("members remove n1")
+    );
     stop_and_remove(&mut cluster, "n3").await;
-    assert!(!pando(&cluster, "certs revoke n3").with_code(0).stderr.contains("warning"));
+    assert!(
+        !pando(&cluster, "certs revoke n3")
+            .with_code(0)
+            .stderr
+            .contains("warning")
+    );
     cluster.node("n3").start();
     let log = cluster.node("n3").log();
     let read_log = async || std::fs::read_to_string(&log).unwrap();
-    wait_until("the reason in the log", SOON, read_log, |text| text.contains("n3 was revoked")).await;
+    wait_until("the reason in the log", SOON, read_log, |text| {
+        text.contains("n3 was revoked")
+    })
+    .await;
     let identity = Identity::load(&cluster.folder().join("n3/identity")).unwrap();
     for restarts in [false, true] {
         for node in ["n1", "n2"] {
@@ -156,11 +249,34 @@ async fn a_removed_and_revoked_node_is_refused_by_voters_and_agents_until_it_has
 
 #[tokio::test]
 async fn older_rules_refuse_to_revoke_a_removed_node_and_record_no_creator() {
-    let own_flags = |node: &str| if node == "n1" { vec!["--hold-rules".into(), "7".into()] } else { Vec::new() };
-    let mut cluster = Cluster::with(Options { voters: 1, agents: 1, own_flags, ..Options::default() }).await;
-    wait_until("the rules", SOON, async || cluster.status().await, |row| row.rules == Some(7)).await;
+    let own_flags = |node: &str| {
+        if node == "n1" {
+            vec!["--hold-rules".into(), "7".into()]
+        } else {
+            Vec::new()
+        }
+    };
+    let mut cluster = Cluster::with(Options {
+        voters: 1,
+        agents: 1,
+        own_flags,
+        ..Options::default()
+    })
+    .await;
+    wait_until(
+        "the rules",
+        SOON,
+        async || cluster.status().await,
+        |row| row.rules == Some(7),
+    )
+    .await;
     stop_and_remove(&mut cluster, "n2").await;
-    assert!(pando(&cluster, "certs revoke n2").with_code(4).stderr.contains("finish the upgrade"));
+    assert!(
+        pando(&cluster, "certs revoke n2")
+            .with_code(4)
+            .stderr
+            .contains("finish the upgrade")
+    );
     pando(&cluster, "token create ci --role viewer").with_code(0);
     assert!(pando(&cluster, "token ls").stdout.trim_end().ends_with("unknown"));
 }
@@ -173,9 +289,16 @@ async fn typos_in_a_revoked_name_and_in_the_path_of_a_token_are_pointed_out() {
     for (name, warns) in [("ana", true), ("zoe", true), ("olga", false)] {
         let ran = pando(&cluster, &format!("certs revoke {name}")).with_code(0);
         assert_eq!(ran.stderr.contains("check the spelling"), warns, "{ran:#?}");
-        assert!(ran.stdout.contains("are revoked") && !ran.stderr.contains("anna"), "{ran:#?}");
+        assert!(
+            ran.stdout.contains("are revoked") && !ran.stderr.contains("anna"),
+            "{ran:#?}"
+        );
     }
-    for (name, path, warns) in [("a", "/t/web", false), ("b", "/t/wbe", true), ("c", "/ap/paymnts", true)] {
+    for (name, path, warns) in [
+        ("a", "/t/web", false),
+        ("b", "/t/wbe", true),
+        ("c", "/ap/paymnts", true),
+    ] {
         let ran = pando(&cluster, &format!("token create {name} --role viewer --path {path}")).with_code(0);
         assert_eq!(ran.stderr.contains("check --path"), warns, "{ran:#?}");
     }
@@ -188,14 +311,26 @@ async fn status_warns_of_certificates_and_one_command_renews_all_nodes_while_the
     let children = cluster.all_children();
     let status = async || pando(&cluster, "status").with_code(0).stdout;
     pando(&cluster, "certs renew --ca ca --nodes --days 3 admin").with_code(0);
-    let warnings =
-        ["the certificate of n1 expires", "the certificate of n2 expires", "your certificate (admin) expires"];
-    wait_until("the warnings", SOON, status, |text| warnings.iter().all(|warning| text.contains(warning))).await;
+    let warnings = [
+        "the certificate of n1 expires",
+        "the certificate of n2 expires",
+        "your certificate (admin) expires",
+    ];
+    wait_until("the warnings", SOON, status, |text| {
+        warnings.iter().all(|warning| text.contains(warning))
+    })
+    .await;
     // A node may run from a folder beside the CA.
     std::os::unix::fs::symlink("n2/identity", cluster.folder().join("beside")).unwrap();
     let renewed = pando(&cluster, "certs renew --ca ca --nodes").with_code(0).stdout;
-    assert!(renewed.contains("renewed    node n1\n") && renewed.contains("renewed    node n2\n"), "{renewed}");
-    wait_until("the end of the warnings", SOON, status, |text| !text.contains("expires")).await;
+    assert!(
+        renewed.contains("renewed    node n1\n") && renewed.contains("renewed    node n2\n"),
+        "{renewed}"
+    );
+    wait_until("the end of the warnings", SOON, status, |text| {
+        !text.contains("expires")
+    })
+    .await;
     assert_eq!(cluster.all_children(), children);
 
     pando(&cluster, "certs --ca thief/ca --cluster test").with_code(0);
@@ -206,11 +341,15 @@ async fn status_warns_of_certificates_and_one_command_renews_all_nodes_while_the
 #[tokio::test]
 async fn a_token_for_one_path_opens_the_dashboard_and_sees_nothing_else() {
     let mut cluster = cluster_with(&["shop", "secret"]).await;
-    let token = pando(&cluster, "token create team --role operator --path /shop").with_code(0).stdout;
+    let token = pando(&cluster, "token create team --role operator --path /shop")
+        .with_code(0)
+        .stdout;
     pando(&cluster, "send /secret/web hello --id hidden-id").with_code(0);
     pando(&cluster, "stop /secret").with_code(0);
-    let (base, header) =
-        (cluster.node("n1").http().unwrap().to_owned(), format!("Authorization: Bearer {}", token.trim()));
+    let (base, header) = (
+        cluster.node("n1").http().unwrap().to_owned(),
+        format!("Authorization: Bearer {}", token.trim()),
+    );
     let page = |page: &str| curl(&format!("http://{base}/ui/{page}"), &["-H", &header]);
     for own in [
         "",
@@ -228,10 +367,26 @@ async fn a_token_for_one_path_opens_the_dashboard_and_sees_nothing_else() {
             "{own}: {body}"
         );
     }
-    for search in ["search?q=hidden-id", "search?q=2", "search?q=3", "tree?path=/shop/secret"] {
+    for search in [
+        "search?q=hidden-id",
+        "search?q=2",
+        "search?q=3",
+        "tree?path=/shop/secret",
+    ] {
         assert!(!page(search).1.contains("path=/secret"), "{search}");
     }
-    let subjects = ["tree", "log", "stored-log", "spec", "timeline", "mailbox", "message", "keys", "events", "action"];
+    let subjects = [
+        "tree",
+        "log",
+        "stored-log",
+        "spec",
+        "timeline",
+        "mailbox",
+        "message",
+        "keys",
+        "events",
+        "action",
+    ];
     for other in subjects
         .map(|page| format!("{page}?path=/secret/web&do=start"))
         .into_iter()
@@ -249,8 +404,10 @@ async fn the_nginx_configuration_of_the_manual_logs_people_in_under_their_own_to
     }
     let mut cluster = cluster_with(&["t"]).await;
     let token = pando(&cluster, "token create olga --role operator").with_code(0).stdout;
-    let (node, proxy) =
-        (cluster.node("n1").http().unwrap().to_owned(), pando_tests::cluster::free_address("127.0.0.1"));
+    let (node, proxy) = (
+        cluster.node("n1").http().unwrap().to_owned(),
+        pando_tests::cluster::free_address("127.0.0.1"),
+    );
     let folder = cluster.folder().display().to_string();
     let manual = std::fs::read_to_string(repository().join("docs/dashboard.md")).unwrap();
     let block = manual.split("```nginx\n").nth(1).unwrap().split("```").next().unwrap();
@@ -258,14 +415,20 @@ async fn the_nginx_configuration_of_the_manual_logs_people_in_under_their_own_to
         .replace("pando_0123…", token.trim())
         .replace("127.0.0.1:7480", &node)
         .replace("listen 443", &format!("listen {proxy}"));
-    let block = block.replace("/etc/nginx/cert.pem", "admin/cert.pem").replace("/etc/nginx/key.pem", "admin/key.pem");
-    let temporary =
-        ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|name| format!("{name}_temp_path {name};")).concat();
+    let block = block
+        .replace("/etc/nginx/cert.pem", "admin/cert.pem")
+        .replace("/etc/nginx/key.pem", "admin/key.pem");
+    let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+        .map(|name| format!("{name}_temp_path {name};"))
+        .concat();
     let head = "daemon off; master_process off; pid nginx.pid; events {}";
     spec_file(
         &cluster,
         "nginx.conf",
-        &format!("{head} http {{ access_log off; {temporary} {} }}", block.replace("/etc/nginx/", "")),
+        &format!(
+            "{head} http {{ access_log off; {temporary} {} }}",
+            block.replace("/etc/nginx/", "")
+        ),
     );
     spec_file(&cluster, "people", "olga:{PLAIN}a\nguest:{PLAIN}b\n");
     let mut nginx = tokio::process::Command::new("nginx");
@@ -278,16 +441,51 @@ async fn the_nginx_configuration_of_the_manual_logs_people_in_under_their_own_to
 
     let page = |page: &str, flags: &[&str]| curl(&format!("https://{proxy}/pando/{page}"), flags);
     wait_until("nginx", SOON, async || page("", &[]).0, |status| *status == 401).await;
-    assert!(page("", &["-u", "olga:a"]).1.contains("<strong>token olga</strong> with the role operator"));
+    assert!(
+        page("", &["-u", "olga:a"])
+            .1
+            .contains("<strong>token olga</strong> with the role operator")
+    );
     let origin = format!("Origin: https://{proxy}");
-    let stop = ["-u", "olga:a", "-H", &origin, "-d", "do=stop&path=/t&affected=9&until=0"];
+    let stop = [
+        "-u",
+        "olga:a",
+        "-H",
+        &origin,
+        "-d",
+        "do=stop&path=/t&affected=9&until=0",
+    ];
     assert_eq!(page("action", &stop).0, 303);
-    assert!(pando(&cluster, "events --after 0").stdout.contains("stopped by an operator (by token olga)"));
+    assert!(
+        pando(&cluster, "events --after 0")
+            .stdout
+            .contains("stopped by an operator (by token olga)")
+    );
     // Somebody without a token in the map gets the login form.
-    let login = page("login", &["-i", "-u", "guest:b", "-H", &origin, "-d", &format!("token={}", token.trim())]).1;
+    let login = page(
+        "login",
+        &[
+            "-i",
+            "-u",
+            "guest:b",
+            "-H",
+            &origin,
+            "-d",
+            &format!("token={}", token.trim()),
+        ],
+    )
+    .1;
     assert!(login.contains("SameSite=Lax; Secure"), "{login}");
-    let hidden_host = curl(&format!("http://{node}/ui/login"), &["-H", "Origin: http://pando.corp", "-d", "token=x"]);
-    assert!(hidden_host.0 == 403 && hidden_host.1.contains(&format!("from pando.corp, but the request is for {node}")));
+    let hidden_host = curl(
+        &format!("http://{node}/ui/login"),
+        &["-H", "Origin: http://pando.corp", "-d", "token=x"],
+    );
+    assert!(
+        hidden_host.0 == 403
+            && hidden_host
+                .1
+                .contains(&format!("from pando.corp, but the request is for {node}"))
+    );
     pando(&cluster, "token revoke olga").with_code(0);
     assert_eq!(page("", &["-u", "olga:a"]).0, 401);
 }

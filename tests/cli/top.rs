@@ -24,7 +24,11 @@ command = ["sleep", "infinity"]
 "#;
 
 async fn with_tree(voters: usize) -> Cluster {
-    let cluster = Cluster::with(Options { voters, ..Options::default() }).await;
+    let cluster = Cluster::with(Options {
+        voters,
+        ..Options::default()
+    })
+    .await;
     spec_file(&cluster, "t.toml", TREE);
     pando(&cluster, "apply t.toml --wait").with_code(0);
     cluster
@@ -50,11 +54,15 @@ async fn an_operator_sees_a_crash_asks_why_and_restarts() {
     assert!(screen.contains("3 of 3 nodes up, 1 tree, 2 of 2 ready"), "{screen}");
 
     pando(&cluster, "kill t/stay").with_code(0);
-    top.wait_for("the restart", SOON, |screen| line(screen, "─ stay").contains(" 1 (1/min)"));
+    top.wait_for("the restart", SOON, |screen| {
+        line(screen, "─ stay").contains(" 1 (1/min)")
+    });
     top.wait_for("the story of it", SOON, |screen| screen.contains("SIGKILL"));
 
     top.press("je");
-    top.wait_for("why", SOON, |screen| screen.contains("Explain /t/stay") && screen.contains("what ended last"));
+    top.wait_for("why", SOON, |screen| {
+        screen.contains("Explain /t/stay") && screen.contains("what ended last")
+    });
     top.press("\x1b");
     top.wait_for("the tree again", SOON, |screen| !screen.contains("Explain /t/stay"));
     top.press("l");
@@ -64,11 +72,23 @@ async fn an_operator_sees_a_crash_asks_why_and_restarts() {
     let before = cluster.row("/t/stay").await.incarnation;
     top.wait_for("the tree again", SOON, |screen| !screen.contains("Logs /t/stay"));
     top.press("r");
-    top.wait_for("the question", SOON, |screen| screen.contains("pando restart /t/stay?") && screen.contains("Do it?"));
-    assert_eq!(cluster.row("/t/stay").await.incarnation, before, "nothing is done before the answer");
+    top.wait_for("the question", SOON, |screen| {
+        screen.contains("pando restart /t/stay?") && screen.contains("Do it?")
+    });
+    assert_eq!(
+        cluster.row("/t/stay").await.incarnation,
+        before,
+        "nothing is done before the answer"
+    );
     top.press("y");
     top.wait_for("what was done", SOON, |screen| screen.contains("/t/stay is restarting"));
-    wait_until("the restart", SOON, async || cluster.row("/t/stay").await, |row| row.incarnation > before).await;
+    wait_until(
+        "the restart",
+        SOON,
+        async || cluster.row("/t/stay").await,
+        |row| row.incarnation > before,
+    )
+    .await;
 
     top.press("q");
     assert_eq!(top.ends(SOON).code(), Some(0));
@@ -120,10 +140,23 @@ async fn the_terminal_is_restored_after_a_signal_and_where_there_is_nothing_to_s
 
 #[tokio::test(flavor = "multi_thread")]
 async fn where_nothing_can_be_drawn_it_says_what_to_use_instead() {
-    let cluster = Cluster::prepare(&Options { voters: 1, ..Options::default() });
+    let cluster = Cluster::prepare(&Options {
+        voters: 1,
+        ..Options::default()
+    });
     let refused = pando(&cluster, "top").with_code(2);
-    assert!(refused.stderr.contains("use `pando tree --watch`") && refused.stdout.is_empty(), "{refused:#?}");
+    assert!(
+        refused.stderr.contains("use `pando tree --watch`") && refused.stdout.is_empty(),
+        "{refused:#?}"
+    );
     let mut dumb = cluster.cli_command(&["top"]);
-    let ran = Ran::of(&dumb.env("TERM", "dumb").stdin(Stdio::null()).output().expect("pando runs")).with_code(2);
+    let ran = Ran::of(
+        &dumb
+            .env("TERM", "dumb")
+            .stdin(Stdio::null())
+            .output()
+            .expect("pando runs"),
+    )
+    .with_code(2);
     assert!(ran.stderr.contains("TERM is dumb"), "{ran:#?}");
 }

@@ -13,7 +13,9 @@ use super::{one_node, pando};
 
 async fn apply(cluster: &Cluster, script: &str, keys: &str) {
     let child = format!("id = 'a'\ncommand = ['sh', '-c', {script:?}]\n{keys}");
-    cluster.apply(&format!("name = 't'\nintensity = 'unlimited'\n[[children]]\n{child}")).await;
+    cluster
+        .apply(&format!("name = 't'\nintensity = 'unlimited'\n[[children]]\n{child}"))
+        .await;
 }
 
 #[tokio::test]
@@ -21,13 +23,27 @@ async fn a_secret_reaches_the_child_and_its_probe_but_not_the_data_folder() {
     let mut cluster = one_node().await;
     let file = cluster.folder().join("password");
     let keys = format!("env.WORD.file = {file:?}\numask = '027'\nopen_files = 64\nready.exec = ['printenv', 'WORD']");
-    apply(&cluster, "echo has ${#WORD} $(umask) $(ulimit -n) $(ulimit -Hn); exec sleep 99", &keys).await;
-    shows(&cluster, "history t/a", &format!("cannot read WORD from {file:?}: No such file")).await;
+    apply(
+        &cluster,
+        "echo has ${#WORD} $(umask) $(ulimit -n) $(ulimit -Hn); exec sleep 99",
+        &keys,
+    )
+    .await;
+    shows(
+        &cluster,
+        "history t/a",
+        &format!("cannot read WORD from {file:?}: No such file"),
+    )
+    .await;
     fs::write(file.with_extension("new"), "swordfish\r\n").unwrap();
     fs::rename(file.with_extension("new"), &file).unwrap();
     cluster.whole("/t").await;
     shows(&cluster, "logs t/a", "has 9 0027 64 64").await;
-    let found = Command::new("grep").args(["-r", "swordfish"]).arg(cluster.node("n1").data()).output().unwrap();
+    let found = Command::new("grep")
+        .args(["-r", "swordfish"])
+        .arg(cluster.node("n1").data())
+        .output()
+        .unwrap();
     assert_eq!(found.status.code(), Some(1), "{found:?}");
 }
 
@@ -35,9 +51,19 @@ async fn a_secret_reaches_the_child_and_its_probe_but_not_the_data_folder() {
 async fn memory_and_cpu_include_the_subprocesses() {
     let cluster = one_node().await;
     apply(&cluster, "(head -c 40M /dev/zero; sleep 99) | tail", "").await;
-    let usage = async || cluster.explain("/t/a").await.row.live.and_then(|live| live.usage).unwrap_or_default();
-    wait_until("40 MiB", SOON, usage, |usage| (40 << 20..80 << 20).contains(&usage.memory_bytes) && usage.cpu_ms > 0)
-        .await;
+    let usage = async || {
+        cluster
+            .explain("/t/a")
+            .await
+            .row
+            .live
+            .and_then(|live| live.usage)
+            .unwrap_or_default()
+    };
+    wait_until("40 MiB", SOON, usage, |usage| {
+        (40 << 20..80 << 20).contains(&usage.memory_bytes) && usage.cpu_ms > 0
+    })
+    .await;
     shows(&cluster, "tree --usage", " MiB ").await;
     shows(&cluster, "explain t/a", "uses      memory ").await;
     shows(&cluster, "node limits", "up to ").await;
@@ -65,18 +91,38 @@ async fn a_child_with_a_user_owns_its_folder_and_cannot_read_the_files_of_its_no
     fs::hard_link(&outside, own.join("hard")).unwrap();
     let private = Command::new("find")
         .arg(cluster.folder())
-        .args(["-name", "key.pem", "-o", "-path", "*/data/*", "!", "-path", "*/data/work*"])
+        .args([
+            "-name",
+            "key.pem",
+            "-o",
+            "-path",
+            "*/data/*",
+            "!",
+            "-path",
+            "*/data/work*",
+        ])
         .output();
     let private = String::from_utf8(private.unwrap().stdout).unwrap().replace('\n', " ");
-    assert!(private.contains("key.pem") && private.contains("/data/mark"), "{private}");
+    assert!(
+        private.contains("key.pem") && private.contains("/data/mark"),
+        "{private}"
+    );
     let script = format!(
         "set -e; for file in {private}; do test -r $file && echo reads $file; done; touch $PWD/old/file; test -w $PANDO_SOCKET
          echo is $(id -un) $(id -G) $USER $HOME >/dev/stdout; systemd-notify --ready; exec sleep 99"
     );
-    apply(&cluster, &script, "user = 'nobody'\ngroup = 4242\nmailbox = {}\nready = { notify = true }").await;
+    apply(
+        &cluster,
+        &script,
+        "user = 'nobody'\ngroup = 4242\nmailbox = {}\nready = { notify = true }",
+    )
+    .await;
     cluster.whole("/t").await;
     let output = shows(&cluster, "logs t/a", "is nobody 4242 nobody /").await;
     assert!(!output.contains("reads"), "{output}");
-    assert_eq!([&outside, cluster.folder()].map(|path| fs::metadata(path).unwrap().uid()), [0, 0]);
+    assert_eq!(
+        [&outside, cluster.folder()].map(|path| fs::metadata(path).unwrap().uid()),
+        [0, 0]
+    );
     pando(&cluster, "delete t --wait").with_code(0);
 }

@@ -12,7 +12,10 @@ use super::{apply_with_mailboxes, one_node, pando, spec_file};
 async fn only_the_exit_code_of_a_handler_that_ran_decides_about_a_message() {
     let cluster = one_node().await;
     let program = programs::folder().join("pando");
-    for (tree, script) in [("large", "sleep 300 & head -c $(cat) /dev/zero"), ("broken", "no-such-program")] {
+    for (tree, script) in [
+        ("large", "sleep 300 & head -c $(cat) /dev/zero"),
+        ("broken", "no-such-program"),
+    ] {
         let command = format!("[{program:?}, 'work', '--concurrency', '2', '--', 'sh', '-c', '{script}']");
         spec_file(
             &cluster,
@@ -34,7 +37,10 @@ async fn only_the_exit_code_of_a_handler_that_ran_decides_about_a_message() {
     spec_file(&cluster, "lines", &"x\n".repeat(20));
     pando(&cluster, "send broken/w --lines lines").with_code(0);
     let tree = async || pando(&cluster, "tree broken");
-    wait_until("the budget to be spent", SOON, tree, |ran| ran.stdout.contains("failed")).await;
+    wait_until("the budget to be spent", SOON, tree, |ran| {
+        ran.stdout.contains("failed")
+    })
+    .await;
     assert_eq!(ledger("broken"), [0, 0, 20]);
     assert!(pando(&cluster, "explain broken/w").stdout.contains("no-such-program"));
 }
@@ -56,8 +62,18 @@ async fn a_script_keeps_state_for_each_key_and_a_failed_attempt_changes_nothing(
     let spec = format!("name = 't'\n[[children]]\nid = 'w'\ncommand = {command}\nmailbox = {{ retry_delay = '10m' }}");
     spec_file(&cluster, "t.toml", &spec);
     apply_with_mailboxes(&cluster, "t.toml").await.with_code(0);
-    for (line, reply) in [("alice add", "alice 1"), ("alice pass", "alice 2"), ("bob add", "bob 2")] {
-        assert_eq!(pando(&cluster, &format!("ask t/w --key {line}")).with_code(0).stdout.trim_end(), reply);
+    for (line, reply) in [
+        ("alice add", "alice 1"),
+        ("alice pass", "alice 2"),
+        ("bob add", "bob 2"),
+    ] {
+        assert_eq!(
+            pando(&cluster, &format!("ask t/w --key {line}"))
+                .with_code(0)
+                .stdout
+                .trim_end(),
+            reply
+        );
     }
 }
 
@@ -66,8 +82,12 @@ fn reply(stream: &[u8]) -> Result<Vec<u8>, String> {
     let mut lines = Lines::of(MAX_LINE);
     lines.push(stream);
     lines.finish();
-    let Some(Line::Whole(line)) = lines.next_line() else { return Err("no whole line".into()) };
-    let FromWorker::Done { reply: Some(reply), .. } = FromWorker::parse(line)? else { panic!("no reply") };
+    let Some(Line::Whole(line)) = lines.next_line() else {
+        return Err("no whole line".into());
+    };
+    let FromWorker::Done { reply: Some(reply), .. } = FromWorker::parse(line)? else {
+        panic!("no reply")
+    };
     Ok(reply.bytes().to_vec())
 }
 
@@ -84,7 +104,10 @@ fn a_line_counts_although_its_text_is_damaged() {
     ] {
         assert_eq!(reply(&done(written)), Ok(read.into()));
     }
-    assert_eq!(reply(&["\u{feff}".as_bytes(), &done(b"x"), b"\r\n"].concat()), Ok("x".into()));
+    assert_eq!(
+        reply(&["\u{feff}".as_bytes(), &done(b"x"), b"\r\n"].concat()),
+        Ok("x".into())
+    );
     assert!(reply(&done(b"x")[..30]).is_err());
 }
 
@@ -95,5 +118,9 @@ fn the_largest_reply_fits_into_a_line_with_every_byte_escaped() {
     assert_eq!(reply(&line).map(|reply| reply.len()), Ok(MAX_PAYLOAD));
     line.push(b' ');
     assert!(reply(&line).is_err());
-    assert!(reply(&done(&br"\u0000".repeat(MAX_PAYLOAD + 1))).unwrap_err().contains("at most 1048576"));
+    assert!(
+        reply(&done(&br"\u0000".repeat(MAX_PAYLOAD + 1)))
+            .unwrap_err()
+            .contains("at most 1048576")
+    );
 }

@@ -22,16 +22,34 @@ fn announcer(cluster: &Cluster, keys: &str) -> String {
 async fn is_called(cluster: &Cluster, id: &str, states: &[&str]) -> Vec<Value> {
     let calls = async || {
         let text = fs::read_to_string(cluster.folder().join("calls")).unwrap_or_default();
-        Vec::from_iter(text.lines().flat_map(serde_json::from_str::<Value>).filter(|call| call["id"] == id))
+        Vec::from_iter(
+            text.lines()
+                .flat_map(serde_json::from_str::<Value>)
+                .filter(|call| call["id"] == id),
+        )
     };
-    let fits = |calls: &Vec<Value>| calls.iter().map(|call| &call["state"]).eq(states.iter().map(|state| &**state));
+    let fits = |calls: &Vec<Value>| {
+        calls
+            .iter()
+            .map(|call| &call["state"])
+            .eq(states.iter().map(|state| &**state))
+    };
     wait_until(&format!("{states:?} for {id}"), SOON, calls, fits).await
 }
 
 #[tokio::test]
 async fn a_child_announces_problems_and_their_ends_also_after_a_failover_and_without_a_leader() {
-    let mut cluster = Cluster::with(Options { http: true, ..Options::default() }).await;
-    cluster.bring_up(&announcer(&cluster, "reads_problems = true\non_disconnect = 'continue'")).await;
+    let mut cluster = Cluster::with(Options {
+        http: true,
+        ..Options::default()
+    })
+    .await;
+    cluster
+        .bring_up(&announcer(
+            &cluster,
+            "reads_problems = true\non_disconnect = 'continue'",
+        ))
+        .await;
     cluster.apply(HOMELESS).await;
     let calls = is_called(&cluster, "member:/db/main", &["open"]).await;
     assert!(calls[0]["text"].as_str().unwrap().contains("ssd=yes"), "{calls:?}");
@@ -39,7 +57,10 @@ async fn a_child_announces_problems_and_their_ends_also_after_a_failover_and_wit
     assert!(code == Some(1) && text.contains("/db/main cannot start yet"), "{text}");
     cluster.done(&["status"]);
     let metrics = cluster.get(&cluster.leader().await, "/metrics").await.unwrap();
-    assert_eq!(metrics.sample(r#"pando_problem{kind="waiting",subject="/db/main",severity="warning"}"#), Some(1.0));
+    assert_eq!(
+        metrics.sample(r#"pando_problem{kind="waiting",subject="/db/main",severity="warning"}"#),
+        Some(1.0)
+    );
     cluster.done(&["delete", "db"]);
     is_called(&cluster, "member:/db/main", &["open", "ended"]).await;
 
@@ -58,7 +79,11 @@ async fn a_child_announces_problems_and_their_ends_also_after_a_failover_and_wit
 
 #[tokio::test]
 async fn a_child_cannot_read_the_problems_unless_its_spec_asks_for_that() {
-    let cluster = Cluster::with(Options { voters: 1, ..Options::default() }).await;
+    let cluster = Cluster::with(Options {
+        voters: 1,
+        ..Options::default()
+    })
+    .await;
     cluster.apply(&announcer(&cluster, "")).await;
     let history = async || cluster.done(&["history", "/alerts/a"]);
     wait_until("the refusal", SOON, history, |text| text.contains("reads_problems")).await;

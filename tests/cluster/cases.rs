@@ -47,17 +47,33 @@ intensity = "unlimited"
         ))
         .await;
     let looping = |rows: &Vec<TreeRow>| {
-        rows.iter().any(|row| row.path.as_str() == "/t/always" && row.verdict == Verdict::Looping)
+        rows.iter()
+            .any(|row| row.path.as_str() == "/t/always" && row.verdict == Verdict::Looping)
     };
     wait_until("the verdict looping", SOON, async || cluster.tree().await, looping).await;
-    let many = wait_until("ten starts", SOON, async || starts(&starts_file), |starts| starts.len() >= 10).await;
+    let many = wait_until(
+        "ten starts",
+        SOON,
+        async || starts(&starts_file),
+        |starts| starts.len() >= 10,
+    )
+    .await;
     // Jitter halves a delay at most. A busy machine may stretch it, so only these bounds are a promise.
-    assert!(many.iter().filter(|at| **at - many[0] < 3_000).count() <= 12, "{many:?}");
-    assert!(many.windows(2).skip(6).all(|pair| pair[1] - pair[0] >= 500), "gaps at the cap: {many:?}");
+    assert!(
+        many.iter().filter(|at| **at - many[0] < 3_000).count() <= 12,
+        "{many:?}"
+    );
+    assert!(
+        many.windows(2).skip(6).all(|pair| pair[1] - pair[0] >= 500),
+        "gaps at the cap: {many:?}"
+    );
     let history = cluster.history("/t/always").await;
     assert_eq!(history.len(), 1, "equal endings fold: {history:#?}");
     assert!(history[0].count >= 9 && history[0].charged, "{history:#?}");
-    assert_eq!((history[0].cause.code, history[0].cause.stderr.trim()), (Some(1), "boom"));
+    assert_eq!(
+        (history[0].cause.code, history[0].cause.stderr.trim()),
+        (Some(1), "boom")
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -80,7 +96,9 @@ command = {command}
     fails(&cluster).await;
     assert_eq!(starts(&starts_file).len(), 6, "five restarts are six starts");
     let record = cluster.history("/t").await;
-    let [escalation] = &record[..] else { panic!("{record:#?}") };
+    let [escalation] = &record[..] else {
+        panic!("{record:#?}")
+    };
     assert_eq!(escalation.cause.class, CauseClass::Escalated);
     assert!(escalation.cause.message.contains("6 crashes in"), "{escalation:#?}");
     let last = escalation.chain.last().expect("the crash below");
@@ -113,13 +131,24 @@ async fn delay_after(cluster: &Cluster, millis: u64) -> (f64, String) {
     wait_until("the kill", SOON, kill, |killed| killed.status.success()).await;
     cluster.runs_anew("/t/child", &before).await;
     let last = cluster.history("/t/child").await.pop().expect("an ending");
-    let seconds = last.cause.message.strip_suffix(" s").and_then(|text| text.rsplit(' ').next()?.parse().ok());
-    (seconds.unwrap_or_default(), last.decision.trim_start_matches("restarts after ").to_owned())
+    let seconds = last
+        .cause
+        .message
+        .strip_suffix(" s")
+        .and_then(|text| text.rsplit(' ').next()?.parse().ok());
+    (
+        seconds.unwrap_or_default(),
+        last.decision.trim_start_matches("restarts after ").to_owned(),
+    )
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_ladder_of_supervisors_makes_nine_starts_and_the_root_shows_the_workers_own_cause() {
-    let cluster = Cluster::with(Options { http: true, ..Options::default() }).await;
+    let cluster = Cluster::with(Options {
+        http: true,
+        ..Options::default()
+    })
+    .await;
     let starts_file = file(&cluster);
     let command = stamping(&starts_file, "echo out of ladders >&2; exit 7");
     cluster
@@ -139,11 +168,18 @@ command = {command}
     fails(&cluster).await;
     assert_eq!(starts(&starts_file).len(), 9, "three under each of three pools");
     let record = cluster.history("/ladder").await;
-    let chain: Vec<&str> = record.iter().flat_map(|entry| &entry.chain).map(|cause| cause.path.as_str()).collect();
+    let chain: Vec<&str> = record
+        .iter()
+        .flat_map(|entry| &entry.chain)
+        .map(|cause| cause.path.as_str())
+        .collect();
     assert_eq!(chain, ["/ladder/pool", "/ladder/pool/worker"], "{record:#?}");
     let worker = record[0].chain.last().expect("the worker");
     assert_eq!((worker.code, worker.stderr.trim()), (Some(7), "out of ladders"));
-    assert_eq!(cluster.cli(&["wait", "/ladder", "--timeout", "5s"]).status.code(), Some(1));
+    assert_eq!(
+        cluster.cli(&["wait", "/ladder", "--timeout", "5s"]).status.code(),
+        Some(1)
+    );
     for node in ["n1", "n2", "n3"] {
         let ready = cluster.get(node, "/readyz").await.expect("an answer");
         assert_eq!(ready.status, 503, "the readiness of the cluster fails: {ready:?}");
@@ -151,5 +187,11 @@ command = {command}
     }
     // Cleared by an operator, it begins again with all its budgets.
     cluster.done(&["restart", "/ladder"]);
-    wait_until("nine more starts", SOON, async || starts(&starts_file).len(), |count| *count == 18).await;
+    wait_until(
+        "nine more starts",
+        SOON,
+        async || starts(&starts_file).len(),
+        |count| *count == 18,
+    )
+    .await;
 }

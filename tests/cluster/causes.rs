@@ -22,7 +22,11 @@ fn a_node_with_a_broken_link_to_the_leader_keeps_its_children_and_serves_its_cli
         };
         let sleep = "command = ['sleep', '1000']";
         let worker = "command = ['pando', 'work', '--', 'cat']\nmailbox = {}";
-        let children = [child("voter", "n3", sleep), child("agent", "n4", sleep), child("worker", "n3", worker)];
+        let children = [
+            child("voter", "n3", sleep),
+            child("agent", "n4", sleep),
+            child("worker", "n3", worker),
+        ];
         cluster.bring_up(&format!("name = 't'\n{}", children.concat())).await;
         cluster.make_leader("n1").await;
         let sessions =
@@ -34,7 +38,10 @@ fn a_node_with_a_broken_link_to_the_leader_keeps_its_children_and_serves_its_cli
         block("n3", "ip saddr 10.78.0.1");
         is_named(&mut cluster, "broken_link", "n4", "n4", "n4 reaches n1 only through n2").await;
         is_named(&mut cluster, "voter_behind", "n3", "n1", "the voter n3 gets no log").await;
-        assert_eq!((sessions(&cluster).await, cluster.children("n3"), cluster.children("n4")), before);
+        assert_eq!(
+            (sessions(&cluster).await, cluster.children("n3"), cluster.children("n4")),
+            before
+        );
         for node in ["n3", "n4"] {
             let reply = done_at(&cluster, node, &["ask", "/t/worker", "hello"]);
             assert!(reply.contains("hello"), "{reply}");
@@ -54,13 +61,28 @@ fn a_node_with_a_broken_link_to_the_leader_keeps_its_children_and_serves_its_cli
 fn a_blocked_tcp_port_is_named_and_its_node_is_tried_last() {
     in_own_network(async {
         let mut cluster = separate_nodes(0, Timers::PATIENT).await;
-        cluster.bring_up(&web_pool("service = { port = 18080, to = 'http', address = '0.0.0.0' }")).await;
+        cluster
+            .bring_up(&web_pool(
+                "service = { port = 18080, to = 'http', address = '0.0.0.0' }",
+            ))
+            .await;
         cluster.make_leader("n1").await;
-        let from_n3 = async || get("10.78.0.2:18080", "/").await.is_ok_and(|answer| answer.body.contains("\"n3\""));
+        let from_n3 = async || {
+            get("10.78.0.2:18080", "/")
+                .await
+                .is_ok_and(|answer| answer.body.contains("\"n3\""))
+        };
         wait_until("an answer from n3", SOON, from_n3, |is_from_n3| *is_from_n3).await;
 
         block("n3", "tcp dport 7400");
-        is_named(&mut cluster, "tcp_blocked", "n3", "n1", "n3 over UDP, but not on its TCP port 10.78.0.3:7400").await;
+        is_named(
+            &mut cluster,
+            "tcp_blocked",
+            "n3",
+            "n1",
+            "n3 over UDP, but not on its TCP port 10.78.0.3:7400",
+        )
+        .await;
         let ask = async |times: usize| {
             for _ in 0..times {
                 assert_eq!(get("10.78.0.2:18080", "/").await.unwrap().status, 200);
@@ -87,7 +109,13 @@ fn a_pool_with_ports_is_spread_as_before_after_an_outage() {
         for _ in 0..2 {
             let before = cluster.tree().await;
             nodes.into_iter().for_each(|node| block(node, "ip saddr 10.78.0.0/25"));
-            wait_until("all children to end", SOON * 2, async || cluster.all_children().len(), |left| *left == 0).await;
+            wait_until(
+                "all children to end",
+                SOON * 2,
+                async || cluster.all_children().len(),
+                |left| *left == 0,
+            )
+            .await;
             nodes.into_iter().for_each(heal);
             let mut homes = BTreeSet::new();
             for row in before.iter().filter(|row| row.node.is_some()) {
@@ -103,17 +131,31 @@ async fn slow_disks_and_a_log_that_commits_nothing_are_named() {
     if !needs::programs(&["cc"]) {
         return;
     }
-    let options = Options { http: true, prefix: |_| slow_disk::preload(Duration::ZERO), ..Options::default() };
+    let options = Options {
+        http: true,
+        prefix: |_| slow_disk::preload(Duration::ZERO),
+        ..Options::default()
+    };
     let mut cluster = Cluster::with(options).await;
     cluster.bring_up(&sleepers("name = 't'", &["a"])).await;
     cluster.make_leader("n1").await;
 
     slow_disk::set(cluster.folder(), slow_disk::HANGS);
     let mut restart = cluster.cli_command(&["restart", "/t/a"]).spawn().unwrap();
-    is_named(&mut cluster, "log_stalled", "n1", "n1", "the leader n1 has committed nothing for").await;
+    is_named(
+        &mut cluster,
+        "log_stalled",
+        "n1",
+        "n1",
+        "the leader n1 has committed nothing for",
+    )
+    .await;
     is_named(&mut cluster, "slow_disk", "n3", "n3", "the disk of n3 is slow").await;
     let ready = cluster.get("n2", "/readyz").await.unwrap();
-    assert!(ready.status == 503 && ready.body.contains("has committed nothing"), "{ready:?}");
+    assert!(
+        ready.status == 503 && ready.body.contains("has committed nothing"),
+        "{ready:?}"
+    );
 
     slow_disk::set(cluster.folder(), Duration::ZERO);
     restart.wait().unwrap();
@@ -123,37 +165,78 @@ async fn slow_disks_and_a_log_that_commits_nothing_are_named() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_with_a_wrong_clock_hands_over_and_disturbs_no_schedule() {
-    let mut cluster = Cluster::with(Options { http: true, ..Options::default() }).await;
-    let Some(clock) = clock::FakeClock::of(&mut cluster, "n3").await else { return };
+    let mut cluster = Cluster::with(Options {
+        http: true,
+        ..Options::default()
+    })
+    .await;
+    let Some(clock) = clock::FakeClock::of(&mut cluster, "n3").await else {
+        return;
+    };
     let worker = "name = 't'\n[[children]]\nid = 'w'\ncommand = ['pando', 'work', '--', 'cat']";
     cluster.apply(&format!("{worker}\nmailbox = {{}}")).await;
     cluster.done(&["mailbox", "pause", "/t/w"]);
-    cluster.apply(&format!("{worker}\nmailbox.schedule = [{{ cron = '* * * * * *', payload = 'tick' }}]")).await;
+    cluster
+        .apply(&format!(
+            "{worker}\nmailbox.schedule = [{{ cron = '* * * * * *', payload = 'tick' }}]"
+        ))
+        .await;
     cluster.done(&["send", "/t/w", "later", "--delay", "1h"]);
     cluster.make_leader("n3").await;
 
     clock.set("+2h");
-    wait_until("another leader", SOON, async || cluster.leader().await, |leader| leader != "n3").await;
+    wait_until(
+        "another leader",
+        SOON,
+        async || cluster.leader().await,
+        |leader| leader != "n3",
+    )
+    .await;
     is_named(&mut cluster, "wrong_clock", "n3", "n3", "the clock of n3 is 2 h").await;
     cluster.cli(&["cluster", "transfer", "n3"]);
-    wait_until("another leader", SOON, async || cluster.leader().await, |leader| leader != "n3").await;
+    wait_until(
+        "another leader",
+        SOON,
+        async || cluster.leader().await,
+        |leader| leader != "n3",
+    )
+    .await;
     clock.set("+0");
     is_calm(&cluster).await;
 
     let times = async || {
-        let query = Query::Messages { of: path("/t/w"), after: 0, limit: 1_000, whole: true };
-        let Found::Messages(rows) = cluster.ask(query).await else { panic!("no messages") };
-        rows.iter().map(|row| timestamp::parse(&row.headers[SCHEDULED_FOR], 0).unwrap()).collect::<Vec<_>>()
+        let query = Query::Messages {
+            of: path("/t/w"),
+            after: 0,
+            limit: 1_000,
+            whole: true,
+        };
+        let Found::Messages(rows) = cluster.ask(query).await else {
+            panic!("no messages")
+        };
+        rows.iter()
+            .map(|row| timestamp::parse(&row.headers[SCHEDULED_FOR], 0).unwrap())
+            .collect::<Vec<_>>()
     };
     let healed = human::now();
-    let times = wait_until("the schedule to fire", SOON, times, |times| times.last() > Some(&healed)).await;
-    assert!(times.iter().all(|time| *time <= human::now()), "something fired early: {times:?}");
+    let times = wait_until("the schedule to fire", SOON, times, |times| {
+        times.last() > Some(&healed)
+    })
+    .await;
+    assert!(
+        times.iter().all(|time| *time <= human::now()),
+        "something fired early: {times:?}"
+    );
 }
 
 /// Three voters and some agents, each in a network of its own and with the label `host`.
 async fn separate_nodes(agents: usize, timers: Timers) -> Cluster {
     let own_flags = |node: &str| vec!["--label".into(), format!("host={node}")];
-    let mut cluster = Cluster::prepare(&Options { timers, own_flags, ..lay(3, agents) });
+    let mut cluster = Cluster::prepare(&Options {
+        timers,
+        own_flags,
+        ..lay(3, agents)
+    });
     for node in cluster.nodes() {
         node.kill();
         node.wait_for_guard();
@@ -179,7 +262,10 @@ async fn is_named(cluster: &mut Cluster, kind: &str, node: &str, finder: &str, w
     let status = async || said(&cluster.cli(&["status"])).1;
     wait_until("a warning in status", SOON, status, has_words).await;
     let json = async || said(&cluster.cli(&["status", "--output", "json"])).1;
-    wait_until("the trouble in JSON", SOON, json, |json| json.contains(&format!("\"{kind}\""))).await;
+    wait_until("the trouble in JSON", SOON, json, |json| {
+        json.contains(&format!("\"{kind}\""))
+    })
+    .await;
     let page = async || {
         let page = cluster.client_of("n2").page(&PageRequest::default()).await;
         page.map(|page| page.body).unwrap_or_default()
@@ -189,19 +275,35 @@ async fn is_named(cluster: &mut Cluster, kind: &str, node: &str, finder: &str, w
     let metric = async || cluster.get(finder, "/metrics").await.ok()?.sample(&series);
     wait_until(&series, SOON, metric, |value| *value == Some(1.0)).await;
     let log = fs::read_to_string(cluster.node(finder).log()).unwrap();
-    assert!(log.lines().any(|line| line.contains("WARN") && line.contains(words)), "{log}");
+    assert!(
+        log.lines().any(|line| line.contains("WARN") && line.contains(words)),
+        "{log}"
+    );
 }
 
 /// Waits until `status` has no warning. The disk of a busy machine may really be slow.
 async fn is_calm(cluster: &Cluster) {
-    let is_calm =
-        |text: &String| !text.lines().any(|line| line.starts_with("warning:") && !line.contains("the disk of"));
-    wait_until("the warnings to end", SOON * 2, async || cluster.done(&["status"]), is_calm).await;
+    let is_calm = |text: &String| {
+        !text
+            .lines()
+            .any(|line| line.starts_with("warning:") && !line.contains("the disk of"))
+    };
+    wait_until(
+        "the warnings to end",
+        SOON * 2,
+        async || cluster.done(&["status"]),
+        is_calm,
+    )
+    .await;
 }
 
 /// Runs a command that knows only this node.
 fn done_at(cluster: &Cluster, node: &str, words: &[&str]) -> String {
-    let output = cluster.cli_command(words).env("PANDO_ENDPOINTS", cluster.address(node)).output().unwrap();
+    let output = cluster
+        .cli_command(words)
+        .env("PANDO_ENDPOINTS", cluster.address(node))
+        .output()
+        .unwrap();
     let (code, text) = said(&output);
     assert_eq!(code, Some(0), "{words:?} at {node}: {text}");
     text

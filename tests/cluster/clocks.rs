@@ -21,8 +21,15 @@ async fn a_wall_clock_may_jump_and_a_paused_node_wakes_up_without_its_children()
     // any more. That is not what this is about, so they are valid for longer.
     let validity = Duration::from_secs(5 * 365 * 24 * 3600);
     let own_flags = |name: &str| vec!["--label".into(), format!("host={name}")];
-    let mut cluster = Cluster::with(Options { own_flags, validity, ..Options::short_lease() }).await;
-    let Some(clock) = FakeClock::of(&mut cluster, "n2").await else { return };
+    let mut cluster = Cluster::with(Options {
+        own_flags,
+        validity,
+        ..Options::short_lease()
+    })
+    .await;
+    let Some(clock) = FakeClock::of(&mut cluster, "n2").await else {
+        return;
+    };
     let beats = |id: &str| cluster.folder().join(format!("beats-{id}"));
     let (of_n2, of_n3) = (beats("two"), beats("three"));
     let witness = env!("CARGO_BIN_EXE_witness");
@@ -32,8 +39,10 @@ async fn a_wall_clock_may_jump_and_a_paused_node_wakes_up_without_its_children()
             file.display()
         )
     };
-    let (two, three) =
-        (child("two", &of_n2, "require = [\"host=n2\"]"), child("three", &of_n3, "prefer = [\"host=n3\"]"));
+    let (two, three) = (
+        child("two", &of_n2, "require = [\"host=n2\"]"),
+        child("three", &of_n3, "prefer = [\"host=n3\"]"),
+    );
     cluster.bring_up(&format!("name = \"t\"\n{two}{three}")).await;
     let before = (cluster.row("/t/two").await, session_of(&cluster, "n2").await);
     let began = started_at(before.0.pid.expect("it runs"));
@@ -42,14 +51,29 @@ async fn a_wall_clock_may_jump_and_a_paused_node_wakes_up_without_its_children()
     for (offset, tree) in [("+2y", "ahead"), ("-1h", "behind")] {
         clock.set("+0");
         let is_right = |status: &String| !status.contains("the clock of n2");
-        wait_until("the clock to be right", SOON, async || cluster.done(&["status"]), is_right).await;
+        wait_until(
+            "the clock to be right",
+            SOON,
+            async || cluster.done(&["status"]),
+            is_right,
+        )
+        .await;
         cluster.make_leader("n2").await;
         clock.set(offset);
         pass(SHORT_LEASE).await;
-        wait_until("another leader", SOON, async || cluster.leader().await, |leader| leader != "n2").await;
+        wait_until(
+            "another leader",
+            SOON,
+            async || cluster.leader().await,
+            |leader| leader != "n2",
+        )
+        .await;
         cluster.bring_up(&sleepers(&format!("name = '{tree}'"), &["x"])).await;
         let stamps: Vec<_> = cluster.events().await.iter().map(|event| event.at).collect();
-        assert!(stamps.iter().all(|at| at.abs_diff(now()) < 600_000), "a wrong time is in the log: {stamps:?}");
+        assert!(
+            stamps.iter().all(|at| at.abs_diff(now()) < 600_000),
+            "a wrong time is in the log: {stamps:?}"
+        );
         let after = (cluster.row("/t/two").await, session_of(&cluster, "n2").await);
         assert_eq!(
             (after.0.pid, after.0.incarnation, after.1),
@@ -74,13 +98,22 @@ async fn a_wall_clock_may_jump_and_a_paused_node_wakes_up_without_its_children()
     pass(pause.saturating_sub(paused.elapsed())).await;
     cluster.node("n3").signal(Signal::CONT);
     let is_new = |now: &Option<String>| now.is_some() && *now != session;
-    wait_until("another session of n3", SOON, async || session_of(&cluster, "n3").await, is_new).await;
+    wait_until(
+        "another session of n3",
+        SOON,
+        async || session_of(&cluster, "n3").await,
+        is_new,
+    )
+    .await;
     pass(Duration::from_secs(1)).await; // Time for whatever it would still do under the old one.
     cluster.whole("/t").await;
 
     let lives = lives(&of_n3);
     assert_eq!((overlap(&lives), lives.len()), (None, 2), "{lives:#?}");
-    let (before, after) = (lives[&old.incarnation.expect("it ran").0], lives[&new.incarnation.expect("it runs").0]);
+    let (before, after) = (
+        lives[&old.incarnation.expect("it ran").0],
+        lives[&new.incarnation.expect("it runs").0],
+    );
     assert!(
         before.last <= stopped + SHORT_LEASE.as_millis() as u64,
         "the guard stopped it at the lease's end: {lives:#?}, {stopped}"
@@ -98,5 +131,8 @@ async fn a_wall_clock_may_jump_and_a_paused_node_wakes_up_without_its_children()
 
 async fn session_of(cluster: &Cluster, node: &str) -> Option<String> {
     let rows = cluster.node_rows().await;
-    rows.into_iter().find(|row| row.name.as_str() == node)?.session.map(|session| session.to_string())
+    rows.into_iter()
+        .find(|row| row.name.as_str() == node)?
+        .session
+        .map(|session| session.to_string())
 }

@@ -14,7 +14,12 @@ use serde_json::Value;
 
 /// A cluster whose nodes all know its id.
 async fn cluster_of(voters: usize, agents: usize) -> Cluster {
-    let mut cluster = Cluster::with(Options { voters, agents, ..Options::default() }).await;
+    let mut cluster = Cluster::with(Options {
+        voters,
+        agents,
+        ..Options::default()
+    })
+    .await;
     wait_for_ids(&mut cluster);
     cluster
 }
@@ -54,20 +59,26 @@ fn wait_for_voters(cluster: &Cluster, voters: &[&str]) {
         row["address"] == cluster.address(voter) && row["role"] == "voter" && row["answers"] == true && row["lag"] == 0
     };
     wait_for_json(cluster, "cluster members", |rows| {
-        rows.as_array().is_some_and(|rows| rows.len() == voters.len() && rows.iter().zip(voters).all(is_fine))
+        rows.as_array()
+            .is_some_and(|rows| rows.len() == voters.len() && rows.iter().zip(voters).all(is_fine))
     });
 }
 
 fn wait_for_log(cluster: &mut Cluster, node: &str, text: &str) {
     let log = cluster.node(node).log();
     let has_text = || fs::read_to_string(&log).unwrap_or_default().contains(text);
-    wait_until_blocking(&format!("{text:?} in the log of {node}"), SOON, has_text, |has_text| *has_text);
+    wait_until_blocking(&format!("{text:?} in the log of {node}"), SOON, has_text, |has_text| {
+        *has_text
+    });
 }
 
 /// Starts a node with `--join`, and makes it a voter.
 fn add_voter(cluster: &mut Cluster, node: &str) {
     cluster.add_agent(node, &cluster.named(&["n1"]), &["--join"]);
-    pando(cluster, &format!("cluster members add {node} {}", cluster.address(node)));
+    pando(
+        cluster,
+        &format!("cluster members add {node} {}", cluster.address(node)),
+    );
     pando(cluster, &format!("cluster members promote {node}"));
 }
 

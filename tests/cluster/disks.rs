@@ -89,7 +89,12 @@ pub fn in_namespace(test: impl Future<Output = ()>) {
 /// Three voters, each with a disk of its own, and these flags.
 pub async fn three_disks(flags: &[&str]) -> Cluster {
     let flags = flags.iter().map(ToString::to_string).collect();
-    Cluster::with(Options { disk: |_| Some(DISK), flags, ..Options::default() }).await
+    Cluster::with(Options {
+        disk: |_| Some(DISK),
+        flags,
+        ..Options::default()
+    })
+    .await
 }
 
 async fn full_disk(of_the_leader: bool) {
@@ -97,15 +102,27 @@ async fn full_disk(of_the_leader: bool) {
     cluster.apply(TREE).await;
     cluster.whole("/t").await;
     let leader = cluster.leader().await;
-    let full = if of_the_leader { leader } else { others(&leader)[0].clone() };
+    let full = if of_the_leader {
+        leader
+    } else {
+        others(&leader)[0].clone()
+    };
     let children = cluster.children(&full);
     assert!(!children.is_empty(), "nothing runs on {full}");
     let mut written = Written::default();
     written.take(&cluster, 10).await;
 
     cluster.disk(&full).fill();
-    cluster.has_problem("disk_full", &format!("the disk of {full} is full")).await;
-    wait_until("another leader", SOON, async || cluster.leader().await, |leader| *leader != full).await;
+    cluster
+        .has_problem("disk_full", &format!("the disk of {full} is full"))
+        .await;
+    wait_until(
+        "another leader",
+        SOON,
+        async || cluster.leader().await,
+        |leader| *leader != full,
+    )
+    .await;
     written.take(&cluster, 10).await;
     written.are_known_to(&cluster, &full).await;
     cluster.bring_up(&TREE.replace("name = \"t\"", "name = \"u\"")).await;
@@ -121,7 +138,13 @@ async fn full_disk(of_the_leader: bool) {
 
     cluster.disk(&full).free();
     let has_room = |all: &Vec<Problem>| all.iter().all(|one| !one.kind.starts_with("disk"));
-    wait_until("the problem to end", SOON * 2, async || cluster.problems().await, has_room).await;
+    wait_until(
+        "the problem to end",
+        SOON * 2,
+        async || cluster.problems().await,
+        has_room,
+    )
+    .await;
     // It counts: without another one the next write needs its disk, and what it has is all there is of a majority.
     let gone = others(&full)[0].clone();
     cluster.node(&gone).kill();
@@ -180,12 +203,24 @@ async fn no_room_for_its_snapshot() {
     written.apply(&cluster, "x1", 10, HEAVY, "new").await;
     let log = cluster.node(&full).log();
     let is_told = |log: &String| log.contains("the disk has no room for a snapshot");
-    wait_until("the warning", SOON, async || fs::read_to_string(&log).unwrap_or_default(), is_told).await;
+    wait_until(
+        "the warning",
+        SOON,
+        async || fs::read_to_string(&log).unwrap_or_default(),
+        is_told,
+    )
+    .await;
     written.take(&cluster, 1).await;
     written.are_known_to(&cluster, &full).await;
 
     cluster.disk(&full).free();
-    wait_until("a snapshot", SOON, async || data.join("snapshot").exists(), |exists| *exists).await;
+    wait_until(
+        "a snapshot",
+        SOON,
+        async || data.join("snapshot").exists(),
+        |exists| *exists,
+    )
+    .await;
     written.are_known_to(&cluster, &full).await;
 }
 
@@ -196,12 +231,21 @@ async fn no_room_for_the_leaders_snapshot() {
     cluster.node(&away).kill();
     cluster.node(&away).wait_for_guard();
     let log = cluster.node(&leader).data().join("log");
-    let first = names(&log).into_iter().find(|name| name.ends_with(".wal")).expect("a file of the log");
+    let first = names(&log)
+        .into_iter()
+        .find(|name| name.ends_with(".wal"))
+        .expect("a file of the log");
     let mut written = Written::default();
     for round in 0..20 {
         written.apply(&cluster, "x", 10, HEAVY, &round.to_string()).await;
     }
-    wait_until("the leader's log to be cut", SOON, async || log.join(&first).exists(), |exists| !exists).await;
+    wait_until(
+        "the leader's log to be cut",
+        SOON,
+        async || log.join(&first).exists(),
+        |exists| !exists,
+    )
+    .await;
     // Enough for votes and sessions, too little for the state.
     cluster.disk(&away).fill_but(64 * PAGE);
     cluster.node(&away).start();
@@ -214,7 +258,10 @@ async fn no_room_for_the_leaders_snapshot() {
     wait_until("it to say that it has no room", SOON, look, is_told).await;
     cluster.disk(&away).free();
     written.are_known_to(&cluster, &away).await;
-    assert!(cluster.node(&away).is_running(), "it takes the snapshot without being started again");
+    assert!(
+        cluster.node(&away).is_running(),
+        "it takes the snapshot without being started again"
+    );
 }
 
 async fn full_from_the_beginning() {
@@ -243,16 +290,40 @@ async fn full_from_the_beginning() {
 }
 
 async fn no_room_for_lines() {
-    let flags = |name: &str| if name == "n4" { vec!["--label".into(), "small=disk".into()] } else { Vec::new() };
+    let flags = |name: &str| {
+        if name == "n4" {
+            vec!["--label".into(), "small=disk".into()]
+        } else {
+            Vec::new()
+        }
+    };
     let disk = |name: &str| (name == "n4").then_some(1 << 20);
-    let mut cluster = Cluster::with(Options { agents: 1, own_flags: flags, disk, ..Options::default() }).await;
+    let mut cluster = Cluster::with(Options {
+        agents: 1,
+        own_flags: flags,
+        disk,
+        ..Options::default()
+    })
+    .await;
     let progress = cluster.folder().join("progress");
-    let words = format!("while :; do i=$((i+1)); echo line $i; echo $i > {}; sleep 0.005; done", progress.display());
+    let words = format!(
+        "while :; do i=$((i+1)); echo line $i; echo $i > {}; sleep 0.005; done",
+        progress.display()
+    );
     let talker = format!("[[children]]\nid = \"talker\"\ncommand = [\"sh\", \"-c\", \"{words}\"]\n");
-    cluster.apply(&format!("name = \"t\"\n{talker}place = {{ require = [\"small=disk\"] }}\n")).await;
+    cluster
+        .apply(&format!(
+            "name = \"t\"\n{talker}place = {{ require = [\"small=disk\"] }}\n"
+        ))
+        .await;
     cluster.whole("/t").await;
     let before = cluster.row("/t/talker").await;
-    let said = || fs::read_to_string(&progress).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0u64);
+    let said = || {
+        fs::read_to_string(&progress)
+            .ok()
+            .and_then(|text| text.trim().parse().ok())
+            .unwrap_or(0u64)
+    };
     wait_until("it to talk", SOON, async || said(), |line| *line > 20).await;
 
     cluster.disk("n4").fill();
@@ -264,11 +335,19 @@ async fn no_room_for_lines() {
                 && line.contains(&folder)
         })
     };
-    wait_until("the loss to be told", SOON, async || fs::read_to_string(&log).unwrap_or_default(), is_told).await;
+    wait_until(
+        "the loss to be told",
+        SOON,
+        async || fs::read_to_string(&log).unwrap_or_default(),
+        is_told,
+    )
+    .await;
     let now = said();
     wait_until("it to talk on", SOON, async || said(), |line| *line > now + 300).await;
     // What starts there finds no folder to work in, and starts elsewhere.
-    cluster.apply("name = \"u\"\n[[children]]\nid = \"late\"\ncommand = [\"sleep\", \"1000\"]\n").await;
+    cluster
+        .apply("name = \"u\"\n[[children]]\nid = \"late\"\ncommand = [\"sleep\", \"1000\"]\n")
+        .await;
     cluster.whole("/u").await;
 
     cluster.disk("n4").free();
@@ -278,7 +357,11 @@ async fn no_room_for_lines() {
     let after = text.rsplit("lines are missing here").next().unwrap_or_default();
     assert!(after.contains("line "), "and it goes on after it: {text}");
     let row = cluster.row("/t/talker").await;
-    assert_eq!((row.incarnation, row.pid, row.restarts), (before.incarnation, before.pid, 0), "the child was not hurt");
+    assert_eq!(
+        (row.incarnation, row.pid, row.restarts),
+        (before.incarnation, before.pid, 0),
+        "the child was not hurt"
+    );
 }
 
 /// The node has ended because its disk is full, and says so: which file, why, and what to do. Returns its last word.
@@ -287,10 +370,17 @@ fn assert_full(cluster: &mut Cluster, node: &str) -> String {
     let status = cluster.node(node).ended(SOON);
     let said = cluster.node(node).log_tail(50);
     assert_eq!(status.code(), Some(70), "{status}: {said}");
-    let word = said.lines().rfind(|line| line.starts_with("pando-node: ")).unwrap_or_default().to_owned();
+    let word = said
+        .lines()
+        .rfind(|line| line.starts_with("pando-node: "))
+        .unwrap_or_default()
+        .to_owned();
     println!("{word}");
     let data = cluster.node(node).data();
-    for needed in [&data.display().to_string(), "the disk is full: free space there, then start the node again"] {
+    for needed in [
+        &data.display().to_string(),
+        "the disk is full: free space there, then start the node again",
+    ] {
         assert!(word.contains(needed), "no {needed:?} in its last word: {word}");
     }
     cluster.node(node).wait_for_guard();
@@ -299,7 +389,11 @@ fn assert_full(cluster: &mut Cluster, node: &str) -> String {
 
 /// The other two of three nodes.
 fn others(than: &str) -> [String; 2] {
-    let others: Vec<_> = ["n1", "n2", "n3"].into_iter().filter(|name| *name != than).map(str::to_owned).collect();
+    let others: Vec<_> = ["n1", "n2", "n3"]
+        .into_iter()
+        .filter(|name| *name != than)
+        .map(str::to_owned)
+        .collect();
     others.try_into().expect("one of three nodes")
 }
 
@@ -325,14 +419,21 @@ impl Written {
         let applied = apply(cluster.client(), &spec(tree, children, bytes, suffix), SOON).await;
         applied.unwrap_or_else(|error| panic!("{tree}: {error}"));
         self.paths.retain(|path| !path.starts_with(&format!("/{tree}/")));
-        self.paths.extend((0..children).map(|child| format!("/{tree}/c{child}{suffix}")));
+        self.paths
+            .extend((0..children).map(|child| format!("/{tree}/c{child}{suffix}")));
     }
 
     async fn are_known_to(&self, cluster: &Cluster, node: &str) {
         let client = cluster.client_of(node);
         let has_all = |paths: &Vec<String>| self.paths.iter().all(|path| paths.contains(path));
         let look = async || paths(&client, Freshness::Stale).await;
-        wait_until(&format!("{node} to know all that was acknowledged"), SOON, look, has_all).await;
+        wait_until(
+            &format!("{node} to know all that was acknowledged"),
+            SOON,
+            look,
+            has_all,
+        )
+        .await;
     }
 
     async fn are_confirmed(&self, cluster: &Cluster) {
@@ -360,15 +461,29 @@ async fn apply(client: &Client, toml: &str, limit: Duration) -> Result<Reply, Cl
 }
 
 async fn paths(client: &Client, freshness: Freshness) -> Vec<String> {
-    match client.call(Call::Read { query: Query::Tree(None), freshness }, SOON).await {
-        Ok(Reply::Found { found: Found::Tree(rows), .. }) => rows.iter().map(|row| row.path.to_string()).collect(),
+    match client
+        .call(
+            Call::Read {
+                query: Query::Tree(None),
+                freshness,
+            },
+            SOON,
+        )
+        .await
+    {
+        Ok(Reply::Found {
+            found: Found::Tree(rows),
+            ..
+        }) => rows.iter().map(|row| row.path.to_string()).collect(),
         _ => Vec::new(),
     }
 }
 
 fn names(folder: &FilePath) -> Vec<String> {
     let entries = fs::read_dir(folder).expect("a folder").flatten();
-    let mut names: Vec<_> = entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
+    let mut names: Vec<_> = entries
+        .map(|entry| entry.file_name().to_string_lossy().into_owned())
+        .collect();
     names.sort();
     names
 }

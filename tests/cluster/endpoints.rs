@@ -34,7 +34,10 @@ async fn a_voter_whose_data_is_gone_passes_on_what_it_is_asked() {
     assert!(seen.1.contains("quiet"), "{seen:?}");
     for line in ["tree --stale", "restart /t/a", "events", "status"] {
         let (code, text) = said_by(&cluster, "n1", line);
-        assert!(code == Some(0) && !text.contains("no trees yet"), "{line}: {code:?} {text}");
+        assert!(
+            code == Some(0) && !text.contains("no trees yet"),
+            "{line}: {code:?} {text}"
+        );
     }
 }
 
@@ -45,13 +48,21 @@ async fn where_no_node_finds_a_leader_what_is_known_is_shown_soon() {
     cluster.node("n3").kill();
     let begun = Instant::now();
     let (code, text) = said(&cluster.cli(&["tree"]));
-    assert!(code == Some(3) && text.contains("/t") && text.contains("no leader; view of n1"), "{code:?} {text}");
+    assert!(
+        code == Some(3) && text.contains("/t") && text.contains("no leader; view of n1"),
+        "{code:?} {text}"
+    );
     assert!(begun.elapsed() < Duration::from_secs(8), "{:?}", begun.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_empty_stream_through_an_agent_is_an_answer() {
-    let cluster = Cluster::with(Options { voters: 1, agents: 1, ..Options::default() }).await;
+    let cluster = Cluster::with(Options {
+        voters: 1,
+        agents: 1,
+        ..Options::default()
+    })
+    .await;
     cluster.bring_up(&tree()).await;
     for line in ["events --after 99999", "logs /t/quiet --tail 0"] {
         assert_eq!(said_by(&cluster, "n2", line), (Some(0), String::new()), "{line}");
@@ -66,9 +77,15 @@ async fn an_agent_asks_the_next_voter_where_the_first_finds_no_leader() {
     cluster.add_agent("n4", &voters, &[]);
     cluster.all_up().await;
     let agent = cluster.client_of("n4");
-    let call = Call::Read { query: Query::Nodes, freshness: Freshness::Linearizable };
+    let call = Call::Read {
+        query: Query::Nodes,
+        freshness: Freshness::Linearizable,
+    };
     let answer = agent.call(call, SOON).await;
-    assert!(matches!(&answer, Ok(Reply::Found { view, .. }) if view.confirmed), "{answer:?}");
+    assert!(
+        matches!(&answer, Ok(Reply::Found { view, .. }) if view.confirmed),
+        "{answer:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -80,16 +97,32 @@ async fn without_a_leader_a_change_ends_within_its_timeout_and_a_signal_is_no_re
         cluster.node(&other).kill();
     }
     // At the end of its lease; the state that is left still says that they run there.
-    wait_until("the children to stop", SOON, async || cluster.children(&home), Vec::is_empty).await;
+    wait_until(
+        "the children to stop",
+        SOON,
+        async || cluster.children(&home),
+        Vec::is_empty,
+    )
+    .await;
     fs::write(cluster.folder().join("t.toml"), tree()).expect("a spec file");
     let no_leader = async || said(&cluster.cli(&["cluster", "status", "--stale"]));
     wait_until("no leader", SOON, no_leader, |(_, text)| text.contains("leader none")).await;
     let begun = Instant::now();
     let (code, text) = said(&cluster.cli(&["apply", "t.toml", "--wait", "--timeout", "2s"]));
-    assert!(code == Some(3) && text.contains("no leader was reached within"), "{code:?} {text}");
-    assert!(begun.elapsed() < Duration::from_secs(4), "{:?}: {text}", begun.elapsed());
+    assert!(
+        code == Some(3) && text.contains("no leader was reached within"),
+        "{code:?} {text}"
+    );
+    assert!(
+        begun.elapsed() < Duration::from_secs(4),
+        "{:?}: {text}",
+        begun.elapsed()
+    );
     let (code, text) = said(&cluster.cli(&["kill", "/t/a"]));
-    assert!(code == Some(3) && text.contains("it is not known where /t/a runs now"), "{code:?} {text}");
+    assert!(
+        code == Some(3) && text.contains("it is not known where /t/a runs now"),
+        "{code:?} {text}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

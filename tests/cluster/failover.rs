@@ -12,5 +12,8 @@ async fn what_ran_on_a_killed_node_runs_elsewhere_and_nobody_pays() {
     assert_eq!(after.restarts, 0, "a node loss is free");
     let history = cluster.history("/t/sleeper").await;
     assert_eq!(history.len(), 1, "{history:#?}");
-    assert!(!history[0].charged && history[0].cause.message.contains("obituary"), "{history:#?}");
+    assert!(
+        !history[0].charged && history[0].cause.message.contains("obituary"),
+        "{history:#?}"
+    );
 }

@@ -29,13 +29,24 @@ fn apply(cluster: &Cluster, version: &str, keys: &str) -> String {
 }
 
 async fn prints(cluster: &Cluster, line: &str) {
-    wait_until(line, SOON, async || pando(cluster, "logs /t").1, |log| log.contains(line)).await;
+    wait_until(
+        line,
+        SOON,
+        async || pando(cluster, "logs /t").1,
+        |log| log.contains(line),
+    )
+    .await;
 }
 
 #[tokio::test]
 async fn files_reach_an_agent_and_a_voter_that_was_down_and_need_a_majority() {
     let own_flags = |node: &str| vec!["--label".into(), format!("name={node}")];
-    let mut cluster = Cluster::with(Options { agents: 1, own_flags, ..Options::default() }).await;
+    let mut cluster = Cluster::with(Options {
+        agents: 1,
+        own_flags,
+        ..Options::default()
+    })
+    .await;
     const ON_AGENT: &str = "place.require = ['name=n4']";
     apply(&cluster, "one", ON_AGENT);
     prints(&cluster, "one on n4").await;
@@ -45,7 +56,10 @@ async fn files_reach_an_agent_and_a_voter_that_was_down_and_need_a_majority() {
     assert!(apply(&cluster, "two", ON_AGENT).contains("restarted (files)"));
     prints(&cluster, "two on n4").await;
     cluster.node("n3").start();
-    let copy = cluster.node("n3").data().join(format!("files/stored/{}", Checksum::of(script("two").as_bytes())));
+    let copy = cluster
+        .node("n3")
+        .data()
+        .join(format!("files/stored/{}", Checksum::of(script("two").as_bytes())));
     let read_copy = async || fs::read_to_string(&copy).ok();
     wait_until("the copy on n3", SOON, read_copy, Option::is_some).await;
 
@@ -65,7 +79,10 @@ async fn files_reach_an_agent_and_a_voter_that_was_down_and_need_a_majority() {
     refused(&cluster, "apply t.toml", "cannot store the file");
     write_spec(
         &cluster,
-        &format!("files = [{{ to = 'run', sha256 = '{}' }}]", Checksum::of(script("three").as_bytes())),
+        &format!(
+            "files = [{{ to = 'run', sha256 = '{}' }}]",
+            Checksum::of(script("three").as_bytes())
+        ),
     );
     refused(&cluster, "apply t.toml", "no majority of the voters has");
     assert_eq!(cluster.row("/t/a").await.incarnation, before);
@@ -91,8 +108,13 @@ async fn files_stay_out_of_the_log_and_survive_the_replacement_of_all_voters() {
     done(&cluster, "cluster members promote n2");
     refused(&cluster, "cluster members remove n1", "have not copied all its files");
     fs::remove_file(obstacle).unwrap();
-    wait_until("the removal", SOON, async || pando(&cluster, "cluster members remove n1"), |(code, _)| *code == 0)
-        .await;
+    wait_until(
+        "the removal",
+        SOON,
+        async || pando(&cluster, "cluster members remove n1"),
+        |(code, _)| *code == 0,
+    )
+    .await;
     cluster.node("n1").kill();
     prints(&cluster, "two on n2").await;
     done(&cluster, "revert t --wait");
@@ -101,21 +123,35 @@ async fn files_stay_out_of_the_log_and_survive_the_replacement_of_all_voters() {
 
 /// Serves a script at `/run`, and at `/shaky` from the third try on, never finishes `/slow`, and lists the paths that were requested.
 fn serve() -> (String, Arc<Mutex<Vec<String>>>) {
-    let (listener, asked) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::new(Mutex::new(Vec::new())));
+    let (listener, asked) = (
+        TcpListener::bind("127.0.0.1:0").unwrap(),
+        Arc::new(Mutex::new(Vec::new())),
+    );
     let server = (format!("http://{}", listener.local_addr().unwrap()), asked.clone());
     std::thread::spawn(move || {
         let mut open = Vec::new();
         for mut stream in listener.incoming().flatten() {
-            let head: Vec<_> =
-                BufReader::new(&stream).lines().map_while(Result::ok).take_while(|l| !l.is_empty()).collect();
+            let head: Vec<_> = BufReader::new(&stream)
+                .lines()
+                .map_while(Result::ok)
+                .take_while(|l| !l.is_empty())
+                .collect();
             let (path, body) = (head[0].split(' ').nth(1).unwrap(), script("downloaded"));
             asked.lock().unwrap().push(path.to_owned());
             let tries = asked.lock().unwrap().iter().filter(|earlier| *earlier == path).count();
             _ = match path {
                 "/shaky" if tries == 1 => write!(stream, "HTTP/1.1 408 Request Timeout\r\nContent-Length: 0\r\n\r\n"),
                 "/shaky" if tries == 2 => write!(stream, "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf"),
-                "/shaky" => write!(stream, "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len()),
-                "/run" => write!(stream, "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len()),
+                "/shaky" => write!(
+                    stream,
+                    "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}",
+                    body.len()
+                ),
+                "/run" => write!(
+                    stream,
+                    "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}",
+                    body.len()
+                ),
                 "/slow" => write!(stream, "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n"),
                 "/huge" => write!(stream, "HTTP/1.1 200 OK\r\nContent-Length: 9000000000\r\n\r\n"),
                 _ => write!(stream, "HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n"),
@@ -145,20 +181,41 @@ async fn a_url_is_downloaded_once_and_a_wrong_one_stops_nothing() {
     assert_eq!(*asked.lock().unwrap(), ["/run"]);
 
     let before = cluster.row("/t/a/0").await.incarnation;
-    for (path, why) in [("/gone", "answered with 404"), ("/run", "its sha256 is"), ("/huge", "larger than 2 GiB")] {
+    for (path, why) in [
+        ("/gone", "answered with 404"),
+        ("/run", "its sha256 is"),
+        ("/huge", "larger than 2 GiB"),
+    ] {
         use_url(path, "other");
         refused(&cluster, "apply t.toml", why);
     }
     assert_eq!(cluster.row("/t/a/0").await.incarnation, before);
 
     cluster.apply(&use_url("/slow", "other")).await;
-    wait_until("the download", SOON, async || asked.lock().unwrap().contains(&"/slow".into()), |is| *is).await;
+    wait_until(
+        "the download",
+        SOON,
+        async || asked.lock().unwrap().contains(&"/slow".into()),
+        |is| *is,
+    )
+    .await;
     done(&cluster, "stop /t/a");
-    wait_until("the stop", SOON, async || cluster.row("/t/a").await.state, |state| *state == State::Stopped).await;
+    wait_until(
+        "the stop",
+        SOON,
+        async || cluster.row("/t/a").await.state,
+        |state| *state == State::Stopped,
+    )
+    .await;
 
     cluster.apply(&use_url("/gone?token=secret", "other")).await;
     done(&cluster, "start /t/a");
-    let history = wait_until("a failed start", SOON, async || done(&cluster, "history /t/a/0"), |h| h.contains("404"));
+    let history = wait_until(
+        "a failed start",
+        SOON,
+        async || done(&cluster, "history /t/a/0"),
+        |h| h.contains("404"),
+    );
     assert!(!history.await.contains("secret"));
 
     cluster.apply(&use_url("/run", "downloaded")).await;
@@ -169,11 +226,25 @@ async fn a_url_is_downloaded_once_and_a_wrong_one_stops_nothing() {
 async fn a_download_that_stalls_is_named_and_tried_again() {
     let (cluster, (server, asked)) = (one_voter(0).await, serve());
     let sum = Checksum::of(script("downloaded").as_bytes());
-    write_spec(&cluster, &format!("files = [{{ from = '{server}/shaky', to = 'run', sha256 = '{sum}', mode = 755 }}]"));
-    cluster.apply(&fs::read_to_string(cluster.folder().join("t.toml")).unwrap()).await;
+    write_spec(
+        &cluster,
+        &format!("files = [{{ from = '{server}/shaky', to = 'run', sha256 = '{sum}', mode = 755 }}]"),
+    );
+    cluster
+        .apply(&fs::read_to_string(cluster.folder().join("t.toml")).unwrap())
+        .await;
     let explain = async || done(&cluster, "explain /t/a");
-    wait_until("the reason", SOON, explain, |text| text.contains("waits: n1 downloads \"run\"")).await;
-    wait_until("the third try", SOON * 2, async || asked.lock().unwrap().len(), |tries| *tries == 3).await;
+    wait_until("the reason", SOON, explain, |text| {
+        text.contains("waits: n1 downloads \"run\"")
+    })
+    .await;
+    wait_until(
+        "the third try",
+        SOON * 2,
+        async || asked.lock().unwrap().len(),
+        |tries| *tries == 3,
+    )
+    .await;
     prints(&cluster, "downloaded on n1").await;
 }
 
@@ -183,7 +254,11 @@ async fn the_example_workers_run_as_typed() {
         return;
     }
     let cluster = one_voter(1).await;
-    cluster.done(&["apply", repository().join("examples/workers.toml").to_str().unwrap(), "--wait"]);
+    cluster.done(&[
+        "apply",
+        repository().join("examples/workers.toml").to_str().unwrap(),
+        "--wait",
+    ]);
     for worker in ["python", "shell"] {
         assert!(done(&cluster, &format!("ask workers/{worker} order")).contains("handled order"));
     }
@@ -206,7 +281,10 @@ async fn a_lost_file_of_an_earlier_spec_blocks_a_revert_but_no_backup() {
 /// Runs a script in the folder `app`, and packs that as a reproducible build does.
 fn pack(cluster: &Cluster, script: &str) {
     let line = format!("mkdir -p app && cd app && {script} && tar --mtime=2020-01-01 -cJf ../app.tar.xz .");
-    let status = std::process::Command::new("sh").args(["-c", &line]).current_dir(cluster.folder()).status();
+    let status = std::process::Command::new("sh")
+        .args(["-c", &line])
+        .current_dir(cluster.folder())
+        .status();
     assert!(status.unwrap().success());
 }
 
@@ -218,7 +296,10 @@ async fn a_release_with_the_same_times_runs_its_own_code_and_a_conflict_stops_no
     let mut cluster = one_voter(0).await;
     let program = "#!/usr/bin/env python3\nimport price, time\nprint('costs', price.P, flush=True)\ntime.sleep(1000)";
     fs::write(cluster.folder().join("run"), program).unwrap();
-    write_spec(&cluster, "files = [{ from = 'run', mode = '755' }, { from = 'app.tar.xz', unpack = true }]");
+    write_spec(
+        &cluster,
+        "files = [{ from = 'run', mode = '755' }, { from = 'app.tar.xz', unpack = true }]",
+    );
     for price in [10, 20] {
         pack(&cluster, &format!("mkdir -p log && echo P = {price} >price.py"));
         done(&cluster, "apply t.toml --wait");
@@ -229,7 +310,10 @@ async fn a_release_with_the_same_times_runs_its_own_code_and_a_conflict_stops_no
     fs::write(cluster.node("n1").data().join("work/t/a/log/today"), "").unwrap();
     pack(&cluster, "rmdir log && ln -s ../shared log");
     refused(&cluster, "apply t.toml", "\"log/today\" is in the way");
-    write_spec(&cluster, "files = [{ from = 'run', to = 'price.py/run' }, { from = 'app.tar.xz', unpack = true }]");
+    write_spec(
+        &cluster,
+        "files = [{ from = 'run', to = 'price.py/run' }, { from = 'app.tar.xz', unpack = true }]",
+    );
     refused(&cluster, "apply t.toml", "both a folder and a file");
     write_spec(&cluster, "files = [{ from = 'run', to = 'log' }]");
     refused(&cluster, "apply t.toml", "\"log/today\" is in the way");
@@ -239,18 +323,32 @@ async fn a_release_with_the_same_times_runs_its_own_code_and_a_conflict_stops_no
 #[tokio::test]
 async fn a_file_that_loses_its_majority_during_an_apply_is_sent_again() {
     let mut cluster = one_voter(0).await;
-    let stored = cluster.node("n1").data().join(format!("files/stored/{}", Checksum::of(script("one").as_bytes())));
+    let stored = cluster
+        .node("n1")
+        .data()
+        .join(format!("files/stored/{}", Checksum::of(script("one").as_bytes())));
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("from = 'http://{}/x', sha256 = '{}'", listener.local_addr().unwrap(), Checksum::of(b"x"));
+    let url = format!(
+        "from = 'http://{}/x', sha256 = '{}'",
+        listener.local_addr().unwrap(),
+        Checksum::of(b"x")
+    );
     // The download comes between the upload and the change.
     let server = std::thread::spawn(move || {
         let (mut stream, _) = listener.accept().unwrap();
-        BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty).unwrap();
+        BufReader::new(&stream)
+            .lines()
+            .map_while(Result::ok)
+            .find(String::is_empty)
+            .unwrap();
         fs::remove_file(stored).unwrap();
         write!(stream, "HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\nx").unwrap();
     });
     fs::write(cluster.folder().join("run"), script("one")).unwrap();
-    write_spec(&cluster, &format!("files = [{{ from = 'run', mode = '755' }}, {{ {url} }}]"));
+    write_spec(
+        &cluster,
+        &format!("files = [{{ from = 'run', mode = '755' }}, {{ {url} }}]"),
+    );
     done(&cluster, "apply t.toml --wait");
     server.join().unwrap();
     prints(&cluster, "one on n1").await;

@@ -104,7 +104,11 @@ fn the_children_of_a_frozen_agent_keep_running() {
 /// Freezes n3, which is an agent unless there are three voters.
 async fn freeze_under_load(voters: usize, leader: &str) {
     let is_long = std::env::var_os("PANDO_LONG").is_some();
-    let frozen_for = if is_long { Duration::from_secs(60) } else { GATE_LEASE * 2 };
+    let frozen_for = if is_long {
+        Duration::from_secs(60)
+    } else {
+        GATE_LEASE * 2
+    };
     let (mut cluster, mut disk) = three_nodes(voters, if is_long { Timers::Shipped } else { GATE_TIMERS }).await;
     for (tree, spec) in [("/steady", STEADY), ("/crashing", CRASHING), ("/load", LOAD)] {
         cluster.apply(spec).await;
@@ -119,7 +123,9 @@ async fn freeze_under_load(voters: usize, leader: &str) {
 
     disk.freeze();
     let began = Instant::now();
-    processes(&rows, "/crashing/").values().for_each(|pid| send(*pid, Signal::KILL));
+    processes(&rows, "/crashing/")
+        .values()
+        .for_each(|pid| send(*pid, Signal::KILL));
     // The log of n3 needs a new file for each 256 KiB, and the others soon have only a snapshot for it.
     let mut sent = 0;
     while began.elapsed() < frozen_for || sent < 40 {
@@ -129,7 +135,10 @@ async fn freeze_under_load(voters: usize, leader: &str) {
     }
     // A child that needs nothing new on the disk even restarts.
     cluster.runs_anew("/crashing/plain", &plain).await;
-    assert!(waits_for_the_disk(cluster.node("n3").pid()), "the freeze has not reached the node");
+    assert!(
+        waits_for_the_disk(cluster.node("n3").pid()),
+        "the freeze has not reached the node"
+    );
     assert_eq!(processes(&cluster.tree().await, "/steady/"), steady);
     assert_eq!(living(steady.values()).len(), steady.len());
 
@@ -162,7 +171,10 @@ fn a_frozen_leader_with_too_much_unsynced_is_replaced_and_no_child_is_lost() {
         pass(GATE_LEASE).await;
         disk.thaw();
         cluster.caught_up().await;
-        assert_eq!((processes(&cluster.tree().await, "/steady/"), sessions(&cluster).await), (steady, before));
+        assert_eq!(
+            (processes(&cluster.tree().await, "/steady/"), sessions(&cluster).await),
+            (steady, before)
+        );
     });
 }
 
@@ -170,7 +182,9 @@ fn a_frozen_leader_with_too_much_unsynced_is_replaced_and_no_child_is_lost() {
 fn a_node_keeps_a_new_session_alive_while_it_cannot_record_it() {
     in_namespace(async {
         let (mut cluster, mut disk) = three_nodes(1, GATE_TIMERS).await;
-        cluster.bring_up(&format!("{WITH_SUBPROCESS}place = {{ require = [\"disk=frozen\"] }}")).await;
+        cluster
+            .bring_up(&format!("{WITH_SUBPROCESS}place = {{ require = [\"disk=frozen\"] }}"))
+            .await;
         let first = sessions(&cluster).await["n3"];
         disk.freeze();
         cluster.node("n3").signal(Signal::STOP);
@@ -180,7 +194,11 @@ fn a_node_keeps_a_new_session_alive_while_it_cannot_record_it() {
         let session = async || sessions(&cluster).await["n3"];
         let second = wait_until("a new session", SOON, session, |now| now.is_some() && *now != first).await;
         pass(GATE_LEASE * 3 / 2).await;
-        assert_eq!(cluster.children("n3"), Vec::<u32>::new(), "nothing starts under a session that is not on disk");
+        assert_eq!(
+            cluster.children("n3"),
+            Vec::<u32>::new(),
+            "nothing starts under a session that is not on disk"
+        );
         disk.thaw();
         cluster.whole("/t").await;
         assert_eq!(sessions(&cluster).await["n3"], second);
@@ -193,7 +211,10 @@ fn a_node_whose_disk_is_frozen_is_avoided_and_gives_back_what_it_gets() {
         let (cluster, mut disk) = three_nodes(1, GATE_TIMERS).await;
         let avoided = async || cluster.done(&["node", "ls"]);
         disk.freeze();
-        wait_until("the penalty", SOON, avoided, |nodes| nodes.contains("because the disk of n3 is slow")).await;
+        wait_until("the penalty", SOON, avoided, |nodes| {
+            nodes.contains("because the disk of n3 is slow")
+        })
+        .await;
         for node in ["n1", "n2"] {
             cluster.done(&["node", "drain", node]);
         }
@@ -219,9 +240,15 @@ fn a_frozen_voter_that_has_missed_an_election_stays_ready() {
         disk.freeze();
         cluster.make_leader("n2").await;
         let probe = async || cluster.get("n3", "/readyz").await.unwrap().body;
-        wait_until("the answer of an agent", SOON, probe, |body| body.starts_with("ok: n3 holds session")).await;
+        wait_until("the answer of an agent", SOON, probe, |body| {
+            body.starts_with("ok: n3 holds session")
+        })
+        .await;
         disk.thaw();
-        wait_until("the answer of a voter", SOON, probe, |body| body.starts_with("ok: n2 leads")).await;
+        wait_until("the answer of a voter", SOON, probe, |body| {
+            body.starts_with("ok: n2 leads")
+        })
+        .await;
     });
 }
 
@@ -229,7 +256,9 @@ fn a_frozen_voter_that_has_missed_an_election_stays_ready() {
 fn a_lease_that_is_lost_to_a_frozen_disk_names_the_disk() {
     in_namespace(async {
         let (mut cluster, mut disk) = three_nodes(3, GATE_TIMERS).await;
-        cluster.bring_up(&format!("{WITH_SUBPROCESS}place = {{ require = [\"disk=frozen\"] }}")).await;
+        cluster
+            .bring_up(&format!("{WITH_SUBPROCESS}place = {{ require = [\"disk=frozen\"] }}"))
+            .await;
         if cluster.leader().await != "n1" {
             cluster.make_leader("n1").await;
         }
@@ -237,10 +266,21 @@ fn a_lease_that_is_lost_to_a_frozen_disk_names_the_disk() {
         // n2 cannot be elected without the vote of n3, which must be on disk.
         disk.freeze();
         cluster.node("n1").kill();
-        wait_until("the end of the lease", SOON, async || cluster.children("n3"), Vec::is_empty).await;
+        wait_until(
+            "the end of the lease",
+            SOON,
+            async || cluster.children("n3"),
+            Vec::is_empty,
+        )
+        .await;
         disk.thaw();
         let node = cluster.node("n3");
-        let look = async || node.log_tail(5_000).lines().find(|line| line.contains("lost its lease")).map(String::from);
+        let look = async || {
+            node.log_tail(5_000)
+                .lines()
+                .find(|line| line.contains("lost its lease"))
+                .map(String::from)
+        };
         let line = wait_until("the reason", SOON, look, Option::is_some).await.unwrap();
         let folder = format!("an operation in {}", node.data().display());
         assert!(line.contains("disk_stalled") && line.contains(&folder), "{line}");
@@ -251,11 +291,25 @@ fn a_lease_that_is_lost_to_a_frozen_disk_names_the_disk() {
 fn the_sentinel_sweeps_although_the_killed_node_hangs_on_its_disk() {
     in_namespace(async {
         let (mut cluster, mut disk) = three_nodes(3, GATE_TIMERS).await;
-        cluster.bring_up(&format!("{WITH_SUBPROCESS}place = {{ require = [\"disk=frozen\"] }}")).await;
-        let tree = wait_until("the subprocess", SOON, async || cluster.children("n3"), |all| all.len() == 2).await;
+        cluster
+            .bring_up(&format!("{WITH_SUBPROCESS}place = {{ require = [\"disk=frozen\"] }}"))
+            .await;
+        let tree = wait_until(
+            "the subprocess",
+            SOON,
+            async || cluster.children("n3"),
+            |all| all.len() == 2,
+        )
+        .await;
         disk.freeze();
         let node = cluster.node("n3");
-        wait_until("a thread to hang", SOON, async || waits_for_the_disk(node.pid()), |waits| *waits).await;
+        wait_until(
+            "a thread to hang",
+            SOON,
+            async || waits_for_the_disk(node.pid()),
+            |waits| *waits,
+        )
+        .await;
         let all = [node.reapers(), vec![node.guard(), node.pid()]].concat();
         all.iter().for_each(|pid| send(*pid, Signal::STOP));
         all.iter().for_each(|pid| send(*pid, Signal::KILL));
@@ -270,7 +324,13 @@ async fn a_stopped_guard_continues_when_its_node_dies() {
     let all = [node.reapers(), vec![node.guard()]].concat();
     all.iter().for_each(|pid| send(*pid, Signal::STOP));
     node.kill();
-    wait_until("all to end", SOON, async || living(tree.iter().chain(&all)), Vec::is_empty).await;
+    wait_until(
+        "all to end",
+        SOON,
+        async || living(tree.iter().chain(&all)),
+        Vec::is_empty,
+    )
+    .await;
 }
 
 /// A debugger holds the guard, so not even SIGCONT makes it run.
@@ -287,7 +347,13 @@ async fn the_reapers_kill_the_children_of_a_dead_node_whose_guard_hangs() {
     if !trace(libc::PTRACE_ATTACH) {
         return pando_tests::needs::skip("this machine does not allow ptrace");
     }
-    wait_until("the guard to stop", SOON, async || state_of(guard), |state| *state == Some('t')).await;
+    wait_until(
+        "the guard to stop",
+        SOON,
+        async || state_of(guard),
+        |state| *state == Some('t'),
+    )
+    .await;
     node.kill();
     wait_until("the children to end", SOON, async || living(&tree), Vec::is_empty).await;
     assert_eq!(state_of(guard), Some('t'));
@@ -304,9 +370,18 @@ async fn the_voter_with_the_only_copy_of_acknowledged_changes_says_that_the_clus
     cluster.caught_up().await;
     cluster.node("n3").kill();
     let (log, copy) = (cluster.node("n2").data().join("log"), cluster.folder().join("old-log"));
-    assert!(Command::new("cp").arg("-r").args([&log, &copy]).status().unwrap().success());
+    assert!(
+        Command::new("cp")
+            .arg("-r")
+            .args([&log, &copy])
+            .status()
+            .unwrap()
+            .success()
+    );
     for number in 0..5 {
-        cluster.apply(&WITH_SUBPROCESS.replace("\"t\"", &format!("\"t{number}\""))).await;
+        cluster
+            .apply(&WITH_SUBPROCESS.replace("\"t\"", &format!("\"t{number}\"")))
+            .await;
     }
     cluster.node("n1").kill();
     cluster.node("n2").kill();
@@ -320,7 +395,10 @@ async fn the_voter_with_the_only_copy_of_acknowledged_changes_says_that_the_clus
     node.start();
     assert_eq!(node.ended(SOON).code(), Some(70));
     let said = node.log_tail(3);
-    assert!(said.contains("the cluster has lost acknowledged changes") && said.contains("only copy"), "{said}");
+    assert!(
+        said.contains("the cluster has lost acknowledged changes") && said.contains("only copy"),
+        "{said}"
+    );
 }
 
 /// Runs the calling test again in a namespace of mounts.
@@ -352,28 +430,56 @@ async fn three_nodes(voters: usize, timers: Timers) -> (Cluster, FreezableDisk) 
     let disk = FreezableDisk::mount_over(node.data().parent().expect("the folder of the node"));
     node.start();
     let look = async || sessions(&cluster).await;
-    wait_until("a session for each node", SOON, look, |all| all.values().all(Option::is_some)).await;
+    wait_until("a session for each node", SOON, look, |all| {
+        all.values().all(Option::is_some)
+    })
+    .await;
     cluster.all_up().await;
     (cluster, disk)
 }
 
 /// Also returns the child's main process and its subprocess.
 async fn one_node_with_a_child() -> (Cluster, Vec<u32>) {
-    let cluster = Cluster::with(Options { voters: 1, ..Options::default() }).await;
+    let cluster = Cluster::with(Options {
+        voters: 1,
+        ..Options::default()
+    })
+    .await;
     cluster.bring_up(WITH_SUBPROCESS).await;
-    let tree = wait_until("the subprocess", SOON, async || cluster.children("n1"), |all| all.len() == 2).await;
+    let tree = wait_until(
+        "the subprocess",
+        SOON,
+        async || cluster.children("n1"),
+        |all| all.len() == 2,
+    )
+    .await;
     (cluster, tree)
 }
 
 /// Sends messages of 64 KiB in one write.
 async fn send_messages(cluster: &Cluster, count: usize) {
     let messages = vec![NewMessage::of("x".repeat(64 << 10).as_str()); count];
-    let sent = cluster.client().change(Change::Send { to: path("/load/sink"), messages, asks: None }, SOON).await;
+    let sent = cluster
+        .client()
+        .change(
+            Change::Send {
+                to: path("/load/sink"),
+                messages,
+                asks: None,
+            },
+            SOON,
+        )
+        .await;
     sent.expect("writes commit while one disk is frozen");
 }
 
 async fn sessions(cluster: &Cluster) -> BTreeMap<String, Option<SessionId>> {
-    cluster.node_rows().await.into_iter().map(|row| (row.name.to_string(), row.session)).collect()
+    cluster
+        .node_rows()
+        .await
+        .into_iter()
+        .map(|row| (row.name.to_string(), row.session))
+        .collect()
 }
 
 /// The main processes of the children whose paths begin with `prefix`.
@@ -383,11 +489,16 @@ fn processes(rows: &[TreeRow], prefix: &str) -> BTreeMap<String, u32> {
 }
 
 fn living<'a>(pids: impl IntoIterator<Item = &'a u32>) -> Vec<u32> {
-    pids.into_iter().copied().filter(|pid| state_of(*pid).is_some_and(|state| state != 'Z')).collect()
+    pids.into_iter()
+        .copied()
+        .filter(|pid| state_of(*pid).is_some_and(|state| state != 'Z'))
+        .collect()
 }
 
 /// Whether a thread of the process is in an uninterruptible wait.
 fn waits_for_the_disk(pid: u32) -> bool {
-    let mut threads = fs::read_dir(format!("/proc/{pid}/task")).expect("the threads of the node").flatten();
+    let mut threads = fs::read_dir(format!("/proc/{pid}/task"))
+        .expect("the threads of the node")
+        .flatten();
     threads.any(|thread| thread.file_name().to_str().and_then(|id| state_of(id.parse().ok()?)) == Some('D'))
 }

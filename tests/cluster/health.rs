@@ -79,10 +79,14 @@ const FAMILIES: [(&str, &str, &str); 34] = [
 
 async fn until(cluster: &Cluster, node: &str, path: &str, status: u16, body: &str) -> Answer {
     let fits = |answer: &std::io::Result<Answer>| {
-        answer.as_ref().is_ok_and(|answer| answer.status == status && answer.body.contains(body))
+        answer
+            .as_ref()
+            .is_ok_and(|answer| answer.status == status && answer.body.contains(body))
     };
     let what = format!("{path} of {node} to say {status} and {body:?}");
-    wait_until(&what, SOON, async || cluster.get(node, path).await, fits).await.expect("waited for")
+    wait_until(&what, SOON, async || cluster.get(node, path).await, fits)
+        .await
+        .expect("waited for")
 }
 
 async fn sample(cluster: &Cluster, node: &str, series: &str, is_there: impl Fn(Option<f64>) -> bool) {
@@ -93,21 +97,33 @@ async fn sample(cluster: &Cluster, node: &str, series: &str, is_there: impl Fn(O
 
 fn has_every_family_with_its_help(metrics: &Answer) {
     let told = |kind: &str| -> BTreeMap<String, String> {
-        let lines = metrics.body.lines().filter_map(|line| line.strip_prefix(&format!("# {kind} ")));
-        lines.filter_map(|line| line.split_once(' ')).map(|(name, text)| (name.into(), text.into())).collect()
+        let lines = metrics
+            .body
+            .lines()
+            .filter_map(|line| line.strip_prefix(&format!("# {kind} ")));
+        lines
+            .filter_map(|line| line.split_once(' '))
+            .map(|(name, text)| (name.into(), text.into()))
+            .collect()
     };
     let (helps, kinds, units) = (told("HELP"), told("TYPE"), told("UNIT"));
     for (name, kind, unit) in FAMILIES {
         assert_eq!(kinds.get(name).map(String::as_str), Some(kind), "{}", metrics.body);
         assert_eq!(units.get(name).map_or("", String::as_str), unit, "{name}");
-        assert!(helps.get(name).is_some_and(|help| help.len() > 10), "{name}: {helps:#?}");
+        assert!(
+            helps.get(name).is_some_and(|help| help.len() > 10),
+            "{name}: {helps:#?}"
+        );
     }
 }
 
 /// What alert rules and the dashboard ask for is told, under that name.
 fn has_all_that_alerts_and_dashboard_ask_for(metrics: &Answer) {
     let kinds = metrics.body.lines().filter_map(|line| line.strip_prefix("# TYPE "));
-    let told: BTreeSet<&str> = kinds.filter_map(|line| line.split(' ').next()).chain([ONLY_WITH_SUSPECTS]).collect();
+    let told: BTreeSet<&str> = kinds
+        .filter_map(|line| line.split(' ').next())
+        .chain([ONLY_WITH_SUSPECTS])
+        .collect();
     for file in ["cluster.yml", "mail.yml", "dashboard.json"] {
         let file = repository().join("examples/prometheus").join(file);
         let text = std::fs::read_to_string(&file).expect("a file of the examples");
@@ -115,7 +131,10 @@ fn has_all_that_alerts_and_dashboard_ask_for(metrics: &Answer) {
         let asked: BTreeSet<&str> = words.filter(|word| word.starts_with("pando_")).collect();
         assert!(asked.len() > 3, "{file:?}: {asked:?}");
         for name in asked {
-            let family = ["_total", "_bucket"].iter().find_map(|end| name.strip_suffix(end)).unwrap_or(name);
+            let family = ["_total", "_bucket"]
+                .iter()
+                .find_map(|end| name.strip_suffix(end))
+                .unwrap_or(name);
             assert!(told.contains(family), "{file:?} asks for {name}: {told:#?}");
         }
     }
@@ -130,19 +149,32 @@ fn are_those_of_the_manual(metrics: &Answer) {
     let names = names.map(|name| name.split_once('{').map_or(name, |(name, _labels)| name));
     let listed: BTreeSet<&str> = names.map(|name| name.strip_suffix("_total").unwrap_or(name)).collect();
     let kinds = metrics.body.lines().filter_map(|line| line.strip_prefix("# TYPE "));
-    let told: BTreeSet<&str> = kinds.filter_map(|line| line.split(' ').next()).chain([ONLY_WITH_SUSPECTS]).collect();
+    let told: BTreeSet<&str> = kinds
+        .filter_map(|line| line.split(' ').next())
+        .chain([ONLY_WITH_SUSPECTS])
+        .collect();
     // A node has these only while it runs such a child, or while there is a job or a service.
     let is_occasional = |name: &str| {
         name == "pando_problem"
-            || ["pando_child_", "pando_job_", "pando_service_"].iter().any(|of| name.starts_with(of))
+            || ["pando_child_", "pando_job_", "pando_service_"]
+                .iter()
+                .any(|of| name.starts_with(of))
     };
     let missing = listed.difference(&told).filter(|name| !is_occasional(name));
-    assert_eq!(missing.chain(told.difference(&listed)).copied().collect::<Vec<_>>(), [""; 0]);
+    assert_eq!(
+        missing.chain(told.difference(&listed)).copied().collect::<Vec<_>>(),
+        [""; 0]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn health_and_metrics_tell_a_crash_a_loss_a_failed_tree_its_clearing_and_the_loss_of_the_majority() {
-    let mut cluster = Cluster::with(Options { agents: 1, http: true, ..Options::short_lease() }).await;
+    let mut cluster = Cluster::with(Options {
+        agents: 1,
+        http: true,
+        ..Options::short_lease()
+    })
+    .await;
     let voters = ["n1", "n2", "n3"];
     cluster.bring_up(SHOP).await;
     cluster.bring_up(MAIL).await;
@@ -155,9 +187,21 @@ async fn health_and_metrics_tell_a_crash_a_loss_a_failed_tree_its_clearing_and_t
         until(&cluster, voter, "/readyz", 200, &format!("ok: {leader} leads")).await;
         until(&cluster, voter, "/readyz/shop", 200, "ok").await;
         until(&cluster, voter, "/readyz/nothing", 503, "there is no tree nothing").await;
-        sample(&cluster, voter, r#"pando_children_alive{path="/shop"}"#, |alive| alive == Some(2.0)).await;
-        sample(&cluster, voter, r#"pando_children_configured{path="/shop/pool"}"#, |there| there == Some(1.0)).await;
-        sample(&cluster, voter, "pando_leads", |leads| leads == Some(if voter == leader { 1.0 } else { 0.0 })).await;
+        sample(&cluster, voter, r#"pando_children_alive{path="/shop"}"#, |alive| {
+            alive == Some(2.0)
+        })
+        .await;
+        sample(
+            &cluster,
+            voter,
+            r#"pando_children_configured{path="/shop/pool"}"#,
+            |there| there == Some(1.0),
+        )
+        .await;
+        sample(&cluster, voter, "pando_leads", |leads| {
+            leads == Some(if voter == leader { 1.0 } else { 0.0 })
+        })
+        .await;
         sample(&cluster, voter, "pando_view_age_seconds", |age| age == Some(0.0)).await;
         // What it did so far took its time; a lease is never older than its length, while it lasts.
         for counted in ["pando_log_sync_seconds_count", "pando_apply_seconds_count"] {
@@ -175,23 +219,63 @@ async fn health_and_metrics_tell_a_crash_a_loss_a_failed_tree_its_clearing_and_t
         are_those_of_the_manual(&metrics);
     }
     let home = cluster.home("/shop/web").await;
-    sample(&cluster, &home, r#"pando_child_memory_bytes{path="/shop/web"}"#, |bytes| bytes > Some(0.0)).await;
+    sample(
+        &cluster,
+        &home,
+        r#"pando_child_memory_bytes{path="/shop/web"}"#,
+        |bytes| bytes > Some(0.0),
+    )
+    .await;
     until(&cluster, "n4", "/readyz", 200, "ok: n4 holds session").await;
-    until(&cluster, "n4", "/readyz/shop", 404, "n4 is not a voter and holds no state: ask a voter").await;
+    until(
+        &cluster,
+        "n4",
+        "/readyz/shop",
+        404,
+        "n4 is not a voter and holds no state: ask a voter",
+    )
+    .await;
     let agent = cluster.get("n4", "/metrics").await.expect("metrics");
-    assert_eq!((agent.sample("pando_session_held"), agent.body.contains("pando_tree_failed")), (Some(1.0), false));
+    assert_eq!(
+        (
+            agent.sample("pando_session_held"),
+            agent.body.contains("pando_tree_failed")
+        ),
+        (Some(1.0), false)
+    );
 
     // A crash, in the books of every voter, by its class; a restart by an operator ends a run too, and is no charged restart.
     assert!(cluster.cli(&["kill", "/shop/web"]).status.success());
     assert!(cluster.cli(&["restart", "/shop/pool/worker"]).status.success());
     for voter in voters {
-        sample(&cluster, voter, r#"pando_restarts_total{path="/shop/web",cause="crash"}"#, |n| n == Some(1.0)).await;
-        sample(&cluster, voter, r#"pando_endings_total{path="/shop/web",cause="crash"}"#, |n| n == Some(1.0)).await;
-        sample(&cluster, voter, r#"pando_exits_total{path="/shop/web",cause="signal"}"#, |n| n == Some(1.0)).await;
+        sample(
+            &cluster,
+            voter,
+            r#"pando_restarts_total{path="/shop/web",cause="crash"}"#,
+            |n| n == Some(1.0),
+        )
+        .await;
+        sample(
+            &cluster,
+            voter,
+            r#"pando_endings_total{path="/shop/web",cause="crash"}"#,
+            |n| n == Some(1.0),
+        )
+        .await;
+        sample(
+            &cluster,
+            voter,
+            r#"pando_exits_total{path="/shop/web",cause="signal"}"#,
+            |n| n == Some(1.0),
+        )
+        .await;
         let stopped = r#"pando_endings_total{path="/shop/pool/worker",cause="stopped"}"#;
         sample(&cluster, voter, stopped, |n| n == Some(1.0)).await;
         let charged = r#"pando_restarts_total{path="/shop/pool/worker",cause="stopped"}"#;
-        assert_eq!(cluster.get(voter, "/metrics").await.expect("metrics").sample(charged), None);
+        assert_eq!(
+            cluster.get(voter, "/metrics").await.expect("metrics").sample(charged),
+            None
+        );
     }
 
     // A failed tree: the cluster is not ready and says why, the other tree is, and so are the agents.
@@ -200,15 +284,24 @@ async fn health_and_metrics_tell_a_crash_a_loss_a_failed_tree_its_clearing_and_t
         until(&cluster, voter, "/readyz", 503, "tree broken has failed").await;
         until(&cluster, voter, "/readyz/broken", 503, "failed").await;
         until(&cluster, voter, "/readyz/shop", 200, "ok").await;
-        sample(&cluster, voter, r#"pando_tree_failed{tree="broken"}"#, |failed| failed == Some(1.0)).await;
-        sample(&cluster, voter, r#"pando_tree_failed{tree="shop"}"#, |failed| failed == Some(0.0)).await;
+        sample(&cluster, voter, r#"pando_tree_failed{tree="broken"}"#, |failed| {
+            failed == Some(1.0)
+        })
+        .await;
+        sample(&cluster, voter, r#"pando_tree_failed{tree="shop"}"#, |failed| {
+            failed == Some(0.0)
+        })
+        .await;
     }
     until(&cluster, "n4", "/readyz", 200, "ok").await;
     // Cleared: it is deleted, and its metrics with it.
     assert!(cluster.cli(&["delete", "broken", "--wait"]).status.success());
     for voter in voters {
         until(&cluster, voter, "/readyz", 200, "ok").await;
-        sample(&cluster, voter, r#"pando_tree_failed{tree="broken"}"#, |failed| failed.is_none()).await;
+        sample(&cluster, voter, r#"pando_tree_failed{tree="broken"}"#, |failed| {
+            failed.is_none()
+        })
+        .await;
     }
 
     // A lost node.
@@ -216,7 +309,11 @@ async fn health_and_metrics_tell_a_crash_a_loss_a_failed_tree_its_clearing_and_t
     for voter in [leader.as_str(), others[1]] {
         let losses = format!(r#"pando_node_losses_total{{node="{}"}}"#, others[0]);
         sample(&cluster, voter, &losses, |losses| losses == Some(1.0)).await;
-        for (node, role, up) in [(others[0], "voter", 0.0), (others[1], "voter", 1.0), ("n4", "agent", 1.0)] {
+        for (node, role, up) in [
+            (others[0], "voter", 0.0),
+            (others[1], "voter", 1.0),
+            ("n4", "agent", 1.0),
+        ] {
             let series = format!(r#"pando_node_up{{node="{node}",role="{role}"}}"#);
             sample(&cluster, voter, &series, |value| value == Some(up)).await;
         }
@@ -234,10 +331,18 @@ async fn health_and_metrics_tell_a_crash_a_loss_a_failed_tree_its_clearing_and_t
     sample(&cluster, "n4", "pando_session_held", |held| held == Some(0.0)).await;
     sample(&cluster, &leader, "pando_view_age_seconds", |age| age > Some(3.0)).await;
     sample(&cluster, &leader, "pando_leads", |leads| leads == Some(0.0)).await;
-    sample(&cluster, &leader, r#"pando_children_alive{path="/shop"}"#, |alive| alive.is_none()).await;
+    sample(&cluster, &leader, r#"pando_children_alive{path="/shop"}"#, |alive| {
+        alive.is_none()
+    })
+    .await;
     let stale = cluster.client_of(&leader).call(stale_tree(), SOON).await;
-    let Ok(pando_protocol::message::Reply::Found { view, .. }) = stale else { panic!("{stale:?}") };
-    assert!(view.age_ms > 3_000 && view.leader.is_none() && !view.confirmed, "a stale read says the same: {view:?}");
+    let Ok(pando_protocol::message::Reply::Found { view, .. }) = stale else {
+        panic!("{stale:?}")
+    };
+    assert!(
+        view.age_ms > 3_000 && view.leader.is_none() && !view.confirmed,
+        "a stale read says the same: {view:?}"
+    );
     // Back.
     cluster.node(others[1]).start();
     for voter in [leader.as_str(), others[1]] {
@@ -251,11 +356,21 @@ async fn health_and_metrics_tell_a_crash_a_loss_a_failed_tree_its_clearing_and_t
     let follower = if leads_now == leader { others[1] } else { &leader };
     cluster.node(&leads_now).kill();
     for path in ["/readyz", "/readyz/shop"] {
-        until(&cluster, follower, path, 503, &format!("no leader; view of {follower}, ")).await;
+        until(
+            &cluster,
+            follower,
+            path,
+            503,
+            &format!("no leader; view of {follower}, "),
+        )
+        .await;
     }
 }
 
 fn stale_tree() -> pando_protocol::message::Call {
     let query = pando_protocol::message::Query::Tree(Some(path("/shop")));
-    pando_protocol::message::Call::Read { query, freshness: pando_protocol::message::Freshness::Stale }
+    pando_protocol::message::Call::Read {
+        query,
+        freshness: pando_protocol::message::Freshness::Stale,
+    }
 }

@@ -32,8 +32,14 @@ enum Victim {
     Child,
 }
 
-const VICTIMS: [Victim; 6] =
-    [Victim::Node, Victim::Guard, Victim::NodeAndGuard, Victim::GuardAndReapers, Victim::Leader, Victim::Child];
+const VICTIMS: [Victim; 6] = [
+    Victim::Node,
+    Victim::Guard,
+    Victim::NodeAndGuard,
+    Victim::GuardAndReapers,
+    Victim::Leader,
+    Victim::Child,
+];
 
 /// None to six of these pass between asking for a change of members and a kill; a change takes some 30 ms.
 const STAGE: Duration = Duration::from_millis(10);
@@ -47,7 +53,10 @@ const MEMBERS: [&str; 3] = ["a", "b", "c"];
 const CRASHING: [&str; 3] = ["/t/a", "/all/b", "/rest/b"];
 
 fn child(cluster: &Cluster, path: &str, more: &str) -> String {
-    let (witness, beats) = (env!("CARGO_BIN_EXE_witness"), beats(cluster, path).display().to_string());
+    let (witness, beats) = (
+        env!("CARGO_BIN_EXE_witness"),
+        beats(cluster, path).display().to_string(),
+    );
     let id = path.rsplit('/').next().unwrap_or_default();
     // The test keeps killing the busiest node, so its children would look guilty.
     let keys = "ready = { notify = true, within = '1m' }\nmax_node_losses = 'unlimited'";
@@ -62,11 +71,18 @@ fn spec(cluster: &Cluster) -> String {
 fn group(cluster: &Cluster, tree: &str, strategy: &str) -> String {
     let member = |(id, node)| {
         let place = format!("]\nplace = {{ prefer = [\"host={node}\"] }}");
-        child(cluster, &format!("/{tree}/{id}"), if strategy == "one_for_all" { &place } else { "]" })
+        child(
+            cluster,
+            &format!("/{tree}/{id}"),
+            if strategy == "one_for_all" { &place } else { "]" },
+        )
     };
     let members = [("a", "n1"), ("b", "n2"), ("c", "n3")].map(member);
     let colocate = strategy != "one_for_all";
-    format!("name = \"{tree}\"\nstrategy = \"{strategy}\"\ncolocate = {colocate}\n{}", members.concat())
+    format!(
+        "name = \"{tree}\"\nstrategy = \"{strategy}\"\ncolocate = {colocate}\n{}",
+        members.concat()
+    )
 }
 
 fn beats(cluster: &Cluster, path: &str) -> PathBuf {
@@ -76,8 +92,17 @@ fn beats(cluster: &Cluster, path: &str) -> PathBuf {
 #[tokio::test(flavor = "multi_thread")]
 async fn many_kills_leave_no_overlap_no_orphan_and_exact_counts() {
     let own_flags = |name: &str| vec!["--label".into(), format!("host={name}")];
-    let timers = if is_long_run() { Timers::Shipped } else { Timers::PATIENT };
-    let mut cluster = Cluster::with(Options { timers, own_flags, ..Options::default() }).await;
+    let timers = if is_long_run() {
+        Timers::Shipped
+    } else {
+        Timers::PATIENT
+    };
+    let mut cluster = Cluster::with(Options {
+        timers,
+        own_flags,
+        ..Options::default()
+    })
+    .await;
     cluster.apply(&spec(&cluster)).await;
     for (tree, strategy) in GROUPS {
         cluster.apply(&group(&cluster, tree, strategy)).await;
@@ -135,7 +160,11 @@ async fn many_kills_leave_no_overlap_no_orphan_and_exact_counts() {
         if let Some(name) = &name {
             leaders += usize::from(*name == leader);
             // A node that only lost its guard sweeps and may still end its session by its word: then it is not lost.
-            note_kill(&mut killed, name, !matches!(victim, Victim::Guard | Victim::GuardAndReapers));
+            note_kill(
+                &mut killed,
+                name,
+                !matches!(victim, Victim::Guard | Victim::GuardAndReapers),
+            );
             kill(&mut cluster, victim, name);
             cluster.node(name).start();
             again(&cluster, &before).await;
@@ -150,12 +179,18 @@ async fn many_kills_leave_no_overlap_no_orphan_and_exact_counts() {
         }
         whole(&cluster).await;
         let name = name.as_deref().unwrap_or(path);
-        println!("kill {}: {victim:?} on {name}, drained {drained:?}, emptied {emptied:?}: whole again", round + 1);
+        println!(
+            "kill {}: {victim:?} on {name}, drained {drained:?}, emptied {emptied:?}: whole again",
+            round + 1
+        );
     }
     println!(
         "{kills} kills, {leaders} of them of the leader, {drains} drains, {crashes_beside} of them beside a crash"
     );
-    assert!(crashes_beside > 0 || !is_long_run(), "some child crashed while a node was emptied");
+    assert!(
+        crashes_beside > 0 || !is_long_run(),
+        "some child crashed while a node was emptied"
+    );
     let (mut highest, mut all_endings) = (0, 0);
     for tree in ["t", "all", "rest"] {
         for id in MEMBERS {
@@ -166,22 +201,45 @@ async fn many_kills_leave_no_overlap_no_orphan_and_exact_counts() {
             let row = cluster.row(&path).await;
             assert_eq!(row.restarts, expected, "only its own crashes count: {row:?}");
             let history = cluster.history(&path).await;
-            let charged: u64 = history.iter().filter(|entry| entry.charged).map(|entry| entry.count).sum();
+            let charged: u64 = history
+                .iter()
+                .filter(|entry| entry.charged)
+                .map(|entry| entry.count)
+                .sum();
             assert_eq!(charged, expected, "{history:#?}");
-            let of_class =
-                |class| history.iter().filter(|row| row.cause.class == class).map(|row| row.count).sum::<u64>();
-            let losses: u64 = cluster.explain(&path).await.node_losses.iter().map(|(_, count)| count).sum();
+            let of_class = |class| {
+                history
+                    .iter()
+                    .filter(|row| row.cause.class == class)
+                    .map(|row| row.count)
+                    .sum::<u64>()
+            };
+            let losses: u64 = cluster
+                .explain(&path)
+                .await
+                .node_losses
+                .iter()
+                .map(|(_, count)| count)
+                .sum();
             assert_eq!(losses, of_class(CauseClass::NodeLost), "{path}: {history:#?}");
             highest = highest.max(row.incarnation.expect("it runs").0);
             all_endings += history.iter().map(|entry| entry.count).sum::<u64>();
         }
     }
     // Each incarnation was assigned once and ended once, but for the nine that run.
-    assert_eq!(all_endings + 9, highest, "endings and runs are all the incarnations that were given");
+    assert_eq!(
+        all_endings + 9,
+        highest,
+        "endings and runs are all the incarnations that were given"
+    );
     for (tree, strategy) in GROUPS {
         let lives = MEMBERS.map(|id| lives(&beats(&cluster, &format!("/{tree}/{id}"))));
         for (earlier, later) in [(0, 1), (0, 2), (1, 2)] {
-            assert_eq!(out_of_turn(&lives[earlier], &lives[later]), None, "/{tree}: {earlier} and {later}");
+            assert_eq!(
+                out_of_turn(&lives[earlier], &lives[later]),
+                None,
+                "/{tree}: {earlier} and {later}"
+            );
             if strategy == "one_for_all" {
                 assert_eq!(outlived_a_generation(&lives[earlier], &lives[later]), None, "/{tree}");
                 assert_eq!(outlived_a_generation(&lives[later], &lives[earlier]), None, "/{tree}");
@@ -192,14 +250,23 @@ async fn many_kills_leave_no_overlap_no_orphan_and_exact_counts() {
     // as silence, or the node itself, which comes back and asks for another session, as processes that are proven gone.
     let events = cluster.events().await;
     for row in cluster.node_rows().await {
-        let told = events.iter().filter(|event| event.kind == "node_lost" && event.node.as_ref() == Some(&row.name));
+        let told = events
+            .iter()
+            .filter(|event| event.kind == "node_lost" && event.node.as_ref() == Some(&row.name));
         let told: Vec<&str> = told.map(|event| event.text.as_str()).collect();
         let of_leases = ["silent beyond its lease", "its processes are proven gone"];
-        let silent = told.iter().filter(|text| of_leases.iter().any(|words| text.contains(words))).count() as u64;
+        let silent = told
+            .iter()
+            .filter(|text| of_leases.iter().any(|words| text.contains(words)))
+            .count() as u64;
         let (all, losses) = killed.get(row.name.as_str()).copied().unwrap_or_default();
         assert_eq!(told.len() as u64, row.losses, "{}: {told:#?}", row.name);
         let expected = losses..=all + silent;
-        assert!(expected.contains(&row.losses), "{}: expected {expected:?} losses: {told:#?}", row.name);
+        assert!(
+            expected.contains(&row.losses),
+            "{}: expected {expected:?} losses: {told:#?}",
+            row.name
+        );
     }
     let marks: Vec<String> = cluster.nodes().filter_map(|node| node.mark()).collect();
     let alive = marks.iter().map(|mark| marked_processes(mark).len()).sum::<usize>();
@@ -222,7 +289,11 @@ async fn beside(cluster: &Cluster, path: &str) -> Option<String> {
     let rows = cluster.tree().await.into_iter();
     let own = rows.filter(|row| row.path.as_str() == path || is_group && row.path.as_str().starts_with(tree));
     let homes: BTreeSet<_> = own.filter_map(|row| row.node).collect();
-    let nodes = cluster.node_rows().await.into_iter().filter(|row| row.children > 0 && !homes.contains(&row.name));
+    let nodes = cluster
+        .node_rows()
+        .await
+        .into_iter()
+        .filter(|row| row.children > 0 && !homes.contains(&row.name));
     nodes.max_by_key(|row| row.children).map(|row| row.name.to_string())
 }
 
@@ -244,7 +315,10 @@ async fn whole(cluster: &Cluster) {
         let (rows, running) = (cluster.tree().await, cluster.all_children());
         let children = rows.into_iter().filter(|row| row.incarnation.is_some());
         let pids = children.map(|row| row.pid).collect::<Vec<_>>();
-        let known = pids.iter().filter(|pid| pid.is_some_and(|pid| running.contains_key(&pid))).count();
+        let known = pids
+            .iter()
+            .filter(|pid| pid.is_some_and(|pid| running.contains_key(&pid)))
+            .count();
         pids.len().max(9) - known
     };
     wait_until("a process of each child", SOON, without_process, |count| *count == 0).await;
@@ -258,11 +332,19 @@ async fn crash(cluster: &Cluster, path: &str) {
     let after = wait_until(&format!("{path} again"), SOON, async || cluster.row(path).await, again).await;
     let history = cluster.history(path).await;
     let last = &history[history.len().saturating_sub(3)..];
-    assert_eq!(after.restarts, before.restarts + 1, "a crash is paid for: {before:#?}, {after:#?}, {last:#?}");
+    assert_eq!(
+        after.restarts,
+        before.restarts + 1,
+        "a crash is paid for: {before:#?}, {after:#?}, {last:#?}"
+    );
 }
 
 async fn row_of(cluster: &Cluster, name: &str) -> Option<NodeRow> {
-    cluster.node_rows().await.into_iter().find(|row| row.name.as_str() == name)
+    cluster
+        .node_rows()
+        .await
+        .into_iter()
+        .find(|row| row.name.as_str() == name)
 }
 
 /// Kills, and waits until the node process is gone too.
@@ -273,7 +355,11 @@ fn kill(cluster: &mut Cluster, victim: Victim, name: &str) {
         Victim::Guard => {
             send(node.guard(), Signal::KILL);
             let status = node.ended(SOON);
-            assert_eq!(status.code(), Some(70), "a node without a guard ends, and says so: {status}");
+            assert_eq!(
+                status.code(),
+                Some(70),
+                "a node without a guard ends, and says so: {status}"
+            );
         }
         Victim::NodeAndGuard => node.kill_with_guard(),
         Victim::GuardAndReapers => {

@@ -6,16 +6,33 @@ use rustix::process::Signal;
 
 async fn lost_for(cluster: &Cluster, node: &str, reason: &str) {
     let series = format!("pando_lease_losses_total{{reason=\"{reason}\"}}");
-    let count = async || cluster.get(node, "/metrics").await.ok().and_then(|metrics| metrics.sample(&series));
+    let count = async || {
+        cluster
+            .get(node, "/metrics")
+            .await
+            .ok()
+            .and_then(|metrics| metrics.sample(&series))
+    };
     wait_until(&series, SOON, count, |count| *count >= Some(1.0)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_tells_its_own_pause_from_voters_that_it_cannot_reach() {
-    let mut cluster = Cluster::with(Options { voters: 1, agents: 1, http: true, ..Options::short_lease() }).await;
+    let mut cluster = Cluster::with(Options {
+        voters: 1,
+        agents: 1,
+        http: true,
+        ..Options::short_lease()
+    })
+    .await;
     cluster.node("n1").signal(Signal::STOP);
     lost_for(&cluster, "n2", "majority_unreachable").await;
-    assert!(cluster.node("n2").log_tail(1_000).contains("this node could not reach n1"));
+    assert!(
+        cluster
+            .node("n2")
+            .log_tail(1_000)
+            .contains("this node could not reach n1")
+    );
     // The two leases do not end at the same moment.
     pass(SHORT_LEASE / 2).await;
     cluster.node("n1").signal(Signal::CONT);

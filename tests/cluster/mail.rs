@@ -58,17 +58,40 @@ mailbox = {{ max_attempts = 3 }}
     for mailbox in ["/t/rust", "/t/python"] {
         let settled = settled(&cluster, mailbox).await;
         // Four that kill and three that fail, three times each; what is rejected is not charged.
-        assert_eq!(settled, Ledger { enqueued: 200, done: 192, dead: 8, charged: 21 }, "{mailbox}");
+        assert_eq!(
+            settled,
+            Ledger {
+                enqueued: 200,
+                done: 192,
+                dead: 8,
+                charged: 21
+            },
+            "{mailbox}"
+        );
         let (of, letters) = (path(mailbox), Letters::default());
-        let of = Query::DeadLetters { of, letters, after: 0, limit: 100, whole: true };
-        let Found::DeadLetters { letters, .. } = cluster.ask(of).await else { panic!("no dead letters") };
-        let rejected: Vec<_> = letters.iter().filter(|letter| letter.cause == DeathKind::Rejected).collect();
+        let of = Query::DeadLetters {
+            of,
+            letters,
+            after: 0,
+            limit: 100,
+            whole: true,
+        };
+        let Found::DeadLetters { letters, .. } = cluster.ask(of).await else {
+            panic!("no dead letters")
+        };
+        let rejected: Vec<_> = letters
+            .iter()
+            .filter(|letter| letter.cause == DeathKind::Rejected)
+            .collect();
         assert_eq!(rejected.len(), 1, "{rejected:#?}");
         let charged = |letter: &&pando_protocol::mail::DeadLetterRow| {
             letter.attempts.iter().filter(|attempt| attempt.charged).count()
         };
         assert!(
-            letters.iter().filter(|letter| letter.cause == DeathKind::Attempts).all(|letter| charged(&letter) == 3)
+            letters
+                .iter()
+                .filter(|letter| letter.cause == DeathKind::Attempts)
+                .all(|letter| charged(&letter) == 3)
         );
         for worker in row(&cluster, mailbox).await.workers {
             assert!(!worker.sick && worker.in_flight == 0, "{worker:#?}");
@@ -98,7 +121,15 @@ mailbox = {{ max_attempts = 2 }}
         _ => format!("order {number}\n"),
     };
     send(&cluster, "/t/shell", (0..20).map(payload)).await;
-    assert_eq!(settled(&cluster, "/t/shell").await, Ledger { enqueued: 20, done: 18, dead: 2, charged: 2 });
+    assert_eq!(
+        settled(&cluster, "/t/shell").await,
+        Ledger {
+            enqueued: 20,
+            done: 18,
+            dead: 2,
+            charged: 2
+        }
+    );
 }
 
 /// Holds each message for ever at its first attempt, and answers the next one.
@@ -132,8 +163,12 @@ async fn an_ask_whose_worker_dies_is_answered_by_the_next_attempt_or_ends_at_onc
     for (done, more, code) in [(1, [].as_slice(), 0), (2, ["--fail-fast"].as_slice(), 7)] {
         cluster.whole("/t").await;
         let words = [["ask", "/t/a", "who?", "--timeout", "60s"].as_slice(), more].concat();
-        let asking =
-            cluster.cli_command(&words).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("pando runs");
+        let asking = cluster
+            .cli_command(&words)
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .expect("pando runs");
         let asking = tokio::task::spawn_blocking(|| asking.wait_with_output().expect("its output"));
         let look = async || row(&cluster, "/t/a").await;
         wait_until("the message with its worker", SOON, look, |row| row.in_flight == 1).await;
@@ -141,10 +176,22 @@ async fn an_ask_whose_worker_dies_is_answered_by_the_next_attempt_or_ends_at_onc
         let output = asking.await.expect("it ends");
         let (ended, said) = said(&output);
         assert_eq!(ended, Some(code), "{said}");
-        let expected = if code == 0 { "attempt 2 of who?" } else { "1 attempt ended" };
+        let expected = if code == 0 {
+            "attempt 2 of who?"
+        } else {
+            "1 attempt ended"
+        };
         assert!(said.contains(expected), "{said}");
         // The message is retried even if its sender does not wait. It pays for the crash.
-        assert_eq!(settled(&cluster, "/t/a").await, Ledger { enqueued: done, done, dead: 0, charged: done });
+        assert_eq!(
+            settled(&cluster, "/t/a").await,
+            Ledger {
+                enqueued: done,
+                done,
+                dead: 0,
+                charged: done
+            }
+        );
     }
 }
 
@@ -167,7 +214,15 @@ async fn another_handling_timeout_counts_for_the_message_that_a_worker_works_on(
     wait_until("the message with its worker", SOON, look, |row| row.in_flight == 1).await;
     cluster.apply(&spec("handling_timeout = '100ms'")).await;
     // The worker is killed for it, and the next one answers.
-    assert_eq!(settled(&cluster, "/t/a").await, Ledger { enqueued: 1, done: 1, dead: 0, charged: 1 });
+    assert_eq!(
+        settled(&cluster, "/t/a").await,
+        Ledger {
+            enqueued: 1,
+            done: 1,
+            dead: 0,
+            charged: 1
+        }
+    );
     assert_ne!(cluster.row("/t/a").await.incarnation, first);
 }
 
@@ -179,13 +234,19 @@ async fn dead_letters_are_found_by_their_cause_worker_text_and_age() {
     cluster.apply(tree).await;
     cluster.whole("/t").await;
     // Each worker is alone with what it sets aside.
-    for (turn, payloads) in [["reject 1", "fail 2", "abort 3"], ["reject 4", "fail 5", "abort 6"]].iter().enumerate() {
+    for (turn, payloads) in [["reject 1", "fail 2", "abort 3"], ["reject 4", "fail 5", "abort 6"]]
+        .iter()
+        .enumerate()
+    {
         let (works, rests) = (format!("/t/p/{turn}"), format!("/t/p/{}", 1 - turn));
         cluster.done(&["start", &works]);
         cluster.done(&["stop", &rests]);
         let look = async || row(&cluster, "/t/p").await;
-        let is_alone =
-            |row: &MailboxRow| row.workers.iter().all(|one| one.node.is_some() == (one.path == path(&works)));
+        let is_alone = |row: &MailboxRow| {
+            row.workers
+                .iter()
+                .all(|one| one.node.is_some() == (one.path == path(&works)))
+        };
         wait_until("one worker alone", SOON, look, is_alone).await;
         send(&cluster, "/t/p", payloads.iter().map(ToString::to_string)).await;
         settled(&cluster, "/t/p").await;
@@ -197,10 +258,16 @@ async fn dead_letters_are_found_by_their_cause_worker_text_and_age() {
         serde_json::from_slice::<Vec<serde_json::Value>>(&output.stdout).expect("JSON")
     };
     let payloads = |letters: &[serde_json::Value]| -> Vec<String> {
-        letters.iter().map(|letter| letter["payload"].as_str().expect("a text").to_owned()).collect()
+        letters
+            .iter()
+            .map(|letter| letter["payload"].as_str().expect("a text").to_owned())
+            .collect()
     };
     for (filter, expected) in [
-        ([].as_slice(), ["reject 1", "fail 2", "abort 3", "reject 4", "fail 5", "abort 6"].as_slice()),
+        (
+            [].as_slice(),
+            ["reject 1", "fail 2", "abort 3", "reject 4", "fail 5", "abort 6"].as_slice(),
+        ),
         (&["--cause", "rejected"], &["reject 1", "reject 4"]),
         (&["--cause", "attempts"], &["fail 2", "abort 3", "fail 5", "abort 6"]),
         (&["--cause", "closed"], &[]),
@@ -216,10 +283,16 @@ async fn dead_letters_are_found_by_their_cause_worker_text_and_age() {
     let letters = found(&[]);
     let between = u64::midpoint(died(&letters[2]), died(&letters[3]));
     let older = async || {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("a time after 1970").as_millis();
+        let now = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .expect("a time after 1970")
+            .as_millis();
         payloads(&found(&["--older-than", &format!("{}ms", now - u128::from(between))]))
     };
-    wait_until("the older half", SOON, older, |found| *found == ["reject 1", "fail 2", "abort 3"]).await;
+    wait_until("the older half", SOON, older, |found| {
+        *found == ["reject 1", "fail 2", "abort 3"]
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -233,22 +306,42 @@ async fn the_example_of_three_policies_runs_and_shows_what_the_manual_says() {
     let programs = FilePath::new(pando.get_program()).parent().expect("a folder");
     let path = format!("{}:{}", programs.display(), std::env::var("PATH").expect("a PATH"));
     let mut script = Command::new(example.join("run.sh"));
-    script.envs(pando.get_envs().filter_map(|(name, value)| Some((name, value?)))).env("PATH", path);
-    let output = tokio::task::spawn_blocking(move || script.output().expect("it runs")).await.expect("it ends");
+    script
+        .envs(pando.get_envs().filter_map(|(name, value)| Some((name, value?))))
+        .env("PATH", path);
+    let output = tokio::task::spawn_blocking(move || script.output().expect("it runs"))
+        .await
+        .expect("it ends");
     let (code, said) = said(&output);
     assert_eq!(code, Some(0), "{said}");
-    assert!(said.contains("/poison/thrice") && said.contains("max_crashes allows no more"), "{said}");
+    assert!(
+        said.contains("/poison/thrice") && said.contains("max_crashes allows no more"),
+        "{said}"
+    );
     for (pool, dead, charged) in [("once", 3, 3), ("thrice", 3, 9)] {
-        let expected = Ledger { enqueued: 100, done: 97, dead, charged };
+        let expected = Ledger {
+            enqueued: 100,
+            done: 97,
+            dead,
+            charged,
+        };
         assert_eq!(settled(&cluster, &format!("/poison/{pool}")).await, expected, "{pool}");
     }
     let endless = row(&cluster, "/poison/endless").await;
-    assert_eq!((endless.done, endless.dead, endless.waiting + endless.in_flight), (97, 0, 3), "{endless:#?}");
+    assert_eq!(
+        (endless.done, endless.dead, endless.waiting + endless.in_flight),
+        (97, 0, 3),
+        "{endless:#?}"
+    );
 }
 
 async fn send(cluster: &Cluster, to: &str, payloads: impl Iterator<Item = String>) {
     let messages = payloads.map(|payload| NewMessage::of(payload.as_str())).collect();
-    let change = Change::Send { to: path(to), messages, asks: None };
+    let change = Change::Send {
+        to: path(to),
+        messages,
+        asks: None,
+    };
     let reply = cluster.client().change(change, SOON).await;
     assert!(reply.is_ok(), "{reply:?}");
 }
@@ -266,5 +359,10 @@ async fn settled(cluster: &Cluster, mailbox: &str) -> Ledger {
     let look = async || row(cluster, mailbox).await;
     let is_settled = |row: &MailboxRow| row.waiting == 0 && row.in_flight == 0;
     let row = wait_until(&format!("{mailbox} to be settled"), SOON, look, is_settled).await;
-    Ledger { enqueued: row.enqueued, done: row.done, dead: row.dead, charged: row.charged }
+    Ledger {
+        enqueued: row.enqueued,
+        done: row.done,
+        dead: row.dead,
+        charged: row.charged,
+    }
 }

@@ -68,7 +68,11 @@ fn starts(file: &Path) -> Vec<u64> {
 #[ignore = "needs the whole machine; `.ci/long` runs it"]
 async fn three_hundred_children_of_a_lost_node_start_elsewhere_at_the_pace_of_the_brake_while_the_leader_answers() {
     let own_flags = |name: &str| vec!["--label".into(), format!("host={name}"), "--slots".into(), "400".into()];
-    let mut cluster = Cluster::with(Options { own_flags, ..Options::shipped_timers() }).await;
+    let mut cluster = Cluster::with(Options {
+        own_flags,
+        ..Options::shipped_timers()
+    })
+    .await;
     let file = cluster.folder().join("starts");
     cluster.bring_up(&spec(&file)).await;
     cluster.bring_up(&sleepers("name = 'other'", &["x"])).await;
@@ -78,7 +82,13 @@ async fn three_hundred_children_of_a_lost_node_start_elsewhere_at_the_pace_of_th
     let there = cluster.children("n1").len();
     assert!(there >= CHILDREN, "all are where they prefer to be: {there}");
     // A child is ready before its shell has written the line.
-    let first = wait_until("their first lines", SOON, async || starts(&file), |starts| starts.len() >= CHILDREN).await;
+    let first = wait_until(
+        "their first lines",
+        SOON,
+        async || starts(&file),
+        |starts| starts.len() >= CHILDREN,
+    )
+    .await;
     let (before, terms) = (first.len(), cluster.status().await.term);
 
     // Through nodes that live on: what is measured is the leader, not how a client leaves a dead node.
@@ -95,8 +105,14 @@ async fn three_hundred_children_of_a_lost_node_start_elsewhere_at_the_pace_of_th
     let took = answers.await.expect("every write is answered");
     let (usual, usual_longest) = median_and_longest(&calm);
     let (median, longest) = median_and_longest(&took);
-    println!("{} writes before: median {usual:?}, slowest {usual_longest:?}", calm.len());
-    println!("{} writes meanwhile: median {median:?}, slowest {longest:?}", took.len());
+    println!(
+        "{} writes before: median {usual:?}, slowest {usual_longest:?}",
+        calm.len()
+    );
+    println!(
+        "{} writes meanwhile: median {median:?}, slowest {longest:?}",
+        took.len()
+    );
     assert!(
         median <= MEDIAN_FLOOR.max(usual * SLOWER),
         "the leader answers: usually after {median:?}, before {usual:?}"
@@ -106,10 +122,17 @@ async fn three_hundred_children_of_a_lost_node_start_elsewhere_at_the_pace_of_th
         "the slowest took {longest:?}, before {usual_longest:?}"
     );
     let again: Vec<u64> = all[before..].iter().map(|at| at - lost_at).collect();
-    println!("the first after {} ms, the last after {} ms", again[0], again[CHILDREN - 1]);
+    println!(
+        "the first after {} ms, the last after {} ms",
+        again[0],
+        again[CHILDREN - 1]
+    );
     for (started, after) in again.iter().enumerate() {
         let most = FREE + PER_SECOND * (usize::try_from(*after).expect("milliseconds") / 1_000 + 1);
-        assert!(started < most, "{started} had started {after} ms after the loss, and {most} may have: {again:?}");
+        assert!(
+            started < most,
+            "{started} had started {after} ms after the loss, and {most} may have: {again:?}"
+        );
     }
     cluster.whole("/t").await;
     let rows = cluster.node_rows().await;

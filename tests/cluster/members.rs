@@ -29,9 +29,14 @@ pub(crate) fn pando(cluster: &Cluster, words: &str) -> (i32, String) {
     let ask = || {
         let output = cluster.cli(&words.split(' ').collect::<Vec<_>>());
         let said = [output.stdout, output.stderr].concat();
-        (output.status.code().unwrap_or(-1), String::from_utf8_lossy(&said).into_owned())
+        (
+            output.status.code().unwrap_or(-1),
+            String::from_utf8_lossy(&said).into_owned(),
+        )
     };
-    wait_until_blocking("an answer of a leader", SOON, ask, |(code, said)| !matches!(code, 3) && !said.contains("lost"))
+    wait_until_blocking("an answer of a leader", SOON, ask, |(code, said)| {
+        !matches!(code, 3) && !said.contains("lost")
+    })
 }
 
 #[track_caller]
@@ -56,7 +61,10 @@ pub(crate) async fn members(cluster: &Cluster) -> Vec<MemberRow> {
 }
 
 async fn voters(cluster: &Cluster) -> Vec<String> {
-    let voters = members(cluster).await.into_iter().filter(|member| member.role == MemberRole::Voter);
+    let voters = members(cluster)
+        .await
+        .into_iter()
+        .filter(|member| member.role == MemberRole::Voter);
     voters.map(|member| member.name.to_string()).collect()
 }
 
@@ -68,11 +76,19 @@ pub(crate) fn join(cluster: &mut Cluster, node: &str, seed: &str) {
 
 /// One voter, and agents.
 pub(crate) async fn one_voter(agents: usize) -> Cluster {
-    Cluster::with(Options { voters: 1, agents, ..Options::default() }).await
+    Cluster::with(Options {
+        voters: 1,
+        agents,
+        ..Options::default()
+    })
+    .await
 }
 
 fn add(cluster: &Cluster, node: &str) -> String {
-    done(cluster, &format!("cluster members add {node} {}", cluster.address(node)))
+    done(
+        cluster,
+        &format!("cluster members add {node} {}", cluster.address(node)),
+    )
 }
 
 /// Restarts `/t/b` again and again through one node until told to stop, and counts how often that was confirmed.
@@ -92,7 +108,12 @@ fn write_on(cluster: &Cluster, node: &str, stop: &Arc<AtomicBool>) -> tokio::tas
 }
 
 async fn restarts_asked(cluster: &Cluster) -> usize {
-    cluster.events().await.iter().filter(|event| event.kind == "member_restarted").count()
+    cluster
+        .events()
+        .await
+        .iter()
+        .filter(|event| event.kind == "member_restarted")
+        .count()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -116,7 +137,10 @@ async fn one_voter_becomes_three_and_five_and_one_again_while_writes_go_on() {
     assert_eq!(roles, [NodeRole::Voter; 5]);
     for node in ["n1", "n2", "n3", "n4"] {
         done(&cluster, &format!("cluster members remove {node}"));
-        assert!(done(&cluster, &format!("cluster members remove {node}")).contains("nothing to do"), "asked for again");
+        assert!(
+            done(&cluster, &format!("cluster members remove {node}")).contains("nothing to do"),
+            "asked for again"
+        );
     }
     stop.store(true, Ordering::Relaxed);
     let confirmed = writing.await.expect("the writer");
@@ -126,13 +150,28 @@ async fn one_voter_becomes_three_and_five_and_one_again_while_writes_go_on() {
     refused(&cluster, "cluster members remove n5", "the only voter");
     // Nobody but n5 is needed, and what ran goes on.
     let survivor = cluster.client_of("n5");
-    let read = || Call::Read { query: Query::Members, freshness: Freshness::Linearizable };
+    let read = || Call::Read {
+        query: Query::Members,
+        freshness: Freshness::Linearizable,
+    };
     assert!(matches!(survivor.call(read(), SOON).await, Ok(Reply::Found { view, .. }) if view.confirmed));
     cluster.whole("/t").await;
-    assert_eq!(cluster.row("/t/a").await.incarnation, incarnation, "no change of voters restarts a child");
-    let rows: BTreeMap<_, _> = cluster.node_rows().await.into_iter().map(|row| (row.name.to_string(), row)).collect();
+    assert_eq!(
+        cluster.row("/t/a").await.incarnation,
+        incarnation,
+        "no change of voters restarts a child"
+    );
+    let rows: BTreeMap<_, _> = cluster
+        .node_rows()
+        .await
+        .into_iter()
+        .map(|row| (row.name.to_string(), row))
+        .collect();
     assert_eq!((rows["n1"].role, rows["n5"].role), (NodeRole::Agent, NodeRole::Voter));
-    assert!(rows.values().all(|row| row.losses == 0 && row.session.is_some()), "{rows:#?}");
+    assert!(
+        rows.values().all(|row| row.losses == 0 && row.session.is_some()),
+        "{rows:#?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -143,14 +182,30 @@ async fn a_node_that_waits_to_be_added_runs_children_and_answers_nothing_of_its_
     cluster.apply(TREE).await;
     cluster.whole("/t").await;
     let homes: Vec<_> = cluster.tree().await.into_iter().filter_map(|row| row.node).collect();
-    assert!(homes.iter().any(|home| home.as_str() == "n2"), "it runs children: {homes:?}");
-    let waits = format!("waits to be added to the voters: `pando cluster members add n2 {}`", cluster.address("n2"));
-    assert!(cluster.node("n2").log_tail(1_000).contains(&waits), "{}", cluster.node("n2").log_tail(1_000));
+    assert!(
+        homes.iter().any(|home| home.as_str() == "n2"),
+        "it runs children: {homes:?}"
+    );
+    let waits = format!(
+        "waits to be added to the voters: `pando cluster members add n2 {}`",
+        cluster.address("n2")
+    );
+    assert!(
+        cluster.node("n2").log_tail(1_000).contains(&waits),
+        "{}",
+        cluster.node("n2").log_tail(1_000)
+    );
     let waiting = cluster.client_of("n2");
     // Even what may be old comes from a voter: its own state is empty.
-    let read = || Call::Read { query: Query::Tree(None), freshness: Freshness::Stale };
+    let read = || Call::Read {
+        query: Query::Tree(None),
+        freshness: Freshness::Stale,
+    };
     let answered_by = |reply| match reply {
-        Ok(Reply::Found { found: Found::Tree(rows), view }) => (rows.len(), view.answered_by.to_string()),
+        Ok(Reply::Found {
+            found: Found::Tree(rows),
+            view,
+        }) => (rows.len(), view.answered_by.to_string()),
         other => panic!("{other:?}"),
     };
     assert_eq!(answered_by(waiting.call(read(), SOON).await), (3, "n1".to_owned()));
@@ -164,8 +219,15 @@ async fn a_node_that_waits_to_be_added_runs_children_and_answers_nothing_of_its_
     cluster.node("n2").kill();
     cluster.node("n2").start();
     cluster.all_up().await;
-    wait_until("a voter's answer after a restart", SOON, own, |now| *now == (3, "n1".to_owned())).await;
-    refused(&cluster, &format!("cluster members add n2 {}", cluster.address("n2")), "holds a log already");
+    wait_until("a voter's answer after a restart", SOON, own, |now| {
+        *now == (3, "n1".to_owned())
+    })
+    .await;
+    refused(
+        &cluster,
+        &format!("cluster members add n2 {}", cluster.address("n2")),
+        "holds a log already",
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -179,14 +241,26 @@ async fn what_would_lose_the_majority_is_refused_with_what_to_do() {
         "`pando cluster members add n4 HOST:PORT` makes it a learner first",
     );
     let taken = cluster.address("n3").to_owned();
-    refused(&cluster, &format!("cluster members add n4 {taken}"), "is the address of n3");
+    refused(
+        &cluster,
+        &format!("cluster members add n4 {taken}"),
+        "is the address of n3",
+    );
     let free = pando_tests::cluster::free_address("127.0.0.1");
-    refused(&cluster, &format!("cluster members add n4 {free}"), "start n4 with --join");
+    refused(
+        &cluster,
+        &format!("cluster members add n4 {free}"),
+        "start n4 with --join",
+    );
     add(&cluster, "n4");
     cluster.node("n4").kill();
     refused(&cluster, "cluster members promote n4", "it does not answer");
     cluster.node("n3").kill();
-    refused(&cluster, "cluster members remove n2", "are needed: start n3, or remove n3 first");
+    refused(
+        &cluster,
+        "cluster members remove n2",
+        "are needed: start n3, or remove n3 first",
+    );
     done(&cluster, "cluster members remove n3");
     done(&cluster, "cluster members remove n4");
     assert_eq!(voters(&cluster).await, ["n1", "n2"]);
@@ -195,7 +269,9 @@ async fn what_would_lose_the_majority_is_refused_with_what_to_do() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_that_lost_its_data_is_replaced_also_where_it_kept_a_child_and_that_waits_for_an_operator() {
     let mut cluster = Cluster::with(Options::short_lease()).await;
-    cluster.bring_up(&format!("name = 't'\n{}on_disconnect = 'keep'\n", sleeper("a"))).await;
+    cluster
+        .bring_up(&format!("name = 't'\n{}on_disconnect = 'keep'\n", sleeper("a")))
+        .await;
     let before = cluster.row("/t/a").await;
     let lost = cluster.home("/t/a").await;
     let id = |rows: &[MemberRow]| rows.iter().find(|row| row.name.as_str() == lost).map(|row| row.raft_id);
@@ -205,23 +281,46 @@ async fn a_voter_that_lost_its_data_is_replaced_also_where_it_kept_a_child_and_t
     cluster.node(&lost).wait_for_guard();
     // The sweep of the sentinel may still write to the folder.
     let data = cluster.node(&lost).data();
-    wait_until("its data to be gone", SOON, async || fs::remove_dir_all(&data), Result::is_ok).await.unwrap();
+    wait_until(
+        "its data to be gone",
+        SOON,
+        async || fs::remove_dir_all(&data),
+        Result::is_ok,
+    )
+    .await
+    .unwrap();
     cluster.node(&lost).start();
     let is_replaced = |rows: &Vec<MemberRow>| {
-        let are_voters = rows.iter().all(|row| row.role == MemberRole::Voter && row.answers == Some(true));
+        let are_voters = rows
+            .iter()
+            .all(|row| row.role == MemberRole::Voter && row.answers == Some(true));
         rows.len() == 3 && are_voters && id(rows) != old
     };
-    wait_until("three voters, one of them new", SOON, async || members(&cluster).await, is_replaced).await;
+    wait_until(
+        "three voters, one of them new",
+        SOON,
+        async || members(&cluster).await,
+        is_replaced,
+    )
+    .await;
     cluster.all_up().await;
 
     let row = cluster.row("/t/a").await;
-    assert_eq!((row.state, row.incarnation), (State::Unreachable, before.incarnation), "nobody knows that it is gone");
+    assert_eq!(
+        (row.state, row.incarnation),
+        (State::Unreachable, before.incarnation),
+        "nobody knows that it is gone"
+    );
     let words = done(&cluster, "explain /t/a");
     let expected = format!("{lost} is back and knows nothing of it, and nothing is started in its place");
     assert!(words.contains(&expected), "{words}");
     let advice = format!("stop {lost}, run `pando node remove {lost} --dead`, and start {lost} again");
     assert!(words.contains(&advice), "{words}");
-    refused(&cluster, &format!("node remove {lost} --dead"), "stop its process first");
+    refused(
+        &cluster,
+        &format!("node remove {lost} --dead"),
+        "stop its process first",
+    );
 
     cluster.node(&lost).terminate();
     cluster.node(&lost).wait_for_end();
@@ -234,7 +333,10 @@ async fn a_voter_that_lost_its_data_is_replaced_also_where_it_kept_a_child_and_t
 }
 
 fn members_call() -> Call {
-    Call::Read { query: Query::Members, freshness: Freshness::Linearizable }
+    Call::Read {
+        query: Query::Members,
+        freshness: Freshness::Linearizable,
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -252,20 +354,32 @@ async fn a_founder_that_lost_its_data_joins_its_cluster_and_begins_no_other() {
     fs::remove_dir_all(cluster.node("n1").data()).expect("its data");
     // By its own configuration it is the only voter. It listens for an existing cluster for four heartbeats, or at least
     // for 2 s. On a busy machine, the handshakes of the other nodes take longer than that.
-    for (flag, ms) in
-        [("--heartbeat", "3000"), ("--election-min", "12000"), ("--election-max", "24000"), ("--lease", "144000")]
-    {
+    for (flag, ms) in [
+        ("--heartbeat", "3000"),
+        ("--election-min", "12000"),
+        ("--election-max", "24000"),
+        ("--lease", "144000"),
+    ] {
         cluster.node("n1").replace_flag(flag, ms);
     }
     cluster.node("n1").start();
     let look = async || match cluster.client_of("n2").call(members_call(), SOON).await {
-        Ok(Reply::Found { found: Found::Members(rows), .. }) => rows,
+        Ok(Reply::Found {
+            found: Found::Members(rows),
+            ..
+        }) => rows,
         _ => Vec::new(),
     };
     let whole = |rows: &Vec<MemberRow>| rows.len() == 3 && rows.iter().all(|row| row.answers == Some(true));
     wait_until("n1 to be a member again", SOON, look, whole).await;
     let (founder, query) = (cluster.client_of("n1"), Query::Tree(None));
-    let status = founder.call(Call::Read { query, freshness: Freshness::Linearizable }, SOON);
+    let status = founder.call(
+        Call::Read {
+            query,
+            freshness: Freshness::Linearizable,
+        },
+        SOON,
+    );
     assert!(
         matches!(status.await, Ok(Reply::Found { found: Found::Tree(rows), view }) if rows.len() == 3 && view.confirmed)
     );
@@ -296,13 +410,27 @@ async fn an_agent_finds_its_cluster_again_when_all_the_voters_it_was_configured_
     cluster.node("n2").kill();
     cluster.node("n2").start();
     let seen = cluster.client_of("n3");
-    let nodes =
-        async || match seen.call(Call::Read { query: Query::Nodes, freshness: Freshness::Linearizable }, SOON).await {
-            Ok(Reply::Found { found: Found::Nodes(rows), .. }) => rows,
-            _ => Vec::new(),
-        };
+    let nodes = async || match seen
+        .call(
+            Call::Read {
+                query: Query::Nodes,
+                freshness: Freshness::Linearizable,
+            },
+            SOON,
+        )
+        .await
+    {
+        Ok(Reply::Found {
+            found: Found::Nodes(rows),
+            ..
+        }) => rows,
+        _ => Vec::new(),
+    };
     let pid = cluster.node("n2").pid();
-    wait_until("a session of the new process", SOON, nodes, |rows| rows.iter().any(|row| row.pid == Some(pid))).await;
+    wait_until("a session of the new process", SOON, nodes, |rows| {
+        rows.iter().any(|row| row.pid == Some(pid))
+    })
+    .await;
     // And passes on what it is asked.
     let through = cluster.client_of("n2");
     assert!(matches!(through.call(members_call(), SOON).await, Ok(Reply::Found { view, .. }) if view.confirmed));

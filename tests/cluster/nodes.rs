@@ -10,14 +10,26 @@ use rustix::process::Signal;
 /// Three voters and the agent n4, on which `child` wants to run.
 async fn with_agent(timers: Timers, child: &str) -> Cluster {
     let own_flags = |name: &str| vec!["--label".into(), format!("host={name}")];
-    let cluster = Cluster::with(Options { timers, own_flags, agents: 1, ..Options::default() }).await;
-    cluster.bring_up(&format!("name = 't'\n{child}place = {{ prefer = ['host=n4'] }}\n")).await;
+    let cluster = Cluster::with(Options {
+        timers,
+        own_flags,
+        agents: 1,
+        ..Options::default()
+    })
+    .await;
+    cluster
+        .bring_up(&format!("name = 't'\n{child}place = {{ prefer = ['host=n4'] }}\n"))
+        .await;
     assert_eq!(cluster.home("/t/a").await, "n4");
     cluster
 }
 
 async fn n4(cluster: &Cluster) -> Option<NodeRow> {
-    cluster.node_rows().await.into_iter().find(|row| row.name.as_str() == "n4")
+    cluster
+        .node_rows()
+        .await
+        .into_iter()
+        .find(|row| row.name.as_str() == "n4")
 }
 
 /// Waits until n4 is in this state.
@@ -38,8 +50,15 @@ async fn a_node_is_removed_once_it_is_gone_and_is_listed_again_when_it_comes_bac
     let mut cluster = with_agent(Timers::PATIENT, &sleeper("a")).await;
     let before = cluster.row("/t/a").await;
     let words = refused(&cluster, &["node", "remove", "n4"]);
-    assert!(words.contains("1 child counts as running there") && words.contains("`pando node drain n4`"), "{words}");
-    assert_eq!(cluster.row("/t/a").await.incarnation, before.incarnation, "a refusal changes nothing");
+    assert!(
+        words.contains("1 child counts as running there") && words.contains("`pando node drain n4`"),
+        "{words}"
+    );
+    assert_eq!(
+        cluster.row("/t/a").await.incarnation,
+        before.incarnation,
+        "a refusal changes nothing"
+    );
     let words = refused(&cluster, &["node", "remove", "n5"]);
     assert!(words.contains("n5"), "{words}");
 
@@ -70,15 +89,25 @@ async fn what_a_silent_node_keeps_starts_elsewhere_only_after_an_operator_remove
     send(before.pid.expect("it runs"), Signal::KILL);
     cluster.done(&["node", "remove", "n4", "--dead"]);
     let after = cluster.runs_anew("/t/a", &before).await;
-    assert_ne!(after.node.as_ref().map(pando_protocol::ids::NodeName::as_str), Some("n4"));
+    assert_ne!(
+        after.node.as_ref().map(pando_protocol::ids::NodeName::as_str),
+        Some("n4")
+    );
     assert_eq!(after.restarts, 0, "nobody pays for the loss of a node");
     assert_eq!(n4(&cluster).await, None);
 
     cluster.node("n4").signal(Signal::CONT);
     is(&cluster, NodeState::Up).await;
-    assert_eq!(cluster.row("/t/a").await.incarnation, after.incarnation, "it comes back with nothing to say");
+    assert_eq!(
+        cluster.row("/t/a").await.incarnation,
+        after.incarnation,
+        "it comes back with nothing to say"
+    );
     let copies = async || cluster.all_children();
-    wait_until("one copy", SOON, copies, |copies: &BTreeMap<u32, u64>| copies.keys().copied().eq(after.pid)).await;
+    wait_until("one copy", SOON, copies, |copies: &BTreeMap<u32, u64>| {
+        copies.keys().copied().eq(after.pid)
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -113,5 +142,8 @@ async fn what_is_quarantined_stays_down_whatever_restarts_around_it_until_somebo
 
     cluster.done(&["start", "/t/a"]);
     cluster.runs_anew("/t/a", &first).await;
-    assert!(!cluster.done(&["explain", "/t/a"]).contains("is quarantined by"), "it is over");
+    assert!(
+        !cluster.done(&["explain", "/t/a"]).contains("is quarantined by"),
+        "it is over"
+    );
 }

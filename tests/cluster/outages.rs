@@ -50,7 +50,12 @@ fn a_web_pool_serves_every_machine_while_all_links_are_cut() {
         let before = web_pool(&cluster).await;
         NODES.into_iter().for_each(cut_off);
         let clients = NODES.map(Client::start);
-        pass(if is_long_run() { Duration::from_secs(60) } else { SHORT_LEASE * 2 }).await;
+        pass(if is_long_run() {
+            Duration::from_secs(60)
+        } else {
+            SHORT_LEASE * 2
+        })
+        .await;
         for (node, client) in NODES.into_iter().zip(&clients) {
             assert_eq!(client.next_answer().await, worker_on(&before, node).pid.unwrap());
         }
@@ -64,7 +69,12 @@ fn a_web_pool_serves_every_machine_while_all_links_are_cut() {
         }
         // A leader that was cut off must not have given up the nodes meanwhile.
         let events = cluster.events().await;
-        assert!(!events.iter().any(|event| event.text.contains("silent beyond its lease")), "{events:#?}");
+        assert!(
+            !events
+                .iter()
+                .any(|event| event.text.contains("silent beyond its lease")),
+            "{events:#?}"
+        );
         for worker in before {
             let now = cluster.row(worker.path.as_str()).await;
             assert_eq!((now.incarnation, now.pid), (worker.incarnation, worker.pid));
@@ -77,14 +87,21 @@ fn one_outage_does_not_turn_a_harmless_job_into_a_dead_letter() {
     on_three_machines(async |cluster| {
         let pando = pando_tests::programs::folder().join("pando");
         let pool = format!("id = 'pool'\ncount = 3\ncommand = [{pando:?}, 'work', '--', 'sleep', '7']\nmailbox = {{}}");
-        cluster.bring_up(&format!("name = 't'\n[[children]]\n{pool}\nplace = {{ spread = 'host' }}")).await;
+        cluster
+            .bring_up(&format!(
+                "name = 't'\n[[children]]\n{pool}\nplace = {{ spread = 'host' }}"
+            ))
+            .await;
         cluster.done(&["send", "t/pool", "job"]);
         NODES.into_iter().for_each(cut_off);
         pass(SHORT_LEASE + Duration::from_secs(1)).await;
         NODES.into_iter().for_each(heal);
         cluster.done(&["mailbox", "wait", "t/pool", "--timeout", "2m"]);
         let ledger = cluster.done(&["mailbox", "t/pool"]);
-        assert!(ledger.contains("1 done + 0 dead") && !ledger.contains(" 0 messages handed out again"), "{ledger}");
+        assert!(
+            ledger.contains("1 done + 0 dead") && !ledger.contains(" 0 messages handed out again"),
+            "{ledger}"
+        );
     });
 }
 
@@ -92,11 +109,18 @@ fn one_outage_does_not_turn_a_harmless_job_into_a_dead_letter() {
 fn the_last_voter_serves_its_clients_and_restarts_a_worker_that_crashes_or_hangs() {
     on_three_machines(async |mut cluster| {
         let worker = worker_on(&web_pool(&cluster).await, "n3").clone();
-        ["n1", "n2"].into_iter().for_each(|node| cluster.node(node).kill_with_guard());
+        ["n1", "n2"]
+            .into_iter()
+            .for_each(|node| cluster.node(node).kill_with_guard());
         // The machines are gone too, so nothing refuses a connection.
         ["n1", "n2"].into_iter().for_each(cut_off);
         let client = Client::start("n3");
-        pass(if is_long_run() { Duration::from_secs(600) } else { SHORT_LEASE * 2 }).await;
+        pass(if is_long_run() {
+            Duration::from_secs(600)
+        } else {
+            SHORT_LEASE * 2
+        })
+        .await;
         let mut pid = client.next_answer().await;
         assert_eq!((Some(pid), client.failures()), (worker.pid, vec![]));
 
@@ -112,12 +136,24 @@ fn the_last_voter_serves_its_clients_and_restarts_a_worker_that_crashes_or_hangs
         cluster.node("n1").start();
         let name = worker.path.as_str();
         let is_known = |row: &TreeRow| (row.state, row.pid) == (State::Running, Some(pid));
-        let row = wait_until("the cluster to hear of it", SOON, async || cluster.row(name).await, is_known).await;
+        let row = wait_until(
+            "the cluster to hear of it",
+            SOON,
+            async || cluster.row(name).await,
+            is_known,
+        )
+        .await;
         assert_eq!((row.incarnation, row.restarts), (worker.incarnation, 2));
         let mut history = cluster.history(name).await;
         history.retain(|entry| entry.payer == "nobody: its node was cut off");
-        let causes: Vec<_> = history.iter().map(|entry| (entry.cause.class, entry.incarnation)).collect();
-        assert_eq!(causes, [CauseClass::Crash, CauseClass::Unhealthy].map(|class| (class, worker.incarnation)));
+        let causes: Vec<_> = history
+            .iter()
+            .map(|entry| (entry.cause.class, entry.incarnation))
+            .collect();
+        assert_eq!(
+            causes,
+            [CauseClass::Crash, CauseClass::Unhealthy].map(|class| (class, worker.incarnation))
+        );
         let log = cluster.done(&["logs", name]);
         assert_eq!(log.matches("answers on").count(), 3, "{log}");
     });
@@ -141,10 +177,19 @@ fn a_copy_that_was_replaced_stops_with_its_grace_before_its_node_starts_the_chil
 
         heal(&witness.home);
         let is_home = |row: &TreeRow| row.state == State::Running && row.node == witness.first.node;
-        let back = wait_until("the child on its first node", SOON, async || cluster.row("/t/a").await, is_home).await;
+        let back = wait_until(
+            "the child on its first node",
+            SOON,
+            async || cluster.row("/t/a").await,
+            is_home,
+        )
+        .await;
         assert!(back.incarnation > last.incarnation);
         let (old, new) = (witness.life_of(&witness.first).await, witness.life_of(&back).await);
-        assert!(old.last > witness.told().expect("it got its signal") && old.last < new.first, "{old:?} {new:?}");
+        assert!(
+            old.last > witness.told().expect("it got its signal") && old.last < new.first,
+            "{old:?} {new:?}"
+        );
     });
 }
 
@@ -153,12 +198,21 @@ fn a_copy_goes_on_if_the_majority_had_no_place_for_a_replacement() {
     on_three_machines(async |cluster| {
         let witness = Witness::start(&cluster, "on_disconnect = 'continue'\nplace.require = ['host=n3']", 0).await;
         cut_off("n3");
-        wait_until("the child to be lost", SOON, async || cluster.row("/t/a").await, |row| row.node.is_none()).await;
+        wait_until(
+            "the child to be lost",
+            SOON,
+            async || cluster.row("/t/a").await,
+            |row| row.node.is_none(),
+        )
+        .await;
         heal("n3");
         cluster.whole("/t").await;
         witness.lives_beyond(now() + 1_000).await;
         let row = cluster.row("/t/a").await;
-        assert_eq!((row.incarnation, row.pid), (witness.first.incarnation, witness.first.pid));
+        assert_eq!(
+            (row.incarnation, row.pid),
+            (witness.first.incarnation, witness.first.pid)
+        );
         assert_eq!(lives(&witness.beats).len(), 1);
     });
 }
@@ -170,10 +224,19 @@ fn a_patient_child_survives_a_short_outage_and_is_replaced_after_a_long_one() {
         let is_in = |state| move |row: &TreeRow| row.state == state;
         cut_off(&witness.home);
         let first_cut = now();
-        wait_until("its lease to end", SOON, async || cluster.row("/t/a").await, is_in(State::Unreachable)).await;
+        wait_until(
+            "its lease to end",
+            SOON,
+            async || cluster.row("/t/a").await,
+            is_in(State::Unreachable),
+        )
+        .await;
         heal(&witness.home);
         witness.lives_beyond(first_cut + STOP_AFTER + GRACE).await;
-        assert_eq!((witness.told(), cluster.row("/t/a").await.pid), (None, witness.first.pid));
+        assert_eq!(
+            (witness.told(), cluster.row("/t/a").await.pid),
+            (None, witness.first.pid)
+        );
 
         cut_off(&witness.home);
         witness.is_replaced_in_turn(&cluster, now()).await;
@@ -200,7 +263,13 @@ fn a_patient_child_is_killed_with_a_guard_that_hangs_during_the_outage() {
         let witness = Witness::patient(&cluster).await;
         cut_off(&witness.home);
         let is_unreachable = |row: &TreeRow| row.state == State::Unreachable;
-        wait_until("its lease to end", SOON, async || cluster.row("/t/a").await, is_unreachable).await;
+        wait_until(
+            "its lease to end",
+            SOON,
+            async || cluster.row("/t/a").await,
+            is_unreachable,
+        )
+        .await;
         send(cluster.node(&witness.home).guard(), Signal::STOP);
         assert_eq!(cluster.node(&witness.home).ended(SOON).code(), Some(70));
         witness.life_of(&cluster.runs_anew("/t/a", &witness.first).await).await;
@@ -222,7 +291,11 @@ impl Witness {
         let child = format!("id = 'a'\ncommand = {command}\nready = {{ notify = true }}\n{keys}");
         cluster.apply(&format!("name = 't'\n[[children]]\n{child}")).await;
         cluster.whole("/t").await;
-        Self { beats, first: cluster.row("/t/a").await, home: cluster.home("/t/a").await }
+        Self {
+            beats,
+            first: cluster.row("/t/a").await,
+            home: cluster.home("/t/a").await,
+        }
     }
 
     /// It has `stop_after`, and ignores the stop signal.
@@ -247,10 +320,22 @@ impl Witness {
 
     /// The node has been silent since `since`. Its last renewal was less than half a lease before that.
     async fn is_replaced_in_turn(&self, cluster: &Cluster, since: u64) {
-        wait_until("a replacement", SOON, async || lives(&self.beats).len(), |count| *count == 2).await;
+        wait_until(
+            "a replacement",
+            SOON,
+            async || lives(&self.beats).len(),
+            |count| *count == 2,
+        )
+        .await;
         let (signal, old) = (self.told().expect("it got its signal"), self.life_of(&self.first).await);
-        assert!(signal > since + STOP_AFTER - 2_000 && old.last > signal, "{since} {signal} {old:?}");
-        assert_eq!((state_of(self.first.pid.unwrap()), overlap(&lives(&self.beats))), (None, None));
+        assert!(
+            signal > since + STOP_AFTER - 2_000 && old.last > signal,
+            "{since} {signal} {old:?}"
+        );
+        assert_eq!(
+            (state_of(self.first.pid.unwrap()), overlap(&lives(&self.beats))),
+            (None, None)
+        );
         assert_eq!(cluster.runs_anew("/t/a", &self.first).await.restarts, 0);
     }
 }
@@ -261,10 +346,21 @@ async fn web_pool(cluster: &Cluster) -> Vec<TreeRow> {
     for node in NODES {
         // Each node has the routes to all three workers.
         let client = Client::start(node);
-        let workers = async || client.results().into_iter().flatten().collect::<std::collections::BTreeSet<_>>();
+        let workers = async || {
+            client
+                .results()
+                .into_iter()
+                .flatten()
+                .collect::<std::collections::BTreeSet<_>>()
+        };
         wait_until("answers of all workers", SOON, workers, |workers| workers.len() == 3).await;
     }
-    cluster.tree().await.into_iter().filter(|row| row.pid.is_some()).collect()
+    cluster
+        .tree()
+        .await
+        .into_iter()
+        .filter(|row| row.pid.is_some())
+        .collect()
 }
 
 fn worker_on<'a>(workers: &'a [TreeRow], node: &str) -> &'a TreeRow {
@@ -281,7 +377,10 @@ struct Client {
 
 impl Client {
     fn start(node: &str) -> Self {
-        let client = Self { results: Arc::default(), is_over: Arc::default() };
+        let client = Self {
+            results: Arc::default(),
+            is_over: Arc::default(),
+        };
         let (results, is_over) = (client.results.clone(), client.is_over.clone());
         let network = File::open(format!("/run/netns/{node}")).expect("the network of the node");
         thread::spawn(move || {
@@ -321,7 +420,9 @@ fn ask() -> io::Result<u32> {
     stream.set_read_timeout(Some(Duration::from_secs(15)))?;
     stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
     stream.read_to_string(&mut answer)?;
-    let pid = answer.split_once("\"pid\":").and_then(|(_, rest)| rest.trim_end_matches(['}', '\n']).parse().ok());
+    let pid = answer
+        .split_once("\"pid\":")
+        .and_then(|(_, rest)| rest.trim_end_matches(['}', '\n']).parse().ok());
     pid.ok_or_else(|| io::Error::other(format!("no worker has answered: {answer:?}")))
 }
 
@@ -329,7 +430,11 @@ fn ask() -> io::Result<u32> {
 fn on_three_machines(test: impl AsyncFnOnce(Cluster)) {
     network::in_own_network(async {
         let own_flags = |name: &str| vec![format!("--label=host={name}")];
-        let options = Options { timers: Timers::SHORT, own_flags, ..network::lay(3, 0) };
+        let options = Options {
+            timers: Timers::SHORT,
+            own_flags,
+            ..network::lay(3, 0)
+        };
         test(Cluster::with(options).await).await;
     });
 }

@@ -38,7 +38,11 @@ fn what_is_kept_runs_on_through_a_partition_and_is_the_same_incarnation_after_it
 }
 
 async fn separate_nodes() -> Cluster {
-    Cluster::with(Options { timers: Timers::Lease(LEASE), ..lay(3, 0) }).await
+    Cluster::with(Options {
+        timers: Timers::Lease(LEASE),
+        ..lay(3, 0)
+    })
+    .await
 }
 
 async fn partition_and_heal() {
@@ -58,14 +62,24 @@ async fn partition_and_heal() {
     let home = first.node.clone().expect("it runs").to_string();
     cut_off(&home);
     let began = now();
-    wait_until("the end of the partition", SOON, async || now() - began, |passed| *passed >= SHORT_PARTITION).await;
+    wait_until(
+        "the end of the partition",
+        SOON,
+        async || now() - began,
+        |passed| *passed >= SHORT_PARTITION,
+    )
+    .await;
     heal(&home);
     println!("healed {} ms after the cut", now() - began);
     let seen = last_beat().await;
     let long_after = seen + u64::try_from(LEASE.as_millis()).expect("a small number");
     wait_until("a lease of beats", SOON, last_beat, |last| *last > long_after).await;
     let still = cluster.row("/t/only").await;
-    assert_eq!((still.incarnation, still.restarts), (first.incarnation, 0), "a short partition ends nothing");
+    assert_eq!(
+        (still.incarnation, still.restarts),
+        (first.incarnation, 0),
+        "a short partition ends nothing"
+    );
     assert_eq!(lives(&beats).len(), 1, "and starts nothing");
 
     // Cut off for good: the isolated node stops it within the lease, and only then does another start it.
@@ -74,7 +88,13 @@ async fn partition_and_heal() {
     cut_off(&home);
     let cut = now();
     let moved = |row: &TreeRow| row.state == State::Running && row.incarnation > still.incarnation;
-    let new = wait_until("the child elsewhere", SOON, async || cluster.row("/t/only").await, moved).await;
+    let new = wait_until(
+        "the child elsewhere",
+        SOON,
+        async || cluster.row("/t/only").await,
+        moved,
+    )
+    .await;
     assert_ne!(new.node.as_ref().map(ToString::to_string), Some(home.clone()));
     let moved_at = now();
     let begins = |last: &u64| *last > moved_at + 1_000;
@@ -101,19 +121,38 @@ async fn partition_and_heal() {
     let lines = wait_until("the store to have taken writes of both", SOON, log, both).await;
     let last_of_old = lines.iter().rposition(|line| *line == took(old.0));
     let first_of_new = lines.iter().position(|line| *line == took(new_token));
-    assert!(last_of_old < first_of_new, "nothing of the old one was taken once the new one was known: {lines:?}");
+    assert!(
+        last_of_old < first_of_new,
+        "nothing of the old one was taken once the new one was known: {lines:?}"
+    );
     heal(&home);
     cluster.all_up().await;
-    assert!(store.write(old.0).starts_with("refused"), "the old incarnation's late write");
-    assert!(store.log().iter().any(|line| line.starts_with(&format!("{} refused", old.0))));
+    assert!(
+        store.write(old.0).starts_with("refused"),
+        "the old incarnation's late write"
+    );
+    assert!(
+        store
+            .log()
+            .iter()
+            .any(|line| line.starts_with(&format!("{} refused", old.0)))
+    );
     let settled = last_beat().await + 1_000;
     wait_until("a second of beats", SOON, last_beat, |last| *last > settled).await;
     let seen = lives(&beats);
-    assert_eq!((seen.len(), overlap(&seen)), (2, None), "one copy after healing: {seen:#?}");
+    assert_eq!(
+        (seen.len(), overlap(&seen)),
+        (2, None),
+        "one copy after healing: {seen:#?}"
+    );
     let row = cluster.row("/t/only").await;
     assert_eq!((row.incarnation, row.restarts), (new.incarnation, 0));
     assert!(
-        cluster.history("/t/only").await.iter().all(|entry| entry.cause.message.contains("silent beyond its lease"))
+        cluster
+            .history("/t/only")
+            .await
+            .iter()
+            .all(|entry| entry.cause.message.contains("silent beyond its lease"))
     );
 }
 
@@ -131,12 +170,27 @@ async fn guard_hangs_in_partition() {
 
     cut_off(&home);
     let cut = now();
-    wait_until("the partition to be on", SOON, async || now() - cut, |passed| *passed >= 100).await;
+    wait_until(
+        "the partition to be on",
+        SOON,
+        async || now() - cut,
+        |passed| *passed >= 100,
+    )
+    .await;
     send(guard, Signal::STOP);
     let moved = |row: &TreeRow| row.state == State::Running && row.incarnation > first.incarnation;
-    let new = wait_until("the child elsewhere", SOON, async || cluster.row("/t/only").await, moved).await;
+    let new = wait_until(
+        "the child elsewhere",
+        SOON,
+        async || cluster.row("/t/only").await,
+        moved,
+    )
+    .await;
     let long_after = now() + 1_000;
-    wait_until("beats of the new incarnation", SOON, last_beat, |last| *last > long_after).await;
+    wait_until("beats of the new incarnation", SOON, last_beat, |last| {
+        *last > long_after
+    })
+    .await;
     let seen = lives(&beats);
     let (old, new) = (first.incarnation.expect("it ran"), new.incarnation.expect("it runs"));
     let (ended, began) = (seen[&old.0].last, seen[&new.0].first);
@@ -145,14 +199,21 @@ async fn guard_hangs_in_partition() {
         ended - cut,
         began - cut
     );
-    assert!(ended <= cut + u64::try_from(LEASE.as_millis()).expect("a small number"), "it stopped within its lease");
+    assert!(
+        ended <= cut + u64::try_from(LEASE.as_millis()).expect("a small number"),
+        "it stopped within its lease"
+    );
     assert_eq!(overlap(&seen), None, "{seen:#?}");
 
     send(guard, Signal::CONT);
     heal(&home);
     cluster.all_up().await;
     let row = cluster.row("/t/only").await;
-    assert_eq!((row.incarnation, row.restarts), (Some(new), 0), "nobody pays, and nothing moves back");
+    assert_eq!(
+        (row.incarnation, row.restarts),
+        (Some(new), 0),
+        "nobody pays, and nothing moves back"
+    );
 }
 
 async fn keep_in_partition() {
@@ -160,10 +221,13 @@ async fn keep_in_partition() {
     let beats = cluster.folder().join("beats");
     let (witness, file) = (env!("CARGO_BIN_EXE_witness"), beats.display());
     // The fourth stands where the first does: all have room, and the names decide.
-    let others =
-        ["a", "b", "c"].map(|id| format!("[[children]]\nid = \"{id}\"\ncommand = [\"sleep\", \"1000\"]\n")).concat();
+    let others = ["a", "b", "c"]
+        .map(|id| format!("[[children]]\nid = \"{id}\"\ncommand = [\"sleep\", \"1000\"]\n"))
+        .concat();
     let kept = format!("[[children]]\nid = \"kept\"\ncommand = [\"{witness}\", \"{file}\", \"--helper\"]\n");
-    cluster.apply(&format!("name = \"t\"\n{kept}on_disconnect = \"keep\"\n{others}")).await;
+    cluster
+        .apply(&format!("name = \"t\"\n{kept}on_disconnect = \"keep\"\n{others}"))
+        .await;
     cluster.whole("/t").await;
     let first = cluster.row("/t/kept").await;
     let home = first.node.clone().expect("it runs");
@@ -174,13 +238,24 @@ async fn keep_in_partition() {
     cut_off(home.as_str());
     let cut = now();
     let moved = |row: &TreeRow| row.state == State::Running && row.incarnation > beside.incarnation;
-    wait_until("the child beside it elsewhere", SOON, async || cluster.row("/t/c").await, moved).await;
+    wait_until(
+        "the child beside it elsewhere",
+        SOON,
+        async || cluster.row("/t/c").await,
+        moved,
+    )
+    .await;
     let row = cluster.row("/t/kept").await;
     assert_eq!(
         (row.state, row.verdict, row.incarnation),
         (State::Unreachable, Verdict::Unreachable, first.incarnation)
     );
-    let states = cluster.node_rows().await.into_iter().find(|row| row.name == home).expect("it is known");
+    let states = cluster
+        .node_rows()
+        .await
+        .into_iter()
+        .find(|row| row.name == home)
+        .expect("it is known");
     assert_eq!(states.state, NodeState::Unreachable);
     let long_after = cut + 2 * u64::try_from(LEASE.as_millis()).expect("a small number");
     wait_until("beats through two leases", SOON, last_beat, |last| *last > long_after).await;
@@ -188,7 +263,11 @@ async fn keep_in_partition() {
     heal(home.as_str());
     let back = |row: &TreeRow| row.state == State::Running;
     let row = wait_until("it is back", SOON, async || cluster.row("/t/kept").await, back).await;
-    assert_eq!((row.incarnation, row.pid, row.restarts), (first.incarnation, first.pid, 0), "the same goes on");
+    assert_eq!(
+        (row.incarnation, row.pid, row.restarts),
+        (first.incarnation, first.pid, 0),
+        "the same goes on"
+    );
     cluster.whole("/t").await;
     let settled = last_beat().await + 1_000;
     wait_until("a second of beats", SOON, last_beat, |last| *last > settled).await;
@@ -196,11 +275,19 @@ async fn keep_in_partition() {
     assert!(cluster.history("/t/kept").await.is_empty(), "and nothing ended");
     assert!(cluster.cli(&["stop", "/t/kept"]).status.success());
     let stopped = |row: &TreeRow| row.state == State::Stopped;
-    wait_until("it is a child like any other", SOON, async || cluster.row("/t/kept").await, stopped).await;
+    wait_until(
+        "it is a child like any other",
+        SOON,
+        async || cluster.row("/t/kept").await,
+        stopped,
+    )
+    .await;
 }
 
 fn now() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock after 1970");
+    let since = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .expect("a clock after 1970");
     u64::try_from(since.as_millis()).expect("a time that fits")
 }
 
@@ -214,16 +301,27 @@ struct Store {
 impl Store {
     fn start(folder: &Path) -> Self {
         let file = folder.join("store");
-        let process =
-            Command::new(env!("CARGO_BIN_EXE_store")).arg("10.78.0.254:0").arg(&file).spawn().expect("the store");
+        let process = Command::new(env!("CARGO_BIN_EXE_store"))
+            .arg("10.78.0.254:0")
+            .arg(&file)
+            .spawn()
+            .expect("the store");
         let look = || fs::read_to_string(&file).unwrap_or_default();
         let address = wait_until_blocking("the store's address", SOON, look, |text| text.contains(':'));
-        Self { process, address, file: folder.join("store.log") }
+        Self {
+            process,
+            address,
+            file: folder.join("store.log"),
+        }
     }
 
     /// What it answered so far: the token of each write, and the answer.
     fn log(&self) -> Vec<String> {
-        fs::read_to_string(&self.file).unwrap_or_default().lines().map(str::to_owned).collect()
+        fs::read_to_string(&self.file)
+            .unwrap_or_default()
+            .lines()
+            .map(str::to_owned)
+            .collect()
     }
 
     /// What it answers to a write with this token.

@@ -16,7 +16,11 @@ const DONE_BEFORE: u64 = 300;
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes long without optimization; `.ci/long` runs it"]
 async fn ten_poison_messages_of_ten_thousand_are_set_aside_and_charged_three_times_each_whoever_dies_meanwhile() {
-    let mut cluster = Cluster::with(Options { agents: 1, ..Options::shipped_timers() }).await;
+    let mut cluster = Cluster::with(Options {
+        agents: 1,
+        ..Options::shipped_timers()
+    })
+    .await;
     let tree = r#"
 name = "t"
 [[children]]
@@ -36,11 +40,18 @@ mailbox = { max_attempts = 3 }
         let leader = cluster.leader().await;
         let name = match victim {
             "agent" => "n4".to_owned(),
-            "voter" => ["n1", "n2", "n3"].into_iter().find(|name| *name != leader).expect("three").to_owned(),
+            "voter" => ["n1", "n2", "n3"]
+                .into_iter()
+                .find(|name| *name != leader)
+                .expect("three")
+                .to_owned(),
             "leader" => leader,
             _ => break,
         };
-        println!("{victim} {name} dies with {} waiting and {} in flight", before.waiting, before.in_flight);
+        println!(
+            "{victim} {name} dies with {} waiting and {} in flight",
+            before.waiting, before.in_flight
+        );
         assert!(before.waiting > 0, "it dies for nothing: {before:#?}");
         cluster.node(&name).kill();
         cluster.node(&name).wait_for_guard();
@@ -58,17 +69,35 @@ mailbox = { max_attempts = 3 }
     assert_eq!((row.enqueued, row.purged), (u64::from(MESSAGES), 0));
     assert_eq!((row.done, row.dead), (u64::from(MESSAGES) - poison, poison), "{row:#?}");
     assert_eq!(row.charged, 3 * poison, "{row:#?}");
-    let of = Query::DeadLetters { of: path("/t/pool"), letters: Letters::default(), after: 0, limit: 100, whole: true };
-    let Found::DeadLetters { letters, total } = cluster.ask(of).await else { panic!("no dead letters") };
+    let of = Query::DeadLetters {
+        of: path("/t/pool"),
+        letters: Letters::default(),
+        after: 0,
+        limit: 100,
+        whole: true,
+    };
+    let Found::DeadLetters { letters, total } = cluster.ask(of).await else {
+        panic!("no dead letters")
+    };
     assert_eq!(total, poison);
     for letter in letters {
-        assert!(is_poison(letter.id.parse().expect("a number")), "an innocent one is set aside: {letter:#?}");
-        assert_eq!((letter.cause, letter.life, charged(&letter)), (DeathKind::Attempts, 1, 3), "{letter:#?}");
+        assert!(
+            is_poison(letter.id.parse().expect("a number")),
+            "an innocent one is set aside: {letter:#?}"
+        );
+        assert_eq!(
+            (letter.cause, letter.life, charged(&letter)),
+            (DeathKind::Attempts, 1, 3),
+            "{letter:#?}"
+        );
         assert_eq!(letter.payload, format!("abort {}", letter.id));
     }
     for index in 0..3 {
         let history = cluster.history(&format!("/t/pool/{index}")).await;
-        assert!(history.iter().all(|ending| !ending.charged), "the messages pay, and no budget: {history:#?}");
+        assert!(
+            history.iter().all(|ending| !ending.charged),
+            "the messages pay, and no budget: {history:#?}"
+        );
     }
 }
 
@@ -83,11 +112,21 @@ fn charged(letter: &DeadLetterRow) -> usize {
 async fn send(cluster: &Cluster, numbers: std::ops::Range<u32>) {
     let message = |number: u32| {
         let verb = if is_poison(number) { "abort" } else { "order" };
-        NewMessage { id: Some(number.to_string().into()), ..NewMessage::of(format!("{verb} {number}").as_str()) }
+        NewMessage {
+            id: Some(number.to_string().into()),
+            ..NewMessage::of(format!("{verb} {number}").as_str())
+        }
     };
     let messages = numbers.map(message).collect();
-    let change = Change::Send { to: path("/t/pool"), messages, asks: None };
-    cluster.change(change).await.unwrap_or_else(|error| panic!("send: {error}"));
+    let change = Change::Send {
+        to: path("/t/pool"),
+        messages,
+        asks: None,
+    };
+    cluster
+        .change(change)
+        .await
+        .unwrap_or_else(|error| panic!("send: {error}"));
 }
 
 async fn row(cluster: &Cluster) -> MailboxRow {

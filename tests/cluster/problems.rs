@@ -22,13 +22,23 @@ impl Watched {
         world.join("n1", 100, &[]);
         world.join("n2", 100, &["ssd=yes"]);
         world.apply(&written("name = 't'", children));
-        Self { world, memory: ProblemMemory::default() }
+        Self {
+            world,
+            memory: ProblemMemory::default(),
+        }
     }
 
     fn list(&mut self) -> Vec<Problem> {
         self.world.command(Command::Tick);
         let (own, cluster, wall) = (&"n1".parse().unwrap(), &self.world.sim.cluster, self.world.sim.wall());
-        let seen = Observations { own, cluster, wall, has_leader: true, troubles: &[], panics: 0 };
+        let seen = Observations {
+            own,
+            cluster,
+            wall,
+            has_leader: true,
+            troubles: &[],
+            panics: 0,
+        };
         self.memory.review(&seen).listed.clone()
     }
 
@@ -42,7 +52,10 @@ impl Watched {
 fn a_slow_crash_loop_is_one_lasting_problem_and_a_single_crash_is_over_within_a_minute() {
     let mut watched = Watched::new(&[("a", "")]);
     watched.world.crash("/t/a", 1);
-    assert_eq!([watched.after(5), watched.after(50), watched.after(545)], ["restarted /t/a", "", ""]);
+    assert_eq!(
+        [watched.after(5), watched.after(50), watched.after(545)],
+        ["restarted /t/a", "", ""]
+    );
     let mut beginnings = Vec::new();
     for _ in 0..6 {
         watched.world.crash("/t/a", 1);
@@ -56,7 +69,10 @@ fn a_slow_crash_loop_is_one_lasting_problem_and_a_single_crash_is_over_within_a_
 
 #[test]
 fn a_lost_node_hides_only_the_problems_of_its_own_children() {
-    let mut watched = Watched::new(&[("db", "place.require = ['ssd=yes']"), ("ml", "place.require = ['gpu=yes']")]);
+    let mut watched = Watched::new(&[
+        ("db", "place.require = ['ssd=yes']"),
+        ("ml", "place.require = ['gpu=yes']"),
+    ]);
     watched.world.lose("n2");
     assert_eq!(watched.after(5), "node_down n2, waiting /t/ml");
     assert!(watched.list()[0].cause.contains("/t/db"));
@@ -83,7 +99,17 @@ fn a_cron_run_that_hangs_is_a_problem_until_a_run_succeeds() {
         lists.push(watched.after(0));
         watched.world.advance(Duration::from_millis(PERIOD));
     }
-    assert_eq!(lists, ["", "", "", "job_overdue /t/job", "job_overdue /t/job", "job_overdue /t/job"]);
+    assert_eq!(
+        lists,
+        [
+            "",
+            "",
+            "",
+            "job_overdue /t/job",
+            "job_overdue /t/job",
+            "job_overdue /t/job"
+        ]
+    );
     watched.world.crash("/t/job", 0);
     assert_eq!(watched.after(1), "");
 }
@@ -91,12 +117,21 @@ fn a_cron_run_that_hangs_is_a_problem_until_a_run_succeeds() {
 #[test]
 fn a_run_that_gets_no_process_or_does_not_stop_is_a_problem() {
     let mut watched = Watched::new(&[("a", "")]);
-    watched.world.change(Change::Apply(written("name = 't'", &[("a", ""), ("b", "")]))).unwrap();
+    watched
+        .world
+        .change(Change::Apply(written("name = 't'", &[("a", ""), ("b", "")])))
+        .unwrap();
     assert_eq!(watched.list(), []);
     watched.world.sim.now += Duration::from_secs(31);
     assert_eq!(watched.list()[0].title, "/t/b hangs in its start");
     watched.world.settle();
-    watched.world.change(Change::Apply(written("name = 't'", &[("a", "env.NEW = '1'"), ("b", "")]))).unwrap();
+    watched
+        .world
+        .change(Change::Apply(written(
+            "name = 't'",
+            &[("a", "env.NEW = '1'"), ("b", "")],
+        )))
+        .unwrap();
     assert_eq!(watched.list(), []);
     watched.world.sim.now += Duration::from_secs(200);
     assert_eq!(watched.list()[0].title, "/t/a hangs in its stop");

@@ -8,21 +8,33 @@ use pando_tests::wait::{pass, wait_until};
 use rustix::process::Signal;
 
 async fn one_node() -> Cluster {
-    Cluster::with(Options { voters: 1, ..Options::default() }).await
+    Cluster::with(Options {
+        voters: 1,
+        ..Options::default()
+    })
+    .await
 }
 
 /// The ids that the processes of a child wrote to the file `pids`, once there are `count`. Removes the file.
 async fn take_pids(cluster: &mut Cluster, child: &str, count: usize) -> Vec<u32> {
     let file = cluster.node("n1").data().join("work/t").join(child).join("pids");
-    let read =
-        async || fs::read_to_string(&file).unwrap_or_default().lines().flat_map(str::parse).collect::<Vec<u32>>();
+    let read = async || {
+        fs::read_to_string(&file)
+            .unwrap_or_default()
+            .lines()
+            .flat_map(str::parse)
+            .collect::<Vec<u32>>()
+    };
     let pids = wait_until("the processes of a child", SOON, read, |pids| pids.len() == count).await;
     fs::remove_file(file).expect("the file of ids");
     pids
 }
 
 fn living(pids: &[u32]) -> Vec<u32> {
-    pids.iter().copied().filter(|pid| state_of(*pid).is_some_and(|state| state != 'Z')).collect()
+    pids.iter()
+        .copied()
+        .filter(|pid| state_of(*pid).is_some_and(|state| state != 'Z'))
+        .collect()
 }
 
 /// Kills node, guard and reapers so that none of them can react to the death of another.
@@ -57,10 +69,19 @@ async fn no_subprocess_survives_if_node_guard_and_reapers_are_killed_together() 
     assert_eq!(living(&first), first, "nobody was left to kill them");
     cluster.node("n1").start();
     let second = take_pids(&mut cluster, "w", 4).await;
-    assert!(living(&first).is_empty(), "the next node process kills them before it starts the child");
+    assert!(
+        living(&first).is_empty(),
+        "the next node process kills them before it starts the child"
+    );
 
     kill_together(&mut cluster, false);
-    wait_until("the sentinel to kill them", SOON, async || living(&second), Vec::is_empty).await;
+    wait_until(
+        "the sentinel to kill them",
+        SOON,
+        async || living(&second),
+        Vec::is_empty,
+    )
+    .await;
 }
 
 const SERVICE: &str = r#"
@@ -106,8 +127,13 @@ async fn sigterm_to_all_processes_of_a_node_stops_its_children_without_a_crash()
         cluster.whole("/t").await;
         for child in children {
             let history = cluster.history(&format!("/t/{child}")).await;
-            let stopped = history.iter().all(|row| !row.charged && row.cause.message.contains("shutdown"));
-            assert!(stopped && !history.is_empty(), "{child}, node first: {node_first}: {history:#?}");
+            let stopped = history
+                .iter()
+                .all(|row| !row.charged && row.cause.message.contains("shutdown"));
+            assert!(
+                stopped && !history.is_empty(),
+                "{child}, node first: {node_first}: {history:#?}"
+            );
         }
     }
 }
@@ -133,13 +159,25 @@ async fn history_and_explain_name_leftover_processes_and_the_failure_of_a_probe(
     let cluster = one_node().await;
     cluster.apply(MISTAKES).await;
     for (child, expected) in [
-        ("/t/daemon", "killed 1 process that it left behind (a child must stay in the foreground)"),
-        ("/t/missing", "the probe could not be started: no program \"curll\" in the PATH of n1"),
+        (
+            "/t/daemon",
+            "killed 1 process that it left behind (a child must stay in the foreground)",
+        ),
+        (
+            "/t/missing",
+            "the probe could not be started: no program \"curll\" in the PATH of n1",
+        ),
         ("/t/failing", "not ready within 1 s; the probe failed with exit code 3"),
         ("/t/failing", "50000 | the schema is missing"),
     ] {
         for verb in ["history", "explain"] {
-            wait_until(expected, SOON, async || cluster.done(&[verb, child]), |text| text.contains(expected)).await;
+            wait_until(
+                expected,
+                SOON,
+                async || cluster.done(&[verb, child]),
+                |text| text.contains(expected),
+            )
+            .await;
         }
     }
 }
@@ -150,8 +188,18 @@ async fn a_node_that_reaches_no_voter_logs_the_address_and_the_reason() {
     let closed = free_address("127.0.0.1");
     cluster.add_agent("a1", &format!("n1={closed}"), &[]);
     let agent = cluster.node("a1");
-    let warning =
-        async || agent.log_tail(1_000).lines().find(|line| line.contains("cannot reach a voter")).map(String::from);
-    let warning = wait_until("a warning", SOON, warning, Option::is_some).await.unwrap_or_default();
-    assert!(warning.contains("WARN") && warning.contains(&closed) && warning.contains("error"), "{warning}");
+    let warning = async || {
+        agent
+            .log_tail(1_000)
+            .lines()
+            .find(|line| line.contains("cannot reach a voter"))
+            .map(String::from)
+    };
+    let warning = wait_until("a warning", SOON, warning, Option::is_some)
+        .await
+        .unwrap_or_default();
+    assert!(
+        warning.contains("WARN") && warning.contains(&closed) && warning.contains("error"),
+        "{warning}"
+    );
 }

@@ -71,7 +71,11 @@ impl Relay {
         let mut task = JoinSet::new();
         task.spawn(relay(Arc::new(front), target, moods.clone()));
         task.spawn(relay_streams(streams, target, moods.clone()));
-        Self { address, moods, _task: task }
+        Self {
+            address,
+            moods,
+            _task: task,
+        }
     }
 
     /// Where it listens.
@@ -94,7 +98,8 @@ impl Relay {
     pub fn trouble(&self, loss: u64, delay: Duration) {
         for mood in [&self.moods.requests, &self.moods.replies] {
             mood.loss.store(loss, Ordering::SeqCst);
-            mood.delay.store(u64::try_from(delay.as_millis()).unwrap_or(u64::MAX), Ordering::SeqCst);
+            mood.delay
+                .store(u64::try_from(delay.as_millis()).unwrap_or(u64::MAX), Ordering::SeqCst);
         }
     }
 }
@@ -110,7 +115,9 @@ async fn relay(front: Arc<UdpSocket>, target: SocketAddr, moods: Arc<Moods>) {
             tasks.spawn(replies(way.clone(), front.clone(), from, moods.clone()));
             unknown.insert(way);
         }
-        let Some(delay) = moods.requests.of_next() else { continue };
+        let Some(delay) = moods.requests.of_next() else {
+            continue;
+        };
         let (way, datagram) = (ways[&from].clone(), buffer[..bytes].to_vec());
         tasks.spawn(async move {
             tokio::time::sleep(delay).await;
@@ -125,7 +132,9 @@ async fn replies(way: Arc<UdpSocket>, front: Arc<UdpSocket>, to: SocketAddr, moo
     let mut buffer = vec![0; 65_536];
     loop {
         // This fails once for each datagram that came before the node was listening.
-        let Ok(bytes) = way.recv(&mut buffer).await else { continue };
+        let Ok(bytes) = way.recv(&mut buffer).await else {
+            continue;
+        };
         let Some(delay) = moods.replies.of_next() else { continue };
         let (front, datagram) = (front.clone(), buffer[..bytes].to_vec());
         tasks.spawn(async move {
@@ -139,7 +148,9 @@ async fn replies(way: Arc<UdpSocket>, front: Arc<UdpSocket>, to: SocketAddr, moo
 async fn relay_streams(listener: TcpListener, target: SocketAddr, moods: Arc<Moods>) {
     let mut tasks = JoinSet::new();
     while let Ok((here, _)) = listener.accept().await {
-        let Ok(there) = TcpStream::connect(target).await else { continue };
+        let Ok(there) = TcpStream::connect(target).await else {
+            continue;
+        };
         let ((from_here, to_here), (from_there, to_there)) = (here.into_split(), there.into_split());
         tasks.spawn(pass_on(from_here, to_there, moods.clone(), |moods| &moods.requests));
         tasks.spawn(pass_on(from_there, to_here, moods.clone(), |moods| &moods.replies));
@@ -177,5 +188,14 @@ pub async fn behind_relays() -> (Cluster, Vec<Relay>) {
         relays.push(relay);
     }
     let flags = vec!["--network=wan".into()];
-    (Cluster::with(Options { addresses, listens, flags, ..Options::shipped_timers() }).await, relays)
+    (
+        Cluster::with(Options {
+            addresses,
+            listens,
+            flags,
+            ..Options::shipped_timers()
+        })
+        .await,
+        relays,
+    )
 }

@@ -55,20 +55,41 @@ async fn both_command_lines_work_at_each_step_of_an_upgrade_from_release_0_8() {
 #[ignore = "needs released programs; `.ci/long upgrades` builds them"]
 async fn nodes_of_release_0_6_lose_no_bytes_in_silence_and_serve_no_restricted_address() {
     let program = Some(programs::of_release("0.6").join("pando-node"));
-    let mut cluster = Cluster::with(Options { voters: 1, agents: 1, program, ..Options::default() }).await;
-    cluster.apply(&(sleepers("name = 't'", &["w"]) + "ports.http = 'auto'")).await;
+    let mut cluster = Cluster::with(Options {
+        voters: 1,
+        agents: 1,
+        program,
+        ..Options::default()
+    })
+    .await;
+    cluster
+        .apply(&(sleepers("name = 't'", &["w"]) + "ports.http = 'auto'"))
+        .await;
     std::fs::write(cluster.folder().join("input"), "exit 3").unwrap();
     let run = |cluster: &Cluster, script: &str, input: &str| {
         let input = std::fs::File::open(cluster.folder().join(input)).unwrap();
-        said(&cluster.cli_command(&["run", "sh", "-c", script]).stdin(input).output().unwrap())
+        said(
+            &cluster
+                .cli_command(&["run", "sh", "-c", script])
+                .stdin(input)
+                .output()
+                .unwrap(),
+        )
     };
     assert_eq!(run(&cluster, "echo text", "/dev/null"), (Some(0), "text\n".into()));
     assert_eq!(run(&cluster, r"printf '\351'", "/dev/null").0, Some(125));
     assert_eq!(run(&cluster, "sleep 1; sh", "input").0, Some(125));
 
     upgrade(&mut cluster, "n1").await;
-    let service = format!("ports.http = 'auto'\nservice = {{ port = {}, allow = '10.0.0.0/8' }}", free_socket().port());
-    std::fs::write(cluster.folder().join("u.toml"), sleepers("name = 'u'", &["w"]) + &service).unwrap();
+    let service = format!(
+        "ports.http = 'auto'\nservice = {{ port = {}, allow = '10.0.0.0/8' }}",
+        free_socket().port()
+    );
+    std::fs::write(
+        cluster.folder().join("u.toml"),
+        sleepers("name = 'u'", &["w"]) + &service,
+    )
+    .unwrap();
     // The old agent would refuse to pass the new key on.
     let apply = || said(&cluster.cli(&["--endpoints", cluster.address("n1"), "apply", "u.toml"]));
     wait_until_blocking("the rules to be raised", SOON, apply, |(code, _)| *code == Some(0));
@@ -79,7 +100,8 @@ async fn nodes_of_release_0_6_lose_no_bytes_in_silence_and_serve_no_restricted_a
     assert!(!cluster.node("n2").log_tail(10_000).contains("accepts the clients"));
     let new = cluster.cli_command(&[]);
     let mut old = Command::new(programs::of_release("0.6").join("pando"));
-    old.args(["run", "echo", "text"]).envs(new.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    old.args(["run", "echo", "text"])
+        .envs(new.get_envs().filter_map(|(name, value)| Some((name, value?))));
     assert_eq!(said(&old.output().unwrap()), (Some(0), "text\n".into()));
 }
 
@@ -106,8 +128,15 @@ async fn go_back_to(release: PathBuf, version: u32) {
     let old = release.join("pando-node");
     let hold = format!("--hold-rules={version}");
     let flags = vec!["--log-size".into(), "1".into()];
-    let mut cluster = Cluster::with(Options { program: Some(old.clone()), flags, ..Options::default() }).await;
-    cluster.apply("name = 't'\n[[children]]\nid = 'w'\ncount = 2\ncommand = ['mail-worker']\nmailbox = {}").await;
+    let mut cluster = Cluster::with(Options {
+        program: Some(old.clone()),
+        flags,
+        ..Options::default()
+    })
+    .await;
+    cluster
+        .apply("name = 't'\n[[children]]\nid = 'w'\ncount = 2\ncommand = ['mail-worker']\nmailbox = {}")
+        .await;
     cluster.node("n1").set_flag(&hold);
     for node in ["n1", "n2", "n3"] {
         upgrade(&mut cluster, node).await;
@@ -115,15 +144,27 @@ async fn go_back_to(release: PathBuf, version: u32) {
     // The new build writes entries of many kinds, and enough of them for snapshots.
     cluster.apply(CRASHING).await;
     cluster.done(&["token", "create", "ci", "--role", "viewer"]);
-    std::fs::write(cluster.folder().join("lines"), format!("{}\n", "x".repeat(1_000)).repeat(3_000)).unwrap();
-    for step in
-        ["restart /t", "send /t/w --lines lines", "node drain n2", "node undrain n2", "send /t/w late --delay 1h"]
-    {
+    std::fs::write(
+        cluster.folder().join("lines"),
+        format!("{}\n", "x".repeat(1_000)).repeat(3_000),
+    )
+    .unwrap();
+    for step in [
+        "restart /t",
+        "send /t/w --lines lines",
+        "node drain n2",
+        "node undrain n2",
+        "send /t/w late --delay 1h",
+    ] {
         cluster.done(&step.split(' ').collect::<Vec<_>>());
     }
     assert_eq!(cluster.status().await.rules, Some(version));
     if version < 7 {
-        assert!(said(&cluster.cli(&["certs", "revoke", "eve"])).1.contains("the cluster uses version 6"));
+        assert!(
+            said(&cluster.cli(&["certs", "revoke", "eve"]))
+                .1
+                .contains("the cluster uses version 6")
+        );
     }
     cluster.node("n1").remove_flag(&hold);
     for node in ["n3", "n2", "n1"] {
@@ -165,8 +206,12 @@ async fn upgrade_under_old_and_new_leaders(old: PathBuf) {
             cluster.make_leader(leader).await;
             cluster.done(&["restart", "/t"]);
             cluster.whole("/t").await;
-            for (build, asked) in [(&old, "n1"), (&old, "n3"), (&programs::folder(), "n1"), (&programs::folder(), "n3")]
-            {
+            for (build, asked) in [
+                (&old, "n1"),
+                (&old, "n3"),
+                (&programs::folder(), "n1"),
+                (&programs::folder(), "n3"),
+            ] {
                 let run = |words: &[&str]| {
                     let mut command = Command::new(build.join("pando"));
                     command
@@ -184,9 +229,14 @@ async fn upgrade_under_old_and_new_leaders(old: PathBuf) {
                 assert_eq!(run(&["tree", "/waiting"]).lines().count(), 603);
                 assert!(run(&["logs", "/t/talker"]).contains("| 3"));
                 assert!(run(&["history", "/crashing/w"]).contains("exit code 3"));
-                for line in
-                    ["explain /crashing/w", "events", "mailbox", "dead-letters ls /t/w", "node ls", "cluster status"]
-                {
+                for line in [
+                    "explain /crashing/w",
+                    "events",
+                    "mailbox",
+                    "dead-letters ls /t/w",
+                    "node ls",
+                    "cluster status",
+                ] {
                     run(&line.split(' ').collect::<Vec<_>>());
                 }
                 run(&["send", "/t/w", "hello"]);
@@ -197,10 +247,21 @@ async fn upgrade_under_old_and_new_leaders(old: PathBuf) {
     stop.cancel();
     sent += load.await.unwrap();
     let look = async || cluster.ask(Query::Mailboxes(None)).await;
-    wait_until("all messages", SOON, look, |found| matches!(found, Found::Mailboxes(rows) if rows[0].done == sent))
-        .await;
+    wait_until(
+        "all messages",
+        SOON,
+        look,
+        |found| matches!(found, Found::Mailboxes(rows) if rows[0].done == sent),
+    )
+    .await;
     assert!(cluster.node_rows().await.iter().all(|node| node.losses == 0));
-    wait_until("the new rules", SOON, async || cluster.status().await.rules, |rules| *rules == Some(RULES)).await;
+    wait_until(
+        "the new rules",
+        SOON,
+        async || cluster.status().await.rules,
+        |rules| *rules == Some(RULES),
+    )
+    .await;
 }
 
 /// A child that keeps crashing and leaves a process behind, so that new nodes report details which old ones do not know.
@@ -209,11 +270,22 @@ const CRASHING: &str = "name = 'crashing'\nintensity = 'unlimited'\n[[children]]
 
 /// Sends up to 2,000 messages a second, and returns their number. With the small log this also causes snapshots.
 async fn send_until(client: Client, stop: CancellationToken) -> u64 {
-    let message = NewMessage { id: None, headers: Default::default(), payload: vec![b'x'; 500].into() };
+    let message = NewMessage {
+        id: None,
+        headers: Default::default(),
+        payload: vec![b'x'; 500].into(),
+    };
     let mut sent = 0;
     while !stop.is_cancelled() {
-        let send = Change::Send { to: path("/t/w"), messages: vec![message.clone(); 20], asks: None };
-        client.change(send, SOON).await.expect("the cluster takes messages throughout the upgrade");
+        let send = Change::Send {
+            to: path("/t/w"),
+            messages: vec![message.clone(); 20],
+            asks: None,
+        };
+        client
+            .change(send, SOON)
+            .await
+            .expect("the cluster takes messages throughout the upgrade");
         sent += 20;
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }

@@ -26,11 +26,16 @@ fn copied(from: &Path, to: PathBuf) -> PathBuf {
 async fn renewed_certificates_are_taken_over_without_a_restart() {
     // Built before, so that the time of the certificates is not spent on that.
     programs::folder();
-    let mut cluster = Cluster::with(Options { validity: SHORT, ..Options::default() }).await;
+    let mut cluster = Cluster::with(Options {
+        validity: SHORT,
+        ..Options::default()
+    })
+    .await;
     cluster.bring_up(&sleepers("name = 't'", &["a"])).await;
     let pids: Vec<u32> = cluster.nodes().map(|node| node.pid()).collect();
-    let folders: Vec<String> =
-        ["n1", "n2", "n3"].map(|node| cluster.folder().join(node).join("identity").display().to_string()).into();
+    let folders: Vec<String> = ["n1", "n2", "n3"]
+        .map(|node| cluster.folder().join(node).join("identity").display().to_string())
+        .into();
     let former = copied(Path::new(&folders[0]), cluster.folder().join("former"));
     let ca = cluster.folder().join("ca").display().to_string();
     let mut words = vec!["certs", "renew", "--ca", &ca];
@@ -39,7 +44,12 @@ async fn renewed_certificates_are_taken_over_without_a_restart() {
     for node in cluster.nodes() {
         let took_over = |text: &String| text.contains("the certificate of this node was renewed");
         let what = format!("{} to take its certificate over", node.name());
-        wait_until_blocking(&what, SOON, || fs::read_to_string(node.log()).unwrap_or_default(), took_over);
+        wait_until_blocking(
+            &what,
+            SOON,
+            || fs::read_to_string(node.log()).unwrap_or_default(),
+            took_over,
+        );
     }
     let expired = |text: &String| text.contains("has expired");
     let look = || Identity::load(&former).map_or_else(|error| error.to_string(), |_| "valid".to_owned());
@@ -48,7 +58,11 @@ async fn renewed_certificates_are_taken_over_without_a_restart() {
     for node in ["n1", "n2", "n3"] {
         cluster.done(&["node", "ls", "--endpoints", cluster.address(node)]);
     }
-    assert_eq!(cluster.nodes().map(|node| node.pid()).collect::<Vec<_>>(), pids, "nobody was restarted");
+    assert_eq!(
+        cluster.nodes().map(|node| node.pid()).collect::<Vec<_>>(),
+        pids,
+        "nobody was restarted"
+    );
     // The leader dies: the others dial each other, a guard reports, and the node that comes back is dialled by both.
     let before = cluster.row("/t/a").await;
     let leader = cluster.leader().await;
@@ -61,7 +75,15 @@ async fn renewed_certificates_are_taken_over_without_a_restart() {
         cluster.node(&home).kill();
     }
     cluster.runs_anew("/t/a", &before).await;
-    let losses: Vec<String> =
-        cluster.events().await.into_iter().filter(|event| event.kind == "node_lost").map(|event| event.text).collect();
-    assert!(!losses.is_empty() && losses.iter().all(|text| text.contains("obituary")), "{losses:#?}");
+    let losses: Vec<String> = cluster
+        .events()
+        .await
+        .into_iter()
+        .filter(|event| event.kind == "node_lost")
+        .map(|event| event.text)
+        .collect();
+    assert!(
+        !losses.is_empty() && losses.iter().all(|text| text.contains("obituary")),
+        "{losses:#?}"
+    );
 }

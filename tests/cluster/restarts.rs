@@ -20,7 +20,9 @@ command = ["sleep", "1000"]
 /// The files with records, the oldest first.
 fn log_files(log: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(log).expect("the log").flatten().map(|entry| entry.path());
-    let mut files: Vec<_> = entries.filter(|path| path.extension().is_some_and(|kind| kind == "wal")).collect();
+    let mut files: Vec<_> = entries
+        .filter(|path| path.extension().is_some_and(|kind| kind == "wal"))
+        .collect();
     files.sort();
     files
 }
@@ -34,12 +36,29 @@ fn used(bytes: &[u8]) -> usize {
 async fn a_log_is_filled_ahead_only_if_the_rules_are_not_held() {
     for (rules, is_filled) in [(7, false), (8, true)] {
         let flags = vec![format!("--hold-rules={rules}")];
-        let mut cluster = Cluster::with(Options { voters: 1, flags, ..Options::default() }).await;
-        wait_until("the rules", SOON, async || cluster.status().await.rules, |now| *now == Some(rules)).await;
+        let mut cluster = Cluster::with(Options {
+            voters: 1,
+            flags,
+            ..Options::default()
+        })
+        .await;
+        wait_until(
+            "the rules",
+            SOON,
+            async || cluster.status().await.rules,
+            |now| *now == Some(rules),
+        )
+        .await;
         cluster.bring_up(TREE).await;
-        let newest = log_files(&cluster.node("n1").data().join("log")).pop().expect("a file of the log");
+        let newest = log_files(&cluster.node("n1").data().join("log"))
+            .pop()
+            .expect("a file of the log");
         let bytes = fs::read(newest).expect("its bytes");
-        assert_eq!(bytes.len() - used(&bytes) > 4_096, is_filled, "rules of version {rules}");
+        assert_eq!(
+            bytes.len() - used(&bytes) > 4_096,
+            is_filled,
+            "rules of version {rules}"
+        );
     }
 }
 
@@ -49,19 +68,35 @@ async fn all_nodes_are_killed_at_once_and_the_tree_comes_back_with_its_history()
     cluster.apply(TREE).await;
     cluster.whole("/t").await;
     assert!(cluster.cli(&["kill", "/t/a"]).status.success());
-    wait_until("a crash in the books", SOON, async || cluster.row("/t/a").await.restarts, |restarts| *restarts == 1)
-        .await;
+    wait_until(
+        "a crash in the books",
+        SOON,
+        async || cluster.row("/t/a").await.restarts,
+        |restarts| *restarts == 1,
+    )
+    .await;
     let before = cluster.row("/t/a").await;
     cluster.nodes().for_each(pando_tests::cluster::NodeProcess::kill);
     cluster.nodes().for_each(pando_tests::cluster::NodeProcess::start);
     cluster.all_up().await;
     let back =
         |row: &pando_protocol::view::TreeRow| row.state == State::Running && row.incarnation > before.incarnation;
-    let after = wait_until("the tree to come back", SOON * 2, async || cluster.row("/t/a").await, back).await;
-    assert_eq!(after.restarts, 1, "the restart of all nodes is free, and the crash before it is remembered");
+    let after = wait_until(
+        "the tree to come back",
+        SOON * 2,
+        async || cluster.row("/t/a").await,
+        back,
+    )
+    .await;
+    assert_eq!(
+        after.restarts, 1,
+        "the restart of all nodes is free, and the crash before it is remembered"
+    );
     let history = cluster.history("/t/a").await;
     assert!(
-        history.iter().any(|entry| entry.cause.signal.as_deref() == Some("SIGKILL") && entry.charged),
+        history
+            .iter()
+            .any(|entry| entry.cause.signal.as_deref() == Some("SIGKILL") && entry.charged),
         "{history:#?}"
     );
     cluster.whole("/t").await;
@@ -79,10 +114,18 @@ async fn nodes_that_are_told_to_go_leave_by_their_own_word_and_nobody_pays() {
     cluster.whole("/t").await;
     let rows = cluster.tree().await;
     assert!(rows.iter().all(|row| row.restarts == 0), "{rows:#?}");
-    let node = cluster.node_rows().await.into_iter().find(|row| row.name.as_str() == home).expect("the node");
+    let node = cluster
+        .node_rows()
+        .await
+        .into_iter()
+        .find(|row| row.name.as_str() == home)
+        .expect("the node");
     assert_eq!((node.losses, node.session), (0, None), "it left, it was not lost");
     let history = cluster.history("/t/a").await;
-    assert!(history.iter().any(|entry| entry.cause.message.contains("shutdown")), "{history:#?}");
+    assert!(
+        history.iter().any(|entry| entry.cause.message.contains("shutdown")),
+        "{history:#?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -91,7 +134,11 @@ async fn a_torn_end_of_a_log_is_cut_and_the_node_catches_up() {
     cluster.apply(TREE).await;
     cluster.whole("/t").await;
     let leader = cluster.leader().await;
-    let follower = ["n1", "n2", "n3"].into_iter().find(|name| *name != leader).expect("a follower").to_owned();
+    let follower = ["n1", "n2", "n3"]
+        .into_iter()
+        .find(|name| *name != leader)
+        .expect("a follower")
+        .to_owned();
     cluster.node(&follower).kill();
     cluster.node(&follower).wait_for_guard();
     let log = cluster.node(&follower).data().join("log");
@@ -103,12 +150,22 @@ async fn a_torn_end_of_a_log_is_cut_and_the_node_catches_up() {
     cluster.all_up().await;
     let lag = async || {
         let voters = cluster.status().await.voters;
-        voters.into_iter().find(|voter| voter.name.as_str() == follower).and_then(|voter| voter.lag)
+        voters
+            .into_iter()
+            .find(|voter| voter.name.as_str() == follower)
+            .and_then(|voter| voter.lag)
     };
     wait_until("the follower to catch up", SOON, lag, |lag| *lag == Some(0)).await;
     let log = fs::read_to_string(cluster.node(&follower).log()).expect("its log");
-    let said = log.lines().find(|line| line.contains("the log ended inside a record")).unwrap_or_default();
-    for needed in [newest.to_str().unwrap_or_default(), "that end was cut", "there is nothing to do"] {
+    let said = log
+        .lines()
+        .find(|line| line.contains("the log ended inside a record"))
+        .unwrap_or_default();
+    for needed in [
+        newest.to_str().unwrap_or_default(),
+        "that end was cut",
+        "there is nothing to do",
+    ] {
         assert!(said.contains(needed), "no {needed:?} in: {said}");
     }
 }
@@ -121,9 +178,11 @@ async fn a_node_whose_list_of_members_is_damaged_says_so_and_hears_them_from_the
     let good = wait_until("the list of members", SOON, written, |bytes| !bytes.is_empty()).await;
     let mut flipped = good.clone();
     *flipped.get_mut(2).expect("bytes") ^= 0x40;
-    for (harm, bytes) in
-        [("a bit", flipped), ("half of it", good[..good.len() / 2].to_vec()), ("all of it", Vec::new())]
-    {
+    for (harm, bytes) in [
+        ("a bit", flipped),
+        ("half of it", good[..good.len() / 2].to_vec()),
+        ("all of it", Vec::new()),
+    ] {
         cluster.node("n2").kill();
         cluster.node("n2").wait_for_guard();
         fs::write(&file, bytes).expect("damage");
@@ -133,9 +192,16 @@ async fn a_node_whose_list_of_members_is_damaged_says_so_and_hears_them_from_the
         wait_until("the list as it was", SOON, written, |bytes| *bytes == good).await;
         let log = fs::read(cluster.node("n2").log()).expect("its log");
         let log = String::from_utf8_lossy(&log[usize::try_from(before).expect("its size")..]).into_owned();
-        let said = log.lines().find(|line| line.contains("the known members cannot be read")).unwrap_or_default();
+        let said = log
+            .lines()
+            .find(|line| line.contains("the known members cannot be read"))
+            .unwrap_or_default();
         let todo = "if none of those nodes is still a voter, restart this node with the current voters";
-        for needed in [file.to_str().unwrap_or_default(), "using --voters until the leader sends the list", todo] {
+        for needed in [
+            file.to_str().unwrap_or_default(),
+            "using --voters until the leader sends the list",
+            todo,
+        ] {
             assert!(said.contains(needed), "{harm}: no {needed:?} in: {said}");
         }
     }
@@ -159,7 +225,12 @@ async fn damage_elsewhere_in_a_log_stops_the_node_and_names_the_place() {
     assert_eq!(status.code(), Some(70), "{status}");
     let said = cluster.node("n2").log_tail(5);
     let name = oldest.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-    for needed in [name, "is damaged at byte ", "(record ", "nothing was changed; move the data folder away"] {
+    for needed in [
+        name,
+        "is damaged at byte ",
+        "(record ",
+        "nothing was changed; move the data folder away",
+    ] {
         assert!(said.contains(needed), "no {needed:?} in: {said}");
     }
     assert!(fs::read(&oldest).expect("its bytes") == bytes, "it was changed");
@@ -187,7 +258,12 @@ async fn a_node_whose_own_words_find_no_room_goes_on() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_voter_alone_is_a_cluster_and_agents_join_it_by_a_session() {
-    let mut cluster = Cluster::with(Options { voters: 1, agents: 2, ..Options::default() }).await;
+    let mut cluster = Cluster::with(Options {
+        voters: 1,
+        agents: 2,
+        ..Options::default()
+    })
+    .await;
     cluster.apply(TREE).await;
     cluster.whole("/t").await;
     let rows = cluster.node_rows().await;

@@ -52,13 +52,27 @@ pub(crate) struct Asked {
 impl Rotation {
     /// Starts `n4`, which waits to be added; `n1` to `n3` are the voters.
     pub(crate) async fn begin(cluster: &mut Cluster, flags: &[&str]) -> Self {
-        let voters = NODES[..3].iter().map(|node| format!("{node}={}", cluster.address(node)));
+        let voters = NODES[..3]
+            .iter()
+            .map(|node| format!("{node}={}", cluster.address(node)));
         let voters = voters.collect::<Vec<_>>().join(",");
         cluster.add_agent(NODES[3], &voters, &[&["--join"], flags].concat());
         cluster.all_up().await;
-        let members = NODES[..3].iter().map(|node| ((*node).to_owned(), MemberRole::Voter)).collect();
+        let members = NODES[..3]
+            .iter()
+            .map(|node| ((*node).to_owned(), MemberRole::Voter))
+            .collect();
         let (step, node) = (Step::Add, NODES[3]);
-        Self { step, node, next: 0, members, old_marks: vec![], asked: 0, in_flight: 0, cut_off: BTreeMap::new() }
+        Self {
+            step,
+            node,
+            next: 0,
+            members,
+            old_marks: vec![],
+            asked: 0,
+            in_flight: 0,
+            cut_off: BTreeMap::new(),
+        }
     }
 
     /// The node that has to come back empty before it can be added again.
@@ -87,8 +101,15 @@ impl Rotation {
         };
         self.asked += 1;
         let mut pando = cluster.cli_command(&words.split(' ').collect::<Vec<_>>());
-        let pando = pando.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-        Asked { words, pando: pando.expect("pando runs") }
+        let pando = pando
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn();
+        Asked {
+            words,
+            pando: pando.expect("pando runs"),
+        }
     }
 
     /// Something dies now.
@@ -103,14 +124,21 @@ impl Rotation {
         if !output.status.success() {
             let said = String::from_utf8_lossy(&output.stderr).into_owned();
             // What may have been done, what no leader was found for, and what was refused since somebody was down just then.
-            assert!(matches!(output.status.code(), Some(1 | 3 | 4)), "pando {words}: {}: {said}", output.status);
+            assert!(
+                matches!(output.status.code(), Some(1 | 3 | 4)),
+                "pando {words}: {}: {said}",
+                output.status
+            );
             println!("cut off: pando {words}: {}", said.trim());
             *self.cut_off.entry(format!("{:?}", self.step)).or_insert(0) += 1;
             done(cluster, &words);
         }
         self.take_step();
         let now = members(cluster).await;
-        let roles: BTreeMap<_, _> = now.iter().map(|member| (member.name.to_string(), member.role)).collect();
+        let roles: BTreeMap<_, _> = now
+            .iter()
+            .map(|member| (member.name.to_string(), member.role))
+            .collect();
         assert_eq!(roles, self.members, "after pando {words}: {now:#?}");
         assert_eq!(roles.len(), now.len(), "each is a member once: {now:#?}");
     }
@@ -137,8 +165,17 @@ impl Rotation {
     /// Checks what must be so at the end, and says what was done.
     pub(crate) fn end(self) {
         let left: Vec<u32> = self.old_marks.iter().flat_map(|mark| marked_processes(mark)).collect();
-        assert!(left.is_empty(), "nothing runs under a data folder that was moved away: {left:?}");
-        let Self { asked, in_flight, cut_off, old_marks, .. } = self;
+        assert!(
+            left.is_empty(),
+            "nothing runs under a data folder that was moved away: {left:?}"
+        );
+        let Self {
+            asked,
+            in_flight,
+            cut_off,
+            old_marks,
+            ..
+        } = self;
         println!(
             "{asked} changes of members asked for and done, {in_flight} of them unanswered when something died, {} cut off \
              and asked for again: {cut_off:?}; {} data folders moved away",

@@ -69,8 +69,10 @@ impl Agent {
                     false
                 }
             });
-            for (voter, address) in
-                known.into_iter().filter(|(voter, _)| !links.contains_key(voter)).collect::<Vec<_>>()
+            for (voter, address) in known
+                .into_iter()
+                .filter(|(voter, _)| !links.contains_key(voter))
+                .collect::<Vec<_>>()
             {
                 let (socket, identity, words, hear) =
                     (socket.clone(), self.identity.clone(), say.clone(), hear.clone());
@@ -154,9 +156,19 @@ async fn link(
     mut words: broadcast::Receiver<RunnerWord>,
     hear: &mpsc::Sender<LeaderWord>,
 ) -> Result<(), String> {
-    let dialled = quic::dial(&socket.endpoint, address, &identity.server_name(voter), Duration::from_secs(8)).await;
+    let dialled = quic::dial(
+        &socket.endpoint,
+        address,
+        &identity.server_name(voter),
+        Duration::from_secs(8),
+    )
+    .await;
     let connection = dialled.map_err(|error| error.to_string())?;
-    let open = async |channel| frames::open(&connection, channel).await.map_err(|error| error.to_string());
+    let open = async |channel| {
+        frames::open(&connection, channel)
+            .await
+            .map_err(|error| error.to_string())
+    };
     let (mut session, mut told) = open(Channel::Session).await?;
     let (mut lease, mut answered) = open(Channel::Lease).await?;
     loop {
@@ -182,18 +194,30 @@ async fn link(
 #[ignore = "needs the whole machine; `.ci/long` runs it"]
 async fn hundreds_of_agents_keep_their_sessions_while_voters_and_other_agents_come_and_go() {
     let flags = PATIENT.map(str::to_owned).to_vec();
-    let mut cluster = Cluster::with(Options { voters: 1, flags, ..Options::shipped_timers() }).await;
+    let mut cluster = Cluster::with(Options {
+        voters: 1,
+        flags,
+        ..Options::shipped_timers()
+    })
+    .await;
     let authority = Authority::create_or_load(&cluster.folder().join("ca"), "test").expect("an authority");
     let seed = BTreeMap::from([(name("n1"), cluster.address("n1").to_owned())]);
     let seen = Arc::new(Seen::default());
     let mut known = Vec::new();
     let mut agent = |text: String| {
         let folder = cluster.folder().join("agents").join(&text);
-        authority.issue(&name(&text), Role::Node, &folder).expect("a certificate");
+        authority
+            .issue(&name(&text), Role::Node, &folder)
+            .expect("a certificate");
         let voters = watch::channel(seed.clone()).0;
         known.push(voters.subscribe());
         let identity = Identity::load(&folder).expect("an identity");
-        Agent { name: name(&text), identity, seen: seen.clone(), voters }
+        Agent {
+            name: name(&text),
+            identity,
+            seen: seen.clone(),
+            voters,
+        }
     };
     let (stay, staying) = watch::channel(false);
     let (pass, passing) = watch::channel(false);
@@ -207,20 +231,44 @@ async fn hundreds_of_agents_keep_their_sessions_while_voters_and_other_agents_co
     for number in 0..PASSING {
         agents.spawn(agent(format!("p{number}")).run(passing.clone()));
     }
-    wait_until("sessions for those that pass", SOON, granted, |count| *count == STAYING + PASSING).await;
+    wait_until("sessions for those that pass", SOON, granted, |count| {
+        *count == STAYING + PASSING
+    })
+    .await;
     for node in ["n2", "n3"] {
-        cluster.add_agent(node, &format!("n1={}", cluster.address("n1")), &["--join", PATIENT[0], PATIENT[1]]);
+        cluster.add_agent(
+            node,
+            &format!("n1={}", cluster.address("n1")),
+            &["--join", PATIENT[0], PATIENT[1]],
+        );
         cluster.all_up().await;
         // A machine that is busy with all their handshakes reaches a new node only after a while.
         let add = format!("cluster members add {node} {}", cluster.address(node));
-        wait_until("a learner", SOON, async || pando(&cluster, &add), |(code, _)| *code == 0).await;
+        wait_until(
+            "a learner",
+            SOON,
+            async || pando(&cluster, &add),
+            |(code, _)| *code == 0,
+        )
+        .await;
         let promote = format!("cluster members promote {node}");
-        wait_until("a voter", SOON, async || pando(&cluster, &promote), |(code, _)| *code == 0).await;
+        wait_until(
+            "a voter",
+            SOON,
+            async || pando(&cluster, &promote),
+            |(code, _)| *code == 0,
+        )
+        .await;
     }
     pass.send_replace(true);
     // It leads, and a busy machine may take longer to elect another one than the command waits.
-    wait_until("n1 to be removed", SOON, async || pando(&cluster, "cluster members remove n1"), |(code, _)| *code == 0)
-        .await;
+    wait_until(
+        "n1 to be removed",
+        SOON,
+        async || pando(&cluster, "cluster members remove n1"),
+        |(code, _)| *code == 0,
+    )
+    .await;
     for _ in 0..PASSING {
         tokio::time::timeout(SOON, agents.join_next())
             .await
@@ -241,11 +289,18 @@ async fn hundreds_of_agents_keep_their_sessions_while_voters_and_other_agents_co
         rows.filter(|row| row.session.is_some()).count()
     };
     let over = seen.over.load(Ordering::SeqCst);
-    assert_eq!((up('s'), up('p')), (STAYING, 0), "{over} were told of their end; {rows:?}");
+    assert_eq!(
+        (up('s'), up('p')),
+        (STAYING, 0),
+        "{over} were told of their end; {rows:?}"
+    );
     assert!(rows.iter().all(|row| row.losses == 0), "somebody was lost: {rows:#?}");
     assert_eq!(seen.over.load(Ordering::SeqCst), 0);
     stay.send_replace(true);
-    while let Some(left) = tokio::time::timeout(SOON, agents.join_next()).await.expect("an agent does not leave") {
+    while let Some(left) = tokio::time::timeout(SOON, agents.join_next())
+        .await
+        .expect("an agent does not leave")
+    {
         left.expect("an agent");
     }
 }

@@ -13,8 +13,20 @@ async fn a_leader_that_lost_its_majority_names_no_leader_and_counts_the_age_of_i
     let leader = cluster.leader().await;
     let one = cluster.client_of(&leader);
     let status = async |freshness| -> Result<(ClusterRow, ViewAge), String> {
-        match one.call(Call::Read { query: Query::Cluster, freshness }, SOON).await {
-            Ok(Reply::Found { found: Found::Cluster(row), view }) => Ok((row, view)),
+        match one
+            .call(
+                Call::Read {
+                    query: Query::Cluster,
+                    freshness,
+                },
+                SOON,
+            )
+            .await
+        {
+            Ok(Reply::Found {
+                found: Found::Cluster(row),
+                view,
+            }) => Ok((row, view)),
             other => Err(format!("{other:?}")),
         }
     };
@@ -24,7 +36,13 @@ async fn a_leader_that_lost_its_majority_names_no_leader_and_counts_the_age_of_i
         };
         seen.as_ref().is_ok_and(fresh)
     };
-    _ = wait_until("a fresh view of its leader", SOON, async || status(Freshness::Stale).await, is_fresh).await;
+    _ = wait_until(
+        "a fresh view of its leader",
+        SOON,
+        async || status(Freshness::Stale).await,
+        is_fresh,
+    )
+    .await;
     for other in cluster.others(&leader) {
         cluster.node(&other).kill();
     }
@@ -41,5 +59,8 @@ async fn a_leader_that_lost_its_majority_names_no_leader_and_counts_the_age_of_i
     let glance = cluster.cli(&["status", "--stale", "--endpoints", cluster.address(&leader)]);
     let glance = String::from_utf8_lossy(&glance.stdout).into_owned();
     let head = glance.lines().next().unwrap_or_default();
-    assert!(head.contains("no leader") && head.contains(&format!("; view of {leader}, ")), "{glance}");
+    assert!(
+        head.contains("no leader") && head.contains(&format!("; view of {leader}, ")),
+        "{glance}"
+    );
 }

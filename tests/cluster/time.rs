@@ -12,7 +12,10 @@ const TRANSFERS: u32 = 3;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn crashes_further_apart_than_the_window_do_not_escalate_whoever_led_between_them() {
-    let head = format!("name = 't'\nintensity = {{ max_restarts = 1, within = '{}s' }}", WINDOW.as_secs());
+    let head = format!(
+        "name = 't'\nintensity = {{ max_restarts = 1, within = '{}s' }}",
+        WINDOW.as_secs()
+    );
     let cluster = Cluster::running(&sleepers(&head, &["a"])).await;
     let crash = async || {
         let before = cluster.row("/t/a").await;
@@ -39,7 +42,10 @@ async fn crashes_further_apart_than_the_window_do_not_escalate_whoever_led_betwe
     let counted = Duration::from_millis(cluster.status().await.cluster_time_ms - begun);
     // The time of each transfer may be lost, and so may that of the commit before it.
     let lost = in_transfers + Duration::from_millis(500);
-    assert!(counted + lost >= passed, "{passed:?} passed, the cluster counted {counted:?}");
+    assert!(
+        counted + lost >= passed,
+        "{passed:?} passed, the cluster counted {counted:?}"
+    );
     pass(WINDOW.saturating_sub(counted)).await;
     crash().await;
     let rows = cluster.tree().await;

@@ -11,7 +11,11 @@ use super::relay::Relay;
 /// `pando top` on a terminal, with these endpoints.
 fn top(cluster: &Cluster, endpoints: &[&Relay]) -> Terminal {
     let endpoints: Vec<String> = endpoints.iter().map(|relay| relay.address()).collect();
-    Terminal::run(&mut cluster.cli_command(&["top", "--endpoints", &endpoints.join(",")]), 34, 110)
+    Terminal::run(
+        &mut cluster.cli_command(&["top", "--endpoints", &endpoints.join(",")]),
+        34,
+        110,
+    )
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -20,23 +24,34 @@ async fn over_a_slow_link_it_shows_and_acts_later_and_keys_work_meanwhile() {
     let relay = Relay::to(cluster.address("n1")).await;
     relay.trouble(30, Duration::from_millis(400));
     let mut top = top(&cluster, &[&relay]);
-    top.wait_for("the tree", SOON, |screen| screen.contains("2 of 2 ready") && screen.contains("─ b"));
+    top.wait_for("the tree", SOON, |screen| {
+        screen.contains("2 of 2 ready") && screen.contains("─ b")
+    });
 
     // What needs no answer of the cluster.
     for _ in 0..5 {
         top.press("?");
-        top.wait_for("the keys", SOON, |screen| screen.contains("Quitting only closes this view"));
+        top.wait_for("the keys", SOON, |screen| {
+            screen.contains("Quitting only closes this view")
+        });
         top.press("q");
-        top.wait_for("no keys", SOON, |screen| !screen.contains("Quitting only closes this view"));
+        top.wait_for("no keys", SOON, |screen| {
+            !screen.contains("Quitting only closes this view")
+        });
     }
     let before = cluster.row("/t/a").await;
     top.press("jry");
     top.wait_for("what was done", SOON, |screen| screen.contains("/t/a is restarting"));
     cluster.runs_anew("/t/a", &before).await;
-    let kill = pando_protocol::message::Call::Kill { path: path("/t/b"), signal: pando_protocol::spec::Signal::KILL };
+    let kill = pando_protocol::message::Call::Kill {
+        path: path("/t/b"),
+        signal: pando_protocol::spec::Signal::KILL,
+    };
     cluster.client().call(kill, SOON).await.expect("a kill");
     top.wait_for("the crash", SOON, |screen| {
-        screen.lines().any(|line| line.contains("─ b") && line.contains(" 1 (1/min)"))
+        screen
+            .lines()
+            .any(|line| line.contains("─ b") && line.contains(" 1 (1/min)"))
     });
     top.press("q");
     assert_eq!(top.ends(SOON).code(), Some(0));
@@ -45,7 +60,10 @@ async fn over_a_slow_link_it_shows_and_acts_later_and_keys_work_meanwhile() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_endpoint_that_falls_silent_is_named_over_the_last_picture_until_another_answers() {
     let cluster = Cluster::running(&sleepers("name = 't'", &["a"])).await;
-    let (near, far) = (Relay::to(cluster.address("n1")).await, Relay::to(cluster.address("n2")).await);
+    let (near, far) = (
+        Relay::to(cluster.address("n1")).await,
+        Relay::to(cluster.address("n2")).await,
+    );
     // Whoever answers first is asked.
     far.cut(true);
     let mut top = top(&cluster, &[&near, &far]);
@@ -61,8 +79,13 @@ async fn an_endpoint_that_falls_silent_is_named_over_the_last_picture_until_anot
     top.wait_for("an answer", SOON, |screen| screen.starts_with("pando top: leader "));
     let before = cluster.row("/t/a").await;
     top.press("jry");
-    wait_until("the restart", SOON, async || cluster.row("/t/a").await, |row| row.incarnation > before.incarnation)
-        .await;
+    wait_until(
+        "the restart",
+        SOON,
+        async || cluster.row("/t/a").await,
+        |row| row.incarnation > before.incarnation,
+    )
+    .await;
     top.press("q");
     assert_eq!(top.ends(SOON).code(), Some(0));
 }

@@ -20,14 +20,25 @@ use pando_tests::wait::wait_until;
 /// One group that stays together, and one that spans nodes.
 const TOGETHER: &str = "name = 'together'\nstrategy = 'one_for_all'";
 const ACROSS: &str = "name = 'across'\nstrategy = 'one_for_all'\ncolocate = false";
-const CHILDREN: [&str; 6] = ["/together/a", "/together/b", "/together/c", "/across/a", "/across/b", "/across/c"];
+const CHILDREN: [&str; 6] = [
+    "/together/a",
+    "/together/b",
+    "/together/c",
+    "/across/a",
+    "/across/b",
+    "/across/c",
+];
 /// Leadership is handed over, so writes never stop for as long as a lease.
 const WRITABLE: Duration = PATIENT_LEASE;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_are_replaced_one_by_one_by_another_build_as_the_manual_says() {
     let older = PathBuf::from(env!("CARGO_BIN_EXE_older-node"));
-    let mut cluster = Cluster::with(Options { program: Some(older), ..Options::default() }).await;
+    let mut cluster = Cluster::with(Options {
+        program: Some(older),
+        ..Options::default()
+    })
+    .await;
     // The one that spans nodes first, while all of them are empty.
     for tree in [ACROSS, TOGETHER] {
         cluster.bring_up(&sleepers(tree, &["a", "b", "c"])).await;
@@ -39,7 +50,11 @@ async fn nodes_are_replaced_one_by_one_by_another_build_as_the_manual_says() {
     across.sort();
     assert_eq!(across, ["n1", "n2", "n3"], "the group spans all nodes");
     let program = programs::folder().join("pando-node").canonicalize().unwrap();
-    assert_eq!(newer_rules_hold(&cluster).await, Err(1), "the older build knows no mailboxes");
+    assert_eq!(
+        newer_rules_hold(&cluster).await,
+        Err(1),
+        "the older build knows no mailboxes"
+    );
     let done = Arc::new(AtomicBool::new(false));
     let writing = write_all_the_time(&cluster, done.clone());
 
@@ -48,12 +63,19 @@ async fn nodes_are_replaced_one_by_one_by_another_build_as_the_manual_says() {
     order.push(last);
     let begun = endings(&cluster).await;
     for node in &order {
-        assert_eq!(newer_rules_hold(&cluster).await, Err(1), "before {node}: one voter of the older build is enough");
+        assert_eq!(
+            newer_rules_hold(&cluster).await,
+            Err(1),
+            "before {node}: one voter of the older build is enough"
+        );
         let before = endings(&cluster).await;
         replace(&mut cluster, node, program.clone()).await;
         let after = endings(&cluster).await;
         for child in CHILDREN {
-            assert!(after[child] - before[child] <= 1, "{child} ended more than once while {node} was replaced");
+            assert!(
+                after[child] - before[child] <= 1,
+                "{child} ended more than once while {node} was replaced"
+            );
         }
     }
     let raised = async || newer_rules_hold(&cluster).await;
@@ -62,16 +84,26 @@ async fn nodes_are_replaced_one_by_one_by_another_build_as_the_manual_says() {
     for child in CHILDREN {
         let times = ended[child] - begun[child];
         println!("{child}: restarted {times} times");
-        assert!(times <= if child.starts_with("/together") { 1 } else { 3 }, "{child} was restarted {times} times");
+        assert!(
+            times <= if child.starts_with("/together") { 1 } else { 3 },
+            "{child} was restarted {times} times"
+        );
     }
     nobody_paid(&cluster).await;
     done.store(true, Ordering::Relaxed);
     let (writes, gap) = writing.await.unwrap();
     println!("{writes} writes, at most {gap:?} from one to the next");
-    assert!(writes > 10 && gap < WRITABLE, "{writes} writes, {gap:?} from one to the next");
+    assert!(
+        writes > 10 && gap < WRITABLE,
+        "{writes} writes, {gap:?} from one to the next"
+    );
     for node in order {
         let pid = cluster.node(&node).pid();
-        assert_eq!(fs::read_link(format!("/proc/{pid}/exe")).unwrap(), program, "{node} runs the other build");
+        assert_eq!(
+            fs::read_link(format!("/proc/{pid}/exe")).unwrap(),
+            program,
+            "{node} runs the other build"
+        );
     }
 }
 
@@ -85,11 +117,29 @@ async fn replace(cluster: &mut Cluster, node: &str, program: PathBuf) {
     assert!(status.success(), "{node}: {status}");
     cluster.node(node).set_program(program);
     cluster.node(node).start();
-    let is_up = |rows: &Vec<NodeRow>| rows.iter().any(|row| row.name.as_str() == node && row.state == NodeState::Up);
-    wait_until("the new build to be up", SOON, async || cluster.node_rows().await, is_up).await;
-    let caught_up =
-        |voters: &Vec<VoterRow>| voters.iter().any(|voter| voter.name.as_str() == node && voter.lag == Some(0));
-    wait_until("the new build to have caught up", SOON, async || cluster.status().await.voters, caught_up).await;
+    let is_up = |rows: &Vec<NodeRow>| {
+        rows.iter()
+            .any(|row| row.name.as_str() == node && row.state == NodeState::Up)
+    };
+    wait_until(
+        "the new build to be up",
+        SOON,
+        async || cluster.node_rows().await,
+        is_up,
+    )
+    .await;
+    let caught_up = |voters: &Vec<VoterRow>| {
+        voters
+            .iter()
+            .any(|voter| voter.name.as_str() == node && voter.lag == Some(0))
+    };
+    wait_until(
+        "the new build to have caught up",
+        SOON,
+        async || cluster.status().await.voters,
+        caught_up,
+    )
+    .await;
     for tree in ["/together", "/across"] {
         cluster.done(&["wait", tree]);
     }
@@ -116,7 +166,10 @@ command = ["sleep", "1000"]
 async fn endings(cluster: &Cluster) -> BTreeMap<&'static str, u64> {
     let mut endings = BTreeMap::new();
     for child in CHILDREN {
-        endings.insert(child, cluster.history(child).await.iter().map(|entry| entry.count).sum());
+        endings.insert(
+            child,
+            cluster.history(child).await.iter().map(|entry| entry.count).sum(),
+        );
     }
     endings
 }
@@ -124,7 +177,10 @@ async fn endings(cluster: &Cluster) -> BTreeMap<&'static str, u64> {
 async fn nobody_paid(cluster: &Cluster) {
     for child in CHILDREN {
         for entry in cluster.history(child).await {
-            assert!(!entry.charged && entry.cause.class == CauseClass::Stopped, "{child}: {entry:#?}");
+            assert!(
+                !entry.charged && entry.cause.class == CauseClass::Stopped,
+                "{child}: {entry:#?}"
+            );
         }
     }
     let rows: Vec<TreeRow> = cluster.tree().await;

@@ -15,9 +15,18 @@ async fn a_new_key_needs_new_voters_and_runs_only_on_new_nodes() {
 /// Upgrades three voters and then one agent from a program that knows this version of the rules.
 pub async fn a_new_key_waits_for_upgrades_from(older: PathBuf, version: u32) {
     let own_flags = |node: &str| vec!["--label".into(), format!("name={node}")];
-    let mut cluster = Cluster::with(Options { program: Some(older), agents: 1, own_flags, ..Options::default() }).await;
-    let (key, rest) =
-        if version < 4 { ("redirect_stderr", "true") } else { ("ready.timeout", "'9s'\nready.exec = ['true']") };
+    let mut cluster = Cluster::with(Options {
+        program: Some(older),
+        agents: 1,
+        own_flags,
+        ..Options::default()
+    })
+    .await;
+    let (key, rest) = if version < 4 {
+        ("redirect_stderr", "true")
+    } else {
+        ("ready.timeout", "'9s'\nready.exec = ['true']")
+    };
     let spec = |place: &str| sleepers("name = 't'", &["w"]) + &format!("{key} = {rest}\nplace.{place} = ['name=n4']\n");
     let refusal = |cluster: &Cluster, place| {
         std::fs::write(cluster.folder().join("t.toml"), spec(place)).unwrap();
@@ -56,7 +65,14 @@ pub async fn upgrade(cluster: &mut Cluster, node: &str) {
 
 async fn wait_for_versions(cluster: &Cluster, used: u32, known: [u32; 4]) {
     let look = async || {
-        let words = ["cluster", "status", "--output", "json", "--endpoints", cluster.address("n1")];
+        let words = [
+            "cluster",
+            "status",
+            "--output",
+            "json",
+            "--endpoints",
+            cluster.address("n1"),
+        ];
         serde_json::from_slice(&cluster.cli(&words).stdout).unwrap_or_default()
     };
     let are_shown = |status: &serde_json::Value| {

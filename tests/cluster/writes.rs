@@ -37,7 +37,10 @@ async fn a_retry_applies_once_when_the_reply_is_lost_and_the_leader_killed_befor
         query: pando_protocol::message::Query::Nodes,
         freshness: pando_protocol::message::Freshness::Linearizable,
     };
-    through_relay.call(nodes, SOON).await.expect("the relay lets all through at first");
+    through_relay
+        .call(nodes, SOON)
+        .await
+        .expect("the relay lets all through at first");
     relay.swallow_replies(true);
     let write = Write {
         client: ClientId(0x5eed),
@@ -50,14 +53,24 @@ async fn a_retry_applies_once_when_the_reply_is_lost_and_the_leader_killed_befor
         let events = cluster.events().await;
         events.iter().filter(|event| event.kind == "member_restarted").count()
     };
-    let is_applied =
-        wait_until("the write to be applied", SOON, async || restarts_asked(&cluster).await, |count| *count == 1);
+    let is_applied = wait_until(
+        "the write to be applied",
+        SOON,
+        async || restarts_asked(&cluster).await,
+        |count| *count == 1,
+    );
     tokio::select! {
         _ = is_applied => {}
         lost = through_relay.call(Call::Write(write.clone()), SOON) => panic!("the call has ended: {lost:?}"),
     }
     cluster.node(&leader).kill();
-    let other = wait_until("another leader", SOON, async || cluster.leader().await, |now| *now != leader).await;
+    let other = wait_until(
+        "another leader",
+        SOON,
+        async || cluster.leader().await,
+        |now| *now != leader,
+    )
+    .await;
     let again = cluster.client_of(&other).call(Call::Write(write), SOON).await;
     assert!(matches!(again, Ok(Reply::Changed(_))), "{again:?}");
     assert_eq!(restarts_asked(&cluster).await, 1, "applied once");

@@ -18,7 +18,10 @@ const COMMAND: Duration = Duration::from_secs(60);
 
 /// A node that is not among `taken`.
 pub fn other_than(taken: &[&str]) -> &'static str {
-    NODES.into_iter().find(|node| !taken.contains(node)).expect("fewer nodes are taken than there are")
+    NODES
+        .into_iter()
+        .find(|node| !taken.contains(node))
+        .expect("fewer nodes are taken than there are")
 }
 
 /// A member of a tree, as far as `pando tree --output json` matters here.
@@ -86,10 +89,17 @@ pub struct Grove {
 impl Grove {
     /// Builds the image, and starts the containers.
     pub fn start(image: Image) -> Result<Self> {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("the tests lie in the project's folder")?;
+        let root = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .parent()
+            .context("the tests lie in the project's folder")?;
         let file = root.join("docker-compose.yml");
         let project = format!("pando-test-{}", std::process::id());
-        let grove = Self { program: compose_program()?, file, project, is_up: true };
+        let grove = Self {
+            program: compose_program()?,
+            file,
+            project,
+            is_up: true,
+        };
         image.build(root, grove.compose())?;
         grove.up()?;
         Ok(grove)
@@ -111,8 +121,11 @@ impl Grove {
         self.is_up = false;
         let label = format!("label=com.docker.compose.project={}", self.project);
         for kind in [&["ps", "-a"][..], &["volume", "ls"], &["network", "ls"]] {
-            let left =
-                process::run(Command::new("docker").args(kind).args(["-q", "--filter", &label]), COMMAND)?.stdout;
+            let left = process::run(
+                Command::new("docker").args(kind).args(["-q", "--filter", &label]),
+                COMMAND,
+            )?
+            .stdout;
             ensure!(left.is_empty(), "left behind, by `docker {}`: {left}", kind.join(" "));
         }
         Ok(())
@@ -141,7 +154,9 @@ impl Grove {
     /// One member of the shop.
     pub fn member(&self, node: &str, path: &str) -> Result<Row> {
         let rows = self.tree(node)?;
-        rows.into_iter().find(|row| row.path == path).with_context(|| format!("{path} is not in the tree"))
+        rows.into_iter()
+            .find(|row| row.path == path)
+            .with_context(|| format!("{path} is not in the tree"))
     }
 
     /// The leader, as `node` knows it.
@@ -154,7 +169,9 @@ impl Grove {
     pub fn ending(&self, node: &str, path: &str, incarnation: u64) -> Result<Ending> {
         let endings = self.history(node, path)?;
         let ending = endings.iter().find(|ending| ending.incarnation == Some(incarnation));
-        ending.cloned().with_context(|| format!("no ending of incarnation {incarnation} in {endings:#?}"))
+        ending
+            .cloned()
+            .with_context(|| format!("no ending of incarnation {incarnation} in {endings:#?}"))
     }
 
     /// How the runs of a child ended, the newest last.
@@ -169,7 +186,10 @@ impl Grove {
 
     /// The node `name`, as `node` knows it.
     pub fn node(&self, node: &str, name: &str) -> Result<Node> {
-        self.nodes(node)?.into_iter().find(|row| row.name == name).with_context(|| format!("{name} is not known"))
+        self.nodes(node)?
+            .into_iter()
+            .find(|row| row.name == name)
+            .with_context(|| format!("{name} is not known"))
     }
 
     /// Whether every member of the shop runs, and so many nodes are up.
@@ -180,8 +200,15 @@ impl Grove {
             bail!("a member does not run: {row:?}");
         }
         let nodes = self.nodes(node)?;
-        let up: Vec<&str> = nodes.iter().filter(|node| node.state == "up").map(|node| node.name.as_str()).collect();
-        ensure!(up.len() == nodes_up, "{nodes_up} nodes should be up, and these are: {up:?}");
+        let up: Vec<&str> = nodes
+            .iter()
+            .filter(|node| node.state == "up")
+            .map(|node| node.name.as_str())
+            .collect();
+        ensure!(
+            up.len() == nodes_up,
+            "{nodes_up} nodes should be up, and these are: {up:?}"
+        );
         Ok(())
     }
 
@@ -203,13 +230,16 @@ impl Grove {
     pub fn stop_container(&self, node: &str) -> Result<i32> {
         process::run(self.compose().args(["stop", node]), COMMAND * 2)?;
         let code = self.inspect(node, "{{.State.ExitCode}}")?;
-        code.parse().with_context(|| format!("{node} ended with the code {code}"))
+        code.parse()
+            .with_context(|| format!("{node} ended with the code {code}"))
     }
 
     /// How often Docker has started the container of a node again because it ended by itself.
     pub fn restarts_of_container(&self, node: &str) -> Result<u64> {
         let restarts = self.inspect(node, "{{.RestartCount}}")?;
-        restarts.parse().with_context(|| format!("{node} was started again {restarts} times"))
+        restarts
+            .parse()
+            .with_context(|| format!("{node} was started again {restarts} times"))
     }
 
     /// Fails where a process of the container of a node is dead and nobody has waited for it.
@@ -231,7 +261,16 @@ impl Grove {
     /// is known to answer.
     pub fn watch_web(&self, node: &str, limit: Duration) -> Result<Watch> {
         // Only a change of the run counts: silence of one run is the machine's affair.
-        let load = ["shop-load", "--silence", "10m", "--gaps", "1", "--within", "5m", "127.0.0.1:18080"];
+        let load = [
+            "shop-load",
+            "--silence",
+            "10m",
+            "--gaps",
+            "1",
+            "--within",
+            "5m",
+            "127.0.0.1:18080",
+        ];
         let running = Running::start(self.compose().args(["exec", "-T", node]).args(load))?;
         process::until("web answers", limit, || {
             let seen = running.stdout()?;
@@ -253,14 +292,21 @@ impl Grove {
     }
 
     fn container(&self, node: &str) -> Result<String> {
-        let id = process::run(self.compose().args(["ps", "-a", "-q", node]), COMMAND)?.stdout.trim().to_owned();
+        let id = process::run(self.compose().args(["ps", "-a", "-q", node]), COMMAND)?
+            .stdout
+            .trim()
+            .to_owned();
         ensure!(!id.is_empty(), "{node} has no container");
         Ok(id)
     }
 
     fn compose(&self) -> Command {
         let mut command = Command::new(self.program[0]);
-        command.args(&self.program[1..]).arg("-f").arg(&self.file).args(["-p", &self.project]);
+        command
+            .args(&self.program[1..])
+            .arg("-f")
+            .arg(&self.file)
+            .args(["-p", &self.project]);
         command
     }
 }
@@ -291,7 +337,8 @@ impl Watch {
         let ended = self.running.end(limit)?;
         ensure!(ended.status.success(), "shop-load saw what should not be: {ended}");
         let line = ended.stdout.lines().find(|line| line.starts_with("gap of "));
-        line.and_then(Gap::parse).with_context(|| format!("no gap in what shop-load wrote: {ended}"))
+        line.and_then(Gap::parse)
+            .with_context(|| format!("no gap in what shop-load wrote: {ended}"))
     }
 }
 
@@ -316,14 +363,26 @@ impl Gap {
             Some((node.to_owned(), incarnation.parse().ok()?))
         };
         let lasted = Duration::from_millis(milliseconds.parse().ok()?);
-        Some(Self { lasted, before: run(before)?, after: run(after)? })
+        Some(Self {
+            lasted,
+            before: run(before)?,
+            after: run(after)?,
+        })
     }
 }
 
 impl fmt::Display for Gap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { lasted, before, after } = self;
-        write!(f, "gap of {} ms: {}/{} -> {}/{}", lasted.as_millis(), before.0, before.1, after.0, after.1)
+        write!(
+            f,
+            "gap of {} ms: {}/{} -> {}/{}",
+            lasted.as_millis(),
+            before.0,
+            before.1,
+            after.0,
+            after.1
+        )
     }
 }
 

@@ -13,10 +13,19 @@ use crate::process;
 /// For building the image from nothing, on two slow cores.
 const BUILD: Duration = Duration::from_secs(40 * 60);
 /// Optimizing the programs would take longer than all other tests together.
-const UNOPTIMIZED: [&str; 2] =
-    ["--build-arg=CARGO_PROFILE_RELEASE_OPT_LEVEL=0", "--build-arg=CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16"];
+const UNOPTIMIZED: [&str; 2] = [
+    "--build-arg=CARGO_PROFILE_RELEASE_OPT_LEVEL=0",
+    "--build-arg=CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16",
+];
 /// The programs that the first stage of the Dockerfile builds.
-const PROGRAMS: [&str; 6] = ["pando", "pando-node", "shop-web", "shop-load", "shop-feed", "mail-worker"];
+const PROGRAMS: [&str; 6] = [
+    "pando",
+    "pando-node",
+    "shop-web",
+    "shop-load",
+    "shop-feed",
+    "mail-worker",
+];
 
 /// How the programs get into the image.
 #[derive(Debug, Clone, Copy)]
@@ -42,13 +51,33 @@ impl Image {
 
 fn build_last_stage(root: &Path) -> Result<()> {
     let dockerfile = fs::read_to_string(root.join("Dockerfile"))?;
-    let start = dockerfile.rfind("\nFROM ").context("the Dockerfile has no second stage")?;
+    let start = dockerfile
+        .rfind("\nFROM ")
+        .context("the Dockerfile has no second stage")?;
     let context = tempfile::tempdir()?;
-    fs::write(context.path().join("Dockerfile"), dockerfile[start..].replace("--from=build /image/", ""))?;
+    fs::write(
+        context.path().join("Dockerfile"),
+        dockerfile[start..].replace("--from=build /image/", ""),
+    )?;
     fs::create_dir(context.path().join("bin"))?;
     for program in PROGRAMS {
-        fs::copy(programs::folder().join(program), context.path().join("bin").join(program))?;
+        fs::copy(
+            programs::folder().join(program),
+            context.path().join("bin").join(program),
+        )?;
     }
-    process::run(Command::new("cp").arg("-r").arg(root.join("examples")).arg(context.path()), BUILD)?;
-    process::run(Command::new("docker").args(["build", "--tag", "pando"]).arg(context.path()), BUILD).map(drop)
+    process::run(
+        Command::new("cp")
+            .arg("-r")
+            .arg(root.join("examples"))
+            .arg(context.path()),
+        BUILD,
+    )?;
+    process::run(
+        Command::new("docker")
+            .args(["build", "--tag", "pando"])
+            .arg(context.path()),
+        BUILD,
+    )
+    .map(drop)
 }

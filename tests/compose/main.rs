@@ -49,10 +49,14 @@ fn survive_all_faults(image: Image) -> Result<()> {
     a_killed_leader_is_replaced_and_restarts_nothing_elsewhere(&grove).context("killing the leader's container")?;
     a_stopped_container_leaves_by_word_and_its_children_are_not_lost(&grove).context("stopping web's container")?;
     a_grove_that_was_taken_down_comes_back_with_its_history(&grove).context("down and up again")?;
-    grove.pando("n4", &["apply", "examples/workers.toml", "--wait"]).context("sending files through an agent")?;
+    grove
+        .pando("n4", &["apply", "examples/workers.toml", "--wait"])
+        .context("sending files through an agent")?;
     grove.pando("n4", &["ask", "workers/shell", "order"])?;
     for node in NODES {
-        grove.until("nothing dead is left in a container", SOON, |grove| grove.has_no_zombies(node))?;
+        grove.until("nothing dead is left in a container", SOON, |grove| {
+            grove.has_no_zombies(node)
+        })?;
     }
     grove.remove()
 }
@@ -67,10 +71,18 @@ fn failover_in_containers_is_measured() -> Result<()> {
     println!("\nfailover of /shop/web to another container, while its node does not lead");
     println!("between the last answer of one run and the first of the next, in ms, asked every 20 ms");
     println!("{:<24} {:>6} {:>6} {:>6}  all", "killed", "min", "median", "max");
-    for (what, mut gaps) in [("node process, kill -9", process), ("container, docker kill", container)] {
+    for (what, mut gaps) in [
+        ("node process, kill -9", process),
+        ("container, docker kill", container),
+    ] {
         let all = gaps.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
         gaps.sort_unstable();
-        println!("{what:<24} {:>6} {:>6} {:>6}  {all}", gaps[0], gaps[gaps.len() / 2], gaps[gaps.len() - 1]);
+        println!(
+            "{what:<24} {:>6} {:>6} {:>6}  {all}",
+            gaps[0],
+            gaps[gaps.len() / 2],
+            gaps[gaps.len() - 1]
+        );
     }
     grove.remove()
 }
@@ -83,7 +95,9 @@ fn alone() -> MutexGuard<'static, ()> {
 
 fn shop_in_containers(image: Image) -> Result<Grove> {
     let grove = Grove::start(image)?;
-    grove.until("n1 knows a confirmed leader", SOON, |grove| grove.pando("n1", &["cluster", "status"]).map(drop))?;
+    grove.until("n1 knows a confirmed leader", SOON, |grove| {
+        grove.pando("n1", &["cluster", "status"]).map(drop)
+    })?;
     grove.until("every container is healthy", SOON, Grove::all_are_healthy)?;
     grove.pando("n1", &["apply", "examples/shop.toml", "--wait"])?;
     grove.until("the shop is whole", SOON, |grove| grove.is_whole("n1", NODES.len()))?;
@@ -119,9 +133,14 @@ fn a_killed_node_process_is_failed_over_by_its_guards_word(grove: &Grove) -> Res
     println!("node process of {victim} killed: {gap}");
     check_move(&web, &gap)?;
     check_loss(grove, watcher, &web, "its process died (obituary)")?;
-    grove.until("the grove is whole, with the killed node back", SOON, |grove| grove.is_whole(watcher, NODES.len()))?;
+    grove.until("the grove is whole, with the killed node back", SOON, |grove| {
+        grove.is_whole(watcher, NODES.len())
+    })?;
     let now = grove.restarts_of_container(victim)?;
-    ensure!(now == restarts + 1, "the restart policy starts a dead node once: {restarts} starts became {now}");
+    ensure!(
+        now == restarts + 1,
+        "the restart policy starts a dead node once: {restarts} starts became {now}"
+    );
     Ok(gap)
 }
 
@@ -154,14 +173,27 @@ fn a_killed_leader_is_replaced_and_restarts_nothing_elsewhere(grove: &Grove) -> 
         Ok(next)
     })?;
     println!("container of the leader {leader} killed: {next} leads");
-    grove.until("the shop is whole without the killed leader", SOON, |grove| grove.is_whole(witness, 4))?;
+    grove.until("the shop is whole without the killed leader", SOON, |grove| {
+        grove.is_whole(witness, 4)
+    })?;
     let after = grove.tree(witness)?;
-    for row in before.iter().filter(|row| row.node.as_ref().is_some_and(|node| *node != leader)) {
-        let now = after.iter().find(|now| now.path == row.path).with_context(|| format!("{} is gone", row.path))?;
-        ensure!(now.incarnation == row.incarnation, "restarted by an election: {row:?}, now {now:?}");
+    for row in before
+        .iter()
+        .filter(|row| row.node.as_ref().is_some_and(|node| *node != leader))
+    {
+        let now = after
+            .iter()
+            .find(|now| now.path == row.path)
+            .with_context(|| format!("{} is gone", row.path))?;
+        ensure!(
+            now.incarnation == row.incarnation,
+            "restarted by an election: {row:?}, now {now:?}"
+        );
     }
     grove.start_container(&leader)?;
-    grove.until("the grove is whole, with the killed leader back", SOON, |grove| grove.is_whole(witness, 5))
+    grove.until("the grove is whole, with the killed leader back", SOON, |grove| {
+        grove.is_whole(witness, 5)
+    })
 }
 
 /// A node that is told to go stops its children with their grace and ends its session itself: nothing of it is lost.
@@ -175,9 +207,15 @@ fn a_stopped_container_leaves_by_word_and_its_children_are_not_lost(grove: &Grov
     let gap = watch.gap(SOON)?;
     println!("container of {victim} stopped: {gap}");
     check_move(&web, &gap)?;
-    ensure!(code == 0, "a node that leaves in order ends with 0, and its container ended with {code}");
+    ensure!(
+        code == 0,
+        "a node that leaves in order ends with 0, and its container ended with {code}"
+    );
     let ending = ending_of(grove, watcher, &web)?;
-    ensure!(ending.cause.class == "stopped", "nobody lost a child that was stopped: {ending:?}");
+    ensure!(
+        ending.cause.class == "stopped",
+        "nobody lost a child that was stopped: {ending:?}"
+    );
     let now = grove.node(watcher, victim)?;
     ensure!(
         now.state == "down" && now.losses == before.losses,
@@ -194,14 +232,22 @@ fn a_grove_that_was_taken_down_comes_back_with_its_history(grove: &Grove) -> Res
     let before = grove.history("n1", "/shop/web")?;
     grove.down()?;
     grove.up()?;
-    grove.until("the shop is whole again", SOON, |grove| grove.is_whole("n1", NODES.len()))?;
+    grove.until("the shop is whole again", SOON, |grove| {
+        grove.is_whole("n1", NODES.len())
+    })?;
     let after = grove.history("n1", "/shop/web")?;
     // The last line may have grown: equal endings in a row share one.
     let settled = &before[..before.len().saturating_sub(1)];
     let is_kept = !settled.is_empty() && after.starts_with(settled) && after.len() >= before.len();
-    ensure!(is_kept, "the history begins as it did: {before:#?}\nand now: {after:#?}");
+    ensure!(
+        is_kept,
+        "the history begins as it did: {before:#?}\nand now: {after:#?}"
+    );
     let now = grove.member("n1", "/shop/web")?;
-    ensure!(now.incarnation > web.incarnation, "it runs as a later incarnation: {web:?}, now {now:?}");
+    ensure!(
+        now.incarnation > web.incarnation,
+        "it runs as a later incarnation: {web:?}, now {now:?}"
+    );
     ensure!(
         now.restarts == web.restarts,
         "taking a grove down is free, but a restart was charged: {web:?}, now {now:?}"
@@ -212,7 +258,10 @@ fn a_grove_that_was_taken_down_comes_back_with_its_history(grove: &Grove) -> Res
 /// Web runs as a later incarnation on another node.
 fn check_move(before: &Row, gap: &Gap) -> Result<()> {
     let incarnation = before.incarnation.context("web had no incarnation")?;
-    ensure!(gap.before == (node_of(before)?.to_owned(), incarnation), "another run than {before:?} answered: {gap}");
+    ensure!(
+        gap.before == (node_of(before)?.to_owned(), incarnation),
+        "another run than {before:?} answered: {gap}"
+    );
     ensure!(gap.after.0 != gap.before.0, "web was to move to another node: {gap}");
     ensure!(gap.after.1 > incarnation, "a later run has a higher incarnation: {gap}");
     Ok(())
@@ -222,7 +271,11 @@ fn check_move(before: &Row, gap: &Gap) -> Result<()> {
 fn check_loss(grove: &Grove, watcher: &str, web: &Row, how: &str) -> Result<()> {
     let ending = ending_of(grove, watcher, web)?;
     let is_loss = ending.cause.class == "node_lost" && ending.cause.message.ends_with(how) && !ending.charged;
-    ensure!(is_loss, "{} should have ended unpaid, because its node was lost: {how}; but: {ending:?}", web.path);
+    ensure!(
+        is_loss,
+        "{} should have ended unpaid, because its node was lost: {how}; but: {ending:?}",
+        web.path
+    );
     Ok(())
 }
 
@@ -233,5 +286,7 @@ fn ending_of(grove: &Grove, watcher: &str, web: &Row) -> Result<grove::Ending> {
 }
 
 fn node_of(row: &Row) -> Result<&str> {
-    row.node.as_deref().with_context(|| format!("{} runs nowhere", row.path))
+    row.node
+        .as_deref()
+        .with_context(|| format!("{} runs nowhere", row.path))
 }

@@ -39,9 +39,18 @@ impl Running {
     pub fn start(command: &mut Command) -> Result<Self> {
         let line = line_of(command);
         let (stdout, stderr) = (tempfile::tempfile()?, tempfile::tempfile()?);
-        command.stdin(Stdio::null()).stdout(stdout.try_clone()?).stderr(stderr.try_clone()?).process_group(0);
+        command
+            .stdin(Stdio::null())
+            .stdout(stdout.try_clone()?)
+            .stderr(stderr.try_clone()?)
+            .process_group(0);
         let child = command.spawn().with_context(|| format!("cannot start {line}"))?;
-        Ok(Self { line, child, stdout, stderr })
+        Ok(Self {
+            line,
+            child,
+            stdout,
+            stderr,
+        })
     }
 
     /// What it wrote to standard output so far.

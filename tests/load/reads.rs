@@ -8,9 +8,18 @@ use pando_tests::wait::wait_until_blocking;
 
 /// Runs `pando` with one node as its endpoint, and again while that is busy.
 fn done_at(cluster: &Cluster, node: &str, words: &[&str]) -> String {
-    let run = || said(&cluster.cli_command(words).env("PANDO_ENDPOINTS", cluster.address(node)).output().unwrap());
-    let (code, text) =
-        wait_until_blocking("a node that is not busy", SOON, run, |(_, text)| !text.contains(" is busy: "));
+    let run = || {
+        said(
+            &cluster
+                .cli_command(words)
+                .env("PANDO_ENDPOINTS", cluster.address(node))
+                .output()
+                .unwrap(),
+        )
+    };
+    let (code, text) = wait_until_blocking("a node that is not busy", SOON, run, |(_, text)| {
+        !text.contains(" is busy: ")
+    });
     assert_eq!(code, Some(0), "pando {words:?} at {node}: {text:.2000}");
     text
 }
@@ -19,7 +28,11 @@ fn done_at(cluster: &Cluster, node: &str, words: &[&str]) -> String {
 #[ignore = "needs the whole machine; `.ci/long load` runs it"]
 async fn answers_of_more_than_a_frame_come_through_every_kind_of_node() {
     let _alone = crate::MACHINE.lock().await;
-    let cluster = Cluster::with(Options { agents: 1, ..Options::default() }).await;
+    let cluster = Cluster::with(Options {
+        agents: 1,
+        ..Options::default()
+    })
+    .await;
     cluster.apply(&waiting("first", 1)).await;
     let level = |depth: usize| format!("[[{}]]\nid = '{}'\n", vec!["children"; depth].join("."), "x".repeat(63));
     let levels: String = (1..=14).map(level).collect();
@@ -28,7 +41,10 @@ async fn answers_of_more_than_a_frame_come_through_every_kind_of_node() {
     std::fs::write(cluster.folder().join("deep.toml"), spec).unwrap();
     done_at(&cluster, "n2", &["apply", "deep.toml"]);
     for node in ["n1", "n2", "n4"] {
-        assert_eq!(done_at(&cluster, node, &["tree", "/deep"]).lines().count(), 1 + 15 + 5_000);
+        assert_eq!(
+            done_at(&cluster, node, &["tree", "/deep"]).lines().count(),
+            1 + 15 + 5_000
+        );
         assert!(done_at(&cluster, node, &["status"]).contains("0 of 5000"));
     }
 }
@@ -43,7 +59,11 @@ async fn in_a_crowd_of_readers_status_shows_the_last_change_and_a_tree_is_answer
     let is_over = AtomicBool::new(false);
     let poll = || {
         while !is_over.load(Ordering::Relaxed) {
-            cluster.cli_command(&["status"]).env("PANDO_ENDPOINTS", cluster.address(&follower)).output().unwrap();
+            cluster
+                .cli_command(&["status"])
+                .env("PANDO_ENDPOINTS", cluster.address(&follower))
+                .output()
+                .unwrap();
         }
     };
     let look = || {
@@ -72,7 +92,9 @@ async fn tree_status_and_mailbox_work_with_100_000_members_and_one_more_is_refus
     let child = |id| format!("{{id='c{id}',command=['x'],mailbox={{}},place={{require=['no=where']}}}},\n");
     let children: String = (1..10_000).map(child).collect();
     for tree in 0..10 {
-        cluster.apply(&format!("name = 't{tree}'\nchildren = [{children}]\n")).await;
+        cluster
+            .apply(&format!("name = 't{tree}'\nchildren = [{children}]\n"))
+            .await;
     }
     assert_eq!(done_at(&cluster, "n2", &["tree"]).lines().count(), 1 + 100_000);
     assert_eq!(done_at(&cluster, "n2", &["mailbox"]).lines().count(), 1 + 99_990);
@@ -87,17 +109,34 @@ async fn tree_status_and_mailbox_work_with_100_000_members_and_one_more_is_refus
 #[ignore = "needs the whole machine; `.ci/long load` runs it"]
 async fn a_long_log_comes_whole_and_in_order_and_an_unreadable_one_is_an_error() {
     let _alone = crate::MACHINE.lock().await;
-    let mut cluster = Cluster::with(Options { voters: 1, agents: 1, ..Options::shipped_timers() }).await;
+    let mut cluster = Cluster::with(Options {
+        voters: 1,
+        agents: 1,
+        ..Options::shipped_timers()
+    })
+    .await;
     // More than one file of the log takes.
     cluster.bring_up(&format!("name = 't'\n{}", talker(450_000))).await;
-    wait_until_blocking("the last line", SOON, || cluster.done(&["logs", "/t/talker"]), |text| text.contains("450000"));
+    wait_until_blocking(
+        "the last line",
+        SOON,
+        || cluster.done(&["logs", "/t/talker"]),
+        |text| text.contains("450000"),
+    );
     let children = cluster.all_children();
     let text = done_at(&cluster, "n2", &["logs", "/t/talker", "--tail", "1000000"]);
-    assert!(text.lines().map(|line| line.rsplit(' ').next().unwrap().parse().ok()).eq((1..=450_000).map(Some)));
+    assert!(
+        text.lines()
+            .map(|line| line.rsplit(' ').next().unwrap().parse().ok())
+            .eq((1..=450_000).map(Some))
+    );
     assert_eq!(cluster.all_children(), children);
 
     let other = cluster.others(&cluster.home("/t/talker").await).remove(0);
     std::fs::create_dir_all(cluster.node(&other).data().join("logs/t/talker/output.log/folder")).unwrap();
     let (code, text) = said(&cluster.cli(&["logs", "/t/talker"]));
-    assert!(code == Some(1) && text.contains("450000") && text.contains("the log is incomplete"), "{text}");
+    assert!(
+        code == Some(1) && text.contains("450000") && text.contains("the log is incomplete"),
+        "{text}"
+    );
 }

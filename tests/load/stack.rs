@@ -48,14 +48,19 @@ async fn no_request_fails_during_a_deployment_a_broken_one_and_its_revert() {
 
     drop(stop);
     let answers = load.await.unwrap();
-    let failed: Vec<_> = answers.iter().filter(|answer| !matches!(answer, Ok(Answer { status: 200, .. }))).collect();
+    let failed: Vec<_> = answers
+        .iter()
+        .filter(|answer| !matches!(answer, Ok(Answer { status: 200, .. })))
+        .collect();
     println!("{} of {} requests failed", failed.len(), answers.len());
     assert!(failed.is_empty() && answers.len() > 200, "{failed:?}");
     cluster.done(&["delete", "stack", "--wait"]);
 }
 
 fn can_run() -> bool {
-    let imports = Command::new("/usr/bin/python3").args(["-c", "import psycopg2, redis"]).output();
+    let imports = Command::new("/usr/bin/python3")
+        .args(["-c", "import psycopg2, redis"])
+        .output();
     if !rustix::process::geteuid().is_root() || !imports.is_ok_and(|python| python.status.success()) {
         needs::skip("it needs root, python3-psycopg2 and python3-redis");
         return false;
@@ -64,13 +69,26 @@ fn can_run() -> bool {
 }
 
 async fn start_stack() -> Cluster {
-    let own_flags = |node: &str| vec!["--label".into(), format!("zone={}", if node == "n1" { "a" } else { node })];
-    let cluster = Cluster::with(Options { own_flags, ..Options::default() }).await;
+    let own_flags = |node: &str| {
+        vec![
+            "--label".into(),
+            format!("zone={}", if node == "n1" { "a" } else { node }),
+        ]
+    };
+    let cluster = Cluster::with(Options {
+        own_flags,
+        ..Options::default()
+    })
+    .await;
     // PostgreSQL and Python use the absolute paths of their folders.
     for folder in ["", "n1", "n2", "n3"] {
         fs::set_permissions(cluster.folder().join(folder), Permissions::from_mode(0o711)).unwrap();
     }
-    let copy = Command::new("cp").arg("-r").arg(repository().join("examples/stack")).arg(cluster.folder()).status();
+    let copy = Command::new("cp")
+        .arg("-r")
+        .arg(repository().join("examples/stack"))
+        .arg(cluster.folder())
+        .status();
     assert!(copy.unwrap().success());
     cluster.done(&["apply", "stack/stack.toml", "--wait", "--timeout", "3m"]);
     cluster

@@ -25,13 +25,19 @@ const LIMIT: Duration = Duration::from_secs(60);
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Outcome {
     let words: Vec<String> = std::env::args().collect();
-    let [program, identity, endpoint] = &words[..] else { return Ok(work().await?) };
+    let [program, identity, endpoint] = &words[..] else {
+        return Ok(work().await?);
+    };
     let client = Arc::new(Client::new(Identity::load(identity.as_ref())?, vec![endpoint.clone()])?);
     let pool: Path = "/second/pool".parse()?;
     client.change(Change::Apply(spec(program)?), LIMIT).await?;
     send_and_ask(&client, &pool).await?;
     read(&client, &pool).await?;
-    let refusal = client.change(Change::Stop("/second/none".parse()?), LIMIT).await.err().ok_or("no refusal")?;
+    let refusal = client
+        .change(Change::Stop("/second/none".parse()?), LIMIT)
+        .await
+        .err()
+        .ok_or("no refusal")?;
     println!("{}", describe(&refusal));
     client.close().await;
     Ok(())
@@ -42,29 +48,64 @@ async fn work() -> Result<(), WorkerError> {
     let work = worker.run(async |message| {
         let text = str::from_utf8(message.payload.bytes()).map_err(Failure::reject)?;
         println!("got {text}");
-        if text.is_empty() { Err(Failure::retry("the message is empty")) } else { Ok(text.to_uppercase()) }
+        if text.is_empty() {
+            Err(Failure::retry("the message is empty"))
+        } else {
+            Ok(text.to_uppercase())
+        }
     });
     work.await
 }
 
 async fn send_and_ask(client: &Arc<Client>, pool: &Path) -> Outcome {
-    let message =
-        |text: &str| NewMessage { id: None, headers: Default::default(), payload: text.as_bytes().to_vec().into() };
-    let Receipt { number: _, known } =
-        Producer::new(client.clone(), pool.clone(), LIMIT).send(message("first")).await?;
+    let message = |text: &str| NewMessage {
+        id: None,
+        headers: Default::default(),
+        payload: text.as_bytes().to_vec().into(),
+    };
+    let Receipt { number: _, known } = Producer::new(client.clone(), pool.clone(), LIMIT)
+        .send(message("first"))
+        .await?;
     println!("known: {known}");
-    let ask = Change::Send { to: pool.clone(), messages: vec![message("second")], asks: Some(client.name().clone()) };
-    let Reply::Changed(Changed { mail: Some(MailChanged::Sent(sent)), .. }) = client.change(ask, LIMIT).await? else {
+    let ask = Change::Send {
+        to: pool.clone(),
+        messages: vec![message("second")],
+        asks: Some(client.name().clone()),
+    };
+    let Reply::Changed(Changed {
+        mail: Some(MailChanged::Sent(sent)),
+        ..
+    }) = client.change(ask, LIMIT).await?
+    else {
         return Err("the message was not sent".into());
     };
     loop {
-        let query = Query::Asked { of: pool.clone(), number: sent.first, by: client.name().clone() };
-        match client.call(Call::Read { query, freshness: Freshness::Linearizable }, LIMIT).await? {
-            Reply::Found { found: Found::Asked(Asked::Done { reply: Some(reply) }), view: _ } => {
+        let query = Query::Asked {
+            of: pool.clone(),
+            number: sent.first,
+            by: client.name().clone(),
+        };
+        match client
+            .call(
+                Call::Read {
+                    query,
+                    freshness: Freshness::Linearizable,
+                },
+                LIMIT,
+            )
+            .await?
+        {
+            Reply::Found {
+                found: Found::Asked(Asked::Done { reply: Some(reply) }),
+                view: _,
+            } => {
                 println!("reply: {}", str::from_utf8(reply.bytes())?);
                 return Ok(());
             }
-            Reply::Found { found: Found::Asked(Asked::Open { attempts: _, last: _ }), view: _ } => {
+            Reply::Found {
+                found: Found::Asked(Asked::Open { attempts: _, last: _ }),
+                view: _,
+            } => {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
             other => return Err(format!("no reply: {other:?}").into()),
@@ -73,11 +114,28 @@ async fn send_and_ask(client: &Arc<Client>, pool: &Path) -> Outcome {
 }
 
 fn spec(program: &str) -> Result<TreeSpec, Box<dyn Error>> {
-    let mut process = ProcessSpec::new(Command { program: program.into(), args: vec!["work".into()] });
-    process.mailbox = Some(MailboxSpec { prefetch: 10, ..MailboxSpec::default() });
-    process.ports = [NamedPort { name: "http".into(), number: None }].into();
-    let intensity = Intensity::Limited { max_restarts: 5, within: Duration::from_secs(10) };
-    let work = Work::Pool(Pool { count: 1, intensity, process: Arc::new(process) });
+    let mut process = ProcessSpec::new(Command {
+        program: program.into(),
+        args: vec!["work".into()],
+    });
+    process.mailbox = Some(MailboxSpec {
+        prefetch: 10,
+        ..MailboxSpec::default()
+    });
+    process.ports = [NamedPort {
+        name: "http".into(),
+        number: None,
+    }]
+    .into();
+    let intensity = Intensity::Limited {
+        max_restarts: 5,
+        within: Duration::from_secs(10),
+    };
+    let work = Work::Pool(Pool {
+        count: 1,
+        intensity,
+        process: Arc::new(process),
+    });
     let pool = ChildSpec {
         id: "pool".parse()?,
         restart: Restart::Permanent,
@@ -92,15 +150,36 @@ fn spec(program: &str) -> Result<TreeSpec, Box<dyn Error>> {
         colocate: false,
         children: vec![pool],
     };
-    let update = [("/second/pool".parse()?, UpdatePolicy { at_once: 1, ..UpdatePolicy::default() })].into();
-    let spec = TreeSpec { name: "second".parse()?, root, policies: TreePolicies { update, ..TreePolicies::default() } };
+    let update = [(
+        "/second/pool".parse()?,
+        UpdatePolicy {
+            at_once: 1,
+            ..UpdatePolicy::default()
+        },
+    )]
+    .into();
+    let spec = TreeSpec {
+        name: "second".parse()?,
+        root,
+        policies: TreePolicies {
+            update,
+            ..TreePolicies::default()
+        },
+    };
     spec.check().map_err(|mistakes| format!("{mistakes:?}"))?;
     Ok(spec)
 }
 
 async fn read(client: &Client, pool: &Path) -> Outcome {
     let path = format!("{pool}/0").parse()?;
-    let mut items = client.stream(Call::Logs { path, tail: 10, follow: true, options: None }).await?;
+    let mut items = client
+        .stream(Call::Logs {
+            path,
+            tail: 10,
+            follow: true,
+            options: None,
+        })
+        .await?;
     while let Some(item) = items.next().await? {
         if let Item::Log(line) = item {
             println!("log of {}: {}", line.node, line.line);
@@ -120,7 +199,12 @@ fn describe(error: &ClientError) -> String {
         ClientError::Refused(Rejection::MailboxFull { path, why }) => format!("{path} is full: {why}"),
         ClientError::Refused(Rejection::Forbidden { needed, yours }) => format!("{yours} is not {needed}"),
         ClientError::Refused(Rejection::Unknown) => "the outcome is unknown".into(),
-        ClientError::Refused(Rejection::RulesTooOld { what, needed, current, too_old }) => {
+        ClientError::Refused(Rejection::RulesTooOld {
+            what,
+            needed,
+            current,
+            too_old,
+        }) => {
             format!("{what} needs version {needed}, not {current}, because of {too_old:?}")
         }
         ClientError::Refused(Rejection::Busy { node, why }) => format!("{node} is busy: {why}"),

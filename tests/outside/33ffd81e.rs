@@ -100,7 +100,9 @@ async fn stock(message: &mut Incoming<(String, i64), i64>) -> Result<i64, Failur
     match message.body.0.as_str() {
         "order" if message.attempt == 1 => return Err(Failure::retry_after(DAY, "the supplier is closed")),
         "add" | "order" => message.state += message.body.1,
-        "overstep" => check_limits_of_a_handler().await.map_err(|error| Failure::reject(error.to_string()))?,
+        "overstep" => check_limits_of_a_handler()
+            .await
+            .map_err(|error| Failure::reject(error.to_string()))?,
         verb => return Err(Failure::reject(format!("no verb {verb}"))),
     }
     Ok(message.state)
@@ -111,7 +113,10 @@ async fn check_limits_of_a_handler() -> Outcome {
     let node = NodeClient::connect().await?;
     let own_key = node.ask(STOCK, json(&("add", 1))?.with_key("apples"), LIMIT).await;
     assert_eq!(own_key.err().ok_or("the own key has replied")?.kind, ErrorKind::Refused);
-    assert_eq!(node.problems().await.err().ok_or("the problems are readable")?.kind, ErrorKind::Forbidden);
+    assert_eq!(
+        node.problems().await.err().ok_or("the problems are readable")?.kind,
+        ErrorKind::Forbidden
+    );
     Ok(())
 }
 
@@ -150,12 +155,19 @@ async fn check_everything(program: &str, identity: &str, endpoint: &str) -> Outc
         other => Err(format!("no nodes: {other:?}").into()),
     })
     .await?;
-    client.change(Change::apply(read_spec(program, &node)?, Leftover::Refuse), LIMIT).await?;
+    client
+        .change(Change::apply(read_spec(program, &node)?, Leftover::Refuse), LIMIT)
+        .await?;
     send(&client, STUCK, NewMessage::of("").with_key("forever")).await?;
     check_states(&client).await?;
     check_waiting_messages(&client).await?;
     check_problems(&client).await?;
-    run_job(&client, REPORT, JobAction::RunFor(timestamp::of_run("2024-02-29T06:00+09:00")?)).await?;
+    run_job(
+        &client,
+        REPORT,
+        JobAction::RunFor(timestamp::of_run("2024-02-29T06:00+09:00")?),
+    )
+    .await?;
     check_home(&client, &node).await?;
     check_disk(&client, &node).await?;
     check_tokens(&client).await?;
@@ -169,7 +181,12 @@ async fn check_everything(program: &str, identity: &str, endpoint: &str) -> Outc
 fn check_without_cluster() -> Outcome {
     let file = VariableFile::parse(b"# The shop\nHOST=\"north\"\n")?;
     assert!(file.warnings.is_empty());
-    let value_of = |name: &str| file.variables.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str());
+    let value_of = |name: &str| {
+        file.variables
+            .iter()
+            .find(|(known, _)| known == name)
+            .map(|(_, value)| value.as_str())
+    };
     assert_eq!(expand_variables("${HOST}:$$1", value_of)?, "north:$1");
     assert!(expand_variables("$PORT", value_of).is_err());
 
@@ -186,7 +203,9 @@ fn check_without_cluster() -> Outcome {
 
     let text = "name = 'shell'\nchildren = [{ id = 'task', command = ['sh'] }]";
     let mut shell = spec_file::parse("shell.toml", Format::Toml, text)?;
-    let Work::Process(task) = &mut shell.root.children[0].work else { return Err("no process".into()) };
+    let Work::Process(task) = &mut shell.root.children[0].work else {
+        return Err("no process".into());
+    };
     let target = ExecTarget::new(DATABASE.parse()?, Some(WindowSize { rows: 24, columns: 80 }));
     Arc::make_mut(task).exec = Some(Box::new(target));
     assert_eq!(shell.exec_target().ok_or("no target")?.child.as_str(), DATABASE);
@@ -207,7 +226,10 @@ fn read_spec(program: &str, node: &NodeName) -> Outcome<TreeSpec> {
         eprintln!("{}", warning.what);
     }
     let spec = sources.bundle.spec;
-    assert_eq!(spec_file::parse("copy.toml", Format::Toml, &spec_file::to_toml(&spec))?, spec);
+    assert_eq!(
+        spec_file::parse("copy.toml", Format::Toml, &spec_file::to_toml(&spec))?,
+        spec
+    );
     assert_eq!(process(&spec, "stock")?.ready_within(), Some(Duration::from_secs(300)));
     assert!(process(&spec, "monitor")?.reads_problems);
     let database = process(&spec, "database")?;
@@ -218,14 +240,29 @@ fn read_spec(program: &str, node: &NodeName) -> Outcome<TreeSpec> {
 }
 
 fn process<'s>(spec: &'s TreeSpec, id: &str) -> Outcome<&'s ProcessSpec> {
-    let child = spec.root.children.iter().find(|child| child.id.as_str() == id).ok_or("no child")?;
-    let Work::Process(process) = &child.work else { return Err("no process".into()) };
+    let child = spec
+        .root
+        .children
+        .iter()
+        .find(|child| child.id.as_str() == id)
+        .ok_or("no child")?;
+    let Work::Process(process) = &child.work else {
+        return Err("no process".into());
+    };
     Ok(process)
 }
 
 async fn check_states(client: &Client) -> Outcome {
     let states = vec![("apples".into(), "10".into()), ("pears".into(), "20".into())];
-    client.change(Change::SetStates { of: STOCK.parse()?, states }, LIMIT).await?;
+    client
+        .change(
+            Change::SetStates {
+                of: STOCK.parse()?,
+                states,
+            },
+            LIMIT,
+        )
+        .await?;
     assert_eq!(ask(client, "overstep", "apples").await?, "10");
     Ok(())
 }
@@ -234,7 +271,15 @@ async fn check_waiting_messages(client: &Client) -> Outcome {
     for (key, treatment, amount) in [("apples", Treatment::Retry, "15"), ("pears", Treatment::Purge, "20")] {
         send(client, STOCK, json(&("order", 5))?.with_key(key)).await?;
         let numbers = vec![wait_for_failed_order(client, key).await?.number];
-        let treated = change_mail(client, Change::TreatWaiting { of: STOCK.parse()?, numbers, treatment }).await?;
+        let treated = change_mail(
+            client,
+            Change::TreatWaiting {
+                of: STOCK.parse()?,
+                numbers,
+                treatment,
+            },
+        )
+        .await?;
         assert_eq!(treated, MailChanged::Moved(1));
         assert_eq!(ask(client, "add", key).await?, amount);
     }
@@ -247,9 +292,11 @@ async fn check_problems(client: &Client) -> Outcome {
         assert!(wait_for_dead_letter(client, STOCK, key).await?.payload.contains(key));
     }
     let stock: Path = STOCK.parse()?;
-    let problem = wait_for("the problem", async || match read(client, Query::Problems(Some(stock.clone()))).await? {
-        Found::Problems(problems) => Ok(problems.into_iter().find(|problem| problem.kind == "dead_letters")),
-        other => Err(format!("no problems: {other:?}").into()),
+    let problem = wait_for("the problem", async || {
+        match read(client, Query::Problems(Some(stock.clone()))).await? {
+            Found::Problems(problems) => Ok(problems.into_iter().find(|problem| problem.kind == "dead_letters")),
+            other => Err(format!("no problems: {other:?}").into()),
+        }
     })
     .await?;
     assert_eq!(problem.path(), Some(stock));
@@ -268,33 +315,66 @@ async fn check_home(client: &Client, node: &NodeName) -> Outcome {
     client.change(Change::Stop(database.clone()), LIMIT).await?;
     wait_for_database(client, State::Stopped).await?;
     for home in [NewHome::Same, NewHome::Node(node.clone()), NewHome::Any] {
-        client.change(Change::Planned(PlannedChange::Rehome(database.clone(), home)), LIMIT).await?;
+        client
+            .change(Change::Planned(PlannedChange::Rehome(database.clone(), home)), LIMIT)
+            .await?;
     }
     client.change(Change::Start(database), LIMIT).await?;
     wait_for_database(client, State::Running).await
 }
 
 async fn check_disk(client: &Client, node: &NodeName) -> Outcome {
-    let Reply::Disk(usage) = client.call(Call::Disk { node: node.clone(), remove: Vec::new() }, LIMIT).await? else {
+    let Reply::Disk(usage) = client
+        .call(
+            Call::Disk {
+                node: node.clone(),
+                remove: Vec::new(),
+            },
+            LIMIT,
+        )
+        .await?
+    else {
         return Err("no disk".into());
     };
-    let DiskUsage { size, free, state, folders, .. } = *usage;
+    let DiskUsage {
+        size,
+        free,
+        state,
+        folders,
+        ..
+    } = *usage;
     assert!(free <= size && state > 0);
-    assert!(folders.iter().any(|folder| folder.path.as_str() == DATABASE && folder.inodes > 0 && !folder.is_gone));
+    assert!(
+        folders
+            .iter()
+            .any(|folder| folder.path.as_str() == DATABASE && folder.inodes > 0 && !folder.is_gone)
+    );
 
     let paths = vec!["/fourth".parse()?, DATABASE.parse()?, "/fourth/none".parse()?];
-    let Found::Kinds(kinds) = read(client, Query::Kinds(paths)).await? else { return Err("no kinds".into()) };
+    let Found::Kinds(kinds) = read(client, Query::Kinds(paths)).await? else {
+        return Err("no kinds".into());
+    };
     assert_eq!(kinds, [Some(Kind::Supervisor), Some(Kind::Process), None]);
-    let Found::NamedContent(named) = read(client, Query::NamedContent).await? else { return Err("no content".into()) };
+    let Found::NamedContent(named) = read(client, Query::NamedContent).await? else {
+        return Err("no content".into());
+    };
     assert!(named.files.is_empty() && named.packages.is_empty());
     Ok(())
 }
 
 async fn check_tokens(client: &Client) -> Outcome {
     let hash = TokenHash::of(&new_secret()?);
-    let create = TokenChange::Create { name: "screen".parse()?, role: TokenRole::Viewer, path: None, days: 1, hash };
+    let create = TokenChange::Create {
+        name: "screen".parse()?,
+        role: TokenRole::Viewer,
+        path: None,
+        days: 1,
+        hash,
+    };
     client.change(Change::Token(create), LIMIT).await?;
-    let Found::ListedTokens(tokens) = read(client, Query::ListedTokens).await? else { return Err("no tokens".into()) };
+    let Found::ListedTokens(tokens) = read(client, Query::ListedTokens).await? else {
+        return Err("no tokens".into());
+    };
     assert_eq!(tokens[0].role, TokenRole::Viewer);
     assert_eq!(tokens[0].created_by, Some(client.name().to_string()));
     Ok(())
@@ -302,12 +382,19 @@ async fn check_tokens(client: &Client) -> Outcome {
 
 async fn check_node(client: &Client, node: &NodeName) -> Outcome {
     assert!(matches!(read(client, Query::Lease).await?, Found::Lease(lease) if !lease.is_zero()));
-    let Found::AvoidedNodes(avoided) = read(client, Query::AvoidedNodes).await? else { return Err("no list".into()) };
+    let Found::AvoidedNodes(avoided) = read(client, Query::AvoidedNodes).await? else {
+        return Err("no list".into());
+    };
     for row in avoided {
         eprintln!("{} is avoided for {} ms: {}", row.node, row.avoided_for_ms, row.why);
     }
-    let watch = Call::Handover { node: node.clone(), step: HandoverStep::Watch };
-    let Reply::Handover(status) = client.call(watch, LIMIT).await? else { return Err("no status".into()) };
+    let watch = Call::Handover {
+        node: node.clone(),
+        step: HandoverStep::Watch,
+    };
+    let Reply::Handover(status) = client.call(watch, LIMIT).await? else {
+        return Err("no status".into());
+    };
     assert_eq!(status.stage, HandoverStage::Idle);
     assert_eq!(status.running, status.guard);
     Ok(())
@@ -322,7 +409,15 @@ async fn check_hang(client: &Client) -> Outcome {
             return Ok(Some(()));
         }
         // On a busy machine, the node may kill the worker before the handler has ended.
-        client.change(Change::PurgeDead { from: STUCK.parse()?, letters: Letters::default() }, LIMIT).await?;
+        client
+            .change(
+                Change::PurgeDead {
+                    from: STUCK.parse()?,
+                    letters: Letters::default(),
+                },
+                LIMIT,
+            )
+            .await?;
         send(client, STUCK, NewMessage::of("").with_key("forever")).await?;
         Ok(None)
     })
@@ -345,8 +440,14 @@ async fn run_job(client: &Client, path: &str, action: JobAction) -> Outcome {
 /// Sends a verb with the amount 0 to a key of the stock, and returns the reply.
 async fn ask(client: &Client, verb: &str, key: &str) -> Outcome<String> {
     let question = Change::ask(STOCK.parse()?, json(&(verb, 0))?.with_key(key), client.name().clone());
-    let MailChanged::Sent(sent) = change_mail(client, question).await? else { return Err("nothing was sent".into()) };
-    let query = Query::Asked { of: STOCK.parse()?, number: sent.first, by: client.name().clone() };
+    let MailChanged::Sent(sent) = change_mail(client, question).await? else {
+        return Err("nothing was sent".into());
+    };
+    let query = Query::Asked {
+        of: STOCK.parse()?,
+        number: sent.first,
+        by: client.name().clone(),
+    };
     wait_for("the reply", async || match read(client, query.clone()).await? {
         Found::Asked(Asked::Done { reply: Some(reply) }) => Ok(Some(str::from_utf8(reply.bytes())?.to_owned())),
         Found::Asked(Asked::Open { .. }) => Ok(None),
@@ -356,19 +457,25 @@ async fn ask(client: &Client, verb: &str, key: &str) -> Outcome<String> {
 }
 
 async fn send(client: &Client, mailbox: &str, message: NewMessage) -> Outcome {
-    client.change(Change::send(mailbox.parse()?, vec![message], None), LIMIT).await?;
+    client
+        .change(Change::send(mailbox.parse()?, vec![message], None), LIMIT)
+        .await?;
     Ok(())
 }
 
 async fn change_mail(client: &Client, change: Change) -> Outcome<MailChanged> {
-    let Reply::Changed(changed) = client.change(change, LIMIT).await? else { return Err("nothing was changed".into()) };
+    let Reply::Changed(changed) = client.change(change, LIMIT).await? else {
+        return Err("nothing was changed".into());
+    };
     Ok(changed.mail.ok_or("no mailbox was changed")?)
 }
 
 async fn wait_for_database(client: &Client, state: State) -> Outcome {
-    wait_for(DATABASE, async || match read(client, Query::Tree(Some(DATABASE.parse()?))).await? {
-        Found::Tree(rows) => Ok((rows[0].state == state).then_some(())),
-        other => Err(format!("no tree: {other:?}").into()),
+    wait_for(DATABASE, async || {
+        match read(client, Query::Tree(Some(DATABASE.parse()?))).await? {
+            Found::Tree(rows) => Ok((rows[0].state == state).then_some(())),
+            other => Err(format!("no tree: {other:?}").into()),
+        }
     })
     .await
 }
@@ -387,8 +494,17 @@ async fn wait_for_failed_order(client: &Client, key: &str) -> Outcome<MessageRow
 }
 
 async fn wait_for_dead_letter(client: &Client, mailbox: &str, key: &str) -> Outcome<DeadLetterRow> {
-    let letters = Letters { key: Some(key.into()), ..Letters::default() };
-    let query = Query::DeadLetters { of: mailbox.parse()?, letters, after: 0, limit: 1, whole: true };
+    let letters = Letters {
+        key: Some(key.into()),
+        ..Letters::default()
+    };
+    let query = Query::DeadLetters {
+        of: mailbox.parse()?,
+        letters,
+        after: 0,
+        limit: 1,
+        whole: true,
+    };
     wait_for("a dead letter", async || match read(client, query.clone()).await? {
         Found::DeadLetters { mut letters, .. } => Ok(letters.pop()),
         other => Err(format!("no dead letters: {other:?}").into()),
@@ -397,7 +513,16 @@ async fn wait_for_dead_letter(client: &Client, mailbox: &str, key: &str) -> Outc
 }
 
 async fn read(client: &Client, query: Query) -> Outcome<Found> {
-    match client.call(Call::Read { query, freshness: Freshness::Linearizable }, LIMIT).await? {
+    match client
+        .call(
+            Call::Read {
+                query,
+                freshness: Freshness::Linearizable,
+            },
+            LIMIT,
+        )
+        .await?
+    {
         Reply::Found { found, .. } => Ok(found),
         other => Err(format!("nothing was found: {other:?}").into()),
     }

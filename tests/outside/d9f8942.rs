@@ -29,13 +29,19 @@ const LIMIT: Duration = Duration::from_secs(60);
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Outcome {
     let words: Vec<String> = std::env::args().collect();
-    let [program, identity, endpoint] = &words[..] else { return Ok(work().await?) };
+    let [program, identity, endpoint] = &words[..] else {
+        return Ok(work().await?);
+    };
     let client = Arc::new(Client::new(Identity::load(identity.as_ref())?, vec![endpoint.clone()])?);
     let pool: Path = "/first/pool".parse()?;
     client.change(Change::Apply(spec(program)?), LIMIT).await?;
     send_and_ask(&client, &pool).await?;
     read(&client, &pool).await?;
-    let refusal = client.change(Change::Stop("/first/none".parse()?), LIMIT).await.err().ok_or("no refusal")?;
+    let refusal = client
+        .change(Change::Stop("/first/none".parse()?), LIMIT)
+        .await
+        .err()
+        .ok_or("no refusal")?;
     println!("{}", describe(&refusal));
     client.close().await;
     Ok(())
@@ -46,29 +52,64 @@ async fn work() -> Result<(), WorkerError> {
     let work = worker.run(async |message| {
         let text = str::from_utf8(message.payload.bytes()).map_err(Failure::reject)?;
         println!("got {text}");
-        if text.is_empty() { Err(Failure::retry("the message is empty")) } else { Ok(text.to_uppercase()) }
+        if text.is_empty() {
+            Err(Failure::retry("the message is empty"))
+        } else {
+            Ok(text.to_uppercase())
+        }
     });
     work.await
 }
 
 async fn send_and_ask(client: &Arc<Client>, pool: &Path) -> Outcome {
-    let message =
-        |text: &str| NewMessage { id: None, headers: Default::default(), payload: text.as_bytes().to_vec().into() };
-    let Receipt { number: _, known } =
-        Producer::new(client.clone(), pool.clone(), LIMIT).send(message("first")).await?;
+    let message = |text: &str| NewMessage {
+        id: None,
+        headers: Default::default(),
+        payload: text.as_bytes().to_vec().into(),
+    };
+    let Receipt { number: _, known } = Producer::new(client.clone(), pool.clone(), LIMIT)
+        .send(message("first"))
+        .await?;
     println!("known: {known}");
-    let ask = Change::Send { to: pool.clone(), messages: vec![message("second")], asks: Some(client.name().clone()) };
-    let Reply::Changed(Changed { mail: Some(MailChanged::Sent(sent)), .. }) = client.change(ask, LIMIT).await? else {
+    let ask = Change::Send {
+        to: pool.clone(),
+        messages: vec![message("second")],
+        asks: Some(client.name().clone()),
+    };
+    let Reply::Changed(Changed {
+        mail: Some(MailChanged::Sent(sent)),
+        ..
+    }) = client.change(ask, LIMIT).await?
+    else {
         return Err("the message was not sent".into());
     };
     loop {
-        let query = Query::Asked { of: pool.clone(), number: sent.first, by: client.name().clone() };
-        match client.call(Call::Read { query, freshness: Freshness::Linearizable }, LIMIT).await? {
-            Reply::Found { found: Found::Asked(Asked::Done { reply: Some(reply) }), view: _ } => {
+        let query = Query::Asked {
+            of: pool.clone(),
+            number: sent.first,
+            by: client.name().clone(),
+        };
+        match client
+            .call(
+                Call::Read {
+                    query,
+                    freshness: Freshness::Linearizable,
+                },
+                LIMIT,
+            )
+            .await?
+        {
+            Reply::Found {
+                found: Found::Asked(Asked::Done { reply: Some(reply) }),
+                view: _,
+            } => {
                 println!("reply: {}", str::from_utf8(reply.bytes())?);
                 return Ok(());
             }
-            Reply::Found { found: Found::Asked(Asked::Open { attempts: _, last: _ }), view: _ } => {
+            Reply::Found {
+                found: Found::Asked(Asked::Open { attempts: _, last: _ }),
+                view: _,
+            } => {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
             other => return Err(format!("no reply: {other:?}").into()),
@@ -77,10 +118,23 @@ async fn send_and_ask(client: &Arc<Client>, pool: &Path) -> Outcome {
 }
 
 fn spec(program: &str) -> Result<TreeSpec, Box<dyn Error>> {
-    let mut process = ProcessSpec::new(Command { program: program.into(), args: vec!["work".into()] });
-    process.mailbox = Some(MailboxSpec { prefetch: 10, ..MailboxSpec::default() });
-    let intensity = Intensity::Limited { max_restarts: 5, within: Duration::from_secs(10) };
-    let work = Work::Pool(Pool { count: 1, intensity, process: Arc::new(process) });
+    let mut process = ProcessSpec::new(Command {
+        program: program.into(),
+        args: vec!["work".into()],
+    });
+    process.mailbox = Some(MailboxSpec {
+        prefetch: 10,
+        ..MailboxSpec::default()
+    });
+    let intensity = Intensity::Limited {
+        max_restarts: 5,
+        within: Duration::from_secs(10),
+    };
+    let work = Work::Pool(Pool {
+        count: 1,
+        intensity,
+        process: Arc::new(process),
+    });
     let pool = ChildSpec {
         id: "pool".parse()?,
         restart: Restart::Permanent,
@@ -103,7 +157,13 @@ fn spec(program: &str) -> Result<TreeSpec, Box<dyn Error>> {
 }
 
 async fn read(client: &Client, pool: &Path) -> Outcome {
-    let mut items = client.stream(Call::Events { after: 0, last: None, follow: false }).await?;
+    let mut items = client
+        .stream(Call::Events {
+            after: 0,
+            last: None,
+            follow: false,
+        })
+        .await?;
     while let Some(item) = items.next().await? {
         match item {
             Item::Event(event) if event.path.as_ref() == Some(pool) => println!("event: {}", event.kind),

@@ -10,9 +10,17 @@ const LEASE: u64 = 2_000;
 /// The virtual time and the node of the first line with this text, from the first fault on.
 #[track_caller]
 fn first<'t>(trace: &'t str, text: &str) -> (u64, &'t str) {
-    let line = trace.lines().skip_while(|line| !line.contains("FAULT")).find(|line| line.contains(text));
-    let mut words = line.unwrap_or_else(|| panic!("`{text}` is missing in:\n{trace}")).split_whitespace();
-    (words.next().unwrap().parse().unwrap(), words.next().unwrap().trim_end_matches(':'))
+    let line = trace
+        .lines()
+        .skip_while(|line| !line.contains("FAULT"))
+        .find(|line| line.contains(text));
+    let mut words = line
+        .unwrap_or_else(|| panic!("`{text}` is missing in:\n{trace}"))
+        .split_whitespace();
+    (
+        words.next().unwrap().parse().unwrap(),
+        words.next().unwrap().trim_end_matches(':'),
+    )
 }
 
 #[test]
@@ -28,20 +36,37 @@ fn a_dead_leader_is_replaced_before_any_timeout_although_the_first_candidate_lac
 fn a_leader_that_is_only_silent_is_left_to_the_election_timeout() {
     let trace = simulate("--seeds 2 --seconds 2 --faults 0+1000:pause:leader");
     let ((paused, _), (elected, _)) = (first(&trace, "FAULT"), first(&trace, "this node leads"));
-    assert!(elected - paused >= ELECTION_TIMEOUT && !trace.contains("taking over"), "{trace}");
+    assert!(
+        elected - paused >= ELECTION_TIMEOUT && !trace.contains("taking over"),
+        "{trace}"
+    );
 }
 
 #[test]
 fn followers_whose_disks_hang_confirm_their_leader_and_commit_nothing() {
     let trace = simulate("--seeds 2 --seconds 4 --faults 0+3900:freeze:n2 0+3900:freeze:n3");
-    assert_in_order(&trace, &["the leader n1 has committed nothing for 3", "all faults have ended"]);
-    assert!(!trace.contains("no leader is known") && !trace.contains("silent beyond its lease"), "{trace}");
+    assert_in_order(
+        &trace,
+        &["the leader n1 has committed nothing for 3", "all faults have ended"],
+    );
+    assert!(
+        !trace.contains("no leader is known") && !trace.contains("silent beyond its lease"),
+        "{trace}"
+    );
 }
 
 #[test]
 fn a_wiped_voter_is_replaced_only_when_nothing_can_run_under_its_old_session() {
     let trace = simulate("--seeds 2 --seconds 2 --faults 0+1:wipe:n2");
-    assert_in_order(&trace, &["a member has lost its data", "its session ends", "step=Learn", "step=Vote"]);
+    assert_in_order(
+        &trace,
+        &[
+            "a member has lost its data",
+            "its session ends",
+            "step=Learn",
+            "step=Vote",
+        ],
+    );
     let ((noticed, _), (added, _)) = (first(&trace, "a member has lost its data"), first(&trace, "step=Learn"));
     assert!(added - noticed >= LEASE, "{trace}");
 }
@@ -65,8 +90,9 @@ fn a_vote_that_hung_on_the_disk_for_long_does_not_delay_the_next_election_for_as
 #[test]
 fn a_leader_hands_over_only_after_a_large_entry_has_crossed_the_thin_links() {
     for fault in ["1700+1:transfer:n2", "1700+4000:shutdown:leader"] {
-        let trace =
-            simulate(&format!("--seeds 33 --seconds 6 --faults 0+6000:thin:all:10 1500+1:large:all:1000 {fault}"));
+        let trace = simulate(&format!(
+            "--seeds 33 --seconds 6 --faults 0+6000:thin:all:10 1500+1:large:all:1000 {fault}"
+        ));
         let ((campaigned, _), (elected, winner)) =
             (first(&trace, "no leader is known"), first(&trace, "this node leads"));
         assert!(winner != "n1" && elected - campaigned < LEASE / 4, "{trace}");
@@ -76,5 +102,8 @@ fn a_leader_hands_over_only_after_a_large_entry_has_crossed_the_thin_links() {
 #[test]
 fn a_leader_refuses_to_hand_over_to_a_voter_that_stays_behind() {
     let trace = simulate("--seeds 2 --seconds 5 --faults 0+5000:freeze:n2 1000+1:transfer:n2");
-    assert!(!trace.split_once("FAULT").unwrap().1.contains("no leader is known"), "{trace}");
+    assert!(
+        !trace.split_once("FAULT").unwrap().1.contains("no leader is known"),
+        "{trace}"
+    );
 }

@@ -13,7 +13,11 @@ const HEALED: &str = "all faults have ended";
 
 /// The lines from the first fault on that contain `text`.
 fn lines_with<'a>(trace: &'a str, text: &str) -> Vec<&'a str> {
-    trace.lines().skip_while(|line| !line.contains("FAULT")).filter(|line| line.contains(text)).collect()
+    trace
+        .lines()
+        .skip_while(|line| !line.contains("FAULT"))
+        .filter(|line| line.contains(text))
+        .collect()
 }
 
 /// The node that has written a line.
@@ -24,7 +28,9 @@ fn node_of(line: &str) -> &str {
 /// Expects that only nodes which a fault of this kind has hit lose a child or a session.
 #[track_caller]
 fn assert_only_victims_suffer(trace: &str, kinds: &[&str]) {
-    let faults = lines_with(trace, "FAULT").into_iter().filter(|line| kinds.iter().any(|kind| line.contains(kind)));
+    let faults = lines_with(trace, "FAULT")
+        .into_iter()
+        .filter(|line| kinds.iter().any(|kind| line.contains(kind)));
     let victims = BTreeSet::from_iter(faults.filter_map(|line| line.rsplit(' ').next()));
     for line in [lines_with(trace, "ends: Signal"), lines_with(trace, GRANTED)].concat() {
         assert!(victims.contains(node_of(line)), "`{line}` in:\n{trace}");
@@ -49,8 +55,9 @@ fn a_transfer_and_a_short_pause_of_the_leader_restart_no_child() {
 #[test]
 fn a_leader_that_restarts_on_slow_disks_costs_the_other_nodes_no_child() {
     for fault in ["shutdown", "kill"] {
-        let trace =
-            simulate(&format!("--seeds 2 --seconds 1 --faults 0+4000:slow-disk:all:200 300+2500:{fault}:leader"));
+        let trace = simulate(&format!(
+            "--seeds 2 --seconds 1 --faults 0+4000:slow-disk:all:200 300+2500:{fault}:leader"
+        ));
         assert_in_order(&trace, &[fault, LEADS, HEALED]);
         assert_only_victims_suffer(&trace, &[fault]);
     }
@@ -78,16 +85,32 @@ fn five_voters_go_on_without_two() {
 fn a_leader_without_a_majority_for_several_leases_gets_only_one_new_session() {
     // The run goes on until a second session, which nobody would begin, would have ended.
     let trace = simulate("--seeds 2 --seconds 10 --faults 0+1:transfer:n1 300+6500:kill:n2 300+6500:kill:n3");
-    assert_in_order(&trace, &["n1: nothing is left of session", "n2: the node starts", GRANTED]);
-    assert_eq!(lines_with(&trace, GRANTED).iter().filter(|line| node_of(line) == "n1").count(), 1, "{trace}");
-    assert!(!lines_with(&trace, SILENT).iter().any(|line| line.contains("node=n1")), "{trace}");
+    assert_in_order(
+        &trace,
+        &["n1: nothing is left of session", "n2: the node starts", GRANTED],
+    );
+    assert_eq!(
+        lines_with(&trace, GRANTED)
+            .iter()
+            .filter(|line| node_of(line) == "n1")
+            .count(),
+        1,
+        "{trace}"
+    );
+    assert!(
+        !lines_with(&trace, SILENT).iter().any(|line| line.contains("node=n1")),
+        "{trace}"
+    );
 }
 
 #[test]
 fn a_wiped_leader_is_replaced_and_then_counts_for_the_majority() {
     let trace =
         simulate("--seeds 2 --seconds 1 --faults 0+1:transfer:n1 300+100:wipe:n1 5000+1:transfer:n2 5300+900:kill:n2");
-    assert_in_order(&trace, &["a member that lost its data is replaced", "kill:n2 hits", LEADS, HEALED]);
+    assert_in_order(
+        &trace,
+        &["a member that lost its data is replaced", "kill:n2 hits", LEADS, HEALED],
+    );
 }
 
 #[test]
@@ -119,7 +142,12 @@ fn a_cut_of_either_direction_ends_the_lease_of_an_agent() {
     for faults in [outgoing, incoming] {
         let trace = simulate(&format!("--seeds 2 --seconds 4 --faults {}", faults.join(" ")));
         assert_in_order(&trace, &["n4: nothing is left of session", GRANTED]);
-        assert!(lines_with(&trace, "ends: Signal").iter().all(|line| node_of(line) == "n4"), "{trace}");
+        assert!(
+            lines_with(&trace, "ends: Signal")
+                .iter()
+                .all(|line| node_of(line) == "n4"),
+            "{trace}"
+        );
     }
 }
 
@@ -133,8 +161,15 @@ fn nodes_with_a_broken_link_to_the_leader_keep_their_children() {
 #[test]
 fn a_node_takes_another_detour_if_either_hop_of_the_first_one_breaks() {
     for hop in ["power:n3", "cut:n3:1"] {
-        let trace = simulate(&format!("--seeds 506024 --seconds 2 --faults 165+2500:one-way:n2:1 685+1900:{hop}"));
-        assert!(lines_with(&trace, "ends: Signal").iter().all(|line| node_of(line) == "n3"), "{trace}");
+        let trace = simulate(&format!(
+            "--seeds 506024 --seconds 2 --faults 165+2500:one-way:n2:1 685+1900:{hop}"
+        ));
+        assert!(
+            lines_with(&trace, "ends: Signal")
+                .iter()
+                .all(|line| node_of(line) == "n3"),
+            "{trace}"
+        );
     }
 }
 
@@ -153,5 +188,8 @@ fn a_large_entry_for_four_followers_on_a_thin_link_costs_no_election() {
 #[test]
 fn older_rules_may_count_two_node_losses_in_one_step() {
     let faults = "0+2000:loss:n1:1 375+1625:pause:n2 1109+282:kill:all";
-    assert_in_order(&simulate(&format!("--seeds 505287 --seconds 2 --faults {faults}")), &["obituary", HEALED]);
+    assert_in_order(
+        &simulate(&format!("--seeds 505287 --seconds 2 --faults {faults}")),
+        &["obituary", HEALED],
+    );
 }

@@ -19,7 +19,15 @@ fn an_agent_answers_quickly_although_the_first_voter_is_dead_or_cut_off_from_the
 #[test]
 fn a_leader_whose_disk_hangs_across_an_election_relays_requests_and_reports_no_old_troubles() {
     let trace = with_faults("0+1:transfer:n1 300+7000:freeze:n1 600+900:isolate:n1");
-    assert_in_order(&trace, &["isolate:n1", "this node leads", "the disk of n1 is slow", "all faults have ended"]);
+    assert_in_order(
+        &trace,
+        &[
+            "isolate:n1",
+            "this node leads",
+            "the disk of n1 is slow",
+            "all faults have ended",
+        ],
+    );
     assert!(
         !trace.contains("the leader n1 has committed nothing") && !trace.contains("the voter n3 gets no log"),
         "{trace}"
@@ -28,12 +36,18 @@ fn a_leader_whose_disk_hangs_across_an_election_relays_requests_and_reports_no_o
 
 #[test]
 fn a_leader_whose_disk_hangs_hands_over_only_if_the_other_voters_can_commit() {
-    for (faults, hands_over) in
-        [("900+7500:cut:n1:3", true), ("900+8000:power:n3", false), ("900+8000:cut:n1:3 900+8000:freeze:n3", false)]
-    {
+    for (faults, hands_over) in [
+        ("900+7500:cut:n1:3", true),
+        ("900+8000:power:n3", false),
+        ("900+8000:cut:n1:3 900+8000:freeze:n3", false),
+    ] {
         let faults = format!("0+1:transfer:n1 300+8100:freeze:n1 {faults}");
         let trace = simulate(&format!("--parts kept --seeds 3 --seconds 1 --faults {faults}"));
-        assert_eq!(trace.contains("only the other voters can commit"), hands_over, "{trace}");
+        assert_eq!(
+            trace.contains("only the other voters can commit"),
+            hands_over,
+            "{trace}"
+        );
     }
 }
 
@@ -49,14 +63,28 @@ fn a_stalled_leader_counts_on_a_voter_with_a_slow_disk_or_without_a_session() {
 #[test]
 fn a_copy_that_serves_goes_on_if_its_node_returns_before_the_replacement_is_ready() {
     let trace = with_faults("0+1:transfer:n1 300+3000:isolate:n3 300+3000:isolate:n4");
-    assert_in_order(&trace, &["/web/web/0 starts", "all faults have ended", "/web/web/0 ends"]);
-    assert!(!trace.contains("n3: /web/web/0 ends") && !trace.contains("n4: /web/web/1 ends"), "{trace}");
+    assert_in_order(
+        &trace,
+        &["/web/web/0 starts", "all faults have ended", "/web/web/0 ends"],
+    );
+    assert!(
+        !trace.contains("n3: /web/web/0 ends") && !trace.contains("n4: /web/web/1 ends"),
+        "{trace}"
+    );
 }
 
 #[test]
 fn a_late_guard_costs_only_the_children_that_need_fencing() {
     let trace = with_faults("0+1:transfer:n1 300+4000:pause-guard:n3");
-    assert_in_order(&trace, &["the guard is late", "guard_late", "n3: nothing is left of session", "all is well"]);
+    assert_in_order(
+        &trace,
+        &[
+            "the guard is late",
+            "guard_late",
+            "n3: nothing is left of session",
+            "all is well",
+        ],
+    );
     assert!(
         !trace.contains("n3: the node exits") && !trace.contains("n3: /web/web/0 ends: Signal(Signal(9"),
         "{trace}"
@@ -67,7 +95,14 @@ fn a_late_guard_costs_only_the_children_that_need_fencing() {
 fn a_node_kills_a_child_with_stop_after_in_the_place_of_its_guard() {
     let faults = "0+7000:pause-guard:n1 0+7000:pause-guard:n2 0+7000:pause-guard:n3 0+7000:pause-guard:n4";
     let trace = simulate(&format!("--parts patient --seeds 3 --seconds 1 --faults {faults}"));
-    assert_in_order(&trace, &["each child whose stop_after has passed", "/patient/patient ends", "all is well"]);
+    assert_in_order(
+        &trace,
+        &[
+            "each child whose stop_after has passed",
+            "/patient/patient ends",
+            "all is well",
+        ],
+    );
 }
 
 #[test]
@@ -82,7 +117,10 @@ fn a_node_whose_disk_hangs_gives_back_what_no_other_node_could_take_first() {
 fn a_cron_job_does_not_go_to_a_node_whose_link_flaps() {
     let trace = simulate("--parts cron --seeds 3 --seconds 1 --faults 0+1:transfer:n1 300+9000:flap:n4:2500");
     let after_loss = trace.split_once("silent beyond its lease").unwrap().1;
-    assert!(after_loss.contains("/cron/job starts") && !after_loss.contains("n4: /cron/job starts"), "{trace}");
+    assert!(
+        after_loss.contains("/cron/job starts") && !after_loss.contains("n4: /cron/job starts"),
+        "{trace}"
+    );
 }
 
 #[test]
@@ -97,7 +135,9 @@ fn the_cluster_recovers_without_a_node_whose_fault_never_heals() {
 #[test]
 fn incarnations_grow_after_a_restore_and_a_twin_stops() {
     for disaster in ["restore", "rollback", "twin"] {
-        let trace = simulate(&format!("--parts {disaster},every-node --seeds 3 --seconds 1 --faults 0+100:kill:n4"));
+        let trace = simulate(&format!(
+            "--parts {disaster},every-node --seeds 3 --seconds 1 --faults 0+100:kill:n4"
+        ));
         assert_in_order(&trace, &["all is well", "DISASTER"]);
     }
 }
@@ -105,7 +145,10 @@ fn incarnations_grow_after_a_restore_and_a_twin_stops() {
 #[test]
 fn a_leader_with_a_full_disk_hands_over_and_no_node_loses_its_lease() {
     let trace = simulate("--seeds 3 --seconds 1 --faults 0+1:transfer:n1 300+7000:full-disk:n1");
-    assert_in_order(&trace, &["because its disk is full", "all faults have ended", "all is well"]);
+    assert_in_order(
+        &trace,
+        &["because its disk is full", "all faults have ended", "all is well"],
+    );
     assert!(!trace.contains("silent beyond its lease"), "{trace}");
 }
 

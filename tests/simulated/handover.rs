@@ -7,7 +7,12 @@ fn a_slow_handover_keeps_the_session_and_its_children_although_the_leader_dies()
     let trace = simulate("--seeds 2 --seconds 1 --faults 0+1:handover:n2:5000 1500+500:kill:leader");
     assert_in_order(
         &trace,
-        &["n2: the node replaces", "this node leads", "n2: the new program starts", "Done { kept: 1 }"],
+        &[
+            "n2: the node replaces",
+            "this node leads",
+            "n2: the new program starts",
+            "Done { kept: 1 }",
+        ],
     );
     assert!(!trace.contains("n2: nothing is left"), "{trace}");
 }
@@ -15,13 +20,24 @@ fn a_slow_handover_keeps_the_session_and_its_children_although_the_leader_dies()
 #[test]
 fn the_children_of_a_node_that_dies_between_its_programs_start_again_at_once() {
     let trace = simulate("--seeds 2 --seconds 1 --faults 0+1:handover:n2:5000 1500+500:kill:n2");
-    assert_in_order(&trace, &["n2: the node replaces", "the obituary of session", "all is well"]);
+    assert_in_order(
+        &trace,
+        &["n2: the node replaces", "the obituary of session", "all is well"],
+    );
 }
 
 #[test]
 fn the_guard_fences_a_new_program_that_hangs() {
     let trace = simulate("--seeds 2 --seconds 1 --faults 0+1:handover:n2:62000");
-    assert_in_order(&trace, &["n2: nothing is left", "silent beyond its lease", "outcome=Failed", "all is well"]);
+    assert_in_order(
+        &trace,
+        &[
+            "n2: nothing is left",
+            "silent beyond its lease",
+            "outcome=Failed",
+            "all is well",
+        ],
+    );
 }
 
 #[test]
@@ -34,5 +50,8 @@ fn a_node_that_cannot_extend_its_lease_keeps_its_program() {
 #[test]
 fn a_container_that_restarts_during_its_handover_must_wait_for_the_long_lease() {
     let trace = simulate("--seeds 2 --seconds 14 --faults 0+1:handover:n4:65000 1500+100:power:n4");
-    assert_in_order(&trace, &["n4: the node replaces", "silent beyond its lease", "all is well"]);
+    assert_in_order(
+        &trace,
+        &["n4: the node replaces", "silent beyond its lease", "all is well"],
+    );
 }

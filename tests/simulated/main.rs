@@ -16,11 +16,18 @@ fn simulate(arguments: &str) -> String {
 
 fn simulate_with_logs(arguments: &str, filter: &str) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_simulate"));
-    command.args(["--no-shrink", "--trace"]).args(arguments.split_whitespace()).env("RUST_LOG", filter);
+    command
+        .args(["--no-shrink", "--trace"])
+        .args(arguments.split_whitespace())
+        .env("RUST_LOG", filter);
     command.args((!arguments.contains("--parts")).then_some("--plain"));
     let output = command.output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(output.status.success(), "{text}{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{text}{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     text
 }
 
@@ -28,7 +35,9 @@ fn simulate_with_logs(arguments: &str, filter: &str) -> String {
 #[track_caller]
 fn assert_in_order(trace: &str, texts: &[&str]) {
     ["FAULT"].iter().chain(texts).fold(trace, |rest, text| {
-        rest.split_once(text).unwrap_or_else(|| panic!("`{text}` is missing or too early in:\n{trace}")).1
+        rest.split_once(text)
+            .unwrap_or_else(|| panic!("`{text}` is missing or too early in:\n{trace}"))
+            .1
     });
 }
 
@@ -77,7 +86,10 @@ fn a_node_that_has_slept_kills_its_children_although_its_guard_hangs() {
         "--seeds 1057 --seconds 8 --faults 1440+4997:pause-guard:n1 2339+1926:suspend:leader",
         "--seeds 2 --seconds 1 --faults 0+4000:pause-guard:n1 100+3000:suspend:n1",
     ] {
-        assert_in_order(&simulate(arguments), &["the lease has ended", "the guard is late", "ends: Signal"]);
+        assert_in_order(
+            &simulate(arguments),
+            &["the lease has ended", "the guard is late", "ends: Signal"],
+        );
     }
 }
 
@@ -93,7 +105,14 @@ fn a_node_keeps_a_guard_whose_late_answers_have_arrived() {
 #[test]
 fn a_node_that_has_slept_keeps_a_guard_that_works() {
     let trace = simulate("--seeds 2 --seconds 1 --faults 100+3000:suspend:n1");
-    assert_in_order(&trace, &["silent beyond its lease", "n1: nothing is left of session", "a session is granted"]);
+    assert_in_order(
+        &trace,
+        &[
+            "silent beyond its lease",
+            "n1: nothing is left of session",
+            "a session is granted",
+        ],
+    );
     assert!(!trace.contains("the guard is late"), "{trace}");
 }
 
@@ -112,9 +131,21 @@ fn a_crash_that_has_no_payer_at_the_switch_from_the_old_mail_rules_costs_no_atte
 fn neither_the_start_nor_a_long_election_excuses_a_killed_child() {
     // No cluster can bear this loss, but lost packets excuse nothing.
     for fault in ["600+150:pause:leader", "0+4000:kill:leader"] {
-        let arguments =
-            ["--no-shrink", "--plain", "--seeds", "2", "--seconds", "4", "--faults", "0+4000:loss:all:70", fault];
-        let output = Command::new(env!("CARGO_BIN_EXE_simulate")).args(arguments).output().unwrap();
+        let arguments = [
+            "--no-shrink",
+            "--plain",
+            "--seeds",
+            "2",
+            "--seconds",
+            "4",
+            "--faults",
+            "0+4000:loss:all:70",
+            fault,
+        ];
+        let output = Command::new(env!("CARGO_BIN_EXE_simulate"))
+            .args(arguments)
+            .output()
+            .unwrap();
         let is_reported = String::from_utf8_lossy(&output.stdout).contains("only faults interrupt a child");
         assert!(!output.status.success() && is_reported, "{output:?}");
     }
@@ -133,6 +164,9 @@ fn a_fault_that_cannot_be_played_is_refused() {
             .args(["--plain", "--seeds=2", "--faults", fault])
             .output()
             .unwrap();
-        assert!(output.status.code() == Some(2) && String::from_utf8_lossy(&output.stderr).contains(why), "{output:?}");
+        assert!(
+            output.status.code() == Some(2) && String::from_utf8_lossy(&output.stderr).contains(why),
+            "{output:?}"
+        );
     }
 }

@@ -15,5 +15,8 @@ fn an_update_and_a_drain_take_turns_although_the_leader_is_lost() {
 fn a_restart_and_a_move_take_turns_on_slow_disks() {
     let faults = "0+3000:slow-disk:all:40 0+1:restart:all 100+1:move:n2 500+800:kill:n3";
     let trace = simulate(&format!("--seeds 2 --seconds 3 --faults {faults}"));
-    assert!((0..3).all(|index| trace.matches(&format!("/site/server/{index} ends")).count() > 0), "{trace}");
+    assert!(
+        (0..3).all(|index| trace.matches(&format!("/site/server/{index} ends")).count() > 0),
+        "{trace}"
+    );
 }

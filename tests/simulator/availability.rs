@@ -48,7 +48,11 @@ pub struct Availability {
 
 impl Availability {
     pub fn new(machines: usize) -> Self {
-        Self { unserved: vec![VecDeque::new(); machines], direct_at: vec![0; machines], ..Self::default() }
+        Self {
+            unserved: vec![VecDeque::new(); machines],
+            direct_at: vec![0; machines],
+            ..Self::default()
+        }
     }
 
     /// Lets a machine's children be interrupted from now on for the length of the window.
@@ -80,10 +84,15 @@ impl Availability {
     /// Allows the time of an election. It ends early if a new leader takes office.
     pub fn expect_election(&mut self, machines: &[Machine]) {
         let shared = shared();
-        let disks = shared.disks.iter().zip(machines).filter(|(_, machine)| machine.votes() && machine.is_active());
+        let disks = shared
+            .disks
+            .iter()
+            .zip(machines)
+            .filter(|(_, machine)| machine.votes() && machine.is_active());
         let slowest = disks.map(|(disk, _)| disk.sync_ms).max().unwrap_or(0);
-        self.election_until =
-            self.election_until.max(shared.now + ELECTION_MS * shared.scale + ELECTION_SYNCS * slowest);
+        self.election_until = self
+            .election_until
+            .max(shared.now + ELECTION_MS * shared.scale + ELECTION_SYNCS * slowest);
     }
 
     pub fn check(&mut self, machines: &[Machine], applied: u64, is_sending: bool, books: &mut Books) {
@@ -91,18 +100,29 @@ impl Availability {
         let (now, can_write, is_leader_well, leads, served) = {
             let shared = shared();
             for (index, at) in self.direct_at.iter_mut().enumerate() {
-                *at = if shared.network.connects(index, self.leader) { shared.now } else { *at };
+                *at = if shared.network.connects(index, self.leader) {
+                    shared.now
+                } else {
+                    *at
+                };
             }
-            let (voters, votes) =
-                (Vec::from_iter((0..machines.len()).filter(|index| machines[*index].votes())), &self.votes);
+            let (voters, votes) = (
+                Vec::from_iter((0..machines.len()).filter(|index| machines[*index].votes())),
+                &self.votes,
+            );
             let reaches = |one: usize, other: usize| machines[other].is_active() && shared.network.connects(one, other);
             let has_majority = |voter: usize, counts: &dyn Fn(usize) -> bool| {
-                let reached = voters.iter().filter(|other| reaches(voter, **other) && counts(**other)).count();
+                let reached = voters
+                    .iter()
+                    .filter(|other| reaches(voter, **other) && counts(**other))
+                    .count();
                 machines[voter].is_active() && counts(voter) && reached * 2 > *votes
             };
             let can_win = |voter: usize| has_majority(voter, &|other| shared.disks[other].takes_writes());
             let can_write = voters.iter().copied().any(can_win);
-            let leads = machines[self.leader].control().is_some_and(|control| control.leadership.borrow().leads);
+            let leads = machines[self.leader]
+                .control()
+                .is_some_and(|control| control.leadership.borrow().leads);
             // Without a majority that can write, only a leader that is already elected renews leases.
             let may_elect = shared.now < self.election_until;
             // A voter whose disk froze before the election cannot store its vote, so it does not follow that leader.
@@ -119,14 +139,26 @@ impl Availability {
             };
             let is_leader_well = has_majority(self.leader, &follows) && (can_write || leads && !may_elect);
             let is_served = |index: usize| {
-                let helps = |voter: usize| if is_leader_well { reaches(voter, self.leader) } else { can_win(voter) };
+                let helps = |voter: usize| {
+                    if is_leader_well {
+                        reaches(voter, self.leader)
+                    } else {
+                        can_win(voter)
+                    }
+                };
                 let has_way = |voter: &usize| reaches(index, *voter) && helps(*voter);
                 let seeks_detour = is_leader_well
                     && (1..DETOUR_MS * shared.scale * shared.growth).contains(&(shared.now - self.direct_at[index]));
                 let runs = machines[index].is_active() && !machines[index].condition.is_guard_paused;
                 runs && !may_elect && !seeks_detour && voters.iter().any(has_way)
             };
-            (shared.now, can_write, is_leader_well, leads, Vec::from_iter((0..machines.len()).map(is_served)))
+            (
+                shared.now,
+                can_write,
+                is_leader_well,
+                leads,
+                Vec::from_iter((0..machines.len()).map(is_served)),
+            )
         };
         let was_hit = !is_leader_well && (!can_write || !self.is_leader_hit);
         self.is_leader_hit = !is_leader_well;
@@ -144,7 +176,10 @@ impl Availability {
         for (machine, path) in books.interrupted.drain(..) {
             let unserved = self.unserved[machine].len();
             if unserved < bearable() && machines[machine].is_active() {
-                let details = format!("{path} was ended on n{}, which was not served for {unserved} ms", machine + 1);
+                let details = format!(
+                    "{path} was ended on n{}, which was not served for {unserved} ms",
+                    machine + 1
+                );
                 violate("only faults interrupt a child", details);
             }
         }
@@ -155,12 +190,19 @@ impl Availability {
             self.progress = (applied, now);
             self.sending_ms = 0;
         } else if now > self.progress.1 + limit {
-            violate("a majority makes progress", format!("nothing was committed for {limit} ms"));
+            violate(
+                "a majority makes progress",
+                format!("nothing was committed for {limit} ms"),
+            );
         }
     }
 
     fn follow_leader(&mut self, machines: &[Machine]) {
-        for (index, control) in machines.iter().enumerate().filter_map(|(index, one)| Some((index, one.control()?))) {
+        for (index, control) in machines
+            .iter()
+            .enumerate()
+            .filter_map(|(index, one)| Some((index, one.control()?)))
+        {
             let (leads, term) = {
                 let leadership = control.leadership.borrow();
                 (leadership.leads, leadership.term)
@@ -171,7 +213,11 @@ impl Availability {
                 }
                 (self.leader, self.term) = (index, term);
                 let members = members_of(&control.published.borrow().membership);
-                self.votes = members.iter().flat_map(|all| &all.members).filter(|member| member.votes).count();
+                self.votes = members
+                    .iter()
+                    .flat_map(|all| &all.members)
+                    .filter(|member| member.votes)
+                    .count();
             }
         }
     }

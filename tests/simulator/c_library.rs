@@ -36,7 +36,10 @@ pub fn end_with_closed_output() {
 fn original(name: &CStr, cache: &AtomicPtr<c_void>) -> *mut c_void {
     if cache.load(Ordering::Relaxed).is_null() {
         // SAFETY: The name is a C string.
-        cache.store(unsafe { libc::dlsym(libc::RTLD_NEXT, name.as_ptr()) }, Ordering::Relaxed);
+        cache.store(
+            unsafe { libc::dlsym(libc::RTLD_NEXT, name.as_ptr()) },
+            Ordering::Relaxed,
+        );
     }
     cache.load(Ordering::Relaxed)
 }
@@ -44,7 +47,17 @@ fn original(name: &CStr, cache: &AtomicPtr<c_void>) -> *mut c_void {
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, flags: c_uint) -> isize {
     // SAFETY: The caller's promises are those of the system call.
-    unsafe { syscall(libc::SYS_getrandom, buffer as c_long, length as c_long, flags.into(), 0, 0, 0) as isize }
+    unsafe {
+        syscall(
+            libc::SYS_getrandom,
+            buffer as c_long,
+            length as c_long,
+            flags.into(),
+            0,
+            0,
+            0,
+        ) as isize
+    }
 }
 
 // The original is variadic. On x86-64 and AArch64 Linux, its integer arguments arrive like these.
@@ -77,7 +90,10 @@ unsafe extern "C" fn syscall(
 unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> c_int {
     static ORIGINAL: AtomicPtr<c_void> = AtomicPtr::new(std::ptr::null_mut());
     if let (libc::CLOCK_REALTIME, Some(wall)) = (clock, WALL_MS.get()) {
-        let played = libc::timespec { tv_sec: (wall / 1_000) as i64, tv_nsec: (wall % 1_000 * 1_000_000) as i64 };
+        let played = libc::timespec {
+            tv_sec: (wall / 1_000) as i64,
+            tv_nsec: (wall % 1_000 * 1_000_000) as i64,
+        };
         // SAFETY: The caller passes room for one value.
         unsafe { time.write(played) };
         return 0;
@@ -117,7 +133,15 @@ fn lacks_room(descriptor: c_int, endings: &[&str]) -> bool {
 unsafe fn tear(descriptor: c_int, bytes: *const c_void, length: usize) -> isize {
     // SAFETY: The caller passes `length` readable bytes, and each thread has an `errno`.
     unsafe {
-        syscall(libc::SYS_write, descriptor.into(), bytes as c_long, length as c_long / 2, 0, 0, 0);
+        syscall(
+            libc::SYS_write,
+            descriptor.into(),
+            bytes as c_long,
+            length as c_long / 2,
+            0,
+            0,
+            0,
+        );
         libc::__errno_location().write(libc::ENOSPC);
     }
     -1
@@ -131,7 +155,15 @@ unsafe extern "C" fn write(descriptor: c_int, bytes: *const c_void, length: usiz
         if fails {
             return tear(descriptor, bytes, length);
         }
-        syscall(libc::SYS_write, descriptor.into(), bytes as c_long, length as c_long, 0, 0, 0) as isize
+        syscall(
+            libc::SYS_write,
+            descriptor.into(),
+            bytes as c_long,
+            length as c_long,
+            0,
+            0,
+            0,
+        ) as isize
     }
 }
 
@@ -142,7 +174,15 @@ unsafe extern "C" fn pwrite64(descriptor: c_int, bytes: *const c_void, length: u
     crate::durable::note_write(descriptor, offset as usize..offset as usize + length);
     // SAFETY: The caller's promises are those of the system call, and each thread has an `errno`.
     unsafe {
-        let written = syscall(libc::SYS_pwrite64, descriptor.into(), bytes as c_long, length as c_long, offset, 0, 0);
+        let written = syscall(
+            libc::SYS_pwrite64,
+            descriptor.into(),
+            bytes as c_long,
+            length as c_long,
+            offset,
+            0,
+            0,
+        );
         if fails {
             libc::__errno_location().write(libc::ENOSPC);
             return -1;

@@ -35,7 +35,10 @@ impl Charges {
     /// Reads a state that is new.
     pub fn note(&mut self, cluster: &Cluster) {
         for node in cluster.nodes.values() {
-            let emptied = node.sessions.iter().filter(|(_, session)| node.drained || session.leaving);
+            let emptied = node
+                .sessions
+                .iter()
+                .filter(|(_, session)| node.drained || session.leaving);
             self.emptied.extend(emptied.map(|(id, _)| *id));
         }
         self.rules = self.rules.max(cluster.head.rules);
@@ -48,23 +51,39 @@ impl Charges {
         }
     }
 
-    pub fn check(&mut self, Crash { message, session, is_during_stop }: Crash, cluster: &Cluster) {
+    pub fn check(
+        &mut self,
+        Crash {
+            message,
+            session,
+            is_during_stop,
+        }: Crash,
+        cluster: &Cluster,
+    ) {
         let is_current = |session| cluster.nodes.values().any(|node| node.current == Some(session));
         if !is_current(session) {
             return;
         }
         let (charged, last) = self.accounts.entry(message.clone()).or_default();
-        *charged +=
-            u32::from(last.replace(session).is_some_and(|last| is_current(last) && !self.emptied.contains(&last)));
+        *charged += u32::from(
+            last.replace(session)
+                .is_some_and(|last| is_current(last) && !self.emptied.contains(&last)),
+        );
         if is_during_stop {
             *last = None;
         }
         match message {
             None if *charged > MAX_RESTARTS => {
-                violate("budgets are exact", format!("a budget of {MAX_RESTARTS} allowed {charged} restarts"));
+                violate(
+                    "budgets are exact",
+                    format!("a budget of {MAX_RESTARTS} allowed {charged} restarts"),
+                );
             }
             Some(name) if *charged >= MAX_ATTEMPTS => {
-                violate("messages die only by the rule", format!("{name} ran again after {charged} attempts"));
+                violate(
+                    "messages die only by the rule",
+                    format!("{name} ran again after {charged} attempts"),
+                );
             }
             _ => {}
         }
@@ -76,8 +95,12 @@ fn accused_messages(cluster: &Cluster) -> Vec<String> {
     let messages = cluster.mail.values().flat_map(|mailbox| {
         let open = mailbox.accusations.values().flat_map(|accusation| &accusation.open);
         let strikes = mailbox.workers.values().flat_map(|worker| &worker.streak);
-        let undecided = strikes.filter(|strike| strike.crashes > 0).map(|strike| &strike.message);
+        let undecided = strikes
+            .filter(|strike| strike.crashes > 0)
+            .map(|strike| &strike.message);
         open.chain(undecided).filter_map(|number| mailbox.messages.get(*number))
     });
-    messages.map(|message| name_in(message.content.payload.bytes())).collect()
+    messages
+        .map(|message| name_in(message.content.payload.bytes()))
+        .collect()
 }

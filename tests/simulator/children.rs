@@ -51,11 +51,17 @@ struct Worker {
 
 impl Child {
     pub fn start(order: &StartOrder, output: Vec<OwnedFd>, now: u64) -> Self {
-        let path = order.environment.iter().find_map(|variable| variable.strip_prefix(b"PANDO_PATH="));
+        let path = order
+            .environment
+            .iter()
+            .find_map(|variable| variable.strip_prefix(b"PANDO_PATH="));
         let path = String::from_utf8_lossy(path.expect("every child gets its path")).into_owned();
         let program = order.command[0].clone();
         // The argument is in milliseconds. After that time, `crasher` crashes, `job` succeeds and `web` becomes ready.
-        let after = order.command.get(1).map_or(0, |word| word.parse::<u64>().expect("a number"));
+        let after = order
+            .command
+            .get(1)
+            .map_or(0, |word| word.parse::<u64>().expect("a number"));
         Self {
             path,
             incarnation: order.run.incarnation,
@@ -85,7 +91,9 @@ impl Child {
 
     /// Whether the cluster knows it as the run of its child.
     pub fn is_current_in(&self, cluster: &Cluster) -> bool {
-        cluster.run(&self.path.parse().expect("a path")).is_some_and(|run| run.incarnation == self.incarnation)
+        cluster
+            .run(&self.path.parse().expect("a path"))
+            .is_some_and(|run| run.incarnation == self.incarnation)
     }
 
     /// Whether it is ready, and goes on.
@@ -100,7 +108,13 @@ impl Child {
 
     /// The key of the message that it is handling.
     pub fn running_key(&self) -> Option<&str> {
-        self.worker.as_ref().filter(|worker| worker.busy_until.is_some())?.waiting.front()?.0["key"].as_str()
+        self.worker
+            .as_ref()
+            .filter(|worker| worker.busy_until.is_some())?
+            .waiting
+            .front()?
+            .0["key"]
+            .as_str()
     }
 
     /// Whether the fault of another node may stop it, because it restarts with its group.
@@ -129,18 +143,29 @@ impl Child {
     pub fn step(&mut self, now: u64, books: &mut Books) -> Option<RunEnding> {
         if let Some(poison) = self.worker.as_mut().and_then(|worker| worker.work(now, books)) {
             let is_during_stop = !self.is_steady() || self.worker.as_ref().is_some_and(|worker| worker.is_stopping);
-            books.new_crashes.push(Crash { message: Some(poison), session: self.session, is_during_stop });
+            books.new_crashes.push(Crash {
+                message: Some(poison),
+                session: self.session,
+                is_during_stop,
+            });
             self.end_at(now, EndedHow::Code(1), false);
         }
         let (_, how, is_killed) = self.end.take_if(|(at, ..)| *at <= now)?;
         if self.program == CRASHER && how == EndedHow::Code(1) {
             books.crashes += 1;
-            books.new_crashes.push(Crash { message: None, session: self.session, is_during_stop: false });
+            books.new_crashes.push(Crash {
+                message: None,
+                session: self.session,
+                is_during_stop: false,
+            });
         }
         if how == EndedHow::Code(0) {
             books.succeeded.insert(self.path.clone());
         }
-        Some(RunEnding { ran: Duration::from_millis(now - self.began), ..RunEnding::without_details(how, is_killed) })
+        Some(RunEnding {
+            ran: Duration::from_millis(now - self.began),
+            ..RunEnding::without_details(how, is_killed)
+        })
     }
 }
 
@@ -149,8 +174,13 @@ impl Worker {
     fn connect(path: &[u8]) -> Option<Self> {
         let socket = UnixStream::connect(OsStr::from_bytes(path)).ok()?;
         socket.set_nonblocking(true).expect("a socket can be made non-blocking");
-        let mut worker =
-            Self { socket, unread: Vec::new(), waiting: VecDeque::new(), busy_until: None, is_stopping: false };
+        let mut worker = Self {
+            socket,
+            unread: Vec::new(),
+            waiting: VecDeque::new(),
+            busy_until: None,
+            is_stopping: false,
+        };
         worker.send(&json!({"type": "ready", "starts": true, "prefetch": 3}));
         Some(worker)
     }

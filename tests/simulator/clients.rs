@@ -69,7 +69,11 @@ fn specs(seconds: u64, edition: u8) -> [String; 3] {
     [
         tree("site", 0, &pool("server", 3)),
         tree("mail", 0, &(pool("worker", 2) + &mailbox)),
-        tree("budget", MAX_RESTARTS, &format!("id = 'crasher'\ncommand = ['crasher', '{}']", seconds * 50)),
+        tree(
+            "budget",
+            MAX_RESTARTS,
+            &format!("id = 'crasher'\ncommand = ['crasher', '{}']", seconds * 50),
+        ),
     ]
 }
 
@@ -92,17 +96,30 @@ impl Clients {
         let process = Process::new();
         let admin = identity.clone();
         let connect = process.spawn(async move {
-            let socket = quic::bind_dialler(&admin, &Tuning::client()).expect("a UDP socket").endpoint;
+            let socket = quic::bind_dialler(&admin, &Tuning::client())
+                .expect("a UDP socket")
+                .endpoint;
             socket.rebind_abstract(udp::open(nodes)).expect("a played socket");
             (client_of(0..nodes, admin, socket.clone()), socket)
         });
         let (client, socket) = process.result(connect).expect("a client");
-        Self { process, identity, socket, client, tasks: Vec::new(), version: None, acknowledged: channel() }
+        Self {
+            process,
+            identity,
+            socket,
+            client,
+            tasks: Vec::new(),
+            version: None,
+            acknowledged: channel(),
+        }
     }
 
     pub fn apply_specs(&mut self, setup: &Setup, seconds: u64) {
         let optional = setup.parts.iter().filter_map(|part| part.spec(setup.web_start_ms));
-        for text in specs(seconds, if setup.has(Part::Edition2) { 2 } else { 1 }).into_iter().chain(optional) {
+        for text in specs(seconds, if setup.has(Part::Edition2) { 2 } else { 1 })
+            .into_iter()
+            .chain(optional)
+        {
             let spec = spec_file::parse("spec.toml", Format::Toml, &text).unwrap_or_else(|wrong| panic!("{wrong}"));
             self.act(|client| insist(client, Change::Apply(spec)));
         }
@@ -114,14 +131,26 @@ impl Clients {
 
     /// Restores a state that was prepared for a backup.
     pub fn restore(&mut self, saved: &Cluster) {
-        let summary = BackupSummary { rules: saved.head.rules, ..BackupSummary::default() };
-        let pieces = backup::pieces(saved).zip(0..).map(|(piece, after)| (piece.expect("a piece"), after));
+        let summary = BackupSummary {
+            rules: saved.head.rules,
+            ..BackupSummary::default()
+        };
+        let pieces = backup::pieces(saved)
+            .zip(0..)
+            .map(|(piece, after)| (piece.expect("a piece"), after));
         let mut actions = vec![RestoreAction::Begin(summary)];
         actions.extend(pieces.map(|(piece, after)| RestoreAction::Add { after, piece }));
-        actions.push(RestoreAction::Finish { pieces: actions.len() as u64 - 1, age_seconds: 0 });
+        actions.push(RestoreAction::Finish {
+            pieces: actions.len() as u64 - 1,
+            age_seconds: 0,
+        });
         self.act(async move |client| {
             for action in actions {
-                insist(client.clone(), Change::Restore(Box::new(RestoreStep { backup: 1, action }))).await;
+                insist(
+                    client.clone(),
+                    Change::Restore(Box::new(RestoreStep { backup: 1, action })),
+                )
+                .await;
             }
         });
     }
@@ -138,7 +167,9 @@ impl Clients {
         self.process.run(1);
         self.tasks.retain(|task| !task.is_finished());
         books.acknowledged.extend(self.acknowledged.1.try_iter());
-        books.large_under_way.retain(|name, _| !books.acknowledged.contains(name) && !books.handled.contains(name));
+        books
+            .large_under_way
+            .retain(|name, _| !books.acknowledged.contains(name) && !books.handled.contains(name));
     }
 
     /// Sends one message. Its name begins with `kind`, which tells the worker what to do.
@@ -173,7 +204,11 @@ impl Clients {
         let acknowledged = self.acknowledged.0.clone();
         let sent = name.clone();
         self.act(async move |_| {
-            if client_of(node..node + 1, identity, socket).change(change, CALL_LIMIT).await.is_ok() {
+            if client_of(node..node + 1, identity, socket)
+                .change(change, CALL_LIMIT)
+                .await
+                .is_ok()
+            {
                 _ = acknowledged.send(sent);
             }
         });
@@ -183,22 +218,39 @@ impl Clients {
     /// Gives the servers the key `update`, and a new version if one is named. The pool then restarts if none is.
     pub fn deploy(&mut self, version: Option<u64>, extra: u64) {
         self.version = version.or(self.version);
-        let env = self.version.map(|version| format!("env.VERSION = {version}")).unwrap_or_default();
-        let text = format!("{}\nupdate = {{ healthy_for = '100ms', extra = {extra} }}\n{env}", specs(0, 1)[0]);
+        let env = self
+            .version
+            .map(|version| format!("env.VERSION = {version}"))
+            .unwrap_or_default();
+        let text = format!(
+            "{}\nupdate = {{ healthy_for = '100ms', extra = {extra} }}\n{env}",
+            specs(0, 1)[0]
+        );
         let spec = spec_file::parse("spec.toml", Format::Toml, &text).unwrap_or_else(|wrong| panic!("{wrong}"));
         self.act(async move |client| {
             if client.change(Change::Apply(spec), CALL_LIMIT).await.is_ok() && version.is_none() {
-                _ = client.change(Change::Restart(SERVERS.parse().expect("a path")), CALL_LIMIT).await;
+                _ = client
+                    .change(Change::Restart(SERVERS.parse().expect("a path")), CALL_LIMIT)
+                    .await;
             }
         });
     }
 
     pub fn move_servers_off(&mut self, node: usize) {
         self.act(async move |client| {
-            let call = Call::Read { query: Query::Moves(MoveGoal::Leave(name(node))), freshness: Freshness::Stale };
-            if let Ok(Reply::Found { found: Found::Moves(mut moves), .. }) = client.call(call, CALL_LIMIT).await {
+            let call = Call::Read {
+                query: Query::Moves(MoveGoal::Leave(name(node))),
+                freshness: Freshness::Stale,
+            };
+            if let Ok(Reply::Found {
+                found: Found::Moves(mut moves),
+                ..
+            }) = client.call(call, CALL_LIMIT).await
+            {
                 moves.retain(|one| one.path.as_str().starts_with(SERVERS));
-                _ = client.change(Change::Planned(PlannedChange::Move(moves)), CALL_LIMIT).await;
+                _ = client
+                    .change(Change::Planned(PlannedChange::Move(moves)), CALL_LIMIT)
+                    .await;
             }
         });
     }
@@ -218,7 +270,10 @@ impl Clients {
     /// Each step may be refused or time out, and the cluster must be well whichever of them took effect.
     pub fn promote(&mut self, node: usize, lasts: Duration) {
         self.act(async move |client| {
-            let add = MemberChange::Add { name: name(node), address: address(node).to_string() };
+            let add = MemberChange::Add {
+                name: name(node),
+                address: address(node).to_string(),
+            };
             let (promote, remove) = (MemberChange::Promote(name(node)), MemberChange::Remove(name(node)));
             for (pause, change) in [(Duration::ZERO, add), (RETRY_PAUSE * 3, promote), (lasts, remove)] {
                 sleep(pause).await;

@@ -28,19 +28,32 @@ struct Synced {
     names: BTreeMap<FileId, BTreeMap<OsString, (FileId, fs::FileType)>>,
 }
 
-static SYNCED: Mutex<Synced> =
-    Mutex::new(Synced { contents: BTreeMap::new(), written: BTreeMap::new(), names: BTreeMap::new() });
+static SYNCED: Mutex<Synced> = Mutex::new(Synced {
+    contents: BTreeMap::new(),
+    written: BTreeMap::new(),
+    names: BTreeMap::new(),
+});
 
 /// Notes that this descriptor is synced.
 pub fn note_sync(descriptor: RawFd) {
     let path = PathBuf::from(format!("/proc/self/fd/{descriptor}"));
-    SYNCED.lock().expect("a lock").note(&path).expect("a synced file can be read");
+    SYNCED
+        .lock()
+        .expect("a lock")
+        .note(&path)
+        .expect("a synced file can be read");
 }
 
 /// Notes a write that may replace synced bytes.
 pub fn note_write(descriptor: RawFd, place: Range<usize>) {
     let metadata = fs::metadata(format!("/proc/self/fd/{descriptor}")).expect("a written file exists");
-    SYNCED.lock().expect("a lock").written.entry(id_of(&metadata)).or_default().push(place);
+    SYNCED
+        .lock()
+        .expect("a lock")
+        .written
+        .entry(id_of(&metadata))
+        .or_default()
+        .push(place);
 }
 
 impl Synced {
@@ -50,7 +63,11 @@ impl Synced {
             return self.note_names(path, id_of(&metadata));
         }
         let content = self.contents.entry(id_of(&metadata)).or_default();
-        content.truncate(if content.len() <= COPIED_WHOLE { 0 } else { metadata.len() as usize });
+        content.truncate(if content.len() <= COPIED_WHOLE {
+            0
+        } else {
+            metadata.len() as usize
+        });
         let mut file = File::open(path)?;
         for place in self.written.remove(&id_of(&metadata)).unwrap_or_default() {
             let end = place.end.min(content.len());
@@ -86,7 +103,9 @@ impl Synced {
             if kind.is_dir() {
                 image.folders.push((name.clone(), self.image_of(*id)));
             } else if kind.is_file() {
-                image.files.push((name.clone(), self.contents.get(id).cloned().unwrap_or_default()));
+                image
+                    .files
+                    .push((name.clone(), self.contents.get(id).cloned().unwrap_or_default()));
             }
         }
         image
@@ -108,7 +127,9 @@ impl Image {
     /// What a power loss would leave of this folder now.
     pub fn of(folder: &Path) -> Self {
         let synced = SYNCED.lock().expect("a lock");
-        fs::metadata(folder).map(|metadata| synced.image_of(id_of(&metadata))).unwrap_or_default()
+        fs::metadata(folder)
+            .map(|metadata| synced.image_of(id_of(&metadata)))
+            .unwrap_or_default()
     }
 
     /// Replaces the content of a folder with this image, and syncs it.

@@ -110,13 +110,19 @@ impl Guard {
             Victims::Only(runs) => runs.iter().any(|run| run.incarnation == child.incarnation),
         };
         let at = now() + self.hardware.kill_ms;
-        self.children.values_mut().filter(is_victim).for_each(|child| child.kill(at));
+        self.children
+            .values_mut()
+            .filter(is_victim)
+            .for_each(|child| child.kill(at));
     }
 
     /// Lets the guard and its children run for a millisecond.
     pub fn step(&mut self, clock: BootTime, books: &mut Books) {
         let now = now();
-        let ended = self.children.iter_mut().filter_map(|(run, child)| Some((*run, child.step(now, books)?)));
+        let ended = self
+            .children
+            .iter_mut()
+            .filter_map(|(run, child)| Some((*run, child.step(now, books)?)));
         for (run, ending) in Vec::from_iter(ended) {
             let child = self.children.remove(&run).expect("the child has just run");
             trace(format!("n{}: {} ends: {:?}", self.machine + 1, child.path, ending.how));
@@ -141,7 +147,11 @@ impl Guard {
             self.decide(clock, input, books);
         }
         let late = Duration::from_millis(self.hardware.guard_late_ms);
-        if self.rules.next_deadline().is_some_and(|deadline| deadline.plus(late) <= clock) {
+        if self
+            .rules
+            .next_deadline()
+            .is_some_and(|deadline| deadline.plus(late) <= clock)
+        {
             self.decide(clock, GuardInput::Tick, books);
         }
         while let (Some(node), Some(parcel)) = (&self.node, self.outgoing.front())
@@ -195,7 +205,8 @@ impl Guard {
                     if let FromGuard::Gone { session } = message {
                         trace(format!("n{}: nothing is left of session {session}", self.machine + 1));
                     }
-                    self.outgoing.push_back(Parcel::new(&message).expect("the guard's messages are small"));
+                    self.outgoing
+                        .push_back(Parcel::new(&message).expect("the guard's messages are small"));
                 }
                 GuardAction::Order(run, order) => self.order(run, &order, books),
                 // A played reaper never hangs, so its report is about to come.
@@ -212,20 +223,29 @@ impl Guard {
     /// Plays a command that checks whether a child is ready. It ends in the next millisecond.
     fn run_readiness_check(&mut self, check: RunId) {
         self.output.clear();
-        let is_ready = self.children.get(&RunId { probe: 0, ..check }).is_some_and(|child| child.serves(now()));
+        let is_ready = self
+            .children
+            .get(&RunId { probe: 0, ..check })
+            .is_some_and(|child| child.serves(now()));
         let ending = RunEnding::without_details(EndedHow::Code((!is_ready).into()), false);
         self.unread.push(GuardInput::Reaper(check, FromReaper::Ended(ending)));
     }
 
     fn order(&mut self, run: RunId, order: &ToReaper, books: &mut Books) {
-        let Some(child) = self.children.get_mut(&run) else { return };
+        let Some(child) = self.children.get_mut(&run) else {
+            return;
+        };
         // `serving` checks the children that may run twice.
         let is_checked = child.is_steady() && !child.continues() && !child.is_in_group();
         if is_checked && matches!(order, ToReaper::Stop { .. } | ToReaper::Kill) {
             books.interrupted.push((self.machine, child.path.clone()));
         }
         if *order == ToReaper::Kill && child.outlives_lease() && child.is_steady() && self.node.is_some() {
-            let details = format!("{} is killed on n{} without a stop signal", child.path, self.machine + 1);
+            let details = format!(
+                "{} is killed on n{} without a stop signal",
+                child.path,
+                self.machine + 1
+            );
             violate("on_disconnect holds", details);
         }
         match order {

@@ -53,11 +53,23 @@ impl Host for PlayedHost {
     fn take_folder(&self, data: &Path) -> Result<(GuardLock, String, ProcessScope)> {
         // A node whose guard was lost holds its lock until its process ends, and all nodes share one process here.
         _ = std::fs::remove_file(data.join(LOCK_FILE));
-        let ProcessLink { machine, identity, boots, .. } = *self.0;
+        let ProcessLink {
+            machine,
+            identity,
+            boots,
+            ..
+        } = *self.0;
         let namespace = if is_container(identity) { 1 } else { 0xEFFF_FFFC_u64 };
-        let scope = format!("{machine:08x}-0000-0000-0000-{boots:012x},1,1,{namespace},0,{:032x}", identity + 1);
+        let scope = format!(
+            "{machine:08x}-0000-0000-0000-{boots:012x},1,1,{namespace},0,{:032x}",
+            identity + 1
+        );
         let scope = scope.parse().expect("a scope");
-        Ok((GuardLock::acquire(data, Duration::ZERO)?, format!("{machine:032x}"), scope))
+        Ok((
+            GuardLock::acquire(data, Duration::ZERO)?,
+            format!("{machine:032x}"),
+            scope,
+        ))
     }
 
     fn cgroups(&self, _: &str) -> Cgroups {
@@ -73,7 +85,9 @@ impl Host for PlayedHost {
     }
 
     fn stop_signals(&self) -> io::Result<BoxStream<'static, &'static str>> {
-        Ok(futures_util::stream::once(self.0.sigterm.clone().cancelled_owned()).map(|()| "SIGTERM").boxed())
+        Ok(futures_util::stream::once(self.0.sigterm.clone().cancelled_owned())
+            .map(|()| "SIGTERM")
+            .boxed())
     }
 
     fn report_loss(&self, configuration: Configuration, sessions: Vec<SessionId>) -> BoxFuture<'static, ()> {

@@ -21,19 +21,30 @@ pub fn check(mailbox: &Mailbox, numbers: &BTreeMap<String, u64>) {
     let (mut parents, mut echoes) = (Vec::new(), Vec::new());
     for (key, state) in mailbox.keys.states() {
         let names = names_in(state.bytes());
-        if !names.iter().filter_map(|name| numbers.get(name)).is_sorted_by(|earlier, later| earlier < later) {
+        if !names
+            .iter()
+            .filter_map(|name| numbers.get(name))
+            .is_sorted_by(|earlier, later| earlier < later)
+        {
             violate("keys keep their order", format!("the key {key} has handled {names:?}"));
         }
         if &**key == ECHO { &mut echoes } else { &mut parents }.extend(names);
     }
     let waiting = mailbox.messages.values().map(|message| &message.content);
     let others = waiting.chain(mailbox.dead.values().map(|letter| &letter.content));
-    echoes.extend(others.map(|content| name_in(content.payload.bytes())).filter(|name| name.starts_with(ECHO)));
+    echoes.extend(
+        others
+            .map(|content| name_in(content.payload.bytes()))
+            .filter(|name| name.starts_with(ECHO)),
+    );
     let mut expected: Vec<_> = parents.iter().map(|name| format!("{ECHO}-{name}")).collect();
     expected.sort();
     echoes.sort();
     if expected != echoes || echoes.windows(2).any(|pair| pair[0] == pair[1]) {
-        violate("a result takes effect exactly once", format!("{parents:?} have the follow-ups {echoes:?}"));
+        violate(
+            "a result takes effect exactly once",
+            format!("{parents:?} have the follow-ups {echoes:?}"),
+        );
     }
 }
 
@@ -42,9 +53,18 @@ pub fn no_state_is_lost(cluster: &Cluster, books: &Books) {
     let mut known = BTreeSet::new();
     for mailbox in cluster.mail.values() {
         known.extend(mailbox.keys.states().flat_map(|(_, state)| names_in(state.bytes())));
-        known.extend(mailbox.dead.values().map(|letter| name_in(letter.content.payload.bytes())));
+        known.extend(
+            mailbox
+                .dead
+                .values()
+                .map(|letter| name_in(letter.content.payload.bytes())),
+        );
     }
-    if let Some(lost) = books.acknowledged.intersection(&books.keyed).find(|name| !known.contains(*name)) {
+    if let Some(lost) = books
+        .acknowledged
+        .intersection(&books.keyed)
+        .find(|name| !known.contains(*name))
+    {
         violate("a result takes effect exactly once", format!("no state has {lost}"));
     }
 }
@@ -52,8 +72,14 @@ pub fn no_state_is_lost(cluster: &Cluster, books: &Books) {
 /// A worker on a suspended machine does not run, as in the check that no child runs twice.
 pub fn no_key_runs_twice(machines: &[Machine]) {
     let mut running = BTreeSet::new();
-    let guards = machines.iter().filter(|machine| !machine.has_just_slept()).flat_map(|machine| &machine.guard);
-    for key in guards.flat_map(|guard| guard.children.values()).filter_map(|child| child.running_key()) {
+    let guards = machines
+        .iter()
+        .filter(|machine| !machine.has_just_slept())
+        .flat_map(|machine| &machine.guard);
+    for key in guards
+        .flat_map(|guard| guard.children.values())
+        .filter_map(|child| child.running_key())
+    {
         if !running.insert(key) {
             violate("keys keep their order", format!("two workers handle the key {key}"));
         }
@@ -61,5 +87,8 @@ pub fn no_key_runs_twice(machines: &[Machine]) {
 }
 
 fn names_in(state: &[u8]) -> Vec<String> {
-    String::from_utf8_lossy(state).split_whitespace().map(Into::into).collect()
+    String::from_utf8_lossy(state)
+        .split_whitespace()
+        .map(Into::into)
+        .collect()
 }

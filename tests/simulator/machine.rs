@@ -108,7 +108,10 @@ impl Machine {
         let mut config = Arguments::parse_from(flags).check().expect("correct flags");
         if setup.has(Part::Growth) {
             let shrinks_after = config.times.lease / 2;
-            config.lease_growth = Some(LeaseGrowth { nodes_per_step: setup.machines.len() - 1, shrinks_after });
+            config.lease_growth = Some(LeaseGrowth {
+                nodes_per_step: setup.machines.len() - 1,
+                shrinks_after,
+            });
         }
         let rules = setup.first_rules;
         Self {
@@ -116,7 +119,12 @@ impl Machine {
             name: name.parse().expect("a name"),
             hardware: setup.machines[index],
             condition: Condition::default(),
-            config: Config { rules, log_bytes: Some(setup.log_bytes), joins: index >= setup.voters, ..config },
+            config: Config {
+                rules,
+                log_bytes: Some(setup.log_bytes),
+                joins: index >= setup.voters,
+                ..config
+            },
             boots: 0,
             clock: 0,
             node: None,
@@ -153,7 +161,8 @@ impl Machine {
 
     /// Whether its node has a vote. A wiped machine has lost it, even if no leader has noticed that yet.
     pub fn votes(&self) -> bool {
-        self.control().is_some_and(|control| control.votes() && control.published.borrow().applied.is_some())
+        self.control()
+            .is_some_and(|control| control.votes() && control.published.borrow().applied.is_some())
     }
 
     /// Whether its node runs at full speed, and has not been told to go.
@@ -171,7 +180,8 @@ impl Machine {
     pub fn has_just_slept(&self) -> bool {
         let by_node = self.config.times.beat.as_millis() as u64 + HUNG_GUARD_MS;
         let late = self.hardware.guard_late_ms + if self.woke_without_guard { by_node } else { 0 };
-        self.last_slept.is_some_and(|at| now() <= at + late + self.hardware.kill_ms + 3)
+        self.last_slept
+            .is_some_and(|at| now() <= at + late + self.hardware.kill_ms + 3)
     }
 
     pub fn kill_node(&mut self) {
@@ -214,7 +224,10 @@ impl Machine {
         let data = self.config.data.clone();
         let process = Process::new();
         let skipping = process.spawn(async move { pando_node::number_floor::record(&data).await });
-        process.result(skipping).expect("no panic").expect("the numbers can be skipped");
+        process
+            .result(skipping)
+            .expect("no panic")
+            .expect("the numbers can be skipped");
         self.lose_power();
     }
 
@@ -222,8 +235,15 @@ impl Machine {
     pub fn become_twin_of(&mut self, original: &Self) {
         self.lose_power();
         original.image().put_into(&self.config.data);
-        let Config { name, identity, joins, .. } = original.config.clone();
-        self.config = Config { name, identity, joins, ..self.config.clone() };
+        let Config {
+            name, identity, joins, ..
+        } = original.config.clone();
+        self.config = Config {
+            name,
+            identity,
+            joins,
+            ..self.config.clone()
+        };
         self.twin_of = Some(original.index);
     }
 
@@ -260,9 +280,18 @@ impl Machine {
 
     fn start_node(&mut self) {
         self.handover.keeps_lease_until = 0;
-        trace(format!("n{}: the node starts with rules {}", self.index + 1, self.config.rules));
+        trace(format!(
+            "n{}: the node starts with rules {}",
+            self.index + 1,
+            self.config.rules
+        ));
         let identity = self.twin_of.unwrap_or(self.index);
-        self.link = Arc::new(ProcessLink { machine: self.index, identity, boots: self.boots, ..Default::default() });
+        self.link = Arc::new(ProcessLink {
+            machine: self.index,
+            identity,
+            boots: self.boots,
+            ..Default::default()
+        });
         self.start_program(None, false);
     }
 
@@ -281,7 +310,14 @@ impl Machine {
             }
             node.run().await
         });
-        self.node = Some(Node { control, handover, main, process, behind: 0, may_end });
+        self.node = Some(Node {
+            control,
+            handover,
+            main,
+            process,
+            behind: 0,
+            may_end,
+        });
     }
 
     fn run_node(&mut self, passed: u64) {
@@ -290,7 +326,10 @@ impl Machine {
         if !self.condition.is_paused && node.behind >= self.condition.starved_ms {
             node.process.run(std::mem::take(&mut node.behind));
         }
-        let Some(Node { main, process, may_end, .. }) = self.node.take_if(|node| node.main.is_finished()) else {
+        let Some(Node {
+            main, process, may_end, ..
+        }) = self.node.take_if(|node| node.main.is_finished())
+        else {
             return;
         };
         let why = match process.result(main) {
@@ -300,7 +339,10 @@ impl Machine {
         trace(format!("n{}: the node exits", self.index + 1));
         self.has_given_up = self.twin_of.is_some();
         if !may_end && !self.has_given_up && !why.as_ref().is_some_and(|why| self.may_refuse_to_start(why)) {
-            violate("nodes end only if they are told to", format!("n{} exits: {why:?}", self.index + 1));
+            violate(
+                "nodes end only if they are told to",
+                format!("n{} exits: {why:?}", self.index + 1),
+            );
         }
         self.kill_node();
     }
@@ -317,11 +359,18 @@ impl Machine {
         }
         let is_node_well = self.node.is_some() && !self.is_held_up();
         if let Some(guard) = &mut self.guard {
-            self.link.victims.lock().expect("a lock").drain(..).for_each(|victims| guard.kill_below(&victims));
+            self.link
+                .victims
+                .lock()
+                .expect("a lock")
+                .drain(..)
+                .for_each(|victims| guard.kill_below(&victims));
             let clock = PlayedHost(self.link.clone()).now();
             if self.link.kills_guard.swap(false, Ordering::Relaxed) {
                 guard.kill();
-                self.node.iter_mut().for_each(|node| node.may_end |= guard.may_be_killed(clock));
+                self.node
+                    .iter_mut()
+                    .for_each(|node| node.may_end |= guard.may_be_killed(clock));
             }
             guard.is_paused = self.condition.is_guard_paused && is_node_well;
             guard.keeps_lease_until = self.handover.keeps_lease_until;

@@ -30,11 +30,18 @@ impl MailHistory {
     pub fn check(&mut self, cluster: &Cluster, books: &Books) {
         for (number, message) in cluster.mail.values().flat_map(|mailbox| mailbox.messages.iter()) {
             let (name, number) = (name_in(message.content.payload.bytes()), number.to_owned());
-            if self.numbers.insert(name.clone(), number).is_some_and(|known| known != number) {
+            if self
+                .numbers
+                .insert(name.clone(), number)
+                .is_some_and(|known| known != number)
+            {
                 violate("acknowledged writes stand", format!("{name} was enqueued twice"));
             }
         }
-        cluster.mail.values().for_each(|mailbox| keys::check(mailbox, &self.numbers));
+        cluster
+            .mail
+            .values()
+            .for_each(|mailbox| keys::check(mailbox, &self.numbers));
         for (id, session) in cluster.nodes.values().flat_map(|node| &node.sessions) {
             for delivery in session.deliveries.values() {
                 self.holders.entry(delivery.message).or_default().insert(*id);
@@ -43,8 +50,15 @@ impl MailHistory {
         self.note_unseen_holders(cluster);
         for (name, kind) in dead_letters(cluster) {
             let crashes = books.poisonings.get(&name).copied().unwrap_or(0);
-            let holders = self.numbers.get(&name).and_then(|number| self.holders.get(number)).into_iter().flatten();
-            let losses = holders.filter(|id| cluster.nodes.values().all(|node| node.current != Some(**id))).count();
+            let holders = self
+                .numbers
+                .get(&name)
+                .and_then(|number| self.holders.get(number))
+                .into_iter()
+                .flatten();
+            let losses = holders
+                .filter(|id| cluster.nodes.values().all(|node| node.current != Some(**id)))
+                .count();
             let is_allowed = match kind {
                 DeathKind::Attempts => crashes >= MAX_ATTEMPTS,
                 DeathKind::NodeLosses => losses >= MAX_NODE_LOSSES as usize,
@@ -61,15 +75,26 @@ impl MailHistory {
     fn note_unseen_holders(&mut self, cluster: &Cluster) {
         let current: BTreeSet<SessionId> = cluster.nodes.values().filter_map(|node| node.current).collect();
         let ended = &self.without_probes - &current;
-        self.holders.values_mut().filter(|all| !all.is_disjoint(&ended)).for_each(|all| all.extend(&ended));
-        self.without_probes = if cluster.head.rules < HAS_PROBES { current } else { BTreeSet::new() };
+        self.holders
+            .values_mut()
+            .filter(|all| !all.is_disjoint(&ended))
+            .for_each(|all| all.extend(&ended));
+        self.without_probes = if cluster.head.rules < HAS_PROBES {
+            current
+        } else {
+            BTreeSet::new()
+        };
     }
 }
 
 /// Checks a cluster whose mailbox is empty: each acknowledged message was handled, or is a dead letter.
 pub fn nothing_is_lost(cluster: &Cluster, books: &Books) {
     let dead: BTreeSet<String> = dead_letters(cluster).map(|(name, _)| name).collect();
-    if let Some(lost) = books.acknowledged.iter().find(|name| !books.handled.contains(*name) && !dead.contains(*name)) {
+    if let Some(lost) = books
+        .acknowledged
+        .iter()
+        .find(|name| !books.handled.contains(*name) && !dead.contains(*name))
+    {
         violate("acknowledged writes stand", format!("the message {lost} is gone"));
     }
     keys::no_state_is_lost(cluster, books);
@@ -83,5 +108,9 @@ fn dead_letters(cluster: &Cluster) -> impl Iterator<Item = (String, DeathKind)> 
 
 /// The name of a message.
 pub fn name_in(payload: &[u8]) -> String {
-    payload.iter().take_while(|byte| **byte != b' ').map(|byte| char::from(*byte)).collect()
+    payload
+        .iter()
+        .take_while(|byte| **byte != b' ')
+        .map(|byte| char::from(*byte))
+        .collect()
 }

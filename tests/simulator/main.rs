@@ -98,19 +98,35 @@ impl Arguments {
 fn seeds(text: &str) -> Result<Range<u64>, String> {
     let parse = || match text.split_once("..") {
         Some((first, end)) => Some(first.parse().ok()?..end.parse().ok()?),
-        None => text.parse::<u64>().ok().and_then(|seed| Some(seed..seed.checked_add(1)?)),
+        None => text
+            .parse::<u64>()
+            .ok()
+            .and_then(|seed| Some(seed..seed.checked_add(1)?)),
     };
-    parse().filter(|seeds| !seeds.is_empty()).ok_or_else(|| "write one number, or a range such as 0..200".into())
+    parse()
+        .filter(|seeds| !seeds.is_empty())
+        .ok_or_else(|| "write one number, or a range such as 0..200".into())
 }
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let Some(folder) = arguments.run_in.clone() else { return search::run(&arguments) };
-    let logs = EnvFilter::try_from_default_env().ok().filter(|_| arguments.trace).map(|filter| {
-        let timer: fn(&mut Writer<'_>) -> fmt::Result = time_and_machine;
-        tracing_subscriber::fmt::layer().with_timer(timer).with_ansi(false).with_filter(filter)
-    });
-    tracing_subscriber::registry().with(sightings::layer()).with(logs).init();
+    let Some(folder) = arguments.run_in.clone() else {
+        return search::run(&arguments);
+    };
+    let logs = EnvFilter::try_from_default_env()
+        .ok()
+        .filter(|_| arguments.trace)
+        .map(|filter| {
+            let timer: fn(&mut Writer<'_>) -> fmt::Result = time_and_machine;
+            tracing_subscriber::fmt::layer()
+                .with_timer(timer)
+                .with_ansi(false)
+                .with_filter(filter)
+        });
+    tracing_subscriber::registry()
+        .with(sightings::layer())
+        .with(logs)
+        .init();
     // The main thread has drawn real random numbers for its hash maps, so the run needs a fresh thread.
     let run = std::thread::Builder::new().stack_size(64 << 20).spawn(move || {
         shared().prints_trace = arguments.trace;
@@ -130,7 +146,9 @@ fn main() -> ExitCode {
         let violation = shared().violation.take();
         search::print_outcome(surroundings::now(), surroundings::digest(), violation.as_ref());
     });
-    run.expect("a thread").join().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+    run.expect("a thread")
+        .join()
+        .map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
 
 fn time_and_machine(line: &mut Writer<'_>) -> fmt::Result {

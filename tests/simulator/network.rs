@@ -43,6 +43,8 @@ pub fn address(machine: usize) -> SocketAddr {
 }
 
 fn machine_at(address: SocketAddr) -> usize {
-    let IpAddr::V4(ip) = address.ip().to_canonical() else { panic!("{address} is not a played address") };
+    let IpAddr::V4(ip) = address.ip().to_canonical() else {
+        panic!("{address} is not a played address")
+    };
     usize::from(ip.octets()[3]) - 1
 }

@@ -23,7 +23,11 @@ use crate::surroundings::trace;
 pub async fn send(machine: usize, configuration: Configuration, sessions: Vec<SessionId>) {
     let identity = Identity::load(OsStr::from_bytes(&configuration.identity).as_ref()).expect("the node's identity");
     for session in sessions {
-        let obituary = Obituary { node: configuration.node.clone(), session, how: "its process died".into() };
+        let obituary = Obituary {
+            node: configuration.node.clone(),
+            session,
+            how: "its process died".into(),
+        };
         let attempts = async {
             loop {
                 for voter in &configuration.voters {
@@ -36,7 +40,10 @@ pub async fn send(machine: usize, configuration: Configuration, sessions: Vec<Se
             }
         };
         let reply = timeout(configuration.obituary_limit, attempts).await.ok();
-        trace(format!("n{}: the obituary of session {session} got {reply:?}", machine + 1));
+        trace(format!(
+            "n{}: the obituary of session {session} got {reply:?}",
+            machine + 1
+        ));
     }
 }
 
@@ -44,7 +51,9 @@ async fn ask(machine: usize, identity: &Identity, voter: &VoterAddress, obituary
     let socket = tcp::connect(machine, voter.address.parse()?).await?;
     let name = identity.server_name(&voter.name).try_into()?;
     let mut stream = TlsConnector::from(tls::client(identity)).connect(name, socket).await?;
-    stream.write_all(&codec::frame(&FirstWord::Obituary(obituary.clone()))?).await?;
+    stream
+        .write_all(&codec::frame(&FirstWord::Obituary(obituary.clone()))?)
+        .await?;
     stream.flush().await?;
     Ok(read_frame(&mut stream).await?)
 }

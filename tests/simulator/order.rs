@@ -28,7 +28,10 @@ impl StartOrder {
                 FIRST_MEMBER => self.check_first_member(machines),
                 SECOND_MEMBER => self.check_second_member(),
                 DEPENDENT if !books.succeeded.contains(DEPENDENCY) => {
-                    violate("a child waits for its dependency", format!("{path} starts before its job has succeeded"));
+                    violate(
+                        "a child waits for its dependency",
+                        format!("{path} starts before its job has succeeded"),
+                    );
                 }
                 job if job == CRON_JOB || job.starts_with(NODE_CRON) => self.check_cron_run(job, incarnation, cluster),
                 _ => {}
@@ -37,32 +40,52 @@ impl StartOrder {
     }
 
     fn check_home(&mut self, machines: &[Machine]) {
-        let here = machines.iter().position(|machine| machine.children().any(|child| child.path == STAYING));
+        let here = machines
+            .iter()
+            .position(|machine| machine.children().any(|child| child.path == STAYING));
         if let Some(here) = here.filter(|here| *here != *self.home.get_or_insert(*here)) {
-            violate("a child stays with its data", format!("{STAYING} has moved to n{}", here + 1));
+            violate(
+                "a child stays with its data",
+                format!("{STAYING} has moved to n{}", here + 1),
+            );
         }
     }
 
     fn check_first_member(&mut self, machines: &[Machine]) {
         self.has_first_started = true;
         let awake = machines.iter().filter(|machine| !machine.has_just_slept());
-        if awake.flat_map(Machine::children).any(|child| child.path == SECOND_MEMBER) {
-            violate("a group restarts as one", format!("{FIRST_MEMBER} starts while {SECOND_MEMBER} still runs"));
+        if awake
+            .flat_map(Machine::children)
+            .any(|child| child.path == SECOND_MEMBER)
+        {
+            violate(
+                "a group restarts as one",
+                format!("{FIRST_MEMBER} starts while {SECOND_MEMBER} still runs"),
+            );
         }
     }
 
     fn check_second_member(&mut self) {
         if !std::mem::take(&mut self.has_first_started) {
-            violate("a group restarts as one", format!("{SECOND_MEMBER} starts without a new {FIRST_MEMBER}"));
+            violate(
+                "a group restarts as one",
+                format!("{SECOND_MEMBER} starts without a new {FIRST_MEMBER}"),
+            );
         }
     }
 
     fn check_cron_run(&mut self, job: &str, incarnation: Incarnation, cluster: &Cluster) {
         let path = job.parse().expect("a path");
         let is_current = cluster.run(&path).is_some_and(|run| run.incarnation == incarnation);
-        let time = cluster.process(&path).filter(|_| is_current).and_then(|process| process.occasion()?.time);
+        let time = cluster
+            .process(&path)
+            .filter(|_| is_current)
+            .and_then(|process| process.occasion()?.time);
         if time.is_some_and(|time| !self.cron_times.insert((job.into(), time))) {
-            violate("a scheduled time runs once", format!("{job} repeats a run as incarnation {incarnation}"));
+            violate(
+                "a scheduled time runs once",
+                format!("{job} repeats a run as incarnation {incarnation}"),
+            );
         }
     }
 }

@@ -114,18 +114,24 @@ impl Part {
             }
             Self::Kept => child("kept", "'kept'", "on_disconnect = 'keep'"),
             Self::Group => {
-                format!("strategy = 'one_for_all'\n{}{}", child("a", "'member'", ""), child("b", "'member'", ""))
+                format!(
+                    "strategy = 'one_for_all'\n{}{}",
+                    child("a", "'member'", ""),
+                    child("b", "'member'", "")
+                )
             }
             Self::After => job(100, "job = true\nretries = 100") + &child("late", "'late'", "after = ['job']"),
-            Self::Cron => {
-                job(CRON_EVERY_MS * 2 / 3, &format!("cron = '*/{} * * * * *'\nzone = 'UTC'", CRON_EVERY_MS / 1_000))
-            }
+            Self::Cron => job(
+                CRON_EVERY_MS * 2 / 3,
+                &format!("cron = '*/{} * * * * *'\nzone = 'UTC'", CRON_EVERY_MS / 1_000),
+            ),
             Self::Stay => child("db", "'db'", "place.stay = true"),
             Self::Template => child("session", "'session'", "max_children = 10"),
             Self::EveryNode => child("agent", "'agent'", "count = 'every_node'"),
-            Self::NodeCron => {
-                job(300, "count = 'every_node'\ncron = '*/3 * * * * *'\nmissed = 'skip'\nmissed_after = '1s'")
-            }
+            Self::NodeCron => job(
+                300,
+                "count = 'every_node'\ncron = '*/3 * * * * *'\nmissed = 'skip'\nmissed_after = '1s'",
+            ),
             Self::Edition2 | Self::Wan | Self::Growth | Self::Restore | Self::Rollback | Self::Twin => return None,
         };
         Some(format!("name = '{}'\n{text}", self.name()))

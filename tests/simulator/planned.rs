@@ -18,17 +18,25 @@ pub fn takes_turns(before: &Cluster, after: &Cluster) {
     };
     let taken = Vec::from_iter(servers(after).filter(has_turn));
     let is_regular = |path: &&Path| after.process(path).is_some_and(|process| !process.is_spare);
-    let mut others = servers(after).filter(is_regular).filter(|path| taken.first() != Some(path));
+    let mut others = servers(after)
+        .filter(is_regular)
+        .filter(|path| taken.first() != Some(path));
     let away = others.find(|path| taken.contains(path) || !(serves(before, path) || serves(after, path)));
     if let Some((first, away)) = taken.first().zip(away).filter(|_| before.head.rules >= DEPLOYING.since) {
-        violate("planned work takes turns", format!("{first} is stopped while {away} is away"));
+        violate(
+            "planned work takes turns",
+            format!("{first} is stopped while {away} is away"),
+        );
     }
 }
 
 /// Whether an update, a restart or a move has asked this server to stop.
 pub fn is_stopped_for_it(cluster: &Cluster, path: &str) -> bool {
-    let run = servers(cluster).find(|server| server.as_str() == path).and_then(|server| cluster.run(server));
-    run.and_then(|run| run.stopping).is_some_and(|reason| reason == StopReason::Removed || is_deploy(reason))
+    let run = servers(cluster)
+        .find(|server| server.as_str() == path)
+        .and_then(|server| cluster.run(server));
+    run.and_then(|run| run.stopping)
+        .is_some_and(|reason| reason == StopReason::Removed || is_deploy(reason))
 }
 
 /// Whether a server still waits for its turn.
@@ -42,18 +50,26 @@ fn is_deploy(reason: StopReason) -> bool {
 }
 
 fn servers(cluster: &Cluster) -> impl Iterator<Item = &Path> {
-    cluster.members.keys().filter(|path| path.index().is_some() && path.as_str().starts_with(SERVERS))
+    cluster
+        .members
+        .keys()
+        .filter(|path| path.index().is_some() && path.as_str().starts_with(SERVERS))
 }
 
 /// Whether a drain has stopped this child. The drain itself may have begun and ended between two published states.
 pub fn is_stopped_for_drain(cluster: &Cluster, path: &str) -> bool {
-    cluster.run(&path.parse().expect("a path")).is_some_and(|run| run.stopping == Some(StopReason::Drain))
+    cluster
+        .run(&path.parse().expect("a path"))
+        .is_some_and(|run| run.stopping == Some(StopReason::Drain))
 }
 
 /// Whether a node was drained in the last second. If the log has stalled, no state may show that, because the end of
 /// the drain is applied together with its beginning.
 pub fn was_just_drained(cluster: &Cluster, node: &NodeName) -> bool {
-    let mut recent =
-        cluster.events.values().rev().take_while(|event| cluster.head.now.saturating_sub(event.at).as_secs() < 1);
+    let mut recent = cluster
+        .events
+        .values()
+        .rev()
+        .take_while(|event| cluster.head.now.saturating_sub(event.at).as_secs() < 1);
     recent.any(|event| event.kind == EventKind::NodeDrained && event.node.as_ref() == Some(node))
 }

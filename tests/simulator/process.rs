@@ -15,7 +15,11 @@ pub struct Process {
 
 impl Process {
     pub fn new() -> Self {
-        let runtime = Builder::new_current_thread().enable_all().start_paused(true).build().expect("a runtime");
+        let runtime = Builder::new_current_thread()
+            .enable_all()
+            .start_paused(true)
+            .build()
+            .expect("a runtime");
         let clock = runtime.block_on(async { Instant::now() });
         Self { runtime, clock }
     }

@@ -37,7 +37,10 @@ struct Request {
 
 impl Requests {
     pub fn new(machines: usize) -> Self {
-        Self { healthy_since: vec![0; machines], ..Self::default() }
+        Self {
+            healthy_since: vec![0; machines],
+            ..Self::default()
+        }
     }
 
     /// Notes that a fault has begun or ended.
@@ -60,7 +63,11 @@ impl Requests {
         if now().is_multiple_of(SEND_EVERY_MS) {
             self.sent += 1;
             let machine = self.sent % self.healthy_since.len();
-            self.waiting.push(Request { message: clients.send_through(machine, books), machine, began: now() });
+            self.waiting.push(Request {
+                message: clients.send_through(machine, books),
+                machine,
+                began: now(),
+            });
         }
     }
 
@@ -73,8 +80,11 @@ impl Requests {
         for (index, since) in self.healthy_since.iter_mut().enumerate() {
             // A wiped node waits until its old session has ended. Meanwhile no beat tells it who leads.
             let held = machines[index].guard.as_ref().and_then(Guard::session);
-            let is_up =
-                held.is_some() && cluster.nodes.get(machines[index].name()).is_some_and(|node| node.current == held);
+            let is_up = held.is_some()
+                && cluster
+                    .nodes
+                    .get(machines[index].name())
+                    .is_some_and(|node| node.current == held);
             if !(can_commit && is_up && availability.is_served(index, now) && has_good_link(index)) {
                 *since = now;
             }
@@ -84,7 +94,10 @@ impl Requests {
             is_promised && !books.acknowledged.contains(&request.message)
         });
         if let Some(Request { message, machine, .. }) = self.waiting.iter().find(|one| one.began + ANSWER_MS < now) {
-            violate("a healthy node answers", format!("n{} has not taken {message} in {ANSWER_MS} ms", machine + 1));
+            violate(
+                "a healthy node answers",
+                format!("n{} has not taken {message} in {ANSWER_MS} ms", machine + 1),
+            );
         }
     }
 }

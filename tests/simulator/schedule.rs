@@ -58,18 +58,35 @@ impl Setup {
         let machines = (0..=voters).map(|_| Hardware::draw(&mut random)).collect();
         let begins_older = random.percent(20);
         let log_bytes = random.pick(&[2 << 10, 64 << 20]);
-        let first_rules = if begins_older { random.pick(&RELEASED_RULES) } else { pando_supervision::RULES };
+        let first_rules = if begins_older {
+            random.pick(&RELEASED_RULES)
+        } else {
+            pando_supervision::RULES
+        };
         // Released rules break the promises that only varied runs check.
         let is_only_an_upgrade = begins_older && parts.is_empty();
         let is_varied = !is_plain && !is_only_an_upgrade;
-        let mut setup =
-            Self { is_varied, parts: BTreeSet::new(), voters, machines, first_rules, log_bytes, web_start_ms: 0 };
+        let mut setup = Self {
+            is_varied,
+            parts: BTreeSet::new(),
+            voters,
+            machines,
+            first_rules,
+            log_bytes,
+            web_start_ms: 0,
+        };
         if is_varied {
             let further_agents = random.pick(&[0, 0, 0, 1, 1, 2, 4, 9]);
-            setup.machines.extend((0..further_agents).map(|_| Hardware::draw(&mut random)));
+            setup
+                .machines
+                .extend((0..further_agents).map(|_| Hardware::draw(&mut random)));
             setup.web_start_ms = random.pick(&[0, 500, 4_000, 4_000]);
             setup.first_rules = pando_supervision::RULES;
-            setup.parts = if parts.is_empty() { parts::draw(seed) } else { parts.iter().copied().collect() };
+            setup.parts = if parts.is_empty() {
+                parts::draw(seed)
+            } else {
+                parts.iter().copied().collect()
+            };
         }
         setup
     }
@@ -79,7 +96,9 @@ impl Setup {
     }
 
     fn has_disaster(&self) -> bool {
-        [Part::Restore, Part::Rollback, Part::Twin].into_iter().any(|part| self.has(part))
+        [Part::Restore, Part::Rollback, Part::Twin]
+            .into_iter()
+            .any(|part| self.has(part))
     }
 }
 
@@ -210,9 +229,13 @@ pub fn draw(seed: u64, setup: &Setup, seconds: u64, only: &[FaultKind]) -> Vec<F
     let end = seconds * 1_000;
     let scale = if setup.has(Part::Wan) { WAN_SCALE } else { 1 };
     // Each seed uses only some kinds, so that rare combinations come up often.
-    let known = KINDS.iter().map(|(kind, _)| *kind).filter(|kind| setup.is_varied || !matches!(kind, Flap | Starve));
-    let mut kinds: Vec<FaultKind> =
-        known.filter(|kind| !matches!(kind, FullDisk | Handover) && random.percent(30)).collect();
+    let known = KINDS
+        .iter()
+        .map(|(kind, _)| *kind)
+        .filter(|kind| setup.is_varied || !matches!(kind, Flap | Starve));
+    let mut kinds: Vec<FaultKind> = known
+        .filter(|kind| !matches!(kind, FullDisk | Handover) && random.percent(30))
+        .collect();
     kinds.push(random.pick(&[Kill, Power, Isolate, Pause]));
     let kinds = if only.is_empty() { &kinds } else { only };
     let mut faults: Vec<Fault> = Vec::new();
@@ -228,9 +251,20 @@ pub fn draw(seed: u64, setup: &Setup, seconds: u64, only: &[FaultKind]) -> Vec<F
         let at = if is_lasting { 0 } else { random.within(0..end * 3 / 4) };
         // A fault may end before an election, before the lease, around the end of the lease, or long after it.
         let (shortest, longest) = random.pick(&[(1, 300), (300, 1_700), (1_700, 3_000), (3_000, 6_000)]);
-        let lasts = if is_lasting { end } else { (random.within(shortest..longest) * scale).min(end - at) };
-        let lasts = if setup.is_varied && random.percent(30) { end - at } else { lasts };
-        let may_hit_all = matches!(kind, Kill | Power | Shutdown | Isolate | Thin | SlowDisk | Freeze | FullDisk);
+        let lasts = if is_lasting {
+            end
+        } else {
+            (random.within(shortest..longest) * scale).min(end - at)
+        };
+        let lasts = if setup.is_varied && random.percent(30) {
+            end - at
+        } else {
+            lasts
+        };
+        let may_hit_all = matches!(
+            kind,
+            Kill | Power | Shutdown | Isolate | Thin | SlowDisk | Freeze | FullDisk
+        );
         let target = match random.within(0..10) {
             _ if may_hit_all && is_lasting => Target::All,
             0 if may_hit_all => Target::All,
@@ -238,35 +272,75 @@ pub fn draw(seed: u64, setup: &Setup, seconds: u64, only: &[FaultKind]) -> Vec<F
             _ => Target::Machine(random.within(0..machines) as usize),
         };
         let value = kind.draw_value(&mut random, machines);
-        faults.push(Fault { at, lasts, kind, target, value });
+        faults.push(Fault {
+            at,
+            lasts,
+            kind,
+            target,
+            value,
+        });
         if kind == Thin {
-            faults.push(Fault { at: at + lasts / 8, lasts: 1, kind: Large, target, value: 1_000 });
+            faults.push(Fault {
+                at: at + lasts / 8,
+                lasts: 1,
+                kind: Large,
+                target,
+                value: 1_000,
+            });
         }
     }
     // A change of the members or a disaster needs all machines.
     let needs_all = setup.has_disaster() || faults.iter().any(|fault| matches!(fault.kind, Wipe | Promote));
     if setup.is_varied && only.is_empty() && !needs_all && random.percent(40) {
-        let kind = random.pick(&[Power, Kill, Pause, Isolate, Cut, OneWay, Flap, Starve, SlowDisk, Freeze, Freeze]);
-        let target = random.pick(&[Target::Leader, Target::Machine(0), Target::Machine(machines as usize - 1)]);
+        let kind = random.pick(&[
+            Power, Kill, Pause, Isolate, Cut, OneWay, Flap, Starve, SlowDisk, Freeze, Freeze,
+        ]);
+        let target = random.pick(&[
+            Target::Leader,
+            Target::Machine(0),
+            Target::Machine(machines as usize - 1),
+        ]);
         let at = random.within(0..end * 3 / 4);
         let value = kind.draw_value(&mut random, machines);
-        faults.push(Fault { at, lasts: FOREVER, kind, target, value });
+        faults.push(Fault {
+            at,
+            lasts: FOREVER,
+            kind,
+            target,
+            value,
+        });
     }
     // A full disk comes on top of the other faults, because it matters most during their elections and restarts.
     if setup.is_varied && only.is_empty() && random.percent(25) {
         let machine = Target::Machine(random.within(0..machines) as usize);
         let target = random.pick(&[Target::Leader, Target::Leader, machine, machine, Target::All]);
         let at = random.within(0..end * 3 / 4);
-        faults.push(Fault { at, lasts: random.within(1..end - at), kind: FullDisk, target, value: 0 });
+        faults.push(Fault {
+            at,
+            lasts: random.within(1..end - at),
+            kind: FullDisk,
+            target,
+            value: 0,
+        });
     }
     // Handovers come on top too. Each begins near another fault, and mostly on the same machine.
-    for _ in 0..if setup.is_varied && only.is_empty() { random.pick(&[0, 0, 0, 1, 3]) } else { 0 } {
+    for _ in 0..if setup.is_varied && only.is_empty() {
+        random.pick(&[0, 0, 0, 1, 3])
+    } else {
+        0
+    } {
         let other = random.pick(&faults);
         let machine = Target::Machine(random.within(0..machines) as usize);
         let target = random.pick(&[other.target, other.target, Target::Leader, machine]);
         let at = (random.pick(&[other.at, other.at, other.last_change()]) + 200)
             .saturating_sub(random.within(0..1_200) * scale);
-        faults.push(Fault { at, lasts: 1, kind: Handover, target, value: Handover.draw_value(&mut random, machines) });
+        faults.push(Fault {
+            at,
+            lasts: 1,
+            kind: Handover,
+            target,
+            value: Handover.draw_value(&mut random, machines),
+        });
     }
     faults.sort_by_key(|fault| fault.at);
     faults
@@ -274,15 +348,26 @@ pub fn draw(seed: u64, setup: &Setup, seconds: u64, only: &[FaultKind]) -> Vec<F
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let kind = KINDS.iter().find(|(kind, _)| *kind == self.kind).map_or("", |(_, name)| name);
+        let kind = KINDS
+            .iter()
+            .find(|(kind, _)| *kind == self.kind)
+            .map_or("", |(_, name)| name);
         let target = match self.target {
             Target::Machine(index) => format!("n{}", index + 1),
             Target::Leader => "leader".into(),
             Target::All => "all".into(),
         };
-        let lasts = if self.heals() { self.lasts.to_string() } else { "forever".into() };
+        let lasts = if self.heals() {
+            self.lasts.to_string()
+        } else {
+            "forever".into()
+        };
         write!(f, "{}+{lasts}:{kind}:{target}", self.at)?;
-        if self.value > 0 { write!(f, ":{}", self.value) } else { Ok(()) }
+        if self.value > 0 {
+            write!(f, ":{}", self.value)
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -299,15 +384,25 @@ impl FromStr for Fault {
                 machine => Target::Machine(machine.strip_prefix('n')?.parse::<usize>().ok()?.checked_sub(1)?),
             };
             let value = parts.next().map_or(Some(0), |value| value.parse().ok())?;
-            let lasts = if lasts == "forever" { FOREVER } else { lasts.parse().ok()? };
-            let fault = Self { at: at.parse().ok()?, lasts, kind, target, value };
+            let lasts = if lasts == "forever" {
+                FOREVER
+            } else {
+                lasts.parse().ok()?
+            };
+            let fault = Self {
+                at: at.parse().ok()?,
+                lasts,
+                kind,
+                target,
+                value,
+            };
             parts.next().is_none().then_some(fault)
         };
         let fault = parse().ok_or_else(|| format!("write a fault like 500+3000:slow-disk:n2:120; {}", all_kinds()))?;
         match fault.kind.largest_value() {
-            _ if fault.lasts == 0 || fault.last_change() > LATEST_END_MS => {
-                Err(format!("a fault must last at least 1 ms, and end within {LATEST_END_MS} ms"))
-            }
+            _ if fault.lasts == 0 || fault.last_change() > LATEST_END_MS => Err(format!(
+                "a fault must last at least 1 ms, and end within {LATEST_END_MS} ms"
+            )),
             0 if fault.value > 0 => Err("this kind takes no number: remove it".into()),
             most if most > 0 && !(1..=most).contains(&fault.value) => {
                 Err(format!("this kind needs a number from 1 to {most} after its target"))
@@ -325,13 +420,25 @@ impl Fault {
 
     /// When the fault ends, or when it begins if it never heals.
     pub fn last_change(&self) -> u64 {
-        if self.heals() { self.at.saturating_add(self.lasts) } else { self.at }
+        if self.heals() {
+            self.at.saturating_add(self.lasts)
+        } else {
+            self.at
+        }
     }
 
     /// How many machines a cluster needs for this fault.
     pub fn needed_machines(&self) -> usize {
-        let other = if matches!(self.kind, FaultKind::Cut | FaultKind::OneWay) { self.value as usize } else { 0 };
-        other.max(if let Target::Machine(index) = self.target { index + 1 } else { 0 })
+        let other = if matches!(self.kind, FaultKind::Cut | FaultKind::OneWay) {
+            self.value as usize
+        } else {
+            0
+        };
+        other.max(if let Target::Machine(index) = self.target {
+            index + 1
+        } else {
+            0
+        })
     }
 }
 
@@ -368,7 +475,11 @@ impl FromStr for FaultKind {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        KINDS.iter().find(|(_, name)| *name == text).map(|(kind, _)| *kind).ok_or_else(all_kinds)
+        KINDS
+            .iter()
+            .find(|(_, name)| *name == text)
+            .map(|(kind, _)| *kind)
+            .ok_or_else(all_kinds)
     }
 }
 

@@ -30,7 +30,15 @@ struct Outcome {
 
 pub fn print_outcome(milliseconds: u64, digest: u64, violation: Option<&(&str, String)>) {
     let violation = violation.map(|(promise, details)| ((*promise).to_owned(), details.clone()));
-    println!("{}", serde_json::json!(Outcome { milliseconds, digest, situations: sightings::seen(), violation }));
+    println!(
+        "{}",
+        serde_json::json!(Outcome {
+            milliseconds,
+            digest,
+            situations: sightings::seen(),
+            violation
+        })
+    );
 }
 
 #[derive(Default)]
@@ -53,8 +61,15 @@ pub fn run(arguments: &Arguments) -> ExitCode {
         return ExitCode::from(2);
     }
     let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
-    let jobs = arguments.jobs.unwrap_or(cores).min(arguments.seeds.end - arguments.seeds.start);
-    let (seeds, totals, began) = (Mutex::new(arguments.seeds.clone()), Mutex::new(Totals::default()), Instant::now());
+    let jobs = arguments
+        .jobs
+        .unwrap_or(cores)
+        .min(arguments.seeds.end - arguments.seeds.start);
+    let (seeds, totals, began) = (
+        Mutex::new(arguments.seeds.clone()),
+        Mutex::new(Totals::default()),
+        Instant::now(),
+    );
     let next_seed = || seeds.lock().expect("a lock").next();
     std::thread::scope(|threads| {
         for _ in 0..jobs {
@@ -73,7 +88,13 @@ pub fn run(arguments: &Arguments) -> ExitCode {
             });
         }
     });
-    let Totals { schedules, milliseconds, failures, situations, digest } = totals.into_inner().expect("a lock");
+    let Totals {
+        schedules,
+        milliseconds,
+        failures,
+        situations,
+        digest,
+    } = totals.into_inner().expect("a lock");
     let reached = SITUATIONS.map(|(name, _)| format!("{name} {}", situations.get(name).unwrap_or(&0)));
     println!("schedules that reached a situation: {}", reached.join(", "));
     let is_broad = schedules >= BROAD_SEARCH && arguments.faults.is_none() && arguments.kinds.is_empty();
@@ -89,7 +110,11 @@ pub fn run(arguments: &Arguments) -> ExitCode {
         "{schedules} schedules, {failures} failed, digest {digest:016x}, {simulated:.0} simulated seconds, {speed:.1} per \
          second and job"
     );
-    if failures == 0 && !has_gap { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if failures == 0 && !has_gap {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
 }
 
 fn try_seed(arguments: &Arguments, seed: u64) -> Outcome {
@@ -97,13 +122,18 @@ fn try_seed(arguments: &Arguments, seed: u64) -> Outcome {
     let draw = || schedule::draw(seed, &arguments.setup(seed), seconds, &arguments.kinds);
     let mut faults = arguments.faults.clone().unwrap_or_else(draw);
     let outcome = run_once(arguments, seed, &faults, arguments.trace);
-    let Some((promise, mut details)) = outcome.violation.clone() else { return outcome };
+    let Some((promise, mut details)) = outcome.violation.clone() else {
+        return outcome;
+    };
     // Dropping one fault can make an earlier one needless, so the search repeats until no fault can go.
     let mut kept = if arguments.no_shrink { faults.len() } else { 0 };
     while kept < faults.len() {
         let (last, rest) = faults.split_last().expect("a fault");
         let (last, rest) = (*last, rest.to_vec());
-        match run_once(arguments, seed, &rest, false).violation.filter(|(broken, _)| *broken == promise) {
+        match run_once(arguments, seed, &rest, false)
+            .violation
+            .filter(|(broken, _)| *broken == promise)
+        {
             Some((_, shorter)) => (faults, details, kept) = (rest, shorter, 0),
             None => (faults, kept) = ([vec![last], rest].concat(), kept + 1),
         }
@@ -120,14 +150,22 @@ fn try_seed(arguments: &Arguments, seed: u64) -> Outcome {
 
 fn run_once(arguments: &Arguments, seed: u64, faults: &[Fault], prints_trace: bool) -> Outcome {
     // The played disks are folders in memory.
-    let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a temporary folder");
+    let folder = tempfile::tempdir_in("/dev/shm")
+        .or_else(|_| tempfile::tempdir())
+        .expect("a temporary folder");
     // Faults of the same millisecond begin in an order that does not depend on the list.
     let mut faults = Vec::from_iter(faults.iter().map(Fault::to_string));
     faults.sort();
     let output = Command::new("sh")
         .args(["-c", &format!(r#"ulimit -t {PROCESSOR_LIMIT} && exec "$@""#), "sh"])
         .arg(std::env::current_exe().expect("the path of this program"))
-        .args(["--seeds", &seed.to_string(), "--seconds", &arguments.seconds.to_string(), "--run-in"])
+        .args([
+            "--seeds",
+            &seed.to_string(),
+            "--seconds",
+            &arguments.seconds.to_string(),
+            "--run-in",
+        ])
         .arg(folder.path())
         .args(arguments.setup_flags())
         .args(prints_trace.then_some("--trace"))
@@ -144,7 +182,13 @@ fn run_once(arguments: &Arguments, seed: u64, faults: &[Fault], prints_trace: bo
         println!("{trace}");
     }
     serde_json::from_str(last).unwrap_or_else(|_| {
-        let violation = Some(("the run ends".into(), format!("its process ended with {}", output.status)));
-        Outcome { violation, ..Outcome::default() }
+        let violation = Some((
+            "the run ends".into(),
+            format!("its process ended with {}", output.status),
+        ));
+        Outcome {
+            violation,
+            ..Outcome::default()
+        }
     })
 }

@@ -40,7 +40,11 @@ impl Serving {
                 process.may_be_cut_off |= availability.may_have_lost_lease(index);
                 let is_stopped = served && !process.serves && machine.is_active();
                 if is_stopped && !self.is_replaced(child, machines) && !is_planned(child, machine, cluster) {
-                    let details = format!("{} is stopped on n{} before a replacement is ready", child.path, index + 1);
+                    let details = format!(
+                        "{} is stopped on n{} before a replacement is ready",
+                        child.path,
+                        index + 1
+                    );
                     violate("the copy that serves stays", details);
                 }
             }

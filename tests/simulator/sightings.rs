@@ -47,7 +47,9 @@ impl<S: Subscriber> Layer<S> for Sightings {
             if field.name() == "message" {
                 let line = format!("{value:?}");
                 let shown = SITUATIONS.iter().filter(|(_, beginning)| line.starts_with(beginning));
-                SEEN.lock().expect("a lock").extend(shown.map(|(name, _)| (*name).to_owned()));
+                SEEN.lock()
+                    .expect("a lock")
+                    .extend(shown.map(|(name, _)| (*name).to_owned()));
             }
         });
     }

@@ -65,7 +65,11 @@ impl Starts {
     }
 
     pub fn check(&mut self, setup: &Setup, machines: &[Machine], availability: &Availability, cluster: &Cluster) {
-        let nodes = Vec::from_iter(machines.iter().map(|machine| cluster.nodes.get(machine.name()).map(AsRef::as_ref)));
+        let nodes = Vec::from_iter(
+            machines
+                .iter()
+                .map(|machine| cluster.nodes.get(machine.name()).map(AsRef::as_ref)),
+        );
         let is_healthy = |index: usize| {
             let takes_work = |node: &Node| node.current.is_some() && !node.drained && node.losses == 0;
             !self.hit.contains(&index) && availability.is_served(index, now()) && nodes[index].is_some_and(takes_work)
@@ -77,10 +81,16 @@ impl Starts {
         // because it cannot prove that its old session has ended.
         let is_awaited = |(index, node): (usize, &Option<&Node>)| {
             let is_well = availability.is_served(index, now()) && !machines[index].is_handing_over();
-            let held = machines[index].guard.as_ref().and_then(Guard::lease_left).map(|(id, _)| id);
+            let held = machines[index]
+                .guard
+                .as_ref()
+                .and_then(Guard::lease_left)
+                .map(|(id, _)| id);
             let is_in_use = |node: &Node, id| is_well && node.current == id && (held == id || !is_container(index));
             node.is_some_and(|node| {
-                node.sessions.iter().any(|(id, session)| session.lease >= HANDOVER_LEASE && !is_in_use(node, Some(*id)))
+                node.sessions
+                    .iter()
+                    .any(|(id, session)| session.lease >= HANDOVER_LEASE && !is_in_use(node, Some(*id)))
             })
         };
         if has_new_leader
@@ -95,8 +105,13 @@ impl Starts {
 
         // A starved node may keep its lease, and its children then rightly stay there.
         let starved = machines.iter().filter(|machine| machine.condition.starved_ms > 0);
-        let staying = starved.flat_map(Machine::children).filter(|child| child.is_current_in(cluster));
-        let children = served.iter().flat_map(|index| machines[*index].children()).chain(staying);
+        let staying = starved
+            .flat_map(Machine::children)
+            .filter(|child| child.is_current_in(cluster));
+        let children = served
+            .iter()
+            .flat_map(|index| machines[*index].children())
+            .chain(staying);
         let ready = children.filter(|child| child.serves(now()) || child.path == CRON_JOB);
         let mut ready = BTreeSet::from_iter(ready.map(|child| child.path.as_str()));
         ready.extend(self.has_clock_jumped.then_some(CRON_JOB));
@@ -104,26 +119,45 @@ impl Starts {
         let mut missing =
             BTreeMap::from_iter(missing.filter_map(|path| Some((path.to_string(), limit_of(path, setup, cluster)?))));
         for index in healthy.into_iter().filter(|_| setup.has(Part::EveryNode)) {
-            if !machines[index].children().any(|child| child.path.starts_with(EVERY_NODE)) {
-                missing.insert(format!("the worker of {EVERY_NODE} on n{}", index + 1), with_lease(READY_MS));
+            if !machines[index]
+                .children()
+                .any(|child| child.path.starts_with(EVERY_NODE))
+            {
+                missing.insert(
+                    format!("the worker of {EVERY_NODE} on n{}", index + 1),
+                    with_lease(READY_MS),
+                );
             }
         }
         self.owed.retain(|path, _| missing.contains_key(path));
         for (path, limit) in missing {
             if *self.owed.entry(path.clone()).or_insert_with(now) + limit < now() {
-                violate("a child starts in time", format!("{path} has not been ready for {limit} ms"));
+                violate(
+                    "a child starts in time",
+                    format!("{path} has not been ready for {limit} ms"),
+                );
             }
         }
     }
 
     fn check_frozen_disks(&mut self, served: &[usize], nodes: &[Option<&Node>], cluster: &Cluster) {
         let takes_work = |node: &Node| node.current.is_some() && !node.is_avoided(cluster.head.now);
-        let frozen =
-            served.iter().filter(|index| !shared().disks[**index].takes_writes() && !self.excused.contains(index));
+        let frozen = served
+            .iter()
+            .filter(|index| !shared().disks[**index].takes_writes() && !self.excused.contains(index));
         let unnoticed = frozen.filter(|index| nodes[**index].is_some_and(takes_work));
-        self.frozen = unnoticed.map(|index| (*index, self.frozen.get(index).copied().unwrap_or_else(now))).collect();
-        if let Some((index, _)) = self.frozen.iter().find(|(_, since)| **since + scaled(FROZEN_MS) < now()) {
-            violate("healthy nodes come first", format!("n{} is not avoided, although it cannot write", index + 1));
+        self.frozen = unnoticed
+            .map(|index| (*index, self.frozen.get(index).copied().unwrap_or_else(now)))
+            .collect();
+        if let Some((index, _)) = self
+            .frozen
+            .iter()
+            .find(|(_, since)| **since + scaled(FROZEN_MS) < now())
+        {
+            violate(
+                "healthy nodes come first",
+                format!("n{} is not avoided, although it cannot write", index + 1),
+            );
         }
     }
 
@@ -139,10 +173,15 @@ impl Starts {
         let chosen = new.and_then(|run| machines.iter().position(|machine| *machine.name() == run.node));
         let chosen = chosen.filter(|chosen| !self.excused.contains(chosen));
         // This uses the losses of the last state, because the node may have been lost after it got the run.
-        let lost_at = chosen.and_then(|chosen| self.losses.get(&chosen)?.1).filter(|at| now() < at + LATELY_MS);
+        let lost_at = chosen
+            .and_then(|chosen| self.losses.get(&chosen)?.1)
+            .filter(|at| now() < at + LATELY_MS);
         if let (Some(chosen), Some(healthy), Some(_)) = (chosen, healthy, lost_at) {
-            let details =
-                format!("{CRON_JOB} went to n{}, which was lost lately, and not to n{}", chosen + 1, healthy + 1);
+            let details = format!(
+                "{CRON_JOB} went to n{}, which was lost lately, and not to n{}",
+                chosen + 1,
+                healthy + 1
+            );
             violate("healthy nodes come first", details);
         }
         for (index, node) in nodes.iter().enumerate() {

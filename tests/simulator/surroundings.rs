@@ -129,7 +129,11 @@ impl Simulator for Played {
     fn disk_space(&self) -> DiskSpace {
         let shared = shared();
         let size = 1 << 40;
-        DiskSpace { size, free: if shared.disks[shared.current].is_full { 0 } else { size }, ..DiskSpace::default() }
+        DiskSpace {
+            size,
+            free: if shared.disks[shared.current].is_full { 0 } else { size },
+            ..DiskSpace::default()
+        }
     }
 
     fn udp_socket(&self) -> Arc<dyn AsyncUdpSocket> {

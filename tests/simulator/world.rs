@@ -65,7 +65,10 @@ pub fn run(seed: u64, setup: Setup, seconds: u64, faults: &[Fault], folder: &Pat
     let (began, mut random) = (now(), Random::new(seed, 5));
     let end = faults.iter().map(Fault::last_change).fold(seconds * 1_000, u64::max);
     for time in (0..=end).take_while(|_| shared().violation.is_none()) {
-        faults.iter().filter(|fault| fault.at == time).for_each(|fault| world.begin(*fault));
+        faults
+            .iter()
+            .filter(|fault| fault.at == time)
+            .for_each(|fault| world.begin(*fault));
         if world.active.extract_if(.., |(end, ..)| *end <= began + time).count() > 0 {
             world.apply_conditions();
         }
@@ -82,7 +85,11 @@ pub fn run(seed: u64, setup: Setup, seconds: u64, faults: &[Fault], folder: &Pat
         }
         world.step(true);
     }
-    trace(if world.active.is_empty() { "all faults have ended" } else { "only faults that never heal are left" });
+    trace(if world.active.is_empty() {
+        "all faults have ended"
+    } else {
+        "only faults that never heal are left"
+    });
     world.run_until_well(Phase::Recovering);
     if shared().violation.is_none() && world.active.is_empty() {
         world.play_disaster(&copies);
@@ -104,7 +111,9 @@ impl World {
         let names = (1..=nodes).map(|number| (format!("n{number}"), Role::Node));
         for (name, role) in names.chain([("admin".to_owned(), Role::Admin)]) {
             let place = identity_folder(folder, &name);
-            authority.issue(&name.parse().expect("a name"), role, &place).expect("a certificate");
+            authority
+                .issue(&name.parse().expect("a name"), role, &place)
+                .expect("a certificate");
         }
         let mut world = Self {
             machines: (0..nodes).map(|index| Machine::new(index, &setup, folder)).collect(),
@@ -135,7 +144,8 @@ impl World {
             self.derive_conditions();
         }
         if flapping.iter().any(|index| self.machines[*index].votes()) {
-            self.requests.note_flap_of_voter(&self.machines, self.availability.leader);
+            self.requests
+                .note_flap_of_voter(&self.machines, self.availability.leader);
         }
         {
             let mut shared = shared();
@@ -150,9 +160,12 @@ impl World {
         c_library::set_wall_clock(FIRST_WALL_MS + now());
         self.clients.step(&mut self.books);
         self.safety.check(&self.machines, &mut self.books);
-        let Some((applied, cluster)) = self.safety.newest().filter(|_| !self.has_disaster) else { return };
+        let Some((applied, cluster)) = self.safety.newest().filter(|_| !self.has_disaster) else {
+            return;
+        };
         for (name, _) in cluster.nodes.iter().filter(|(_, node)| node.drained) {
-            self.availability.excuse(name.as_str()[1..].parse::<usize>().expect("a number") - 1, now());
+            self.availability
+                .excuse(name.as_str()[1..].parse::<usize>().expect("a number") - 1, now());
         }
         self.books.interrupted.retain(|(machine, path)| {
             let stops_for_handover = self.machines[*machine].is_handing_over() && path.starts_with(MAILBOX);
@@ -161,13 +174,16 @@ impl World {
                 && !planned::is_stopped_for_it(cluster, path)
                 && !planned::is_stopped_for_drain(cluster, path)
         });
-        self.availability.check(&self.machines, applied, is_sending, &mut self.books);
+        self.availability
+            .check(&self.machines, applied, is_sending, &mut self.books);
         self.order.check(&self.machines, cluster, &mut self.books);
         if self.setup.is_varied {
-            self.requests.check(&self.machines, &self.availability, cluster, &self.books);
+            self.requests
+                .check(&self.machines, &self.availability, cluster, &self.books);
             self.serving.check(&self.machines, &self.availability, cluster);
             if is_sending && now().is_multiple_of(STARTS_EVERY_MS) {
-                self.starts.check(&self.setup, &self.machines, &self.availability, cluster);
+                self.starts
+                    .check(&self.setup, &self.machines, &self.availability, cluster);
             }
         }
     }
@@ -194,7 +210,9 @@ impl World {
                 FaultKind::Wipe => machine.wipe(),
                 FaultKind::Handover => machine.begin_handover(fault.value),
                 FaultKind::Shutdown => machine.shut_down(),
-                FaultKind::Large => self.clients.send("large", fault.value as usize * 1_000, &mut self.books),
+                FaultKind::Large => self
+                    .clients
+                    .send("large", fault.value as usize * 1_000, &mut self.books),
                 FaultKind::Drain => {
                     self.starts.excuse(index);
                     self.clients.drain(index, lasts);
@@ -227,12 +245,17 @@ impl World {
     fn derive_conditions(&mut self) {
         self.availability.note_change();
         let (mut shared, nodes) = (shared(), self.machines.len());
-        let healthy =
-            |machine: &Machine| PlayedDisk { sync_ms: machine.hardware.sync_ms, is_frozen: false, is_full: false };
+        let healthy = |machine: &Machine| PlayedDisk {
+            sync_ms: machine.hardware.sync_ms,
+            is_frozen: false,
+            is_full: false,
+        };
         shared.disks = self.machines.iter().map(healthy).collect();
         shared.network.ports = vec![NetworkPort::default(); nodes + 1];
         shared.network.cuts.clear();
-        self.machines.iter_mut().for_each(|machine| machine.condition = Condition::default());
+        self.machines
+            .iter_mut()
+            .for_each(|machine| machine.condition = Condition::default());
         for (end, Fault { kind, value, lasts, .. }, index) in self.active.iter().copied() {
             let (condition, other) = (&mut self.machines[index].condition, (value as usize).saturating_sub(1));
             match kind {

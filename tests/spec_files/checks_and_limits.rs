@@ -9,15 +9,26 @@ use super::{CHILD, only_mistake, toml};
 
 fn read(keys: &str) -> ProcessSpec {
     let mut tree = toml(&format!("{CHILD}{keys}")).unwrap_or_else(|error| panic!("{error}"));
-    assert_eq!(codec::newest_demand(&tree).map(|feature| feature.since), Some(5), "older nodes must refuse {keys}");
-    let Work::Process(spec) = tree.root.children.remove(0).work else { panic!("not a process") };
+    assert_eq!(
+        codec::newest_demand(&tree).map(|feature| feature.since),
+        Some(5),
+        "older nodes must refuse {keys}"
+    );
+    let Work::Process(spec) = tree.root.children.remove(0).work else {
+        panic!("not a process")
+    };
     spec.as_ref().clone()
 }
 
 #[test]
 fn addresses_are_read_as_people_write_them() {
     for (check, host, port, path) in [
-        ("http = 'http://localhost:8080/up?deep=1#top'", "localhost", Some(8080), Some("/up?deep=1")),
+        (
+            "http = 'http://localhost:8080/up?deep=1#top'",
+            "localhost",
+            Some(8080),
+            Some("/up?deep=1"),
+        ),
         ("http = 'HTTP://[::1]'", "[::1]", Some(80), Some("/")),
         ("http = ':8080/up'", "127.0.0.1", Some(8080), Some("/up")),
         ("http = 8080", "127.0.0.1", Some(8080), Some("/")),
@@ -35,7 +46,12 @@ fn addresses_are_read_as_people_write_them() {
         });
         assert_eq!(
             *alive,
-            LivenessSpec { check, every: Duration::from_secs(10), timeout: Duration::from_secs(5), failures: 3 }
+            LivenessSpec {
+                check,
+                every: Duration::from_secs(10),
+                timeout: Duration::from_secs(5),
+                failures: 3
+            }
         );
     }
     assert!(!read("ready = { tcp = 1 }").notifies());
@@ -43,18 +59,32 @@ fn addresses_are_read_as_people_write_them() {
 
 #[test]
 fn limits_and_users_are_read_in_the_forms_of_other_tools() {
-    for (text, bytes) in [("256MiB", 256 << 20), ("256m", 256 << 20), ("1.5 Gi", 3 << 29), ("500MB", 500_000_000)] {
-        assert_eq!(read(&format!("memory = '{text}'")).resource_limits().memory, Some(bytes));
+    for (text, bytes) in [
+        ("256MiB", 256 << 20),
+        ("256m", 256 << 20),
+        ("1.5 Gi", 3 << 29),
+        ("500MB", 500_000_000),
+    ] {
+        assert_eq!(
+            read(&format!("memory = '{text}'")).resource_limits().memory,
+            Some(bytes)
+        );
     }
     for (text, millicores) in [("0.5", 500), ("2", 2_000), ("'150%'", 1_500), ("'250m'", 250)] {
-        assert_eq!(read(&format!("cpu = {text}")).resource_limits().millicores, Some(millicores));
+        assert_eq!(
+            read(&format!("cpu = {text}")).resource_limits().millicores,
+            Some(millicores)
+        );
     }
     for text in ["'027'", "'0027'", "0o27"] {
         assert_eq!(read(&format!("umask = {text}")).umask, Some(0o27));
     }
     assert_eq!(read("user = 33").run_as.unwrap().user.as_deref(), Some("33"));
     let spec = read("env = { port = '1', user = { file = '/etc/user' } }");
-    assert_eq!((spec.env["port"].as_str(), spec.env_files["user"].as_str()), ("1", "/etc/user"));
+    assert_eq!(
+        (spec.env["port"].as_str(), spec.env_files["user"].as_str()),
+        ("1", "/etc/user")
+    );
 }
 
 #[test]
@@ -86,8 +116,14 @@ fn a_bad_value_is_refused_at_its_line_with_advice() {
         ("service = 80", "add ports"),
         ("service = {}\nport = 1", "port = 18080"),
         ("service = { prot = 80 }\nport = 1", "unknown key"),
-        ("service = { port = 80, to = 'htp' }\nports = { http = 1 }", "no port named \"htp\""),
-        ("service = { port = 80, address = 'shop:80' }\nport = 1", "without a port"),
+        (
+            "service = { port = 80, to = 'htp' }\nports = { http = 1 }",
+            "no port named \"htp\"",
+        ),
+        (
+            "service = { port = 80, address = 'shop:80' }\nport = 1",
+            "without a port",
+        ),
         ("service = 80\nports = { a = 1, b = 2 }", "several ports"),
         ("ready = { http = '/up' }\nports = { a = 1, b = 2 }", "\":a/up\""),
         ("ready = { tcp = 'a' }\nports = { a = 1 }", "\":a\""),
@@ -109,6 +145,9 @@ fn a_bad_value_is_refused_at_its_line_with_advice() {
         ("env = { PANDO_MARK = { file = '/a' } }", "reserved"),
     ] {
         let mistake = only_mistake(&format!("{CHILD}{keys}"));
-        assert!(mistake.line == 5 && mistake.to_string().contains(advice), "{keys}: {mistake}");
+        assert!(
+            mistake.line == 5 && mistake.to_string().contains(advice),
+            "{keys}: {mistake}"
+        );
     }
 }

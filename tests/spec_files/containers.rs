@@ -11,13 +11,18 @@ const SUM: &str = "sha256 = 'ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb41
 #[test]
 fn keys_that_cannot_work_are_refused() {
     let mount = |text| format!("image = {{ {SUM} }}\nmounts = ['{text}']");
-    let reloaded =
-        format!("{}\nreload_signal = 'HUP'\nfiles = [{{ to = 'a', {SUM}, reload = true }}]", mount("./a:/a"));
+    let reloaded = format!(
+        "{}\nreload_signal = 'HUP'\nfiles = [{{ to = 'a', {SUM}, reload = true }}]",
+        mount("./a:/a")
+    );
     for (keys, why) in [
         ("args = ['-v']", "only a container"),
         ("port = 80\nsame_port = true", "only the workers of a pool"),
         ("count = 2\nports.http = 'auto'\nsame_port = true", "no fixed port"),
-        ("expand_env = true\nready.exec = ['test', '${A:-1}']", "names no variable"),
+        (
+            "expand_env = true\nready.exec = ['test', '${A:-1}']",
+            "names no variable",
+        ),
         (&mount("../other:/a"), "below the child's own folder"),
         (&mount("a"), "and a whole path"),
         (&mount("~/a:/a"), "whole paths"),
@@ -30,10 +35,20 @@ fn keys_that_cannot_work_are_refused() {
 
 #[test]
 fn a_variable_that_is_not_expanded_gets_a_warning() {
-    let warnings =
-        |keys| toml(&format!("{}{keys}", CHILD.replace("[\"web\"]", "['minio', '$OPTS']"))).unwrap().warnings();
-    assert!(warnings("env_file = '/etc/minio'")[0].what.contains("expand_env = true"));
-    assert_eq!((warnings(""), warnings("env_file = '/etc/minio'\nexpand_env = true")), (vec![], vec![]));
+    let warnings = |keys| {
+        toml(&format!("{}{keys}", CHILD.replace("[\"web\"]", "['minio', '$OPTS']")))
+            .unwrap()
+            .warnings()
+    };
+    assert!(
+        warnings("env_file = '/etc/minio'")[0]
+            .what
+            .contains("expand_env = true")
+    );
+    assert_eq!(
+        (warnings(""), warnings("env_file = '/etc/minio'\nexpand_env = true")),
+        (vec![], vec![])
+    );
 }
 
 #[test]
@@ -42,10 +57,20 @@ fn a_relative_env_file_is_compared_with_the_sent_files() {
     let check = |content: &str, keys: &str| {
         fs::write(folder.path().join(".env"), content).unwrap();
         fs::write(folder.path().join("t.toml"), format!("{CHILD}{keys}")).unwrap();
-        read_sources(&folder.path().join("t.toml"), &ReadOptions::default()).unwrap().check_own_files()
+        read_sources(&folder.path().join("t.toml"), &ReadOptions::default())
+            .unwrap()
+            .check_own_files()
     };
-    assert!(check("", "env_file = '.env'").unwrap()[0].what.contains("add it to files"));
-    assert!(check("", "env_file = '-/etc/default/minio'").unwrap()[0].what.contains("a leading -"));
+    assert!(
+        check("", "env_file = '.env'").unwrap()[0]
+            .what
+            .contains("add it to files")
+    );
+    assert!(
+        check("", "env_file = '-/etc/default/minio'").unwrap()[0]
+            .what
+            .contains("a leading -")
+    );
     fs::write(folder.path().join("large"), vec![0; 3 << 20]).unwrap();
     for files in ["'.env'", "{ from = '.', to = '.' }"] {
         let keys = format!("env_file = './.env'\nfiles = [{files}]");

@@ -31,10 +31,16 @@ fn the_value_of_a_variable_stays_text_and_paths_follow_the_name_of_the_tree() {
     let text = format!(
         "variables = {{ v = {{ required = true }}, n = 3 }}\n{CHILD}{keys}\n[[children]]\nid = 'db'\ncommand = ['db']"
     );
-    let spec = read(&tempfile::tempdir().unwrap(), &text, &options).unwrap().bundle.spec;
+    let spec = read(&tempfile::tempdir().unwrap(), &text, &options)
+        .unwrap()
+        .bundle
+        .spec;
     assert_eq!(Vec::from_iter(process(&spec).env.values()), [value, "${var.v}"]);
     assert!(matches!(&spec.root.children[0].work, Work::Pool(Pool { count: 3, .. })));
-    assert_eq!(spec.policies.after[&"/staging/web".parse().unwrap()], ["/staging/db".parse().unwrap()].into());
+    assert_eq!(
+        spec.policies.after[&"/staging/web".parse().unwrap()],
+        ["/staging/db".parse().unwrap()].into()
+    );
     assert!(only_mistake(&text).what.contains("add --var v=VALUE"));
 }
 
@@ -42,7 +48,12 @@ fn the_value_of_a_variable_stays_text_and_paths_follow_the_name_of_the_tree() {
 fn a_spec_without_variables_keeps_its_texts_and_one_with_them_names_unknown_ones() {
     let child = format!("{CHILD}env.A = '${{var.verison}}'");
     assert_eq!(process(&toml(&child).unwrap()).env["A"], "${var.verison}");
-    assert_eq!(only_mistake(&format!("variables.version = 1\n{child}")).nearest.as_deref(), Some("version"));
+    assert_eq!(
+        only_mistake(&format!("variables.version = 1\n{child}"))
+            .nearest
+            .as_deref(),
+        Some("version")
+    );
 }
 
 #[test]
@@ -77,10 +88,14 @@ fn a_written_spec_is_read_as_the_same_spec() {
         specs.push(toml(&format!("{CHILD}{keys}")).unwrap_or_else(|error| panic!("{keys}: {error}")));
     }
     for spec in specs {
-        for (format, text) in
-            [(Format::Toml, spec_file::to_toml(&spec)), (Format::Json, spec_file::to_json(&spec).to_string())]
-        {
-            assert_eq!(spec_file::parse("shop", format, &text).unwrap_or_else(|error| panic!("{text}\n{error}")), spec);
+        for (format, text) in [
+            (Format::Toml, spec_file::to_toml(&spec)),
+            (Format::Json, spec_file::to_json(&spec).to_string()),
+        ] {
+            assert_eq!(
+                spec_file::parse("shop", format, &text).unwrap_or_else(|error| panic!("{text}\n{error}")),
+                spec
+            );
         }
     }
 }
@@ -90,7 +105,10 @@ fn a_spec_with_hidden_values_shows_none_and_cannot_be_applied() {
     let mut spec = toml(&format!("{CHILD}env.KEY = 'hunter2'")).unwrap();
     spec.hide_secrets();
     let text = spec_file::to_toml(&spec);
-    assert!(text.contains("KEY") && !text.contains("hunter2") && toml(&text).is_err(), "{text}");
+    assert!(
+        text.contains("KEY") && !text.contains("hunter2") && toml(&text).is_err(),
+        "{text}"
+    );
 }
 
 #[test]
@@ -102,8 +120,13 @@ fn a_change_to_one_file_of_a_large_folder_leaves_most_pieces_as_they_are() {
     symlink("0.py", app.join("link")).unwrap();
     let pieces = || {
         let text = format!("{CHILD}files = [{{ from = 'app', exclude = ['.env'], keep_links = true }}]");
-        let package = read(&folder, &text, &ReadOptions::default()).unwrap().packages.remove(0);
-        package.read(|_, piece| piece.len() <= MAX_SENT_FILE || panic!("a piece is too long")).unwrap();
+        let package = read(&folder, &text, &ReadOptions::default())
+            .unwrap()
+            .packages
+            .remove(0);
+        package
+            .read(|_, piece| piece.len() <= MAX_SENT_FILE || panic!("a piece is too long"))
+            .unwrap();
         package.pieces
     };
     let before = pieces();
@@ -122,13 +145,21 @@ fn a_small_folder_without_its_empty_folders_is_what_older_clusters_take() {
     let mut sources = read(&folder, &text, &ReadOptions::default()).unwrap();
     assert!(sources.has_empty_folders() && process(&sources.bundle.spec).packages.len() == 1);
     sources.leave_out_empty_folders();
-    assert_eq!(sources.bundle.spec, spec_file::read(&folder.path().join("shop.toml")).unwrap());
+    assert_eq!(
+        sources.bundle.spec,
+        spec_file::read(&folder.path().join("shop.toml")).unwrap()
+    );
 }
 
 #[test]
 fn a_file_that_is_no_archive_is_refused_by_its_name() {
     for key in ["image = 'shop.toml'", "files = [{ from = 'shop.toml', unpack = true }]"] {
-        let error = read(&tempfile::tempdir().unwrap(), &format!("{CHILD}{key}"), &ReadOptions::default()).unwrap_err();
+        let error = read(
+            &tempfile::tempdir().unwrap(),
+            &format!("{CHILD}{key}"),
+            &ReadOptions::default(),
+        )
+        .unwrap_err();
         assert!(error.to_string().contains("shop.toml\": it is not a tar"), "{error}");
     }
 }

@@ -17,14 +17,26 @@ fn read(files: &str) -> Result<SpecBundle, SpecFileError> {
     for name in ["app/lib", "app/.git", "empty", "loop"] {
         fs::create_dir_all(at(name)).unwrap();
     }
-    for (name, mode) in [("run.sh", 0o775), ("app/lib/a.py", 0o664), ("app/key", 0o600), ("app/.git/HEAD", 0o644)] {
+    for (name, mode) in [
+        ("run.sh", 0o775),
+        ("app/lib/a.py", 0o664),
+        ("app/key", 0o600),
+        ("app/.git/HEAD", 0o644),
+    ] {
         fs::write(at(name), "abc").unwrap();
         fs::set_permissions(at(name), Permissions::from_mode(mode)).unwrap();
     }
-    fs::File::create(at("large")).unwrap().set_len(MAX_SENT_FILE as u64 + 1).unwrap();
+    fs::File::create(at("large"))
+        .unwrap()
+        .set_len(MAX_SENT_FILE as u64 + 1)
+        .unwrap();
     symlink(".", at("loop/again")).unwrap();
     symlink("gone", at("dangling")).unwrap();
-    fs::write(at("shop.toml"), format!("{CHILD}files = {}\n", files.replace("ABC", ABC))).unwrap();
+    fs::write(
+        at("shop.toml"),
+        format!("{CHILD}files = {}\n", files.replace("ABC", ABC)),
+    )
+    .unwrap();
     spec_file::read_bundle(&at("shop.toml"))
 }
 
@@ -34,8 +46,14 @@ fn files_and_folders_get_their_names_modes_and_checksums() {
         ("['./run.sh', 'app/lib/a.py']", "a.py 644, run.sh 755"),
         ("['app/']", "app/key 600, app/lib/a.py 644"),
         ("[{ from = 'app', to = '.' }]", "key 600, lib/a.py 644"),
-        ("[{ from = 'run.sh', to = './bin/', mode = 700, sha256 = 'ABC' }]", "bin/run.sh 700"),
-        ("[{ from = 'https://example.com/v2/app?key=a/b', sha256 = 'sha256:ABC', mode = 0o755 }]", "app 755"),
+        (
+            "[{ from = 'run.sh', to = './bin/', mode = 700, sha256 = 'ABC' }]",
+            "bin/run.sh 700",
+        ),
+        (
+            "[{ from = 'https://example.com/v2/app?key=a/b', sha256 = 'sha256:ABC', mode = 0o755 }]",
+            "app 755",
+        ),
         ("[{ to = 'stored', sha256 = 'ABC', mode = '0440' }]", "stored 440"),
     ] {
         let spec = read(files).unwrap_or_else(|error| panic!("{error}")).spec;
@@ -46,7 +64,10 @@ fn files_and_folders_get_their_names_modes_and_checksums() {
         );
         assert!(files.iter().all(|file| file.checksum.to_string() == ABC));
     }
-    assert_eq!(read("['run.sh', 'app']").unwrap().contents, [(Checksum::of(b"abc"), "abc".into())].into());
+    assert_eq!(
+        read("['run.sh', 'app']").unwrap().contents,
+        [(Checksum::of(b"abc"), "abc".into())].into()
+    );
 }
 
 #[test]
@@ -76,14 +97,21 @@ fn a_wrong_entry_is_refused_at_its_line_with_advice() {
         (&format!("[{many}]"), "at most 256 files"),
     ] {
         let error = read(files).expect_err(files);
-        assert!(matches!(error.mistakes(), [one] if one.line == 5 && one.to_string().contains(expected)), "{error}");
+        assert!(
+            matches!(error.mistakes(), [one] if one.line == 5 && one.to_string().contains(expected)),
+            "{error}"
+        );
     }
 }
 
 #[test]
 fn a_spec_that_arrives_as_text_cannot_read_the_disk() {
     let existing = fixture("shop-complete.toml");
-    assert!(only_mistake(&format!("{CHILD}files = [{existing:?}]")).what.contains("upload this one first"));
+    assert!(
+        only_mistake(&format!("{CHILD}files = [{existing:?}]"))
+            .what
+            .contains("upload this one first")
+    );
     let spec = toml(&format!("{CHILD}files = [{{ from = {existing:?}, sha256 = '{ABC}' }}]")).unwrap();
     assert_eq!(spec.sent_files(), [Checksum::of(b"abc")].into());
 }
@@ -99,7 +127,13 @@ fn a_shell_script_that_starts_a_container_gets_a_warning() {
     ] {
         fs::write(folder.path().join(name), content).unwrap();
         fs::write(folder.path().join("shop.toml"), format!("{CHILD}files = ['{name}']\n")).unwrap();
-        let warnings = spec_file::read_bundle(&folder.path().join("shop.toml")).unwrap().warnings();
-        assert_eq!(warnings.iter().any(|one| one.key == "files" && one.what.contains(name)), is_warned, "{name}");
+        let warnings = spec_file::read_bundle(&folder.path().join("shop.toml"))
+            .unwrap()
+            .warnings();
+        assert_eq!(
+            warnings.iter().any(|one| one.key == "files" && one.what.contains(name)),
+            is_warned,
+            "{name}"
+        );
     }
 }

@@ -10,15 +10,26 @@ use super::{CHILD, only_mistake, toml};
 fn a_job_has_no_time_limit_and_no_retries_unless_its_keys_say_so() {
     let read = |keys: &str| {
         let child = toml(&format!("{CHILD}{keys}")).unwrap().root.children.remove(0);
-        let Work::Process(process) = child.work else { panic!("no process") };
-        process.job.clone().inspect(|_| assert_eq!(child.restart, Restart::Temporary))
+        let Work::Process(process) = child.work else {
+            panic!("no process")
+        };
+        process
+            .job
+            .clone()
+            .inspect(|_| assert_eq!(child.restart, Restart::Temporary))
     };
     assert_eq!((read("job = true"), read("job = false")), (Some(Box::default()), None));
-    assert_eq!(read("cron = '@daily'"), read("cron = '@daily'\njob = true\nzone = 'UTC'\nretries = 0"));
+    assert_eq!(
+        read("cron = '@daily'"),
+        read("cron = '@daily'\njob = true\nzone = 'UTC'\nretries = 0")
+    );
     let job = read("cron = '0 3 * * *'\nzone = 'Europe/Berlin'\ntimeout = '6h'\nretries = 2\nmissed = 'skip'").unwrap();
     let times = job.schedule.unwrap();
     assert_eq!((job.timeout, job.retries), (Some(Duration::from_secs(6 * 3_600)), 2));
-    assert_eq!((&*times.cron, &*times.zone, times.missed), ("0 3 * * *", "Europe/Berlin", Missed::Skip));
+    assert_eq!(
+        (&*times.cron, &*times.zone, times.missed),
+        ("0 3 * * *", "Europe/Berlin", Missed::Skip)
+    );
 }
 
 #[test]
@@ -39,7 +50,10 @@ fn a_key_that_contradicts_a_job_is_refused_at_its_line() {
     ] {
         for job in ["cron = '@daily'", "job = true"] {
             let mistake = only_mistake(&format!("{CHILD}{job}\n{key}"));
-            assert!(mistake.line == 6 && mistake.what.contains(expected), "{key}: {mistake:?}");
+            assert!(
+                mistake.line == 6 && mistake.what.contains(expected),
+                "{key}: {mistake:?}"
+            );
         }
     }
 }
@@ -61,15 +75,31 @@ fn a_wrong_or_incomplete_job_is_refused_with_the_reason() {
         ("cron = '@daily'\n[children.place]\ntimeout = '1s'", 7, "move it above"),
     ] {
         let mistake = only_mistake(&format!("{CHILD}{keys}"));
-        assert!(mistake.line == line && mistake.what.contains(expected), "{keys}: {mistake:?}");
+        assert!(
+            mistake.line == line && mistake.what.contains(expected),
+            "{keys}: {mistake:?}"
+        );
     }
-    assert!(only_mistake(&format!("strategy = 'rest_for_one'\n{CHILD}job = true")).what.contains("the key after"));
+    assert!(
+        only_mistake(&format!("strategy = 'rest_for_one'\n{CHILD}job = true"))
+            .what
+            .contains("the key after")
+    );
     let significant = format!("auto_shutdown = 'any_significant'\n{CHILD}significant = true\n");
-    assert!(only_mistake(&format!("{significant}cron = '@daily'")).what.contains("never ends"));
+    assert!(
+        only_mistake(&format!("{significant}cron = '@daily'"))
+            .what
+            .contains("never ends")
+    );
     toml(&format!("{significant}job = true")).unwrap();
-    let many: String =
-        (0..1_001).map(|id| format!("[[children]]\nid = '{id}'\ncommand = ['x']\ncron = '@daily'\n")).collect();
-    assert!(only_mistake(&format!("{CHILD}{many}")).what.contains("at most 1000 cron jobs"));
+    let many: String = (0..1_001)
+        .map(|id| format!("[[children]]\nid = '{id}'\ncommand = ['x']\ncron = '@daily'\n"))
+        .collect();
+    assert!(
+        only_mistake(&format!("{CHILD}{many}"))
+            .what
+            .contains("at most 1000 cron jobs")
+    );
 }
 
 #[test]
@@ -77,7 +107,17 @@ fn the_schedule_of_a_mailbox_warns_about_the_default_handling_timeout() {
     let warnings = |keys: &str| toml(&format!("{CHILD}{keys}")).unwrap().warnings();
     let schedule = "mailbox.schedule = { cron = '@daily' }\n";
     for pool in ["", "count = 2"] {
-        assert!(warnings(&format!("{schedule}{pool}"))[0].what.contains("default handling_timeout of 30s"));
+        assert!(
+            warnings(&format!("{schedule}{pool}"))[0]
+                .what
+                .contains("default handling_timeout of 30s")
+        );
     }
-    assert_eq!([warnings(&format!("{schedule}mailbox.handling_timeout = '6h'")), warnings("mailbox = {}")], [[], []]);
+    assert_eq!(
+        [
+            warnings(&format!("{schedule}mailbox.handling_timeout = '6h'")),
+            warnings("mailbox = {}")
+        ],
+        [[], []]
+    );
 }

@@ -28,7 +28,12 @@ fn each_key_works_at_its_limit_and_is_refused_beyond_it() {
         ("env = { A = '@' }", &"x".repeat(65_500), &"x".repeat(65_536)),
     ];
     for (line, last, beyond) in limits {
-        let with = |value| toml(&format!("intensity = 'unlimited'\n{CHILD}{}\n", line.replace('@', value)));
+        let with = |value| {
+            toml(&format!(
+                "intensity = 'unlimited'\n{CHILD}{}\n",
+                line.replace('@', value)
+            ))
+        };
         assert_eq!(with(last).err().map(|error| error.to_string()), None, "{line}");
         assert!(with(beyond).is_err_and(|error| !error.mistakes().is_empty()), "{line}");
     }

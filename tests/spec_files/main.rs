@@ -34,7 +34,11 @@ fn toml(text: &str) -> Result<TreeSpec, SpecFileError> {
 
 /// Every mistake as `line:column word: what`.
 fn places(error: &SpecFileError) -> Vec<String> {
-    error.mistakes().iter().map(|m| format!("{}:{} {}: {}", m.line, m.column, m.word, m.what)).collect()
+    error
+        .mistakes()
+        .iter()
+        .map(|m| format!("{}:{} {}: {}", m.line, m.column, m.word, m.what))
+        .collect()
 }
 
 fn only_mistake(text: &str) -> Mistake {

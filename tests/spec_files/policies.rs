@@ -44,7 +44,11 @@ fn a_bad_policy_is_refused_at_its_line_with_advice() {
         ("", &many, "at most 16"),
         ("", "after = ['web']", "/shop/web → /shop/web"),
         ("", "after = ['/shop']", "/shop/web → /shop → /shop/web"),
-        ("strategy = 'rest_for_one'", "after = ['postgres']", "/shop/web → /shop/postgres → /shop/web"),
+        (
+            "strategy = 'rest_for_one'",
+            "after = ['postgres']",
+            "/shop/web → /shop/postgres → /shop/web",
+        ),
         ("strategy = 'one_for_all'", "when_spent = 'hold'", "restart together"),
     ] {
         let error = toml(&format!("{root}\n{CHILD}{key}\n{DATABASE}")).expect_err(key);
@@ -57,7 +61,14 @@ fn a_bad_policy_is_refused_at_its_line_with_advice() {
 
 #[test]
 fn a_very_long_cycle_is_refused_in_a_few_words() {
-    let child = |n: usize| format!("[[children]]\nid = 'c{n}'\ncommand = ['x']\nafter = 'c{}'\n", (n + 1) % 5_000);
-    let error = toml(&format!("name = 't'\n{}", (0..5_000).map(child).collect::<String>())).unwrap_err().to_string();
+    let child = |n: usize| {
+        format!(
+            "[[children]]\nid = 'c{n}'\ncommand = ['x']\nafter = 'c{}'\n",
+            (n + 1) % 5_000
+        )
+    };
+    let error = toml(&format!("name = 't'\n{}", (0..5_000).map(child).collect::<String>()))
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("a cycle") && error.len() < 1_000, "{error}");
 }

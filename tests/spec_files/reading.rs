@@ -18,8 +18,12 @@ fn the_complete_spec_says_the_defaults() {
     let ids: Vec<&str> = tree.root.children.iter().map(|child| child.id.as_str()).collect();
     assert_eq!(ids, ["web", "ingest", "orders"]);
     // The page says that the values shown are the defaults, so a child that says nothing else is the same.
-    let Work::Process(web) = &tree.root.children[0].work else { panic!("web is a process") };
-    let Work::Pool(orders) = &tree.root.children[2].work else { panic!("orders is a pool") };
+    let Work::Process(web) = &tree.root.children[0].work else {
+        panic!("web is a process")
+    };
+    let Work::Pool(orders) = &tree.root.children[2].work else {
+        panic!("orders is a pool")
+    };
     let same = ProcessSpec {
         command: web.command.clone(),
         env: web.env.clone(),
@@ -77,7 +81,10 @@ fn web() -> ChildSpec {
         shutdown: Shutdown::BrutalKill,
         stop_signal: Signal(2),
         normal_exit: BTreeSet::from([0, 3]),
-        intensity: Some(Intensity::Limited { max_restarts: 2, within: Duration::from_secs(30) }),
+        intensity: Some(Intensity::Limited {
+            max_restarts: 2,
+            within: Duration::from_secs(30),
+        }),
         slots: 4,
         ready: Ready::Exec {
             command: command(&["shop-web", "--check"]),
@@ -134,13 +141,21 @@ fn web() -> ChildSpec {
         image: None,
     };
     let work = Work::Process(Arc::new(process));
-    ChildSpec { id: "web".parse().unwrap(), restart: Restart::Transient, backoff, significant: true, work }
+    ChildSpec {
+        id: "web".parse().unwrap(),
+        restart: Restart::Transient,
+        backoff,
+        significant: true,
+        work,
+    }
 }
 
 fn ingest() -> ChildSpec {
     let connection = ProcessSpec {
         shutdown: Shutdown::Infinity,
-        ready: Ready::Notify { within: Duration::from_secs(10) },
+        ready: Ready::Notify {
+            within: Duration::from_secs(10),
+        },
         ..ProcessSpec::new(command(&["shop-feed"]))
     };
     let subscription = ProcessSpec {
@@ -157,7 +172,10 @@ fn ingest() -> ChildSpec {
     };
     let supervisor = SupervisorSpec {
         strategy: Strategy::RestForOne,
-        intensity: Intensity::Limited { max_restarts: 3, within: Duration::from_secs(3_600) },
+        intensity: Intensity::Limited {
+            max_restarts: 3,
+            within: Duration::from_secs(3_600),
+        },
         auto_shutdown: AutoShutdown::AllSignificant,
         colocate: false,
         children: vec![process("connection", connection), process("subscription", subscription)],
@@ -165,7 +183,10 @@ fn ingest() -> ChildSpec {
     ChildSpec {
         id: "ingest".parse().unwrap(),
         restart: Restart::Temporary,
-        backoff: Backoff { base: Duration::from_millis(100), ..Backoff::default() },
+        backoff: Backoff {
+            base: Duration::from_millis(100),
+            ..Backoff::default()
+        },
         significant: true,
         work: Work::Supervisor(supervisor),
     }
@@ -184,24 +205,42 @@ fn orders() -> ChildSpec {
         hold_failed_keys: false,
         max_crashes: None,
     };
-    let process = ProcessSpec { mailbox: Some(mailbox), ..ProcessSpec::new(command(&["shop-orders"])) };
-    let intensity = Intensity::Limited { max_restarts: 4, within: Duration::from_secs(20) };
+    let process = ProcessSpec {
+        mailbox: Some(mailbox),
+        ..ProcessSpec::new(command(&["shop-orders"]))
+    };
+    let intensity = Intensity::Limited {
+        max_restarts: 4,
+        within: Duration::from_secs(20),
+    };
     ChildSpec {
         id: "orders".parse().unwrap(),
         restart: Restart::Permanent,
         backoff: Backoff::default(),
         significant: false,
-        work: Work::Pool(Pool { count: 2, intensity, process: Arc::new(process) }),
+        work: Work::Pool(Pool {
+            count: 2,
+            intensity,
+            process: Arc::new(process),
+        }),
     }
 }
 
 fn command(words: &[&str]) -> Command {
-    Command { program: words[0].into(), args: words[1..].iter().map(|word| (*word).into()).collect() }
+    Command {
+        program: words[0].into(),
+        args: words[1..].iter().map(|word| (*word).into()).collect(),
+    }
 }
 
 #[test]
 fn groups_stay_together_unless_the_spec_says_otherwise() {
-    let colocate = |text: &str| toml(&CHILD.replace("[[", &format!("{text}\n[["))).unwrap().root.colocate;
+    let colocate = |text: &str| {
+        toml(&CHILD.replace("[[", &format!("{text}\n[[")))
+            .unwrap()
+            .root
+            .colocate
+    };
     assert!(!colocate("strategy = \"one_for_one\""));
     assert!(colocate("strategy = \"one_for_all\""));
     assert!(colocate("strategy = \"rest_for_one\""));
@@ -214,7 +253,9 @@ fn a_signal_goes_by_name_or_number() {
     let signal = |value: &str| {
         let text = format!("{CHILD}stop_signal = {value}\non_exit = [{{ signal = {value}, do = \"stop\" }}]");
         let tree = toml(&text).unwrap_or_else(|error| panic!("{error}"));
-        let Work::Process(web) = &tree.root.children[0].work else { panic!("web is a process") };
+        let Work::Process(web) = &tree.root.children[0].work else {
+            panic!("web is a process")
+        };
         (web.stop_signal, web.on_exit[0].when)
     };
     for value in ["12", "\"12\"", "\"SIGUSR2\""] {

@@ -7,7 +7,10 @@ use super::{CHILD, only_mistake, toml};
 
 #[test]
 fn a_script_is_the_same_with_crlf_but_an_escaped_cr_stays() {
-    let text = format!("{CHILD}env.A = \"\"\"\na\nb\\r\\n\"\"\"\nenv.B = {0}\nc\n{0}\n", "'".repeat(3));
+    let text = format!(
+        "{CHILD}env.A = \"\"\"\na\nb\\r\\n\"\"\"\nenv.B = {0}\nc\n{0}\n",
+        "'".repeat(3)
+    );
     let expected = toml(&format!(r#"{CHILD}env = {{ A = "a\nb\r\n", B = "c\n" }}"#)).unwrap();
     assert_eq!(toml(&text.replace('\n', "\r\n")).unwrap(), expected);
 }
@@ -20,7 +23,11 @@ fn a_mistake_names_its_cause() {
         ("cwd = 'data/${USER}'", 7, "not expanded"),
         ("cwd = '%(here)s/data'", 7, "not expanded"),
         ("cwd = 'C:\\x'", 7, "Windows path"),
-        ("[children.mailbox]\nrestart = 'temporary'", 1, "below [children.mailbox], so move it above"),
+        (
+            "[children.mailbox]\nrestart = 'temporary'",
+            1,
+            "below [children.mailbox], so move it above",
+        ),
         ("[children.env]\ncount = 2", 1, "below [children.env], so move it above"),
         ("mailbox = { count = 2 }", 13, "move it out of mailbox"),
         ("ready = { grpc = '/' }", 11, "unknown key \"grpc\""),
@@ -62,14 +69,20 @@ fn a_mistake_names_its_cause() {
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     assert!(only_mistake("{\n\"name\": \"shop\"\n}").what.contains("this is JSON"));
-    assert!(only_mistake(&CHILD.replace('\n', "\r")).what.contains("carriage return"));
+    assert!(
+        only_mistake(&CHILD.replace('\n', "\r"))
+            .what
+            .contains("carriage return")
+    );
 }
 
 #[test]
 fn a_mistake_prints_no_character_that_controls_the_terminal() {
     for line in ["restart = 'a@b'", "restart = a@b", "'a@' = 1", "slots = 0 # @"] {
         for c in ["\u{202e}", "\u{2066}", "\u{1b}", "\u{9b}"] {
-            let shown = toml(&format!("{CHILD}{}", line.replace('@', c))).unwrap_err().to_string();
+            let shown = toml(&format!("{CHILD}{}", line.replace('@', c)))
+                .unwrap_err()
+                .to_string();
             assert!(!shown.contains(c), "{shown:?}");
         }
     }
@@ -78,45 +91,105 @@ fn a_mistake_prints_no_character_that_controls_the_terminal() {
 #[test]
 fn values_that_are_probably_not_meant_literally_get_a_warning() {
     for (lines, expected) in [
-        ("['x']\n[children.env]\nrestart = 'temporary'\nRESTART = '1'", &["env.restart"][..]),
+        (
+            "['x']\n[children.env]\nrestart = 'temporary'\nRESTART = '1'",
+            &["env.restart"][..],
+        ),
         ("['x']\nenv = { PATH = '/opt:$PATH', SECRET = 'a$b' }", &["env.PATH"]),
         ("['sleep 1000']\ncwd = '/home/$USER'", &["command", "cwd"]),
         ("['~/bin/x']\nready.exec = ['x', '|', 'y']", &["command", "ready.exec"]),
-        ("['x']\nready.exec = ['curl', 'http://127.0.0.1:$PORT/refresh']", &["ready.exec"]),
+        (
+            "['x']\nready.exec = ['curl', 'http://127.0.0.1:$PORT/refresh']",
+            &["ready.exec"],
+        ),
         ("['docker', 'run', '--rm', 'web']", &["command"]),
-        ("['sudo', '/usr/bin/docker', '--context', 'a', 'container', 'run', 'web']", &["command"]),
-        ("['sh', '-c', 'docker pull web && exec docker compose up']", &["command"]),
+        (
+            "['sudo', '/usr/bin/docker', '--context', 'a', 'container', 'run', 'web']",
+            &["command"],
+        ),
+        (
+            "['sh', '-c', 'docker pull web && exec docker compose up']",
+            &["command"],
+        ),
         ("['podman', 'start', '-a', 'web']", &["command"]),
         ("['systemd-run', '--wait', 'web']", &["command"]),
         ("['sh', '-c', 'docker save web > web.tar; exec runc run web']", &[]),
         ("['x']\ncpu = 500", &["cpu"]),
-        ("['x']\ncpu = '500m'\nport = 32767\nservice = { port = 80, address = '::1' }", &[]),
-        ("['x']\nport = 50052\nports.a = 40000\nservice = 45000", &["port", "ports", "service.port"]),
-        ("['x']\nport = 5432\nservice = { port = 80, address = '0.0.0.0' }", &["service.address"]),
-        ("['x']\nport = 5432\nservice = { port = 80, address = '10.0.0.1' }", &["service.address"]),
-        ("['x']\nport = 5432\nservice = { port = 80, address = '::', allow = 'fd00::/8' }", &[]),
-        ("['x']\nport = 5432\nservice = { port = 80, address = '::', proxy_protocol = 'v2' }", &[]),
-        ("['x']\nport = 5432\nservice = { port = 80, address = '::', allow = '::/0' }", &["service.address"]),
-        ("['x']\nport = 1\nservice = { port = 80, address = '10.0.0.1', allow = ['0.0.0.0/0'] }", &["service.address"]),
+        (
+            "['x']\ncpu = '500m'\nport = 32767\nservice = { port = 80, address = '::1' }",
+            &[],
+        ),
+        (
+            "['x']\nport = 50052\nports.a = 40000\nservice = 45000",
+            &["port", "ports", "service.port"],
+        ),
+        (
+            "['x']\nport = 5432\nservice = { port = 80, address = '0.0.0.0' }",
+            &["service.address"],
+        ),
+        (
+            "['x']\nport = 5432\nservice = { port = 80, address = '10.0.0.1' }",
+            &["service.address"],
+        ),
+        (
+            "['x']\nport = 5432\nservice = { port = 80, address = '::', allow = 'fd00::/8' }",
+            &[],
+        ),
+        (
+            "['x']\nport = 5432\nservice = { port = 80, address = '::', proxy_protocol = 'v2' }",
+            &[],
+        ),
+        (
+            "['x']\nport = 5432\nservice = { port = 80, address = '::', allow = '::/0' }",
+            &["service.address"],
+        ),
+        (
+            "['x']\nport = 1\nservice = { port = 80, address = '10.0.0.1', allow = ['0.0.0.0/0'] }",
+            &["service.address"],
+        ),
         ("['x']\nport = 32760\ncount = 8", &[]),
         ("['x']\nport = 32760\ncount = 9", &["port"]),
         ("['/opt/My App/run']", &[]),
         ("['sh', '-c', '$HOME/x | y']", &[]),
     ] {
         let warnings = toml(&CHILD.replace("[\"web\"]", lines)).unwrap().warnings();
-        assert_eq!(warnings.iter().map(|warning| warning.key.as_str()).collect::<Vec<_>>(), expected, "{lines}");
+        assert_eq!(
+            warnings.iter().map(|warning| warning.key.as_str()).collect::<Vec<_>>(),
+            expected,
+            "{lines}"
+        );
     }
 }
 
 #[test]
 fn a_step_that_is_longer_than_its_field_gets_a_warning_and_a_bad_field_is_named() {
     let spec = |cron: &str| format!("{CHILD}mailbox.schedule.cron = '{cron}'");
-    let warns = |cron| toml(&spec(cron)).unwrap().warnings().iter().any(|one| one.what.contains("does not mean every"));
-    assert!(["*/90 * * * *", "0 */36 * * *", "0 0 1-31/45 * *", "*/120 * * * * *"].into_iter().all(warns));
-    assert!(!["*/60 * * * *", "0 */24 * * *", "*/7 * * * *", "@daily"].into_iter().any(warns));
+    let warns = |cron| {
+        toml(&spec(cron))
+            .unwrap()
+            .warnings()
+            .iter()
+            .any(|one| one.what.contains("does not mean every"))
+    };
+    assert!(
+        ["*/90 * * * *", "0 */36 * * *", "0 0 1-31/45 * *", "*/120 * * * * *"]
+            .into_iter()
+            .all(warns)
+    );
+    assert!(
+        !["*/60 * * * *", "0 */24 * * *", "*/7 * * * *", "@daily"]
+            .into_iter()
+            .any(warns)
+    );
     for (cron, cause) in [
-        ("0 22-2 * * *", "the hour \"22-2\" has a range that runs backwards; split it, as in 22-23,0-2"),
-        ("0 0 24 * * *", "the hour \"24\" is not valid; it takes values from 0 to 23"),
+        (
+            "0 22-2 * * *",
+            "the hour \"22-2\" has a range that runs backwards; split it, as in 22-23,0-2",
+        ),
+        (
+            "0 0 24 * * *",
+            "the hour \"24\" is not valid; it takes values from 0 to 23",
+        ),
         ("*/0 * * * *", "the minute \"*/0\""),
         ("0 0 * * funday", "the weekday \"funday\""),
         ("0 3 *", "it has 3 fields"),
@@ -131,9 +204,18 @@ fn a_step_that_is_longer_than_its_field_gets_a_warning_and_a_bad_field_is_named(
 fn values_are_read_as_people_type_them() {
     for (typed, meant) in [
         ("shutdown = '1h30m'", "shutdown = '90m'"),
-        ("alive = { notify = true, interval = '5min' }", "alive = { notify = true, every = '300s' }"),
-        ("env = { PORT = 3_000, V = 1.10, ON = true }", "env = { PORT = '3000', V = '1.10', ON = 'true' }"),
-        ("count = 2\nbackoff.base = '30s'", "count = 2\nbackoff.base = '30s'\nintensity = 'unlimited'"),
+        (
+            "alive = { notify = true, interval = '5min' }",
+            "alive = { notify = true, every = '300s' }",
+        ),
+        (
+            "env = { PORT = 3_000, V = 1.10, ON = true }",
+            "env = { PORT = '3000', V = '1.10', ON = 'true' }",
+        ),
+        (
+            "count = 2\nbackoff.base = '30s'",
+            "count = 2\nbackoff.base = '30s'\nintensity = 'unlimited'",
+        ),
         ("cpu = 5E-01", "cpu = '500m'"),
         ("mailbox.max_bytes = '1.5 M'", "mailbox.max_bytes = '1536KiB'"),
         (
@@ -141,13 +223,20 @@ fn values_are_read_as_people_type_them() {
             "backoff = { base = '30s', cap = '30s' }\nintensity = 'unlimited'",
         ),
     ] {
-        assert_eq!(toml(&format!("{CHILD}{typed}")).unwrap(), toml(&format!("{CHILD}{meant}")).unwrap(), "{typed}");
+        assert_eq!(
+            toml(&format!("{CHILD}{typed}")).unwrap(),
+            toml(&format!("{CHILD}{meant}")).unwrap(),
+            "{typed}"
+        );
     }
     for (line, advice) in [
         ("umask = 022", "need quotes: \"022\""),
         ("cpu = -1", "a number of cores"),
         ("port = 1\nservice = { port = 2, allow = [] }", "nobody could connect"),
-        ("port = 1\nservice = { port = 2, allow = ['10.0.0.0/33'] }", "from 0 to 32"),
+        (
+            "port = 1\nservice = { port = 2, allow = ['10.0.0.0/33'] }",
+            "from 0 to 32",
+        ),
         ("ready = { tcp = 1, headers.Host = 'a' }", "only a check with http"),
         ("alive = { http = ':1/', headers.Host = \"a\\r\\nX: y\" }", "line break"),
         ("ready = { notify = true, timeout = '1s' }", "not with notify"),
@@ -160,7 +249,13 @@ fn values_are_read_as_people_type_them() {
 
 #[test]
 fn every_signal_has_its_name_and_no_other_signal_is_suggested() {
-    for (name, number) in [("SIGCHLD", 17), ("pwr", 30), ("SIGRTMIN+3", 37), ("RTMIN+30", 64), ("SIGRTMAX-1", 63)] {
+    for (name, number) in [
+        ("SIGCHLD", 17),
+        ("pwr", 30),
+        ("SIGRTMIN+3", 37),
+        ("RTMIN+30", 64),
+        ("SIGRTMAX-1", 63),
+    ] {
         assert_eq!(Signal::named(name), Some(Signal(number)));
     }
     for name in ["SIGINFO", "SIGBREAK", "SIGRTMIN+31"] {
@@ -173,11 +268,19 @@ fn a_stream_is_read_like_a_file() {
     let read = |bytes: &[u8]| spec_file::read_from("-", None, bytes).map_err(|error| error.to_string());
     let json = "\u{feff}{\"name\": \"shop\", \"children\": [{\"id\": \"web\", \"command\": [\"web\"]}]}";
     assert_eq!(read(json.as_bytes()), Ok(toml(CHILD).unwrap()));
-    assert!(read(b"// shop\n{}").unwrap_err().contains("comments are not allowed in JSON"));
+    assert!(
+        read(b"// shop\n{}")
+            .unwrap_err()
+            .contains("comments are not allowed in JSON")
+    );
     assert!(read(b"```toml\nname = 'a'\n```").unwrap_err().contains("code fence"));
     assert!(read(b"\n# caf\xe9").unwrap_err().starts_with("-:2:6: not UTF-8"));
     assert!(read(b"n\0a\0m\0e\0").unwrap_err().contains("save the file as UTF-8"));
-    assert!(read("é".repeat(MAX_FILE as usize).as_bytes()).unwrap_err().contains("larger than"));
+    assert!(
+        read("é".repeat(MAX_FILE as usize).as_bytes())
+            .unwrap_err()
+            .contains("larger than")
+    );
 }
 
 #[test]
@@ -186,7 +289,11 @@ fn the_extension_is_checked_last_and_in_any_case() {
     std::fs::write(folder.path().join("SHOP.TOML"), CHILD).unwrap();
     let read = |name| spec_file::read(&folder.path().join(name)).map_err(|error| error.to_string());
     assert!(read("SHOP.TOML").is_ok());
-    for (name, why) in [(".", "a folder"), ("shop", "cannot be read"), ("/dev/null", "standard input")] {
+    for (name, why) in [
+        (".", "a folder"),
+        ("shop", "cannot be read"),
+        ("/dev/null", "standard input"),
+    ] {
         assert!(read(name).unwrap_err().contains(why), "{name}");
     }
 }
@@ -195,6 +302,14 @@ fn the_extension_is_checked_last_and_in_any_case() {
 fn a_default_budget_that_long_delays_can_never_spend_is_unlimited() {
     use pando_protocol::spec::Intensity;
 
-    let budget = |base| toml(&format!("{CHILD}backoff = {{ base = '{base}' }}")).unwrap().root.intensity;
-    assert_eq!([budget("30s"), budget("100ms")], [Intensity::Unlimited, Intensity::default()]);
+    let budget = |base| {
+        toml(&format!("{CHILD}backoff = {{ base = '{base}' }}"))
+            .unwrap()
+            .root
+            .intensity
+    };
+    assert_eq!(
+        [budget("30s"), budget("100ms")],
+        [Intensity::Unlimited, Intensity::default()]
+    );
 }

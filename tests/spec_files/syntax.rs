@@ -15,13 +15,29 @@ fn broken_syntax_and_keys_given_twice_have_their_place() {
         "a double quote that closes this text, found the end",
         None,
     );
-    case((CHILD, ""), "command = [\"b\"]", (5, 1), "command", "duplicate key \"command\"", None);
-    let json = |text: &str| spec_file::parse("shop.json", Format::Json, text).unwrap_err().mistakes()[0].clone();
+    case(
+        (CHILD, ""),
+        "command = [\"b\"]",
+        (5, 1),
+        "command",
+        "duplicate key \"command\"",
+        None,
+    );
+    let json = |text: &str| {
+        spec_file::parse("shop.json", Format::Json, text)
+            .unwrap_err()
+            .mistakes()[0]
+            .clone()
+    };
     for (text, column, what) in [
         ("{\"name\": \"shop\",}", 16, "trailing commas are not allowed"),
         ("{\"name\": \"shop\" /* x */}", 17, "comments are not allowed"),
         ("{\"name\": \"shop\", \"name\": \"shop\"}", 18, "duplicate key \"name\""),
-        ("{\"name\": \"ä\", \"children\": 1, \"x\"}", 33, "expected `:` and a value after the key, found `}`"),
+        (
+            "{\"name\": \"ä\", \"children\": 1, \"x\"}",
+            33,
+            "expected `:` and a value after the key, found `}`",
+        ),
     ] {
         let mistake = json(text);
         assert_eq!((mistake.line, mistake.column), (1, column), "{mistake}");
@@ -31,7 +47,11 @@ fn broken_syntax_and_keys_given_twice_have_their_place() {
 
 #[test]
 fn broken_syntax_says_what_was_expected_and_what_was_found() {
-    let first = |format, text: &str| spec_file::parse("-", format, text).unwrap_err().mistakes()[0].what.clone();
+    let first = |format, text: &str| {
+        spec_file::parse("-", format, text).unwrap_err().mistakes()[0]
+            .what
+            .clone()
+    };
     for (text, expected, found) in [
         ("{\"name\": shop}", "a value", "found `shop`; put text in double quotes"),
         ("{\"name\": @}", "a value", "found `@`"),
@@ -58,7 +78,10 @@ fn broken_syntax_says_what_was_expected_and_what_was_found() {
         ("{\"a\": 1", "expected }", "found the end of the file"),
     ] {
         let what = first(Format::Json, text);
-        assert!(what.contains("expected ") && what.contains(expected) && what.contains(found), "{text}: {what}");
+        assert!(
+            what.contains("expected ") && what.contains(expected) && what.contains(found),
+            "{text}: {what}"
+        );
     }
     let deep = first(Format::Json, &"[".repeat(600));
     assert_eq!(deep, "nested too deep: expected at most 64 levels");
@@ -88,7 +111,10 @@ fn broken_syntax_says_what_was_expected_and_what_was_found() {
         ("a = \"\u{1}\"", "visible characters", "found the control character"),
     ] {
         let what = first(Format::Toml, text);
-        assert!(what.contains("expected ") && what.contains(expected) && what.contains(found), "{text}: {what}");
+        assert!(
+            what.contains("expected ") && what.contains(expected) && what.contains(found),
+            "{text}: {what}"
+        );
         assert!(!what.contains("expected nothing"), "{text}: {what}");
     }
 }
@@ -103,7 +129,10 @@ fn a_byte_order_mark_is_skipped_and_takes_no_column() {
         let broken = text.replacen("shop", "Shop", 1);
         let mistake = |text: &str| spec_file::parse("-", format, text).unwrap_err().mistakes()[0].clone();
         assert_eq!(mistake(&marked(&broken)), mistake(&broken));
-        let (missing, start) = (marked(&text.replacen("name", "nome", 1)), mistake(&text.replacen("name", "nome", 1)));
+        let (missing, start) = (
+            marked(&text.replacen("name", "nome", 1)),
+            mistake(&text.replacen("name", "nome", 1)),
+        );
         assert_eq!(mistake(&missing), start);
     }
 }

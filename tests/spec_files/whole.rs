@@ -17,7 +17,15 @@ fn all_mistakes_come_at_once_and_none_follows_from_another() {
     let found: Vec<(usize, &str)> = error.mistakes().iter().map(|m| (m.line, m.word.as_str())).collect();
     // Not among them: that `significant` does not fit, that the cap is below the default base, that a supervisor has no
     // children. Nobody knows yet.
-    let expected = [(1, "Shop"), (4, "[]"), (5, "permament"), (7, "x"), (7, "99"), (9, "web"), (10, "3")];
+    let expected = [
+        (1, "Shop"),
+        (4, "[]"),
+        (5, "permament"),
+        (7, "x"),
+        (7, "99"),
+        (9, "web"),
+        (10, "3"),
+    ];
     assert_eq!(found, expected, "{error}");
 }
 
@@ -38,16 +46,18 @@ fn a_tree_may_be_sixteen_levels_deep_and_no_deeper() {
         let error = spec_file::parse("t.json", Format::Json, &tree(levels)).unwrap_err();
         assert!(!error.mistakes().is_empty(), "{levels} levels");
     }
-    let headers: String =
-        (1..=300).map(|level| format!("[[{}]]\nid = \"x\"\n", vec!["children"; level].join("."))).collect();
+    let headers: String = (1..=300)
+        .map(|level| format!("[[{}]]\nid = \"x\"\n", vec!["children"; level].join(".")))
+        .collect();
     assert!(toml(&format!("name = \"t\"\n{headers}")).is_err());
 }
 
 #[test]
 fn ten_thousand_members_are_allowed_and_one_more_is_not() {
     let tree = |children: usize| {
-        let children: Vec<String> =
-            (0..children).map(|n| format!("{{\"id\": \"c{n}\", \"command\": [\"x\"]}}")).collect();
+        let children: Vec<String> = (0..children)
+            .map(|n| format!("{{\"id\": \"c{n}\", \"command\": [\"x\"]}}"))
+            .collect();
         format!("{{\"name\": \"t\", \"children\": [{}]}}", children.join(",\n"))
     };
     // The root is a member.
@@ -67,16 +77,33 @@ fn a_file_of_the_wrong_kind_size_or_encoding_is_refused_before_it_is_parsed() {
         path
     };
     let refused = |path: &Path| spec_file::read(path).unwrap_err();
-    assert!(matches!(refused(&file("shop.yaml", b"name: shop")), SpecFileError::UnknownKind(_)));
-    assert!(matches!(refused(&folder.path().join("none.toml")), SpecFileError::Unreadable { .. }));
+    assert!(matches!(
+        refused(&file("shop.yaml", b"name: shop")),
+        SpecFileError::UnknownKind(_)
+    ));
+    assert!(matches!(
+        refused(&folder.path().join("none.toml")),
+        SpecFileError::Unreadable { .. }
+    ));
     fs::create_dir(folder.path().join("folder.toml")).unwrap();
-    assert!(matches!(refused(&folder.path().join("folder.toml")), SpecFileError::NotAFile(_)));
+    assert!(matches!(
+        refused(&folder.path().join("folder.toml")),
+        SpecFileError::NotAFile(_)
+    ));
     let large = vec![b'#'; usize::try_from(MAX_FILE).unwrap() + 1];
-    assert!(matches!(refused(&file("large.toml", &large)), SpecFileError::TooLarge { .. }));
+    assert!(matches!(
+        refused(&file("large.toml", &large)),
+        SpecFileError::TooLarge { .. }
+    ));
     let text = String::from_utf8(large).unwrap();
     assert!(matches!(toml(&text).unwrap_err(), SpecFileError::TooLarge { .. }));
     let latin1 = refused(&file("latin1.toml", b"name = \"shop\"\n# caf\xe9\n"));
-    assert!(latin1.to_string().ends_with("latin1.toml:2:6: not UTF-8: save the file as UTF-8 text"), "{latin1}");
+    assert!(
+        latin1
+            .to_string()
+            .ends_with("latin1.toml:2:6: not UTF-8: save the file as UTF-8 text"),
+        "{latin1}"
+    );
 }
 
 #[test]
@@ -93,14 +120,20 @@ fn a_file_of_nothing_but_mistakes_is_answered_in_bounds() {
 
 #[test]
 fn no_damage_to_a_file_makes_its_reader_panic() {
-    let seed = std::env::var("PANDO_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(0x0070_616e_646f);
+    let seed = std::env::var("PANDO_SEED")
+        .ok()
+        .and_then(|seed| seed.parse().ok())
+        .unwrap_or(0x0070_616e_646f);
     println!("PANDO_SEED={seed}");
     let mut dice = StdRng::seed_from_u64(seed);
     let pieces = [
         "\"", "'", "[", "]", "{", "}", ",", "=", ":", ".", "\n", "\\", "\\u12", "#", "//", "é", "\u{feff}", "-", "9",
         "e",
     ];
-    for (name, format) in [("shop-every-key.toml", Format::Toml), ("shop-every-key.json", Format::Json)] {
+    for (name, format) in [
+        ("shop-every-key.toml", Format::Toml),
+        ("shop-every-key.json", Format::Json),
+    ] {
         let text = fs::read_to_string(fixture(name)).unwrap();
         for _ in 0..5_000 {
             let mut damaged: Vec<char> = text.chars().collect();
@@ -112,7 +145,10 @@ fn no_damage_to_a_file_makes_its_reader_panic() {
             }
             let damaged: String = damaged.into_iter().collect();
             if let Err(error) = spec_file::parse(name, format, &damaged) {
-                assert!(!error.mistakes().is_empty() && !error.to_string().is_empty(), "{damaged}");
+                assert!(
+                    !error.mistakes().is_empty() && !error.to_string().is_empty(),
+                    "{damaged}"
+                );
             }
         }
     }

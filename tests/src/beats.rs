@@ -20,8 +20,12 @@ pub fn lives(file: &Path) -> BTreeMap<u64, Life> {
     let mut lives: BTreeMap<u64, Life> = BTreeMap::new();
     for line in text.lines() {
         let mut words = line.split(' ');
-        let (Some(incarnation), Some(_role), Some(at)) = (words.next(), words.next(), words.next()) else { continue };
-        let (Ok(incarnation), Ok(at)) = (incarnation.parse(), at.parse()) else { continue };
+        let (Some(incarnation), Some(_role), Some(at)) = (words.next(), words.next(), words.next()) else {
+            continue;
+        };
+        let (Ok(incarnation), Ok(at)) = (incarnation.parse(), at.parse()) else {
+            continue;
+        };
         let life = lives.entry(incarnation).or_insert(Life { first: at, last: at });
         (life.first, life.last) = (life.first.min(at), life.last.max(at));
     }
@@ -36,7 +40,10 @@ pub fn overlap(lives: &BTreeMap<u64, Life>) -> Option<String> {
         if let Some((other, last)) = latest
             && life.first <= last
         {
-            return Some(format!("{incarnation} began at {}, {other} still lived at {last}", life.first));
+            return Some(format!(
+                "{incarnation} began at {}, {other} still lived at {last}",
+                life.first
+            ));
         }
         if latest.is_none_or(|(_, last)| life.last > last) {
             latest = Some((*incarnation, life.last));
@@ -48,10 +55,17 @@ pub fn overlap(lives: &BTreeMap<u64, Life>) -> Option<String> {
 /// Two members of a group in their start order, of which the later one lived on while the earlier one began, where that is so:
 /// whatever makes an earlier member start makes all later ones start after it.
 pub fn out_of_turn(earlier: &BTreeMap<u64, Life>, later: &BTreeMap<u64, Life>) -> Option<String> {
-    let spans = |start: u64| later.iter().find(move |(_, life)| life.first < start && start <= life.last);
+    let spans = |start: u64| {
+        later
+            .iter()
+            .find(move |(_, life)| life.first < start && start <= life.last)
+    };
     earlier.iter().find_map(|(incarnation, life)| {
         let (other, spanning) = spans(life.first)?;
-        Some(format!("{incarnation} began at {}, and {other} after it in start order lived {spanning:?}", life.first))
+        Some(format!(
+            "{incarnation} began at {}, and {other} after it in start order lived {spanning:?}",
+            life.first
+        ))
     })
 }
 
@@ -68,10 +82,12 @@ pub fn outlived_a_generation(one: &BTreeMap<u64, Life>, another: &BTreeMap<u64, 
 /// When each incarnation was told to stop, in milliseconds since the Unix epoch: of witnesses that take time for it.
 pub fn told(file: &Path) -> BTreeMap<u64, u64> {
     let text = fs::read_to_string(file).unwrap_or_default();
-    let told = text.lines().filter_map(|line| match line.split(' ').collect::<Vec<_>>()[..] {
-        [incarnation, "told", at] => Some((incarnation.parse().ok()?, at.parse().ok()?)),
-        _ => None,
-    });
+    let told = text
+        .lines()
+        .filter_map(|line| match line.split(' ').collect::<Vec<_>>()[..] {
+            [incarnation, "told", at] => Some((incarnation.parse().ok()?, at.parse().ok()?)),
+            _ => None,
+        });
     told.collect()
 }
 
@@ -92,7 +108,10 @@ mod tests {
     #[test]
     fn a_later_member_that_lives_on_while_an_earlier_one_begins_is_out_of_turn() {
         let earlier = BTreeMap::from([(1, life(0, 10)), (5, life(20, 30))]);
-        assert_eq!(out_of_turn(&earlier, &BTreeMap::from([(2, life(1, 9)), (6, life(21, 30))])), None);
+        assert_eq!(
+            out_of_turn(&earlier, &BTreeMap::from([(2, life(1, 9)), (6, life(21, 30))])),
+            None
+        );
         assert!(out_of_turn(&earlier, &BTreeMap::from([(2, life(1, 20))])).is_some());
     }
 

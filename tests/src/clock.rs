@@ -12,7 +12,11 @@ pub struct FakeClock(PathBuf);
 impl FakeClock {
     /// Starts the node again with a clock that can be set. Skips the test and returns `None` if the library is missing.
     pub async fn of(cluster: &mut Cluster, node: &str) -> Option<Self> {
-        let folders = fs::read_dir("/usr/lib").into_iter().flatten().flatten().map(|entry| entry.path());
+        let folders = fs::read_dir("/usr/lib")
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path());
         let mut libraries = folders.map(|folder| folder.join("faketime/libfaketimeMT.so.1"));
         let Some(library) = libraries.find(|library| library.exists()) else {
             needs::skip("libfaketime is not installed (Debian: faketime)");
@@ -41,6 +45,8 @@ impl FakeClock {
     /// If the setting cannot be written.
     pub fn set(&self, offset: &str) {
         let next = self.0.with_extension("next");
-        fs::write(&next, offset).and_then(|()| fs::rename(&next, &self.0)).expect("the file of the clock");
+        fs::write(&next, offset)
+            .and_then(|()| fs::rename(&next, &self.0))
+            .expect("the file of the clock");
     }
 }

@@ -101,12 +101,18 @@ impl Default for Options {
 impl Options {
     /// Three voters with [`Timers::SHORT`].
     pub fn short_lease() -> Self {
-        Self { timers: Timers::SHORT, ..Self::default() }
+        Self {
+            timers: Timers::SHORT,
+            ..Self::default()
+        }
     }
 
     /// Three voters with [`Timers::Shipped`].
     pub fn shipped_timers() -> Self {
-        Self { timers: Timers::Shipped, ..Self::default() }
+        Self {
+            timers: Timers::Shipped,
+            ..Self::default()
+        }
     }
 }
 
@@ -142,11 +148,16 @@ impl Cluster {
         let cluster = Self::prepare(&options);
         cluster.all_up().await;
         let own_flags = cluster.nodes.keys().flat_map(|name| (options.own_flags)(name.as_str()));
-        let holds_rules = own_flags.chain(options.flags.clone()).any(|flag| flag.starts_with("--hold-rules"));
+        let holds_rules = own_flags
+            .chain(options.flags.clone())
+            .any(|flag| flag.starts_with("--hold-rules"));
         // Until a new cluster has raised its rules, it refuses mailboxes, tokens and much else. Other programs may know other rules.
         if options.program.is_none() && !holds_rules {
             let rules = async || cluster.status().await.rules;
-            wait_until("the rules to be raised", SOON, rules, |rules| rules.is_none_or(|version| version > 1)).await;
+            wait_until("the rules to be raised", SOON, rules, |rules| {
+                rules.is_none_or(|version| version > 1)
+            })
+            .await;
         }
         cluster
     }
@@ -156,16 +167,28 @@ impl Cluster {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let authority = Authority::create_or_load(&folder.path().join("ca"), "test").expect("an authority");
         let authority = authority.with_validity(options.validity);
-        let names: Vec<NodeName> = (1..=options.voters + options.agents).map(|n| name(&format!("n{n}"))).collect();
+        let names: Vec<NodeName> = (1..=options.voters + options.agents)
+            .map(|n| name(&format!("n{n}")))
+            .collect();
         let mut addresses = options.addresses.clone();
         addresses.extend(names.iter().skip(addresses.len()).map(|_| free_address("127.0.0.1")));
         let voters = names.iter().zip(&addresses).take(options.voters);
-        let voters = voters.map(|(name, address)| format!("{name}={address}")).collect::<Vec<_>>().join(",");
+        let voters = voters
+            .map(|(name, address)| format!("{name}={address}"))
+            .collect::<Vec<_>>()
+            .join(",");
         let (mut nodes, mut disks) = (BTreeMap::new(), BTreeMap::new());
         for (index, (name, address)) in names.iter().zip(&addresses).enumerate() {
             let home = folder.path().join(name.as_str());
-            authority.issue(name, Role::Node, &home.join("identity")).expect("a certificate");
-            let flags = [options.timers.flags(), options.flags.clone(), (options.own_flags)(name.as_str())].concat();
+            authority
+                .issue(name, Role::Node, &home.join("identity"))
+                .expect("a certificate");
+            let flags = [
+                options.timers.flags(),
+                options.flags.clone(),
+                (options.own_flags)(name.as_str()),
+            ]
+            .concat();
             let mut node = NodeProcess::new(name.clone(), home, address.clone(), &voters, flags);
             if let Some(listens) = options.listens.get(index) {
                 node.set_listens(listens.clone());
@@ -187,9 +210,17 @@ impl Cluster {
         }
         let admin = folder.path().join("admin");
         let authority = authority.with_validity(CERTIFICATE_VALIDITY);
-        authority.issue(&name("admin"), Role::Admin, &admin).expect("a certificate");
+        authority
+            .issue(&name("admin"), Role::Admin, &admin)
+            .expect("a certificate");
         let client = client(&admin, addresses);
-        Self { disks, folder, nodes, client, timers: options.timers }
+        Self {
+            disks,
+            folder,
+            nodes,
+            client,
+            timers: options.timers,
+        }
     }
 
     /// Waits until every running node has a session and a leader is confirmed.
@@ -198,10 +229,12 @@ impl Cluster {
         // A session that was granted too late, on a busy machine, its node declines: children would be placed elsewhere meanwhile.
         let has_begun = |row: &&NodeRow| {
             let node = self.nodes.get(&row.name);
-            row.session.is_some_and(|session| node.is_none_or(|node| node.has_begun(session)))
+            row.session
+                .is_some_and(|session| node.is_none_or(|node| node.has_begun(session)))
         };
         let up = |rows: &Result<Vec<NodeRow>, String>| {
-            rows.as_ref().is_ok_and(|rows| rows.iter().filter(has_begun).count() >= running)
+            rows.as_ref()
+                .is_ok_and(|rows| rows.iter().filter(has_begun).count() >= running)
         };
         _ = wait_until("all nodes to be up", SOON, async || self.try_nodes().await, up).await;
     }
@@ -213,7 +246,9 @@ impl Cluster {
 
     /// A node process.
     pub fn node(&mut self, name: &str) -> &mut NodeProcess {
-        self.nodes.get_mut(&self::name(name)).unwrap_or_else(|| panic!("no node {name}"))
+        self.nodes
+            .get_mut(&self::name(name))
+            .unwrap_or_else(|| panic!("no node {name}"))
     }
 
     /// The disk of a node that has one of its own.
@@ -228,12 +263,20 @@ impl Cluster {
 
     /// The names of all nodes but this one, in their order.
     pub fn others(&self, node: &str) -> Vec<String> {
-        self.nodes.keys().filter(|name| name.as_str() != node).map(ToString::to_string).collect()
+        self.nodes
+            .keys()
+            .filter(|name| name.as_str() != node)
+            .map(ToString::to_string)
+            .collect()
     }
 
     /// These nodes and where they answer, as `--voters` takes them.
     pub fn named(&self, nodes: &[&str]) -> String {
-        nodes.iter().map(|node| format!("{node}={}", self.address(node))).collect::<Vec<_>>().join(",")
+        nodes
+            .iter()
+            .map(|node| format!("{node}={}", self.address(node)))
+            .collect::<Vec<_>>()
+            .join(",")
     }
 
     /// The admin's client, which tries all nodes.
@@ -243,12 +286,18 @@ impl Cluster {
 
     /// A client with the admin's identity that asks one node only.
     pub fn client_of(&self, node: &str) -> Client {
-        client(&self.folder.path().join("admin"), vec![self.nodes[&name(node)].address().to_owned()])
+        client(
+            &self.folder.path().join("admin"),
+            vec![self.nodes[&name(node)].address().to_owned()],
+        )
     }
 
     /// A client with the admin's identity that asks these nodes only.
     pub fn client_of_some(&self, nodes: &[String]) -> Client {
-        let addresses = nodes.iter().map(|node| self.nodes[&name(node)].address().to_owned()).collect();
+        let addresses = nodes
+            .iter()
+            .map(|node| self.nodes[&name(node)].address().to_owned())
+            .collect();
         client(&self.folder.path().join("admin"), addresses)
     }
 
@@ -276,7 +325,9 @@ impl Cluster {
     /// # Panics
     /// Where the node serves none: see [`Options::http`].
     pub async fn get(&self, node: &str, path: &str) -> std::io::Result<Answer> {
-        let address = self.nodes[&name(node)].http().unwrap_or_else(|| panic!("{node} serves no HTTP"));
+        let address = self.nodes[&name(node)]
+            .http()
+            .unwrap_or_else(|| panic!("{node} serves no HTTP"));
         get(address, path).await
     }
 
@@ -287,12 +338,17 @@ impl Cluster {
             node.is_running() && log.rfind("accepts the clients of a service") > log.rfind("the node starts")
         };
         let find = async || self.nodes.values().find(accepts).map(|node| node.name().to_string());
-        wait_until("a node to accept clients", SOON, find, Option::is_some).await.unwrap_or_default()
+        wait_until("a node to accept clients", SOON, find, Option::is_some)
+            .await
+            .unwrap_or_default()
     }
 
     /// The processes of children that run on a node.
     pub fn children(&self, node: &str) -> Vec<u32> {
-        self.nodes[&name(node)].mark().map(|mark| marked_processes(&mark)).unwrap_or_default()
+        self.nodes[&name(node)]
+            .mark()
+            .map(|mark| marked_processes(&mark))
+            .unwrap_or_default()
     }
 
     /// The processes of children that run on any node, each with when it began: see [`started_at`].
@@ -307,8 +363,14 @@ impl Cluster {
         let agent = name(agent);
         let authority = Authority::create_or_load(&self.folder.path().join("ca"), "test").expect("an authority");
         let home = self.folder.path().join(agent.as_str());
-        let flags = flags.iter().map(ToString::to_string).chain(self.timers.flags()).collect();
-        authority.issue(&agent, Role::Node, &home.join("identity")).expect("a certificate");
+        let flags = flags
+            .iter()
+            .map(ToString::to_string)
+            .chain(self.timers.flags())
+            .collect();
+        authority
+            .issue(&agent, Role::Node, &home.join("identity"))
+            .expect("a certificate");
         let mut node = NodeProcess::new(agent.clone(), home, free_address("127.0.0.1"), voters, flags);
         node.start();
         self.nodes.insert(agent, node);
@@ -343,7 +405,9 @@ impl Cluster {
         let endpoints: Vec<_> = self.nodes.values().map(|node| node.address().to_owned()).collect();
         let mut command = std::process::Command::new(programs::folder().join("pando"));
         command.args(words).current_dir(self.folder.path());
-        command.env("PANDO_HOME", self.folder.path().join("home")).env("PANDO_ENDPOINTS", endpoints.join(","));
+        command
+            .env("PANDO_HOME", self.folder.path().join("home"))
+            .env("PANDO_ENDPOINTS", endpoints.join(","));
         command.env("PANDO_IDENTITY", self.folder.path().join("admin"));
         command
     }
@@ -359,7 +423,12 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         let marks: Vec<String> = self.nodes.values().filter_map(NodeProcess::mark).collect();
         self.nodes.values_mut().for_each(NodeProcess::kill);
-        let left = || marks.iter().flat_map(|mark| marked_processes(mark)).collect::<Vec<u32>>();
+        let left = || {
+            marks
+                .iter()
+                .flat_map(|mark| marked_processes(mark))
+                .collect::<Vec<u32>>()
+        };
         let end = Instant::now() + SOON;
         let mut found = left();
         while !found.is_empty() && Instant::now() < end {
@@ -368,7 +437,9 @@ impl Drop for Cluster {
         }
         if std::thread::panicking() {
             // Nothing is asserted here: a second panic would end the whole program.
-            self.nodes.values().for_each(|node| eprintln!("--- {} ---\n{}", node.name(), node.log_tail(60)));
+            self.nodes
+                .values()
+                .for_each(|node| eprintln!("--- {} ---\n{}", node.name(), node.log_tail(60)));
             return;
         }
         assert!(found.is_empty(), "processes are left: {found:?}");

@@ -25,10 +25,15 @@ impl SmallDisk {
     /// # Panics
     /// It cannot be mounted: no namespace of its own, or no `mount`.
     pub fn mount(folder: PathBuf, bytes: u64) -> Self {
-        assert!(crate::namespace::is_inside(), "a disk is mounted only where nothing of the machine sees it");
+        assert!(
+            crate::namespace::is_inside(),
+            "a disk is mounted only where nothing of the machine sees it"
+        );
         fs::create_dir_all(&folder).expect("a folder to mount at");
         let mut mount = Command::new("mount");
-        mount.args(["-t", "tmpfs", "-o", &format!("size={bytes}"), "tmpfs"]).arg(&folder);
+        mount
+            .args(["-t", "tmpfs", "-o", &format!("size={bytes}"), "tmpfs"])
+            .arg(&folder);
         let status = mount.status().expect("mount, from util-linux");
         assert!(status.success(), "mount: {status}");
         Self { folder }
@@ -45,7 +50,11 @@ impl SmallDisk {
     /// What is free is less.
     pub fn fill_but(&self, left: u64) {
         let filler = self.folder.join(FILLER);
-        let mut file = OpenOptions::new().create(true).append(true).open(filler).expect("the filler");
+        let mut file = OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(filler)
+            .expect("the filler");
         loop {
             match file.write_all(&[0x55; PAGE as usize]) {
                 Ok(()) => {}
@@ -64,7 +73,9 @@ impl SmallDisk {
     /// It has more already.
     pub fn limit_inodes(&self, inodes: u64) {
         let mut mount = Command::new("mount");
-        mount.args(["-t", "tmpfs", "-o", &format!("remount,nr_inodes={inodes}"), "tmpfs"]).arg(&self.folder);
+        mount
+            .args(["-t", "tmpfs", "-o", &format!("remount,nr_inodes={inodes}"), "tmpfs"])
+            .arg(&self.folder);
         assert!(mount.status().expect("mount, from util-linux").success());
     }
 
@@ -96,7 +107,11 @@ impl SmallDisk {
     pub fn wipe(&self) {
         for entry in fs::read_dir(&self.folder).expect("the disk") {
             let path = entry.expect("an entry").path();
-            let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
+            let removed = if path.is_dir() {
+                fs::remove_dir_all(&path)
+            } else {
+                fs::remove_file(&path)
+            };
             removed.unwrap_or_else(|error| panic!("{}: {error}", path.display()));
         }
     }
@@ -132,11 +147,21 @@ impl FreezableDisk {
     /// # Panics
     /// It cannot be made or mounted.
     pub fn mount_over(folder: &Path) -> Self {
-        assert!(crate::namespace::is_inside(), "a disk is mounted only where nothing of the machine sees it");
+        assert!(
+            crate::namespace::is_inside(),
+            "a disk is mounted only where nothing of the machine sees it"
+        );
         let image = folder.with_extension("ext4");
-        run(Command::new("mkfs.ext4").args(["-q", "-d"]).arg(folder).arg(&image).arg("2G"));
+        run(Command::new("mkfs.ext4")
+            .args(["-q", "-d"])
+            .arg(folder)
+            .arg(&image)
+            .arg("2G"));
         run(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(folder));
-        Self { folder: folder.to_owned(), thawing: None }
+        Self {
+            folder: folder.to_owned(),
+            thawing: None,
+        }
     }
 
     /// Makes every write wait, as a backup tool does.
@@ -145,7 +170,9 @@ impl FreezableDisk {
     /// It cannot be frozen.
     pub fn freeze(&mut self) {
         let mut shell = Command::new("sh");
-        shell.args(["-c", r#"read -r line; exec fsfreeze --unfreeze "$0""#]).arg(&self.folder);
+        shell
+            .args(["-c", r#"read -r line; exec fsfreeze --unfreeze "$0""#])
+            .arg(&self.folder);
         self.thawing = Some(shell.stdin(Stdio::piped()).process_group(0).spawn().expect("a shell"));
         run(Command::new("fsfreeze").arg("--freeze").arg(&self.folder));
     }
@@ -162,7 +189,10 @@ impl Drop for FreezableDisk {
         self.thaw();
         if std::thread::panicking() {
             eprintln!("--- the log on the frozen disk ---");
-            _ = Command::new("tail").args(["-n", "80"]).arg(self.folder.join("node.log")).status();
+            _ = Command::new("tail")
+                .args(["-n", "80"])
+                .arg(self.folder.join("node.log"))
+                .status();
         }
         _ = Command::new("umount").arg("--lazy").arg(&self.folder).status();
     }
@@ -170,5 +200,9 @@ impl Drop for FreezableDisk {
 
 fn run(command: &mut Command) {
     let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
-    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{command:?}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
 }

@@ -10,30 +10,72 @@ type Attempt = fn(usize) -> (String, String);
 
 const LIMITS: [(&str, usize, Attempt); 22] = [
     ("members of a tree", 10_000, |n| apply(waiting("limit", n as u32 - 2))),
-    ("spawned children of a tree", 20_000, |n| diff(&format!("max_children = {n}"))),
-    ("parameters", 32, |n| diff(&format!("max_children = 1\nparameters = [{}]", list(n, |i| format!("'p{i}'"))))),
-    ("bytes of parameters", 4 << 10, |n| plain(format!("spawn /t/template c{n} --set p={}", x(n - 1)))),
-    ("named ports", 16, |n| diff(&format!("ports = {{ {} }}", list(n, |i| format!("p{i} = 'auto'"))))),
-    ("services", 256, |n| diff_tree(&format!("children = [{}]", list(n, service)))),
-    ("depth", 16, |n| diff_tree(&((1..n).map(level).collect::<String>() + "command = ['x']"))),
-    ("characters of a name", 63, |n| diff_tree(&format!("children = [{{ id = '{}', command = ['x'] }}]", x(n)))),
-    ("bytes of a spec file", 1 << 20, |n| (DIFF.into(), diff("").1 + &"#".repeat(n - diff("").1.len()))),
-    ("bytes of command and env", 64 << 10, |n| diff(&format!("env = {{ A = '{}' }}", x(n - 5)))),
-    ("dependencies", 16, |n| diff(&format!("after = [{}]", list(n, |i| format!("'/other/c{i}'"))))),
-    ("schedules", 1_000, |n| schedules(&list(n, |_| "{ cron = '@yearly' }".into()))),
-    ("payload of a schedule", 16 << 10, |n| schedules(&format!("{{ cron = '@yearly', payload = '{}' }}", x(n)))),
-    ("cron expression", 256, |n| schedules(&format!("{{ cron = '0 0 1 1{}*' }}", " ".repeat(n - 8)))),
-    ("bytes of a payload", 1 << 20, |n| ("send /t/a --file input.toml".into(), x(n))),
-    ("bytes of a line", 1 << 20, |n| ("send /t/a --lines input.toml".into(), x(n))),
-    ("bytes of headers", 16 << 10, |n| plain(format!("send /t/a x --header h={}", x(n - 1)))),
+    ("spawned children of a tree", 20_000, |n| {
+        diff(&format!("max_children = {n}"))
+    }),
+    ("parameters", 32, |n| {
+        diff(&format!(
+            "max_children = 1\nparameters = [{}]",
+            list(n, |i| format!("'p{i}'"))
+        ))
+    }),
+    ("bytes of parameters", 4 << 10, |n| {
+        plain(format!("spawn /t/template c{n} --set p={}", x(n - 1)))
+    }),
+    ("named ports", 16, |n| {
+        diff(&format!("ports = {{ {} }}", list(n, |i| format!("p{i} = 'auto'"))))
+    }),
+    ("services", 256, |n| {
+        diff_tree(&format!("children = [{}]", list(n, service)))
+    }),
+    ("depth", 16, |n| {
+        diff_tree(&((1..n).map(level).collect::<String>() + "command = ['x']"))
+    }),
+    ("characters of a name", 63, |n| {
+        diff_tree(&format!("children = [{{ id = '{}', command = ['x'] }}]", x(n)))
+    }),
+    ("bytes of a spec file", 1 << 20, |n| {
+        (DIFF.into(), diff("").1 + &"#".repeat(n - diff("").1.len()))
+    }),
+    ("bytes of command and env", 64 << 10, |n| {
+        diff(&format!("env = {{ A = '{}' }}", x(n - 5)))
+    }),
+    ("dependencies", 16, |n| {
+        diff(&format!("after = [{}]", list(n, |i| format!("'/other/c{i}'"))))
+    }),
+    ("schedules", 1_000, |n| {
+        schedules(&list(n, |_| "{ cron = '@yearly' }".into()))
+    }),
+    ("payload of a schedule", 16 << 10, |n| {
+        schedules(&format!("{{ cron = '@yearly', payload = '{}' }}", x(n)))
+    }),
+    ("cron expression", 256, |n| {
+        schedules(&format!("{{ cron = '0 0 1 1{}*' }}", " ".repeat(n - 8)))
+    }),
+    ("bytes of a payload", 1 << 20, |n| {
+        ("send /t/a --file input.toml".into(), x(n))
+    }),
+    ("bytes of a line", 1 << 20, |n| {
+        ("send /t/a --lines input.toml".into(), x(n))
+    }),
+    ("bytes of headers", 16 << 10, |n| {
+        plain(format!("send /t/a x --header h={}", x(n - 1)))
+    }),
     ("bytes of an id", 256, |n| plain(format!("send /t/a x --id {}", x(n)))),
     ("days of a delay", 3_653, |n| plain(format!("send /t/a x --delay {n}d"))),
     // The second command adds one message to those of the first.
     ("messages in a mailbox", 100_000, |n| {
-        ("send /t/b --lines input.toml".into(), "x\n".repeat((n - 1) % 100_000 + 1))
+        (
+            "send /t/b --lines input.toml".into(),
+            "x\n".repeat((n - 1) % 100_000 + 1),
+        )
     }),
-    ("workers of a scaled pool", 9_998, |n| plain(format!("scale /limit/pool {n}"))),
-    ("bytes of a file that is sent", 1 << 30, |n| diff(&format!("files = ['{n}.bin']"))),
+    ("workers of a scaled pool", 9_998, |n| {
+        plain(format!("scale /limit/pool {n}"))
+    }),
+    ("bytes of a file that is sent", 1 << 30, |n| {
+        diff(&format!("files = ['{n}.bin']"))
+    }),
 ];
 
 const DIFF: &str = "diff input.toml";
@@ -55,7 +97,10 @@ pub async fn try_all(cluster: &Cluster) -> Vec<Duration> {
     let run = |(line, input): (String, String)| {
         std::fs::write(cluster.folder().join("input.toml"), input).expect("a file");
         let began = Instant::now();
-        (said(&cluster.cli(&line.split(' ').collect::<Vec<_>>())), began.elapsed())
+        (
+            said(&cluster.cli(&line.split(' ').collect::<Vec<_>>())),
+            began.elapsed(),
+        )
     };
     let mut faults = Vec::new();
     let times = LIMITS.map(|(what, limit, attempt)| {
@@ -95,7 +140,10 @@ fn schedules(entries: &str) -> (String, String) {
 }
 
 fn service(index: usize) -> String {
-    format!("{{ id = 'c{index}', command = ['x'], ports.http = 'auto', service = {} }}", 2_000 + index)
+    format!(
+        "{{ id = 'c{index}', command = ['x'], ports.http = 'auto', service = {} }}",
+        2_000 + index
+    )
 }
 
 fn level(depth: usize) -> String {

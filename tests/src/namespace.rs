@@ -20,7 +20,11 @@ pub fn is_inside() -> bool {
 /// # Panics
 /// If the test fails there, or does not run.
 pub fn run_again(kinds: &[&str]) {
-    if !needs::programs(if kinds.contains(&"--net") { &["unshare", "ip"] } else { &["unshare"] }) {
+    if !needs::programs(if kinds.contains(&"--net") {
+        &["unshare", "ip"]
+    } else {
+        &["unshare"]
+    }) {
         return;
     }
     let unshare = || {
@@ -41,15 +45,24 @@ pub fn run_again(kinds: &[&str]) {
     // The harness names each thread after its test.
     let thread = std::thread::current();
     let test = thread.name().expect("the name of the test");
-    again.arg(own).args(["--exact", test, "--nocapture", "--include-ignored"]).env(INSIDE, "1");
+    again
+        .arg(own)
+        .args(["--exact", test, "--nocapture", "--include-ignored"])
+        .env(INSIDE, "1");
     // A process that the test leaves behind would keep a pipe open.
     let log = tempfile::NamedTempFile::new().expect("a temporary file");
     let output = || log.as_file().try_clone().expect("a descriptor");
-    let status = again.stdout(output()).stderr(output()).status().expect("unshare, from util-linux");
+    let status = again
+        .stdout(output())
+        .stderr(output())
+        .status()
+        .expect("unshare, from util-linux");
     let text = String::from_utf8_lossy(&fs::read(log.path()).expect("the output of the test")).into_owned();
     assert!(status.success() && text.contains(" 1 passed;"), "{status}: {text}");
     // The harness would hide that the test has skipped itself.
-    text.lines().filter_map(|line| line.split_once(&format!("SKIPPED {test}: "))).for_each(|(_, why)| needs::skip(why));
+    text.lines()
+        .filter_map(|line| line.split_once(&format!("SKIPPED {test}: ")))
+        .for_each(|(_, why)| needs::skip(why));
     print!("{text}");
 }
 
@@ -58,6 +71,9 @@ pub fn run_again(kinds: &[&str]) {
 /// # Panics
 /// It cannot be raised.
 pub fn raise_loopback() {
-    let status = Command::new("ip").args(["link", "set", "lo", "up"]).status().expect("ip, from iproute2");
+    let status = Command::new("ip")
+        .args(["link", "set", "lo", "up"])
+        .status()
+        .expect("ip, from iproute2");
     assert!(status.success(), "ip link set lo up: {status}");
 }

@@ -24,7 +24,14 @@ pub fn search_path() -> String {
 /// # Panics
 /// If `PANDO_NO_SKIP` is set, as it is in the gate.
 pub fn skip(why: &str) {
-    assert!(std::env::var_os("PANDO_NO_SKIP").is_none(), "this test may not be skipped here, but {why}");
+    assert!(
+        std::env::var_os("PANDO_NO_SKIP").is_none(),
+        "this test may not be skipped here, but {why}"
+    );
     // The harness would hide what `eprintln!` writes.
-    _ = writeln!(std::io::stderr(), "SKIPPED {}: {why}", std::thread::current().name().unwrap_or("a test"));
+    _ = writeln!(
+        std::io::stderr(),
+        "SKIPPED {}: {why}",
+        std::thread::current().name().unwrap_or("a test")
+    );
 }

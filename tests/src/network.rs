@@ -38,7 +38,9 @@ pub fn lay(voters: usize, agents: usize) -> Options {
     let numbers = 1..=voters + agents;
     for n in numbers.clone() {
         run(&format!("ip netns add n{n}"));
-        run(&format!("ip link add to-n{n} master hub up type veth peer name eth0 netns n{n}"));
+        run(&format!(
+            "ip link add to-n{n} master hub up type veth peer name eth0 netns n{n}"
+        ));
         run(&format!("ip -n n{n} address add 10.78.0.{n}/24 dev eth0"));
         run(&format!("ip -n n{n} link set lo up"));
         run(&format!("ip -n n{n} link set eth0 up"));
@@ -67,7 +69,14 @@ pub fn lose(node: &str, percent: u32) {
 /// Drops all packets to and from a node.
 pub fn cut_off(node: &str) {
     let chain = |hook, port| format!("chain {hook} {{ type filter hook {hook} priority 0; {port} eth0 drop; }};");
-    nft(node, &format!("table inet fault {{ {} {} }}", chain("input", "iifname"), chain("output", "oifname")));
+    nft(
+        node,
+        &format!(
+            "table inet fault {{ {} {} }}",
+            chain("input", "iifname"),
+            chain("output", "oifname")
+        ),
+    );
 }
 
 /// Drops the packets that reach a node from outside and match this nft expression.
@@ -86,8 +95,14 @@ fn nft(node: &str, rules: &str) {
 }
 
 fn run(line: &str) {
-    assert!(namespace::is_inside(), "this would change the network of the machine: {line}");
+    assert!(
+        namespace::is_inside(),
+        "this would change the network of the machine: {line}"
+    );
     let mut words = line.split(' ');
     let status = Command::new(words.next().unwrap_or_default()).args(words).status();
-    assert!(status.as_ref().is_ok_and(std::process::ExitStatus::success), "{line}: {status:?}");
+    assert!(
+        status.as_ref().is_ok_and(std::process::ExitStatus::success),
+        "{line}: {status:?}"
+    );
 }

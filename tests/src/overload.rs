@@ -64,46 +64,85 @@ impl Timed {
     }
 }
 
-const READS: [&[&str]; 4] =
-    [&["tree"], &["logs", "/ok/talker", "--tail", "10000"], &["status"], &["logs", "/ok/talker"]];
-const OPERATIONS: [&[&str]; 3] = [&["send", "/mail/single", "hello"], &["start", "/ok/a"], &["explain", "/ok/a"]];
+const READS: [&[&str]; 4] = [
+    &["tree"],
+    &["logs", "/ok/talker", "--tail", "10000"],
+    &["status"],
+    &["logs", "/ok/talker"],
+];
+const OPERATIONS: [&[&str]; 3] = [
+    &["send", "/mail/single", "hello"],
+    &["start", "/ok/a"],
+    &["explain", "/ok/a"],
+];
 
 impl Overload {
     /// The load that Pando promises to bear.
     pub fn full(time: Duration) -> Self {
         let loops = std::thread::available_parallelism().map_or(2, usize::from);
-        Self { slots: 64, jobs: 2_000, waiting_trees: 4, readers: 50, loops, time }
+        Self {
+            slots: 64,
+            jobs: 2_000,
+            waiting_trees: 4,
+            readers: 50,
+            loops,
+            time,
+        }
     }
 
     /// Starts three nodes and puts them under this load.
     pub async fn run(self) -> Outcome {
-        let flags = ["--slots", &self.slots.to_string(), "--log-size", "16"].map(String::from).to_vec();
-        let cluster =
-            Cluster::with(Options { flags, http: true, logs: SHIPPED_LOGS, ..Options::shipped_timers() }).await;
+        let flags = ["--slots", &self.slots.to_string(), "--log-size", "16"]
+            .map(String::from)
+            .to_vec();
+        let cluster = Cluster::with(Options {
+            flags,
+            http: true,
+            logs: SHIPPED_LOGS,
+            ..Options::shipped_timers()
+        })
+        .await;
         let worker =
             |id| format!("[[children]]\nid = '{id}'\ncommand = ['mail-worker']\nmailbox = {{ prefetch = 100 }}\n");
-        cluster.apply(&format!("name = 'mail'\n{}{}count = 3\n", worker("single"), worker("bulk"))).await;
+        cluster
+            .apply(&format!(
+                "name = 'mail'\n{}{}count = 3\n",
+                worker("single"),
+                worker("bulk")
+            ))
+            .await;
         cluster.whole("/mail").await;
-        cluster.bring_up(&(sleepers("name = 'ok'", &["a", "b", "c"]) + &talker(100_000))).await;
+        cluster
+            .bring_up(&(sleepers("name = 'ok'", &["a", "b", "c"]) + &talker(100_000)))
+            .await;
         let (innocent, term) = (cluster.tree().await, cluster.status().await.term);
 
         for tree in 0..self.waiting_trees {
             cluster.apply(&waiting(&format!("waiting-{tree}"), 5_000)).await;
         }
-        let jobs = format!("id = 'job'\ncount = {}\nintensity = 'unlimited'\ncommand = ['sleep', '2']\n", self.jobs);
+        let jobs = format!(
+            "id = 'job'\ncount = {}\nintensity = 'unlimited'\ncommand = ['sleep', '2']\n",
+            self.jobs
+        );
         cluster.apply(&format!("name = 'jobs'\n[[children]]\n{jobs}")).await;
         let commands = tokio::task::block_in_place(|| self.press(&cluster));
 
         let after = cluster.tree().await;
-        let restarted = innocent
-            .iter()
-            .filter(|row| !after.iter().any(|now| (&now.path, now.incarnation) == (&row.path, row.incarnation)));
+        let restarted = innocent.iter().filter(|row| {
+            !after
+                .iter()
+                .any(|now| (&now.path, now.incarnation) == (&row.path, row.incarnation))
+        });
         let lost: u64 = cluster.node_rows().await.iter().map(|node| node.losses).sum();
         let (mut snapshots, mut messages) = (0.0, 0.0);
         for node in ["n1", "n2", "n3"] {
-            let Ok(metrics) = cluster.get(node, "/metrics").await else { continue };
+            let Ok(metrics) = cluster.get(node, "/metrics").await else {
+                continue;
+            };
             snapshots += metrics.sample("pando_snapshot_seconds_count").unwrap_or_default();
-            messages = metrics.sample("pando_mailbox_done_total{mailbox=\"/mail/bulk\"}").unwrap_or(messages);
+            messages = metrics
+                .sample("pando_mailbox_done_total{mailbox=\"/mail/bulk\"}")
+                .unwrap_or(messages);
         }
         Outcome {
             losses: restarted.count() as u64 + lost,
@@ -111,7 +150,12 @@ impl Overload {
             commands,
             messages: messages as u64,
             snapshots: snapshots as u64,
-            starts: after.iter().filter_map(|row| row.incarnation).max().unwrap_or_default().0,
+            starts: after
+                .iter()
+                .filter_map(|row| row.incarnation)
+                .max()
+                .unwrap_or_default()
+                .0,
         }
     }
 
@@ -124,21 +168,34 @@ impl Overload {
         };
         std::thread::scope(|scope| {
             scope.spawn(|| send_until(cluster, end));
-            let readers: Vec<_> = (0..self.readers).map(|reader| scope.spawn(move || repeat(&READS, reader))).collect();
+            let readers: Vec<_> = (0..self.readers)
+                .map(|reader| scope.spawn(move || repeat(&READS, reader)))
+                .collect();
             let operations = repeat(&OPERATIONS, 0);
-            readers.into_iter().flat_map(|reader| reader.join().expect("a reader")).chain(operations).collect()
+            readers
+                .into_iter()
+                .flat_map(|reader| reader.join().expect("a reader"))
+                .chain(operations)
+                .collect()
         })
     }
 }
 
 fn timed(cluster: &Cluster, words: &'static [&str]) -> Timed {
     let mut command = in_own_session(&cluster.cli_command(words));
-    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped());
     let began = Instant::now();
     let client = command.spawn().expect("pando runs");
     let own_wait = wait_for_a_core("thread-self");
     // The ended process stays in /proc until it is reaped.
-    waitid(WaitId::Pid(Pid::from_child(&client)), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT).expect("pando ends");
+    waitid(
+        WaitId::Pid(Pid::from_child(&client)),
+        WaitIdOptions::EXITED | WaitIdOptions::NOWAIT,
+    )
+    .expect("pando ends");
     let starved = wait_for_a_core("thread-self") - own_wait + wait_for_a_core(&client.id().to_string());
     let took = began.elapsed();
     let output = client.wait_with_output().expect("pando has ended");
@@ -147,7 +204,13 @@ fn timed(cluster: &Cluster, words: &'static [&str]) -> Timed {
         (Some(3), text) if text.contains(" is busy: ") => Ok(false),
         (code, text) => Err(format!("pando {} ended with {code:?}: {text}", words.join(" "))),
     };
-    Timed { words, began, took, starved, answered }
+    Timed {
+        words,
+        began,
+        took,
+        starved,
+        answered,
+    }
 }
 
 /// Fifty clients stand for fifty users. In one session they would share their processor time with the busy loops, and put less
@@ -162,7 +225,13 @@ fn in_own_session(command: &Command) -> Command {
 /// How long the main thread of a process in /proc has waited for a core. It is zero if the kernel does not count that.
 fn wait_for_a_core(process: &str) -> Duration {
     let counters = std::fs::read_to_string(format!("/proc/{process}/schedstat")).unwrap_or_default();
-    Duration::from_nanos(counters.split_whitespace().nth(1).and_then(|nanos| nanos.parse().ok()).unwrap_or_default())
+    Duration::from_nanos(
+        counters
+            .split_whitespace()
+            .nth(1)
+            .and_then(|nanos| nanos.parse().ok())
+            .unwrap_or_default(),
+    )
 }
 
 /// Sends messages of 100 bytes as fast as the cluster takes them, and begins again if the mailbox is full.
@@ -170,8 +239,12 @@ fn send_until(cluster: &Cluster, end: Instant) {
     let lines = format!("{}\n", "x".repeat(100)).repeat(500);
     while Instant::now() < end {
         let mut command = cluster.cli_command(&["send", "/mail/bulk", "--lines", "-"]);
-        let mut sender =
-            command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("pando runs");
+        let mut sender = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .expect("pando runs");
         let mut input = sender.stdin.take().expect("a pipe");
         while Instant::now() < end && input.write_all(lines.as_bytes()).is_ok() {}
         drop(input);
@@ -201,7 +274,10 @@ impl BusyLoop {
     pub fn start() -> Self {
         let mut command = Command::new("sh");
         command
-            .args(["-c", "while kill -0 $PPID; do i=0; while [ $i -lt 1000000 ]; do i=$((i + 1)); done; done"])
+            .args([
+                "-c",
+                "while kill -0 $PPID; do i=0; while [ $i -lt 1000000 ]; do i=$((i + 1)); done; done",
+            ])
             .stdin(Stdio::null())
             .stderr(Stdio::null());
         Self(command.spawn().expect("a busy loop"))

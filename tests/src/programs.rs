@@ -11,7 +11,11 @@ use std::sync::{Mutex, OnceLock};
 /// Where they cannot be built.
 pub fn folder() -> PathBuf {
     static FOLDER: OnceLock<PathBuf> = OnceLock::new();
-    let named = OTHER.lock().expect("a lock").clone().or_else(|| std::env::var_os("PANDO_PROGRAMS").map(PathBuf::from));
+    let named = OTHER
+        .lock()
+        .expect("a lock")
+        .clone()
+        .or_else(|| std::env::var_os("PANDO_PROGRAMS").map(PathBuf::from));
     named.unwrap_or_else(|| FOLDER.get_or_init(build).clone())
 }
 
@@ -51,7 +55,15 @@ pub fn clients_of_peers() -> PathBuf {
     let folder = profile_folder().join("peers");
     BUILT.get_or_init(|| {
         let place = folder.to_str().expect("a path that is text");
-        cargo(&["build", "--release", "--locked", "--manifest-path", "tests/peers/Cargo.toml", "--target-dir", place]);
+        cargo(&[
+            "build",
+            "--release",
+            "--locked",
+            "--manifest-path",
+            "tests/peers/Cargo.toml",
+            "--target-dir",
+            place,
+        ]);
     });
     folder.join("release")
 }
@@ -65,11 +77,20 @@ fn profile_folder() -> PathBuf {
     // target/<profile>/deps/<this test>, or target/<profile>/<this program>
     let own = std::env::current_exe().expect("the path of this test");
     let folder = own.parent().expect("target/<profile>");
-    if folder.ends_with("deps") { folder.parent().expect("target/<profile>") } else { folder }.to_owned()
+    if folder.ends_with("deps") {
+        folder.parent().expect("target/<profile>")
+    } else {
+        folder
+    }
+    .to_owned()
 }
 
 fn cargo_build(what: &[&str]) {
-    let profile = if profile_folder().ends_with("release") { "release" } else { "dev" };
+    let profile = if profile_folder().ends_with("release") {
+        "release"
+    } else {
+        "dev"
+    };
     cargo(&[&["build", "--quiet", "--profile", profile], what].concat());
 }
 
@@ -87,7 +108,13 @@ fn cargo(words: &[&str]) {
 }
 
 fn is_of_package(variable: &str) -> bool {
-    ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_", "CARGO_CRATE_NAME", "CARGO_PRIMARY_PACKAGE"]
-        .iter()
-        .any(|start| variable.starts_with(start))
+    [
+        "CARGO_PKG_",
+        "CARGO_MANIFEST_",
+        "CARGO_BIN_",
+        "CARGO_CRATE_NAME",
+        "CARGO_PRIMARY_PACKAGE",
+    ]
+    .iter()
+    .any(|start| variable.starts_with(start))
 }

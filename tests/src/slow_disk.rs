@@ -19,7 +19,11 @@ const SOURCE: &str = include_str!("slow_disk.c");
 pub fn preload(delay: Duration) -> Vec<String> {
     static LIBRARY: OnceLock<PathBuf> = OnceLock::new();
     let library = LIBRARY.get_or_init(compile).display();
-    vec!["env".into(), format!("LD_PRELOAD={library}"), format!("FSYNC_DELAY_MS={}", delay.as_millis())]
+    vec![
+        "env".into(),
+        format!("LD_PRELOAD={library}"),
+        format!("FSYNC_DELAY_MS={}", delay.as_millis()),
+    ]
 }
 
 /// Makes each fsync in and below `folder` take `delay`, including those that wait now. The setting of the nearest folder counts.
@@ -44,7 +48,11 @@ fn compile() -> PathBuf {
         let scratch = tempfile::tempdir_in(program.parent().expect("a folder")).expect("a temporary folder");
         fs::write(scratch.path().join("slow.c"), SOURCE).expect("the source is written");
         let words = ["-shared", "-fPIC", "-O1", "-o", "slow.so", "slow.c"];
-        let status = Command::new("cc").args(words).current_dir(scratch.path()).status().expect("cc runs");
+        let status = Command::new("cc")
+            .args(words)
+            .current_dir(scratch.path())
+            .status()
+            .expect("cc runs");
         assert!(status.success(), "cc: {status}");
         fs::rename(scratch.path().join("slow.so"), &library).expect("the library is put in place");
     }

@@ -46,13 +46,29 @@ impl Terminal {
     /// Where there is no terminal to be had, or the program does not start.
     pub fn run(command: &mut Command, rows: u16, columns: u16) -> Self {
         let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a terminal");
-        grantpt(&master).and_then(|()| unlockpt(&master)).expect("a terminal that may be used");
+        grantpt(&master)
+            .and_then(|()| unlockpt(&master))
+            .expect("a terminal that may be used");
         let name = ptsname(&master, Vec::new()).expect("its name");
         let line = rustix::fs::open(&name, OFlags::RDWR | OFlags::NOCTTY, Mode::empty()).expect("its line");
-        tcsetwinsize(&line, Winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 }).expect("its size");
+        tcsetwinsize(
+            &line,
+            Winsize {
+                ws_row: rows,
+                ws_col: columns,
+                ws_xpixel: 0,
+                ws_ypixel: 0,
+            },
+        )
+        .expect("its size");
         let before = tcgetattr(&line).expect("its modes").local_modes;
         let end = || Stdio::from(line.try_clone().expect("another end of it"));
-        command.stdin(end()).stdout(end()).stderr(end()).env("TERM", "xterm-256color").env_remove("NO_COLOR");
+        command
+            .stdin(end())
+            .stdout(end())
+            .stderr(end())
+            .env("TERM", "xterm-256color")
+            .env_remove("NO_COLOR");
         let program = command.spawn().expect("the program starts");
         let size = [rows, columns].map(|number| NonZeroU16::new(number).expect("a terminal of some size"));
         let parser = vt100::Parser::new(size[0], size[1], 0);
@@ -65,7 +81,14 @@ impl Terminal {
                 lock(&seen).parser.process(&buffer[..bytes]);
             }
         });
-        Self { program, keys, line, before, screen, _reader: reader }
+        Self {
+            program,
+            keys,
+            line,
+            before,
+            screen,
+            _reader: reader,
+        }
     }
 
     /// Presses keys.
@@ -81,8 +104,16 @@ impl Terminal {
     /// # Panics
     /// If the terminal or the program is gone.
     pub fn resize(&self, rows: u16, columns: u16) {
-        tcsetwinsize(&self.line, Winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 })
-            .expect("its size");
+        tcsetwinsize(
+            &self.line,
+            Winsize {
+                ws_row: rows,
+                ws_col: columns,
+                ws_xpixel: 0,
+                ws_ypixel: 0,
+            },
+        )
+        .expect("its size");
         kill_process(Pid::from_child(&self.program), Signal::WINCH).expect("a program that runs");
     }
 
@@ -111,13 +142,25 @@ impl Terminal {
     pub fn ends(&mut self, limit: Duration) -> ExitStatus {
         let end = || self.program.try_wait().expect("a program that was started");
         let status = wait_until_blocking("the program to end", limit, end, Option::is_some).expect("waited for");
-        assert_eq!(tcgetattr(&self.line).expect("its modes").local_modes, self.before, "the modes are as before");
+        assert_eq!(
+            tcgetattr(&self.line).expect("its modes").local_modes,
+            self.before,
+            "the modes are as before"
+        );
         let is_restored = |drawn: &(bool, bool)| *drawn == (false, false);
         let left = || {
             let drawn = lock(&self.screen);
-            (drawn.parser.screen().alternate_screen(), drawn.parser.screen().hide_cursor())
+            (
+                drawn.parser.screen().alternate_screen(),
+                drawn.parser.screen().hide_cursor(),
+            )
         };
-        wait_until_blocking("no other screen and no hidden cursor to be left", limit, left, is_restored);
+        wait_until_blocking(
+            "no other screen and no hidden cursor to be left",
+            limit,
+            left,
+            is_restored,
+        );
         status
     }
 }

@@ -16,7 +16,11 @@ pub fn be_precise() {
 }
 
 fn pause_after(waited: Duration) -> Duration {
-    if IS_PRECISE.load(Ordering::Relaxed) { SHORTEST_PAUSE } else { (waited / 4).clamp(SHORTEST_PAUSE, LONGEST_PAUSE) }
+    if IS_PRECISE.load(Ordering::Relaxed) {
+        SHORTEST_PAUSE
+    } else {
+        (waited / 4).clamp(SHORTEST_PAUSE, LONGEST_PAUSE)
+    }
 }
 
 /// Looks at `look` until `is_there` says yes, and returns what was seen then.
@@ -35,7 +39,10 @@ pub async fn wait_until<T: Debug>(
         if is_there(&seen) {
             return seen;
         }
-        assert!(began.elapsed() < limit, "waited {limit:?} for {what}; last seen: {seen:#?}");
+        assert!(
+            began.elapsed() < limit,
+            "waited {limit:?} for {what}; last seen: {seen:#?}"
+        );
         tokio::time::sleep(pause_after(began.elapsed())).await;
     }
 }
@@ -61,7 +68,10 @@ pub fn wait_until_blocking<T: Debug>(
         if is_there(&seen) {
             return seen;
         }
-        assert!(began.elapsed() < limit, "waited {limit:?} for {what}; last seen: {seen:#?}");
+        assert!(
+            began.elapsed() < limit,
+            "waited {limit:?} for {what}; last seen: {seen:#?}"
+        );
         std::thread::sleep(pause_after(began.elapsed()));
     }
 }

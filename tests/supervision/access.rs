@@ -21,20 +21,41 @@ const DAY: u64 = 86_400_000;
 #[test]
 fn the_name_of_a_token_is_free_again_once_it_has_expired_or_was_revoked() {
     let mut cluster = Cluster::default();
-    let applied: Vec<Applied> =
-        story().into_iter().map(|(stamp, command)| apply(&mut cluster, stamp, command)).collect();
+    let applied: Vec<Applied> = story()
+        .into_iter()
+        .map(|(stamp, command)| apply(&mut cluster, stamp, command))
+        .collect();
     let refusals: Vec<_> = applied[1..].iter().map(|one| one.outcome.clone().err()).collect();
-    let (exists, missing) = (TokenRefusal::Exists("ci".parse().unwrap()), TokenRefusal::Missing("ci".parse().unwrap()));
-    assert_eq!(refusals, [None, Some(exists.into()), None, None, Some(missing.into()), None]);
+    let (exists, missing) = (
+        TokenRefusal::Exists("ci".parse().unwrap()),
+        TokenRefusal::Missing("ci".parse().unwrap()),
+    );
     assert_eq!(
-        cluster.tokens.iter().map(|(hash, token)| (*hash, token.expires)).collect::<Vec<_>>(),
+        refusals,
+        [None, Some(exists.into()), None, None, Some(missing.into()), None]
+    );
+    assert_eq!(
+        cluster
+            .tokens
+            .iter()
+            .map(|(hash, token)| (*hash, token.expires))
+            .collect::<Vec<_>>(),
         [(hash(4), 2 * DAY)]
     );
     assert_eq!(from_parts(parts(&cluster)).unwrap(), cluster);
-    assert_eq!(Vec::from_iter(cluster.head.token_creators.clone()), [(hash(4), "ada".into())]);
-    let by_ada = cluster.events.values().filter(|event| event.by.as_deref() == Some("ada"));
+    assert_eq!(
+        Vec::from_iter(cluster.head.token_creators.clone()),
+        [(hash(4), "ada".into())]
+    );
+    let by_ada = cluster
+        .events
+        .values()
+        .filter(|event| event.by.as_deref() == Some("ada"));
     let (created, revoked) = (EventKind::TokenCreated, EventKind::TokenRevoked);
-    assert_eq!(by_ada.map(|event| event.kind).collect::<Vec<_>>(), [created, created, revoked, created]);
+    assert_eq!(
+        by_ada.map(|event| event.kind).collect::<Vec<_>>(),
+        [created, created, revoked, created]
+    );
 }
 
 #[test]
@@ -53,9 +74,22 @@ fn each_of_many_events_names_its_author() {
     let mut cluster = Cluster::default();
     apply(&mut cluster, at(0), Command::RaiseRules(RULES));
     for number in 1..=40 {
-        apply(&mut cluster, at(0), by_ada(number.into(), create(&format!("t{number}"), number))).outcome.unwrap();
+        apply(
+            &mut cluster,
+            at(0),
+            by_ada(number.into(), create(&format!("t{number}"), number)),
+        )
+        .outcome
+        .unwrap();
     }
-    assert_eq!(cluster.events.values().filter(|event| event.by.as_deref() == Some("ada")).count(), 40);
+    assert_eq!(
+        cluster
+            .events
+            .values()
+            .filter(|event| event.by.as_deref() == Some("ada"))
+            .count(),
+        40
+    );
 }
 
 #[test]
@@ -63,12 +97,18 @@ fn a_node_can_be_revoked_only_after_it_has_left_the_nodes_and_the_voters() {
     let mut world = World::new(&["n1"]);
     let node: NodeName = "n1".parse().unwrap();
     let is_refused = |world: &mut World| {
-        matches!(world.change(Change::Token(revocation("n1", 0))), Err(Rejection::WrongNodeState { .. }))
+        matches!(
+            world.change(Change::Token(revocation("n1", 0))),
+            Err(Rejection::WrongNodeState { .. })
+        )
     };
     world.lose("n1");
     assert!(is_refused(&mut world));
     world.change(Change::remove_node(node.clone(), false)).unwrap();
-    world.command(Command::Stand(ReportedLeadership { leader: None, members: [(node.clone(), true)].into() }));
+    world.command(Command::Stand(ReportedLeadership {
+        leader: None,
+        members: [(node.clone(), true)].into(),
+    }));
     assert!(is_refused(&mut world));
     world.command(Command::Stand(ReportedLeadership::default()));
     assert!(!is_refused(&mut world) && world.sim.cluster.head.revoked_nodes.contains_key(&node));
@@ -79,12 +119,22 @@ fn version_8_refuses_a_fast_clock_and_corrects_a_revocation_that_was_made_with_o
     let mut cluster = Cluster::default();
     let steps = story_of_revocations().into_iter().map(|(stamp, command)| {
         let is_accepted = apply(&mut cluster, stamp, command).outcome.is_ok();
-        (is_accepted, cluster.head.revoked.values().sum::<u64>(), cluster.head.revoked_nodes.values().sum::<u64>())
+        (
+            is_accepted,
+            cluster.head.revoked.values().sum::<u64>(),
+            cluster.head.revoked_nodes.values().sum::<u64>(),
+        )
     });
     let (fast, right) = (DAY + DAY / 12, DAY + 60_000);
     assert_eq!(
         steps.skip(2).collect::<Vec<_>>(),
-        [(true, fast, 0), (true, fast, 0), (false, fast, 0), (true, right, right), (true, right, right)]
+        [
+            (true, fast, 0),
+            (true, fast, 0),
+            (false, fast, 0),
+            (true, right, right),
+            (true, right, right)
+        ]
     );
 }
 
@@ -92,12 +142,24 @@ fn version_8_refuses_a_fast_clock_and_corrects_a_revocation_that_was_made_with_o
 pub fn story_of_revocations() -> Vec<(Stamp, Command)> {
     let revoke = |sequence, ahead| by_ada(sequence, revocation("eve", DAY + ahead));
     let before = [Command::RaiseRules(7), revoke(1, DAY / 12), revoke(2, 0)];
-    let after = [Command::RaiseRules(RULES), revoke(3, 60_001), revoke(4, 60_000), revoke(5, 0)];
-    before.into_iter().chain(after).map(|command| (at(DAY), command)).collect()
+    let after = [
+        Command::RaiseRules(RULES),
+        revoke(3, 60_001),
+        revoke(4, 60_000),
+        revoke(5, 0),
+    ];
+    before
+        .into_iter()
+        .chain(after)
+        .map(|command| (at(DAY), command))
+        .collect()
 }
 
 fn revocation(name: &str, now: u64) -> TokenChange {
-    TokenChange::RevokeCertificates { name: name.parse().unwrap(), now }
+    TokenChange::RevokeCertificates {
+        name: name.parse().unwrap(),
+        now,
+    }
 }
 
 /// A name is taken, expires, is revoked and is used again.
@@ -111,8 +173,13 @@ pub fn story() -> Vec<(Stamp, Command)> {
         (DAY, revoke()),
         (DAY, create("ci", 4)),
     ];
-    let writes = (1..).zip(changes).map(|(sequence, (wall, change))| (at(wall), by_ada(sequence, change)));
-    [(at(0), Command::RaiseRules(RULES))].into_iter().chain(writes).collect()
+    let writes = (1..)
+        .zip(changes)
+        .map(|(sequence, (wall, change))| (at(wall), by_ada(sequence, change)));
+    [(at(0), Command::RaiseRules(RULES))]
+        .into_iter()
+        .chain(writes)
+        .collect()
 }
 
 fn create(name: &str, secret: u16) -> TokenChange {
@@ -140,7 +207,10 @@ fn by_ada(sequence: u64, change: TokenChange) -> Command {
 }
 
 fn at(wall: u64) -> Stamp {
-    Stamp { at: Duration::ZERO, wall }
+    Stamp {
+        at: Duration::ZERO,
+        wall,
+    }
 }
 
 #[test]
@@ -149,17 +219,32 @@ fn events_with_an_author_outlive_the_others_from_version_7_on() {
         let mut cluster = Cluster::default();
         apply(&mut cluster, at(0), Command::RaiseRules(rules));
         for sequence in 1..=requests {
-            let change = if sequence % 2 == 1 { create("ci", 1) } else { TokenChange::Revoke("ci".parse().unwrap()) };
+            let change = if sequence % 2 == 1 {
+                create("ci", 1)
+            } else {
+                TokenChange::Revoke("ci".parse().unwrap())
+            };
             apply(&mut cluster, at(0), by_ada(sequence, change)).outcome.unwrap();
         }
         let newest = cluster.events.values().last().unwrap().clone();
         for sequence in 0..EVENTS_KEPT as u64 + 20 {
-            let change = if sequence % 2 == 0 { create("x", 2) } else { TokenChange::Revoke("x".parse().unwrap()) };
-            let Command::Write(write) = by_ada(requests + 1 + sequence, change) else { unreachable!() };
-            apply(&mut cluster, at(0), Command::Write(Write { by: None, ..write })).outcome.unwrap();
+            let change = if sequence % 2 == 0 {
+                create("x", 2)
+            } else {
+                TokenChange::Revoke("x".parse().unwrap())
+            };
+            let Command::Write(write) = by_ada(requests + 1 + sequence, change) else {
+                unreachable!()
+            };
+            apply(&mut cluster, at(0), Command::Write(Write { by: None, ..write }))
+                .outcome
+                .unwrap();
         }
         let authored: Vec<_> = cluster.events.values().filter(|event| event.by.is_some()).collect();
-        assert_eq!((authored.len(), cluster.events.values().count()), (kept, EVENTS_KEPT + kept));
+        assert_eq!(
+            (authored.len(), cluster.events.values().count()),
+            (kept, EVENTS_KEPT + kept)
+        );
         assert_eq!(authored.last().copied(), (kept > 0).then_some(&newest));
         assert_eq!(from_parts(parts(&cluster)).unwrap(), cluster);
     }
@@ -167,7 +252,13 @@ fn events_with_an_author_outlive_the_others_from_version_7_on() {
 
 fn ask_as(world: &mut World, by: &str, change: Change) {
     let write = world.sim.write(world.sim.sequences.len() as u128 + 1, change);
-    world.command(Command::Write(Write { by: Some(by.into()), ..write })).outcome.unwrap();
+    world
+        .command(Command::Write(Write {
+            by: Some(by.into()),
+            ..write
+        }))
+        .outcome
+        .unwrap();
     world.settle();
 }
 
@@ -175,24 +266,42 @@ fn ask_as(world: &mut World, by: &str, change: Change) {
 fn tasks_do_not_push_other_requests_out_of_the_events() {
     let mut load = Load::new(&[0]);
     let mut ask = |change| {
-        let Command::Write(write) = load.write(change) else { unreachable!() };
-        load.step(Command::Write(Write { by: Some("ada".into()), ..write }));
+        let Command::Write(write) = load.write(change) else {
+            unreachable!()
+        };
+        load.step(Command::Write(Write {
+            by: Some("ada".into()),
+            ..write
+        }));
     };
     ask(Change::Token(create("ci", 1)));
     ask(Change::Apply(tree("shop", |_| {}, vec![permanent("web")])));
     ask(Change::Delete("shop".parse().unwrap()));
     let task = process("task", |child, spec| {
         child.restart = Restart::Temporary;
-        spec.on_demand = Some(OnDemand::Task { abandon_after: Duration::from_secs(60) }.into());
+        spec.on_demand = Some(
+            OnDemand::Task {
+                abandon_after: Duration::from_secs(60),
+            }
+            .into(),
+        );
     });
     for _ in 0..EVENTS_KEPT {
         ask(Change::Apply(tree("once", |_| {}, vec![task.clone()])));
         ask(Change::Delete("once".parse().unwrap()));
     }
     let events = &load.cluster.events;
-    let older = || events.values().take(events.values().count() - EVENTS_KEPT).filter(|event| event.by.is_some());
+    let older = || {
+        events
+            .values()
+            .take(events.values().count() - EVENTS_KEPT)
+            .filter(|event| event.by.is_some())
+    };
     let kinds: Vec<_> = older().take(3).map(|event| event.kind).collect();
-    assert_eq!(kinds, [EventKind::TokenCreated, EventKind::TreeApplied, EventKind::TreeDeleted]);
+    assert_eq!(
+        kinds,
+        [EventKind::TokenCreated, EventKind::TreeApplied, EventKind::TreeDeleted]
+    );
     assert_eq!(older().count(), OLDER_KEPT + 3);
     assert!(from_parts(parts(&load.cluster)).unwrap() == load.cluster);
 }
@@ -207,9 +316,15 @@ fn explain_and_history_name_who_has_stopped_or_restarted_a_child() {
     assert_eq!(world.last("/t/a").payer, "nobody: ada restarted it");
     ask_as(&mut world, "bob", Change::Stop(path("/t/a")));
     ask_as(&mut world, "ada", Change::Stop(path("/t/a")));
-    assert_eq!([now(&world, "/t/a"), world.last("/t/a").payer], ["is stopped by bob", "nobody: bob stopped it"]);
+    assert_eq!(
+        [now(&world, "/t/a"), world.last("/t/a").payer],
+        ["is stopped by bob", "nobody: bob stopped it"]
+    );
     ask_as(&mut world, "eve", Change::Stop(path("/t")));
-    assert_eq!(now(&world, "/t/b"), "is down because its supervisor /t is stopped by eve");
+    assert_eq!(
+        now(&world, "/t/b"),
+        "is down because its supervisor /t is stopped by eve"
+    );
     assert_eq!(world.last("/t/b").payer, "nobody: eve stopped /t");
     world.start("/t");
     world.start("/t/a");

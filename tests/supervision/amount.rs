@@ -26,11 +26,17 @@ impl Amount {
 
     /// The first seed and the number of sequences. `PANDO_SEED` and `PANDO_SEQUENCES` override them.
     pub fn seeds(&self) -> (u64, u64) {
-        (number("PANDO_SEED").unwrap_or(1), number("PANDO_SEQUENCES").unwrap_or(self.get()))
+        (
+            number("PANDO_SEED").unwrap_or(1),
+            number("PANDO_SEQUENCES").unwrap_or(self.get()),
+        )
     }
 }
 
 fn number(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok()?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{variable} is {text:?}: set it to a whole number")))
+    Some(
+        text.parse()
+            .unwrap_or_else(|_| panic!("{variable} is {text:?}: set it to a whole number")),
+    )
 }

@@ -16,7 +16,10 @@ const A: &str = "/t/a";
 
 fn avoided(world: &World) -> Vec<(String, u64)> {
     let nodes = report::avoided_nodes(&world.sim.cluster);
-    nodes.into_iter().map(|one| (one.node.to_string(), one.avoided_for_ms / 1_000)).collect()
+    nodes
+        .into_iter()
+        .map(|one| (one.node.to_string(), one.avoided_for_ms / 1_000))
+        .collect()
 }
 
 fn pass(world: &mut World, seconds: u32) {
@@ -30,7 +33,11 @@ fn flap(world: &mut World, name: &str) {
 }
 
 fn report_disk(world: &mut World, name: &str) {
-    world.command(Command::Penalize { node: name.parse().unwrap(), why: "its disk is slow".into(), filler: None });
+    world.command(Command::Penalize {
+        node: name.parse().unwrap(),
+        why: "its disk is slow".into(),
+        filler: None,
+    });
 }
 
 /// The node of a child that has not started gives it back. Returns that node.
@@ -46,14 +53,21 @@ fn give_back(world: &mut World, text: &str) -> String {
 pub fn story() -> Vec<(pando_supervision::Stamp, Command)> {
     let mut world = World::unraised();
     world.command(Command::RaiseRules(RULES));
-    ["n1", "n2", "n3", "n4"].iter().for_each(|name| world.join(name, 100, &[]));
+    ["n1", "n2", "n3", "n4"]
+        .iter()
+        .for_each(|name| world.join(name, 100, &[]));
     flap(&mut world, "n1");
     report_disk(&mut world, "n2");
-    world.change(Change::Apply(tree("t", |_| {}, vec![permanent("a")]))).unwrap();
+    world
+        .change(Change::Apply(tree("t", |_| {}, vec![permanent("a")])))
+        .unwrap();
     assert_eq!(give_back(&mut world, A), "n3");
     world.settle();
     assert_eq!(world.node_of(A).unwrap(), "n4");
-    world.command(Command::SkipNumbers(NumberFloor { incarnation: 1_000, message: 5_000 }));
+    world.command(Command::SkipNumbers(NumberFloor {
+        incarnation: 1_000,
+        message: 5_000,
+    }));
     world.restart(A);
     assert_eq!(world.run(A).unwrap().incarnation.0, 1_000);
     world.sim.log
@@ -70,7 +84,9 @@ fn a_child_leaves_the_node_that_gave_it_back_although_all_nodes_are_avoided() {
     flap(&mut world, "n1");
     flap(&mut world, "n2");
     pass(&mut world, 10);
-    world.change(Change::Apply(tree("t", |_| {}, vec![permanent("a")]))).unwrap();
+    world
+        .change(Change::Apply(tree("t", |_| {}, vec![permanent("a")])))
+        .unwrap();
     assert_eq!(give_back(&mut world, A), "n1");
     world.settle();
     assert_eq!(world.node_of(A).unwrap(), "n2");
@@ -99,7 +115,10 @@ fn a_healthy_node_beats_a_preferred_label_and_an_avoided_node_is_better_than_non
     world.join("n1", 10, &["disk=ssd"]);
     world.join("n2", 1, &[]);
     report_disk(&mut world, "n1");
-    world.apply(&written("name = 't'", &[("a", "place.prefer = ['disk=ssd']"), ("b", "")]));
+    world.apply(&written(
+        "name = 't'",
+        &[("a", "place.prefer = ['disk=ssd']"), ("b", "")],
+    ));
     assert_eq!([A, "/t/b"].map(|child| world.node_of(child).unwrap()), ["n2", "n1"]);
 }
 
@@ -118,7 +137,9 @@ fn a_rebalance_uses_a_node_that_has_returned_only_after_an_undrain() {
 #[test]
 fn a_failed_start_counts_against_a_node_only_once_the_child_has_started_elsewhere() {
     let mut world = World::new(&["n1", "n2"]);
-    world.change(Change::Apply(tree("t", |_| {}, vec![permanent("a")]))).unwrap();
+    world
+        .change(Change::Apply(tree("t", |_| {}, vec![permanent("a")])))
+        .unwrap();
     world.exit(A, ExitHow::StartFailed("no such program".into()), Some(""));
     assert_eq!(avoided(&world), []);
     world.settle();
@@ -131,12 +152,23 @@ fn a_run_that_is_given_back_costs_nothing_and_still_runs_if_it_is_temporary_or_a
     for spec in [tree("t", |_| {}, vec![with_restart("a", Restart::Temporary)]), job] {
         let mut world = World::new(&["n1"]);
         let (node, known) = world.sim.cluster.nodes.get_min().cloned().unwrap();
-        world.command(Command::NodeKnows { node, session: known.current.unwrap(), enforces: None, rules: RULES });
+        world.command(Command::NodeKnows {
+            node,
+            session: known.current.unwrap(),
+            enforces: None,
+            rules: RULES,
+        });
         world.change(Change::Apply(spec)).unwrap();
         (0..20).for_each(|_| _ = give_back(&mut world, A));
         world.settle();
         assert!(world.run(A).is_some() && world.charged("/t") == 0);
-        assert!(world.last(A).cause.message.contains("given back by its node before it started"));
+        assert!(
+            world
+                .last(A)
+                .cause
+                .message
+                .contains("given back by its node before it started")
+        );
     }
 }
 
@@ -148,7 +180,10 @@ fn each_repeated_loss_halves_the_pace_of_the_restarts() {
         flap(&mut world, "n1");
         world.settle();
         let workers = (0..60).map(|index| path(&format!("{A}/{index}")));
-        assert_eq!(workers.filter(|worker| world.sim.cluster.run(worker).is_some()).count(), at_once);
+        assert_eq!(
+            workers.filter(|worker| world.sim.cluster.run(worker).is_some()).count(),
+            at_once
+        );
         pass(&mut world, 20);
         world.settle();
     }
@@ -165,7 +200,11 @@ fn colocated_siblings_follow_a_child_that_is_given_back() {
             await_next_run(&mut world, given_back);
             assert_eq!(give_back(&mut world, given_back), "n1");
             world.settle();
-            assert_eq!([A, "/t/b"].map(|child| world.node_of(child).unwrap()), ["n2", "n2"], "{strategy} {given_back}");
+            assert_eq!(
+                [A, "/t/b"].map(|child| world.node_of(child).unwrap()),
+                ["n2", "n2"],
+                "{strategy} {given_back}"
+            );
             assert_eq!(world.charged("/t"), 0);
         }
     }
@@ -174,7 +213,12 @@ fn colocated_siblings_follow_a_child_that_is_given_back() {
 #[test]
 fn a_group_leaves_the_node_that_gives_its_first_member_back() {
     let mut world = World::new(&["n1", "n2"]);
-    world.change(Change::Apply(written("name = 't'\nstrategy = 'one_for_all'", &[("a", ""), ("b", "")]))).unwrap();
+    world
+        .change(Change::Apply(written(
+            "name = 't'\nstrategy = 'one_for_all'",
+            &[("a", ""), ("b", "")],
+        )))
+        .unwrap();
     assert_eq!(give_back(&mut world, A), "n1");
     world.settle();
     assert_eq!([A, "/t/b"].map(|child| world.node_of(child).unwrap()), ["n2", "n2"]);
@@ -213,7 +257,11 @@ fn only_the_child_that_has_filled_a_disk_stays_there_until_the_node_is_lost() {
     let mut world = World::new(&["n1"]);
     world.apply(&tree("t", |_| {}, vec![permanent("a"), permanent("b")]));
     world.join("n2", 100, &[]);
-    world.command(Command::Penalize { node: "n1".parse().unwrap(), why: "full".into(), filler: Some(path(A)) });
+    world.command(Command::Penalize {
+        node: "n1".parse().unwrap(),
+        why: "full".into(),
+        filler: Some(path(A)),
+    });
     world.crash_times(A, 1);
     world.restart("/t");
     assert_eq!([A, "/t/b"].map(|child| world.node_of(child).unwrap()), ["n1", "n2"]);

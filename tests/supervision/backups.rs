@@ -35,17 +35,34 @@ fn empty_with_rules(version: u32) -> World {
 
 fn steps(state: &Cluster) -> Vec<RestoreAction> {
     let saved = backup::portable(state.clone(), 0);
-    let mut steps = vec![RestoreAction::Begin(BackupSummary { rules: saved.head.rules, ..BackupSummary::default() })];
+    let mut steps = vec![RestoreAction::Begin(BackupSummary {
+        rules: saved.head.rules,
+        ..BackupSummary::default()
+    })];
     steps.extend(
-        (0..).zip(backup::pieces(&saved)).map(|(after, piece)| RestoreAction::Add { after, piece: piece.unwrap() }),
+        (0..)
+            .zip(backup::pieces(&saved))
+            .map(|(after, piece)| RestoreAction::Add {
+                after,
+                piece: piece.unwrap(),
+            }),
     );
-    steps.push(RestoreAction::Finish { pieces: steps.len() as u64 - 1, age_seconds: 60 });
+    steps.push(RestoreAction::Finish {
+        pieces: steps.len() as u64 - 1,
+        age_seconds: 60,
+    });
     steps
 }
 
 /// Applies a command without the checks of single steps, which do not expect members that arrive with a past.
 fn force(world: &mut World, command: Command) -> Result<(), Rejection> {
-    let (stamp, cluster) = (Stamp { at: world.sim.now, wall: 0 }, &mut world.sim.cluster);
+    let (stamp, cluster) = (
+        Stamp {
+            at: world.sim.now,
+            wall: 0,
+        },
+        &mut world.sim.cluster,
+    );
     world.sim.log.push((stamp, command.clone()));
     let is_tick = command == Command::Tick;
     let outcome = apply(cluster, stamp, command).outcome;
@@ -56,7 +73,10 @@ fn force(world: &mut World, command: Command) -> Result<(), Rejection> {
     }
     assert_eq!(invariants::check(cluster), Ok(()));
     follow_ups::nothing_is_forgotten(cluster).unwrap_or_else(|why| panic!("{why}"));
-    assert!(from_parts(parts(cluster)).unwrap() == *cluster, "a snapshot holds the unfinished restore");
+    assert!(
+        from_parts(parts(cluster)).unwrap() == *cluster,
+        "a snapshot holds the unfinished restore"
+    );
     outcome.map(drop)
 }
 
@@ -66,8 +86,14 @@ fn change(world: &mut World, change: Change) -> Result<(), Rejection> {
 }
 
 fn take(world: &mut World, backup: u64, action: &RestoreAction) -> Result<(), String> {
-    change(world, Change::Restore(Box::new(RestoreStep { backup, action: action.clone() })))
-        .map_err(|why| why.to_string())
+    change(
+        world,
+        Change::Restore(Box::new(RestoreStep {
+            backup,
+            action: action.clone(),
+        })),
+    )
+    .map_err(|why| why.to_string())
 }
 
 fn restored(state: &Cluster) -> World {
@@ -88,7 +114,9 @@ fn a_cluster_keeps_its_first_id_and_a_backup_brings_none() {
     assert_eq!(old.sim.cluster.head.cluster_id, Some(ClusterId(1)));
     assert_eq!(backup::portable(old.sim.cluster.clone(), 0).head.cluster_id, None);
     force(&mut new, Command::Identify(ClusterId(3))).unwrap();
-    steps(&old.sim.cluster).iter().for_each(|step| take(&mut new, 7, step).unwrap());
+    steps(&old.sim.cluster)
+        .iter()
+        .for_each(|step| take(&mut new, 7, step).unwrap());
     assert_eq!(new.sim.cluster.head.cluster_id, Some(ClusterId(3)));
     assert!(Command::Identify(ClusterId(1)).readable_under(6).is_err());
 }
@@ -103,15 +131,24 @@ fn a_backup_brings_creators_of_tokens_and_revoked_nodes_but_locks_out_no_present
         days: 1,
         hash: TokenHash([7; 32]),
     };
-    let revoke = |name: &str| TokenChange::RevokeCertificates { name: name.parse().unwrap(), now: 0 };
+    let revoke = |name: &str| TokenChange::RevokeCertificates {
+        name: name.parse().unwrap(),
+        now: 0,
+    };
     for change in [create, revoke("new"), revoke("sold")] {
         let mut write = old.sim.write(1_000, Change::Token(change));
         write.by = Some("ada".into());
         force(&mut old, Command::Write(write)).unwrap();
     }
     let head = restored(&old.sim.cluster).sim.cluster.head;
-    assert_eq!(head.revoked_nodes.keys().map(ToString::to_string).collect::<Vec<_>>(), ["sold"]);
-    assert_eq!(Vec::from_iter(head.token_creators), [(TokenHash([7; 32]), "ada".into())]);
+    assert_eq!(
+        head.revoked_nodes.keys().map(ToString::to_string).collect::<Vec<_>>(),
+        ["sold"]
+    );
+    assert_eq!(
+        Vec::from_iter(head.token_creators),
+        [(TokenHash([7; 32]), "ada".into())]
+    );
 }
 
 #[test]
@@ -119,14 +156,21 @@ fn the_backup_of_a_voter_that_was_a_year_behind_skips_the_incarnations_of_that_y
     let (mut state, year) = (used().sim.cluster, 365 * 86_400);
     let current = restored(&state).sim.cluster.head.next_incarnation;
     backup::skip_unseen_numbers(&mut state, year);
-    assert_eq!(restored(&state).sim.cluster.head.next_incarnation, current + year * 1_000);
+    assert_eq!(
+        restored(&state).sim.cluster.head.next_incarnation,
+        current + year * 1_000
+    );
 }
 
 /// A cluster that is a day old, with a stopped child and a budget that is partly spent.
 fn used() -> World {
     let mut world = World::new(&["n1", "n2"]);
     world.advance(Duration::from_secs(86_400));
-    world.apply(&tree("t", |root| root.intensity = budget(5, 60), vec![permanent("a"), permanent("b")]));
+    world.apply(&tree(
+        "t",
+        |root| root.intensity = budget(5, 60),
+        vec![permanent("a"), permanent("b")],
+    ));
     world.crash_times("/t/a", 2);
     world.advance_to_run("/t/a");
     world.stop("/t/b");
@@ -164,7 +208,9 @@ fn runs_on_both_nodes(world: &World) -> bool {
 /// Restores a backup of version 7 into a cluster with these rules.
 fn restored_pool(version: u32) -> World {
     let mut world = empty_with_rules(version);
-    steps(&with_pool_on_every_node(7)).iter().for_each(|step| take(&mut world, 7, step).unwrap());
+    steps(&with_pool_on_every_node(7))
+        .iter()
+        .for_each(|step| take(&mut world, 7, step).unwrap());
     world
 }
 
@@ -180,7 +226,10 @@ fn a_pool_on_every_node_starts_with_the_restore() {
 #[test]
 fn a_pool_that_a_restore_under_version_7_left_empty_starts_when_the_rules_are_raised() {
     let mut world = restored_pool(7);
-    assert!(world.run("/t/exporter/n1").is_none(), "voters of the release apply the same log");
+    assert!(
+        world.run("/t/exporter/n1").is_none(),
+        "voters of the release apply the same log"
+    );
     force(&mut world, Command::RaiseRules(RULES)).unwrap();
     assert!(runs_on_both_nodes(&world));
 }
@@ -196,7 +245,9 @@ fn the_check_for_forgotten_work_finds_the_pool_that_a_restore_left_empty() {
 #[test]
 fn a_pool_on_every_node_that_is_restored_alone_starts_with_its_tree() {
     let mut world = busy();
-    tree_steps(&with_pool_on_every_node(7), "t").iter().for_each(|step| take(&mut world, 7, step).unwrap());
+    tree_steps(&with_pool_on_every_node(7), "t")
+        .iter()
+        .for_each(|step| take(&mut world, 7, step).unwrap());
     assert!(world.run("/t/exporter/n1").is_none());
     change(&mut world, Change::Start(path("/t"))).unwrap();
     assert!(runs_on_both_nodes(&world));
@@ -205,20 +256,35 @@ fn a_pool_on_every_node_that_is_restored_alone_starts_with_its_tree() {
 #[test]
 fn messages_in_flight_wait_again_without_blame_and_their_numbers_are_not_reused() {
     let mut old = Story::new(&["n1", "n2"], 2, |_| {});
-    let send =
-        |count| Change::Send { to: at(), messages: vec![NewMessage::of(vec![7_u8; 100_000]); count], asks: None };
+    let send = |count| Change::Send {
+        to: at(),
+        messages: vec![NewMessage::of(vec![7_u8; 100_000]); count],
+        asks: None,
+    };
     old.change(send(9)).unwrap();
     assert!(old.mailbox().in_flight() > 0 && steps(&old.sim.cluster).len() > 5);
     let mut new = restored(&old.sim.cluster);
     change(&mut new, send(1)).unwrap();
     let mailbox = new.sim.cluster.mailbox(&at()).unwrap();
-    assert_eq!((mailbox.waiting(), mailbox.counters.charged, mailbox.counters.node_losses), (10, 0, 0));
+    assert_eq!(
+        (
+            mailbox.waiting(),
+            mailbox.counters.charged,
+            mailbox.counters.node_losses
+        ),
+        (10, 0, 0)
+    );
     assert!(mailbox.named > 1_000_000_000_000);
 }
 
 #[test]
 fn the_states_of_generated_sequences_can_be_restored() {
-    let count = Amount { few: 8, usual: 24, full: 600 }.get();
+    let count = Amount {
+        few: 8,
+        usual: 24,
+        full: 600,
+    }
+    .get();
     for seed in 1..=count {
         let sequence = match seed % 8 {
             0 => generator::run(seed, 150),
@@ -249,8 +315,22 @@ fn newer_damaged_and_mixed_up_steps_are_refused_and_change_nothing() {
     let (mut world, steps) = (empty(), steps(&used().sim.cluster));
     take(&mut world, 7, &steps[0]).unwrap();
     for (backup, step, why) in [
-        (7, RestoreAction::Begin(BackupSummary { rules: RULES + 1, ..BackupSummary::default() }), "upgrade all voters"),
-        (7, RestoreAction::Add { after: 0, piece: "rubbish".into() }, "damaged"),
+        (
+            7,
+            RestoreAction::Begin(BackupSummary {
+                rules: RULES + 1,
+                ..BackupSummary::default()
+            }),
+            "upgrade all voters",
+        ),
+        (
+            7,
+            RestoreAction::Add {
+                after: 0,
+                piece: "rubbish".into(),
+            },
+            "damaged",
+        ),
         (8, steps[1].clone(), "another restore"),
         (7, steps[2].clone(), "another restore"),
     ] {
@@ -267,18 +347,28 @@ fn a_new_tree_or_ten_idle_minutes_end_an_unfinished_restore() {
     let mut idle = world.clone();
     idle.advance(Duration::from_secs(600));
     world.apply(&tree("other", |_| {}, vec![permanent("a")]));
-    assert!(take(&mut world, 7, &steps[2]).unwrap_err().contains("it has the tree /other"));
+    assert!(
+        take(&mut world, 7, &steps[2])
+            .unwrap_err()
+            .contains("it has the tree /other")
+    );
     assert_eq!((world.sim.cluster.restore, idle.sim.cluster.restore), (None, None));
 }
 
 fn tree_steps(state: &Cluster, tree: &str) -> Vec<RestoreAction> {
     let step = |action| match action {
-        RestoreAction::Begin(summary) => TreeStep::Begin { rules: summary.rules, age_seconds: 60 },
+        RestoreAction::Begin(summary) => TreeStep::Begin {
+            rules: summary.rules,
+            age_seconds: 60,
+        },
         RestoreAction::Add { after, piece } => TreeStep::Add { after, piece },
         RestoreAction::Finish { pieces, .. } => TreeStep::Finish { pieces },
         RestoreAction::Tree(_, step) => step,
     };
-    steps(state).into_iter().map(|action| RestoreAction::Tree(tree.parse().unwrap(), step(action))).collect()
+    steps(state)
+        .into_iter()
+        .map(|action| RestoreAction::Tree(tree.parse().unwrap(), step(action)))
+        .collect()
 }
 
 /// A cluster that runs another tree.
@@ -292,10 +382,15 @@ fn busy() -> World {
 fn one_tree_arrives_stopped_beside_others_and_keeps_the_stops_of_its_children() {
     let (old, mut world) = (used().sim.cluster, busy());
     let before = world.sim.cluster.clone();
-    tree_steps(&old, "t").iter().for_each(|step| take(&mut world, 7, step).unwrap());
+    tree_steps(&old, "t")
+        .iter()
+        .for_each(|step| take(&mut world, 7, step).unwrap());
     let after = world.sim.cluster.clone();
     assert!(after.member(&path("/t")).unwrap().is_held() && world.run("/t/a").is_none() && after.restore.is_none());
-    assert_eq!((after.head.now, after.run(&path("/other/a"))), (before.head.now, before.run(&path("/other/a"))));
+    assert_eq!(
+        (after.head.now, after.run(&path("/other/a"))),
+        (before.head.now, before.run(&path("/other/a")))
+    );
     assert!(after.head.next_incarnation > old.head.next_incarnation + 1_000_000);
     change(&mut world, Change::Start(path("/t"))).unwrap();
     assert!(world.run("/t/a").is_some() && world.run("/t/b").is_none());
@@ -304,9 +399,15 @@ fn one_tree_arrives_stopped_beside_others_and_keeps_the_stops_of_its_children() 
 #[test]
 fn one_tree_is_refused_if_the_cluster_has_it_or_the_backup_lacks_it() {
     let (old, mut world) = (used().sim.cluster, busy());
-    assert!(take(&mut world, 7, &tree_steps(&old, "other")[0]).unwrap_err().contains("delete it first"));
+    assert!(
+        take(&mut world, 7, &tree_steps(&old, "other")[0])
+            .unwrap_err()
+            .contains("delete it first")
+    );
     let members = world.sim.cluster.members.clone();
-    let refusal = tree_steps(&old, "typo").iter().find_map(|step| take(&mut world, 7, step).err());
+    let refusal = tree_steps(&old, "typo")
+        .iter()
+        .find_map(|step| take(&mut world, 7, step).err());
     assert!(refusal.unwrap().contains("has no tree /typo") && world.sim.cluster.members == members);
 }
 
@@ -315,7 +416,13 @@ fn one_tree_is_refused_if_the_cluster_has_it_or_the_backup_lacks_it() {
 fn every_tree_of_generated_sequences_can_be_restored_alone_with_its_messages() {
     let mut messages = 0;
     // In sequence 83, two lives of one message each have a reply.
-    for seed in (1..=if pando_simulation::rules::is_long_run() { 300 } else { 24 }).chain([83]) {
+    for seed in (1..=if pando_simulation::rules::is_long_run() {
+        300
+    } else {
+        24
+    })
+        .chain([83])
+    {
         let log = match seed % 4 {
             0 => policies::run(seed, 150).unwrap().log,
             1 => generator::run_upgraded(seed, 150, 0).unwrap().log,
@@ -325,12 +432,28 @@ fn every_tree_of_generated_sequences_can_be_restored_alone_with_its_messages() {
         for (index, (stamp, command)) in log.into_iter().enumerate().take(400) {
             apply(&mut state, stamp, command);
             let saved = (index % 20 == 19).then(|| backup::portable(state.clone(), 0));
-            for (saved, tree) in saved.iter().flat_map(|saved| saved.trees.keys().map(move |tree| (saved, tree))) {
+            for (saved, tree) in saved
+                .iter()
+                .flat_map(|saved| saved.trees.keys().map(move |tree| (saved, tree)))
+            {
                 println!("seed {seed}, command {index}, tree {tree}");
                 let mut world = busy();
-                tree_steps(&state, tree.as_str()).iter().for_each(|step| take(&mut world, 7, step).unwrap());
-                assert!(world.sim.cluster.members.iter().all(|(at, one)| at.tree() != *tree || one.run().is_none()));
-                for (at, mailbox) in saved.mail.iter().filter(|(at, one)| at.tree() == *tree && one.sweeps.is_empty()) {
+                tree_steps(&state, tree.as_str())
+                    .iter()
+                    .for_each(|step| take(&mut world, 7, step).unwrap());
+                assert!(
+                    world
+                        .sim
+                        .cluster
+                        .members
+                        .iter()
+                        .all(|(at, one)| at.tree() != *tree || one.run().is_none())
+                );
+                for (at, mailbox) in saved
+                    .mail
+                    .iter()
+                    .filter(|(at, one)| at.tree() == *tree && one.sweeps.is_empty())
+                {
                     let count = |one: &Mailbox| one.messages.len() + one.dead.len();
                     assert_eq!(world.sim.cluster.mailbox(at).map_or(0, count), count(mailbox), "{at}");
                     messages += count(mailbox);

@@ -26,7 +26,10 @@ fn finish(load: &mut Load) {
 }
 
 fn stopping(load: &Load) -> Vec<&str> {
-    load.running().map(Path::as_str).filter(|child| load.run(child).stopping.is_some()).collect()
+    load.running()
+        .map(Path::as_str)
+        .filter(|child| load.run(child).stopping.is_some())
+        .collect()
 }
 
 #[test]
@@ -34,7 +37,11 @@ fn a_child_that_lost_its_node_is_placed_before_jobs_that_have_waited_longer() {
     for strategy in [Strategy::OneForOne, Strategy::OneForAll] {
         let mut world = World::default();
         world.join("n1", 2, &[]);
-        world.apply(&tree("ok", |root| root.strategy = strategy, vec![permanent("a"), permanent("b")]));
+        world.apply(&tree(
+            "ok",
+            |root| root.strategy = strategy,
+            vec![permanent("a"), permanent("b")],
+        ));
         world.apply(&wide(5, |_| {}));
         world.lose("n1");
         world.rejoin("n1");
@@ -59,20 +66,41 @@ fn a_waiting_child_shows_the_current_reason_although_it_was_not_tried_again() {
     let mut world = World::default();
     world.apply(&tree("t", |_| {}, vec![process("a", |_, spec| spec.slots = 3)]));
     world.join("n1", 2, &[]);
-    assert_eq!(world.row("/t/a").waiting.as_deref(), Some("no node can take it: n1 has 2 of 2 slots free, 3 needed"));
+    assert_eq!(
+        world.row("/t/a").waiting.as_deref(),
+        Some("no node can take it: n1 has 2 of 2 slots free, 3 needed")
+    );
 }
 
 #[test]
 fn workers_of_a_pool_stop_side_by_side_and_declared_children_in_reverse_order() {
-    let started = running(tree("t", |_| {}, vec![permanent("a"), pool("p", 3, |_, _| {}), permanent("z")]), 5);
-    let changes = [Change::Stop(path("/t")), Change::Restart(path("/t")), Change::Delete("t".parse().expect("a name"))];
-    for command in
-        changes.map(|change| started.write(change)).into_iter().chain([started.report("/t/a", Observation::Leaving)])
+    let started = running(
+        tree(
+            "t",
+            |_| {},
+            vec![permanent("a"), pool("p", 3, |_, _| {}), permanent("z")],
+        ),
+        5,
+    );
+    let changes = [
+        Change::Stop(path("/t")),
+        Change::Restart(path("/t")),
+        Change::Delete("t".parse().expect("a name")),
+    ];
+    for command in changes
+        .map(|change| started.write(change))
+        .into_iter()
+        .chain([started.report("/t/a", Observation::Leaving)])
     {
         let mut load = started.clone();
         load.step(command);
-        for expected in [&["/t/z"][..], &["/t/p/0", "/t/p/1", "/t/p/2"], &["/t/p/1", "/t/p/2"], &["/t/p/2"], &["/t/a"]]
-        {
+        for expected in [
+            &["/t/z"][..],
+            &["/t/p/0", "/t/p/1", "/t/p/2"],
+            &["/t/p/1", "/t/p/2"],
+            &["/t/p/2"],
+            &["/t/a"],
+        ] {
             assert_eq!(stopping(&load), expected);
             load.step(load.exit(expected[0]));
             assert_eq!(invariants::check(&load.cluster), Ok(()));
@@ -95,7 +123,12 @@ fn a_pool_that_began_to_stop_under_the_older_rules_finishes_after_the_upgrade() 
 
 #[test]
 fn an_event_names_eight_members_and_counts_the_others() {
-    let says = |load: &Load, text: &str| load.cluster.events.values().any(|event| event.sentence().contains(text));
+    let says = |load: &Load, text: &str| {
+        load.cluster
+            .events
+            .values()
+            .any(|event| event.sentence().contains(text))
+    };
     for (rules, names) in [(RULES, "c6, c7 and 2 more:"), (2, "c6, c7, c8, c9:")] {
         let mut group = running(wide(10, |root| root.strategy = Strategy::OneForAll), 10);
         group.cluster.head.rules = rules;
@@ -147,7 +180,12 @@ fn a_long_queue_waits_for_other_returning_nodes_without_a_timer_for_each_child()
     load.step(load.join("n2", 1_200));
     assert_eq!((load.running().count(), load.cluster.timers.len()), (0, 0));
     finish(&mut load);
-    assert_eq!(load.running().filter(|child| load.run(child.as_str()).node.as_str() == "n2").count(), 600);
+    assert_eq!(
+        load.running()
+            .filter(|child| load.run(child.as_str()).node.as_str() == "n2")
+            .count(),
+        600
+    );
 }
 
 #[test]
@@ -156,14 +194,26 @@ fn many_mailboxes_are_purged_in_steps() {
     let mut load = running(tree("t", |_| {}, (0..30).map(worker).collect()), 0);
     (0..30).for_each(|n| load.send(&format!("/t/w{n}"), 1_000));
     load.change(Change::DeleteLeaving("t".parse().expect("a name"), Leftover::Purge));
-    assert_eq!(load.cluster.mail.values().map(|mailbox| mailbox.waiting()).sum::<u64>(), 18_000);
+    assert_eq!(
+        load.cluster.mail.values().map(|mailbox| mailbox.waiting()).sum::<u64>(),
+        18_000
+    );
     finish(&mut load);
     assert!(load.cluster.mail.is_empty());
 }
 
 #[test]
 fn a_backlog_is_handed_out_in_steps() {
-    let mut load = running(workers_with(2, MailboxSpec { prefetch: MAX_PREFETCH, ..MailboxSpec::default() }), 2);
+    let mut load = running(
+        workers_with(
+            2,
+            MailboxSpec {
+                prefetch: MAX_PREFETCH,
+                ..MailboxSpec::default()
+            },
+        ),
+        2,
+    );
     for worker in ["/t/p/0", "/t/p/1"] {
         load.step(load.ready(worker));
         load.step(load.worker_ready(worker));

@@ -12,7 +12,11 @@ use pando_supervision::{EventKind, report};
 #[test]
 fn restarts_are_paced_and_equal_errors_fold_into_one_line() {
     let mut world = World::new(&["n1", "n2", "n3"]);
-    world.apply(&tree("t", |root| root.intensity = Intensity::Unlimited, vec![permanent("a")]));
+    world.apply(&tree(
+        "t",
+        |root| root.intensity = Intensity::Unlimited,
+        vec![permanent("a")],
+    ));
     let mut starts = vec![world.sim.now];
     while world.sim.now < Duration::from_secs(10) {
         world.crash("/t/a", 1);
@@ -37,7 +41,11 @@ fn a_budget_of_five_makes_six_starts_and_the_sixth_crash_escalates() {
     world.apply(&tree(
         "t",
         |root| root.intensity = Intensity::Unlimited,
-        vec![nested("pool", |_, pool| pool.intensity = budget(5, 10), vec![permanent("a")])],
+        vec![nested(
+            "pool",
+            |_, pool| pool.intensity = budget(5, 10),
+            vec![permanent("a")],
+        )],
     ));
     world.crash_times("/t/pool/a", 5);
     assert_eq!(world.count(EventKind::Escalated, "/t/pool"), 0);
@@ -66,16 +74,27 @@ fn losing_a_node_is_free() {
         world.lose(&node);
         let elsewhere = world.node_of("/t/a").expect("it is placed at once");
         assert_ne!(elsewhere, node);
-        assert!(world.run("/t/a").expect("it runs").delay.is_zero(), "no backoff after a loss");
+        assert!(
+            world.run("/t/a").expect("it runs").delay.is_zero(),
+            "no backoff after a loss"
+        );
         world.settle();
         assert!(world.is_ready("/t/a"));
         let ended: u64 = world.history("/t/a").iter().map(|entry| entry.count).sum();
         assert_eq!(ended, loss);
-        assert_eq!((world.last("/t/a").cause.class, world.last("/t/a").charged), (CauseClass::NodeLost, false));
+        assert_eq!(
+            (world.last("/t/a").cause.class, world.last("/t/a").charged),
+            (CauseClass::NodeLost, false)
+        );
         world.rejoin(&node);
     }
-    assert_eq!((world.row("/t/a").restarts, world.count(EventKind::Escalated, "/t")), (0, 0));
-    let losses = report::explain(&world.sim.cluster, &path("/t/a")).expect("it exists").node_losses;
+    assert_eq!(
+        (world.row("/t/a").restarts, world.count(EventKind::Escalated, "/t")),
+        (0, 0)
+    );
+    let losses = report::explain(&world.sim.cluster, &path("/t/a"))
+        .expect("it exists")
+        .node_losses;
     assert_eq!(losses.iter().map(|(_, count)| count).sum::<u64>(), 5);
 }
 
@@ -102,7 +121,11 @@ fn a_healthy_run_brings_the_delay_back_to_its_base_and_a_shorter_one_does_not() 
 #[test]
 fn a_ladder_of_three_levels_makes_nine_starts_and_the_root_tells_the_workers_own_exit() {
     let mut world = World::new(&["n1", "n2", "n3"]);
-    let pool = nested("pool", |_, pool| pool.intensity = budget(2, 30), vec![permanent("worker")]);
+    let pool = nested(
+        "pool",
+        |_, pool| pool.intensity = budget(2, 30),
+        vec![permanent("worker")],
+    );
     world.apply(&tree("ladder", |root| root.intensity = budget(2, 30), vec![pool]));
     for pool in 1..=3 {
         world.crash_times("/ladder/pool/worker", 3);
@@ -115,11 +138,18 @@ fn a_ladder_of_three_levels_makes_nine_starts_and_the_root_tells_the_workers_own
     assert_eq!(record.cause.message, "3 crashes in 30 s");
     let levels: Vec<_> = record.chain.iter().map(|cause| cause.path.as_str()).collect();
     assert_eq!(levels, ["/ladder/pool", "/ladder/pool/worker"]);
-    assert_eq!((record.chain[1].code, record.chain[1].stderr.as_str()), (Some(1), "it went wrong\n"));
+    assert_eq!(
+        (record.chain[1].code, record.chain[1].stderr.as_str()),
+        (Some(1), "it went wrong\n")
+    );
     let settled = report::settled(&world.sim.cluster, &path("/ladder")).expect("it exists");
     assert!(!settled.whole && settled.failed.expect("it failed").contains("exit code 1"));
     world.advance(Duration::from_secs(600));
-    assert_eq!(world.count(EventKind::ChildStarted, "/ladder/pool/worker"), 9, "nothing runs until an operator acts");
+    assert_eq!(
+        world.count(EventKind::ChildStarted, "/ladder/pool/worker"),
+        9,
+        "nothing runs until an operator acts"
+    );
     world.restart("/ladder");
     assert!(world.is_ready("/ladder/pool/worker"));
     assert_eq!(world.count(EventKind::TreeCleared, "/ladder"), 1);

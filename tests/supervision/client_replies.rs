@@ -13,9 +13,15 @@ use pando_supervision::{Cluster, parts};
 #[test]
 fn replies_are_found_by_number_and_go_in_order_however_they_came() {
     let reply = |event| Arc::new(Ok(Done::Observed(event)));
-    let mut replies: ClientReplies = [3, 1, 7, 5, 7].map(|number| (number, reply(number))).into_iter().collect();
+    let mut replies: ClientReplies = [3, 1, 7, 5, 7]
+        .map(|number| (number, reply(number)))
+        .into_iter()
+        .collect();
     assert_eq!((replies.len(), replies.first(), replies.last()), (4, Some(1), Some(7)));
-    assert_eq!((replies.get(5), replies.get(4), replies.get(9)), (Some(&reply(5)), None, None));
+    assert_eq!(
+        (replies.get(5), replies.get(4), replies.get(9)),
+        (Some(&reply(5)), None, None)
+    );
     assert!(replies.iter().map(|(number, _)| number).eq([1, 3, 5, 7]));
     assert_eq!((replies.remove_first(), replies.first()), (Some(reply(1)), Some(3)));
 }
@@ -24,7 +30,11 @@ fn replies_are_found_by_number_and_go_in_order_however_they_came() {
 fn replies_to_all_clients_are_bounded_and_who_was_heard_of_longest_ago_is_told_that_it_is_too_late() {
     let mut cluster = Cluster::default();
 
-    let long = || Err(Rejection::BadRequest("x".repeat(usize::try_from(REPLY_BYTES_KEPT).unwrap())));
+    let long = || {
+        Err(Rejection::BadRequest(
+            "x".repeat(usize::try_from(REPLY_BYTES_KEPT).unwrap()),
+        ))
+    };
     let clients = u128::from(ALL_REPLY_BYTES_KEPT / REPLY_BYTES_KEPT) + 2;
     for client in 0..clients {
         cluster.head.now += Duration::from_secs(1);
@@ -33,8 +43,14 @@ fn replies_to_all_clients_are_bounded_and_who_was_heard_of_longest_ago_is_told_t
     let ask_again = |client| earlier_reply(&cluster, ClientId(client), 1).unwrap();
     assert_eq!(ask_again(0), Err(Rejection::TooLateToTell));
     assert_eq!(ask_again(clients - 1), long());
-    assert_eq!((cluster.clients.len() as u128, cluster.client_ages.len() as u128), (clients, clients));
+    assert_eq!(
+        (cluster.clients.len() as u128, cluster.client_ages.len() as u128),
+        (clients, clients)
+    );
     assert!(cluster.head.reply_bytes <= ALL_REPLY_BYTES_KEPT);
-    assert_eq!(cluster.head.reply_bytes, cluster.clients.values().map(|record| record.weight()).sum::<u64>());
+    assert_eq!(
+        cluster.head.reply_bytes,
+        cluster.clients.values().map(|record| record.weight()).sum::<u64>()
+    );
     assert_eq!(parts::from_parts(parts::parts(&cluster)), Ok(cluster));
 }

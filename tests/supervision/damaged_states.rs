@@ -19,12 +19,16 @@ fn member<'a>(cluster: &'a mut Cluster, at: &str) -> &'a mut Member {
 }
 
 fn process<'a>(cluster: &'a mut Cluster, at: &str) -> &'a mut Process {
-    let Body::Process(process) = &mut member(cluster, at).body else { panic!("{at} is a supervisor") };
+    let Body::Process(process) = &mut member(cluster, at).body else {
+        panic!("{at} is a supervisor")
+    };
     process
 }
 
 fn run(cluster: &mut Cluster) -> &mut Run {
-    let ProcessPhase::Assigned(run) = &mut process(cluster, "/t/p/1").phase else { panic!("it does not run") };
+    let ProcessPhase::Assigned(run) = &mut process(cluster, "/t/p/1").phase else {
+        panic!("it does not run")
+    };
     run
 }
 
@@ -42,30 +46,52 @@ type Damage = (&'static str, fn(&mut Cluster));
 
 const DAMAGES: &[Damage] = &[
     ("a session lists exactly the runs", |cluster| run(cluster).slots += 1),
-    ("no run is assigned under a session that is over", |cluster| node(cluster).sessions.clear()),
-    ("a silent session holds only", |cluster| node(cluster).sessions.values_mut().for_each(|one| one.silent = true)),
+    ("no run is assigned under a session that is over", |cluster| {
+        node(cluster).sessions.clear()
+    }),
+    ("a silent session holds only", |cluster| {
+        node(cluster).sessions.values_mut().for_each(|one| one.silent = true)
+    }),
     ("no node takes more than its slots", |cluster| node(cluster).slots = 1),
-    ("no child is pending while a node fits it", |cluster| node(cluster).slots = 3),
+    ("no child is pending while a node fits it", |cluster| {
+        node(cluster).slots = 3
+    }),
     ("no group is pending while places", |cluster| node(cluster).slots = 4),
     ("the indexes match the state", |cluster| node(cluster).drained = true),
     ("no temporary child is left alone", |cluster| {
         node(cluster).drained = true;
         member(cluster, "/t/p/1").restart = Restart::Temporary;
     }),
-    ("what waits stands in the queue", |cluster| cluster.placement = Default::default()),
-    ("queue and timers name only what waits", |cluster| cluster.placement.insert(9, path("/t/p/0"))),
-    ("no more than three unpaid endings", |cluster| member(cluster, "/t/p/0").unpaid = 4),
+    ("what waits stands in the queue", |cluster| {
+        cluster.placement = Default::default()
+    }),
+    ("queue and timers name only what waits", |cluster| {
+        cluster.placement.insert(9, path("/t/p/0"))
+    }),
+    ("no more than three unpaid endings", |cluster| {
+        member(cluster, "/t/p/0").unpaid = 4
+    }),
     ("incarnations are given once", |cluster| run(cluster).incarnation.0 = 1),
     ("incarnations of a path grow", |cluster| run(cluster).incarnation.0 = 0),
-    ("a run keeps its place", |cluster| run(cluster).node = "n9".parse().expect("a name")),
-    ("updates and gates lose nothing", |cluster| run(cluster).dependency_stage = DependencyStage::Waiting),
-    ("what an operator stopped does not run", |cluster| member(cluster, "/t/p/0").hold = Hold::Quarantined),
+    ("a run keeps its place", |cluster| {
+        run(cluster).node = "n9".parse().expect("a name")
+    }),
+    ("updates and gates lose nothing", |cluster| {
+        run(cluster).dependency_stage = DependencyStage::Waiting
+    }),
+    ("what an operator stopped does not run", |cluster| {
+        member(cluster, "/t/p/0").hold = Hold::Quarantined
+    }),
     ("nothing waits for its turn", |cluster| {
         process(cluster, "/t/p/2").phase = ProcessPhase::Down(DownReason::Supervisor);
     }),
     ("what is kept is bounded", |cluster| cluster.head.reply_bytes += 1),
-    ("messages are conserved", |cluster| mailbox(cluster).counters.purged += 1),
-    ("each message stands where its state says", |cluster| mailbox(cluster).queues = Default::default()),
+    ("messages are conserved", |cluster| {
+        mailbox(cluster).counters.purged += 1
+    }),
+    ("each message stands where its state says", |cluster| {
+        mailbox(cluster).queues = Default::default()
+    }),
     ("a mailbox knows what it weighs", |cluster| mailbox(cluster).bytes += 1),
 ];
 
@@ -73,16 +99,24 @@ const DAMAGES: &[Damage] = &[
 fn each_damage_is_noticed_by_its_invariant() {
     // Two workers run. A third worker, a group and some messages wait.
     let mut load = running(workers(3), 2);
-    load.apply(tree("g", |root| root.strategy = Strategy::OneForAll, vec![permanent("a"), permanent("b")]));
+    load.apply(tree(
+        "g",
+        |root| root.strategy = Strategy::OneForAll,
+        vec![permanent("a"), permanent("b")],
+    ));
     load.send("/t/p", 3);
     let healthy = load.cluster;
     assert_eq!((check(&healthy), check_step(&healthy, &healthy)), (Ok(()), Ok(())));
     for (invariant, damage) in DAMAGES {
         let mut damaged = healthy.clone();
         damage(&mut damaged);
-        let broken =
-            [check(&damaged), check_step(&healthy, &damaged)].map(|found| found.err().unwrap_or_default()).concat();
-        assert!(broken.iter().any(|found| found.starts_with(invariant)), "{invariant}: {broken:?}");
+        let broken = [check(&damaged), check_step(&healthy, &damaged)]
+            .map(|found| found.err().unwrap_or_default())
+            .concat();
+        assert!(
+            broken.iter().any(|found| found.starts_with(invariant)),
+            "{invariant}: {broken:?}"
+        );
     }
 }
 
@@ -99,18 +133,37 @@ fn a_timer_that_panics_takes_no_command_and_no_other_timer_with_it() {
     assert_eq!(cluster.timers.len(), 2);
     // The session does not count these slots, so releasing them overflows.
     let (node, known) = cluster.nodes.get_min().cloned().expect("one node");
-    process(&mut cluster, "/t/a").reservation =
-        Some(Reservation { node, session: known.current.expect("it is up"), slots: 99 });
+    process(&mut cluster, "/t/a").reservation = Some(Reservation {
+        node,
+        session: known.current.expect("it is up"),
+        slots: 99,
+    });
     let mut other = cluster.clone();
-    let stamp = Stamp { at: cluster.head.now + Duration::from_secs(60), wall: 1 };
+    let stamp = Stamp {
+        at: cluster.head.now + Duration::from_secs(60),
+        wall: 1,
+    };
 
     let applied = apply(&mut cluster, stamp, Command::RaiseRules(2));
     assert_eq!(applied.outcome, Ok(Done::Rules(RULES)));
-    let alerts = applied.events.iter().filter(|event| event.kind == EventKind::RulePanicked);
-    assert_eq!(alerts.map(|event| event.path.clone()).collect::<Vec<_>>(), [Some(path("/t/a"))]);
+    let alerts = applied
+        .events
+        .iter()
+        .filter(|event| event.kind == EventKind::RulePanicked);
+    assert_eq!(
+        alerts.map(|event| event.path.clone()).collect::<Vec<_>>(),
+        [Some(path("/t/a"))]
+    );
     assert!(cluster.run(&path("/t/b")).is_some() && cluster.run(&path("/t/a")).is_none());
-    assert_eq!(apply(&mut cluster.clone(), stamp, Command::Tick).events, [], "it is not due again");
-    assert!(apply(&mut other, stamp, Command::RaiseRules(2)) == applied && other == cluster, "all voters agree");
+    assert_eq!(
+        apply(&mut cluster.clone(), stamp, Command::Tick).events,
+        [],
+        "it is not due again"
+    );
+    assert!(
+        apply(&mut other, stamp, Command::RaiseRules(2)) == applied && other == cluster,
+        "all voters agree"
+    );
 
     process(&mut cluster, "/t/a").reservation = None;
     let restart = world.sim.write(77, Change::Restart(path("/t/a")));

@@ -30,10 +30,16 @@ fn children_wait_for_free_and_return_to_their_nodes_one_after_the_other() {
     assert_eq!(ready_after(&mut world, 0), 20, "running children are left alone");
     workers.iter().for_each(|worker| world.crash(worker, 1));
     assert_eq!((ready_after(&mut world, 60_000), world.sim.next_time()), (0, None));
-    assert_eq!(world.row("/t/w/7").waiting.unwrap(), "its dependency /db/pg is not ready");
+    assert_eq!(
+        world.row("/t/w/7").waiting.unwrap(),
+        "its dependency /db/pg is not ready"
+    );
     assert!(workers.iter().all(|worker| !world.last(worker).charged));
     world.start("/db/pg");
-    assert_eq!([999, 1, 1_000, 800].map(|time| ready_after(&mut world, time)), [1, 2, 12, 20]);
+    assert_eq!(
+        [999, 1, 1_000, 800].map(|time| ready_after(&mut world, time)),
+        [1, 2, 12, 20]
+    );
     assert_eq!((nodes(&world), world.sim.next_time()), (before, None));
 }
 
@@ -52,7 +58,10 @@ fn if_the_dependency_only_looks_ready_one_child_at_a_time_tries_it_and_pays() {
 #[test]
 fn a_child_that_never_becomes_ready_does_not_hold_up_a_healthy_one() {
     let mut world = World::new(&["n1"]);
-    world.apply(&written("name = 't'", &[("db", ""), ("web", "after = 'db'"), ("broken", "after = 'db'")]));
+    world.apply(&written(
+        "name = 't'",
+        &[("db", ""), ("web", "after = 'db'"), ("broken", "after = 'db'")],
+    ));
     world.advance(ms(5_000));
     // The runners do not move, so no run becomes ready.
     let is_gated_soon = |world: &mut World, child| {
@@ -71,12 +80,18 @@ fn a_child_needs_its_own_dependencies_and_those_of_its_supervisors() {
     let mut world = World::new(&["n1"]);
     world.apply(&written("name = 't'\nafter = ['/a']", &[("x", "after = ['b/pool']")]));
     world.apply(&written("name = 'a'", &[("job", "restart = 'transient'")]));
-    assert_eq!(world.row("/t/x").waiting.unwrap(), "its dependency /b/pool does not exist");
+    assert_eq!(
+        world.row("/t/x").waiting.unwrap(),
+        "its dependency /b/pool does not exist"
+    );
     world.apply(&written("name = 'b'", &[("pool", "count = 2")]));
     world.crash("/a/job", 0);
     world.stop("/b/pool/0");
     world.restart("/t/x");
-    assert!(world.is_ready("/t/x"), "a finished job and one worker of a pool are enough");
+    assert!(
+        world.is_ready("/t/x"),
+        "a finished job and one worker of a pool are enough"
+    );
     world.stop("/b/pool/1");
     world.restart("/t/x");
     assert_eq!(world.row("/t/x").state, State::Waiting);
@@ -88,7 +103,10 @@ fn a_child_needs_its_own_dependencies_and_those_of_its_supervisors() {
 fn a_waiting_child_has_never_run_so_it_survives_the_loss_of_its_node() {
     for keys in ["restart = 'temporary'", "on_disconnect = 'keep'"] {
         let mut world = World::new(&["n1"]);
-        world.apply(&written("name = 't'", &[("other", ""), ("x", &format!("after = '/db'\n{keys}"))]));
+        world.apply(&written(
+            "name = 't'",
+            &[("other", ""), ("x", &format!("after = '/db'\n{keys}"))],
+        ));
         world.join("n2", 10, &[]);
         world.sim.lose(&"n1".parse().unwrap(), EndProof::Lease).unwrap();
         world.apply(&written("name = 'db'", &[("pg", "")]));
@@ -101,17 +119,28 @@ fn a_temporary_child_that_has_not_started_leaves_a_drained_node_once_and_waits_f
     for keys in ["", "after = '/db'"] {
         let mut world = World::new(&["n1"]);
         world
-            .change(Change::Apply(written("name = 't'", &[("x", &format!("restart = 'temporary'\n{keys}"))])))
+            .change(Change::Apply(written(
+                "name = 't'",
+                &[("x", &format!("restart = 'temporary'\n{keys}"))],
+            )))
             .unwrap();
         world.change(Change::Drain("n1".parse().unwrap())).unwrap();
         world.settle();
-        assert_eq!((world.run("/t/x"), world.row("/t/x").state, world.last("/t/x").count), (None, State::Waiting, 1));
+        assert_eq!(
+            (world.run("/t/x"), world.row("/t/x").state, world.last("/t/x").count),
+            (None, State::Waiting, 1)
+        );
     }
 }
 
 #[test]
 fn a_cycle_through_another_tree_is_refused() {
     let (mut world, _) = twenty_clients();
-    let refusal = world.change(Change::Apply(written("name = 'db'", &[("pg", "after = '/t/w/3'")]))).unwrap_err();
-    assert!(refusal.to_string().contains("/db/pg → /t/w/3 → /t/w → /db/pg"), "{refusal}");
+    let refusal = world
+        .change(Change::Apply(written("name = 'db'", &[("pg", "after = '/t/w/3'")])))
+        .unwrap_err();
+    assert!(
+        refusal.to_string().contains("/db/pg → /t/w/3 → /t/w → /db/pg"),
+        "{refusal}"
+    );
 }

@@ -21,7 +21,10 @@ fn with(restart: Restart) -> World {
 /// A world in which `/t/a` has this rule for exit code 7.
 fn with_rule(restart: Restart, action: ExitAction) -> World {
     let mut world = World::new(&["n1"]);
-    let rule = ExitRule { when: ExitMatch::Code(7), action };
+    let rule = ExitRule {
+        when: ExitMatch::Code(7),
+        action,
+    };
     let child = process("a", |child, spec| {
         child.restart = restart;
         spec.on_exit = vec![rule];
@@ -51,7 +54,11 @@ fn a_normal_ending_is_paid_by_nobody_where_it_leads_to_no_restart_and_as_a_crash
 
 #[test]
 fn a_crash_is_paid_by_the_budget_and_ends_a_temporary_child() {
-    for how in [ExitHow::Code(1), ExitHow::Signal(Signal(11)), ExitHow::Signal(Signal::KILL)] {
+    for how in [
+        ExitHow::Code(1),
+        ExitHow::Signal(Signal(11)),
+        ExitHow::Signal(Signal::KILL),
+    ] {
         for (restart, expected) in [
             (Restart::Permanent, (CauseClass::Crash, true, State::BackingOff)),
             (Restart::Transient, (CauseClass::Crash, true, State::BackingOff)),
@@ -93,7 +100,10 @@ fn a_start_that_fails_is_tried_elsewhere_at_once_and_the_second_node_makes_the_b
     let why = ExitHow::StartFailed("no such program".into());
     let first = world.node_of("/t/a").expect("assigned");
     world.exit("/t/a", why.clone(), None);
-    assert_eq!((world.last("/t/a").cause.class, world.last("/t/a").charged), (CauseClass::StartFailed, false));
+    assert_eq!(
+        (world.last("/t/a").cause.class, world.last("/t/a").charged),
+        (CauseClass::StartFailed, false)
+    );
     let second = world.node_of("/t/a").expect("tried elsewhere");
     assert_ne!(first, second);
     assert!(world.run("/t/a").expect("assigned").delay.is_zero());
@@ -124,7 +134,11 @@ fn the_node_that_refused_a_child_is_asked_last_and_its_penalty_halves_every_minu
     world.settle();
     world.advance(Duration::from_secs(60));
     world.lose("n3");
-    assert_eq!(world.node_of("/t/a").as_deref(), Some("n1"), "one failure, halved once, no longer counts");
+    assert_eq!(
+        world.node_of("/t/a").as_deref(),
+        Some("n1"),
+        "one failure, halved once, no longer counts"
+    );
 }
 
 #[test]
@@ -133,7 +147,11 @@ fn a_start_that_failed_is_forgotten_once_it_counts_no_more() {
         let child = process("a", |_, spec| spec.command.program = program.into());
         tree("t", |_| {}, vec![child])
     };
-    let failed = |world: &World| report::explain(&world.sim.cluster, &path("/t/a")).expect("it exists").start_failures;
+    let failed = |world: &World| {
+        report::explain(&world.sim.cluster, &path("/t/a"))
+            .expect("it exists")
+            .start_failures
+    };
     let begin = || {
         let mut world = World::new(&["n1", "n2"]);
         world.change(Change::Apply(with_program("shop-wbe"))).unwrap();
@@ -141,7 +159,10 @@ fn a_start_that_failed_is_forgotten_once_it_counts_no_more() {
         world.settle();
         assert_eq!(
             failed(&world),
-            [("n1".parse().unwrap(), "could not be started: no such program: shop-wbe".to_owned())]
+            [(
+                "n1".parse().unwrap(),
+                "could not be started: no such program: shop-wbe".to_owned()
+            )]
         );
         world
     };
@@ -164,7 +185,11 @@ fn a_start_that_failed_is_forgotten_once_it_counts_no_more() {
     let mut world = begin();
     world.lose("n2");
     world.settle();
-    assert_eq!((world.node_of("/t/a").as_deref(), failed(&world)), (Some("n1"), vec![]), "it starts there now");
+    assert_eq!(
+        (world.node_of("/t/a").as_deref(), failed(&world)),
+        (Some("n1"), vec![]),
+        "it starts there now"
+    );
 }
 
 #[test]
@@ -189,7 +214,10 @@ fn unpaid_endings_of_different_kinds_count_together() {
     }
     world.advance(ms(100));
     world.exit("/t/a", ExitHow::StartFailed("no".into()), None);
-    assert!(world.last("/t/a").charged, "a fourth unpaid ending in a row would be one too many");
+    assert!(
+        world.last("/t/a").charged,
+        "a fourth unpaid ending in a row would be one too many"
+    );
 }
 
 #[test]
@@ -208,7 +236,13 @@ fn refused(world: &mut World, path: &str) {
 #[test]
 fn a_temporary_child_that_a_node_cannot_start_is_tried_on_another_one_since_nothing_has_run() {
     let mut world = World::new(&["n1", "n2"]);
-    world.change(Change::Apply(tree("t", |_| {}, vec![with_restart("a", Restart::Temporary)]))).unwrap();
+    world
+        .change(Change::Apply(tree(
+            "t",
+            |_| {},
+            vec![with_restart("a", Restart::Temporary)],
+        )))
+        .unwrap();
     refused(&mut world, "/t/a");
     let row = world.last("/t/a");
     assert_eq!(
@@ -216,7 +250,10 @@ fn a_temporary_child_that_a_node_cannot_start_is_tried_on_another_one_since_noth
         ("node n1: other nodes are tried first", "tried on another node at once")
     );
     world.settle();
-    assert_eq!((world.node_of("/t/a").as_deref(), world.is_ready("/t/a")), (Some("n2"), true));
+    assert_eq!(
+        (world.node_of("/t/a").as_deref(), world.is_ready("/t/a")),
+        (Some("n2"), true)
+    );
     world.crash("/t/a", 1);
     assert_eq!(world.row("/t/a").state, State::Finished, "it has run");
 }
@@ -225,7 +262,13 @@ fn a_temporary_child_that_a_node_cannot_start_is_tried_on_another_one_since_noth
 fn a_temporary_child_that_no_node_can_start_ends() {
     for nodes in [&["n1"][..], &["n1", "n2"], &["n1", "n2", "n3"]] {
         let mut world = World::new(nodes);
-        world.change(Change::Apply(tree("t", |_| {}, vec![with_restart("a", Restart::Temporary)]))).unwrap();
+        world
+            .change(Change::Apply(tree(
+                "t",
+                |_| {},
+                vec![with_restart("a", Restart::Temporary)],
+            )))
+            .unwrap();
         for _ in nodes.iter().take(2) {
             assert_ne!(world.row("/t/a").state, State::Finished);
             refused(&mut world, "/t/a");
@@ -267,7 +310,11 @@ fn on_exit_restart_restarts_whatever_the_restart_type_and_is_charged() {
     for restart in [Restart::Permanent, Restart::Transient, Restart::Temporary] {
         let mut world = with_rule(restart, ExitAction::Restart);
         world.crash("/t/a", 7);
-        assert_eq!(after(&world), (CauseClass::Crash, true, State::BackingOff), "{restart:?}");
+        assert_eq!(
+            after(&world),
+            (CauseClass::Crash, true, State::BackingOff),
+            "{restart:?}"
+        );
     }
 }
 
@@ -305,8 +352,15 @@ fn other_endings_of_a_child_with_rules_are_treated_as_usual_and_signals_can_have
     world.crash("/t/a", 8);
     assert_eq!(after(&world), (CauseClass::Crash, true, State::BackingOff));
     let mut world = World::new(&["n1"]);
-    let rule = ExitRule { when: ExitMatch::Signal(Signal(10)), action: ExitAction::Stop };
-    world.apply(&tree("t", |_| {}, vec![process("a", |_, spec| spec.on_exit = vec![rule])]));
+    let rule = ExitRule {
+        when: ExitMatch::Signal(Signal(10)),
+        action: ExitAction::Stop,
+    };
+    world.apply(&tree(
+        "t",
+        |_| {},
+        vec![process("a", |_, spec| spec.on_exit = vec![rule])],
+    ));
     world.exit("/t/a", ExitHow::Signal(Signal(10)), None);
     assert_eq!(world.row("/t/a").state, State::Stopped);
 }
@@ -319,7 +373,10 @@ fn a_child_with_an_account_of_its_own_counts_as_one_crash_of_its_supervisor_when
     world.crash_times("/t/a", 2);
     assert_eq!(world.last("/t/a").payer, "its own budget: 2 of 2 in 1 m spent");
     world.crash_times("/t/a", 1);
-    assert_eq!(world.last("/t/a").payer, "its own budget, which is spent; budget of /t: 1 of 1 in 1 m spent");
+    assert_eq!(
+        world.last("/t/a").payer,
+        "its own budget, which is spent; budget of /t: 1 of 1 in 1 m spent"
+    );
     assert_eq!(world.last("/t/a").cause.message, "3 crashes in 1 m");
     world.crash_times("/t/a", 2);
     assert_eq!(world.row("/t").state, State::Running, "its own account began anew");
@@ -392,13 +449,24 @@ fn endings_of_different_kinds_do_not_fold() {
 #[test]
 fn children_that_get_the_stop_signal_of_their_node_count_as_stopped() {
     let mut world = World::new(&["n1"]);
-    let children = vec![with_restart("a", Restart::Transient), permanent("b"), permanent("c"), permanent("last")];
+    let children = vec![
+        with_restart("a", Restart::Transient),
+        permanent("b"),
+        permanent("c"),
+        permanent("last"),
+    ];
     world.apply(&tree("t", |root| root.intensity = budget(0, 10), children));
     world.say("n1", Observation::Leaving);
-    for (at, how) in [("/t/a", ExitHow::Signal(Signal::TERM)), ("/t/b", ExitHow::Code(0)), ("/t/c", ExitHow::Code(143))]
-    {
+    for (at, how) in [
+        ("/t/a", ExitHow::Signal(Signal::TERM)),
+        ("/t/b", ExitHow::Code(0)),
+        ("/t/c", ExitHow::Code(143)),
+    ] {
         world.exit(at, how, None);
-        assert_eq!((world.last(at).cause.class, world.last(at).charged), (CauseClass::Stopped, false));
+        assert_eq!(
+            (world.last(at).cause.class, world.last(at).charged),
+            (CauseClass::Stopped, false)
+        );
     }
     world.join("n2", 100, &[]);
     world.advance(ms(2_000));
@@ -409,12 +477,25 @@ fn children_that_get_the_stop_signal_of_their_node_count_as_stopped() {
 fn exits_are_counted_by_their_detailed_cause() {
     let mut world = World::new(&["n1"]);
     world.apply(&tree("t", |_| {}, vec![permanent("a")]));
-    for how in [ExitHow::Code(0), ExitHow::Code(1), ExitHow::Signal(Signal::KILL), ExitHow::Unready(ms(10))] {
+    for how in [
+        ExitHow::Code(0),
+        ExitHow::Code(1),
+        ExitHow::Signal(Signal::KILL),
+        ExitHow::Unready(ms(10)),
+    ] {
         world.exit("/t/a", how, None);
         world.advance_to_run("/t/a");
     }
     world.restart("/t/a");
     world.lose("n1");
-    let counts: Vec<_> = world.member("/t/a").exits.iter().map(|(kind, count)| (kind.as_str(), *count)).collect();
-    assert_eq!(counts, ["normal", "exit_code", "signal", "not_ready", "stopped", "node_lost"].map(|kind| (kind, 1)));
+    let counts: Vec<_> = world
+        .member("/t/a")
+        .exits
+        .iter()
+        .map(|(kind, count)| (kind.as_str(), *count))
+        .collect();
+    assert_eq!(
+        counts,
+        ["normal", "exit_code", "signal", "not_ready", "stopped", "node_lost"].map(|kind| (kind, 1))
+    );
 }

@@ -45,11 +45,17 @@ fn the_newest_events_are_kept_and_a_clone_stays_as_it_was() {
         }
         assert!(log.values().rev().eq(model.iter().rev()));
         for from in [model[0].number + 1, number.saturating_sub(17), number, number + 1] {
-            assert!(log.since(from).eq(model.iter().filter(|event| event.number >= from)), "{from} to {number}");
+            assert!(
+                log.since(from).eq(model.iter().filter(|event| event.number >= from)),
+                "{from} to {number}"
+            );
         }
         if number % 7 == 0 {
             assert!(earlier.0.values().eq(&earlier.1) && earlier.0 != log);
-            assert!(log == model.iter().cloned().collect(), "a log from a snapshot has other blocks");
+            assert!(
+                log == model.iter().cloned().collect(),
+                "a log from a snapshot has other blocks"
+            );
             earlier = (log.clone(), model.clone());
         }
     }
@@ -73,17 +79,29 @@ fn neither_routine_events_nor_a_crash_loop_push_out_a_failure_or_a_lost_node() {
     world.lose("n2");
     let mut log = world.sim.cluster.events.clone();
     let count = |log: &EventLog, kind| log.values().filter(|event| event.kind == kind).count();
-    log.push(Arc::new(Event { kind: EventKind::JobFailed, ..(*event(log.values().count() as u64 + 1)).clone() }));
+    log.push(Arc::new(Event {
+        kind: EventKind::JobFailed,
+        ..(*event(log.values().count() as u64 + 1)).clone()
+    }));
     let flood = |log: &mut EventLog, is_crash| {
         for _ in 0..EVENTS_KEPT * 2 {
             let number = log.values().next_back().unwrap().number + 1;
-            log.push(Arc::new(Event { is_crash, ..(*event(number)).clone() }));
+            log.push(Arc::new(Event {
+                is_crash,
+                ..(*event(number)).clone()
+            }));
         }
     };
     flood(&mut log, false);
-    assert!(log.values().any(|event| event.kind == EventKind::ChildExited && event.path.is_some()));
+    assert!(
+        log.values()
+            .any(|event| event.kind == EventKind::ChildExited && event.path.is_some())
+    );
     flood(&mut log, true);
-    assert_eq!([EventKind::NodeLost, EventKind::JobFailed].map(|kind| count(&log, kind)), [1, 1]);
+    assert_eq!(
+        [EventKind::NodeLost, EventKind::JobFailed].map(|kind| count(&log, kind)),
+        [1, 1]
+    );
     assert_eq!(count(&log, EventKind::ChildExited), EVENTS_KEPT + OLDER_KEPT);
     assert!(log == log.values().cloned().collect(), "a snapshot keeps other events");
 }

@@ -28,7 +28,11 @@ fn a_rule_that_only_changes_a_node_gets_the_waiting_children_placed() {
         world.apply(&written("name = 't'", &[("web", "")]));
         assert_eq!(world.run("/t/web"), None);
         let changed = after_bare_undrain(&world.sim.cluster, &n1());
-        assert_eq!(changed.run(&path("/t/web")).is_some(), version == RULES, "version {version}");
+        assert_eq!(
+            changed.run(&path("/t/web")).is_some(),
+            version == RULES,
+            "version {version}"
+        );
     }
 }
 
@@ -36,7 +40,10 @@ fn a_rule_that_only_changes_a_node_gets_the_waiting_children_placed() {
 fn the_children_that_wait_for_a_job_follow_the_first_of_them_after_a_second() {
     for (version, ready) in [(7, 1), (RULES, 3)] {
         let mut world = with_rules(version);
-        world.apply(&written("name = 't'", &[("migrate", "job = true"), ("web", "count = 3\nafter = 'migrate'")]));
+        world.apply(&written(
+            "name = 't'",
+            &[("migrate", "job = true"), ("web", "count = 3\nafter = 'migrate'")],
+        ));
         world.crash("/t/migrate", 0);
         world.advance(ms(2_000));
         assert_eq!(world.row("/t/web").alive, ready, "version {version}");

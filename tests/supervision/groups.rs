@@ -11,7 +11,11 @@ use pando_simulation::rules::world::World;
 use pando_supervision::{EventKind, report};
 
 fn group(strategy: Strategy, children: Vec<ChildSpec>) -> TreeSpec {
-    tree("g", |root| (root.strategy, root.colocate) = (strategy, strategy.is_group()), children)
+    tree(
+        "g",
+        |root| (root.strategy, root.colocate) = (strategy, strategy.is_group()),
+        children,
+    )
 }
 
 /// The same with members that need not stay together.
@@ -31,7 +35,10 @@ fn across_nodes(strategy: Strategy) -> World {
     for name in ["n1", "n2", "n3"] {
         world.join(name, 10, &[&format!("at={name}")]);
     }
-    world.apply(&spread_group(strategy, vec![on("a", "n1"), on("b", "n2"), on("c", "n3")]));
+    world.apply(&spread_group(
+        strategy,
+        vec![on("a", "n1"), on("b", "n2"), on("c", "n3")],
+    ));
     world
 }
 
@@ -44,11 +51,15 @@ fn story(world: &World, after: usize) -> Vec<String> {
         _ => None,
     };
     let told = world.sim.events[after..].iter();
-    told.filter_map(|event| Some(format!("{} {}", event.path.as_ref()?.name(), word(event.kind)?))).collect()
+    told.filter_map(|event| Some(format!("{} {}", event.path.as_ref()?.name(), word(event.kind)?)))
+        .collect()
 }
 
 fn numbers(world: &World, paths: &[&str]) -> Vec<u64> {
-    paths.iter().map(|path| world.run(path).expect("it runs").incarnation.0).collect()
+    paths
+        .iter()
+        .map(|path| world.run(path).expect("it runs").incarnation.0)
+        .collect()
 }
 
 const ALL: [&str; 3] = ["/g/a", "/g/b", "/g/c"];
@@ -80,13 +91,22 @@ fn what_a_group_takes_down_goes_down_also_where_a_new_spec_moves_it() {
 fn a_group_starts_in_order_each_after_the_one_before_is_ready() {
     let mut world = World::new(&["n1"]);
     world
-        .change(Change::Apply(group(Strategy::OneForAll, vec![permanent("a"), permanent("b"), permanent("c")])))
+        .change(Change::Apply(group(
+            Strategy::OneForAll,
+            vec![permanent("a"), permanent("b"), permanent("c")],
+        )))
         .unwrap();
     assert_eq!(world.row("/g/a").state, State::Starting);
     assert_eq!(world.row("/g/b").state, State::Waiting);
-    assert_eq!(world.row("/g/c").waiting.as_deref(), Some("/g/a is ready, which starts before it"));
+    assert_eq!(
+        world.row("/g/c").waiting.as_deref(),
+        Some("/g/a is ready, which starts before it")
+    );
     world.settle();
-    assert_eq!(story(&world, 0), ["a started", "a ready", "b started", "b ready", "c started", "c ready"]);
+    assert_eq!(
+        story(&world, 0),
+        ["a started", "a ready", "b started", "b ready", "c started", "c ready"]
+    );
     assert_eq!(world.count(EventKind::GroupStarted, "/g"), 1);
 }
 
@@ -98,11 +118,24 @@ fn one_for_all_takes_all_down_in_reverse_and_starts_all_in_order() {
     world.advance(Duration::from_secs(1));
     assert_eq!(
         story(&world, told),
-        ["b ended", "c ended", "a ended", "a started", "a ready", "b started", "b ready", "c started", "c ready"]
+        [
+            "b ended",
+            "c ended",
+            "a ended",
+            "a started",
+            "a ready",
+            "b started",
+            "b ready",
+            "c started",
+            "c ready"
+        ]
     );
     let charged: Vec<bool> = ALL.iter().map(|path| world.last(path).charged).collect();
     assert_eq!(charged, [false, true, false]);
-    assert_eq!(world.last("/g/a").cause.message, "stopped because its group restarts (SIGTERM)");
+    assert_eq!(
+        world.last("/g/a").cause.message,
+        "stopped because its group restarts (SIGTERM)"
+    );
 }
 
 #[test]
@@ -111,15 +144,32 @@ fn rest_for_one_restarts_the_failed_child_and_all_after_it() {
     let (told, before) = (world.sim.events.len(), numbers(&world, &ALL));
     world.crash("/g/b", 1);
     world.advance(Duration::from_secs(1));
-    assert_eq!(story(&world, told), ["b ended", "c ended", "b started", "b ready", "c started", "c ready"]);
-    assert_eq!(numbers(&world, &["/g/a"]), before[..1], "what starts before it is not touched");
+    assert_eq!(
+        story(&world, told),
+        ["b ended", "c ended", "b started", "b ready", "c started", "c ready"]
+    );
+    assert_eq!(
+        numbers(&world, &["/g/a"]),
+        before[..1],
+        "what starts before it is not touched"
+    );
 
     let told = world.sim.events.len();
     world.crash("/g/a", 1);
     world.advance(Duration::from_secs(1));
     assert_eq!(
         story(&world, told),
-        ["a ended", "c ended", "b ended", "a started", "a ready", "b started", "b ready", "c started", "c ready"]
+        [
+            "a ended",
+            "c ended",
+            "b ended",
+            "a started",
+            "a ready",
+            "b started",
+            "b ready",
+            "c started",
+            "c ready"
+        ]
     );
 }
 
@@ -136,7 +186,12 @@ fn the_next_generation_waits_until_the_former_is_known_to_have_ended() {
     world.sim.silent.clear();
     world.advance(Duration::from_secs(5));
     assert!(world.run("/g/a").is_none(), "c has no node that it can run on");
-    assert!(world.row("/g").waiting.is_some_and(|waiting| waiting.contains("/g/c has no place")));
+    assert!(
+        world
+            .row("/g")
+            .waiting
+            .is_some_and(|waiting| waiting.contains("/g/c has no place"))
+    );
     world.join("n3", 10, &["at=n3"]);
     world.advance(Duration::from_secs(1));
     assert!(ALL.iter().all(|path| world.is_ready(path)));
@@ -160,11 +215,24 @@ fn an_earlier_member_that_fails_widens_a_running_restart_at_no_further_charge() 
     let told = world.sim.events.len();
     world.crash("/g/b", 1); // c is asked to stop and has not ended.
     world.crash("/g/a", 1);
-    assert_eq!(world.last("/g/a").payer, "nobody: its group restarts already, and that is paid for");
+    assert_eq!(
+        world.last("/g/a").payer,
+        "nobody: its group restarts already, and that is paid for"
+    );
     world.advance(Duration::from_secs(1));
     assert_eq!(
         story(&world, told),
-        ["b ended", "a ended", "c ended", "a started", "a ready", "b started", "b ready", "c started", "c ready"]
+        [
+            "b ended",
+            "a ended",
+            "c ended",
+            "a started",
+            "a ready",
+            "b started",
+            "b ready",
+            "c started",
+            "c ready"
+        ]
     );
     assert_eq!(world.charged("/g"), 1);
 }
@@ -176,7 +244,10 @@ fn an_earlier_member_that_fails_while_its_group_waits_out_its_delay_costs_nothin
     world.settle(); // c has stopped.
     assert!(world.run("/g/c").is_none() && world.is_ready("/g/a"));
     world.crash("/g/a", 1);
-    assert_eq!(world.last("/g/a").payer, "nobody: its group restarts already, and that is paid for");
+    assert_eq!(
+        world.last("/g/a").payer,
+        "nobody: its group restarts already, and that is paid for"
+    );
     world.advance(Duration::from_secs(1));
     assert!(ALL.iter().all(|path| world.is_ready(path)));
     assert_eq!(world.charged("/g"), 1);
@@ -190,12 +261,19 @@ fn a_crash_that_costs_nothing_is_followed_by_a_delay_all_the_same() {
     world.crash("/g/b", 1);
     world.lose("n3");
     world.advance(Duration::from_secs(5));
-    assert_eq!(world.row("/g").state, State::Waiting, "c has no node that it can run on");
+    assert_eq!(
+        world.row("/g").state,
+        State::Waiting,
+        "c has no node that it can run on"
+    );
     world.crash("/g/a", 1);
     world.join("n3", 10, &["at=n3"]);
     world.settle();
     assert!(world.run("/g/a").is_none());
-    assert_eq!(world.last("/g/a").decision.split(" after ").next(), Some("/g restarts with it"));
+    assert_eq!(
+        world.last("/g/a").decision.split(" after ").next(),
+        Some("/g restarts with it")
+    );
     world.advance(Duration::from_secs(1));
     assert!(ALL.iter().all(|path| world.is_ready(path)));
     assert_eq!(world.charged("/g"), 1);
@@ -205,7 +283,11 @@ fn a_crash_that_costs_nothing_is_followed_by_a_delay_all_the_same() {
 fn the_budget_of_a_group_counts_restarts_and_not_members() {
     let mut world = World::new(&["n1"]);
     let children = vec![permanent("a"), permanent("b")];
-    world.apply(&tree("g", |root| (root.strategy, root.intensity) = (Strategy::OneForAll, budget(2, 60)), children));
+    world.apply(&tree(
+        "g",
+        |root| (root.strategy, root.intensity) = (Strategy::OneForAll, budget(2, 60)),
+        children,
+    ));
     for _ in 0..2 {
         world.crash("/g/a", 1);
         world.advance(Duration::from_secs(2));
@@ -219,13 +301,19 @@ fn the_budget_of_a_group_counts_restarts_and_not_members() {
 #[test]
 fn the_loss_of_a_members_node_triggers_the_strategy_and_costs_nothing() {
     let mut world = World::new(&["n1", "n2", "n3"]);
-    world.apply(&spread_group(Strategy::OneForAll, vec![permanent("a"), permanent("b"), permanent("c")]));
+    world.apply(&spread_group(
+        Strategy::OneForAll,
+        vec![permanent("a"), permanent("b"), permanent("c")],
+    ));
     let before = numbers(&world, &ALL);
     let lost = world.row("/g/b").node.expect("it runs");
     world.lose(lost.as_str());
     world.advance(Duration::from_secs(1));
     let after = numbers(&world, &ALL);
-    assert!(before.iter().zip(&after).all(|(before, after)| after > before), "{before:?} {after:?}");
+    assert!(
+        before.iter().zip(&after).all(|(before, after)| after > before),
+        "{before:?} {after:?}"
+    );
     assert_eq!(world.row("/g").restart_rate, 0);
     assert_eq!(world.last("/g/b").cause.class, CauseClass::NodeLost);
     assert!(!world.last("/g/b").charged);
@@ -247,7 +335,11 @@ fn with_a_long_delay() -> (World, TreeSpec) {
 fn mended(mut spec: TreeSpec, path: &[&str]) -> TreeSpec {
     let mut supervisor = &mut spec.root;
     for (nth, id) in path.iter().enumerate() {
-        let child = supervisor.children.iter_mut().find(|child| child.id.as_str() == *id).expect("it is there");
+        let child = supervisor
+            .children
+            .iter_mut()
+            .find(|child| child.id.as_str() == *id)
+            .expect("it is there");
         match &mut child.work {
             Work::Supervisor(below) => supervisor = below,
             Work::Process(process) if nth + 1 == path.len() => {
@@ -320,13 +412,22 @@ fn a_spec_that_mends_what_is_below_a_supervisor_ends_the_delay_of_that() {
             (child.backoff.base, child.backoff.cap) = (Duration::from_secs(40), Duration::from_secs(40));
             pool.intensity = budget(0, 10);
         };
-        let spec = group(strategy, vec![permanent("a"), nested("pool", slow, vec![permanent("x"), permanent("y")])]);
+        let spec = group(
+            strategy,
+            vec![
+                permanent("a"),
+                nested("pool", slow, vec![permanent("x"), permanent("y")]),
+            ],
+        );
         world.apply(&spec);
         world.crash("/g/pool/x", 1);
         world.settle();
         assert!(world.run("/g/pool/x").is_none() && world.run("/g/pool/y").is_none());
         world.apply(&mended(spec, &["pool", "x"]));
-        assert!(world.is_ready("/g/pool/x") && world.is_ready("/g/pool/y"), "{strategy:?}");
+        assert!(
+            world.is_ready("/g/pool/x") && world.is_ready("/g/pool/y"),
+            "{strategy:?}"
+        );
     }
 }
 
@@ -355,22 +456,36 @@ fn a_member_that_an_operator_stopped_stays_down_when_its_group_restarts() {
 #[test]
 fn temporary_children_that_their_group_takes_down_are_gone_and_others_return() {
     let mut world = World::new(&["n1"]);
-    let children = vec![permanent("a"), with_restart("b", Restart::Temporary), with_restart("c", Restart::Transient)];
+    let children = vec![
+        permanent("a"),
+        with_restart("b", Restart::Temporary),
+        with_restart("c", Restart::Transient),
+    ];
     world.apply(&group(Strategy::OneForAll, children));
     world.crash("/g/c", 0);
     world.settle();
-    assert_eq!(world.row("/g/c").state, State::Finished, "a normal ending of a transient child restarts nothing");
+    assert_eq!(
+        world.row("/g/c").state,
+        State::Finished,
+        "a normal ending of a transient child restarts nothing"
+    );
     assert!(world.is_ready("/g/a") && world.is_ready("/g/b"));
     world.crash("/g/a", 1);
     world.advance(Duration::from_secs(1));
     assert_eq!(world.row("/g/b").state, State::Finished);
-    assert!(world.is_ready("/g/a") && world.is_ready("/g/c"), "the next generation is a fresh one");
+    assert!(
+        world.is_ready("/g/a") && world.is_ready("/g/c"),
+        "the next generation is a fresh one"
+    );
 }
 
 #[test]
 fn a_temporary_member_that_crashes_restarts_nothing() {
     let mut world = World::new(&["n1"]);
-    world.apply(&group(Strategy::OneForAll, vec![permanent("a"), with_restart("b", Restart::Temporary)]));
+    world.apply(&group(
+        Strategy::OneForAll,
+        vec![permanent("a"), with_restart("b", Restart::Temporary)],
+    ));
     let before = numbers(&world, &["/g/a"]);
     world.crash("/g/b", 1);
     world.advance(Duration::from_secs(1));
@@ -380,7 +495,10 @@ fn a_temporary_member_that_crashes_restarts_nothing() {
 #[test]
 fn a_group_that_stays_together_moves_as_one() {
     let mut world = World::new(&["n1", "n2"]);
-    world.apply(&group(Strategy::OneForAll, vec![permanent("a"), permanent("b"), permanent("c")]));
+    world.apply(&group(
+        Strategy::OneForAll,
+        vec![permanent("a"), permanent("b"), permanent("c")],
+    ));
     let nodes = |world: &World| ALL.map(|path| world.row(path).node.expect("it runs").to_string());
     assert_eq!(nodes(&world), ["n1"; 3]);
     world.lose("n1");
@@ -400,7 +518,11 @@ fn what_stays_together_moves_where_a_new_member_has_no_room() {
         assert_eq!(world.node_of("/g/a").as_deref(), Some("n1"));
         world.apply(&together(vec![first, permanent("b"), permanent("c")]));
         world.advance(Duration::from_secs(60));
-        assert!(ALL.iter().all(|path| world.is_ready(path)), "{strategy:?}: {:?}", world.row("/g/c"));
+        assert!(
+            ALL.iter().all(|path| world.is_ready(path)),
+            "{strategy:?}: {:?}",
+            world.row("/g/c")
+        );
         assert!(ALL.iter().all(|path| world.node_of(path).as_deref() == Some("n2")));
         assert_eq!(world.row("/g").restart_rate, 0, "nobody pays for a move");
     }
@@ -422,7 +544,11 @@ fn what_stays_together_moves_where_one_of_it_asks_for_a_label_that_another_node_
         world.join("n2", 9, &["disk=ssd"]);
         let picky = process("b", |_, spec| spec.place.require = ["disk=ssd".parse().unwrap()].into());
         let of = |b| {
-            tree("g", |root| (root.strategy, root.colocate) = (strategy, true), vec![permanent("a"), b, permanent("c")])
+            tree(
+                "g",
+                |root| (root.strategy, root.colocate) = (strategy, true),
+                vec![permanent("a"), b, permanent("c")],
+            )
         };
         world.apply(&of(permanent("b")));
         assert_eq!(nodes_of(&world), all_on("n1"));
@@ -437,7 +563,11 @@ fn what_stays_together_moves_where_the_room_of_a_stopped_member_was_taken() {
         let mut world = World::default();
         world.join("n1", 3, &[]);
         let children = vec![permanent("a"), permanent("b"), permanent("c")];
-        world.apply(&tree("g", |root| (root.strategy, root.colocate) = (strategy, true), children));
+        world.apply(&tree(
+            "g",
+            |root| (root.strategy, root.colocate) = (strategy, true),
+            children,
+        ));
         world.stop("/g/b");
         world.apply(&tree("t", |_| {}, vec![permanent("x")]));
         world.start("/g/b");
@@ -446,7 +576,10 @@ fn what_stays_together_moves_where_the_room_of_a_stopped_member_was_taken() {
         world.join("n2", 2, &[]);
         world.settle();
         let waiting = world.row("/g/b").waiting.expect("n2 is too small");
-        assert!(waiting.ends_with("n2 has 2 of 2 slots free, /g needs 3 as a whole"), "{waiting}");
+        assert!(
+            waiting.ends_with("n2 has 2 of 2 slots free, /g needs 3 as a whole"),
+            "{waiting}"
+        );
         world.join("n3", 3, &[]);
         world.settle();
         assert_eq!(nodes_of(&world), all_on("n3"), "{strategy:?}");
@@ -458,7 +591,11 @@ fn what_is_to_stay_together_from_now_on_gathers_on_one_node_as_soon_as_one_has_r
     for strategy in [Strategy::OneForAll, Strategy::RestForOne, Strategy::OneForOne] {
         let of = |colocate| {
             let children = vec![permanent("a"), permanent("b"), permanent("c")];
-            tree("g", |root| (root.strategy, root.colocate) = (strategy, colocate), children)
+            tree(
+                "g",
+                |root| (root.strategy, root.colocate) = (strategy, colocate),
+                children,
+            )
         };
         let mut world = World::default();
         for name in ["n1", "n2", "n3"] {
@@ -474,7 +611,10 @@ fn what_is_to_stay_together_from_now_on_gathers_on_one_node_as_soon_as_one_has_r
             "{:?}",
             settled(&world)
         );
-        assert!(ALL.iter().all(|path| world.is_ready(path)), "nothing is stopped that has no place to go");
+        assert!(
+            ALL.iter().all(|path| world.is_ready(path)),
+            "nothing is stopped that has no place to go"
+        );
         world.join("n4", 3, &[]);
         world.settle();
         assert_eq!(nodes_of(&world), all_on("n4"), "{strategy:?}");
@@ -486,7 +626,10 @@ fn what_is_to_stay_together_from_now_on_gathers_on_one_node_as_soon_as_one_has_r
 fn a_new_member_for_which_the_others_move_starts_after_those_before_it_are_ready_again() {
     let of = |last: &[&str]| {
         let pool = nested("pool", |_, _| {}, vec![permanent("x"), permanent("y")]);
-        group(Strategy::RestForOne, [pool].into_iter().chain(last.iter().map(|id| permanent(id))).collect())
+        group(
+            Strategy::RestForOne,
+            [pool].into_iter().chain(last.iter().map(|id| permanent(id))).collect(),
+        )
     };
     let mut world = World::default();
     world.join("n1", 2, &[]);
@@ -497,7 +640,11 @@ fn a_new_member_for_which_the_others_move_starts_after_those_before_it_are_ready
     let story = story(&world, told);
     assert_eq!(story[..2], ["x ended", "y ended"]);
     assert_eq!(story[story.len() - 2..], ["c started", "c ready"], "{story:?}");
-    assert!(["/g/pool/x", "/g/pool/y", "/g/c"].iter().all(|path| world.node_of(path).as_deref() == Some("n2")));
+    assert!(
+        ["/g/pool/x", "/g/pool/y", "/g/c"]
+            .iter()
+            .all(|path| world.node_of(path).as_deref() == Some("n2"))
+    );
 }
 
 #[test]
@@ -511,10 +658,17 @@ fn what_stays_together_ends_no_temporary_child_to_move() {
     world.apply(&of(vec![permanent("a"), job(), permanent("c")]));
     assert!(world.is_ready("/g/a") && world.is_ready("/g/b"));
     let waiting = world.row("/g/c").waiting.expect("it waits for the end of b");
-    assert!(waiting.contains("n2 can take all of /g once /g/b has ended, which is temporary"), "{waiting}");
+    assert!(
+        waiting.contains("n2 can take all of /g once /g/b has ended, which is temporary"),
+        "{waiting}"
+    );
     world.crash("/g/b", 0);
     world.settle();
-    assert!(["/g/a", "/g/c"].iter().all(|path| world.is_ready(path)), "{:?}", world.row("/g/c"));
+    assert!(
+        ["/g/a", "/g/c"].iter().all(|path| world.is_ready(path)),
+        "{:?}",
+        world.row("/g/c")
+    );
 }
 
 #[test]
@@ -526,8 +680,14 @@ fn a_group_that_stays_together_waits_for_a_node_that_can_take_all_of_it_and_says
     world.apply(&group(Strategy::OneForAll, children()));
     assert_eq!(world.row("/g").state, State::Waiting);
     let waiting = world.row("/g").waiting.expect("it waits");
-    assert!(waiting.contains("n1 has 2 of 2 slots free, /g needs 3 as a whole"), "{waiting}");
-    assert!(ALL.iter().all(|path| world.run(path).is_none()), "no member starts without the others");
+    assert!(
+        waiting.contains("n1 has 2 of 2 slots free, /g needs 3 as a whole"),
+        "{waiting}"
+    );
+    assert!(
+        ALL.iter().all(|path| world.run(path).is_none()),
+        "no member starts without the others"
+    );
     world.join("n3", 3, &[]);
     world.settle();
     assert!(ALL.iter().all(|path| world.is_ready(path)));
@@ -537,9 +697,20 @@ fn a_group_that_stays_together_waits_for_a_node_that_can_take_all_of_it_and_says
 fn places_are_kept_for_members_whose_turn_has_not_come() {
     let mut world = World::default();
     world.join("n1", 2, &[]);
-    world.change(Change::Apply(group(Strategy::OneForAll, vec![permanent("a"), permanent("b")]))).unwrap();
-    world.change(Change::Apply(tree("t", |_| {}, vec![permanent("x")]))).unwrap();
-    assert_eq!(world.row("/t/x").state, State::Waiting, "the second slot is kept for /g/b");
+    world
+        .change(Change::Apply(group(
+            Strategy::OneForAll,
+            vec![permanent("a"), permanent("b")],
+        )))
+        .unwrap();
+    world
+        .change(Change::Apply(tree("t", |_| {}, vec![permanent("x")])))
+        .unwrap();
+    assert_eq!(
+        world.row("/t/x").state,
+        State::Waiting,
+        "the second slot is kept for /g/b"
+    );
     world.settle();
     assert!(world.is_ready("/g/b"));
 }
@@ -562,12 +733,25 @@ fn a_supervisor_in_a_group_is_ready_when_all_below_it_is() {
     world.apply(&group(Strategy::RestForOne, vec![permanent("a"), pool, permanent("c")]));
     assert_eq!(
         story(&world, 0),
-        ["a started", "a ready", "x started", "x ready", "y started", "y ready", "c started", "c ready"]
+        [
+            "a started",
+            "a ready",
+            "x started",
+            "x ready",
+            "y started",
+            "y ready",
+            "c started",
+            "c ready"
+        ]
     );
     let told = world.sim.events.len();
     world.crash("/g/pool/x", 1);
     world.advance(Duration::from_secs(1));
-    assert_eq!(story(&world, told), ["x ended", "x started", "x ready"], "what is below a member is its own affair");
+    assert_eq!(
+        story(&world, told),
+        ["x ended", "x started", "x ready"],
+        "what is below a member is its own affair"
+    );
 }
 
 #[test]
@@ -578,7 +762,10 @@ fn a_supervisor_that_fails_takes_its_group_along() {
     let (told, before) = (world.sim.events.len(), numbers(&world, &["/g/a"]));
     world.crash("/g/pool/x", 1);
     world.advance(Duration::from_secs(1));
-    assert_eq!(story(&world, told), ["x ended", "c ended", "x started", "x ready", "c started", "c ready"]);
+    assert_eq!(
+        story(&world, told),
+        ["x ended", "c ended", "x started", "x ready", "c started", "c ready"]
+    );
     assert_eq!(numbers(&world, &["/g/a"]), before);
     assert_eq!(world.row("/g").restart_rate, 1);
 }
@@ -586,23 +773,47 @@ fn a_supervisor_that_fails_takes_its_group_along() {
 #[test]
 fn a_node_that_goes_stops_its_group_in_reverse_order_and_it_starts_elsewhere() {
     let mut world = World::new(&["n1", "n2"]);
-    world.apply(&group(Strategy::OneForAll, vec![permanent("a"), permanent("b"), permanent("c")]));
+    world.apply(&group(
+        Strategy::OneForAll,
+        vec![permanent("a"), permanent("b"), permanent("c")],
+    ));
     let told = world.sim.events.len();
     world.leave("n1");
     world.advance(Duration::from_secs(1));
     assert_eq!(
         story(&world, told),
-        ["c ended", "b ended", "a ended", "a started", "a ready", "b started", "b ready", "c started", "c ready"]
+        [
+            "c ended",
+            "b ended",
+            "a ended",
+            "a started",
+            "a ready",
+            "b started",
+            "b ready",
+            "c started",
+            "c ready"
+        ]
     );
-    assert_eq!(world.last("/g/b").cause.message, "stopped by the shutdown of its node (SIGTERM)");
-    assert_eq!(world.row("/g/a").node.map(|node| node.to_string()).as_deref(), Some("n2"));
+    assert_eq!(
+        world.last("/g/b").cause.message,
+        "stopped by the shutdown of its node (SIGTERM)"
+    );
+    assert_eq!(
+        world.row("/g/a").node.map(|node| node.to_string()).as_deref(),
+        Some("n2")
+    );
     assert_eq!(world.row("/g").restart_rate, 0);
 }
 
 #[test]
 fn a_group_moves_to_another_node_where_one_of_it_cannot_be_started() {
     let mut world = World::new(&["n1", "n2"]);
-    world.change(Change::Apply(group(Strategy::OneForAll, vec![permanent("a"), permanent("b")]))).unwrap();
+    world
+        .change(Change::Apply(group(
+            Strategy::OneForAll,
+            vec![permanent("a"), permanent("b")],
+        )))
+        .unwrap();
     world.advance_to_assigned("/g/b");
     world.exit("/g/b", ExitHow::StartFailed("no such program".into()), Some(""));
     world.advance(Duration::from_secs(1));
@@ -615,8 +826,12 @@ fn a_group_moves_to_another_node_where_one_of_it_cannot_be_started() {
 fn a_strategy_that_changes_lets_what_waited_for_its_turn_start() {
     let mut world = World::new(&["n1"]);
     let children = || vec![permanent("a"), permanent("b"), permanent("c")];
-    world.change(Change::Apply(group(Strategy::OneForAll, children()))).unwrap();
+    world
+        .change(Change::Apply(group(Strategy::OneForAll, children())))
+        .unwrap();
     assert!(world.run("/g/b").is_none());
-    world.change(Change::Apply(group(Strategy::OneForOne, children()))).unwrap();
+    world
+        .change(Change::Apply(group(Strategy::OneForOne, children())))
+        .unwrap();
     assert!(ALL.iter().all(|path| world.run(path).is_some()));
 }

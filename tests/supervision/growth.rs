@@ -25,10 +25,17 @@ fn work_of(deed: impl FnOnce()) -> u64 {
 }
 
 fn assert_tenfold_size_costs_at_most(factor: u64, cases: &[Case]) {
-    let measured = cases
-        .iter()
-        .map(|(name, build)| (name, [100, 1_000].map(build).map(|(mut load, command)| work_of(|| load.step(command)))));
-    let too_dear: Vec<_> = measured.filter(|(_, [few, many])| *few == 0 || *many > few * factor).collect();
+    let measured = cases.iter().map(|(name, build)| {
+        (
+            name,
+            [100, 1_000]
+                .map(build)
+                .map(|(mut load, command)| work_of(|| load.step(command))),
+        )
+    });
+    let too_dear: Vec<_> = measured
+        .filter(|(_, [few, many])| *few == 0 || *many > few * factor)
+        .collect();
     assert_eq!(too_dear, []);
 }
 
@@ -47,7 +54,12 @@ fn a_command_for_ten_times_the_members_costs_at_most_twelve_times_as_much() {
 fn a_template_runs_20_000_children_and_refuses_one_more() {
     let load = &mut Load::new(&[7_000; 3]);
     for (node, known) in load.cluster.nodes.clone() {
-        load.step(Command::NodeKnows { node, session: known.current.unwrap(), rules: RULES, enforces: None });
+        load.step(Command::NodeKnows {
+            node,
+            session: known.current.unwrap(),
+            rules: RULES,
+            enforces: None,
+        });
     }
     load.apply(written("name = 't'", &[("s", "max_children = 20000")]));
     (0..20_000).for_each(|number| load.change(spawn(&format!("/t/s/c{number}"), &[])));
@@ -61,9 +73,17 @@ fn a_template_runs_20_000_children_and_refuses_one_more() {
 fn a_child_on_demand_costs_the_same_among_100_and_10_000_siblings() {
     let load = &mut Load::new(&[5_000; 3]);
     for (node, known) in load.cluster.nodes.clone() {
-        load.step(Command::NodeKnows { node, session: known.current.unwrap(), rules: RULES, enforces: None });
+        load.step(Command::NodeKnows {
+            node,
+            session: known.current.unwrap(),
+            rules: RULES,
+            enforces: None,
+        });
     }
-    load.apply(written("name = 't'", &[("s", "max_children = 10001\nparameters = ['user=']")]));
+    load.apply(written(
+        "name = 't'",
+        &[("s", "max_children = 10001\nparameters = ['user=']")],
+    ));
     let [few, many] = [0..100, 100..10_000].map(|numbers| {
         numbers.for_each(|number| load.change(spawn(&format!("/t/s/c{number}"), &[("user", "alice")])));
         work_of(|| {
@@ -78,7 +98,10 @@ fn a_child_on_demand_costs_the_same_among_100_and_10_000_siblings() {
     assert_eq!(few, many);
     load.step(load.loss("n1"));
     load.advance(Duration::from_secs(100));
-    assert_eq!((load.running().count(), invariants::check(&load.cluster)), (10_000, Ok(())));
+    assert_eq!(
+        (load.running().count(), invariants::check(&load.cluster)),
+        (10_000, Ok(()))
+    );
     (0..10_000).for_each(|number| load.step(load.exit(&format!("/t/s/c{number}"))));
     assert_eq!((load.cluster.members.len(), load.cluster.spawned.bytes), (2, 0));
 }
@@ -94,7 +117,10 @@ fn a_node_that_is_lost_or_returns_costs_the_same_in_a_cluster_of_any_size() {
         let recovery = work_of(|| _ = fleet::return_all(load));
         [join, loss, outage / u64::from(nodes), recovery / u64::from(nodes)]
     });
-    assert!(few.iter().zip(many).all(|(few, many)| many <= few * 11 / 10), "{few:?} and {many:?}");
+    assert!(
+        few.iter().zip(many).all(|(few, many)| many <= few * 11 / 10),
+        "{few:?} and {many:?}"
+    );
 }
 
 /// The work to start, restart, drain and delete a tree.
@@ -113,7 +139,11 @@ fn life_of_a_tree(size: u32, strategy: Strategy, colocate: bool) -> [u64; 4] {
             start(load);
         }),
         work_of(|| {
-            load.step(if strategy.is_group() { load.exit("/t/c0") } else { load.write(Change::Restart(path("/t"))) });
+            load.step(if strategy.is_group() {
+                load.exit("/t/c0")
+            } else {
+                load.write(Change::Restart(path("/t")))
+            });
             stop_down_to(load, u32::from(strategy.is_group()));
             load.advance(Duration::from_secs(2));
             start(load);
@@ -149,7 +179,9 @@ fn a_tree_of_ten_times_the_size_starts_restarts_moves_and_goes_for_at_most_twelv
 
 /// Checks that the command of a case costs the same for two sizes, and returns the larger cluster after it.
 fn same_work(sizes: [u32; 2], case: impl Fn(u32) -> (Command, Load)) -> Load {
-    let [(few, _), (many, load)] = sizes.map(case).map(|(command, mut load)| (work_of(|| load.step(command)), load));
+    let [(few, _), (many, load)] = sizes
+        .map(case)
+        .map(|(command, mut load)| (work_of(|| load.step(command)), load));
     assert!(few > 0 && many <= few, "{few} and {many}");
     load
 }
@@ -169,7 +201,11 @@ fn finished(mut load: Load) -> Load {
 const BEYOND_A_STEP: [u32; 2] = [2_100, 4_200];
 
 fn ended_as(load: &Load, class: CauseClass) -> u64 {
-    load.cluster.members.values().filter_map(|member| member.endings.get(&class)).sum()
+    load.cluster
+        .members
+        .values()
+        .filter_map(|member| member.endings.get(&class))
+        .sum()
 }
 
 #[test]
@@ -178,10 +214,21 @@ fn the_runs_of_a_lost_node_end_in_steps() {
     for (proof, unreachable) in [(EndProof::Lease, 1), (EndProof::Obituary("killed".into()), 0)] {
         let mut load = same_work(BEYOND_A_STEP, |size| {
             let mut load = finished(running(workers(size), size + 1));
-            load.apply(tree("z", |_| {}, vec![process("a", |_, spec| spec.on_disconnect = OnDisconnect::Keep)]));
+            load.apply(tree(
+                "z",
+                |_| {},
+                vec![process("a", |_, spec| spec.on_disconnect = OnDisconnect::Keep)],
+            ));
             load.step(load.ready("/z/a"));
             let run = load.run("/z/a");
-            (Command::EndSession { node: run.node.clone(), session: run.session, proof: proof.clone() }, load)
+            (
+                Command::EndSession {
+                    node: run.node.clone(),
+                    session: run.session,
+                    proof: proof.clone(),
+                },
+                load,
+            )
         });
         assert_eq!(ended_as(&load, CauseClass::NodeLost), 2_000);
         load.attempt(load.exit("/t/p/999")).ok(); // A late report does not turn the loss into a crash.
@@ -189,33 +236,48 @@ fn the_runs_of_a_lost_node_end_in_steps() {
         assert_eq!(ended_as(&load, CauseClass::NodeLost), 4_201 - unreachable);
         let node = load.cluster.nodes.values().next().expect("one node");
         assert_eq!((node.losses, node.sessions.len() as u64), (1, unreachable));
-        assert!(load.cluster.timers.len() >= 4_100, "only the first step has free starts");
+        assert!(
+            load.cluster.timers.len() >= 4_100,
+            "only the first step has free starts"
+        );
     }
 }
 
 #[test]
 fn a_large_node_that_was_stopped_with_its_cluster_comes_back_without_a_loss() {
     let mut load = finished(running(workers(2_100), 2_100));
-    let Command::GrantSession(mut request) = load.join("n1", 2_100) else { unreachable!() };
+    let Command::GrantSession(mut request) = load.join("n1", 2_100) else {
+        unreachable!()
+    };
     request.proven_over = vec![load.run("/t/p/0").session];
     request.stopped.clone_from(&request.proven_over);
     load.step(Command::GrantSession(request));
     assert_eq!(ended_as(&load, CauseClass::Stopped), 2_000);
     load.advance(Duration::from_secs(60));
-    assert_eq!((ended_as(&load, CauseClass::Stopped), finished(load).running().count()), (2_100, 2_100));
+    assert_eq!(
+        (ended_as(&load, CauseClass::Stopped), finished(load).running().count()),
+        (2_100, 2_100)
+    );
 }
 
 #[test]
 fn a_node_that_shuts_down_stops_a_large_pool_in_steps() {
     for after_it in [vec![], vec![permanent("z")]] {
-        let children = [pool("p", 2_100, |_, _| {})].into_iter().chain(after_it.clone()).collect();
+        let children = [pool("p", 2_100, |_, _| {})]
+            .into_iter()
+            .chain(after_it.clone())
+            .collect();
         let mut load = finished(running(tree("t", |_| {}, children), 2_101));
         load.step(load.report("/t/p/0", Observation::Leaving));
         if !after_it.is_empty() {
             load = finished(load);
             load.step(load.exit("/t/z"));
         }
-        let stopping = |load: &Load| load.running().filter(|child| load.run(child.as_str()).stopping.is_some()).count();
+        let stopping = |load: &Load| {
+            load.running()
+                .filter(|child| load.run(child.as_str()).stopping.is_some())
+                .count()
+        };
         assert_eq!(stopping(&load), 2_000);
         assert_eq!(stopping(&finished(load)), 2_100);
     }
@@ -260,14 +322,21 @@ fn a_large_group_that_almost_fits_is_not_tried_for_every_event() {
     let mut load = same_work([300, 900], |size| {
         // The slots add up, but each node has an odd number, and only one member can fill a gap.
         let mut load = Load::new(&[2 * size - 5, 3, 3]);
-        let members =
-            vec![permanent("a"), pool("p", size - 2, |_, spec| spec.slots = 2), process("z", |_, spec| spec.slots = 4)];
+        let members = vec![
+            permanent("a"),
+            pool("p", size - 2, |_, spec| spec.slots = 2),
+            process("z", |_, spec| spec.slots = 4),
+        ];
         load.apply(tree("t", |root| root.strategy = Strategy::OneForAll, members));
         (load.join("empty", 0), load)
     });
     assert_eq!(load.running().count(), 0);
     load.step(load.join("n4", 10));
-    assert_eq!(finished(load).running().count(), 1, "the first member starts after the cooldown");
+    assert_eq!(
+        finished(load).running().count(),
+        1,
+        "the first member starts after the cooldown"
+    );
 }
 
 #[test]
@@ -290,7 +359,10 @@ fn a_large_group_that_cannot_leave_a_drained_node_is_not_visited_for_every_event
             let load = stuck(size);
             (load.join("n3", 2_000), load)
         });
-        assert!(finished(load).run("/t/z").stopping.is_some(), "it moves after the cooldown");
+        assert!(
+            finished(load).run("/t/z").stopping.is_some(),
+            "it moves after the cooldown"
+        );
     }
 }
 
@@ -300,14 +372,21 @@ type Move = fn(Letters) -> Change;
 fn page_through(load: &mut Load, filter: &Letters, change: Option<Move>) -> usize {
     let (mut after, mut seen) = (0, 0);
     loop {
-        let page = Page { after, limit: 100, whole: false };
+        let page = Page {
+            after,
+            limit: 100,
+            whole: false,
+        };
         let (rows, total) =
             report::dead_letters(&load.cluster, &path("/t/p"), filter, page).expect("the mailbox exists");
         let Some(last) = rows.last() else { return seen };
         (after, seen) = (last.number, seen + rows.len());
         match change {
             Some(change) => {
-                load.change(change(Letters { ids: rows.into_iter().map(|row| row.id).collect(), ..filter.clone() }));
+                load.change(change(Letters {
+                    ids: rows.into_iter().map(|row| row.id).collect(),
+                    ..filter.clone()
+                }));
             }
             None if seen as u64 == total => return seen,
             None => {}
@@ -317,9 +396,22 @@ fn page_through(load: &mut Load, filter: &Letters, change: Option<Move>) -> usiz
 
 #[test]
 fn ten_times_the_dead_letters_are_listed_redriven_and_purged_for_at_most_twelve_times_the_work() {
-    let redrive: Move = |letters| Change::Redrive { from: path("/t/p"), letters, rate: None };
-    let purge: Move = |letters| Change::PurgeDead { from: path("/t/p"), letters };
-    for filter in [Letters::default(), Letters { cause: Some(DeathKind::Closed), ..Letters::default() }] {
+    let redrive: Move = |letters| Change::Redrive {
+        from: path("/t/p"),
+        letters,
+        rate: None,
+    };
+    let purge: Move = |letters| Change::PurgeDead {
+        from: path("/t/p"),
+        letters,
+    };
+    for filter in [
+        Letters::default(),
+        Letters {
+            cause: Some(DeathKind::Closed),
+            ..Letters::default()
+        },
+    ] {
         for change in [None, Some(redrive), Some(purge)] {
             let [few, many] = [300, 3_000].map(|count| {
                 let mut load = dead_letters(count);
@@ -335,21 +427,39 @@ fn a_message_costs_the_same_however_many_workers_are_sick() {
     // Only the first worker handles its messages.
     let results = |load: &Load| {
         let run = load.run("/t/p/0");
-        let held = load.cluster.session(&run.node, run.session).expect("it runs").deliveries.iter();
+        let held = load
+            .cluster
+            .session(&run.node, run.session)
+            .expect("it runs")
+            .deliveries
+            .iter();
         let results = held.map(|(hand, delivery)| {
             let is_well = delivery.worker == path("/t/p/0");
-            let word = if is_well { Word::Done { reply: None } } else { Word::Failed { error: "no database".into() } };
+            let word = if is_well {
+                Word::Done { reply: None }
+            } else {
+                Word::Failed {
+                    error: "no database".into(),
+                }
+            };
             Settlement { hand: *hand, word }
         });
         load.report("/t/p/0", Observation::Settled(results.collect()))
     };
     same_work([100, 1_000], |size| {
-        let mailbox = MailboxSpec { suspect_after: 2, prefetch: 1, ..MailboxSpec::default() };
+        let mailbox = MailboxSpec {
+            suspect_after: 2,
+            prefetch: 1,
+            ..MailboxSpec::default()
+        };
         let mut load = running(workers_with(size, mailbox), size);
         (0..size).for_each(|number| load.step(load.worker_ready(&format!("/t/p/{number}"))));
         load.send("/t/p", 3 * size as usize);
         (0..2).for_each(|_| load.step(results(&load)));
-        assert_eq!(load.cluster.mailbox(&path("/t/p")).expect("it exists").watched.len() as u32, size - 1);
+        assert_eq!(
+            load.cluster.mailbox(&path("/t/p")).expect("it exists").watched.len() as u32,
+            size - 1
+        );
         (results(&load), load)
     });
 }

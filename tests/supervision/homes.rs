@@ -21,7 +21,9 @@ fn spec(keys: &str) -> TreeSpec {
 fn nodes() -> World {
     let mut world = World::default();
     world.sim.announces_versions = true;
-    ["n1", "n2", "n3"].into_iter().for_each(|node| world.join(node, 10, &[&format!("host={node}")]));
+    ["n1", "n2", "n3"]
+        .into_iter()
+        .for_each(|node| world.join(node, 10, &[&format!("host={node}")]));
     world
 }
 
@@ -53,15 +55,24 @@ fn node_of(world: &mut World, child: &str) -> String {
 }
 
 fn marker(world: &World) -> FolderMarker {
-    let Some(Assignment::Run(wanted)) = assignment(&world.sim.cluster, &path(DB)) else { panic!("it has no run") };
+    let Some(Assignment::Run(wanted)) = assignment(&world.sim.cluster, &path(DB)) else {
+        panic!("it has no run")
+    };
     wanted.spec.place.marker.unwrap()
 }
 
 #[test]
 fn a_child_that_stays_waits_for_its_node_and_must_find_its_marker() {
-    for keys in ["", "on_disconnect = 'keep'", "on_disconnect = 'continue'", "update = {}"] {
+    for keys in [
+        "",
+        "on_disconnect = 'keep'",
+        "on_disconnect = 'continue'",
+        "update = {}",
+    ] {
         let mut world = with(&spec(&format!("{STAY}\n{keys}")));
-        let FolderMarker::Write(number) = marker(&world) else { panic!("there is no marker yet") };
+        let FolderMarker::Write(number) = marker(&world) else {
+            panic!("there is no marker yet")
+        };
         world.apply(&spec(&format!("{STAY}\n{keys}\nenv.V = 2\nplace.prefer = ['host=n2']")));
         world.restart("/t");
         assert_eq!(node_of(&mut world, DB), "n1");
@@ -71,7 +82,10 @@ fn a_child_that_stays_waits_for_its_node_and_must_find_its_marker() {
             assert_eq!(node_of(&mut world, DB), "");
             assert_eq!(world.row(DB).waiting.unwrap(), "it stays on n1, which is down");
             world.rejoin("n1");
-            assert_eq!((node_of(&mut world, DB).as_str(), marker(&world)), ("n1", FolderMarker::Expect(number)));
+            assert_eq!(
+                (node_of(&mut world, DB).as_str(), marker(&world)),
+                ("n1", FolderMarker::Expect(number))
+            );
         }
     }
 }
@@ -81,7 +95,10 @@ fn each_worker_of_a_pool_has_its_own_node() {
     let mut world = with(&spec("count = 3\nplace.stay = true"));
     ["n1", "n2", "n3"].into_iter().for_each(|node| world.lose(node));
     ["n3", "n2"].into_iter().for_each(|node| world.rejoin(node));
-    assert_eq!(["/t/db/0", "/t/db/1", "/t/db/2"].map(|worker| node_of(&mut world, worker)), ["", "n2", "n3"]);
+    assert_eq!(
+        ["/t/db/0", "/t/db/1", "/t/db/2"].map(|worker| node_of(&mut world, worker)),
+        ["", "n2", "n3"]
+    );
 }
 
 #[test]
@@ -127,7 +144,10 @@ fn only_an_operator_gives_it_another_node() {
     assert!(rehome(&mut world, NewHome::Any).unwrap_err().contains("pando stop"));
     world.lose("n1");
     change(&mut world, Change::RemoveNode("n1".parse().unwrap())).unwrap();
-    assert_eq!(world.row(DB).waiting.unwrap(), "it stays on n1, which is not a node of this cluster");
+    assert_eq!(
+        world.row(DB).waiting.unwrap(),
+        "it stays on n1, which is not a node of this cluster"
+    );
     assert!(rehome(&mut world, NewHome::Same).is_err());
     rehome(&mut world, NewHome::Node("n3".parse().unwrap())).unwrap();
     assert!(node_of(&mut world, DB) == "n3" && marker(&world) != first);
@@ -143,7 +163,11 @@ fn a_released_child_may_be_colocated_with_one_that_stays_elsewhere() {
     assert_ne!(world.node_of("/t/app"), world.node_of(DB));
     let colocate = Change::Apply(written("name = 't'\ncolocate = true", &children));
     world.stop(DB);
-    assert!(change(&mut world, colocate.clone()).unwrap_err().contains("stays elsewhere"));
+    assert!(
+        change(&mut world, colocate.clone())
+            .unwrap_err()
+            .contains("stays elsewhere")
+    );
 
     rehome(&mut world, NewHome::Any).unwrap();
     let named = [("app", STAY), ("db", "place = { stay = true, node = 'n3' }")];
@@ -166,10 +190,16 @@ fn a_refused_spec_names_the_new_home_of_a_moved_child() {
 
 #[test]
 fn pinned_children_and_their_group_start_again_on_their_drained_node() {
-    for keys in ["place = { stay = true, prefer = ['host=n1'] }", "place.node = 'n1'", "place.require = ['host=n1']"] {
+    for keys in [
+        "place = { stay = true, prefer = ['host=n1'] }",
+        "place.node = 'n1'",
+        "place.require = ['host=n1']",
+    ] {
         for root in ["", "colocate = true", "strategy = 'one_for_all'"] {
-            let mut world =
-                with(&written(&format!("name = 't'\n{root}"), &[("app", "place.prefer = ['host=n1']"), ("db", keys)]));
+            let mut world = with(&written(
+                &format!("name = 't'\n{root}"),
+                &[("app", "place.prefer = ['host=n1']"), ("db", keys)],
+            ));
             drain(&mut world, "n1");
             let staying = report::staying_runs(&world.sim.cluster, &"n1".parse().unwrap());
             assert_eq!(staying.len(), if root.is_empty() { 1 } else { 2 });
@@ -188,7 +218,11 @@ fn pinned_children_and_their_group_start_again_on_their_drained_node() {
 fn a_kept_child_waits_for_an_upgrade_unless_its_node_is_drained() {
     for returns in [true, false] {
         let mut world = with(&spec("on_disconnect = 'keep'"));
-        change(&mut world, Change::Planned(PlannedChange::ExpectReturn("n1".parse().unwrap()))).unwrap();
+        change(
+            &mut world,
+            Change::Planned(PlannedChange::ExpectReturn("n1".parse().unwrap())),
+        )
+        .unwrap();
         world.leave("n1");
         assert_eq!(node_of(&mut world, DB), "");
         if returns {
@@ -207,7 +241,10 @@ fn a_spare_does_not_push_two_workers_onto_one_node() {
     for keys in ["", "place.spread = 'host'"] {
         let mut world = with(&spec(&format!("count = 2\nupdate.extra = 1\n{keys}")));
         drain(&mut world, "n2");
-        assert_eq!(["/t/db/0", "/t/db/1"].map(|worker| node_of(&mut world, worker)), ["n1", "n3"]);
+        assert_eq!(
+            ["/t/db/0", "/t/db/1"].map(|worker| node_of(&mut world, worker)),
+            ["n1", "n3"]
+        );
     }
 }
 
@@ -216,7 +253,10 @@ fn a_failed_migration_does_not_keep_a_spare_from_covering_a_drain() {
     let release = |version: u32| {
         written(
             &format!("name = 't'\nenv.V = {version}"),
-            &[("job", "job = true"), ("web", "count = 1\nafter = 'job'\nupdate.extra = 1")],
+            &[
+                ("job", "job = true"),
+                ("web", "count = 1\nafter = 'job'\nupdate.extra = 1"),
+            ],
         )
     };
     let mut world = with(&release(1));
@@ -248,18 +288,31 @@ fn a_failed_start_elsewhere_does_not_decide_where_the_key_ties_a_child() {
 
 #[test]
 fn a_drain_waits_neither_for_what_a_pinned_child_needs_nor_for_one_that_is_down() {
-    let mut world = with(&written("name = 't'", &[("cache", ""), ("db", "place.node = 'n1'\nafter = 'cache'")]));
+    let mut world = with(&written(
+        "name = 't'",
+        &[("cache", ""), ("db", "place.node = 'n1'\nafter = 'cache'")],
+    ));
     drain(&mut world, "n1");
-    assert_eq!(report::staying_runs(&world.sim.cluster, &"n1".parse().unwrap()).len(), 2);
+    assert_eq!(
+        report::staying_runs(&world.sim.cluster, &"n1".parse().unwrap()).len(),
+        2
+    );
     world.leave("n1");
     assert_eq!(node_of(&mut world, "/t/cache"), "n2");
-    assert_eq!(world.change(Change::Drain("n1".parse().unwrap())).unwrap().differences, []);
+    assert_eq!(
+        world.change(Change::Drain("n1".parse().unwrap())).unwrap().differences,
+        []
+    );
 }
 
 #[test]
 fn a_new_place_ends_the_wait_for_an_upgrade() {
     let mut world = with(&spec("on_disconnect = 'keep'"));
-    change(&mut world, Change::Planned(PlannedChange::ExpectReturn("n1".parse().unwrap()))).unwrap();
+    change(
+        &mut world,
+        Change::Planned(PlannedChange::ExpectReturn("n1".parse().unwrap())),
+    )
+    .unwrap();
     world.apply(&spec("on_disconnect = 'keep'\nplace.node = 'n2'"));
     assert_eq!(node_of(&mut world, DB), "n2");
 }

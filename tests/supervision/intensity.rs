@@ -20,25 +20,43 @@ fn crash(at: u64) -> Crash {
         node: None,
         stderr: String::new(),
     };
-    Crash { at: Duration::from_millis(at), child: path, cause: Arc::new(CauseChain::of(cause)) }
+    Crash {
+        at: Duration::from_millis(at),
+        child: path,
+        cause: Arc::new(CauseChain::of(cause)),
+    }
 }
 
 #[test]
 fn the_sixth_crash_spends_a_budget_of_five() {
     let mut window = Window::default();
     for n in 1..=5 {
-        assert_eq!(window.charge(Intensity::default(), crash(n)), Budget::Pays { spent: u32::try_from(n).unwrap() });
+        assert_eq!(
+            window.charge(Intensity::default(), crash(n)),
+            Budget::Pays {
+                spent: u32::try_from(n).unwrap()
+            }
+        );
     }
-    let spent = Budget::Spent { crashes: 6, within: Duration::from_secs(10) };
+    let spent = Budget::Spent {
+        crashes: 6,
+        within: Duration::from_secs(10),
+    };
     assert_eq!(window.charge(Intensity::default(), crash(6)), spent);
 }
 
 #[test]
 fn a_crash_is_forgotten_exactly_when_the_window_has_passed() {
-    let intensity = Intensity::Limited { max_restarts: 1, within: Duration::from_secs(10) };
+    let intensity = Intensity::Limited {
+        max_restarts: 1,
+        within: Duration::from_secs(10),
+    };
     let mut window = Window::default();
     window.charge(intensity, crash(0));
-    assert!(matches!(window.clone().charge(intensity, crash(9_999)), Budget::Spent { .. }));
+    assert!(matches!(
+        window.clone().charge(intensity, crash(9_999)),
+        Budget::Spent { .. }
+    ));
     assert_eq!(window.charge(intensity, crash(10_000)), Budget::Pays { spent: 1 });
 }
 

@@ -10,7 +10,11 @@ fn site(version: &str) -> TreeSpec {
     let cwd = format!("cwd = '{version}'");
     let members = format!("[{{ id = 'x', command = ['x'], {cwd} }}, {{ id = 'y', command = ['y'] }}]");
     let group = format!("[[children]]\nid = 'g'\nstrategy = 'one_for_all'\nchildren = {members}");
-    let children = [("a", &*cwd), ("p", &format!("count = 2\n{cwd}")), ("vital", "when_spent = 'escalate'")];
+    let children = [
+        ("a", &*cwd),
+        ("p", &format!("count = 2\n{cwd}")),
+        ("vital", "when_spent = 'escalate'"),
+    ];
     written(&format!("name = 't'\nwhen_spent = 'hold'\n{group}"), &children)
 }
 
@@ -22,15 +26,22 @@ fn running() -> World {
 
 #[test]
 fn a_process_a_worker_or_a_group_stays_down_alone_until_it_is_started_or_changed() {
-    let remedies: [fn(&mut World, &str); 4] =
-        [World::start, World::restart, |world, _| world.start("/t"), |world, _| _ = world.apply(&site("new"))];
+    let remedies: [fn(&mut World, &str); 4] = [
+        World::start,
+        World::restart,
+        |world, _| world.start("/t"),
+        |world, _| _ = world.apply(&site("new")),
+    ];
     for (crashing, failed, left) in [("/t/a", "/t/a", 5), ("/t/p/1", "/t/p/1", 5), ("/t/g/x", "/t/g", 4)] {
         let mut world = running();
         for remedy in remedies {
             world.crash_times(crashing, 6);
             world.advance(ms(100_000));
             let root = world.row("/t");
-            assert_eq!((world.row(failed).state, root.verdict, root.alive), (State::Failed, Verdict::Short, left));
+            assert_eq!(
+                (world.row(failed).state, root.verdict, root.alive),
+                (State::Failed, Verdict::Short, left)
+            );
             let stuck = report::settled(&world.sim.cluster, &path("/t")).unwrap().stuck.unwrap();
             assert!(
                 stuck.contains("6 crashes in 10 s") && stuck.contains(&format!("`pando start {failed}`")),

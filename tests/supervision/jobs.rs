@@ -24,7 +24,10 @@ const JOB: &str = "/t/j";
 
 /// A job with these keys, beside a server. The first crash that a budget pays for fails the tree.
 fn spec(job: &str, server: &str) -> TreeSpec {
-    written("name = 't'\nintensity = { max_restarts = 0 }", &[("j", job), ("web", server)])
+    written(
+        "name = 't'\nintensity = { max_restarts = 0 }",
+        &[("j", job), ("web", server)],
+    )
 }
 
 fn cron(keys: &str) -> TreeSpec {
@@ -65,7 +68,9 @@ fn job(world: &World) -> JobRow {
 fn ask(world: &mut World, action: JobAction) -> Result<usize, String> {
     let changed = world.change(Change::Job(path(JOB), action));
     world.settle();
-    changed.map(|changed| changed.differences.len()).map_err(|refusal| refusal.to_string())
+    changed
+        .map(|changed| changed.differences.len())
+        .map_err(|refusal| refusal.to_string())
 }
 
 fn is_whole(world: &World) -> bool {
@@ -94,7 +99,10 @@ pub fn story() -> Vec<(Stamp, Command)> {
 fn a_cron_job_runs_only_at_its_times_and_each_run_has_its_line_in_the_history() {
     let mut world = with(&cron(""));
     let row = world.row(JOB);
-    assert_eq!((world.run(JOB), row.state, row.verdict), (None, State::Waiting, Verdict::Healthy));
+    assert_eq!(
+        (world.run(JOB), row.state, row.verdict),
+        (None, State::Waiting, Verdict::Healthy)
+    );
     assert_eq!(row.waiting.unwrap(), "its next time, 2023-11-14T22:13:20Z");
     assert!(is_whole(&world));
     for duration in [100, 200] {
@@ -103,14 +111,20 @@ fn a_cron_job_runs_only_at_its_times_and_each_run_has_its_line_in_the_history() 
         world.advance(ms(duration));
         world.crash(JOB, 0);
     }
-    let lines: Vec<_> =
-        world.history(JOB).into_iter().map(|row| format!("{}: {}", row.decision, row.cause.message)).collect();
+    let lines: Vec<_> = world
+        .history(JOB)
+        .into_iter()
+        .map(|row| format!("{}: {}", row.decision, row.cause.message))
+        .collect();
     let expected = [
         "the run for 2023-11-14T22:13:20Z has succeeded: exit code 0 after 100 ms",
         "the run for 2023-11-14T22:13:21Z has succeeded: exit code 0 after 200 ms",
     ];
     assert_eq!(lines, expected);
-    assert_eq!((job(&world).last_success, job(&world).last_duration_ms), (Some(world.sim.wall()), Some(200)));
+    assert_eq!(
+        (job(&world).last_success, job(&world).last_duration_ms),
+        (Some(world.sim.wall()), Some(200))
+    );
 }
 
 #[test]
@@ -127,14 +141,19 @@ fn a_time_that_a_second_leader_proposes_again_starts_nothing() {
 
 #[test]
 fn a_new_leader_holds_a_time_back_but_not_until_it_is_skipped_as_missed() {
-    for (keys, wait) in
-        [("missed_after = '1s'", 3_000), ("missed = 'skip'", 3_000), ("missed = 'skip'\nmissed_after = '1s'", 500)]
-    {
+    for (keys, wait) in [
+        ("missed_after = '1s'", 3_000),
+        ("missed = 'skip'", 3_000),
+        ("missed = 'skip'\nmissed_after = '1s'", 500),
+    ] {
         let world = with(&cron(keys));
         let (cluster, due) = (&world.sim.cluster, job(&world).next.unwrap());
         let fires = |late| leader_schedules::due_command(cluster, due + late, JobHold(due + 3_000), || false).is_some();
         assert_eq!((fires(wait - 1), fires(wait)), (false, true), "{keys}");
-        assert_eq!(leader_schedules::first_due(cluster, JobHold(due + 3_000)), Some(due + wait));
+        assert_eq!(
+            leader_schedules::first_due(cluster, JobHold(due + 3_000)),
+            Some(due + wait)
+        );
     }
 }
 
@@ -161,13 +180,25 @@ fn failed_runs_stop_neither_the_tree_nor_the_schedule_and_are_a_problem_until_on
         world.advance(ms(100));
         assert_eq!(world.run(JOB), None);
     }
-    assert_eq!((world.history(JOB).len(), world.count(EventKind::JobFailed, JOB)), (13, 13));
+    assert_eq!(
+        (world.history(JOB).len(), world.count(EventKind::JobFailed, JOB)),
+        (13, 13)
+    );
     assert_eq!(world.run("/t/web").unwrap().incarnation, server);
     next_time(&mut world);
-    let (root, now) = (world.row("/t"), report::explain(&world.sim.cluster, &path(JOB)).unwrap().now);
-    assert_eq!((world.row(JOB).verdict, root.verdict), (Verdict::Failed, Verdict::Short));
+    let (root, now) = (
+        world.row("/t"),
+        report::explain(&world.sim.cluster, &path(JOB)).unwrap().now,
+    );
+    assert_eq!(
+        (world.row(JOB).verdict, root.verdict),
+        (Verdict::Failed, Verdict::Short)
+    );
     assert_eq!(root.waiting.unwrap(), "the job /t/j has failed");
-    assert!(now.ends_with("its last run has failed: exit code 1 after 0 ms") && is_whole(&world), "{now}");
+    assert!(
+        now.ends_with("its last run has failed: exit code 1 after 0 ms") && is_whole(&world),
+        "{now}"
+    );
     world.crash(JOB, 0);
     assert_eq!((world.row("/t").verdict, job(&world).problem), (Verdict::Healthy, None));
 }
@@ -182,7 +213,10 @@ fn a_run_that_times_out_is_stopped_and_repeated_as_often_as_retries_allows() {
     let history = world.history(JOB);
     assert_eq!((history.len(), world.run(JOB), job(&world).failed), (3, None, 1));
     assert_eq!(history[2].cause.message, "stopped by its timeout (SIGTERM) after 60 m");
-    assert!(history[1].decision.contains("has failed; retry 2 of 2 starts after"), "{history:?}");
+    assert!(
+        history[1].decision.contains("has failed; retry 2 of 2 starts after"),
+        "{history:?}"
+    );
 }
 
 #[test]
@@ -227,9 +261,15 @@ fn a_program_that_cannot_be_started_is_tried_on_a_second_node() {
 fn a_new_spec_applies_from_the_next_run_on() {
     let mut world = with(&cron(""));
     next_time(&mut world);
-    let (run, new) = (world.run(JOB).cloned(), cron("env.A = 'b'\nnormal_exit = [3]\nplace.require = ['disk=ssd']"));
+    let (run, new) = (
+        world.run(JOB).cloned(),
+        cron("env.A = 'b'\nnormal_exit = [3]\nplace.require = ['disk=ssd']"),
+    );
     let differences = world.apply(&new);
-    assert_eq!((differences[0].what, world.run(JOB).cloned()), (DifferenceKind::Changed, run));
+    assert_eq!(
+        (differences[0].what, world.run(JOB).cloned()),
+        (DifferenceKind::Changed, run)
+    );
     assert_eq!(world.apply(&new), []);
     assert!(restore(&world.sim.cluster).unwrap() == world.sim.cluster);
     world.crash(JOB, 0);
@@ -255,12 +295,23 @@ fn a_drain_waits_for_the_run_and_the_next_one_starts_elsewhere() {
 #[test]
 fn an_operator_runs_pauses_and_resumes_a_cron_job() {
     let mut world = with(&cron(""));
-    assert_eq!([JobAction::Pause, JobAction::Pause].map(|action| ask(&mut world, action)), [Ok(1), Ok(0)]);
+    assert_eq!(
+        [JobAction::Pause, JobAction::Pause].map(|action| ask(&mut world, action)),
+        [Ok(1), Ok(0)]
+    );
     world.apply(&spec("cron = '@hourly'", ""));
     next_time(&mut world);
-    assert_eq!((world.run(JOB), world.row(JOB).verdict, job(&world).skipped), (None, Verdict::Stopped, 0));
+    assert_eq!(
+        (world.run(JOB), world.row(JOB).verdict, job(&world).skipped),
+        (None, Verdict::Stopped, 0)
+    );
     ask(&mut world, JobAction::Run).unwrap();
-    assert!(runs(&world) && ask(&mut world, JobAction::Run).unwrap_err().contains("its last run has not ended"));
+    assert!(
+        runs(&world)
+            && ask(&mut world, JobAction::Run)
+                .unwrap_err()
+                .contains("its last run has not ended")
+    );
     world.crash(JOB, 0);
     ask(&mut world, JobAction::Resume).unwrap();
     assert_eq!(world.run(JOB), None);
@@ -281,15 +332,25 @@ fn stops_and_starts_never_run_a_cron_job() {
         next_time(&mut world);
         world.stop(stopped);
         (0..3).for_each(|_| next_time(&mut world));
-        assert!(ask(&mut world, JobAction::Run).unwrap_err().contains("an operator has stopped it"));
+        assert!(
+            ask(&mut world, JobAction::Run)
+                .unwrap_err()
+                .contains("an operator has stopped it")
+        );
         world.start(stopped);
         world.start(JOB);
-        assert_eq!((world.run(JOB), job(&world).skipped, job(&world).problem), (None, 0, None));
+        assert_eq!(
+            (world.run(JOB), job(&world).skipped, job(&world).problem),
+            (None, 0, None)
+        );
     }
     next_time(&mut world);
     world.restart("/t");
     world.advance(ms(200));
-    assert!(world.run(JOB).is_none() && job(&world).problem.is_some(), "the run was cut short");
+    assert!(
+        world.run(JOB).is_none() && job(&world).problem.is_some(),
+        "the run was cut short"
+    );
     world.change(Change::Delete("t".parse().unwrap())).unwrap();
     assert_eq!(world.sim.cluster.timetable, Default::default());
 }
@@ -299,12 +360,18 @@ fn a_run_or_retry_that_a_restart_of_the_tree_prevents_is_not_forgotten() {
     let mut world = with(&cron("place.require = ['disk=ssd']\nretries = 1"));
     next_time(&mut world);
     world.restart("/t");
-    assert_eq!((job(&world).active, job(&world).skipped, job(&world).failed), (false, 1, 0));
+    assert_eq!(
+        (job(&world).active, job(&world).skipped, job(&world).failed),
+        (false, 1, 0)
+    );
     world.join("n3", 1, &["disk=ssd"]);
     next_time(&mut world);
     world.crash(JOB, 1);
     world.restart("/t");
-    assert_eq!((job(&world).active, job(&world).skipped, job(&world).failed), (false, 1, 1));
+    assert_eq!(
+        (job(&world).active, job(&world).skipped, job(&world).failed),
+        (false, 1, 1)
+    );
 }
 
 #[test]
@@ -328,7 +395,10 @@ fn a_backup_keeps_the_schedule_and_does_not_repeat_a_run() {
     next_time(&mut world);
     let saved = backup::portable(world.sim.cluster.clone(), world.sim.wall());
     let row = report::jobs(&saved, None).remove(0);
-    assert_eq!((row.active, row.next, &saved.timetable), (false, job(&world).next, &world.sim.cluster.timetable));
+    assert_eq!(
+        (row.active, row.next, &saved.timetable),
+        (false, job(&world).next, &world.sim.cluster.timetable)
+    );
 }
 
 #[test]
@@ -336,12 +406,22 @@ fn children_after_a_job_start_when_it_has_succeeded() {
     let mut world = with(&spec("job = true", "after = 'j'"));
     world.advance(ms(3_600_000));
     assert!(runs(&world) && !is_whole(&world));
-    assert_eq!(world.row("/t/web").waiting.unwrap(), "the job /t/j has not succeeded yet");
+    assert_eq!(
+        world.row("/t/web").waiting.unwrap(),
+        "the job /t/j has not succeeded yet"
+    );
     world.crash(JOB, 1);
     world.advance(ms(60_000));
     let stuck = report::settled(&world.sim.cluster, &path("/t")).unwrap().stuck.unwrap();
-    assert!(stuck.contains("`pando job run /t/j`") && !world.is_ready("/t/web"), "{stuck}");
-    assert!(ask(&mut world, JobAction::Pause).unwrap_err().contains("has no cron schedule"));
+    assert!(
+        stuck.contains("`pando job run /t/j`") && !world.is_ready("/t/web"),
+        "{stuck}"
+    );
+    assert!(
+        ask(&mut world, JobAction::Pause)
+            .unwrap_err()
+            .contains("has no cron schedule")
+    );
     ask(&mut world, JobAction::Run).unwrap();
     world.crash(JOB, 0);
     world.settle();
@@ -353,8 +433,14 @@ fn children_after_a_job_start_when_it_has_succeeded() {
 fn a_job_runs_again_only_for_new_work_and_an_update_waits_for_it() {
     let version = |job: &str, number: u32| {
         let env = format!("env.VERSION = '{number}'");
-        let children = [("j", format!("job = true\n{env}\n{job}")), ("web", format!("after = 'j'\n{env}"))];
-        written("name = 't'\nupdate = {}", &children.each_ref().map(|(id, keys)| (*id, keys.as_str())))
+        let children = [
+            ("j", format!("job = true\n{env}\n{job}")),
+            ("web", format!("after = 'j'\n{env}")),
+        ];
+        written(
+            "name = 't'\nupdate = {}",
+            &children.each_ref().map(|(id, keys)| (*id, keys.as_str())),
+        )
     };
     let mut world = with(&version("", 1));
     world.crash(JOB, 0);
@@ -370,14 +456,25 @@ fn a_job_runs_again_only_for_new_work_and_an_update_waits_for_it() {
     world.crash(JOB, 0);
     world.advance(ms(60_000));
     assert!(world.run("/t/web").unwrap().incarnation > old && is_whole(&world));
-    assert!(world.history(JOB).iter().all(|row| row.cause.class == CauseClass::Normal));
+    assert!(
+        world
+            .history(JOB)
+            .iter()
+            .all(|row| row.cause.class == CauseClass::Normal)
+    );
 }
 
 #[test]
 fn a_cron_job_holds_up_only_the_children_that_name_it() {
     let mut world = with(&cron(""));
-    world.apply(&written("name = 'u'", &[("of-tree", "after = '/t'"), ("of-job", "after = '/t/j'")]));
-    assert_eq!((world.is_ready("/u/of-tree"), world.is_ready("/u/of-job")), (true, false));
+    world.apply(&written(
+        "name = 'u'",
+        &[("of-tree", "after = '/t'"), ("of-job", "after = '/t/j'")],
+    ));
+    assert_eq!(
+        (world.is_ready("/u/of-tree"), world.is_ready("/u/of-job")),
+        (true, false)
+    );
     next_time(&mut world);
     world.crash(JOB, 0);
     world.settle();
@@ -399,17 +496,34 @@ fn a_retry_keeps_its_delay_under_a_new_spec_and_counts_as_a_restart() {
     let mut world = with(&cron(keys));
     next_time(&mut world);
     world.crash(JOB, 1);
-    assert_eq!(world.apply(&cron(&format!("{keys}\nenv.A = 'b'")))[0].what, DifferenceKind::Changed);
+    assert_eq!(
+        world.apply(&cron(&format!("{keys}\nenv.A = 'b'")))[0].what,
+        DifferenceKind::Changed
+    );
     world.advance(ms(3_599_000));
     assert_eq!(world.run(JOB), None);
     world.advance(ms(1_000));
-    assert!(runs(&world) && world.sim.cluster.process(&path(JOB)).unwrap().spec.env.contains_key("A"));
+    assert!(
+        runs(&world)
+            && world
+                .sim
+                .cluster
+                .process(&path(JOB))
+                .unwrap()
+                .spec
+                .env
+                .contains_key("A")
+    );
     assert_eq!(world.row(JOB).restarts, 1);
 }
 
 #[test]
 fn a_new_timeout_applies_to_the_run_that_has_begun() {
-    for (keys, ends_after) in [("timeout = '3s'", Some(3_000)), ("timeout = '1500ms'", Some(1_500)), ("", None)] {
+    for (keys, ends_after) in [
+        ("timeout = '3s'", Some(3_000)),
+        ("timeout = '1500ms'", Some(1_500)),
+        ("", None),
+    ] {
         let mut world = with(&spec("job = true\ntimeout = '2s'", ""));
         world.advance(ms(1_000));
         world.apply(&spec(&format!("job = true\n{keys}"), ""));
@@ -426,8 +540,11 @@ fn a_child_that_has_started_after_a_job_restarts_without_waiting_for_it_again() 
     let mut world = with(&spec("job = true", server));
     world.crash(JOB, 0);
     world.settle();
-    let troubles: [fn(&mut World); 3] =
-        [|world| _ = ask(world, JobAction::Run), |world| world.crash(JOB, 1), |world| world.stop(JOB)];
+    let troubles: [fn(&mut World); 3] = [
+        |world| _ = ask(world, JobAction::Run),
+        |world| world.crash(JOB, 1),
+        |world| world.stop(JOB),
+    ];
     for trouble in troubles {
         trouble(&mut world);
         world.crash("/t/web", 1);
@@ -436,7 +553,10 @@ fn a_child_that_has_started_after_a_job_restarts_without_waiting_for_it_again() 
     }
     world.apply(&spec("job = true", &format!("{server}\nenv.A = 'b'")));
     world.advance(ms(2_000));
-    assert_eq!(world.row("/t/web").waiting.unwrap(), "the job /t/j is stopped; `pando start /t/j` lets it run again");
+    assert_eq!(
+        world.row("/t/web").waiting.unwrap(),
+        "the job /t/j is stopped; `pando start /t/j` lets it run again"
+    );
     world.start(JOB);
     world.crash(JOB, 0);
     world.advance(ms(2_000));
@@ -459,7 +579,10 @@ fn a_new_spec_does_not_claim_to_restart_a_stopped_child() {
     let mut world = with(&spec("job = true", ""));
     world.stop("/t");
     let differences = world.apply(&spec("job = true\nenv.A = 'b'", "env.A = 'b'"));
-    assert_eq!(differences.iter().map(|one| one.what).collect::<Vec<_>>(), [DifferenceKind::Changed; 2]);
+    assert_eq!(
+        differences.iter().map(|one| one.what).collect::<Vec<_>>(),
+        [DifferenceKind::Changed; 2]
+    );
 }
 
 #[test]
@@ -481,7 +604,11 @@ fn the_events_of_jobs_store_values_and_readers_get_sentences() {
     next_time(&mut world);
     world.crash(JOB, 1);
     let saved = restore(&world.sim.cluster).unwrap();
-    let event = saved.events.values().find(|event| event.kind == EventKind::JobFailed).unwrap();
+    let event = saved
+        .events
+        .values()
+        .find(|event| event.kind == EventKind::JobFailed)
+        .unwrap();
     assert_eq!(event.stored_text, "");
     let sentence = "/t/j: the run for 2023-11-14T22:13:20Z has failed: exit code 1 after 0 ms";
     assert_eq!(report::event_row(event).text, sentence);
@@ -493,9 +620,23 @@ fn naming_the_stop_signal_of_its_image_does_not_repeat_a_job() {
     let mut world = with(&written("name = 't'", &[("web", "")]));
     let node = "n1".parse().unwrap();
     let session = world.sim.cluster.nodes[&node].current.unwrap();
-    let abilities = NodeAbilities { images: true, ..NodeAbilities::default() };
-    let enforces = Some(Enforcement { abilities, cgroup_problem: None }.into());
-    world.command(Command::NodeKnows { node, session, rules: pando_supervision::RULES, enforces });
+    let abilities = NodeAbilities {
+        images: true,
+        ..NodeAbilities::default()
+    };
+    let enforces = Some(
+        Enforcement {
+            abilities,
+            cgroup_problem: None,
+        }
+        .into(),
+    );
+    world.command(Command::NodeKnows {
+        node,
+        session,
+        rules: pando_supervision::RULES,
+        enforces,
+    });
     world.apply(&spec(&keys, ""));
     world.exit(JOB, ExitHow::Code(0), None);
     world.settle();

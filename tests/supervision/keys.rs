@@ -29,14 +29,22 @@ impl Actors {
         let mut actors = Self(Load::new(&[10]));
         actors.node_knows(RULES);
         actors.0.apply(written("name = 'u'", &[("out", "mailbox = {}")]));
-        actors.0.apply(written("name = 't'", &[("w", keys), ("out", "mailbox.max_messages = 2")]));
+        actors.0.apply(written(
+            "name = 't'",
+            &[("w", keys), ("out", "mailbox.max_messages = 2")],
+        ));
         actors.start(WORKER);
         actors
     }
 
     fn node_knows(&mut self, rules: u32) {
         let (node, known) = self.0.cluster.nodes.get_min().cloned().unwrap();
-        self.0.step(Command::NodeKnows { node, session: known.current.unwrap(), rules, enforces: None });
+        self.0.step(Command::NodeKnows {
+            node,
+            session: known.current.unwrap(),
+            rules,
+            enforces: None,
+        });
     }
 
     fn start(&mut self, worker: &str) {
@@ -47,7 +55,10 @@ impl Actors {
     /// Checks the invariants, and that a snapshot gives the same state.
     fn check(&self) {
         assert_eq!(invariants::check(&self.0.cluster), Ok(()));
-        assert!(from_parts(parts(&self.0.cluster)).unwrap() == self.0.cluster, "a snapshot loses something");
+        assert!(
+            from_parts(parts(&self.0.cluster)).unwrap() == self.0.cluster,
+            "a snapshot loses something"
+        );
     }
 
     fn attempt(&mut self, change: Change) -> Result<(), Rejection> {
@@ -78,15 +89,23 @@ impl Actors {
     }
 
     fn hand(&self, id: &str) -> Hand {
-        self.hands().into_iter().find(|hand| hand.id == id).unwrap_or_else(|| panic!("nobody holds {id}"))
+        self.hands()
+            .into_iter()
+            .find(|hand| hand.id == id)
+            .unwrap_or_else(|| panic!("nobody holds {id}"))
     }
 
     fn state_for(&self, id: &str) -> Option<Vec<u8>> {
-        Marks::take_from(&mut self.hand(id).headers).state.map(|state| state.bytes().to_vec())
+        Marks::take_from(&mut self.hand(id).headers)
+            .state
+            .map(|state| state.bytes().to_vec())
     }
 
     fn say(&mut self, id: &str, word: Word) {
-        let results = vec![Settlement { hand: self.hand(id).number, word }];
+        let results = vec![Settlement {
+            hand: self.hand(id).number,
+            word,
+        }];
         self.0.step(self.0.report(WORKER, Observation::Settled(results)));
         self.check();
     }
@@ -96,22 +115,38 @@ impl Actors {
     }
 
     fn redrive(&mut self) {
-        self.attempt(Change::Redrive { from: path(WORKER), letters: Letters::default(), rate: None }).unwrap();
+        self.attempt(Change::Redrive {
+            from: path(WORKER),
+            letters: Letters::default(),
+            rate: None,
+        })
+        .unwrap();
     }
 
     fn blocked(&self) -> String {
-        report::mailboxes(&self.0.cluster, Some(&path(WORKER))).unwrap().remove(0).blocked.unwrap_or_default()
+        report::mailboxes(&self.0.cluster, Some(&path(WORKER)))
+            .unwrap()
+            .remove(0)
+            .blocked
+            .unwrap_or_default()
     }
 
     fn delete_states(&mut self, keys: Option<&[&str]>) -> Result<(), Rejection> {
         let keys = keys.map(|keys| keys.iter().map(ToString::to_string).collect());
-        self.attempt(Change::DeleteStates { from: path(WORKER), keys })
+        self.attempt(Change::DeleteStates {
+            from: path(WORKER),
+            keys,
+        })
     }
 }
 
 /// The first letter of the id is the key.
 fn message(id: &str) -> NewMessage {
-    NewMessage { id: Some(id.into()), ..NewMessage::of("x") }.with_key(&id[..1])
+    NewMessage {
+        id: Some(id.into()),
+        ..NewMessage::of("x")
+    }
+    .with_key(&id[..1])
 }
 
 fn done() -> Word {
@@ -125,7 +160,10 @@ fn rejected() -> Word {
 fn done_with(state: StateChange, follow_ups: &[(&str, &str)]) -> Word {
     let mut effects = Effects::default();
     effects.state = state;
-    effects.follow_ups = follow_ups.iter().map(|(to, id)| FollowUp::new(path(to), message(id))).collect();
+    effects.follow_ups = follow_ups
+        .iter()
+        .map(|(to, id)| FollowUp::new(path(to), message(id)))
+        .collect();
     Word::DoneWith(Box::new(effects))
 }
 
@@ -152,7 +190,10 @@ fn a_key_keeps_its_order_across_retries_and_node_losses_while_other_keys_flow() 
     if actors.hand("a2").is_probe() {
         actors.say("a2", Word::Untouched);
     }
-    assert_eq!((actors.held(), actors.state_for("a2")), (vec!["a2".into()], Some(b"1".into())));
+    assert_eq!(
+        (actors.held(), actors.state_for("a2")),
+        (vec!["a2".into()], Some(b"1".into()))
+    );
 }
 
 #[test]
@@ -165,21 +206,45 @@ fn only_a_success_changes_the_state_and_a_dead_letter_shows_the_state_that_it_me
     assert_eq!(actors.state_for("a3"), Some(vec![0xff]));
     actors.say("a3", done_with(StateChange::Delete, &[]));
     assert_eq!(actors.state_for("a4"), None);
-    let marks = Marks::take_from(&mut report::dead_letter(&actors.0.cluster, &path(WORKER), "a2").unwrap().headers);
-    assert_eq!((marks.key.as_deref(), marks.state), (Some("a"), Some(vec![0xff].into())));
+    let marks = Marks::take_from(
+        &mut report::dead_letter(&actors.0.cluster, &path(WORKER), "a2")
+            .unwrap()
+            .headers,
+    );
+    assert_eq!(
+        (marks.key.as_deref(), marks.state),
+        (Some("a"), Some(vec![0xff].into()))
+    );
 }
 
 #[test]
 fn redriven_and_delayed_messages_join_the_end_of_their_key() {
     let mut actors = Actors::new("mailbox = {}");
-    actors.attempt(Change::send(path(WORKER), vec![message("a0")], Some(SendTime::At(2)))).unwrap();
+    actors
+        .attempt(Change::send(path(WORKER), vec![message("a0")], Some(SendTime::At(2))))
+        .unwrap();
     actors.send(&["a1", "a2", "a3"]);
     actors.say("a1", rejected());
     actors.redrive();
-    let stamp = pando_supervision::Stamp { at: actors.0.cluster.head.now, wall: 2 };
-    pando_supervision::apply(&mut actors.0.cluster, stamp, Command::SendDue { steps: vec![], is_memory_short: false });
+    let stamp = pando_supervision::Stamp {
+        at: actors.0.cluster.head.now,
+        wall: 2,
+    };
+    pando_supervision::apply(
+        &mut actors.0.cluster,
+        stamp,
+        Command::SendDue {
+            steps: vec![],
+            is_memory_short: false,
+        },
+    );
     actors.send(&["a4", "a5"]);
-    actors.attempt(Change::PurgeMessages { from: path(WORKER), ids: vec!["a4".into()] }).unwrap();
+    actors
+        .attempt(Change::PurgeMessages {
+            from: path(WORKER),
+            ids: vec!["a4".into()],
+        })
+        .unwrap();
     for id in ["a2", "a3", "a1", "a0", "a5"] {
         assert_eq!(actors.held(), [id]);
         actors.say(id, done());
@@ -194,11 +259,19 @@ fn a_dead_letter_holds_its_key_until_an_operator_decides() {
     actors.say("a1", rejected());
     assert!(actors.held().is_empty() && actors.blocked().contains("dead letters hold the keys"));
     let (rows, summary) = report::key(&actors.0.cluster, &path(WORKER), "a").unwrap();
-    assert_eq!((rows[0].held_by.as_deref(), rows[0].messages, summary.held), (Some("a1"), 1, 1));
+    assert_eq!(
+        (rows[0].held_by.as_deref(), rows[0].messages, summary.held),
+        (Some("a1"), 1, 1)
+    );
     actors.redrive();
     assert_eq!(actors.held(), ["a1"]);
     actors.say("a1", rejected());
-    actors.attempt(Change::PurgeDead { from: path(WORKER), letters: Letters::default() }).unwrap();
+    actors
+        .attempt(Change::PurgeDead {
+            from: path(WORKER),
+            letters: Letters::default(),
+        })
+        .unwrap();
     assert_eq!(actors.held(), ["a2"]);
 }
 
@@ -211,7 +284,10 @@ fn nothing_of_a_result_takes_effect_if_one_part_is_impossible() {
             done_with(state(), &[("/t/out", "x1"), ("/t/gone", "x2")]),
             "follow-up 2 cannot be sent: there is no mailbox /t/gone",
         ),
-        (done_with(state(), &[("/t/out", "x1"), ("/u/out", "x2")]), "add sends_to = [\"/u/out\"]"),
+        (
+            done_with(state(), &[("/t/out", "x1"), ("/u/out", "x2")]),
+            "add sends_to = [\"/u/out\"]",
+        ),
         (done_with(state(), &[("/t/out", "#1")]), "begins with #"),
         (done_with(too_large, &[("/t/out", "x1")]), "at most 65536"),
     ] {
@@ -225,7 +301,13 @@ fn nothing_of_a_result_takes_effect_if_one_part_is_impossible() {
     let mut actors = Actors::new("mailbox = {}");
     actors.0.send(WORKER, 1);
     actors.say(&actors.held()[0], store("1"));
-    assert!(actors.mailbox(WORKER).dead.values().any(|letter| letter.why.contains("has no key")));
+    assert!(
+        actors
+            .mailbox(WORKER)
+            .dead
+            .values()
+            .any(|letter| letter.why.contains("has no key"))
+    );
 }
 
 #[test]
@@ -245,12 +327,27 @@ fn a_child_sends_within_its_tree_and_to_what_its_spec_names() {
 fn a_mailbox_pauses_while_its_target_exceeds_twice_its_limit() {
     let mut actors = Actors::new("mailbox = {}");
     actors.send(&["a1", "a2", "a3"]);
-    actors.say("a1", done_with(StateChange::Keep, &["x1", "x2", "x3", "x4"].map(|id| ("/t/out", id))));
-    actors.say("a2", done_with(StateChange::Keep, &[("/t/out", "x4"), ("/t/out", "x5")]));
+    actors.say(
+        "a1",
+        done_with(StateChange::Keep, &["x1", "x2", "x3", "x4"].map(|id| ("/t/out", id))),
+    );
+    actors.say(
+        "a2",
+        done_with(StateChange::Keep, &[("/t/out", "x4"), ("/t/out", "x5")]),
+    );
     actors.advance(SECOND);
     assert_eq!((actors.held().len(), actors.mailbox("/t/out").count()), (0, 5));
-    assert!(actors.blocked().contains("/t/out beyond twice a limit"), "{}", actors.blocked());
-    actors.attempt(Change::PurgeMessages { from: path("/t/out"), ids: vec!["x1".into()] }).unwrap();
+    assert!(
+        actors.blocked().contains("/t/out beyond twice a limit"),
+        "{}",
+        actors.blocked()
+    );
+    actors
+        .attempt(Change::PurgeMessages {
+            from: path("/t/out"),
+            ids: vec!["x1".into()],
+        })
+        .unwrap();
     actors.advance(SECOND);
     assert_eq!(actors.held(), ["a3"]);
 }
@@ -259,12 +356,20 @@ fn a_mailbox_pauses_while_its_target_exceeds_twice_its_limit() {
 fn an_overfull_mailbox_does_not_wait_for_itself_unless_a_result_makes_the_excess_worse() {
     let mut actors = Actors::new("mailbox = {}");
     actors.send(&["a1"]);
-    actors
-        .say("a1", done_with(StateChange::Keep, &["x1", "x2", "x3", "x4", "x5", "x6", "x7"].map(|id| ("/t/out", id))));
+    actors.say(
+        "a1",
+        done_with(
+            StateChange::Keep,
+            &["x1", "x2", "x3", "x4", "x5", "x6", "x7"].map(|id| ("/t/out", id)),
+        ),
+    );
     actors.start("/t/out");
     actors.say("x1", store("a state that has grown"));
     actors.say("x2", done_with(StateChange::Keep, &[("/t/out", "x8")]));
-    actors.say("x3", done_with(StateChange::Keep, &[("/t/out", "x9"), ("/t/out", "x10")]));
+    actors.say(
+        "x3",
+        done_with(StateChange::Keep, &[("/t/out", "x9"), ("/t/out", "x10")]),
+    );
     actors.advance(SECOND);
     assert!(actors.held().is_empty() && actors.mailbox("/t/out").overfull_targets.contains(&path("/t/out")));
 }
@@ -275,7 +380,10 @@ fn two_overfull_mailboxes_that_send_to_each_other_do_not_both_pause() {
     actors.send(&["a1"]);
     actors.say(
         "a1",
-        done_with(StateChange::Keep, &["x1", "x2", "x3", "x4", "x5", "x6", "x7", "x8"].map(|id| ("/t/out", id))),
+        done_with(
+            StateChange::Keep,
+            &["x1", "x2", "x3", "x4", "x5", "x6", "x7", "x8"].map(|id| ("/t/out", id)),
+        ),
     );
     actors.start("/t/out");
     for (id, answer) in [("x1", "a2"), ("x2", "a3"), ("x3", "a4")] {
@@ -291,7 +399,9 @@ fn the_states_in_dead_letters_do_not_grow_beyond_the_limit_of_bytes() {
     actors.say("a1", store(&"x".repeat(3_000)));
     ["a2", "a3", "a4"].iter().for_each(|id| actors.say(id, rejected()));
     let letters = actors.mailbox(WORKER).dead.values();
-    let kept: Vec<_> = letters.map(|letter| (letter.state.is_some(), letter.why.contains("no room"))).collect();
+    let kept: Vec<_> = letters
+        .map(|letter| (letter.state.is_some(), letter.why.contains("no room")))
+        .collect();
     assert_eq!(kept, [(true, false), (true, false), (false, true)]);
 }
 
@@ -312,7 +422,13 @@ fn a_mailbox_above_its_limit_of_bytes_still_keeps_fresh_replies() {
 fn a_retry_without_a_delay_still_waits_a_moment() {
     let mut actors = Actors::new("mailbox = { max_attempts = 'unlimited', retry_delay = '1s' }");
     actors.send(&["a1"]);
-    actors.say("a1", Word::RetryAfter { error: "busy".into(), after: Duration::ZERO });
+    actors.say(
+        "a1",
+        Word::RetryAfter {
+            error: "busy".into(),
+            after: Duration::ZERO,
+        },
+    );
     assert!(actors.held().is_empty());
     actors.advance(Duration::from_millis(10));
     assert_eq!(actors.held(), ["a1"]);
@@ -323,8 +439,14 @@ fn state_counts_towards_the_limit_of_bytes() {
     let mut actors = Actors::new("mailbox.max_bytes = '1KiB'");
     actors.send(&["a1", "a2"]);
     actors.say("a1", store(&"x".repeat(3_000)));
-    let refusal = actors.attempt(Change::send(path(WORKER), vec![message("b1")], None)).unwrap_err().to_string();
-    assert!(refusal.contains("3129 of them are the state of keys") && actors.held().is_empty(), "{refusal}");
+    let refusal = actors
+        .attempt(Change::send(path(WORKER), vec![message("b1")], None))
+        .unwrap_err()
+        .to_string();
+    assert!(
+        refusal.contains("3129 of them are the state of keys") && actors.held().is_empty(),
+        "{refusal}"
+    );
     actors.delete_states(Some(&["a"])).unwrap();
     assert_eq!(actors.held(), ["a2"]);
 }
@@ -332,12 +454,26 @@ fn state_counts_towards_the_limit_of_bytes() {
 #[test]
 fn a_message_expires_only_while_it_waits_and_a_redrive_ends_its_expiry() {
     let mut actors = Actors::new("mailbox.hold_failed_keys = true");
-    let messages = vec![message("a1").expiring_after(SECOND), message("a2").expiring_after(SECOND), message("a3")];
+    let messages = vec![
+        message("a1").expiring_after(SECOND),
+        message("a2").expiring_after(SECOND),
+        message("a3"),
+    ];
     actors.attempt(Change::send(path(WORKER), messages, None)).unwrap();
     actors.advance(2 * SECOND);
-    assert_eq!((actors.held(), actors.mailbox(WORKER).dead.len()), (vec!["a1".into()], 1));
+    assert_eq!(
+        (actors.held(), actors.mailbox(WORKER).dead.len()),
+        (vec!["a1".into()], 1)
+    );
     actors.say("a1", Word::Returned);
-    assert!(actors.mailbox(WORKER).dead.values().map(|letter| letter.kind).eq([DeathKind::Expired; 2]));
+    assert!(
+        actors
+            .mailbox(WORKER)
+            .dead
+            .values()
+            .map(|letter| letter.kind)
+            .eq([DeathKind::Expired; 2])
+    );
     assert_eq!(actors.held(), ["a3"]);
     actors.redrive();
     actors.advance(2 * SECOND);
@@ -347,7 +483,10 @@ fn a_message_expires_only_while_it_waits_and_a_redrive_ends_its_expiry() {
 #[test]
 fn a_worker_chooses_the_delay_of_a_retry_and_the_attempt_counts() {
     let mut actors = Actors::new("mailbox = { max_attempts = 2, retry_delay = '1h' }");
-    let later = || Word::RetryAfter { error: "busy".into(), after: 10 * SECOND };
+    let later = || Word::RetryAfter {
+        error: "busy".into(),
+        after: 10 * SECOND,
+    };
     actors.send(&["a1"]);
     actors.say("a1", later());
     actors.advance(9 * SECOND);
@@ -363,34 +502,76 @@ fn state_is_listed_backed_up_and_never_deleted_by_accident() {
     actors.send(&["a1", "b1", "b2", "c1"]);
     actors.say("a1", store("1"));
     actors.say("b1", store("2"));
-    let list = |after| report::keys(&actors.0.cluster, &path(WORKER), after, 2, true).unwrap().0;
-    let rows: Vec<_> =
-        [list(""), list("b")].concat().into_iter().map(|row| (row.key, row.bytes, row.messages)).collect();
-    assert_eq!(rows, [("a".into(), Some(1), 0), ("b".into(), Some(1), 1), ("c".into(), None, 1)]);
+    let list = |after| {
+        report::keys(&actors.0.cluster, &path(WORKER), after, 2, true)
+            .unwrap()
+            .0
+    };
+    let rows: Vec<_> = [list(""), list("b")]
+        .concat()
+        .into_iter()
+        .map(|row| (row.key, row.bytes, row.messages))
+        .collect();
+    assert_eq!(
+        rows,
+        [
+            ("a".into(), Some(1), 0),
+            ("b".into(), Some(1), 1),
+            ("c".into(), None, 1)
+        ]
+    );
     let saved = from_parts(parts(&backup::portable(actors.0.cluster.clone(), 1))).unwrap();
     assert_eq!(saved.mailbox(&path(WORKER)).unwrap().keys, actors.mailbox(WORKER).keys);
     for keys in [None, Some(&["a", "b"][..]), Some(&["a", "z"])] {
-        assert!(actors.delete_states(keys).unwrap_err().to_string().contains("nothing was deleted"));
+        assert!(
+            actors
+                .delete_states(keys)
+                .unwrap_err()
+                .to_string()
+                .contains("nothing was deleted")
+        );
     }
     actors.say("b2", done());
     actors.say("c1", done());
     let delete = |leftover| Change::delete("t".parse().unwrap(), leftover);
-    assert!(actors.attempt(delete(Leftover::Refuse)).unwrap_err().to_string().contains("the state of 2 keys"));
+    assert!(
+        actors
+            .attempt(delete(Leftover::Refuse))
+            .unwrap_err()
+            .to_string()
+            .contains("the state of 2 keys")
+    );
     let mut purged = Actors(actors.0.clone());
     purged.attempt(delete(Leftover::Purge)).unwrap();
     actors.attempt(delete(Leftover::DeadLetter)).unwrap();
     assert_eq!(actors.mailbox(WORKER).keys.state_count(), 2);
     actors.delete_states(None).unwrap();
-    assert_eq!([&purged, &actors].map(|one| one.0.cluster.mailbox(&path(WORKER)).is_none()), [true; 2]);
+    assert_eq!(
+        [&purged, &actors].map(|one| one.0.cluster.mailbox(&path(WORKER)).is_none()),
+        [true; 2]
+    );
 }
 
 #[test]
 fn older_nodes_never_see_a_key() {
     let mut actors = Actors::new("mailbox = {}");
-    let plain = Change::Send { to: path(WORKER), messages: vec![message("a1")], asks: None };
-    let result = actors.0.report(WORKER, Observation::Settled(vec![Settlement { hand: 1, word: store("1") }]));
+    let plain = Change::Send {
+        to: path(WORKER),
+        messages: vec![message("a1")],
+        asks: None,
+    };
+    let result = actors.0.report(
+        WORKER,
+        Observation::Settled(vec![Settlement {
+            hand: 1,
+            word: store("1"),
+        }]),
+    );
     for command in [actors.0.write(plain), result] {
-        assert!(matches!(command.readable_under(6), Err(Rejection::RulesTooOld { needed: 7, .. })));
+        assert!(matches!(
+            command.readable_under(6),
+            Err(Rejection::RulesTooOld { needed: 7, .. })
+        ));
     }
     actors.node_knows(6);
     actors.0.change(Change::send(path(WORKER), vec![message("a1")], None));
@@ -402,9 +583,15 @@ fn a_bad_key_or_expiry_refuses_the_whole_request() {
     let mut actors = Actors::new("mailbox = {}");
     let plain = || NewMessage::of("x");
     let keys = ["", "a\n", &"k".repeat(257)].map(|key| plain().with_key(key));
-    for bad in keys.into_iter().chain([Duration::ZERO, Duration::MAX].map(|time| plain().expiring_after(time))) {
+    for bad in keys
+        .into_iter()
+        .chain([Duration::ZERO, Duration::MAX].map(|time| plain().expiring_after(time)))
+    {
         let refusal = actors.attempt(Change::send(path(WORKER), vec![message("a1"), bad], None));
-        assert!(matches!(refusal, Err(Rejection::BadMessage { index: 1, .. })), "{refusal:?}");
+        assert!(
+            matches!(refusal, Err(Rejection::BadMessage { index: 1, .. })),
+            "{refusal:?}"
+        );
     }
     assert_eq!(actors.mailbox(WORKER).count(), 0);
 }

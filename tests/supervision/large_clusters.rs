@@ -22,7 +22,10 @@ fn a_session_gets_the_advised_lease_if_its_node_knows_that_and_keeps_it_until_th
     fleet::join(load, "new");
     load.step(load.join("old", 1));
     load.step(Command::AdviseLease(Duration::ZERO));
-    assert_eq!(["n1", "new", "old"].map(|node| session(load, node).lease.as_secs()), [0, 10, 0]);
+    assert_eq!(
+        ["n1", "new", "old"].map(|node| session(load, node).lease.as_secs()),
+        [0, 10, 0]
+    );
     load.step(load.report("/t0/p/0", Observation::Lease(Duration::MAX)));
     assert_eq!(session(load, "n1").lease, MAX_STORED_LEASE);
 }
@@ -48,7 +51,10 @@ fn after_an_outage_each_node_gets_its_children_back_and_none_is_assigned_twice()
             fleet::lose_all(load);
         }
         assert!(fleet::return_all(load) < ms(1_100));
-        assert_eq!(load.cluster.head.next_incarnation - before.cluster.head.next_incarnation, 1_200);
+        assert_eq!(
+            load.cluster.head.next_incarnation - before.cluster.head.next_incarnation,
+            1_200
+        );
         assert!(load.running().eq(before.running()));
         assert_eq!(invariants::check(&load.cluster), Ok(()));
     }
@@ -92,7 +98,10 @@ fn lost_nodes_do_not_share_one_rate() {
 /// A cluster whose only node has lost its lease, with 200 workers that may still run there.
 fn cut_off_with_copies() -> Load {
     let mut load = fleet::running(1, 0);
-    load.apply(written("name = 't'", &[("p", "count = 200\non_disconnect = 'continue'")]));
+    load.apply(written(
+        "name = 't'",
+        &[("p", "count = 200\non_disconnect = 'continue'")],
+    ));
     fleet::place_all(&mut load);
     for index in 0..200 {
         load.step(load.ready(&format!("/t/p/{index}")));
@@ -114,14 +123,33 @@ fn a_node_that_returns_without_its_copies_starts_them_at_the_limited_rate() {
 #[test]
 fn copies_that_outlive_an_outage_do_not_delay_other_starts_on_their_node() {
     let load = &mut cut_off_with_copies();
-    let copies = load.cluster.members.keys().filter_map(|path| Some((path.clone(), load.cluster.copy_of(path)?)));
-    let runs = Vec::from_iter(copies.map(|(path, copy)| Ending { path, incarnation: copy.incarnation, stop: None }));
+    let copies = load
+        .cluster
+        .members
+        .keys()
+        .filter_map(|path| Some((path.clone(), load.cluster.copy_of(path)?)));
+    let runs = Vec::from_iter(copies.map(|(path, copy)| Ending {
+        path,
+        incarnation: copy.incarnation,
+        stop: None,
+    }));
     fleet::join(load, "n1");
     let (node, returned) = load.cluster.nodes.get_min().cloned().unwrap();
     assert_eq!(returned.booked_until, load.cluster.head.now + ms(4_000));
-    let observation = Observation::Kept { sessions: Vec::new(), runs };
-    load.step(Command::Observe { node: node.clone(), session: returned.current.unwrap(), number: 1, observation });
+    let observation = Observation::Kept {
+        sessions: Vec::new(),
+        runs,
+    };
+    load.step(Command::Observe {
+        node: node.clone(),
+        session: returned.current.unwrap(),
+        number: 1,
+        observation,
+    });
     assert_eq!(load.running().count(), 200);
     // Only the 50 starts remain that were ordered before the report.
-    assert_eq!(load.cluster.nodes[&node].booked_until, load.cluster.head.now + ms(1_000));
+    assert_eq!(
+        load.cluster.nodes[&node].booked_until,
+        load.cluster.head.now + ms(1_000)
+    );
 }

@@ -24,9 +24,20 @@ const A_WHILE: Duration = Duration::from_secs(2);
 fn announce(world: &mut World, name: &str, memory: bool) {
     let node = name.parse().unwrap();
     let session = world.sim.cluster.nodes[&node].current.unwrap();
-    let abilities = NodeAbilities { memory, ..NodeAbilities::default() };
-    let enforces = Some(Arc::new(Enforcement { abilities, cgroup_problem: Some("no cgroup".into()) }));
-    world.command(Command::NodeKnows { node, session, rules: RULES, enforces });
+    let abilities = NodeAbilities {
+        memory,
+        ..NodeAbilities::default()
+    };
+    let enforces = Some(Arc::new(Enforcement {
+        abilities,
+        cgroup_problem: Some("no cgroup".into()),
+    }));
+    world.command(Command::NodeKnows {
+        node,
+        session,
+        rules: RULES,
+        enforces,
+    });
     world.settle();
 }
 
@@ -44,28 +55,59 @@ fn running(spec: &TreeSpec) -> World {
 fn checked(id: &str) -> ChildSpec {
     process(id, |child, spec| {
         child.restart = Restart::Transient;
-        spec.on_exit = vec![ExitRule { when: ExitMatch::Code(0), action: ExitAction::Stop }];
-        spec.alive =
-            Some(Box::new(LivenessSpec { check: LivenessCheck::Notify, every: ms(100), timeout: ms(0), failures: 1 }));
+        spec.on_exit = vec![ExitRule {
+            when: ExitMatch::Code(0),
+            action: ExitAction::Stop,
+        }];
+        spec.alive = Some(Box::new(LivenessSpec {
+            check: LivenessCheck::Notify,
+            every: ms(100),
+            timeout: ms(0),
+            failures: 1,
+        }));
     })
 }
 
 fn pool(count: u32, intensity: Intensity) -> TreeSpec {
     let child = checked("p");
-    let Work::Process(process) = child.work else { unreachable!() };
-    tree("t", |_| {}, vec![ChildSpec { work: Work::Pool(Pool { count, intensity, process }), ..child }])
+    let Work::Process(process) = child.work else {
+        unreachable!()
+    };
+    tree(
+        "t",
+        |_| {},
+        vec![ChildSpec {
+            work: Work::Pool(Pool {
+                count,
+                intensity,
+                process,
+            }),
+            ..child
+        }],
+    )
 }
 
 fn limited(memory: Option<u64>) -> TreeSpec {
-    let limits = memory.map(|_| Box::new(ResourceLimits { memory, ..ResourceLimits::default() }));
+    let limits = memory.map(|_| {
+        Box::new(ResourceLimits {
+            memory,
+            ..ResourceLimits::default()
+        })
+    });
     tree("u", |_| {}, vec![process("a", |_, spec| spec.limits = limits)])
 }
 
 fn check(world: &mut World, child: &str, failure: Option<&str>) {
-    let Some(Run { node, incarnation, .. }) = world.run(child).cloned() else { return };
+    let Some(Run { node, incarnation, .. }) = world.run(child).cloned() else {
+        return;
+    };
     world.say(
         node.as_str(),
-        Observation::Checked { path: path(child), incarnation, failure: failure.map(String::from) },
+        Observation::Checked {
+            path: path(child),
+            incarnation,
+            failure: failure.map(String::from),
+        },
     );
 }
 
@@ -94,7 +136,10 @@ fn an_unhealthy_child_is_charged_and_restarted_even_if_it_exits_cleanly() {
         world.exit("/t/a", ExitHow::Code(0), None);
         world.advance_to_run("/t/a");
         let last = world.last("/t/a");
-        assert_eq!((last.cause.class, last.charged, last.count), (CauseClass::Unhealthy, true, count));
+        assert_eq!(
+            (last.cause.class, last.charged, last.count),
+            (CauseClass::Unhealthy, true, count)
+        );
         assert_eq!(last.cause.message, "the liveness check got HTTP 500");
     }
 }
@@ -105,21 +150,34 @@ fn a_pool_whose_workers_all_fail_restarts_them_in_turns_and_keeps_its_budget() {
     WORKERS.iter().for_each(|worker| check(&mut world, worker, FAILED));
     assert_eq!(endings(&mut world), [1, 0, 0]);
     let now = report::explain(&world.sim.cluster, &path("/t/p")).unwrap().now;
-    assert!(now.contains("all 3 workers fail their liveness check, so a common dependency is probably down"), "{now}");
+    assert!(
+        now.contains("all 3 workers fail their liveness check, so a common dependency is probably down"),
+        "{now}"
+    );
     assert_eq!(from_parts(parts(&world.sim.cluster)).unwrap(), world.sim.cluster);
 
     check(&mut world, WORKERS[0], FAILED);
     assert_eq!(endings(&mut world), [1, 1, 0]);
-    [0, 2, 1].iter().for_each(|index| check(&mut world, WORKERS[*index], None));
+    [0, 2, 1]
+        .iter()
+        .for_each(|index| check(&mut world, WORKERS[*index], None));
     assert_eq!(endings(&mut world), [1, 1, 0], "workers that recover are not restarted");
     assert_eq!(world.row("/t").alive, 3);
 }
 
 #[test]
 fn a_worker_that_is_stopped_or_removed_passes_its_turn_on() {
-    for change in [Change::Stop(path(WORKERS[2])), Change::Scale { pool: path("/t/p"), count: 2 }] {
+    for change in [
+        Change::Stop(path(WORKERS[2])),
+        Change::Scale {
+            pool: path("/t/p"),
+            count: 2,
+        },
+    ] {
         let mut world = running(&pool(3, budget(5, 60)));
-        [2, 0].iter().for_each(|index| check(&mut world, WORKERS[*index], FAILED));
+        [2, 0]
+            .iter()
+            .for_each(|index| check(&mut world, WORKERS[*index], FAILED));
         assert_eq!(endings(&mut world), [0, 0, 1]);
         world.change(change).unwrap();
         world.advance(A_WHILE);
@@ -139,7 +197,12 @@ fn whatever_happens_at_most_one_worker_is_stopped_as_unhealthy_and_the_pool_heal
                 6 => _ = world.change(Change::Restart(path(["/t/p", worker][dice.below(2)]))),
                 7 => _ = world.change(Change::Stop(path(worker))),
                 8 => _ = world.change(Change::Start(path(worker))),
-                9 => _ = world.change(Change::Scale { pool: path("/t/p"), count: [2, 3][dice.below(2)] }),
+                9 => {
+                    _ = world.change(Change::Scale {
+                        pool: path("/t/p"),
+                        count: [2, 3][dice.below(2)],
+                    })
+                }
                 10 => {
                     world.lose("n1");
                     world.rejoin("n1");
@@ -147,7 +210,9 @@ fn whatever_happens_at_most_one_worker_is_stopped_as_unhealthy_and_the_pool_heal
                 }
                 _ => world.advance(ms(300)),
             }
-            let stopped = WORKERS.iter().filter(|worker| world.run(worker).is_some_and(Run::is_stopped_as_unhealthy));
+            let stopped = WORKERS
+                .iter()
+                .filter(|worker| world.run(worker).is_some_and(Run::is_stopped_as_unhealthy));
             assert!(stopped.count() <= 1, "seed {seed}");
         }
         // A run that hangs never recovers, and a new one passes.
@@ -163,7 +228,13 @@ fn whatever_happens_at_most_one_worker_is_stopped_as_unhealthy_and_the_pool_heal
 #[test]
 fn a_child_with_a_limit_waits_for_a_node_that_can_enforce_it() {
     let mut world = running(&limited(Some(1 << 30)));
-    assert!(world.row("/u/a").waiting.unwrap().contains("n1 cannot limit memory (no cgroup)"));
+    assert!(
+        world
+            .row("/u/a")
+            .waiting
+            .unwrap()
+            .contains("n1 cannot limit memory (no cgroup)")
+    );
     announce(&mut world, "n2", true);
     assert_eq!(world.node_of("/u/a").as_deref(), Some("n2"));
 }
@@ -171,7 +242,10 @@ fn a_child_with_a_limit_waits_for_a_node_that_can_enforce_it() {
 #[test]
 fn a_new_limit_moves_a_running_child_and_is_refused_if_no_node_can_enforce_it() {
     let mut world = running(&limited(None));
-    let refusal = world.change(Change::Apply(limited(Some(1 << 30)))).unwrap_err().to_string();
+    let refusal = world
+        .change(Change::Apply(limited(Some(1 << 30))))
+        .unwrap_err()
+        .to_string();
     assert!(refusal.contains("n1 cannot limit memory"), "{refusal}");
     announce(&mut world, "n2", true);
     world.apply(&limited(Some(1 << 30)));
@@ -183,5 +257,8 @@ fn a_stopped_worker_does_not_hide_that_all_others_fail() {
     let mut world = running(&pool(3, budget(5, 60)));
     world.stop(WORKERS[2]);
     WORKERS.iter().for_each(|worker| check(&mut world, worker, FAILED));
-    assert_eq!((endings(&mut world), world.last(WORKERS[0]).charged), ([1, 0, 1], false));
+    assert_eq!(
+        (endings(&mut world), world.last(WORKERS[0]).charged),
+        ([1, 0, 1], false)
+    );
 }

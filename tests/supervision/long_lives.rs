@@ -18,11 +18,19 @@ use pando_supervision::{Command, report};
 /// An id that is sent again after ten minutes, a message that fails dozens of times, and more messages than a mailbox holds or than
 /// one entry of the log purges, each step checked like any other.
 fn long_life_of_a_mailbox() -> Result<(), String> {
-    let mut wanted = Wanted { count: 1, ..Wanted::default() };
+    let mut wanted = Wanted {
+        count: 1,
+        ..Wanted::default()
+    };
     wanted.mailbox.max_attempts = Attempts::Unlimited;
     wanted.mailbox.retry_delay = Duration::from_millis(1);
     wanted.mailbox.max_bytes = 400_000;
-    let health = Health { starts: true, at_once: 1, prefetch: 1, ..Health::default() };
+    let health = Health {
+        starts: true,
+        at_once: 1,
+        prefetch: 1,
+        ..Health::default()
+    };
     let mut sim = MailSim::new(&["n1"], wanted, health)?;
     let mut dice = Dice::new(1);
     let mut go_on = |sim: &mut MailSim, rounds: usize| {
@@ -79,7 +87,15 @@ fn long_life() -> Result<(), String> {
     }
     for client in 1..=CLIENTS_KEPT as u128 + 1 {
         let path = path("/t/a");
-        write(&mut sim, client, if client % 2 == 1 { Change::Stop(path) } else { Change::Start(path) })?;
+        write(
+            &mut sim,
+            client,
+            if client % 2 == 1 {
+                Change::Stop(path)
+            } else {
+                Change::Start(path)
+            },
+        )?;
     }
     Ok(())
 }

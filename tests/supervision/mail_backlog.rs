@@ -21,10 +21,22 @@ fn fast_pool(nodes: &[&str], backlog: usize) -> Story {
 /// In each round, every worker settles the message that it has held longest.
 fn work(story: &mut Story, rounds: u32, fails: impl Fn(u64) -> bool) {
     for _ in 0..rounds {
-        let runs = story.mailbox().workers.values().filter_map(|worker| worker.run.as_ref());
-        for number in runs.filter_map(|run| run.held.values().next().copied()).collect::<Vec<_>>() {
+        let runs = story
+            .mailbox()
+            .workers
+            .values()
+            .filter_map(|worker| worker.run.as_ref());
+        for number in runs
+            .filter_map(|run| run.held.values().next().copied())
+            .collect::<Vec<_>>()
+        {
             match fails(number) {
-                true => story.say(number, Word::Failed { error: "a bad order".into() }),
+                true => story.say(
+                    number,
+                    Word::Failed {
+                        error: "a bad order".into(),
+                    },
+                ),
                 false => story.done(number),
             }
         }
@@ -33,7 +45,11 @@ fn work(story: &mut Story, rounds: u32, fails: impl Fn(u64) -> bool) {
 }
 
 fn assert_done_before_the_backlog(story: &Story, number: u64) {
-    assert!(story.mailbox().messages.get(number).is_none(), "{number} still waits: {:?}", story.row());
+    assert!(
+        story.mailbox().messages.get(number).is_none(),
+        "{number} still waits: {:?}",
+        story.row()
+    );
     assert!(story.row().waiting > 0 && story.dead().is_empty(), "{:?}", story.row());
 }
 
@@ -71,7 +87,12 @@ fn endless_retries_hold_up_neither_new_messages_nor_other_retries() {
     work(&mut story, 300, fails);
     assert!(story.row().charged > 15 && story.row().done > 250, "{:?}", story.row());
     let number = story.holds(0)[0];
-    story.say(number, Word::Failed { error: "bad luck".into() });
+    story.say(
+        number,
+        Word::Failed {
+            error: "bad luck".into(),
+        },
+    );
     work(&mut story, 30, fails);
     assert_done_before_the_backlog(&story, number);
 }

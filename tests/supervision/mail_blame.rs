@@ -51,17 +51,37 @@ fn few_messages_that_crash_whoever_works_on_them_are_dead_after_all_their_attemp
     let mut story = Story::new(&["n1"], 1, |_| {});
     story.send(4);
     crashes_on_all(&mut story, 0, 12);
-    assert_eq!((story.dead(), story.row().charged, story.paid(0)), (vec![1, 2, 3, 4], 12, 0));
+    assert_eq!(
+        (story.dead(), story.row().charged, story.paid(0)),
+        (vec![1, 2, 3, 4], 12, 0)
+    );
 }
 
 #[test]
 fn where_a_rule_of_on_exit_says_what_follows_no_message_pays() {
     for (action, is_paid) in [(ExitAction::Stop, false), (ExitAction::Escalate, true)] {
-        let on_exit = vec![ExitRule { when: ExitMatch::Code(1), action }];
-        let mut story = Story::with(&["n1"], 1, Wanted { on_exit, ..Wanted::default() }, |_| {});
+        let on_exit = vec![ExitRule {
+            when: ExitMatch::Code(1),
+            action,
+        }];
+        let mut story = Story::with(
+            &["n1"],
+            1,
+            Wanted {
+                on_exit,
+                ..Wanted::default()
+            },
+            |_| {},
+        );
         story.send(2);
         story.crash(0, &[1]);
-        let history = story.sim.cluster.member(&path("/w/p/0")).expect("it is there").history.clone();
+        let history = story
+            .sim
+            .cluster
+            .member(&path("/w/p/0"))
+            .expect("it is there")
+            .history
+            .clone();
         assert_eq!(history.last().map(|entry| entry.charged), Some(is_paid), "{history:?}");
         assert_eq!((story.row().charged, story.attempts(1)[0].payer), (0, Payer::Nobody));
         assert_eq!(story.row().workers[0].streak, 0);
@@ -102,7 +122,11 @@ fn a_quick_worker_that_gets_stuck_gets_nothing_more_ahead_and_one_that_may_hold_
         lowered.done(number);
         lowered.advance(Duration::from_millis(1));
     }
-    assert!((51..90).contains(&lowered.holds(0).len()), "50, and what it does meanwhile: {:?}", lowered.holds(0));
+    assert!(
+        (51..90).contains(&lowered.holds(0).len()),
+        "50, and what it does meanwhile: {:?}",
+        lowered.holds(0)
+    );
 }
 
 #[test]
@@ -157,8 +181,15 @@ fn a_message_that_ends_every_node_it_is_on_is_set_aside_by_the_loss_that_finds_i
     }
     story.advance(SECOND * 2);
     story.until_ready(0);
-    assert_eq!((story.dead(), story.mailbox().dead[&1].kind), (vec![1], DeathKind::NodeLosses));
-    assert_eq!((story.holds(0), story.row().charged), (vec![2], 0), "its neighbour is tried alone too");
+    assert_eq!(
+        (story.dead(), story.mailbox().dead[&1].kind),
+        (vec![1], DeathKind::NodeLosses)
+    );
+    assert_eq!(
+        (story.holds(0), story.row().charged),
+        (vec![2], 0),
+        "its neighbour is tried alone too"
+    );
     story.send(1);
     story.done(2);
     assert_eq!(story.holds(0), [3]);
@@ -173,16 +204,20 @@ fn while_a_message_is_tried_alone_on_a_node_the_others_flow_on_the_other_nodes()
     });
     story.send(20);
     let node = story.node_of(0);
-    let held: Vec<u64> =
-        (0..4).filter(|index| story.node_of(*index) == node).flat_map(|index| story.holds(index)).collect();
+    let held: Vec<u64> = (0..4)
+        .filter(|index| story.node_of(*index) == node)
+        .flat_map(|index| story.holds(index))
+        .collect();
     story.lose(&node);
     story.join(&node);
     story.advance(SECOND);
     (0..4).for_each(|index| story.until_ready(index));
     // All of them may run on the other node by now: the first of the accused gets a node as soon as there is an empty one.
     for _ in 0..20 {
-        let others: Vec<u64> =
-            (0..4).flat_map(|index| story.holds(index)).filter(|number| !held.contains(number)).collect();
+        let others: Vec<u64> = (0..4)
+            .flat_map(|index| story.holds(index))
+            .filter(|number| !held.contains(number))
+            .collect();
         let tried = story.mailbox().risky.clone();
         assert!(tried.len() <= 1 || others.is_empty(), "{tried:?} beside {others:?}");
         let next = others.first().or(tried.keys().next()).copied();
@@ -199,17 +234,39 @@ fn two_mailboxes_do_not_try_a_message_alone_on_one_node_at_a_time() {
     story.change(Change::Apply(other)).expect("it is applied");
     story.until_ready(0);
     story.send(1);
-    let message = Change::Send { to: path("/v/p"), messages: vec![NewMessage::of("Good")], asks: None };
+    let message = Change::Send {
+        to: path("/v/p"),
+        messages: vec![NewMessage::of("Good")],
+        asks: None,
+    };
     story.change(message).expect("it is taken in");
     let node = story.node_of(0);
     story.lose(&node);
     story.join(&node);
     story.advance(Duration::from_secs(5));
     let tried = |story: &Story, at: &str| story.sim.cluster.mailbox(&path(at)).expect("it is there").risky.len();
-    assert_eq!((tried(&story, "/v/p"), tried(&story, "/w/p")), (1, 0), "the first of them");
-    let hands = story.sim.machines[&node].workers.values().flat_map(|worker| worker.holds.keys().copied());
-    let settled = hands.map(|hand| Settlement { hand, word: Word::Done { reply: None } }).collect();
-    story.sim.machines.get_mut(&node).expect("it is known").runner.say(Observation::Settled(settled));
+    assert_eq!(
+        (tried(&story, "/v/p"), tried(&story, "/w/p")),
+        (1, 0),
+        "the first of them"
+    );
+    let hands = story.sim.machines[&node]
+        .workers
+        .values()
+        .flat_map(|worker| worker.holds.keys().copied());
+    let settled = hands
+        .map(|hand| Settlement {
+            hand,
+            word: Word::Done { reply: None },
+        })
+        .collect();
+    story
+        .sim
+        .machines
+        .get_mut(&node)
+        .expect("it is known")
+        .runner
+        .say(Observation::Settled(settled));
     story.settle();
     assert_eq!(
         (tried(&story, "/v/p"), tried(&story, "/w/p")),
@@ -241,22 +298,49 @@ fn losses_of_nodes_never_count_as_attempts() {
 fn failed_charges_and_leaves_the_worker_running_and_rejected_sets_aside_at_once() {
     let mut story = one_worker(2);
     let run = story.sim.cluster.run(&path("/w/p/0")).expect("it runs").incarnation;
-    story.say(1, Word::Rejected { error: "no such thing".into() });
-    story.say(2, Word::Failed { error: "not today".into() });
+    story.say(
+        1,
+        Word::Rejected {
+            error: "no such thing".into(),
+        },
+    );
+    story.say(
+        2,
+        Word::Failed {
+            error: "not today".into(),
+        },
+    );
     assert_eq!(story.dead(), [1, 2]);
-    assert_eq!((story.mailbox().dead[&1].kind, story.charged(1)), (DeathKind::Rejected, 0));
-    assert_eq!((story.mailbox().dead[&2].kind, story.charged(2)), (DeathKind::Attempts, 1));
-    assert_eq!((story.mailbox().counters.unpaid, story.mailbox().counters.charged), (1, 1));
-    assert_eq!(story.sim.cluster.run(&path("/w/p/0")).expect("it runs").incarnation, run);
+    assert_eq!(
+        (story.mailbox().dead[&1].kind, story.charged(1)),
+        (DeathKind::Rejected, 0)
+    );
+    assert_eq!(
+        (story.mailbox().dead[&2].kind, story.charged(2)),
+        (DeathKind::Attempts, 1)
+    );
+    assert_eq!(
+        (story.mailbox().counters.unpaid, story.mailbox().counters.charged),
+        (1, 1)
+    );
+    assert_eq!(
+        story.sim.cluster.run(&path("/w/p/0")).expect("it runs").incarnation,
+        run
+    );
 }
 
 #[test]
 fn a_crash_charged_to_a_message_leaves_the_budget_of_the_pool_whole() {
     let wanted = Wanted {
-        intensity: Intensity::Limited { max_restarts: 1, within: Duration::from_secs(600) },
+        intensity: Intensity::Limited {
+            max_restarts: 1,
+            within: Duration::from_secs(600),
+        },
         ..Wanted::default()
     };
-    let mut story = Story::with(&["n1"], 1, wanted, |mailbox| mailbox.max_attempts = Attempts::Limited(9));
+    let mut story = Story::with(&["n1"], 1, wanted, |mailbox| {
+        mailbox.max_attempts = Attempts::Limited(9)
+    });
     story.send(2);
     for _ in 0..8 {
         story.until_ready(0);
@@ -265,7 +349,15 @@ fn a_crash_charged_to_a_message_leaves_the_budget_of_the_pool_whole() {
     }
     story.until_ready(0);
     assert_eq!(
-        (story.paid(0), story.sim.cluster.events.values().any(|event| event.kind == EventKind::Escalated)),
+        (
+            story.paid(0),
+            story
+                .sim
+                .cluster
+                .events
+                .values()
+                .any(|event| event.kind == EventKind::Escalated)
+        ),
         (0, false)
     );
 }
@@ -289,7 +381,10 @@ fn looks_beside(suspects: usize) -> u64 {
 #[test]
 fn a_hand_out_costs_as_much_beside_thousands_of_suspects_as_beside_ten() {
     let (few, many) = (looks_beside(10), looks_beside(5_000));
-    assert!(many <= few + 4, "{few} looks beside ten suspects, {many} beside five thousand");
+    assert!(
+        many <= few + 4,
+        "{few} looks beside ten suspects, {many} beside five thousand"
+    );
 }
 
 #[test]
@@ -315,7 +410,10 @@ fn only_a_trial_convicts_a_message_of_node_losses() {
 fn a_trial_that_is_lost_together_with_another_node_convicts_nothing_and_is_repeated() {
     for (is_trial_lost_first, lease) in [(true, 2), (false, 2), (true, 20), (false, 20)] {
         let mut story = Story::new(&["n1", "n2", "n3"], 1, |mailbox| mailbox.max_node_losses = 1);
-        story.sim.step(pando_supervision::Command::NoteLease(SECOND * lease)).unwrap();
+        story
+            .sim
+            .step(pando_supervision::Command::NoteLease(SECOND * lease))
+            .unwrap();
         story.send(1);
         let first = story.node_of(0);
         story.lose(&first);
@@ -341,7 +439,9 @@ fn a_node_that_died_in_the_same_outage_convicts_nothing() {
         let mut story = Story::new(&["n1", "n2", "n3"], 3, |mailbox| mailbox.max_node_losses = most);
         story.send(1);
         let nodes = [0, 1, 2].map(|index| story.node_of(index));
-        nodes.iter().for_each(|node| story.sim.lose(node, None).expect("it holds"));
+        nodes
+            .iter()
+            .for_each(|node| story.sim.lose(node, None).expect("it holds"));
         for node in &nodes {
             story.join(node);
             story.advance(until_next_report);
@@ -371,13 +471,20 @@ fn the_search_halves_the_suspects_on_one_worker_while_the_others_keep_their_spee
             true => story.crash(0, &round),
             false => round.into_iter().for_each(|number| story.done(number)),
         }
-        for other in [1, 2].into_iter().filter(|_| story.charged(poison) == 0).collect::<Vec<_>>() {
+        for other in [1, 2]
+            .into_iter()
+            .filter(|_| story.charged(poison) == 0)
+            .collect::<Vec<_>>()
+        {
             story.done(story.holds(other)[0]);
             assert!(story.holds(other).len() >= 32, "{other} gets new messages");
         }
     }
     assert_eq!(rounds, [32, 16, 16, 8, 4, 4, 2, 1]);
-    assert_eq!((story.row().charged, story.paid(0), story.row().workers[0].sick), (1, 0, false));
+    assert_eq!(
+        (story.row().charged, story.paid(0), story.row().workers[0].sick),
+        (1, 0, false)
+    );
 }
 
 #[test]
@@ -392,7 +499,15 @@ fn a_culprit_is_retried_alone_so_no_second_search_is_needed() {
 
 #[test]
 fn a_message_that_kills_its_worker_before_it_is_started_becomes_a_dead_letter() {
-    let mut story = Story::with(&["n1"], 1, Wanted { intensity: budget(0, 60), ..Wanted::default() }, |_| {});
+    let mut story = Story::with(
+        &["n1"],
+        1,
+        Wanted {
+            intensity: budget(0, 60),
+            ..Wanted::default()
+        },
+        |_| {},
+    );
     story.send(4);
     let mut crashes = 0;
     while story.row().done + story.row().dead < 4 {
@@ -422,7 +537,10 @@ fn if_the_next_run_dies_too_the_budget_pays_and_no_message_is_suspect() {
     }
     story.until_ready(0);
     story.advance(SECOND);
-    assert_eq!((story.row().charged, story.row().suspects, story.attempts(1)[0].payer), (0, 0, Payer::Worker));
+    assert_eq!(
+        (story.row().charged, story.row().suspects, story.attempts(1)[0].payer),
+        (0, 0, Payer::Worker)
+    );
     story.done(1);
 }
 
@@ -437,7 +555,10 @@ fn a_normal_exit_is_free_only_after_a_handled_message() {
     story.until_ready(0);
     story.done(9);
     let row = &report::tree(&story.sim.cluster, Some(&story.worker(0)))[0];
-    assert_eq!((story.paid(0), story.row().charged, row.restarts, row.verdict), (0, 0, 8, Verdict::Healthy));
+    assert_eq!(
+        (story.paid(0), story.row().charged, row.restarts, row.verdict),
+        (0, 0, 8, Verdict::Healthy)
+    );
     for paid in [0, 1] {
         story.until_ready(0);
         story.exit(0, &[], 0);
@@ -451,7 +572,10 @@ fn a_restart_that_a_message_paid_for_shows_in_the_tree() {
     story.crash(0, &[1]);
     story.until_ready(0);
     let rows = report::tree(&story.sim.cluster, None);
-    assert_eq!((rows[0].verdict, rows[2].restarts, rows[2].restart_rate, story.paid(0)), (Verdict::Churning, 1, 1, 0));
+    assert_eq!(
+        (rows[0].verdict, rows[2].restarts, rows[2].restart_rate, story.paid(0)),
+        (Verdict::Churning, 1, 1, 0)
+    );
 }
 
 #[test]
@@ -473,11 +597,23 @@ fn the_mark_of_a_redelivery_takes_no_header_away_from_a_sender() {
     let mut load = pando_simulation::rules::sizes::running(pando_simulation::rules::sizes::workers(1), 1);
     load.step(load.worker_ready("/t/p/0"));
     let mut send = |name: &str| {
-        let message = NewMessage { headers: [(name.into(), "mine".into())].into(), ..NewMessage::of("x") };
+        let message = NewMessage {
+            headers: [(name.into(), "mine".into())].into(),
+            ..NewMessage::of("x")
+        };
         let (to, messages) = ("/t/p".parse().expect("a path"), vec![message]);
-        load.attempt(load.write(Change::Send { to, messages, asks: None }))
+        load.attempt(load.write(Change::Send {
+            to,
+            messages,
+            asks: None,
+        }))
     };
-    assert!(send(REDELIVERED).expect_err("it is reserved").to_string().contains("choose another name"));
+    assert!(
+        send(REDELIVERED)
+            .expect_err("it is reserved")
+            .to_string()
+            .contains("choose another name")
+    );
     send("pando-redelivered").expect("it is accepted");
     let run = load.run("/t/p/0");
     let hand = deliveries(&load.cluster, &run.node, run.session, 0, 1 << 20).remove(0);

@@ -15,13 +15,24 @@ fn ids_for_which_there_is_no_room_are_forgotten_early_and_counted_but_for_the_ne
     }
     let all = mailbox.id_bytes;
     mailbox.keep_ids_within(all, now);
-    assert_eq!((mailbox.ids.len(), mailbox.counters.ids_forgotten), (IDS_KEPT + 10, 0), "there is room");
+    assert_eq!(
+        (mailbox.ids.len(), mailbox.counters.ids_forgotten),
+        (IDS_KEPT + 10, 0),
+        "there is room"
+    );
     mailbox.keep_ids_within(all - 1, now);
-    assert_eq!((mailbox.ids.len(), mailbox.counters.ids_forgotten), (IDS_KEPT + 9, 0), "its time was over");
+    assert_eq!(
+        (mailbox.ids.len(), mailbox.counters.ids_forgotten),
+        (IDS_KEPT + 9, 0),
+        "its time was over"
+    );
     mailbox.keep_ids_within(0, now);
     assert_eq!((mailbox.ids.len(), mailbox.counters.ids_forgotten), (IDS_KEPT, 6));
     assert_eq!((mailbox.ids.get("9"), mailbox.ids.get("10")), (None, Some(&10)));
-    assert_eq!(mailbox.id_bytes, mailbox.ended_ids.values().map(|id| id_weight(id)).sum::<u64>());
+    assert_eq!(
+        mailbox.id_bytes,
+        mailbox.ended_ids.values().map(|id| id_weight(id)).sum::<u64>()
+    );
 }
 
 fn at(ms: u64) -> Duration {
@@ -31,7 +42,9 @@ fn at(ms: u64) -> Duration {
 /// One that settles a message each so many microseconds, up to 1 s.
 fn settling_each(microseconds: usize) -> Pace {
     let mut pace = Pace::new(Duration::ZERO);
-    (0..=1_000_000).step_by(microseconds).for_each(|us| pace.settle(Duration::from_micros(us as u64), Duration::ZERO));
+    (0..=1_000_000)
+        .step_by(microseconds)
+        .for_each(|us| pace.settle(Duration::from_micros(us as u64), Duration::ZERO));
     pace
 }
 

@@ -15,17 +15,32 @@ use pando_simulation::rules::specs::ms;
 use pando_supervision::mail::report;
 
 /// More dead letters than any story has.
-const PAGE: report::Page = report::Page { after: 0, limit: 100, whole: false };
+const PAGE: report::Page = report::Page {
+    after: 0,
+    limit: 100,
+    whole: false,
+};
 
 /// 10,000 messages, ten of them kill whoever works on them, three workers.
 fn wide_poison_run(max_attempts: u32) -> MailSim {
     const MESSAGES: usize = 10_000;
     let mut wanted = Wanted::default();
     wanted.mailbox.max_attempts = Attempts::Limited(max_attempts);
-    let health = Health { starts: true, at_once: 1, prefetch: 16, ..Health::default() };
+    let health = Health {
+        starts: true,
+        at_once: 1,
+        prefetch: 16,
+        ..Health::default()
+    };
     let mut sim = MailSim::new(&["n1", "n2", "n3"], wanted, health).expect("it begins");
     sim.checks = false; // Each step looks at every message otherwise.
-    let kind = |number: usize| if number % 1_000 == 500 { Kind::Poison } else { Kind::Good };
+    let kind = |number: usize| {
+        if number % 1_000 == 500 {
+            Kind::Poison
+        } else {
+            Kind::Good
+        }
+    };
     let kinds: Vec<_> = (0..MESSAGES).map(|number| (kind(number), None)).collect();
     sim.send(&kinds, false).expect("it holds").expect("they are taken in");
     let nodes: Vec<_> = sim.machines.keys().cloned().collect();
@@ -52,13 +67,23 @@ fn wide_poison_run(max_attempts: u32) -> MailSim {
 fn is_a_full_account(sim: &MailSim, max_attempts: u32) {
     let mailbox = sim.mailbox().expect("it is there");
     let ledger = &mailbox.counters;
-    assert_eq!((ledger.enqueued, ledger.done, mailbox.dead.len(), ledger.purged), (10_000, 9_990, 10, 0));
+    assert_eq!(
+        (ledger.enqueued, ledger.done, mailbox.dead.len(), ledger.purged),
+        (10_000, 9_990, 10, 0)
+    );
     assert_eq!(ledger.charged, u64::from(10 * max_attempts));
     for letter in mailbox.dead.values() {
         assert_eq!(letter.content.payload, Kind::Poison.payload());
-        assert_eq!((letter.kind, letter.failure_record.charged), (DeathKind::Attempts, max_attempts));
-        let crashed =
-            letter.failure_record.attempts.iter().filter(|attempt| attempt.how == AttemptEnd::Crashed).count();
+        assert_eq!(
+            (letter.kind, letter.failure_record.charged),
+            (DeathKind::Attempts, max_attempts)
+        );
+        let crashed = letter
+            .failure_record
+            .attempts
+            .iter()
+            .filter(|attempt| attempt.how == AttemptEnd::Crashed)
+            .count();
         assert_eq!(crashed, max_attempts as usize, "{:?}", letter.failure_record.attempts);
     }
     assert_eq!(sim.books.open(), 0);
@@ -113,7 +138,11 @@ fn what_is_given_back_by_a_drain_is_never_charged() {
         let node = story.node_of(0);
         assert_eq!(story.holds(0), [1]);
         let machine = story.sim.machines.get_mut(&node).expect("it is known");
-        machine.workers.values_mut().flat_map(|worker| worker.holds.values_mut()).for_each(|held| held.1 = true);
+        machine
+            .workers
+            .values_mut()
+            .flat_map(|worker| worker.holds.values_mut())
+            .for_each(|held| held.1 = true);
         story.change(Change::Drain(node.clone())).expect("it is drained");
         story.until_ready(0);
         assert_ne!(story.node_of(0), node);
@@ -121,7 +150,13 @@ fn what_is_given_back_by_a_drain_is_never_charged() {
     }
     assert_eq!((story.charged(1), story.dead().len()), (0, 0));
     let attempts = story.attempts(1);
-    assert_eq!(attempts.iter().filter(|attempt| attempt.how == AttemptEnd::Returned).count(), 20);
+    assert_eq!(
+        attempts
+            .iter()
+            .filter(|attempt| attempt.how == AttemptEnd::Returned)
+            .count(),
+        20
+    );
     story.done(1);
 }
 
@@ -133,7 +168,12 @@ fn a_lower_limit_sets_aside_at_once_and_a_higher_one_revives_nothing() {
     });
     story.send(1);
     for _ in 0..4 {
-        story.say(1, Word::Failed { error: "not today".into() });
+        story.say(
+            1,
+            Word::Failed {
+                error: "not today".into(),
+            },
+        );
         story.advance(Duration::from_secs(60 * 20));
     }
     story.say(1, Word::Returned);
@@ -142,7 +182,10 @@ fn a_lower_limit_sets_aside_at_once_and_a_higher_one_revives_nothing() {
     story.say(1, Word::Returned);
     let handed = story.mailbox().counters.delivered;
     story.set(|wanted| wanted.mailbox.max_attempts = Attempts::Limited(3));
-    assert_eq!((story.dead(), story.charged(1), story.mailbox().counters.delivered), (vec![1], 4, handed));
+    assert_eq!(
+        (story.dead(), story.charged(1), story.mailbox().counters.delivered),
+        (vec![1], 4, handed)
+    );
     story.set(|wanted| wanted.mailbox.max_attempts = Attempts::Limited(10));
     story.change(Change::Resume(at())).expect("it is resumed");
     assert_eq!(story.dead(), [1]);
@@ -150,9 +193,19 @@ fn a_lower_limit_sets_aside_at_once_and_a_higher_one_revives_nothing() {
 
 #[test]
 fn what_is_set_aside_is_kept_and_looking_changes_nothing() {
-    let mut story = Story::new(&["n1", "n2", "n3"], 3, |mailbox| mailbox.max_attempts = Attempts::Limited(2));
-    let kind = |number: usize| if number.is_multiple_of(10) { Kind::Fails } else { Kind::Good };
-    let kinds: Vec<_> = (1..=200).map(|number| (kind(number), Some(format!("m{number}")))).collect();
+    let mut story = Story::new(&["n1", "n2", "n3"], 3, |mailbox| {
+        mailbox.max_attempts = Attempts::Limited(2)
+    });
+    let kind = |number: usize| {
+        if number.is_multiple_of(10) {
+            Kind::Fails
+        } else {
+            Kind::Good
+        }
+    };
+    let kinds: Vec<_> = (1..=200)
+        .map(|number| (kind(number), Some(format!("m{number}"))))
+        .collect();
     story.sim.send(&kinds, false).expect("it holds");
     let nodes: Vec<_> = story.sim.machines.keys().cloned().collect();
     let mut dice = Dice::new(19);
@@ -171,11 +224,21 @@ fn what_is_set_aside_is_kept_and_looking_changes_nothing() {
     let (letters, all) = report::dead_letters(&story.sim.cluster, &at(), &Letters::default(), PAGE).expect("a list");
     assert_eq!((letters.len(), all, story.row().done), (20, 20, 180));
     for letter in &letters {
-        assert_eq!((letter.cause, letter.attempts.len()), (DeathKind::Attempts, 2), "{letter:?}");
+        assert_eq!(
+            (letter.cause, letter.attempts.len()),
+            (DeathKind::Attempts, 2),
+            "{letter:?}"
+        );
         let whole = report::dead_letter(&story.sim.cluster, &at(), &letter.id).expect("it is shown");
-        assert_eq!((whole.payload.as_str(), whole.attempts[0].why.as_str()), ("Fails", "it went wrong"));
+        assert_eq!(
+            (whole.payload.as_str(), whole.attempts[0].why.as_str()),
+            ("Fails", "it went wrong")
+        );
     }
-    story.sim.replay(story.sim.log.len() / 2).expect("every voter has the same");
+    story
+        .sim
+        .replay(story.sim.log.len() / 2)
+        .expect("every voter has the same");
 }
 
 #[test]
@@ -191,10 +254,21 @@ fn redriven_letters_begin_a_new_life_at_their_pace_and_the_others_stay() {
         story.say(number, Word::Failed { error: "broken".into() });
     }
     assert_eq!(story.dead().len(), 10);
-    let letters = Letters { ids: ["#2", "#5", "#7"].map(String::from).to_vec(), ..Letters::default() };
-    let redrive = Change::Redrive { from: at(), letters, rate: Some(1) };
+    let letters = Letters {
+        ids: ["#2", "#5", "#7"].map(String::from).to_vec(),
+        ..Letters::default()
+    };
+    let redrive = Change::Redrive {
+        from: at(),
+        letters,
+        rate: Some(1),
+    };
     assert_eq!(story.change(redrive.clone()), Ok(Some(MailChanged::Moved(3))));
-    assert_eq!(story.change(redrive), Ok(Some(MailChanged::Moved(0))), "the same again finds none of them");
+    assert_eq!(
+        story.change(redrive),
+        Ok(Some(MailChanged::Moved(0))),
+        "the same again finds none of them"
+    );
     let mut handled = BTreeMap::new();
     for second in 0..5 {
         while let Some(number) = story.holds(0).first().copied() {
@@ -205,9 +279,23 @@ fn redriven_letters_begin_a_new_life_at_their_pace_and_the_others_stay() {
             );
             assert!(handled.insert(number, second).is_none(), "once each");
             if number == 7 {
-                story.say(7, Word::Failed { error: "still broken".into() });
-                assert_eq!((story.charged(7), story.dead().contains(&7)), (1, false), "not at the first failure");
-                story.say(7, Word::Failed { error: "still broken".into() });
+                story.say(
+                    7,
+                    Word::Failed {
+                        error: "still broken".into(),
+                    },
+                );
+                assert_eq!(
+                    (story.charged(7), story.dead().contains(&7)),
+                    (1, false),
+                    "not at the first failure"
+                );
+                story.say(
+                    7,
+                    Word::Failed {
+                        error: "still broken".into(),
+                    },
+                );
             } else {
                 story.done(number);
             }

@@ -19,7 +19,12 @@ fn work(story: &mut Story, seconds: u32, fails: impl Fn(&Story, u64) -> bool) {
     for _ in 0..seconds * 4 {
         while let Some(number) = (0..3).flat_map(|index| story.holds(index)).min() {
             match fails(story, number) {
-                true => story.say(number, Word::Failed { error: "the database is down".into() }),
+                true => story.say(
+                    number,
+                    Word::Failed {
+                        error: "the database is down".into(),
+                    },
+                ),
                 false => story.done(number),
             }
         }
@@ -47,14 +52,29 @@ fn an_outage_costs_what_the_workers_held_and_one_dead_letter_a_minute() {
         story.send(200);
         work(&mut story, 70, |_, _| true);
         let row = story.row();
-        assert!(row.dead == dead && row.workers.iter().all(|worker| worker.sick) && row.blocked.is_some(), "{row:?}");
-        assert!(row.charged < 110 * u64::from(workers), "sick workers are tried slowly: {row:?}");
+        assert!(
+            row.dead == dead && row.workers.iter().all(|worker| worker.sick) && row.blocked.is_some(),
+            "{row:?}"
+        );
+        assert!(
+            row.charged < 110 * u64::from(workers),
+            "sick workers are tried slowly: {row:?}"
+        );
         assert_eq!(report::tree(&story.sim.cluster, None)[0].verdict, Verdict::Looping);
         let sick = events(&story, EventKind::WorkerSick);
-        assert!(sick.len() == workers as usize && sick[0].ends_with("the database is down"), "{sick:?}");
-        story.sim.replay(story.sim.log.len() - 1).expect("a snapshot has the same");
+        assert!(
+            sick.len() == workers as usize && sick[0].ends_with("the database is down"),
+            "{sick:?}"
+        );
+        story
+            .sim
+            .replay(story.sim.log.len() - 1)
+            .expect("a snapshot has the same");
         work(&mut story, if attempts == 1 { 60 } else { 2 }, |_, _| false);
-        assert_eq!((story.row().done, story.row().dead, story.paid(0)), (200 - dead, dead, 0));
+        assert_eq!(
+            (story.row().done, story.row().dead, story.paid(0)),
+            (200 - dead, dead, 0)
+        );
         let advice = format!("{dead} messages of /w/p became dead letters meanwhile: `pando dead-letters redrive /w/p");
         assert_eq!(events(&story, EventKind::WorkerWell)[0].contains(&advice), dead > 0);
     }
@@ -96,7 +116,15 @@ fn crash_for(story: &mut Story, tenths: u32) {
 
 #[test]
 fn five_poison_messages_on_a_quiet_day_stay_dead_and_cost_no_budget() {
-    let mut story = Story::with(&["n1"], 1, Wanted { intensity: budget(0, 60), ..Wanted::default() }, |_| {});
+    let mut story = Story::with(
+        &["n1"],
+        1,
+        Wanted {
+            intensity: budget(0, 60),
+            ..Wanted::default()
+        },
+        |_| {},
+    );
     for _ in 0..5 {
         story.send(1);
         crash_for(&mut story, 10);
@@ -109,7 +137,15 @@ fn five_poison_messages_on_a_quiet_day_stay_dead_and_cost_no_budget() {
 
 #[test]
 fn a_worker_that_crashes_on_every_new_message_escalates_and_its_fix_handles_the_rest() {
-    let mut story = Story::with(&["n1"], 1, Wanted { intensity: budget(5, 60), ..Wanted::default() }, |_| {});
+    let mut story = Story::with(
+        &["n1"],
+        1,
+        Wanted {
+            intensity: budget(5, 60),
+            ..Wanted::default()
+        },
+        |_| {},
+    );
     story.send(100);
     let has_escalated = |story: &Story| !events(story, EventKind::Escalated).is_empty();
     for _ in 0..100 {
@@ -117,7 +153,10 @@ fn a_worker_that_crashes_on_every_new_message_escalates_and_its_fix_handles_the_
             crash_for(&mut story, 1);
         }
     }
-    assert_eq!((has_escalated(&story), story.row().charged, story.row().dead), (true, 5 + 6, 0));
+    assert_eq!(
+        (has_escalated(&story), story.row().charged, story.row().dead),
+        (true, 5 + 6, 0)
+    );
     story.set(|wanted| wanted.version = 2);
     work(&mut story, 2, |_, _| false);
     assert_eq!((story.row().done, story.row().dead), (100, 0));
@@ -130,12 +169,20 @@ fn what_the_old_version_reports_while_it_stops_does_not_make_the_new_one_sick() 
     story.sim.wanted.version = 2;
     story.sim.apply_wanted().expect("it is applied");
     let node = story.node_of(0);
-    let failed = |hand| Settlement { hand, word: Word::Failed { error: "the old bug".into() } };
+    let failed = |hand| Settlement {
+        hand,
+        word: Word::Failed {
+            error: "the old bug".into(),
+        },
+    };
     let runner = &mut story.sim.machines.get_mut(&node).expect("it is known").runner;
     runner.say(Observation::Settled((1..=8).map(failed).collect()));
     story.settle();
     story.until_ready(0);
-    assert_eq!((story.row().charged, story.row().workers[0].sick, story.holds(0).len()), (8, false, 8));
+    assert_eq!(
+        (story.row().charged, story.row().workers[0].sick, story.holds(0).len()),
+        (8, false, 8)
+    );
 }
 
 #[test]
@@ -168,6 +215,9 @@ fn many_dead_letters_make_few_events_that_count_them_all() {
         story.advance(Duration::from_secs(60));
         let texts = events(&story, EventKind::MessageDead);
         let count = |text: &String| text.split(' ').next().and_then(|count| count.parse().ok()).unwrap_or(1);
-        assert!(texts.len() < 25 && texts.iter().map(count).sum::<u32>() == 200, "{texts:#?}");
+        assert!(
+            texts.len() < 25 && texts.iter().map(count).sum::<u32>() == 200,
+            "{texts:#?}"
+        );
     }
 }

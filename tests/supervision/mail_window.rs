@@ -27,7 +27,10 @@ fn after_rounds(recorded: Duration, round: Duration, most: usize) -> Load {
     load.send(WORKER, 1_200);
     for _ in 0..16 {
         load.advance(round);
-        let done = |hand| Settlement { hand, word: Word::Done { reply: None } };
+        let done = |hand| Settlement {
+            hand,
+            word: Word::Done { reply: None },
+        };
         let results: Vec<_> = held(&load).into_iter().take(most).map(done).collect();
         let count = results.len();
         load.step(load.report(WORKER, Observation::Settled(results)));
@@ -40,7 +43,11 @@ fn after_rounds(recorded: Duration, round: Duration, most: usize) -> Load {
 fn a_fast_worker_gets_the_whole_buffer_however_long_a_commit_takes() {
     for (commit, round) in [(50, 100), (50, 200), (1_000, 2_000)] {
         let load = after_rounds(ms(commit), ms(round), usize::MAX);
-        assert_eq!(held(&load).len(), PREFETCH + MOST_AHEAD as usize, "commits of {commit} ms, rounds of {round}");
+        assert_eq!(
+            held(&load).len(),
+            PREFETCH + MOST_AHEAD as usize,
+            "commits of {commit} ms, rounds of {round}"
+        );
     }
 }
 

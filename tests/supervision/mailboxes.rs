@@ -21,7 +21,11 @@ use pando_supervision::probes::with_sweeps_of;
 use pando_supervision::{Cluster, Command, EventKind, Stamp, apply};
 
 fn of(payload: Vec<u8>) -> Change {
-    Change::Send { to: at(), messages: vec![NewMessage::of(payload)], asks: None }
+    Change::Send {
+        to: at(),
+        messages: vec![NewMessage::of(payload)],
+        asks: None,
+    }
 }
 
 #[test]
@@ -35,8 +39,25 @@ fn below_their_rules_mailboxes_and_pools_are_refused() {
         change: Change::Apply(story.sim.spec()),
         by: None,
     };
-    let applied = apply(&mut old, Stamp { at: Duration::ZERO, wall: 0 }, Command::Write(write));
-    assert!(matches!(applied.outcome, Err(Rejection::RulesTooOld { needed: 2, current: 1, .. })), "{applied:?}");
+    let applied = apply(
+        &mut old,
+        Stamp {
+            at: Duration::ZERO,
+            wall: 0,
+        },
+        Command::Write(write),
+    );
+    assert!(
+        matches!(
+            applied.outcome,
+            Err(Rejection::RulesTooOld {
+                needed: 2,
+                current: 1,
+                ..
+            })
+        ),
+        "{applied:?}"
+    );
 }
 
 #[test]
@@ -45,14 +66,30 @@ fn a_full_mailbox_refuses_and_drops_nothing() {
         mailbox.max_messages = 3;
         mailbox.max_bytes = 10_000;
     });
-    assert!(matches!(story.change(of(vec![0; 20_000])), Err(Rejection::MailboxFull { .. })), "too many bytes");
-    assert!(matches!(story.change(of(vec![0; MAX_PAYLOAD + 1])), Err(Rejection::BadMessage { .. })));
+    assert!(
+        matches!(story.change(of(vec![0; 20_000])), Err(Rejection::MailboxFull { .. })),
+        "too many bytes"
+    );
+    assert!(matches!(
+        story.change(of(vec![0; MAX_PAYLOAD + 1])),
+        Err(Rejection::BadMessage { .. })
+    ));
     story.send(2);
-    let two = Change::Send { to: at(), messages: vec![NewMessage::of("a"), NewMessage::of("b")], asks: None };
-    assert!(matches!(story.change(two), Err(Rejection::MailboxFull { .. })), "all of a request or none of it");
+    let two = Change::Send {
+        to: at(),
+        messages: vec![NewMessage::of("a"), NewMessage::of("b")],
+        asks: None,
+    };
+    assert!(
+        matches!(story.change(two), Err(Rejection::MailboxFull { .. })),
+        "all of a request or none of it"
+    );
     story.send(1);
     story.say(1, Word::Rejected { error: "no".into() });
-    assert!(matches!(story.change(of(vec![1])), Err(Rejection::MailboxFull { .. })), "dead letters count");
+    assert!(
+        matches!(story.change(of(vec![1])), Err(Rejection::MailboxFull { .. })),
+        "dead letters count"
+    );
     story.done(2);
     story.change(of(vec![1])).expect("there is room again");
     assert_eq!((story.row().enqueued, story.row().done, story.row().dead), (4, 1, 1));
@@ -83,13 +120,20 @@ fn a_snapshot_knows_the_same_ids_after_a_dead_letter_is_purged_with_its_mailbox(
     story.settle();
     story.say(1, Word::Rejected { error: "no".into() });
     // The worker holds the other one, so the mailbox stays until that is settled.
-    story.sim.machines.values_mut().for_each(|machine| machine.runner.outbox.clear());
+    story
+        .sim
+        .machines
+        .values_mut()
+        .for_each(|machine| machine.runner.outbox.clear());
     story
         .sim
         .change(Change::DeleteLeaving("w".parse().expect("a name"), Leftover::Purge))
         .expect("it holds")
         .expect("it goes");
-    story.sim.replay(story.sim.log.len() - 1).expect("a snapshot knows the same ids");
+    story
+        .sim
+        .replay(story.sim.log.len() - 1)
+        .expect("a snapshot knows the same ids");
     assert_eq!((story.dead().len(), story.row().purged), (0, 1));
 }
 
@@ -98,9 +142,18 @@ fn another_mailbox_reaches_the_runners_of_its_workers_and_restarts_none() {
     let mut story = Story::new(&["n1"], 2, |_| {});
     let told = |story: &Story| {
         let run = story.sim.cluster.run(&story.worker(0)).expect("it runs").clone();
-        let revision = story.sim.cluster.session(&run.node, run.session).expect("its session").revision;
+        let revision = story
+            .sim
+            .cluster
+            .session(&run.node, run.session)
+            .expect("its session")
+            .revision;
         let desired = desired(&story.sim.cluster, &run.node, run.session, 1).expect("what should run");
-        (run.incarnation, revision, desired.run[0].spec.mailbox.clone().expect("a mailbox").handling_timeout)
+        (
+            run.incarnation,
+            revision,
+            desired.run[0].spec.mailbox.clone().expect("a mailbox").handling_timeout,
+        )
     };
     let (incarnation, revision, _) = told(&story);
     let longer = Duration::from_secs(60);
@@ -119,7 +172,12 @@ fn a_retry_delay_never_blocks_later_messages() {
         mailbox.retry_delay = Duration::from_secs(10);
     });
     story.send(2);
-    story.say(1, Word::Failed { error: "not yet".into() });
+    story.say(
+        1,
+        Word::Failed {
+            error: "not yet".into(),
+        },
+    );
     assert_eq!(story.holds(0), [2]);
     story.done(2);
     story.advance(Duration::from_secs(9));
@@ -127,7 +185,12 @@ fn a_retry_delay_never_blocks_later_messages() {
     assert!(story.row().blocked.is_some_and(|why| why.contains("delay")));
     story.advance(Duration::from_secs(4));
     assert_eq!(story.holds(0), [1]);
-    story.say(1, Word::Failed { error: "not yet".into() });
+    story.say(
+        1,
+        Word::Failed {
+            error: "not yet".into(),
+        },
+    );
     story.advance(Duration::from_secs(19));
     assert_eq!(story.holds(0).len(), 0, "the second delay is twice as long");
 }
@@ -171,8 +234,16 @@ fn a_paused_mailbox_hands_nothing_out_and_takes_everything_in() {
     story.change(Change::Pause(at())).expect("it is paused");
     story.send(2);
     story.done(1);
-    assert_eq!((story.holds(0).len(), story.row().waiting, story.row().paused), (0, 2, true));
-    assert!(story.row().blocked.is_some_and(|why| why.contains("pando mailbox resume /w/p")));
+    assert_eq!(
+        (story.holds(0).len(), story.row().waiting, story.row().paused),
+        (0, 2, true)
+    );
+    assert!(
+        story
+            .row()
+            .blocked
+            .is_some_and(|why| why.contains("pando mailbox resume /w/p"))
+    );
     story.change(Change::Resume(at())).expect("it is resumed");
     story.all_done();
     assert_eq!(story.row().done, 3);
@@ -183,9 +254,16 @@ fn a_mailbox_that_holds_something_is_taken_away_only_where_it_is_said_what_becom
     let delete = |leftover| Change::DeleteLeaving("w".parse().expect("a name"), leftover);
     let mut story = Story::new(&["n1"], 1, |mailbox| mailbox.prefetch = 1);
     story.send(3);
-    assert!(matches!(story.change(Change::Delete("w".parse().expect("a name"))), Err(Rejection::WrongState { .. })));
+    assert!(matches!(
+        story.change(Change::Delete("w".parse().expect("a name"))),
+        Err(Rejection::WrongState { .. })
+    ));
     assert!(story.change(delete(Leftover::Refuse)).is_err());
-    assert_eq!((story.row().waiting, story.row().in_flight), (2, 1), "nothing was changed");
+    assert_eq!(
+        (story.row().waiting, story.row().in_flight),
+        (2, 1),
+        "nothing was changed"
+    );
     let mut other = story.clone();
     story.change(delete(Leftover::DeadLetter)).expect("it goes");
     assert_eq!(
@@ -195,7 +273,11 @@ fn a_mailbox_that_holds_something_is_taken_away_only_where_it_is_said_what_becom
     );
     assert!(story.change(of(vec![1])).is_err(), "it takes nothing more");
     story.set(|_| {});
-    assert_eq!((story.dead().len(), story.row().closed), (3, false), "with its spec it is open again");
+    assert_eq!(
+        (story.dead().len(), story.row().closed),
+        (3, false),
+        "with its spec it is open again"
+    );
     other.change(delete(Leftover::Purge)).expect("it goes");
     assert!(other.sim.mailbox().is_none(), "nothing is left");
 }
@@ -204,18 +286,35 @@ fn a_mailbox_that_holds_something_is_taken_away_only_where_it_is_said_what_becom
 fn the_workers_of_a_pool_share_one_mailbox_and_scaling_gives_back_what_a_leaving_one_holds() {
     let mut story = Story::new(&["n1"], 3, |mailbox| mailbox.prefetch = 2);
     story.send(6);
-    assert_eq!((0..3).map(|index| story.holds(index).len()).collect::<Vec<_>>(), [2, 2, 2]);
-    story.change(Change::Scale { pool: at(), count: 1 }).expect("it shrinks");
-    assert_eq!((story.row().workers.len(), story.row().waiting, story.row().in_flight), (1, 4, 2));
+    assert_eq!(
+        (0..3).map(|index| story.holds(index).len()).collect::<Vec<_>>(),
+        [2, 2, 2]
+    );
+    story
+        .change(Change::Scale { pool: at(), count: 1 })
+        .expect("it shrinks");
+    assert_eq!(
+        (story.row().workers.len(), story.row().waiting, story.row().in_flight),
+        (1, 4, 2)
+    );
     story.change(Change::Scale { pool: at(), count: 4 }).expect("it grows");
     for index in 0..4 {
         story.until_ready(index);
     }
-    assert_eq!((story.row().workers.len(), story.row().waiting, story.row().in_flight), (4, 0, 6));
+    assert_eq!(
+        (story.row().workers.len(), story.row().waiting, story.row().in_flight),
+        (4, 0, 6)
+    );
     let refused = |story: &mut Story, pool: Path| {
-        story.change(Change::Scale { pool, count: 2 }).expect_err("it is no pool").to_string()
+        story
+            .change(Change::Scale { pool, count: 2 })
+            .expect_err("it is no pool")
+            .to_string()
     };
-    assert_eq!(refused(&mut story, path("/w")), "/w is no pool: only a child with the key count is");
+    assert_eq!(
+        refused(&mut story, path("/w")),
+        "/w is no pool: only a child with the key count is"
+    );
     let worker = refused(&mut story, at().child(&"1".parse().expect("a name")));
     assert_eq!(worker, format!("{0}/1 is a worker of the pool {0}: scale that", at()));
     story.all_done();
@@ -225,23 +324,58 @@ fn the_workers_of_a_pool_share_one_mailbox_and_scaling_gives_back_what_a_leaving
 #[test]
 fn whoever_asks_gets_the_reply_of_the_attempt_that_succeeds_or_hears_that_there_will_be_none() {
     let mut story = Story::new(&["n1"], 1, |_| {});
-    let ask =
-        |story: &mut Story| story.sim.send(&[(Kind::Good, None)], true).expect("it holds").expect("taken in").first;
+    let ask = |story: &mut Story| {
+        story
+            .sim
+            .send(&[(Kind::Good, None)], true)
+            .expect("it holds")
+            .expect("taken in")
+            .first
+    };
     let number = ask(&mut story);
     story.settle();
     let asked =
         |story: &Story, number| report::asked(&story.sim.cluster, &at(), number, &asker()).expect("it is there");
-    assert_eq!(asked(&story, number), Asked::Open { attempts: 0, last: None });
+    assert_eq!(
+        asked(&story, number),
+        Asked::Open {
+            attempts: 0,
+            last: None
+        }
+    );
     story.crash(0, &[number]);
     story.until_ready(0);
-    assert!(matches!(asked(&story, number), Asked::Open { attempts: 1, last: Some(_) }));
-    story.say(number, Word::Done { reply: Some(Payload::from("42")) });
-    assert_eq!(asked(&story, number), Asked::Done { reply: Some(Payload::from("42")) });
+    assert!(matches!(
+        asked(&story, number),
+        Asked::Open {
+            attempts: 1,
+            last: Some(_)
+        }
+    ));
+    story.say(
+        number,
+        Word::Done {
+            reply: Some(Payload::from("42")),
+        },
+    );
+    assert_eq!(
+        asked(&story, number),
+        Asked::Done {
+            reply: Some(Payload::from("42"))
+        }
+    );
     let eve = "eve".parse().expect("a name");
-    assert_eq!(report::asked(&story.sim.cluster, &at(), number, &eve), Ok(Asked::Unknown), "it is for whoever asked");
+    assert_eq!(
+        report::asked(&story.sim.cluster, &at(), number, &eve),
+        Ok(Asked::Unknown),
+        "it is for whoever asked"
+    );
     let other = ask(&mut story);
     story.settle();
-    assert_eq!(report::asked(&story.sim.cluster, &at(), other, &eve), Ok(Asked::Unknown));
+    assert_eq!(
+        report::asked(&story.sim.cluster, &at(), other, &eve),
+        Ok(Asked::Unknown)
+    );
     story.say(other, Word::Rejected { error: "no".into() });
     assert!(matches!(asked(&story, other), Asked::Dead { .. }));
     story.advance(Duration::from_secs(120));
@@ -252,9 +386,19 @@ fn whoever_asks_gets_the_reply_of_the_attempt_that_succeeds_or_hears_that_there_
 fn replies_that_nobody_fetches_stay_within_the_bound_of_the_mailbox() {
     let mut story = Story::new(&["n1"], 1, |mailbox| mailbox.max_bytes = 4 << 20);
     for _ in 0..8 {
-        let first = story.sim.send(&[(Kind::Good, None)], true).expect("it holds").expect("taken in").first;
+        let first = story
+            .sim
+            .send(&[(Kind::Good, None)], true)
+            .expect("it holds")
+            .expect("taken in")
+            .first;
         story.settle();
-        story.say(first, Word::Done { reply: Some(Payload::from(vec![7; MAX_PAYLOAD])) });
+        story.say(
+            first,
+            Word::Done {
+                reply: Some(Payload::from(vec![7; MAX_PAYLOAD])),
+            },
+        );
         assert!(story.row().bytes <= 4 << 20, "{:?}", story.row());
         let asked = report::asked(&story.sim.cluster, &at(), first, &asker()).expect("it is there");
         assert!(matches!(asked, Asked::Done { reply: Some(_) }), "the newest is there");
@@ -265,10 +409,16 @@ fn replies_that_nobody_fetches_stay_within_the_bound_of_the_mailbox() {
 fn purging_forgets_what_waits_and_nothing_that_is_held() {
     let mut story = Story::new(&["n1"], 1, |mailbox| mailbox.prefetch = 1);
     story.send(5);
-    assert_eq!(story.change(Change::PurgeWaiting(at())), Ok(Some(MailChanged::Moved(4))));
+    assert_eq!(
+        story.change(Change::PurgeWaiting(at())),
+        Ok(Some(MailChanged::Moved(4)))
+    );
     story.done(1);
     let row = story.row();
-    assert_eq!((row.enqueued, row.done, row.purged, row.waiting, row.bytes), (5, 1, 4, 0, 0));
+    assert_eq!(
+        (row.enqueued, row.done, row.purged, row.waiting, row.bytes),
+        (5, 1, 4, 0, 0)
+    );
 }
 
 #[test]
@@ -279,7 +429,10 @@ fn late_words_of_a_former_run_are_refused_and_a_snapshot_is_the_state() {
     story.crash(0, &[2]);
     story.until_ready(0);
     story.say(1, Word::Failed { error: "x".into() });
-    for command in told.into_iter().filter(|command| matches!(command, Command::Observe { .. })) {
+    for command in told
+        .into_iter()
+        .filter(|command| matches!(command, Command::Observe { .. }))
+    {
         story.sim.again(command).expect("it changes nothing");
     }
     story.sim.advance(ms(1)).expect("it holds");
@@ -289,9 +442,18 @@ fn late_words_of_a_former_run_are_refused_and_a_snapshot_is_the_state() {
 #[test]
 fn a_letter_that_dies_twice_at_one_time_is_weighed_once_and_its_newest_reply_counts() {
     let mut story = Story::new(&["n1"], 1, |_| {});
-    let number = story.sim.send(&[(Kind::Good, None)], true).expect("it holds").expect("taken in").first;
+    let number = story
+        .sim
+        .send(&[(Kind::Good, None)], true)
+        .expect("it holds")
+        .expect("taken in")
+        .first;
     story.settle();
-    let redrive = Change::Redrive { from: at(), letters: Default::default(), rate: None };
+    let redrive = Change::Redrive {
+        from: at(),
+        letters: Default::default(),
+        rate: None,
+    };
     story.say(number, Word::Rejected { error: "no".into() });
     story.change(redrive.clone()).expect("it lives again");
     story.say(number, Word::Rejected { error: "no".into() });
@@ -307,9 +469,17 @@ fn a_tree_that_is_being_deleted_can_still_be_told_to_purge_what_is_left() {
     let delete = |leftover| Change::DeleteLeaving("w".parse().expect("a name"), leftover);
     let mut story = Story::new(&["n1"], 1, |mailbox| mailbox.prefetch = 1);
     story.send(3);
-    story.sim.change(delete(Leftover::DeadLetter)).expect("it holds").expect("it goes");
+    story
+        .sim
+        .change(delete(Leftover::DeadLetter))
+        .expect("it holds")
+        .expect("it goes");
     assert_eq!(story.dead().len(), 2);
-    story.sim.change(delete(Leftover::Purge)).expect("it holds").expect("it goes");
+    story
+        .sim
+        .change(delete(Leftover::Purge))
+        .expect("it holds")
+        .expect("it goes");
     assert_eq!((story.dead().len(), story.row().purged), (0, 2));
     story.settle();
     assert!(story.sim.mailbox().is_none(), "nothing is left");
@@ -326,19 +496,36 @@ fn left_by_step(story: &mut Story) -> Vec<usize> {
 }
 
 fn of_kind(story: &Story, kind: EventKind) -> usize {
-    story.sim.cluster.events.values().filter(|event| event.kind == kind).count()
+    story
+        .sim
+        .cluster
+        .events
+        .values()
+        .filter(|event| event.kind == kind)
+        .count()
 }
 
 #[test]
 fn thousands_of_messages_are_purged_a_thousand_in_each_entry_of_the_log() {
     let mut story = Story::new(&["n1"], 1, |mailbox| mailbox.prefetch = 1);
     story.send(3_501);
-    assert_eq!(story.sim.change(Change::PurgeWaiting(at())), Ok(Ok(Some(MailChanged::Moved(3_500)))));
+    assert_eq!(
+        story.sim.change(Change::PurgeWaiting(at())),
+        Ok(Ok(Some(MailChanged::Moved(3_500))))
+    );
     assert_eq!((story.row().purged, story.row().in_flight), (999, 1));
-    assert!(story.row().blocked.is_some_and(|why| why.contains("purged")), "{:?}", story.row());
+    assert!(
+        story.row().blocked.is_some_and(|why| why.contains("purged")),
+        "{:?}",
+        story.row()
+    );
     story.send_named("later");
     assert_eq!(left_by_step(&mut story), [2_503, 1_503, 503, 2]);
-    assert_eq!((story.row().purged, of_kind(&story, EventKind::MailPurged)), (3_500, 1), "one event for all");
+    assert_eq!(
+        (story.row().purged, of_kind(&story, EventKind::MailPurged)),
+        (3_500, 1),
+        "one event for all"
+    );
     story.settle();
     story.all_done();
     assert_eq!(story.row().done, 2, "what came later was not meant");
@@ -350,17 +537,32 @@ fn a_mailbox_with_thousands_of_messages_is_closed_in_steps_and_keeps_all_of_them
     story.change(Change::Pause(at())).expect("it is paused");
     story.send(2_500);
     let delete = |leftover| Change::DeleteLeaving("w".parse().expect("a name"), leftover);
-    story.sim.change(delete(Leftover::DeadLetter)).expect("it holds").expect("it goes");
+    story
+        .sim
+        .change(delete(Leftover::DeadLetter))
+        .expect("it holds")
+        .expect("it goes");
     assert_eq!(left_by_step(&mut story), [1_500, 500, 0]);
-    assert_eq!((story.dead().len(), of_kind(&story, EventKind::MessageDead)), (2_500, 1));
+    assert_eq!(
+        (story.dead().len(), of_kind(&story, EventKind::MessageDead)),
+        (2_500, 1)
+    );
     story.settle();
     story.set(|_| {});
-    let redrive = Change::Redrive { from: at(), letters: Default::default(), rate: None };
+    let redrive = Change::Redrive {
+        from: at(),
+        letters: Default::default(),
+        rate: None,
+    };
     assert!(
         matches!(story.change(redrive), Err(Rejection::TooMany { .. })),
         "so many are redriven in several requests"
     );
-    story.sim.change(delete(Leftover::Purge)).expect("it holds").expect("it goes");
+    story
+        .sim
+        .change(delete(Leftover::Purge))
+        .expect("it holds")
+        .expect("it goes");
     while story.sim.mailbox().is_some() {
         story.sim.advance(ms(1)).expect("it holds");
         story.settle();
@@ -380,16 +582,29 @@ fn a_lower_limit_reaches_thousands_of_messages_in_steps_and_none_of_them_is_hand
     let fails = story.holds(0);
     assert_eq!(fails.len(), 2_000);
     story.sim.checks = false; // Each word is checked by other stories.
-    story.sim.change(Change::Pause(at())).expect("it holds").expect("it is paused");
-    fails.iter().for_each(|number| story.say(*number, Word::Failed { error: "no".into() }));
+    story
+        .sim
+        .change(Change::Pause(at()))
+        .expect("it holds")
+        .expect("it is paused");
+    fails
+        .iter()
+        .for_each(|number| story.say(*number, Word::Failed { error: "no".into() }));
     story.sim.wanted.mailbox.max_attempts = Attempts::Limited(1);
     story.sim.apply_wanted().expect("it holds");
-    story.sim.change(Change::Resume(at())).expect("it holds").expect("it is resumed");
+    story
+        .sim
+        .change(Change::Resume(at()))
+        .expect("it holds")
+        .expect("it is resumed");
     assert_eq!((story.dead().len(), story.row().in_flight), (1_000, 0));
     check(&story.sim.cluster).expect("every invariant holds");
     story.sim.advance(ms(1)).expect("it holds");
     story.sim.advance(ms(1)).expect("it holds");
-    assert_eq!((story.dead().len(), of_kind(&story, EventKind::MessageDead)), (2_000, 1));
+    assert_eq!(
+        (story.dead().len(), of_kind(&story, EventKind::MessageDead)),
+        (2_000, 1)
+    );
     check(&story.sim.cluster).expect("every invariant holds");
 }
 
@@ -399,7 +614,11 @@ fn what_is_done_with_all_messages_goes_on_though_entries_come_faster_than_its_st
         let mut story = Story::new(&["n1"], 1, |_| {});
         story.change(Change::Pause(at())).expect("it is paused");
         story.send(20);
-        story.sim.change(Change::PurgeWaiting(at())).expect("it holds").expect("they are purged");
+        story
+            .sim
+            .change(Change::PurgeWaiting(at()))
+            .expect("it holds")
+            .expect("they are purged");
         for _ in 0..40 {
             story.sim.now += Duration::from_micros(500);
             story.sim.send(&[(Kind::Good, None)], false).expect("it holds");
@@ -448,7 +667,10 @@ fn what_was_not_looked_at_for_a_lower_limit_when_its_mailbox_was_closed_is_when_
         while !story.mailbox().sweeps.is_empty() {
             story.advance(ms(1));
         }
-        assert_eq!((story.dead(), of_kind(&story, EventKind::MessageDead)), (vec![1, 2, 3, 4], 1));
+        assert_eq!(
+            (story.dead(), of_kind(&story, EventKind::MessageDead)),
+            (vec![1, 2, 3, 4], 1)
+        );
     });
 }
 
@@ -459,21 +681,53 @@ fn of_very_many_attempts_the_first_and_the_newest_are_kept_and_the_others_counte
     });
     story.send(1);
     for attempt in 1..=100 {
-        story.say(1, Word::Failed { error: format!("failure {attempt}: {}", "x".repeat(3_000)) });
+        story.say(
+            1,
+            Word::Failed {
+                error: format!("failure {attempt}: {}", "x".repeat(3_000)),
+            },
+        );
     }
-    let kept: Vec<String> = story.attempts(1).iter().map(|one| one.why.chars().take(11).collect()).collect();
+    let kept: Vec<String> = story
+        .attempts(1)
+        .iter()
+        .map(|one| one.why.chars().take(11).collect())
+        .collect();
     assert_eq!(
         (kept.len(), &kept[..4]),
-        (20, &["failure 1: ", "failure 2: ", "failure 3: ", "failure 84:"].map(String::from)[..])
+        (
+            20,
+            &["failure 1: ", "failure 2: ", "failure 3: ", "failure 84:"].map(String::from)[..]
+        )
     );
-    assert_eq!(story.mailbox().messages[1].failure_record.as_ref().map(|trouble| trouble.left_out), Some(80));
+    assert_eq!(
+        story.mailbox().messages[1]
+            .failure_record
+            .as_ref()
+            .map(|trouble| trouble.left_out),
+        Some(80)
+    );
     let mut full = story.clone();
     full.set(|wanted| wanted.mailbox.max_bytes = 20_000);
-    full.say(1, Word::Failed { error: "x".repeat(3_000) });
-    assert!(full.attempts(1).len() == 1 && full.row().bytes < 3_000, "a full mailbox keeps one short record");
+    full.say(
+        1,
+        Word::Failed {
+            error: "x".repeat(3_000),
+        },
+    );
+    assert!(
+        full.attempts(1).len() == 1 && full.row().bytes < 3_000,
+        "a full mailbox keeps one short record"
+    );
     story.say(1, Word::Rejected { error: "no".into() });
     for _ in 0..10 {
-        story.change(Change::Redrive { from: at(), letters: Default::default(), rate: None }).expect("it lives again");
+        story
+            .change(Change::Redrive {
+                from: at(),
+                letters: Default::default(),
+                rate: None,
+            })
+            .expect("it lives again");
         (0..9).for_each(|_| story.say(1, Word::Failed { error: "no".into() }));
         story.say(1, Word::Rejected { error: "no".into() });
     }
@@ -485,31 +739,73 @@ fn of_very_many_attempts_the_first_and_the_newest_are_kept_and_the_others_counte
 #[test]
 fn whoever_asks_hears_of_attempts_that_failed_and_not_of_those_that_were_given_back() {
     let mut story = Story::new(&["n1"], 2, |_| {});
-    let number = story.sim.send(&[(Kind::Good, None)], true).expect("it holds").expect("taken in").first;
+    let number = story
+        .sim
+        .send(&[(Kind::Good, None)], true)
+        .expect("it holds")
+        .expect("taken in")
+        .first;
     story.settle();
     story.say(number, Word::Returned);
     let asked = |story: &Story| report::asked(&story.sim.cluster, &at(), number, &asker()).expect("it is there");
-    assert_eq!(asked(&story), Asked::Open { attempts: 0, last: None });
+    assert_eq!(
+        asked(&story),
+        Asked::Open {
+            attempts: 0,
+            last: None
+        }
+    );
     story.advance(ms(10));
-    story.say(number, Word::Failed { error: "not today".into() });
-    assert!(matches!(asked(&story), Asked::Open { attempts: 1, last: Some(_) }));
+    story.say(
+        number,
+        Word::Failed {
+            error: "not today".into(),
+        },
+    );
+    assert!(matches!(
+        asked(&story),
+        Asked::Open {
+            attempts: 1,
+            last: Some(_)
+        }
+    ));
 }
 
 #[test]
 fn what_one_client_was_answered_stays_small_however_many_messages_were_known() {
     let mut cluster = Story::new(&["n1"], 1, |_| {}).sim.cluster;
-    let named = |number| NewMessage { id: Some(format!("m{number}").into()), ..NewMessage::of("x") };
+    let named = |number| NewMessage {
+        id: Some(format!("m{number}").into()),
+        ..NewMessage::of("x")
+    };
     let messages: Vec<NewMessage> = (0..MAX_BATCH).map(named).collect();
-    let stamp = Stamp { at: cluster.head.now, wall: 0 };
+    let stamp = Stamp {
+        at: cluster.head.now,
+        wall: 0,
+    };
     let mut send = |sequence| {
-        let change = Change::Send { to: at(), messages: messages.clone(), asks: None };
+        let change = Change::Send {
+            to: at(),
+            messages: messages.clone(),
+            asks: None,
+        };
         let (client, lowest_unanswered) = (ClientId(77), 1);
-        let write = Write { client, sequence, lowest_unanswered, change, by: None };
+        let write = Write {
+            client,
+            sequence,
+            lowest_unanswered,
+            change,
+            by: None,
+        };
         apply(&mut cluster, stamp, Command::Write(write)).outcome
     };
     send(1).expect("they are new");
     let replies: Vec<_> = (2..=30).map(&mut send).collect();
-    assert_eq!(send(30).as_ref(), replies.last().unwrap().as_ref(), "the newest is kept");
+    assert_eq!(
+        send(30).as_ref(),
+        replies.last().unwrap().as_ref(),
+        "the newest is kept"
+    );
     assert_eq!(send(3), Err(Rejection::TooLateToTell), "the oldest are not");
     check(&cluster).expect("all holds");
     let record = cluster.clients[&ClientId(77)].clone();
@@ -522,9 +818,26 @@ fn messages_go_to_the_idle_worker_if_a_node_lowers_the_prefetch_of_a_busy_one() 
     let mut story = Story::new(&["n1"], 2, |_| {});
     story.send(10);
     let run = story.sim.cluster.run(&story.worker(0)).expect("it runs").clone();
-    let (path, readiness) = (story.worker(0), Readiness { starts: true, prefetch: 1 });
+    let (path, readiness) = (
+        story.worker(0),
+        Readiness {
+            starts: true,
+            prefetch: 1,
+        },
+    );
     let runner = &mut story.sim.machines.get_mut(&run.node).expect("it is known").runner;
-    runner.say(Observation::WorkerReady { path, incarnation: run.incarnation, readiness });
-    story.holds(0).into_iter().skip(1).for_each(|number| story.say(number, Word::Untouched));
-    assert_eq!((story.holds(0), story.holds(1).len(), story.row().redelivered), (vec![1], 9, 0));
+    runner.say(Observation::WorkerReady {
+        path,
+        incarnation: run.incarnation,
+        readiness,
+    });
+    story
+        .holds(0)
+        .into_iter()
+        .skip(1)
+        .for_each(|number| story.say(number, Word::Untouched));
+    assert_eq!(
+        (story.holds(0), story.holds(1).len(), story.row().redelivered),
+        (vec![1], 9, 0)
+    );
 }

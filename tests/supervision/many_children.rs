@@ -19,10 +19,17 @@ struct Many {
 
 impl Many {
     fn tree(&self, count: u32) -> Change {
-        let child =
-            |n| process(&format!("c{n:05}"), |_, process| process.place.spread = self.spread.then(|| "zone".into()));
+        let child = |n| {
+            process(&format!("c{n:05}"), |_, process| {
+                process.place.spread = self.spread.then(|| "zone".into())
+            })
+        };
         let children = (0..count).map(child).collect();
-        Change::Apply(tree("g", |root| (root.strategy, root.colocate) = (self.strategy, self.colocate), children))
+        Change::Apply(tree(
+            "g",
+            |root| (root.strategy, root.colocate) = (self.strategy, self.colocate),
+            children,
+        ))
     }
 
     /// What it costs to place all, to drain the node of the first, and to lose it.
@@ -54,7 +61,11 @@ fn costs_of_waiting(count: u32) -> Vec<u64> {
     costs
 }
 
-const PLAIN: Many = Many { strategy: Strategy::OneForOne, colocate: false, spread: false };
+const PLAIN: Many = Many {
+    strategy: Strategy::OneForOne,
+    colocate: false,
+    spread: false,
+};
 
 fn name(text: &str) -> NodeName {
     text.parse().expect("a name")
@@ -67,13 +78,27 @@ fn write(world: &mut World, client: u128, change: Change) -> u64 {
 
 fn lose(cluster: &mut Cluster, node: NodeName) -> u64 {
     let session = cluster.nodes[&node].current.expect("it is up");
-    step(cluster, Command::EndSession { node, session, proof: EndProof::Obituary("killed".into()) })
+    step(
+        cluster,
+        Command::EndSession {
+            node,
+            session,
+            proof: EndProof::Obituary("killed".into()),
+        },
+    )
 }
 
 /// Without the checks of each step, which would take longer than what is measured.
 fn step(cluster: &mut Cluster, command: Command) -> u64 {
     let began = visits();
-    let applied = apply(cluster, Stamp { at: cluster.head.now, wall: 1 }, command);
+    let applied = apply(
+        cluster,
+        Stamp {
+            at: cluster.head.now,
+            wall: 1,
+        },
+        command,
+    );
     let took = visits() - began;
     assert!(applied.outcome.is_ok(), "{:?}", applied.outcome);
     took
@@ -82,7 +107,10 @@ fn step(cluster: &mut Cluster, command: Command) -> u64 {
 /// Of the second order it would be 16 times as much.
 fn four_times_as_many_cost_four_times_as_much(what: &str, costs: impl Fn(u32) -> Vec<u64>) {
     let (few, many) = (costs(100), costs(400));
-    assert!(few.iter().zip(&many).all(|(few, many)| *many <= few * 6), "{what}: {few:?} of 100, {many:?} of 400");
+    assert!(
+        few.iter().zip(&many).all(|(few, many)| *many <= few * 6),
+        "{what}: {few:?} of 100, {many:?} of 400"
+    );
 }
 
 #[test]
@@ -90,7 +118,11 @@ fn four_times_as_many_that_are_placed_in_one_go_cost_about_four_times_as_much() 
     for strategy in [Strategy::OneForOne, Strategy::OneForAll, Strategy::RestForOne] {
         for (colocate, spread) in [(false, false), (false, true), (true, false)] {
             let what = format!("{strategy:?}, colocate {colocate}, spread {spread}");
-            let many = Many { strategy, colocate, spread };
+            let many = Many {
+                strategy,
+                colocate,
+                spread,
+            };
             four_times_as_many_cost_four_times_as_much(&what, |count| many.costs(count));
         }
     }
@@ -104,7 +136,10 @@ fn four_times_as_many_that_wait_without_room_cost_about_four_times_as_much() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn the_loss_of_a_large_node_is_stored_in_a_form_that_the_version_in_use_can_read() {
-    let kinds = [(7, TeardownKind::Lost("killed (obituary)".into())), (RULES, TeardownKind::Obituary("killed".into()))];
+    let kinds = [
+        (7, TeardownKind::Lost("killed (obituary)".into())),
+        (RULES, TeardownKind::Obituary("killed".into())),
+    ];
     for (version, kind) in kinds {
         let mut world = World::unraised();
         world.command(Command::RaiseRules(version));

@@ -8,7 +8,9 @@ use pando_supervision::state::numbered::{NumberMap, NumberSet};
 fn steps(seed: u64) -> impl Iterator<Item = (u64, u64)> {
     let mut state = seed;
     (0..4_000).map(move |step| {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        state = state
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
         let dice = state >> 33;
         (step / 20 + dice % 60, dice / 64 % 5)
     })
@@ -24,7 +26,10 @@ fn numbers_are_a_set() {
             } else {
                 assert_eq!(numbers.remove(number), model.remove(&number));
             }
-            assert_eq!((numbers.first(), numbers.last()), (model.first().copied(), model.last().copied()));
+            assert_eq!(
+                (numbers.first(), numbers.last()),
+                (model.first().copied(), model.last().copied())
+            );
             assert_eq!((numbers.len(), numbers.is_empty()), (model.len(), model.is_empty()));
         }
         assert!(numbers.iter().eq(model.iter().copied()));
@@ -50,14 +55,21 @@ fn what_is_numbered_is_a_map_and_a_clone_stays_as_it_was() {
                     [one, other].into_iter().flatten().for_each(|value| *value += 1);
                 }
             }
-            assert_eq!((numbered.get(number), numbered.len()), (model.get(&number), model.len()));
+            assert_eq!(
+                (numbered.get(number), numbered.len()),
+                (model.get(&number), model.len())
+            );
             if step % 500 == 0 {
                 assert_eq!(BTreeMap::from(earlier.0), earlier.1);
                 earlier = (numbered.clone(), model.clone());
             }
         }
         assert!(numbered.iter().eq(model.iter().map(|(number, value)| (*number, value))));
-        assert!(numbered.range(100..).eq(model.range(100..).map(|(number, value)| (*number, value))));
+        assert!(
+            numbered
+                .range(100..)
+                .eq(model.range(100..).map(|(number, value)| (*number, value)))
+        );
         assert_eq!(numbered, model.clone().into(), "however it came about");
         assert!(numbered.into_each().eq(model));
     }

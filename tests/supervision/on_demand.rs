@@ -14,7 +14,13 @@ use pando_supervision::parts::{from_parts, parts};
 use pando_supervision::{Command, EventKind, Stamp, backup};
 
 fn sessions(keys: &str) -> TreeSpec {
-    written("name = 't'", &[("s", &format!("max_children = 3\nparameters = ['user', 'plan=free']\n{keys}"))])
+    written(
+        "name = 't'",
+        &[(
+            "s",
+            &format!("max_children = 3\nparameters = ['user', 'plan=free']\n{keys}"),
+        )],
+    )
 }
 
 /// The template `/t/s` with the children `a`, `b` and `c`.
@@ -33,17 +39,28 @@ fn running(keys: &str) -> World {
 }
 
 fn names(world: &World) -> String {
-    world.sim.cluster.walk(&path("/t/s")).iter().skip(1).map(Path::name).collect()
+    world
+        .sim
+        .cluster
+        .walk(&path("/t/s"))
+        .iter()
+        .skip(1)
+        .map(Path::name)
+        .collect()
 }
 
 fn values(world: &World, child: &str) -> Vec<String> {
-    let Some(Assignment::Run(wanted)) = assignment(&world.sim.cluster, &path(child)) else { panic!("{child} is down") };
+    let Some(Assignment::Run(wanted)) = assignment(&world.sim.cluster, &path(child)) else {
+        panic!("{child} is down")
+    };
     wanted.spec.parameters().unwrap().values().flatten().cloned().collect()
 }
 
 fn task(name: &str) -> TreeSpec {
     let keys = [("command".into(), vec!["true"].into())].into_iter().collect();
-    spec_file::read_task(&name.parse().unwrap(), keys, ABANDON_AFTER, None).unwrap().spec
+    spec_file::read_task(&name.parse().unwrap(), keys, ABANDON_AFTER, None)
+        .unwrap()
+        .spec
 }
 
 /// For the recorded logs: children crash, end, move and are updated, and the client of a task disappears.
@@ -52,7 +69,9 @@ pub fn story() -> Vec<(Stamp, Command)> {
     world.crash("/t/s/a", 1);
     world.crash("/t/s/b", 0);
     world.change(despawn("/t/s/c")).unwrap();
-    world.change(spawn("/t/s/d", &[("user", "d"), ("plan", "gold")])).unwrap();
+    world
+        .change(spawn("/t/s/d", &[("user", "d"), ("plan", "gold")]))
+        .unwrap();
     world.apply(&task("job"));
     world.apply(&sessions("cwd = 'new'\nupdate = {}"));
     world.lose("n1");
@@ -66,12 +85,16 @@ fn a_child_restarts_after_a_crash_and_disappears_when_it_ends() {
     world.crash("/t/s/a", 1);
     world.crash("/t/s/b", 0);
     world.change(despawn("/t/s/c")).unwrap();
-    world.change(spawn("/t/s/c", &[("user", "c")])).expect_err("the old process still runs");
+    world
+        .change(spawn("/t/s/c", &[("user", "c")]))
+        .expect_err("the old process still runs");
     world.advance_to_run("/t/s/a");
     assert_eq!(names(&world), "a");
     assert_eq!(values(&world, "/t/s/a"), ["free", "a"]);
     assert_eq!(world.change(despawn("/t/s/c")).unwrap().differences, []);
-    world.change(spawn("/t/s/c", &[("user", "x"), ("plan", "gold")])).unwrap();
+    world
+        .change(spawn("/t/s/c", &[("user", "x"), ("plan", "gold")]))
+        .unwrap();
     assert_eq!(values(&world, "/t/s/c"), ["gold", "x"]);
 }
 
@@ -79,7 +102,12 @@ fn a_child_restarts_after_a_crash_and_disappears_when_it_ends() {
 fn wrong_requests_are_refused_and_change_nothing() {
     let mut world = running("");
     let before = world.sim.cluster.members.clone();
-    let with_parameters = |list| written("name = 't'", &[("s", &format!("max_children = 3\nparameters = [{list}]"))]);
+    let with_parameters = |list| {
+        written(
+            "name = 't'",
+            &[("s", &format!("max_children = 3\nparameters = [{list}]"))],
+        )
+    };
     for (change, why) in [
         (spawn("/t/s/d", &[("user", "d")]), "max_children = 3"),
         (spawn("/t/s/a", &[("user", "b")]), "other values"),
@@ -90,11 +118,26 @@ fn wrong_requests_are_refused_and_change_nothing() {
         (spawn("/t/s/a/b", &[]), "not a template"),
         (spawn("/t", &[]), "not a template"),
         (despawn("/t/s"), "not a spawned child"),
-        (Change::Scale { pool: path("/t/s"), count: 1 }, "no pool"),
-        (Change::Apply(written("name = 't'", &[("s", "count = 3")])), "from a template"),
+        (
+            Change::Scale {
+                pool: path("/t/s"),
+                count: 1,
+            },
+            "no pool",
+        ),
+        (
+            Change::Apply(written("name = 't'", &[("s", "count = 3")])),
+            "from a template",
+        ),
         (Change::Apply(task("t")), "another name"),
-        (Change::Apply(with_parameters("'user', 'more'")), "without a value for the parameter more"),
-        (Change::Apply(with_parameters("'user', 'plan'")), "without a value for the parameter plan"),
+        (
+            Change::Apply(with_parameters("'user', 'more'")),
+            "without a value for the parameter more",
+        ),
+        (
+            Change::Apply(with_parameters("'user', 'plan'")),
+            "without a value for the parameter plan",
+        ),
     ] {
         let refusal = world.change(change).unwrap_err().to_string();
         assert!(refusal.contains(why), "{refusal}");
@@ -125,10 +168,16 @@ fn wrong_templates_are_refused() {
 fn a_new_spec_keeps_the_children_and_updates_them_in_turn() {
     let mut world = running("");
     assert_eq!(world.apply(&sessions("")), []);
-    let smaller = written("name = 't'", &[("s", "max_children = 1\nparameters = ['user', 'plan=free']"), ("x", "")]);
+    let smaller = written(
+        "name = 't'",
+        &[("s", "max_children = 1\nparameters = ['user', 'plan=free']"), ("x", "")],
+    );
     assert_eq!(world.apply(&smaller)[0].keys, ["max_children"]);
     world.apply(&sessions("cwd = 'new'\nupdate = {}"));
-    assert_eq!(["/t/s/a", "/t/s/b", "/t/s/c"].map(|child| world.history(child).len()), [1, 0, 0]);
+    assert_eq!(
+        ["/t/s/a", "/t/s/b", "/t/s/c"].map(|child| world.history(child).len()),
+        [1, 0, 0]
+    );
     world.change(despawn("/t/s/a")).unwrap();
     world.crash("/t/s/c", 0);
     world.advance(ms(30_000));
@@ -142,7 +191,10 @@ fn the_children_share_one_budget_and_come_back_after_an_escalation() {
     world.crash_times("/t/s/a", 3);
     world.crash_times("/t/s/b", 3);
     world.advance(ms(5_000));
-    assert_eq!((world.count(EventKind::Escalated, "/t/s"), world.row("/t/s").alive), (1, 3));
+    assert_eq!(
+        (world.count(EventKind::Escalated, "/t/s"), world.row("/t/s").alive),
+        (1, 3)
+    );
 
     let mut world = running("when_spent = 'hold'");
     world.crash_times("/t/s/a", 6);
@@ -157,7 +209,10 @@ fn children_survive_losses_drains_and_restarts_unless_they_are_temporary() {
         world.change(Change::Drain("n2".parse().unwrap())).unwrap();
         world.advance(ms(5_000));
         world.restart("/t");
-        assert_eq!((names(&world).as_str(), world.row("/t").alive as usize), (left, left.len()));
+        assert_eq!(
+            (names(&world).as_str(), world.row("/t").alive as usize),
+            (left, left.len())
+        );
     }
 }
 
@@ -171,7 +226,10 @@ fn a_task_lives_while_it_is_renewed_and_is_left_out_of_backups() {
         world.change(renewal()).unwrap();
     }
     let saved = from_parts(parts(&backup::portable(world.sim.cluster.clone(), 0))).unwrap();
-    assert_eq!((saved.trees.len(), saved.members.len(), saved.spawned.of.len()), (1, 5, 3));
+    assert_eq!(
+        (saved.trees.len(), saved.members.len(), saved.spawned.of.len()),
+        (1, 5, 3)
+    );
     world.sim.cluster = from_parts(parts(&world.sim.cluster)).unwrap();
     assert!(world.is_ready("/job/task"));
     world.advance(ms(61_000));
@@ -186,13 +244,18 @@ fn a_broken_update_costs_only_the_first_temporary_child() {
     world.apply(&sessions(&format!("{KEYS}\nenv.V = 'broken'")));
     world.crash("/t/s/a", 1);
     world.advance(ms(60_000));
-    assert_eq!((names(&world).as_str(), world.count(EventKind::UpdateHalted, "/t/s")), ("bc", 1));
+    assert_eq!(
+        (names(&world).as_str(), world.count(EventKind::UpdateHalted, "/t/s")),
+        ("bc", 1)
+    );
     assert!(world.history("/t/s/b").is_empty());
 }
 
 fn exec(name: &str, child: &str) -> TreeSpec {
     let mut spec = task(name);
-    let Work::Process(process) = &mut spec.root.children[0].work else { panic!("no process") };
+    let Work::Process(process) = &mut spec.root.children[0].work else {
+        panic!("no process")
+    };
     let process = std::sync::Arc::make_mut(process);
     (process.is_attached, process.exec) = (true, Some(ExecTarget::new(path(child), None).into()));
     spec
@@ -209,7 +272,10 @@ fn a_task_like_a_stopped_child_runs_where_that_child_last_had_a_process() {
     world.apply(&on("n2"));
     world.change(Change::Start(path("/t/a"))).unwrap();
     world.stop("/t/a");
-    assert_eq!(world.last("/t/a").cause.message, "stopped by operator before it started");
+    assert_eq!(
+        world.last("/t/a").cause.message,
+        "stopped by operator before it started"
+    );
     world.apply(&exec("x", "/t/a"));
     assert_eq!(world.node_of("/x/task").unwrap(), "n1");
 }
@@ -225,7 +291,10 @@ fn a_task_like_a_child_gets_its_node_and_its_settings() {
     }
     let spec = &world.sim.cluster.process(&path("/x/task")).unwrap().spec;
     assert_eq!(spec.env["A"], "a");
-    assert_eq!(spec.exec.as_ref().unwrap().folder_of_run, world.run("/t/s/b").map(|run| run.incarnation));
+    assert_eq!(
+        spec.exec.as_ref().unwrap().folder_of_run,
+        world.run("/t/s/b").map(|run| run.incarnation)
+    );
     assert_eq!(world.count(EventKind::CommandExecuted, "/t/s/b"), 2);
     world.change(Change::Drain(node.parse().unwrap())).unwrap();
     world.advance(ms(5_000));

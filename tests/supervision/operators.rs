@@ -12,8 +12,16 @@ use pando_supervision::EventKind;
 
 fn world() -> World {
     let mut world = World::new(&["n1"]);
-    let pool = nested("pool", |_, pool| pool.intensity = budget(1, 60), vec![permanent("x"), permanent("y")]);
-    world.apply(&tree("t", |_| {}, vec![permanent("a"), with_restart("b", Restart::Transient), pool]));
+    let pool = nested(
+        "pool",
+        |_, pool| pool.intensity = budget(1, 60),
+        vec![permanent("x"), permanent("y")],
+    );
+    world.apply(&tree(
+        "t",
+        |_| {},
+        vec![permanent("a"), with_restart("b", Restart::Transient), pool],
+    ));
     world
 }
 
@@ -46,7 +54,11 @@ fn stopping_and_starting_twice_changes_nothing() {
         (Change::Start(path("/t/a")), 1),
         (Change::Start(path("/t/a")), 0),
     ] {
-        assert_eq!(world.change(change.clone()).unwrap().differences.len(), count, "{change:?}");
+        assert_eq!(
+            world.change(change.clone()).unwrap().differences.len(),
+            count,
+            "{change:?}"
+        );
         world.settle();
     }
 }
@@ -58,7 +70,10 @@ fn a_process_in_its_backoff_stops_at_once_and_starts_without_the_old_delay() {
     world.change(Change::Stop(path("/t/a"))).unwrap();
     assert_eq!(world.row("/t/a").state, State::Stopping);
     world.settle();
-    assert_eq!(world.last("/t/a").cause.message, "stopped by operator before it started");
+    assert_eq!(
+        world.last("/t/a").cause.message,
+        "stopped by operator before it started"
+    );
     world.start("/t/a");
     assert!(world.is_ready("/t/a"));
 }
@@ -123,7 +138,10 @@ fn a_restart_of_a_process_that_waits_ends_its_delay() {
 fn a_supervisor_stops_with_all_below_it_and_starts_with_all_below_it() {
     let mut world = world();
     world.stop("/t/pool");
-    assert_eq!(["/t/pool", "/t/pool/x", "/t/pool/y"].map(|at| world.row(at).state), [State::Stopped; 3]);
+    assert_eq!(
+        ["/t/pool", "/t/pool/x", "/t/pool/y"].map(|at| world.row(at).state),
+        [State::Stopped; 3]
+    );
     assert!(refused(&mut world, Change::Start(path("/t/pool/x"))).contains("its supervisor /t/pool is not up"));
     assert!(refused(&mut world, Change::Restart(path("/t/pool/x"))).contains("its supervisor /t/pool is not up"));
     world.start("/t/pool");
@@ -172,7 +190,10 @@ fn a_child_stopped_below_a_stopped_supervisor_stays_down_when_that_starts() {
     world.stop("/t/pool");
     world.stop("/t/pool/x");
     world.start("/t/pool");
-    assert_eq!((world.row("/t/pool/x").state, world.is_ready("/t/pool/y")), (State::Stopped, true));
+    assert_eq!(
+        (world.row("/t/pool/x").state, world.is_ready("/t/pool/y")),
+        (State::Stopped, true)
+    );
     world.stop("/t/pool");
     world.start("/t/pool/x");
     world.start("/t/pool");
@@ -207,21 +228,33 @@ fn restarting_a_supervisor_that_is_failing_clears_it_before_it_has_failed() {
 #[test]
 fn paths_that_are_not_there_are_refused_with_the_nearest_that_is() {
     let mut world = world();
-    for change in [Change::Start(path("/t/pol/x")), Change::Stop(path("/t/pol/x")), Change::Restart(path("/t/pol/x"))] {
+    for change in [
+        Change::Start(path("/t/pol/x")),
+        Change::Stop(path("/t/pol/x")),
+        Change::Restart(path("/t/pol/x")),
+    ] {
         let refusal = world.change(change).expect_err("it is not there");
-        let Rejection::NoSuchPath { nearest, .. } = refusal else { panic!("{refusal:?}") };
+        let Rejection::NoSuchPath { nearest, .. } = refusal else {
+            panic!("{refusal:?}")
+        };
         assert_eq!(nearest, Some(path("/t/pool/x")));
     }
-    assert!(matches!(world.change(Change::Delete("u".parse().unwrap())), Err(Rejection::NoSuchTree(_))));
+    assert!(matches!(
+        world.change(Change::Delete("u".parse().unwrap())),
+        Err(Rejection::NoSuchTree(_))
+    ));
 }
 
 #[test]
 fn only_a_slip_of_the_finger_is_taken_for_another_path() {
     let world = world();
     let nearest = |text: &str| pando_supervision::tree::specs::nearest(&world.sim.cluster, &path(text));
-    for (typed, meant) in
-        [("/t/pol", "/t/pool"), ("/t/pool/y2", "/t/pool/y"), ("/t/opol", "/t/pool"), ("/t/x", "/t/pool/x")]
-    {
+    for (typed, meant) in [
+        ("/t/pol", "/t/pool"),
+        ("/t/pool/y2", "/t/pool/y"),
+        ("/t/opol", "/t/pool"),
+        ("/t/x", "/t/pool/x"),
+    ] {
         assert_eq!(nearest(typed), Some(path(meant)), "{typed}");
     }
     for strange in ["/t/nope", "/t/web", "/shop", "/t/pool/nope", "/t/nothing/such"] {
@@ -234,7 +267,13 @@ fn what_is_being_deleted_takes_no_orders() {
     let mut world = world();
     world.change(Change::Delete("t".parse().unwrap())).unwrap();
     assert!(refused(&mut world, Change::Start(path("/t/a"))).contains("is being removed"));
-    assert!(world.change(Change::Delete("t".parse().unwrap())).unwrap().differences.is_empty());
+    assert!(
+        world
+            .change(Change::Delete("t".parse().unwrap()))
+            .unwrap()
+            .differences
+            .is_empty()
+    );
     world.settle();
     assert!(world.sim.cluster.members.is_empty() && world.sim.cluster.trees.is_empty());
     world.advance(ms(10));

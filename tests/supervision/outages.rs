@@ -59,7 +59,13 @@ fn processes_on(world: &World, name: &str) -> Vec<u64> {
 fn crash_on_n1(world: &mut World, code: u8) {
     let (now, incarnation) = (world.sim.now, world.run("/t/a").unwrap().incarnation);
     let runner = world.sim.runners.get_mut(&node("n1")).unwrap();
-    runner.exit(incarnation, ExitHow::Code(code), Some("oh no\n"), now, &mut world.sim.copies);
+    runner.exit(
+        incarnation,
+        ExitHow::Code(code),
+        Some("oh no\n"),
+        now,
+        &mut world.sim.copies,
+    );
 }
 
 /// What is recorded for later builds: a restart, returns, replacements and both ends of `stop_after`.
@@ -107,10 +113,20 @@ fn the_same_process_goes_on_if_no_node_could_take_a_replacement() {
     cut_off(&mut world, "n1");
     world.advance(ms(600_000));
     let explained = report::explain(&world.sim.cluster, &path("/t/a")).unwrap();
-    assert!(explained.now.ends_with("incarnation 1 may still be running on n1, and goes on if n1 returns first"));
+    assert!(
+        explained
+            .now
+            .ends_with("incarnation 1 may still be running on n1, and goes on if n1 returns first")
+    );
     come_back(&mut world, "n1");
-    assert_eq!((run_of(&world), world.row("/t/a").pid, world.is_ready("/t/a")), (("n1".into(), 1), pid, true));
-    assert_eq!(world.last("/t/a").decision, "the same process went on when its node came back");
+    assert_eq!(
+        (run_of(&world), world.row("/t/a").pid, world.is_ready("/t/a")),
+        (("n1".into(), 1), pid, true)
+    );
+    assert_eq!(
+        world.last("/t/a").decision,
+        "the same process went on when its node came back"
+    );
 }
 
 #[test]
@@ -124,7 +140,10 @@ fn the_same_process_goes_on_if_its_replacement_was_sent_to_a_node_that_is_cut_of
             cut_off(&mut world, "n2");
         }
         come_back(&mut world, "n1");
-        assert_eq!((run_of(&world), processes_on(&world, "n1")), (("n1".into(), 1), vec![1]));
+        assert_eq!(
+            (run_of(&world), processes_on(&world, "n1")),
+            (("n1".into(), 1), vec![1])
+        );
     }
 }
 
@@ -135,7 +154,10 @@ fn with_slow_replacement(rules: u32) -> World {
     world.sim.runners.values_mut().for_each(|runner| runner.is_slow = true);
     cut_off(&mut world, "n1");
     start_without_readiness(&mut world, "n2");
-    assert_eq!((run_of(&world), world.row("/t/a").state), (("n2".into(), 2), State::Started));
+    assert_eq!(
+        (run_of(&world), world.row("/t/a").state),
+        (("n2".into(), 2), State::Started)
+    );
     world
 }
 
@@ -157,7 +179,11 @@ fn the_copy_goes_on_if_its_replacement_has_started_but_is_not_ready() {
     for (rules, on_n1, on_n2) in [(7, vec![], vec![2]), (pando_supervision::RULES, vec![1], vec![])] {
         let mut world = with_slow_replacement(rules);
         report_copy(&mut world, "n1");
-        assert_eq!((processes_on(&world, "n1"), processes_on(&world, "n2")), (on_n1, on_n2), "version {rules}");
+        assert_eq!(
+            (processes_on(&world, "n1"), processes_on(&world, "n2")),
+            (on_n1, on_n2),
+            "version {rules}"
+        );
         assert!(world.is_ready("/t/a"));
     }
 }
@@ -176,8 +202,15 @@ fn the_copy_outlasts_a_replacement_that_crashes_or_dies_with_its_node_before_it_
 #[test]
 fn no_stop_restart_update_or_drain_waits_for_a_copy_or_is_undone_by_it() {
     let changed = spec(&format!("{CONTINUE}\nenv = {{ A = 'b' }}"));
-    let restarts = [Change::Restart(path("/t/a")), Change::Restart(path("/t")), Change::Apply(changed)];
-    for change in [Change::Stop(path("/t")), Change::Drain(node("n1"))].into_iter().chain(restarts.clone()) {
+    let restarts = [
+        Change::Restart(path("/t/a")),
+        Change::Restart(path("/t")),
+        Change::Apply(changed),
+    ];
+    for change in [Change::Stop(path("/t")), Change::Drain(node("n1"))]
+        .into_iter()
+        .chain(restarts.clone())
+    {
         let mut world = world(CONTINUE, &[]);
         cut_off(&mut world, "n1");
         world.change(change.clone()).unwrap();
@@ -185,7 +218,10 @@ fn no_stop_restart_update_or_drain_waits_for_a_copy_or_is_undone_by_it() {
         come_back(&mut world, "n1");
         world.advance(ms(2_000));
         let running = processes_on(&world, "n1");
-        assert!(!running.contains(&1) && running.len() == usize::from(restarts.contains(&change)), "{change:?}");
+        assert!(
+            !running.contains(&1) && running.len() == usize::from(restarts.contains(&change)),
+            "{change:?}"
+        );
     }
 }
 
@@ -203,7 +239,10 @@ fn a_restart_during_an_outage_keeps_the_incarnation_costs_nothing_and_is_in_the_
             (last.cause.code, last.charged, last.payer.as_str()),
             (Some(3), false, "nobody: its node was cut off")
         );
-        assert_eq!((run_of(&world).1, world.is_ready("/t/a")), (1 + others.len() as u64, true));
+        assert_eq!(
+            (run_of(&world).1, world.is_ready("/t/a")),
+            (1 + others.len() as u64, true)
+        );
         assert_eq!((world.charged("/t/a"), world.row("/t/a").restarts), (0, 1));
     }
 }
@@ -212,14 +251,32 @@ fn a_restart_during_an_outage_keeps_the_incarnation_costs_nothing_and_is_in_the_
 fn a_node_that_is_cut_off_obeys_restart_and_on_exit() {
     let rules = "on_exit = [{ code = 1, do = 'stop' }, { code = 2, do = 'escalate' }, { code = 3, do = 'ignore' }, \
                  { code = 4, do = 'restart' }]";
-    for (restart, expected) in [("permanent", &[0, 3, 4, 5][..]), ("transient", &[4, 5]), ("temporary", &[4])] {
+    for (restart, expected) in [
+        ("permanent", &[0, 3, 4, 5][..]),
+        ("transient", &[4, 5]),
+        ("temporary", &[4]),
+    ] {
         let child = spec(&format!("restart = '{restart}'\n{rules}")).root.children.remove(0);
-        let Work::Process(process) = &child.work else { panic!("a process") };
-        let restarts = |code, is_unhealthy| {
-            restarts_locally(process, child.restart, &Exit::new(ExitHow::Code(code), ms(1)), is_unhealthy)
+        let Work::Process(process) = &child.work else {
+            panic!("a process")
         };
-        assert_eq!((0..=5).filter(|code| restarts(*code, false)).collect::<Vec<_>>(), expected, "{restart}");
-        assert!((0..=5).all(|code| restarts(code, true) == (restart != "temporary")), "no rule matches a stop");
+        let restarts = |code, is_unhealthy| {
+            restarts_locally(
+                process,
+                child.restart,
+                &Exit::new(ExitHow::Code(code), ms(1)),
+                is_unhealthy,
+            )
+        };
+        assert_eq!(
+            (0..=5).filter(|code| restarts(*code, false)).collect::<Vec<_>>(),
+            expected,
+            "{restart}"
+        );
+        assert!(
+            (0..=5).all(|code| restarts(code, true) == (restart != "temporary")),
+            "no rule matches a stop"
+        );
     }
 }
 
@@ -239,7 +296,10 @@ fn a_temporary_child_that_continues_is_not_given_up_until_it_is_stopped() {
 /// Asserts that `/t/a` is still on n1 shortly before this many seconds have passed, and on n2 a second later.
 fn is_replaced_after(world: &mut World, seconds: u64) {
     world.advance(Duration::from_secs(seconds));
-    assert_eq!((run_of(world), world.row("/t/a").state), (("n1".into(), 1), State::Unreachable));
+    assert_eq!(
+        (run_of(world), world.row("/t/a").state),
+        (("n1".into(), 1), State::Unreachable)
+    );
     world.advance(ms(1_000));
     assert_eq!((run_of(world), world.is_ready("/t/a")), (("n2".into(), 2), true));
 }
@@ -249,7 +309,10 @@ fn a_patient_child_is_replaced_after_both_times_counted_from_the_last_renewal() 
     let mut world = world(PATIENT, &["n2"]);
     cut_off(&mut world, "n1");
     let waiting = world.row("/t/a").waiting.unwrap();
-    assert!(waiting.starts_with("n1 is silent; unless it comes back, the child counts as ended in 33"), "{waiting}");
+    assert!(
+        waiting.starts_with("n1 is silent; unless it comes back, the child counts as ended in 33"),
+        "{waiting}"
+    );
     is_replaced_after(&mut world, 33);
     let last = world.last("/t/a");
     assert_eq!(
@@ -266,7 +329,13 @@ fn a_new_leader_counts_afresh() {
     assert!(world.sim.cluster.has_countdowns());
 
     // The first stamp of the new leader may lie beyond the end of the old wait.
-    let (mut jumped, stamp) = (world.sim.cluster.clone(), pando_supervision::Stamp { at: ms(600_000), wall: 0 });
+    let (mut jumped, stamp) = (
+        world.sim.cluster.clone(),
+        pando_supervision::Stamp {
+            at: ms(600_000),
+            wall: 0,
+        },
+    );
     pando_supervision::apply(&mut jumped, stamp, Command::RestartCountdowns);
     pando_supervision::apply(&mut jumped, stamp, Command::Tick);
     assert_eq!(jumped.run(&path("/t/a")).unwrap().node, node("n1"));
@@ -307,11 +376,20 @@ fn a_patient_child_goes_on_if_its_node_returns_in_time_and_a_proof_ends_the_wait
 fn a_stop_by_the_guard_is_no_crash() {
     let mut world = world(PATIENT, &[]);
     let incarnation = world.run("/t/a").unwrap().incarnation;
-    world.say("n1", Observation::Stopping { path: path("/t/a"), incarnation });
+    world.say(
+        "n1",
+        Observation::Stopping {
+            path: path("/t/a"),
+            incarnation,
+        },
+    );
     world.exit("/t/a", ExitHow::Signal(Signal::TERM), Some(""));
     let last = world.last("/t/a");
     assert_eq!((last.cause.class, last.charged), (CauseClass::Stopped, false));
-    assert!(last.cause.message.contains("cut off for longer than stop_after"), "{last:?}");
+    assert!(
+        last.cause.message.contains("cut off for longer than stop_after"),
+        "{last:?}"
+    );
     world.advance_to_run("/t/a");
 }
 
@@ -320,12 +398,23 @@ fn older_voters_and_agents_never_get_such_a_child() {
     for keys in [CONTINUE, PATIENT] {
         let mut world = World::new(&["n1"]);
         let write = Command::Write(world.sim.write(1, Change::Apply(spec(keys))));
-        assert!(matches!(write.readable_under(6), Err(Rejection::RulesTooOld { needed: 7, .. })));
+        assert!(matches!(
+            write.readable_under(6),
+            Err(Rejection::RulesTooOld { needed: 7, .. })
+        ));
         let session = world.sim.cluster.nodes[&node("n1")].current.unwrap();
-        world.command(Command::NodeKnows { node: node("n1"), session, rules: 6, enforces: None });
+        world.command(Command::NodeKnows {
+            node: node("n1"),
+            session,
+            rules: 6,
+            enforces: None,
+        });
         world.apply(&spec(keys));
         let waiting = world.row("/t/a").waiting.unwrap();
-        assert!(waiting.contains("too old for") && waiting.contains("on_disconnect"), "{waiting}");
+        assert!(
+            waiting.contains("too old for") && waiting.contains("on_disconnect"),
+            "{waiting}"
+        );
     }
     assert_eq!(EndProof::of_lease(LEASE, 6), EndProof::Lease);
 }

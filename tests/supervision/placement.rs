@@ -24,7 +24,10 @@ fn zones() -> World {
 }
 
 fn nodes(world: &World, children: &[&str]) -> Vec<String> {
-    children.iter().map(|child| world.node_of(&format!("/t/{child}")).unwrap_or_default()).collect()
+    children
+        .iter()
+        .map(|child| world.node_of(&format!("/t/{child}")).unwrap_or_default())
+        .collect()
 }
 
 #[test]
@@ -60,8 +63,15 @@ fn spread(id: &str) -> ChildSpec {
 
 /// The zones in which these run.
 fn zones_of(world: &World, children: &[&str]) -> Vec<String> {
-    let labels = |node: String| world.sim.cluster.nodes[&node.parse::<NodeName>().unwrap()].labels.clone();
-    nodes(world, children).into_iter().map(|node| labels(node).first().unwrap().value.clone()).collect()
+    let labels = |node: String| {
+        world.sim.cluster.nodes[&node.parse::<NodeName>().unwrap()]
+            .labels
+            .clone()
+    };
+    nodes(world, children)
+        .into_iter()
+        .map(|node| labels(node).first().unwrap().value.clone())
+        .collect()
 }
 
 #[test]
@@ -74,7 +84,11 @@ fn members_of_a_group_that_get_their_places_together_are_spread() {
     let group = |root: &mut SupervisorSpec| (root.strategy, root.colocate) = (Strategy::OneForAll, false);
     world.apply(&tree("t", group, all.map(spread).into()));
     assert_eq!(zones_of(&world, &all), ["a", "b", "c"]);
-    assert_eq!(nodes(&world, &all), ["n1", "n3", "n4"], "a place that is kept counts like a run");
+    assert_eq!(
+        nodes(&world, &all),
+        ["n1", "n3", "n4"],
+        "a place that is kept counts like a run"
+    );
 }
 
 #[test]
@@ -83,10 +97,18 @@ fn siblings_that_leave_a_drained_node_together_are_spread() {
     world.join("n1", 9, &["zone=a"]);
     let all = ["a", "b", "c"];
     world.apply(&tree("t", |_| {}, all.map(spread).into()));
-    for (name, zone) in [("n2", "zone=b"), ("n3", "zone=b"), ("n4", "zone=b"), ("n5", "zone=c"), ("n6", "zone=d")] {
+    for (name, zone) in [
+        ("n2", "zone=b"),
+        ("n3", "zone=b"),
+        ("n4", "zone=b"),
+        ("n5", "zone=c"),
+        ("n6", "zone=d"),
+    ] {
         world.join(name, 9, &[zone]);
     }
-    world.change(Change::Drain("n1".parse().unwrap())).expect("it is drained");
+    world
+        .change(Change::Drain("n1".parse().unwrap()))
+        .expect("it is drained");
     world.settle();
     assert_eq!(zones_of(&world, &all), ["b", "c", "d"]);
 }
@@ -99,7 +121,10 @@ fn slots_are_counted_and_what_finds_no_room_says_why_and_is_placed_when_some_is_
     world.apply(&tree("t", |_| {}, vec![placed("a", |spec| spec.slots = 2), big]));
     let row = world.row("/t/b");
     assert_eq!(row.state, State::Waiting);
-    assert_eq!(row.waiting.as_deref(), Some("no node can take it: n1 has 1 of 3 slots free, 2 needed"));
+    assert_eq!(
+        row.waiting.as_deref(),
+        Some("no node can take it: n1 has 1 of 3 slots free, 2 needed")
+    );
     assert_eq!(world.count(EventKind::ChildWaiting, "/t/b"), 1);
     world.stop("/t/a");
     assert!(world.is_ready("/t/b"));
@@ -112,7 +137,13 @@ fn what_waits_is_told_once_however_often_nodes_come_and_go() {
     world.apply(&tree("t", |_| {}, vec![permanent("a"), picky("x"), picky("y")]));
     let many = (0..1_500).map(|nth| picky(&format!("w{nth}"))).collect();
     world.apply(&tree("many", |_| {}, many));
-    assert_eq!([world.count(EventKind::ChildWaiting, "/t/x"), world.count(EventKind::ChildWaiting, "/t/y")], [1, 1]);
+    assert_eq!(
+        [
+            world.count(EventKind::ChildWaiting, "/t/x"),
+            world.count(EventKind::ChildWaiting, "/t/y")
+        ],
+        [1, 1]
+    );
     let mut told = world
         .sim
         .events
@@ -127,11 +158,20 @@ fn what_waits_is_told_once_however_often_nodes_come_and_go() {
     );
     let before = world.sim.events.len();
     world.lose("n2");
-    assert!(world.row("/many/w7").waiting.is_some_and(|waiting| waiting.contains("n2 is down")), "it is up to date");
+    assert!(
+        world
+            .row("/many/w7")
+            .waiting
+            .is_some_and(|waiting| waiting.contains("n2 is down")),
+        "it is up to date"
+    );
     world.rejoin("n2");
     world.settle();
     let since = &world.sim.events[before..];
-    assert!(since.len() < 10 && since.iter().all(|event| event.kind != EventKind::ChildWaiting), "{since:?}");
+    assert!(
+        since.len() < 10 && since.iter().all(|event| event.kind != EventKind::ChildWaiting),
+        "{since:?}"
+    );
 }
 
 #[test]
@@ -170,7 +210,10 @@ fn a_crash_restart_stays_on_its_node_and_keeps_its_room() {
     world.join("n1", 1, &[]);
     world.apply(&tree("t", |_| {}, vec![permanent("a"), permanent("b")]));
     world.crash("/t/a", 1);
-    assert_eq!((world.node_of("/t/a").as_deref(), world.row("/t/b").state), (Some("n1"), State::Waiting));
+    assert_eq!(
+        (world.node_of("/t/a").as_deref(), world.row("/t/b").state),
+        (Some("n1"), State::Waiting)
+    );
     world.join("n2", 9, &[]);
     world.settle();
     world.advance_to_run("/t/a");
@@ -206,7 +249,11 @@ fn a_node_that_refused_a_child_gets_it_again_rather_than_nobody() {
 fn a_child_that_needs_more_slots_than_numbers_go_waits_like_any_other() {
     let mut world = World::new(&[]);
     world.join("n1", u32::MAX, &[]);
-    world.apply(&tree("t", |_| {}, vec![permanent("a"), placed("b", |spec| spec.slots = u32::MAX)]));
+    world.apply(&tree(
+        "t",
+        |_| {},
+        vec![permanent("a"), placed("b", |spec| spec.slots = u32::MAX)],
+    ));
     assert_eq!(world.row("/t/b").state, State::Waiting);
 }
 
@@ -216,7 +263,11 @@ fn what_only_one_node_can_take_as_a_whole_chooses_before_a_child_that_any_can_ta
     world.join("n1", 3, &[]);
     world.join("n2", 1, &[]);
     let whole = nested("b", |_, b| b.colocate = true, ["x", "y", "z"].map(permanent).into());
-    world.apply(&tree("t", |root| root.strategy = Strategy::OneForAll, vec![permanent("a"), whole]));
+    world.apply(&tree(
+        "t",
+        |root| root.strategy = Strategy::OneForAll,
+        vec![permanent("a"), whole],
+    ));
     assert_eq!(nodes(&world, &["a", "b/x", "b/y", "b/z"]), ["n2", "n1", "n1", "n1"]);
 }
 
@@ -249,7 +300,12 @@ fn after_all_nodes_were_stopped_children_are_spread_over_those_that_come_back_to
 fn workers_with_the_same_port_never_share_a_node() {
     let mut world = World::default();
     world.sim.announces_versions = true;
-    let pool = |same| written("name = 't'", &[("p", &format!("count = 3\nport = 80\nsame_port = {same}"))]);
+    let pool = |same| {
+        written(
+            "name = 't'",
+            &[("p", &format!("count = 3\nport = 80\nsame_port = {same}"))],
+        )
+    };
     let nodes = |world: &mut World| {
         world.advance(Duration::from_secs(30));
         let mut nodes = Vec::from_iter((0..3).filter_map(|index| world.node_of(&format!("/t/p/{index}"))));
@@ -261,7 +317,9 @@ fn workers_with_the_same_port_never_share_a_node() {
     assert_eq!(nodes(&mut world), "n1 n1 n2");
     world.apply(&pool(true));
     assert_eq!(nodes(&mut world), "n1 n2");
-    let waits = (0..3).find_map(|index| world.row(&format!("/t/p/{index}")).waiting).unwrap();
+    let waits = (0..3)
+        .find_map(|index| world.row(&format!("/t/p/{index}")).waiting)
+        .unwrap();
     assert!(waits.contains("on the same port"), "{waits}");
     world.join("n3", 10, &[]);
     world.restart("/t/p");
@@ -272,7 +330,10 @@ fn workers_with_the_same_port_never_share_a_node() {
     assert_eq!(nodes(&mut world), "n2 n3 n4");
     world.lose("n2");
     assert_eq!(nodes(&mut world), "n3 n4");
-    let running = (0..3).map(|index| format!("/t/p/{index}")).find(|worker| world.run(worker).is_some()).unwrap();
+    let running = (0..3)
+        .map(|index| format!("/t/p/{index}"))
+        .find(|worker| world.run(worker).is_some())
+        .unwrap();
     world.stop(&running);
     assert_eq!(nodes(&mut world), "n3 n4");
 }

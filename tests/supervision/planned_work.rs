@@ -19,7 +19,13 @@ const FILE: &str =
     "files = [{ to = 'app', sha256 = 'ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad' }]";
 
 fn web(version: &str, count: u32, keys: &str) -> TreeSpec {
-    written("name = 't'", &[("web", &format!("count = {count}\nready.notify = true\nenv.V = '{version}'\n{keys}"))])
+    written(
+        "name = 't'",
+        &[(
+            "web",
+            &format!("count = {count}\nready.notify = true\nenv.V = '{version}'\n{keys}"),
+        )],
+    )
 }
 
 fn cluster(nodes: &[&str], spec: &TreeSpec) -> World {
@@ -34,8 +40,17 @@ fn cluster(nodes: &[&str], spec: &TreeSpec) -> World {
 /// The node and the version of each worker that serves.
 fn serving(world: &World) -> Vec<String> {
     let cluster = &world.sim.cluster;
-    let workers = cluster.members.keys().filter(|member| member.parent() == Some(path("/t/web")));
-    let shown = |at| Some(format!("{}:{}", cluster.healthy_run(at)?.node, cluster.process(at)?.spec.env["V"]));
+    let workers = cluster
+        .members
+        .keys()
+        .filter(|member| member.parent() == Some(path("/t/web")));
+    let shown = |at| {
+        Some(format!(
+            "{}:{}",
+            cluster.healthy_run(at)?.node,
+            cluster.process(at)?.spec.env["V"]
+        ))
+    };
     workers.filter_map(shown).collect()
 }
 
@@ -57,7 +72,11 @@ fn fewest_serving(world: &mut World, seconds: u64) -> usize {
             for run in runner.in_state(Local::Running) {
                 let local = &runner.runs[&run];
                 if local.ready.is_none() && local.started + ms(START_MS) <= sim.now {
-                    match sim.cluster.process(&local.path).is_some_and(|one| one.spec.env["V"] == BROKEN) {
+                    match sim
+                        .cluster
+                        .process(&local.path)
+                        .is_some_and(|one| one.spec.env["V"] == BROKEN)
+                    {
                         true => runner.exit(run, ExitHow::Unready(ms(START_MS)), Some(""), sim.now, &mut sim.copies),
                         false => runner.ready(run, sim.now),
                     }
@@ -94,9 +113,14 @@ fn a_drain_moves_one_worker_at_a_time_even_without_the_key_update() {
     world.join("n2", 100, &[]);
     drain(&mut world, "n1");
     assert_eq!(fewest_serving(&mut world, 5), 2);
-    let waiting: String = (0..3).filter_map(|index| world.row(&format!("/t/web/{index}")).waiting).collect();
+    let waiting: String = (0..3)
+        .filter_map(|index| world.row(&format!("/t/web/{index}")).waiting)
+        .collect();
     assert!(waiting.contains("leave n1, which is drained"), "{waiting}");
-    assert_eq!((fewest_serving(&mut world, 60), serving(&world)), (2, vec!["n2:a".to_owned(); 3]));
+    assert_eq!(
+        (fewest_serving(&mut world, 60), serving(&world)),
+        (2, vec!["n2:a".to_owned(); 3])
+    );
 }
 
 #[test]
@@ -106,17 +130,32 @@ fn two_drains_and_an_update_share_one_limit() {
     world.change(Change::Apply(web("b", 2, "update = {}"))).unwrap();
     drain(&mut world, "n1");
     drain(&mut world, "n2");
-    assert_eq!((fewest_serving(&mut world, 120), serving(&world)), (1, vec!["n3:b".to_owned(); 2]));
+    assert_eq!(
+        (fewest_serving(&mut world, 120), serving(&world)),
+        (1, vec!["n3:b".to_owned(); 2])
+    );
     assert!(is_whole(&world));
 }
 
 #[test]
 fn a_pool_restarts_in_turn_only_if_it_has_the_key_update() {
-    for (keys, fewest) in [("update = {}", 2), ("update.at_once = 2", 1), ("update.extra = 1", 3), ("", 0)] {
+    for (keys, fewest) in [
+        ("update = {}", 2),
+        ("update.at_once = 2", 1),
+        ("update.extra = 1", 3),
+        ("", 0),
+    ] {
         let mut world = cluster(&["n1", "n2"], &web("a", 3, keys));
         world.change(Change::Restart(path("/t/web"))).unwrap();
-        assert_eq!((fewest_serving(&mut world, 120), serving(&world).len()), (fewest, 3), "{keys}");
-        assert!((0..3).all(|index| world.history(&format!("/t/web/{index}")).len() == 1), "{keys}");
+        assert_eq!(
+            (fewest_serving(&mut world, 120), serving(&world).len()),
+            (fewest, 3),
+            "{keys}"
+        );
+        assert!(
+            (0..3).all(|index| world.history(&format!("/t/web/{index}")).len() == 1),
+            "{keys}"
+        );
     }
 }
 
@@ -125,7 +164,9 @@ fn a_rebalance_moves_workers_in_turn_to_nodes_that_have_joined() {
     let mut world = cluster(&["n1"], &web("a", 3, ""));
     ["n2", "n3"].iter().for_each(|node| world.join(node, 100, &[]));
     let moves = |world: &World| balance::moves(&world.sim.cluster, &MoveGoal::Rebalance(None));
-    world.change(Change::Planned(PlannedChange::Move(moves(&world)))).unwrap();
+    world
+        .change(Change::Planned(PlannedChange::Move(moves(&world))))
+        .unwrap();
     assert_eq!(fewest_serving(&mut world, 60), 2);
     assert_eq!((BTreeSet::from_iter(serving(&world)).len(), moves(&world)), (3, vec![]));
 }
@@ -138,7 +179,10 @@ fn a_pool_of_one_with_a_spare_worker_is_updated_and_drained_without_a_gap() {
     let node = world.node_of("/t/web/0").unwrap();
     assert_eq!(serving(&world), [format!("{node}:b")]);
     drain(&mut world, &node);
-    assert_eq!((fewest_serving(&mut world, 60), serving(&world).len(), is_whole(&world)), (1, 1, true));
+    assert_eq!(
+        (fewest_serving(&mut world, 60), serving(&world).len(), is_whole(&world)),
+        (1, 1, true)
+    );
     assert_ne!(world.node_of("/t/web/0"), Some(node));
 }
 
@@ -149,9 +193,18 @@ fn no_spare_worker_outlives_a_pool_that_shrinks_during_its_update() {
         world.change(Change::Apply(web("b", 3, "update.extra = 1"))).unwrap();
         fewest_serving(&mut world, seconds);
         assert!(world.node_of("/t/web/3").is_some(), "after {seconds} s");
-        world.change(Change::Scale { pool: path("/t/web"), count }).unwrap();
+        world
+            .change(Change::Scale {
+                pool: path("/t/web"),
+                count,
+            })
+            .unwrap();
         fewest_serving(&mut world, 120);
-        assert_eq!((serving(&world).len(), is_whole(&world)), (count as usize, true), "after {seconds} s");
+        assert_eq!(
+            (serving(&world).len(), is_whole(&world)),
+            (count as usize, true),
+            "after {seconds} s"
+        );
     }
 }
 
@@ -163,7 +216,10 @@ fn a_version_that_never_becomes_ready_stops_no_worker_if_a_spare_one_tries_it() 
         world.change(Change::Apply(web(BROKEN, 1, keys))).unwrap();
         assert_eq!((fewest_serving(&mut world, 60), serving(&world)), (1, before), "{keys}");
         let settled = report::settled(&world.sim.cluster, &path("/t")).unwrap();
-        assert!(settled.stuck.or(settled.reverted).is_some() && world.history("/t/web/0").is_empty(), "{keys}");
+        assert!(
+            settled.stuck.or(settled.reverted).is_some() && world.history("/t/web/0").is_empty(),
+            "{keys}"
+        );
     }
 }
 
@@ -173,7 +229,10 @@ fn an_update_fails_after_three_runs_that_never_became_ready() {
     let mut world = cluster(&["n1"], &web("a", 1, keys));
     world.change(Change::Apply(web(BROKEN, 1, keys))).unwrap();
     fewest_serving(&mut world, 60);
-    let reverted = report::settled(&world.sim.cluster, &path("/t")).unwrap().reverted.unwrap();
+    let reverted = report::settled(&world.sim.cluster, &path("/t"))
+        .unwrap()
+        .reverted
+        .unwrap();
     assert!(serving(&world) == ["n1:a"] && reverted.contains("3 "), "{reverted}");
 }
 
@@ -186,7 +245,11 @@ fn a_worker_leaves_a_drained_node_only_when_its_files_have_arrived() {
         let wish = report::turns::file_wishes(&world.sim.cluster).remove(0);
         let problem = problem.map(String::from);
         world
-            .change(Change::Planned(PlannedChange::FilesFetched { node: wish.node, runs: wish.runs, problem }))
+            .change(Change::Planned(PlannedChange::FilesFetched {
+                node: wish.node,
+                runs: wish.runs,
+                problem,
+            }))
             .unwrap();
         world.advance(ms(60_000));
         serving(world)
@@ -215,9 +278,16 @@ fn a_dependent_stops_before_what_it_depends_on() {
         let mut world = cluster(&["n1"], &written("name = 't'", &[("app", "after = 'db'"), ("db", "")]));
         world.join("n2", 100, &[]);
         world.change(change).unwrap();
-        assert_eq!(["/t/app", "/t/db"].map(|child| world.run(child).unwrap().stopping.is_some()), [true, false]);
+        assert_eq!(
+            ["/t/app", "/t/db"].map(|child| world.run(child).unwrap().stopping.is_some()),
+            [true, false]
+        );
         world.advance(ms(60_000));
-        assert!(["/t/app", "/t/db"].iter().all(|child| world.node_of(child).as_deref() != Some("n1")));
+        assert!(
+            ["/t/app", "/t/db"]
+                .iter()
+                .all(|child| world.node_of(child).as_deref() != Some("n1"))
+        );
     }
 }
 
@@ -239,9 +309,14 @@ fn an_old_worker_restarts_although_the_migration_of_the_new_version_has_failed()
 
 #[test]
 fn a_child_on_every_node_follows_the_nodes_that_match() {
-    let spec = written("name = 't'", &[("web", "count = 'every_node'\nenv.V = 'a'\nplace.require = ['zone=a']")]);
+    let spec = written(
+        "name = 't'",
+        &[("web", "count = 'every_node'\nenv.V = 'a'\nplace.require = ['zone=a']")],
+    );
     let mut world = cluster(&["n1"], &spec);
-    ["n2", "n3", "n4"].iter().for_each(|node| world.join(node, 100, &["zone=a"]));
+    ["n2", "n3", "n4"]
+        .iter()
+        .for_each(|node| world.join(node, 100, &["zone=a"]));
     world.settle();
     assert_eq!(serving(&world), ["n2:a", "n3:a", "n4:a"]);
     drain(&mut world, "n2");
@@ -257,7 +332,10 @@ fn a_child_on_every_node_follows_the_nodes_that_match() {
 fn a_worker_on_a_silent_node_counts_as_away() {
     let mut world = cluster(&["n1", "n2"], &web("a", 2, "on_disconnect = 'keep'"));
     world.join("n3", 100, &[]);
-    world.sim.lose(&"n1".parse().unwrap(), pando_supervision::EndProof::Lease).unwrap();
+    world
+        .sim
+        .lose(&"n1".parse().unwrap(), pando_supervision::EndProof::Lease)
+        .unwrap();
     drain(&mut world, "n2");
     world.advance(ms(60_000));
     assert_eq!(serving(&world), ["n2:a"]);
@@ -271,7 +349,11 @@ fn a_drain_tries_another_node_if_the_first_cannot_get_the_files() {
     for problem in [Some("its disk is full".to_owned()), None] {
         let wish = report::turns::file_wishes(&world.sim.cluster).remove(0);
         world
-            .change(Change::Planned(PlannedChange::FilesFetched { node: wish.node, runs: wish.runs, problem }))
+            .change(Change::Planned(PlannedChange::FilesFetched {
+                node: wish.node,
+                runs: wish.runs,
+                problem,
+            }))
             .unwrap();
     }
     world.settle();
@@ -280,7 +362,10 @@ fn a_drain_tries_another_node_if_the_first_cannot_get_the_files() {
 
 #[test]
 fn a_stopped_child_on_every_node_stays_stopped_when_its_node_returns() {
-    let mut world = cluster(&["n1", "n2"], &written("name = 't'", &[("web", "count = 'every_node'\nenv.V = 'a'")]));
+    let mut world = cluster(
+        &["n1", "n2"],
+        &written("name = 't'", &[("web", "count = 'every_node'\nenv.V = 'a'")]),
+    );
     world.stop("/t/web/n2");
     world.lose("n2");
     world.rejoin("n2");
@@ -290,7 +375,10 @@ fn a_stopped_child_on_every_node_stays_stopped_when_its_node_returns() {
 
 #[test]
 fn a_child_on_every_node_ends_on_a_drained_node_only_after_its_dependents() {
-    let spec = written("name = 't'", &[("proxy", "count = 'every_node'"), ("app", "after = 'proxy'")]);
+    let spec = written(
+        "name = 't'",
+        &[("proxy", "count = 'every_node'"), ("app", "after = 'proxy'")],
+    );
     let mut world = cluster(&["n1"], &spec);
     drain(&mut world, "n1");
     world.advance(ms(60_000));
@@ -322,10 +410,18 @@ fn a_node_that_joins_during_a_halted_update_gets_the_old_version() {
 fn a_spare_worker_of_the_old_version_does_not_wait_for_a_dependency_of_the_new_one() {
     let mut world = cluster(&["n1"], &web("a", 1, "update.extra = 1"));
     let new = format!("count = 1\nready.notify = true\nenv.V = '{BROKEN}'\nupdate.extra = 1\nafter = 'cache'");
-    world.change(Change::Apply(written("name = 't'", &[("cache", "env.V = 'a'"), ("web", &new)]))).unwrap();
+    world
+        .change(Change::Apply(written(
+            "name = 't'",
+            &[("cache", "env.V = 'a'"), ("web", &new)],
+        )))
+        .unwrap();
     fewest_serving(&mut world, 60);
     world.stop("/t/cache");
     world.join("n2", 100, &[]);
     drain(&mut world, "n1");
-    assert_eq!((fewest_serving(&mut world, 60), serving(&world)), (1, vec!["n2:a".to_owned()]));
+    assert_eq!(
+        (fewest_serving(&mut world, 60), serving(&world)),
+        (1, vec!["n2:a".to_owned()])
+    );
 }

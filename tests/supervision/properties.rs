@@ -17,23 +17,55 @@ use super::amount::Amount;
 /// Commands of one sequence, before its healing.
 const COMMANDS: usize = 200;
 /// Sequences of the basic generator.
-const SEQUENCES: Amount = Amount { few: 20, usual: 250, full: 5_000 };
+const SEQUENCES: Amount = Amount {
+    few: 20,
+    usual: 250,
+    full: 5_000,
+};
 /// Sequences of each generator that adds a feature, such as updates or jobs.
-const SEQUENCES_OF_A_FEATURE: Amount = Amount { few: 4, usual: 50, full: 1_000 };
+const SEQUENCES_OF_A_FEATURE: Amount = Amount {
+    few: 4,
+    usual: 50,
+    full: 1_000,
+};
 /// How often each command, observation, change and kind of event must be reached in a full run.
 const LEAST: u64 = 50;
 
 /// Sequences of fresh ranges in which the rules were at fault, and not who checks them.
 const MENDED: [(u64, &str); 9] = [
-    (2, "the turn of a group was not updated when its lost member was stopped"),
+    (
+        2,
+        "the turn of a group was not updated when its lost member was stopped",
+    ),
     (74, "a colocated group with nothing to start waited for a node"),
-    (2_614, "the index kept what a colocated supervisor needed before its node was undrained"),
-    (202_612_190_753, "a way back was not kept where the rest of the group was elsewhere"),
-    (5_120_303_348, "room that a move left on a drained node was not offered to those who wait there"),
-    (5_120_313_900, "a child that fits anywhere took the room of what stays together"),
-    (5_120_401_688, "what stays together did not move as one where its first member had just been placed"),
-    (5_120_409_199, "who crashed before its group moved started on the drained node again"),
-    (5_120_503_354, "of two that fit as many nodes, the smaller one chose first"),
+    (
+        2_614,
+        "the index kept what a colocated supervisor needed before its node was undrained",
+    ),
+    (
+        202_612_190_753,
+        "a way back was not kept where the rest of the group was elsewhere",
+    ),
+    (
+        5_120_303_348,
+        "room that a move left on a drained node was not offered to those who wait there",
+    ),
+    (
+        5_120_313_900,
+        "a child that fits anywhere took the room of what stays together",
+    ),
+    (
+        5_120_401_688,
+        "what stays together did not move as one where its first member had just been placed",
+    ),
+    (
+        5_120_409_199,
+        "who crashed before its group moved started on the drained node again",
+    ),
+    (
+        5_120_503_354,
+        "of two that fit as many nodes, the smaller one chose first",
+    ),
 ];
 
 /// Most sequences follow the newest rules from the start. Some are upgraded half-way, and some never.
@@ -47,7 +79,9 @@ fn raised_after(seed: u64) -> usize {
 
 /// Runs one sequence; a panic in the rules is a failure like another.
 fn run(seed: u64, raised_after: usize) -> Result<Coverage, String> {
-    let result = catch_unwind(AssertUnwindSafe(|| generator::run_upgraded(seed, COMMANDS, raised_after)));
+    let result = catch_unwind(AssertUnwindSafe(|| {
+        generator::run_upgraded(seed, COMMANDS, raised_after)
+    }));
     let result = result.unwrap_or_else(|_| Err("the rules panicked (see above)".into()));
     result.map(|sim| sim.coverage).map_err(|broken| {
         format!(
@@ -80,7 +114,11 @@ fn random_sequences_break_no_rule_and_heal() {
     coverage.add(&odd);
     println!("{coverage}");
     if count >= SEQUENCES.full {
-        assert_eq!(coverage.short_of(LEAST), Vec::<String>::new(), "not reached often enough");
+        assert_eq!(
+            coverage.short_of(LEAST),
+            Vec::<String>::new(),
+            "not reached often enough"
+        );
     }
 }
 
@@ -98,40 +136,156 @@ fn sequences_that_found_a_fault_of_the_rules_pass() {
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn sequences_with_policies_that_found_a_fault_of_the_rules_pass() {
     for (run, seed, fault) in [
-        (policies::run as fn(_, _) -> _, 394, "a drain stopped the temporary member of a group over and over"),
-        (policies::run, 683, "a pool that replaced an outdated process counted as outdated"),
+        (
+            policies::run as fn(_, _) -> _,
+            394,
+            "a drain stopped the temporary member of a group over and over",
+        ),
+        (
+            policies::run,
+            683,
+            "a pool that replaced an outdated process counted as outdated",
+        ),
         (
             policies::run,
             202_612_260_464,
             "a group with an unstarted temporary member left a drained node over and over",
         ),
-        (policies::run, 202_612_260_506, "the checks missed a process that passed its trial and moved in one step"),
-        (on_demand::run, 202_612_250_895, "a repeated version of a node changed the state"),
-        (planned::run, 83, "a group that fitted without its dismissed spare kept waiting"),
-        (planned::run, 97, "a pool that was removed and added again waited for its old spare for ever"),
-        (planned::run, 614, "a pool that a drain moved as a whole kept the spare workers of its restart"),
-        (policies::run, 850, "an update started a child while a restart of its former group was under way"),
-        (planned::run, 793, "a group that could move without its dismissed spare stayed on a drained node"),
-        (planned::run, 202_612_300_106, "a pool that its group stopped forgot to dismiss its spare workers"),
-        (outages::run, 202_612_290_158, "a cut-off temporary child that became permanent was never replaced"),
-        (planned::run, 202_612_300_605, "pools left a drained node over and over, beside an unstarted temporary child"),
-        (planned::run, 202_612_300_186, "the checks took an event about many children for one about their root"),
-        (planned::run, 202_612_300_819, "the checks wanted a place for a spare that was dismissed as its group moved"),
-        (planned::run, 202_612_310_728, "a spare worker kept waiting after a new spec had ended its colocation"),
-        (policies::run, 7_061, "the checks missed an update that waits for a stopped dependency"),
-        (planned::run, 202_612_300_504, "the checks took a new spare for the removed worker with its path"),
-        (on_demand::run, 202_612_300_241, "the checks missed a nested group that started and moved in one step"),
-        (outages::run, 202_612_300_504, "the simulated runner acted on a state from before its confirmed adoption"),
-        (jobs::run, 147, "the checks wanted another node for a run whose time was missed"),
-        (planned::run_with_homes, 713, "a spec was refused because of the former node of a released child"),
-        (planned::run, 527, "the checks counted a spare worker in the spread of a regular one"),
-        (planned::run, 836, "the checks counted a spare worker in the rank of a node"),
-        (planned::run_with_homes, 800_199, "the checks took a new child on every node for the removed one"),
-        (planned::run_with_homes, 810_018, "the checks missed a significant child that ended and got its update"),
-        (outages::run, 810_573, "the checks took the reservation of a returning node for a choice"),
-        (planned::run, 810_363, "the checks wanted an added child to wait for a dismissed spare"),
-        (planned::run, 810_439, "the checks missed an update that ended a backoff in the step of the crash"),
-        (planned::run_with_homes, 1_000, "the checks took a new spare for a waiting worker that was scaled away"),
+        (
+            policies::run,
+            202_612_260_506,
+            "the checks missed a process that passed its trial and moved in one step",
+        ),
+        (
+            on_demand::run,
+            202_612_250_895,
+            "a repeated version of a node changed the state",
+        ),
+        (
+            planned::run,
+            83,
+            "a group that fitted without its dismissed spare kept waiting",
+        ),
+        (
+            planned::run,
+            97,
+            "a pool that was removed and added again waited for its old spare for ever",
+        ),
+        (
+            planned::run,
+            614,
+            "a pool that a drain moved as a whole kept the spare workers of its restart",
+        ),
+        (
+            policies::run,
+            850,
+            "an update started a child while a restart of its former group was under way",
+        ),
+        (
+            planned::run,
+            793,
+            "a group that could move without its dismissed spare stayed on a drained node",
+        ),
+        (
+            planned::run,
+            202_612_300_106,
+            "a pool that its group stopped forgot to dismiss its spare workers",
+        ),
+        (
+            outages::run,
+            202_612_290_158,
+            "a cut-off temporary child that became permanent was never replaced",
+        ),
+        (
+            planned::run,
+            202_612_300_605,
+            "pools left a drained node over and over, beside an unstarted temporary child",
+        ),
+        (
+            planned::run,
+            202_612_300_186,
+            "the checks took an event about many children for one about their root",
+        ),
+        (
+            planned::run,
+            202_612_300_819,
+            "the checks wanted a place for a spare that was dismissed as its group moved",
+        ),
+        (
+            planned::run,
+            202_612_310_728,
+            "a spare worker kept waiting after a new spec had ended its colocation",
+        ),
+        (
+            policies::run,
+            7_061,
+            "the checks missed an update that waits for a stopped dependency",
+        ),
+        (
+            planned::run,
+            202_612_300_504,
+            "the checks took a new spare for the removed worker with its path",
+        ),
+        (
+            on_demand::run,
+            202_612_300_241,
+            "the checks missed a nested group that started and moved in one step",
+        ),
+        (
+            outages::run,
+            202_612_300_504,
+            "the simulated runner acted on a state from before its confirmed adoption",
+        ),
+        (
+            jobs::run,
+            147,
+            "the checks wanted another node for a run whose time was missed",
+        ),
+        (
+            planned::run_with_homes,
+            713,
+            "a spec was refused because of the former node of a released child",
+        ),
+        (
+            planned::run,
+            527,
+            "the checks counted a spare worker in the spread of a regular one",
+        ),
+        (
+            planned::run,
+            836,
+            "the checks counted a spare worker in the rank of a node",
+        ),
+        (
+            planned::run_with_homes,
+            800_199,
+            "the checks took a new child on every node for the removed one",
+        ),
+        (
+            planned::run_with_homes,
+            810_018,
+            "the checks missed a significant child that ended and got its update",
+        ),
+        (
+            outages::run,
+            810_573,
+            "the checks took the reservation of a returning node for a choice",
+        ),
+        (
+            planned::run,
+            810_363,
+            "the checks wanted an added child to wait for a dismissed spare",
+        ),
+        (
+            planned::run,
+            810_439,
+            "the checks missed an update that ended a backoff in the step of the crash",
+        ),
+        (
+            planned::run_with_homes,
+            1_000,
+            "the checks took a new spare for a waiting worker that was scaled away",
+        ),
     ] {
         run(seed, COMMANDS).unwrap_or_else(|broken| panic!("{fault}: {broken}"));
     }
@@ -183,5 +337,8 @@ fn sequences_reach<const N: usize>(kinds: [EventKind; N], run: fn(u64, usize) ->
     }
     println!("{reached:?}");
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
-    assert!(count < 100 || reached.iter().all(|(_, times)| *times >= 10), "not reached often enough: {reached:?}");
+    assert!(
+        count < 100 || reached.iter().all(|(_, times)| *times >= 10),
+        "not reached often enough: {reached:?}"
+    );
 }

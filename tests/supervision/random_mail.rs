@@ -11,7 +11,11 @@ use super::amount::Amount;
 
 /// What happens in one run, before its healing.
 const ACTIONS: usize = 150;
-const SEEDS: Amount = Amount { few: 20, usual: 150, full: 2_000 };
+const SEEDS: Amount = Amount {
+    few: 20,
+    usual: 150,
+    full: 2_000,
+};
 /// How often each thing that the books tell apart must be reached in the full run of the first seeds.
 const LEAST: u64 = 3;
 
@@ -49,8 +53,10 @@ fn mailboxes_keep_their_books_whatever_happens_and_drain_once_all_is_well() {
         println!("{what:<32} {times:>9}");
     }
     if first == 1 && count >= SEEDS.full {
-        let rare: Vec<_> =
-            REACHED.iter().filter(|what| reached.get(*what).is_none_or(|times| *times < LEAST)).collect();
+        let rare: Vec<_> = REACHED
+            .iter()
+            .filter(|what| reached.get(*what).is_none_or(|times| *times < LEAST))
+            .collect();
         assert!(rare.is_empty(), "not reached often enough: {rare:?}");
     }
 }

@@ -74,7 +74,11 @@ fn a_recorded_log_comes_to_the_state_that_it_came_to_when_its_version_of_the_rul
             how_to_record()
         );
     }
-    assert!(newest.is_dir(), "nothing is recorded of version {RULES} of the rules: {}", how_to_record());
+    assert!(
+        newest.is_dir(),
+        "nothing is recorded of version {RULES} of the rules: {}",
+        how_to_record()
+    );
 }
 
 #[test]
@@ -82,7 +86,12 @@ fn the_rules_can_be_raised_at_any_entry_of_an_older_log_with_failed_messages() {
     for version in 2..RULES {
         let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../fixtures/rules/v{version}/mail.log"));
         let mut cluster = Cluster::default();
-        for (stamp, command) in fs::read_to_string(file).expect("it can be read").lines().skip(1).flat_map(entry) {
+        for (stamp, command) in fs::read_to_string(file)
+            .expect("it can be read")
+            .lines()
+            .skip(1)
+            .flat_map(entry)
+        {
             apply(&mut cluster, stamp, command);
             let mut raised = cluster.clone();
             apply(&mut raised, stamp, Command::RaiseRules(RULES));
@@ -99,8 +108,10 @@ fn how_to_record() -> String {
 }
 
 fn files(folder: &Path) -> Vec<PathBuf> {
-    let mut found: Vec<PathBuf> =
-        fs::read_dir(folder).expect("it is a folder").map(|entry| entry.expect("it can be read").path()).collect();
+    let mut found: Vec<PathBuf> = fs::read_dir(folder)
+        .expect("it is a folder")
+        .map(|entry| entry.expect("it can be read").path())
+        .collect();
     found.sort();
     found
 }
@@ -111,9 +122,15 @@ fn record(folder: &Path) {
         let log = story();
         let mut text = state_of(&log);
         for (stamp, command) in log {
-            let bytes = encode::<ENTRY_LIMIT>(&Batch { stamp, commands: vec![command] }).expect("it can be written");
+            let bytes = encode::<ENTRY_LIMIT>(&Batch {
+                stamp,
+                commands: vec![command],
+            })
+            .expect("it can be written");
             text.push('\n');
-            bytes.iter().for_each(|byte| write!(text, "{byte:02x}").expect("a text takes all"));
+            bytes
+                .iter()
+                .for_each(|byte| write!(text, "{byte:02x}").expect("a text takes all"));
         }
         fs::write(folder.join(format!("{name}.log")), text + "\n").expect("it can be written");
     }
@@ -151,12 +168,20 @@ fn trees() -> Log {
     let significant = |id, restart| process(id, |child, _| (child.restart, child.significant) = (restart, true));
     let pool = |program: &str| {
         let x = process("x", |_, spec| spec.command.program = program.into());
-        nested("pool", |_, pool| pool.intensity = budget(1, 60), vec![x, permanent("y")])
+        nested(
+            "pool",
+            |_, pool| pool.intensity = budget(1, 60),
+            vec![x, permanent("y")],
+        )
     };
     let ends = nested(
         "ends",
         |child, ends| (child.restart, ends.auto_shutdown) = (Restart::Transient, AutoShutdown::AllSignificant),
-        vec![permanent("z"), significant("once", Restart::Transient), significant("job", Restart::Temporary)],
+        vec![
+            permanent("z"),
+            significant("once", Restart::Transient),
+            significant("job", Restart::Temporary),
+        ],
     );
     let spec = |program| tree("t", |_| {}, vec![permanent("a"), pool(program), ends.clone()]);
     world.apply(&spec("true"));
@@ -170,10 +195,14 @@ fn trees() -> Log {
     world.apply(&spec("false"));
     world.restart("/t/a");
     world.start("/t/pool/y");
-    world.change(Change::Apply(tree("u", |_| {}, vec![permanent("b")]))).expect("it is accepted");
+    world
+        .change(Change::Apply(tree("u", |_| {}, vec![permanent("b")])))
+        .expect("it is accepted");
     world.exit("/u/b", ExitHow::StartFailed("no such program".into()), None);
     advance(&mut world, 5);
-    world.change(Change::Delete("u".parse().expect("a name"))).expect("it is there");
+    world
+        .change(Change::Delete("u".parse().expect("a name")))
+        .expect("it is there");
     world.settle();
     world.sim.log
 }
@@ -184,7 +213,10 @@ fn policies() -> Log {
     for version in ["a", "b", "c"] {
         let web = format!("count = 3\ncwd = '{version}'\nafter = 'db'\nupdate.otherwise = 'revert'");
         advance(&mut world, 40);
-        world.apply(&written("name = 't'\nwhen_spent = 'hold'", &[("db", ""), ("web", &web)]));
+        world.apply(&written(
+            "name = 't'\nwhen_spent = 'hold'",
+            &[("db", ""), ("web", &web)],
+        ));
     }
     world.crash_times("/t/web/0", 6);
     world.crash_times("/t/db", 6);
@@ -199,13 +231,19 @@ fn policies() -> Log {
 fn groups() -> Log {
     let mut world = world(&[("n1", 4), ("n2", 9), ("n3", 9)]);
     let on = |id, node: &str| {
-        process(id, |_, spec| spec.place.require = [format!("at={node}").parse().expect("a label")].into())
+        process(id, |_, spec| {
+            spec.place.require = [format!("at={node}").parse().expect("a label")].into()
+        })
     };
     let across = vec![on("a", "n1"), on("b", "n2"), on("c", "n3")];
     world.apply(&tree("r", |root| root.strategy = Strategy::RestForOne, across));
     let together = |ids: &[&str]| {
         let children = ids.iter().map(|id| permanent(id)).collect();
-        tree("g", |root| (root.strategy, root.colocate) = (Strategy::OneForAll, true), children)
+        tree(
+            "g",
+            |root| (root.strategy, root.colocate) = (Strategy::OneForAll, true),
+            children,
+        )
     };
     world.apply(&together(&["a", "b", "c"]));
     world.crash("/r/b", 1);
@@ -245,26 +283,43 @@ fn losses() -> Log {
 /// A drain with room, one without, what crashes meanwhile, and one that is given up.
 fn drains() -> Log {
     let mut world = world(&[("n1", 6), ("n2", 6)]);
-    world.apply(&tree("t", |_| {}, vec![permanent("a"), permanent("b"), with_restart("job", Restart::Temporary)]));
+    world.apply(&tree(
+        "t",
+        |_| {},
+        vec![permanent("a"), permanent("b"), with_restart("job", Restart::Temporary)],
+    ));
     let group =
         |root: &mut pando_protocol::spec::SupervisorSpec| (root.strategy, root.colocate) = (Strategy::OneForAll, true);
-    world.apply(&tree("g", group, vec![permanent("a"), permanent("b"), permanent("c"), permanent("d")]));
+    world.apply(&tree(
+        "g",
+        group,
+        vec![permanent("a"), permanent("b"), permanent("c"), permanent("d")],
+    ));
     for node in ["n1", "n2"] {
-        world.change(Change::Drain(node.parse().expect("a name"))).expect("it is known");
+        world
+            .change(Change::Drain(node.parse().expect("a name")))
+            .expect("it is known");
         world.settle();
         world.crash("/g/b", 1);
         advance(&mut world, 3);
     }
     world.join("n3", 6, &[]);
     advance(&mut world, 3);
-    world.change(Change::Undrain("n1".parse().expect("a name"))).expect("it is known");
+    world
+        .change(Change::Undrain("n1".parse().expect("a name")))
+        .expect("it is known");
     advance(&mut world, 3);
     world.sim.log
 }
 
 /// Messages that are handled, fail, kill their worker or their node; dead letters that are redriven and purged.
 fn mail() -> Log {
-    let health = Health { starts: true, at_once: 2, prefetch: 4, ..Health::default() };
+    let health = Health {
+        starts: true,
+        at_once: 2,
+        prefetch: 4,
+        ..Health::default()
+    };
     let mut sim = MailSim::new(&["n1", "n2", "n3", "n4", "n5"], Wanted::default(), health).expect("it begins");
     let mut dice = Dice::new(1);
     let nodes: Vec<_> = sim.machines.keys().cloned().collect();
@@ -278,20 +333,36 @@ fn mail() -> Log {
             sim.advance(Duration::from_millis(200)).expect("it holds");
         }
     };
-    let all: Vec<_> = Kind::ALL.iter().map(|kind| (*kind, Some(format!("{kind:?}")))).collect();
+    let all: Vec<_> = Kind::ALL
+        .iter()
+        .map(|kind| (*kind, Some(format!("{kind:?}"))))
+        .collect();
     sim.send(&all, false).expect("it holds").expect("they are taken in");
     go_on(&mut sim);
     // What succeeds shows that the workers are well, so that the messages pay on which they crashed.
-    for kinds in [vec![(Kind::Poison, None)], vec![(Kind::Good, None); 6], vec![(Kind::Fails, None)]] {
-        sim.send(&kinds, kinds.len() == 1).expect("it holds").expect("they are taken in");
+    for kinds in [
+        vec![(Kind::Poison, None)],
+        vec![(Kind::Good, None); 6],
+        vec![(Kind::Fails, None)],
+    ] {
+        sim.send(&kinds, kinds.len() == 1)
+            .expect("it holds")
+            .expect("they are taken in");
         go_on(&mut sim);
         go_on(&mut sim);
     }
     let changes = [
         Change::Pause(at()),
-        Change::Redrive { from: at(), letters: Letters::default(), rate: None },
+        Change::Redrive {
+            from: at(),
+            letters: Letters::default(),
+            rate: None,
+        },
         Change::Resume(at()),
-        Change::PurgeDead { from: at(), letters: Letters::default() },
+        Change::PurgeDead {
+            from: at(),
+            letters: Letters::default(),
+        },
     ];
     for change in changes {
         sim.change(change).expect("it holds").expect("it is accepted");

@@ -25,12 +25,22 @@ fn main() -> ExitCode {
 
 fn run(args: &[String]) -> Result<String, String> {
     let number = |at: usize, what: &str| {
-        let text = args.get(at).ok_or_else(|| format!("{what} is missing: replay-rules SEED STEPS [RESTORE]"))?;
-        text.parse::<usize>().map_err(|error| format!("{what} {text:?}: {error}"))
+        let text = args
+            .get(at)
+            .ok_or_else(|| format!("{what} is missing: replay-rules SEED STEPS [RESTORE]"))?;
+        text.parse::<usize>()
+            .map_err(|error| format!("{what} {text:?}: {error}"))
     };
     let (seed, steps) = (number(0, "SEED")?, number(1, "STEPS")?);
-    let restored = if args.len() > 2 { Some(number(2, "RESTORE")?) } else { None };
+    let restored = if args.len() > 2 {
+        Some(number(2, "RESTORE")?)
+    } else {
+        None
+    };
     let sim = generator::run(seed as u64, steps)?;
     let hashes = replay(&sim.log, EACH, restored)?;
-    Ok(hashes.iter().map(|(count, hash)| format!("{count} {hash:016x}\n")).collect())
+    Ok(hashes
+        .iter()
+        .map(|(count, hash)| format!("{count} {hash:016x}\n"))
+        .collect())
 }

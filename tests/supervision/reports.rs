@@ -24,7 +24,9 @@ fn explain(world: &World, text: &str) -> Explanation {
 }
 
 fn whole(world: &World, text: &str) -> bool {
-    report::settled(&world.sim.cluster, &path(text)).expect("it exists").whole
+    report::settled(&world.sim.cluster, &path(text))
+        .expect("it exists")
+        .whole
 }
 
 #[test]
@@ -35,7 +37,11 @@ fn a_tree_is_whole_when_everything_that_should_run_is_ready() {
     let settled = report::settled(&world.sim.cluster, &path("/t")).expect("it exists");
     assert!(!settled.whole);
     assert_eq!((settled.ready, settled.configured), (2, 3));
-    assert!(settled.missing[0].starts_with("/t/pool/x waits: n1 starts it"), "{:?}", settled.missing);
+    assert!(
+        settled.missing[0].starts_with("/t/pool/x waits: n1 starts it"),
+        "{:?}",
+        settled.missing
+    );
     assert!(whole(&world, "/t/a"));
 }
 
@@ -86,9 +92,15 @@ fn verdicts_go_from_healthy_over_churning_to_looping_and_failed() {
     world.apply(&tree("t", |root| root.intensity = budget(9, 600), vec![permanent("a")]));
     assert_eq!(world.row("/t").verdict, Verdict::Healthy);
     world.crash_times("/t/a", 1);
-    assert_eq!((world.row("/t/a").verdict, world.row("/t").verdict), (Verdict::Churning, Verdict::Churning));
+    assert_eq!(
+        (world.row("/t/a").verdict, world.row("/t").verdict),
+        (Verdict::Churning, Verdict::Churning)
+    );
     world.crash_times("/t/a", 7);
-    assert_eq!((world.row("/t/a").verdict, world.row("/t").verdict), (Verdict::Looping, Verdict::Looping));
+    assert_eq!(
+        (world.row("/t/a").verdict, world.row("/t").verdict),
+        (Verdict::Looping, Verdict::Looping)
+    );
     world.crash_times("/t/a", 2);
     assert_eq!((world.row("/t").verdict, whole(&world, "/t")), (Verdict::Failed, false));
     world.restart("/t");
@@ -108,14 +120,21 @@ fn an_explanation_tells_what_is_what_follows_and_when_it_gives_up() {
     );
     assert_eq!(told.window.len(), 2);
     world.stop("/t/pool");
-    assert_eq!(explain(&world, "/t/pool/y").now, "is down because its supervisor /t/pool is stopped by an operator");
+    assert_eq!(
+        explain(&world, "/t/pool/y").now,
+        "is down because its supervisor /t/pool is stopped by an operator"
+    );
     assert_eq!(explain(&world, "/t/pool").next, "nothing, until `pando start /t/pool`");
 }
 
 #[test]
 fn below_a_failed_tree_an_explanation_tells_of_the_tree_and_what_clears_it() {
     let mut world = World::new(&["n1"]);
-    let pool = nested("pool", |_, pool| pool.intensity = budget(1, 600), vec![permanent("x"), permanent("y")]);
+    let pool = nested(
+        "pool",
+        |_, pool| pool.intensity = budget(1, 600),
+        vec![permanent("x"), permanent("y")],
+    );
     world.apply(&tree("t", |root| root.intensity = budget(0, 600), vec![pool]));
     world.crash_times("/t/pool/x", 2);
     world.settle();
@@ -123,7 +142,10 @@ fn below_a_failed_tree_an_explanation_tells_of_the_tree_and_what_clears_it() {
     for below in ["/t/pool", "/t/pool/x", "/t/pool/y"] {
         let told = explain(&world, below);
         assert_eq!(told.now, "is down because the tree /t has failed", "{below}");
-        assert_eq!(told.next, "nothing, until an operator acts: `pando restart /t`, or apply a new spec", "{below}");
+        assert_eq!(
+            told.next, "nothing, until an operator acts: `pando restart /t`, or apply a new spec",
+            "{below}"
+        );
         assert_eq!((told.gives_up.as_str(), told.window.len()), ("", 0), "{below}");
     }
     // What it advises is taken.
@@ -134,19 +156,35 @@ fn below_a_failed_tree_an_explanation_tells_of_the_tree_and_what_clears_it() {
 #[test]
 fn below_a_stopped_supervisor_an_explanation_names_the_commands_that_start_it() {
     let mut world = world();
-    let next = |world: &World, text| report::explain(&world.sim.cluster, &path(text)).expect("it exists").next;
+    let next = |world: &World, text| {
+        report::explain(&world.sim.cluster, &path(text))
+            .expect("it exists")
+            .next
+    };
     world.stop("/t/pool");
     world.settle();
     assert_eq!(next(&world, "/t/pool/x"), "nothing, until `pando start /t/pool`");
     world.stop("/t/pool/x");
-    assert_eq!(next(&world, "/t/pool/x"), "nothing, until `pando start /t/pool` and `pando start /t/pool/x`");
-    assert!(report::explain(&world.sim.cluster, &path("/t/pool/x")).expect("it exists").gives_up.is_empty());
+    assert_eq!(
+        next(&world, "/t/pool/x"),
+        "nothing, until `pando start /t/pool` and `pando start /t/pool/x`"
+    );
+    assert!(
+        report::explain(&world.sim.cluster, &path("/t/pool/x"))
+            .expect("it exists")
+            .gives_up
+            .is_empty()
+    );
 }
 
 #[test]
 fn a_supervisor_is_explained_by_the_newest_ending_below_it() {
     let mut world = world();
-    let last = |world: &World, text| report::explain(&world.sim.cluster, &path(text)).expect("it exists").last;
+    let last = |world: &World, text| {
+        report::explain(&world.sim.cluster, &path(text))
+            .expect("it exists")
+            .last
+    };
     assert_eq!(last(&world, "/t/pool"), None);
     world.crash("/t/pool/x", 3);
     for above in ["/t", "/t/pool", "/t/pool/x"] {
@@ -160,7 +198,11 @@ fn a_supervisor_is_explained_by_the_newest_ending_below_it() {
 #[test]
 fn a_failed_tree_is_explained_by_the_crash_that_spent_its_budget_and_not_by_what_was_stopped_for_it() {
     let mut world = World::new(&["n1"]);
-    world.apply(&tree("t", |root| root.intensity = budget(1, 60), vec![permanent("a"), permanent("b")]));
+    world.apply(&tree(
+        "t",
+        |root| root.intensity = budget(1, 60),
+        vec![permanent("a"), permanent("b")],
+    ));
     world.crash_times("/t/b", 1);
     world.advance_to_run("/t/b");
     world.exit("/t/b", ExitHow::Code(3), Some("FATAL"));
@@ -181,7 +223,15 @@ fn a_group_that_restarted_is_explained_by_the_member_that_ended_and_not_by_those
     world.crash("/g/b", 3);
     world.sim.now += Duration::from_secs(1);
     world.settle();
-    let last = |text| explain(&world, text).last.expect("an ending").innermost().expect("a cause").path.to_string();
+    let last = |text| {
+        explain(&world, text)
+            .last
+            .expect("an ending")
+            .innermost()
+            .expect("a cause")
+            .path
+            .to_string()
+    };
     assert_eq!((last("/g"), last("/g/a")), ("/g/b".into(), "/g/a".into()));
 }
 
@@ -196,7 +246,10 @@ fn a_supervisor_does_not_claim_to_keep_children_running_that_do_not_run() {
     assert_eq!(explain(&world, "/t").next, "it keeps its children running");
     world.stop("/t/a");
     world.stop("/t/b");
-    assert_eq!(explain(&world, "/t").next, "nothing by itself: none of its children is meant to run");
+    assert_eq!(
+        explain(&world, "/t").next,
+        "nothing by itself: none of its children is meant to run"
+    );
 }
 
 #[test]
@@ -206,16 +259,31 @@ fn what_is_to_stop_in_its_turn_does_not_claim_to_run_on() {
     world.apply(&tree("g", |root| root.strategy = Strategy::RestForOne, children()));
     world.crash("/g/b", 1); // d is asked to stop, and c is not yet.
     let told = explain(&world, "/g/c");
-    assert_eq!((told.next.as_str(), told.gives_up.as_str()), ("waits: its turn to stop, after /g/d", ""));
+    assert_eq!(
+        (told.next.as_str(), told.gives_up.as_str()),
+        ("waits: its turn to stop, after /g/d", "")
+    );
     assert_eq!(world.row("/g/a").waiting, None, "it is not touched");
     world.settle();
     world.advance(Duration::from_secs(1));
-    assert!(explain(&world, "/g/c").next.starts_with("whenever it ends it is restarted"));
+    assert!(
+        explain(&world, "/g/c")
+            .next
+            .starts_with("whenever it ends it is restarted")
+    );
 
-    world.apply(&tree("t", |_| {}, vec![nested("pool", |_, _| {}, children()), permanent("z")]));
+    world.apply(&tree(
+        "t",
+        |_| {},
+        vec![nested("pool", |_, _| {}, children()), permanent("z")],
+    ));
     world.change(Change::Stop(path("/t"))).expect("it runs");
     for below in ["/t/pool", "/t/pool/a", "/t/pool/d"] {
-        assert_eq!(world.row(below).waiting.as_deref(), Some("its turn to stop, after /t/z"), "{below}");
+        assert_eq!(
+            world.row(below).waiting.as_deref(),
+            Some("its turn to stop, after /t/z"),
+            "{below}"
+        );
     }
 }
 
@@ -226,7 +294,10 @@ fn what_should_run_and_what_should_end_is_told_to_the_session_that_owns_it() {
     world.change(Change::Stop(path("/t/pool/y"))).unwrap();
     let told = desired(&world.sim.cluster, &run.node, run.session, 7).expect("it has a session");
     let paths: Vec<_> = told.run.iter().map(|wanted| wanted.path.as_str()).collect();
-    assert_eq!((paths, told.end[0].path.as_str(), told.index), (vec!["/t/a", "/t/pool/x"], "/t/pool/y", 7));
+    assert_eq!(
+        (paths, told.end[0].path.as_str(), told.index),
+        (vec!["/t/a", "/t/pool/x"], "/t/pool/y", 7)
+    );
     assert!(desired(&world.sim.cluster, &run.node, pando_protocol::ids::SessionId(99), 7).is_none());
 }
 
@@ -254,7 +325,10 @@ fn a_tick_is_due_exactly_when_a_delay_ends() {
     world.apply(&tree("t", |_| {}, vec![pool]));
     assert_eq!(next_deadline(&world.sim.cluster), None);
     world.crash("/t/s/x", 1);
-    assert_eq!(next_deadline(&world.sim.cluster), Some(world.sim.now + Duration::from_millis(50)));
+    assert_eq!(
+        next_deadline(&world.sim.cluster),
+        Some(world.sim.now + Duration::from_millis(50))
+    );
     world.advance(Duration::from_millis(50));
     assert!(world.is_ready("/t/s/x"));
     assert_eq!(next_deadline(&world.sim.cluster), None);
@@ -276,7 +350,11 @@ fn the_state_comes_back_equal_from_its_parts() {
 fn a_failed_tree_shows_its_crashes_after_their_window_is_over() {
     for (crashes, message) in [(1, "1 crash in 3 s"), (3, "3 crashes in 3 s")] {
         let mut world = World::new(&["n1"]);
-        world.apply(&tree("t", |root| root.intensity = budget(crashes - 1, 3), vec![permanent("a")]));
+        world.apply(&tree(
+            "t",
+            |root| root.intensity = budget(crashes - 1, 3),
+            vec![permanent("a")],
+        ));
         world.crash_times("/t/a", crashes as usize);
         world.advance(Duration::from_secs(60));
         assert_eq!(explain(&world, "/t").window.len(), crashes as usize);
@@ -287,11 +365,16 @@ fn a_failed_tree_shows_its_crashes_after_their_window_is_over() {
 #[test]
 fn a_node_shows_what_it_cannot_start_for_as_long_as_it_is_avoided() {
     let mut world = World::new(&["n1", "n2"]);
-    world.change(Change::Apply(tree("t", |_| {}, vec![permanent("a")]))).unwrap();
+    world
+        .change(Change::Apply(tree("t", |_| {}, vec![permanent("a")])))
+        .unwrap();
     world.exit("/t/a", ExitHow::StartFailed("no such program".into()), Some(""));
     world.advance(Duration::from_secs(10));
     let shown = report::nodes(&world.sim.cluster).remove(0).start_failures;
-    assert_eq!((shown[0].path.as_str(), shown[0].since_ms, shown[0].avoided_for_ms), ("/t/a", 10_000, 50_000));
+    assert_eq!(
+        (shown[0].path.as_str(), shown[0].since_ms, shown[0].avoided_for_ms),
+        ("/t/a", 10_000, 50_000)
+    );
     assert_eq!(explain(&world, "/t").avoided_nodes, shown);
     world.advance(Duration::from_secs(50));
     assert_eq!(report::nodes(&world.sim.cluster)[0].start_failures, []);

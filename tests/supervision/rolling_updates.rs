@@ -11,7 +11,13 @@ use pando_supervision::tree::specs::differences;
 use pando_supervision::{Command, EventKind, RULES, report};
 
 fn web(version: &str, count: u32, keys: &str) -> TreeSpec {
-    written("name = 't'", &[("db", ""), ("web", &format!("count = {count}\nenv.V = '{version}'\n{keys}"))])
+    written(
+        "name = 't'",
+        &[
+            ("db", ""),
+            ("web", &format!("count = {count}\nenv.V = '{version}'\n{keys}")),
+        ],
+    )
 }
 
 const HALT: &str = "update = {}";
@@ -29,16 +35,28 @@ fn updating(keys: &str) -> World {
 fn with_new_node() -> World {
     let mut world = World::new(&["n1"]);
     let (node, known) = world.sim.cluster.nodes.get_min().cloned().unwrap();
-    world.command(Command::NodeKnows { node, session: known.current.unwrap(), rules: RULES, enforces: None });
+    world.command(Command::NodeKnows {
+        node,
+        session: known.current.unwrap(),
+        rules: RULES,
+        enforces: None,
+    });
     world
 }
 
 /// The version of each worker, or `-` if it is not ready.
 fn versions(world: &World) -> String {
     let cluster = &world.sim.cluster;
-    let version =
-        |worker| cluster.healthy_run(worker).and(cluster.process(worker)).map(|one| one.spec.env["V"].as_str());
-    let workers = cluster.members.keys().filter(|member| member.parent() == Some(path("/t/web")));
+    let version = |worker| {
+        cluster
+            .healthy_run(worker)
+            .and(cluster.process(worker))
+            .map(|one| one.spec.env["V"].as_str())
+    };
+    let workers = cluster
+        .members
+        .keys()
+        .filter(|member| member.parent() == Some(path("/t/web")));
     workers.map(|worker| version(worker).unwrap_or("-")).collect()
 }
 
@@ -48,7 +66,11 @@ fn after(world: &mut World, millis: u64) -> String {
 }
 
 fn revert(world: &mut World, to: Option<u64>) -> Result<String, String> {
-    let change = Change::Revert { tree: "t".parse().unwrap(), to, leftover: Leftover::Refuse };
+    let change = Change::Revert {
+        tree: "t".parse().unwrap(),
+        to,
+        leftover: Leftover::Refuse,
+    };
     world.change(change).map_err(|refusal| refusal.to_string())?;
     Ok(after(world, 0))
 }
@@ -63,7 +85,10 @@ fn each_worker_is_replaced_after_the_one_before_has_been_healthy_for_long_enough
     assert_eq!([9_999, 1].map(|time| after(&mut world, time)), ["baa", "bba"]);
     assert_eq!(world.row("/t/web").waiting.unwrap(), "update in progress, 1 of 3 done");
     assert_eq!(world.apply(&web("b", 3, HALT)), [], "the same spec changes nothing");
-    assert_eq!((after(&mut world, 10_000).as_str(), settled(&world).whole), ("bbb", false));
+    assert_eq!(
+        (after(&mut world, 10_000).as_str(), settled(&world).whole),
+        ("bbb", false)
+    );
     world.advance(ms(10_000));
     assert!(settled(&world).whole && world.sim.next_time().is_none() && world.history("/t/db").is_empty());
 }
@@ -73,10 +98,16 @@ fn diff_predicts_the_pace_and_a_policy_alone_restarts_nothing() {
     let mut world = World::new(&["n1"]);
     world.apply(&web("a", 3, ""));
     let found = world.apply(&web("a", 3, "update.at_once = 2"));
-    assert!(matches!(&found[..], [one] if one.what == DifferenceKind::Changed && one.keys == ["update"]), "{found:?}");
+    assert!(
+        matches!(&found[..], [one] if one.what == DifferenceKind::Changed && one.keys == ["update"]),
+        "{found:?}"
+    );
     let next = web("b", 3, "update.at_once = 2");
     let predicted = differences(&world.sim.cluster, &next).unwrap();
-    assert_eq!(predicted.iter().map(|one| one.at_once).collect::<Vec<_>>(), [Some(2); 3]);
+    assert_eq!(
+        predicted.iter().map(|one| one.at_once).collect::<Vec<_>>(),
+        [Some(2); 3]
+    );
     assert_eq!((world.apply(&next), versions(&world).as_str()), (predicted, "bba"));
     world.apply(&web("c", 3, ""));
     assert_eq!(versions(&world), "ccc", "without the key, a spec is applied at once");
@@ -86,15 +117,25 @@ fn diff_predicts_the_pace_and_a_policy_alone_restarts_nothing() {
 fn a_broken_version_halts_and_the_old_one_survives_crashes_losses_drains_and_scaling() {
     let mut world = updating(HALT);
     world.crash_times("/t/web/0", 6);
-    assert_eq!((world.row("/t/web/0").state, world.row("/t").verdict), (State::Failed, Verdict::Waiting));
+    assert_eq!(
+        (world.row("/t/web/0").state, world.row("/t").verdict),
+        (State::Failed, Verdict::Waiting)
+    );
     assert!(world.history("/t/web/1").is_empty());
     world.crash_times("/t/web/1", 5);
     let lost = world.node_of("/t/web/2").unwrap();
     world.lose(&lost);
     assert_eq!(after(&mut world, 5_000), "-aa");
     world.rejoin(&lost);
-    world.change(Change::Drain(world.run("/t/web/2").unwrap().node.clone())).unwrap();
-    world.change(Change::Scale { pool: path("/t/web"), count: 4 }).unwrap();
+    world
+        .change(Change::Drain(world.run("/t/web/2").unwrap().node.clone()))
+        .unwrap();
+    world
+        .change(Change::Scale {
+            pool: path("/t/web"),
+            count: 4,
+        })
+        .unwrap();
     assert_eq!(after(&mut world, 3_600_000), "-aaa");
     assert!(
         settled(&world)
@@ -116,11 +157,19 @@ fn the_same_spec_makes_a_halted_update_try_again() {
 fn a_worker_that_never_stays_healthy_halts_the_update_at_its_deadline() {
     let mut world = updating("update.within = '30s'");
     for _ in 0..4 {
-        assert_eq!((settled(&world).stuck, after(&mut world, 8_000).as_str()), (None, "baa"));
+        assert_eq!(
+            (settled(&world).stuck, after(&mut world, 8_000).as_str()),
+            (None, "baa")
+        );
         world.crash("/t/web/0", 1);
     }
     assert_eq!(after(&mut world, 60_000), "baa");
-    assert!(settled(&world).stuck.unwrap().contains("was not healthy for 10 s within 30 s"));
+    assert!(
+        settled(&world)
+            .stuck
+            .unwrap()
+            .contains("was not healthy for 10 s within 30 s")
+    );
 }
 
 #[test]
@@ -150,10 +199,25 @@ fn a_wrong_liveness_check_reaches_only_the_first_worker() {
     for _ in 0..3 {
         world.advance(ms(8_000));
         let incarnation = world.run("/t/web/0").unwrap().incarnation;
-        world.say("n1", Observation::Checked { path: path("/t/web/0"), incarnation, failure: Some("failed".into()) });
+        world.say(
+            "n1",
+            Observation::Checked {
+                path: path("/t/web/0"),
+                incarnation,
+                failure: Some("failed".into()),
+            },
+        );
     }
     assert!(
-        settled(&world).stuck.is_some() && world.sim.cluster.process(&path("/t/web/1")).unwrap().spec.alive.is_none()
+        settled(&world).stuck.is_some()
+            && world
+                .sim
+                .cluster
+                .process(&path("/t/web/1"))
+                .unwrap()
+                .spec
+                .alive
+                .is_none()
     );
 }
 
@@ -161,7 +225,10 @@ fn a_wrong_liveness_check_reaches_only_the_first_worker() {
 fn a_rule_that_escalates_does_not_let_a_new_version_stop_the_old_one() {
     let mut world = updating("update = {}\non_exit = [{ code = 1, do = 'escalate' }]");
     world.crash("/t/web/0", 1);
-    assert_eq!((after(&mut world, 60_000).as_str(), world.history("/t/web/1").len()), ("-aa", 0));
+    assert_eq!(
+        (after(&mut world, 60_000).as_str(), world.history("/t/web/1").len()),
+        ("-aa", 0)
+    );
 }
 
 #[test]
@@ -173,8 +240,14 @@ fn a_revert_repairs_the_failed_worker_first_and_keeps_the_pace_although_the_old_
         if keys == HALT {
             revert(&mut world, None).unwrap();
         }
-        assert_eq!([0, 10_000, 10_000, 10_000].map(|time| after(&mut world, time)), ["bba", "aba", "aaa", "aaa"]);
-        assert_eq!((settled(&world).whole, settled(&world).reverted.is_some()), (true, keys == REVERT));
+        assert_eq!(
+            [0, 10_000, 10_000, 10_000].map(|time| after(&mut world, time)),
+            ["bba", "aba", "aaa", "aaa"]
+        );
+        assert_eq!(
+            (settled(&world).whole, settled(&world).reverted.is_some()),
+            (true, keys == REVERT)
+        );
         world.apply(&web("a", 3, ""));
         assert_eq!(settled(&world).reverted, None);
     }
@@ -186,7 +259,13 @@ fn a_revert_that_fails_halts() {
     world.advance(ms(30_000));
     world.apply(&web("c", 3, REVERT));
     world.crash_times("/t/web/0", 12);
-    assert_eq!((after(&mut world, 600_000).as_str(), world.count(EventKind::TreeReverted, "/t")), ("-bb", 1));
+    assert_eq!(
+        (
+            after(&mut world, 600_000).as_str(),
+            world.count(EventKind::TreeReverted, "/t")
+        ),
+        ("-bb", 1)
+    );
 }
 
 #[test]
@@ -196,7 +275,10 @@ fn a_new_count_rolls_nothing_and_does_not_skip_the_turns_of_a_new_version() {
     world.apply(&web("a", 2, HALT));
     assert!(settled(&world).whole);
     world.apply(&web("b", 3, HALT));
-    assert_eq!([0, 10_000, 10_000].map(|time| after(&mut world, time)), ["aab", "bab", "bbb"]);
+    assert_eq!(
+        [0, 10_000, 10_000].map(|time| after(&mut world, time)),
+        ["aab", "bab", "bbb"]
+    );
 }
 
 #[test]
@@ -220,7 +302,10 @@ fn the_children_of_a_supervisor_are_replaced_in_their_order_and_an_added_one_fai
     world.apply(&spec(&[("z", "cwd = 'new'"), ("a", "cwd = 'new'"), ("new", "")]));
     world.crash_times("/t/new", 6);
     world.advance(ms(60_000));
-    assert_eq!(["/t/z", "/t/a"].map(|at| (world.is_ready(at), world.history(at).len())), [(true, 1), (true, 0)]);
+    assert_eq!(
+        ["/t/z", "/t/a"].map(|at| (world.is_ready(at), world.history(at).len())),
+        [(true, 1), (true, 0)]
+    );
 }
 
 #[test]
@@ -249,7 +334,10 @@ fn ten_specs_are_kept_and_the_last_complete_one_outlasts_any_number_of_broken_on
         world.crash_times("/t/web/0", 6);
     }
     let kept = report::kept_specs(&world.sim.cluster, &"t".parse().unwrap()).unwrap();
-    assert!(kept.iter().map(|row| row.number).eq([1].into_iter().chain(5..=13)), "{kept:?}");
+    assert!(
+        kept.iter().map(|row| row.number).eq([1].into_iter().chain(5..=13)),
+        "{kept:?}"
+    );
     assert!(revert(&mut world, Some(2)).unwrap_err().contains("has no spec 2"));
     assert_eq!([None, Some(5)].map(|to| revert(&mut world, to).unwrap()), ["aa", "ea"]);
 }
@@ -261,7 +349,12 @@ fn each_revert_goes_further_back_even_to_a_spec_from_before_the_upgrade() {
     world.apply(&web("a", 1, ""));
     world.command(Command::RaiseRules(5));
     world.apply(&web("b", 1, ""));
-    world.change(Change::Scale { pool: path("/t/web"), count: 2 }).unwrap();
+    world
+        .change(Change::Scale {
+            pool: path("/t/web"),
+            count: 2,
+        })
+        .unwrap();
     world.apply(&web("c", 1, ""));
     assert_eq!([None, None].map(|to| revert(&mut world, to).unwrap()), ["bb", "a"]);
 }
@@ -274,7 +367,14 @@ fn a_trial_waits_for_the_first_liveness_check() {
     assert_eq!(after(&mut world, 40_000), "baa");
     for (worker, wait) in [("/t/web/0", 1), ("/t/web/1", 9_000)] {
         let incarnation = world.run(worker).unwrap().incarnation;
-        world.say("n1", Observation::Checked { path: path(worker), incarnation, failure: None });
+        world.say(
+            "n1",
+            Observation::Checked {
+                path: path(worker),
+                incarnation,
+                failure: None,
+            },
+        );
         assert_eq!(after(&mut world, wait), "bba");
     }
     assert_eq!(after(&mut world, 1_000), "bbb");
@@ -285,9 +385,16 @@ fn a_version_that_has_passed_no_liveness_check_by_its_deadline_halts_the_update(
     for (every, blames_the_spec) in [("20s", true), ("3s", false)] {
         let (mut world, alive) = (with_new_node(), format!("alive = {{ tcp = 1, every = '{every}' }}"));
         world.apply(&web("a", 3, &alive));
-        world.apply(&web("b", 3, &format!("update = {{ healthy_for = '1s', within = '5s' }}\n{alive}")));
+        world.apply(&web(
+            "b",
+            3,
+            &format!("update = {{ healthy_for = '1s', within = '5s' }}\n{alive}"),
+        ));
         assert_eq!(after(&mut world, 60_000), "baa");
-        assert_eq!(settled(&world).stuck.unwrap().contains("longer than alive.every"), blames_the_spec);
+        assert_eq!(
+            settled(&world).stuck.unwrap().contains("longer than alive.every"),
+            blames_the_spec
+        );
     }
 }
 
@@ -295,22 +402,39 @@ fn a_version_that_has_passed_no_liveness_check_by_its_deadline_halts_the_update(
 fn scaling_cannot_remove_the_last_old_worker_of_a_halted_update() {
     let mut world = updating(HALT);
     world.crash_times("/t/web/0", 6);
-    let refusal = world.change(Change::Scale { pool: path("/t/web"), count: 1 }).unwrap_err().to_string();
+    let refusal = world
+        .change(Change::Scale {
+            pool: path("/t/web"),
+            count: 1,
+        })
+        .unwrap_err()
+        .to_string();
     assert!(refusal.contains("pando revert t"), "{refusal}");
-    world.change(Change::Scale { pool: path("/t/web"), count: 2 }).unwrap();
+    world
+        .change(Change::Scale {
+            pool: path("/t/web"),
+            count: 2,
+        })
+        .unwrap();
     assert_eq!(after(&mut world, 0), "-a");
 }
 
 #[test]
 fn a_smaller_count_cannot_leave_only_the_version_that_has_halted() {
-    for (version, count, keys, is_refused) in
-        [("b", 1, HALT, true), ("b", 2, HALT, false), ("c", 1, HALT, false), ("b", 1, "", false)]
-    {
+    for (version, count, keys, is_refused) in [
+        ("b", 1, HALT, true),
+        ("b", 2, HALT, false),
+        ("c", 1, HALT, false),
+        ("b", 1, "", false),
+    ] {
         let mut world = updating(HALT);
         world.crash_times("/t/web/0", 6);
         let spec = web(version, count, keys);
         assert_eq!(differences(&world.sim.cluster, &spec).is_err(), is_refused);
-        let refusal = world.change(Change::Apply(spec)).err().map(|refusal| refusal.to_string());
+        let refusal = world
+            .change(Change::Apply(spec))
+            .err()
+            .map(|refusal| refusal.to_string());
         assert_eq!(refusal.is_some_and(|text| text.contains("pando revert t")), is_refused);
         assert_eq!(after(&mut world, 0).ends_with("aa"), is_refused);
     }
@@ -327,8 +451,12 @@ fn an_operator_who_stops_a_worker_on_trial_causes_no_revert() {
 
 #[test]
 fn an_update_repairs_a_dependency_before_the_child_that_waits_for_it() {
-    let spec =
-        |keys: &str| written("name = 't'\nupdate = {}", &[("web", &format!("after = 'db'\n{keys}")), ("db", keys)]);
+    let spec = |keys: &str| {
+        written(
+            "name = 't'\nupdate = {}",
+            &[("web", &format!("after = 'db'\n{keys}")), ("db", keys)],
+        )
+    };
     let mut world = World::new(&["n1"]);
     world.apply(&spec("place.require = ['zone=gone']"));
     world.apply(&spec("cwd = 'new'"));

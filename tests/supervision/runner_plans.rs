@@ -14,17 +14,35 @@ fn path(text: &str) -> Path {
 }
 
 fn ending(number: u64) -> Ending {
-    Ending { path: path("/t/a"), incarnation: Incarnation(number), stop: None }
+    Ending {
+        path: path("/t/a"),
+        incarnation: Incarnation(number),
+        stop: None,
+    }
 }
 
 fn wanted(number: u64) -> Wanted {
-    let command = Command { program: "true".into(), args: vec![] };
+    let command = Command {
+        program: "true".into(),
+        args: vec![],
+    };
     let (incarnation, spec) = (Incarnation(number), Arc::new(ProcessSpec::new(command)));
-    Wanted { path: path("/t/a"), incarnation, after: None, delay: Duration::ZERO, spec }
+    Wanted {
+        path: path("/t/a"),
+        incarnation,
+        after: None,
+        delay: Duration::ZERO,
+        spec,
+    }
 }
 
 fn told(run: Vec<Wanted>, end: Vec<Ending>) -> Desired {
-    Desired { session: SessionId(1), index: 1, run, end }
+    Desired {
+        session: SessionId(1),
+        index: 1,
+        run,
+        end,
+    }
 }
 
 #[test]
@@ -41,7 +59,11 @@ fn one_that_never_started_is_promised_and_one_that_runs_is_stopped() {
         (Incarnation(2), (path("/t/b"), Local::Waiting)),
     ]);
     let desired = told(vec![], vec![ending(1), ending(2), ending(3)]);
-    let expected = vec![Action::Stop(ending(1)), Action::Promise(ending(2)), Action::Promise(ending(3))];
+    let expected = vec![
+        Action::Stop(ending(1)),
+        Action::Promise(ending(2)),
+        Action::Promise(ending(3)),
+    ];
     assert_eq!(plan(&desired, &local), expected);
 }
 
@@ -51,7 +73,11 @@ fn what_the_state_does_not_name_is_stopped_or_never_started() {
         (Incarnation(1), (path("/t/a"), Local::Running)),
         (Incarnation(2), (path("/t/b"), Local::Waiting)),
     ]);
-    let waiting = Ending { path: path("/t/b"), incarnation: Incarnation(2), stop: None };
+    let waiting = Ending {
+        path: path("/t/b"),
+        incarnation: Incarnation(2),
+        stop: None,
+    };
     let expected = vec![Action::Stop(ending(1)), Action::Promise(waiting)];
     assert_eq!(plan(&told(vec![], vec![]), &local), expected);
 }

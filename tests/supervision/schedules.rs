@@ -36,36 +36,59 @@ fn spec(mailbox: &str) -> TreeSpec {
 }
 
 fn named(id: &str) -> Vec<NewMessage> {
-    vec![NewMessage { id: Some(id.into()), ..NewMessage::of(id) }]
+    vec![NewMessage {
+        id: Some(id.into()),
+        ..NewMessage::of(id)
+    }]
 }
 
 fn cancel(ids: Option<&[&str]>) -> Change {
-    Change::CancelScheduled { from: path("/t/w"), ids: ids.map(|ids| ids.iter().map(|id| (*id).into()).collect()) }
+    Change::CancelScheduled {
+        from: path("/t/w"),
+        ids: ids.map(|ids| ids.iter().map(|id| (*id).into()).collect()),
+    }
 }
 
 impl Leader {
     fn with(mailbox: &str) -> Self {
-        let mut leader = Self { cluster: Cluster::default(), wall: time("00:30"), log: Vec::new() };
+        let mut leader = Self {
+            cluster: Cluster::default(),
+            wall: time("00:30"),
+            log: Vec::new(),
+        };
         leader.command(Command::RaiseRules(RULES)).unwrap();
         leader.apply(mailbox);
         leader
     }
 
     fn command(&mut self, command: Command) -> Outcome {
-        let stamp = Stamp { at: self.cluster.head.now + Duration::from_millis(10), wall: self.wall };
+        let stamp = Stamp {
+            at: self.cluster.head.now + Duration::from_millis(10),
+            wall: self.wall,
+        };
         self.log.push((stamp, command.clone()));
         let outcome = apply(&mut self.cluster, stamp, command).outcome;
         if self.cluster.head.mail_bytes < 2 << 20 {
             invariants::check(&self.cluster).unwrap();
-            assert!(restore(&self.cluster).unwrap() == self.cluster, "a snapshot holds everything");
+            assert!(
+                restore(&self.cluster).unwrap() == self.cluster,
+                "a snapshot holds everything"
+            );
         }
         outcome
     }
 
     fn change(&mut self, change: Change) -> Result<Changed, Rejection> {
-        let write =
-            Write { client: ClientId(self.log.len() as u128), sequence: 1, lowest_unanswered: 1, change, by: None };
-        let Done::Changed(changed) = self.command(Command::Write(write))? else { panic!("not a change") };
+        let write = Write {
+            client: ClientId(self.log.len() as u128),
+            sequence: 1,
+            lowest_unanswered: 1,
+            change,
+            by: None,
+        };
+        let Done::Changed(changed) = self.command(Command::Write(write))? else {
+            panic!("not a change")
+        };
         Ok(changed)
     }
 
@@ -74,8 +97,14 @@ impl Leader {
     }
 
     fn send(&mut self, messages: Vec<NewMessage>, at: &str) -> Result<Sent, Rejection> {
-        let change = Change::SendLater { to: path("/t/w"), messages, when: SendTime::At(time(at)) };
-        let Some(MailChanged::Sent(sent)) = self.change(change)?.mail else { panic!("nothing was sent") };
+        let change = Change::SendLater {
+            to: path("/t/w"),
+            messages,
+            when: SendTime::At(time(at)),
+        };
+        let Some(MailChanged::Sent(sent)) = self.change(change)?.mail else {
+            panic!("nothing was sent")
+        };
         Ok(sent)
     }
 
@@ -100,15 +129,25 @@ impl Leader {
 
     /// The payloads in the queue. Those of cron schedules begin with their time.
     fn queue(&self) -> String {
-        let page = report::Page { after: 0, limit: 100, whole: true };
-        let rows = report::messages(&self.cluster, &path("/t/w"), page).unwrap().into_iter();
+        let page = report::Page {
+            after: 0,
+            limit: 100,
+            whole: true,
+        };
+        let rows = report::messages(&self.cluster, &path("/t/w"), page)
+            .unwrap()
+            .into_iter();
         let texts =
             rows.map(|row| row.headers.get(SCHEDULED_FOR).map_or("", |at| &at[11..16]).to_owned() + &row.payload);
         texts.collect::<Vec<_>>().join(" ")
     }
 
     fn disturbances(&self) -> usize {
-        self.cluster.events.values().filter(|event| event.kind == EventKind::ScheduleDisturbed).count()
+        self.cluster
+            .events
+            .values()
+            .filter(|event| event.kind == EventKind::ScheduleDisturbed)
+            .count()
     }
 }
 
@@ -119,7 +158,9 @@ pub fn story() -> Vec<(Stamp, Command)> {
     }
     leader.change(cancel(Some(&["b"]))).unwrap();
     leader.visit("01:00 05:30 06:00 01:30");
-    leader.change(Change::delete(path("/t").tree(), Leftover::DeadLetter)).unwrap();
+    leader
+        .change(Change::delete(path("/t").tree(), Leftover::DeadLetter))
+        .unwrap();
     leader.apply(HOURLY);
     leader.visit("02:00");
     leader.log
@@ -130,7 +171,10 @@ fn a_scheduled_message_has_its_room_and_arrives_on_time_in_a_full_and_paused_mai
     let mut leader = Leader::with("max_messages = 2");
     assert_eq!(leader.send(named("later"), "09:00").unwrap().due, Some(time("09:00")));
     assert_eq!(leader.send(named("past"), "00:00").unwrap().due, None);
-    assert!(matches!(leader.send(named("more"), "09:00"), Err(Rejection::MailboxFull { .. })));
+    assert!(matches!(
+        leader.send(named("more"), "09:00"),
+        Err(Rejection::MailboxFull { .. })
+    ));
     leader.change(Change::Pause(path("/t/w"))).unwrap();
     leader.visit("08:59:59.999");
     assert_eq!(leader.queue(), "past");
@@ -149,7 +193,13 @@ fn an_id_is_taken_until_its_message_is_cancelled() {
     leader.change(cancel(Some(&["a"]))).unwrap();
     leader.send(named("a"), "01:00").unwrap();
     leader.visit("01:00 09:00");
-    assert!(leader.change(cancel(Some(&["a"]))).unwrap_err().to_string().contains("not scheduled any more"));
+    assert!(
+        leader
+            .change(cancel(Some(&["a"])))
+            .unwrap_err()
+            .to_string()
+            .contains("not scheduled any more")
+    );
     assert_eq!(leader.queue(), "a");
 }
 
@@ -159,12 +209,24 @@ fn removing_a_mailbox_loses_no_scheduled_message_silently() {
     for (leftover, dead) in [(Leftover::DeadLetter, Some(count)), (Leftover::Purge, None)] {
         let mut leader = Leader::with(HOURLY);
         leader.send(vec![NewMessage::of("x"); count], "09:00").unwrap();
-        for removal in [Change::Delete(path("/t").tree()), Change::Apply(written("name = 't'", &[("w", "")]))] {
-            assert!(leader.change(removal).unwrap_err().to_string().contains(&format!("{count} scheduled messages")));
+        for removal in [
+            Change::Delete(path("/t").tree()),
+            Change::Apply(written("name = 't'", &[("w", "")])),
+        ] {
+            assert!(
+                leader
+                    .change(removal)
+                    .unwrap_err()
+                    .to_string()
+                    .contains(&format!("{count} scheduled messages"))
+            );
         }
         leader.change(Change::delete(path("/t").tree(), leftover)).unwrap();
         leader.visit("09:00");
-        assert_eq!(leader.cluster.mailbox(&path("/t/w")).map(|mailbox| mailbox.dead.len()), dead);
+        assert_eq!(
+            leader.cluster.mailbox(&path("/t/w")).map(|mailbox| mailbox.dead.len()),
+            dead
+        );
         assert_eq!(leader.cluster.timetable, Default::default());
     }
 }
@@ -230,7 +292,10 @@ fn a_new_spec_neither_repeats_nor_loses_a_time() {
     leader.wall = time("02:00:01");
     let twins = "schedule = [{ cron = '0 * * * *', payload = 'a' }, { cron = '0 * * * *', payload = 'b' }]";
     let changed = leader.apply(twins).differences.remove(0);
-    assert_eq!((changed.what, changed.keys), (DifferenceKind::Changed, vec!["mailbox.schedule".into()]));
+    assert_eq!(
+        (changed.what, changed.keys),
+        (DifferenceKind::Changed, vec!["mailbox.schedule".into()])
+    );
     leader.visit("02:00:01 03:00 02:59");
     leader.apply("schedule = { cron = '0 3-5 * * *', payload = 'c' }");
     leader.visit("03:00 04:00");
@@ -248,13 +313,20 @@ fn a_full_mailbox_takes_one_message_of_a_schedule_and_reports_the_skipped_times(
     assert!(leader.row().schedules[0].problem.is_some());
     leader.change(Change::PurgeWaiting(path("/t/w"))).unwrap();
     leader.visit("04:00");
-    assert_eq!((leader.queue(), &leader.row().schedules[0].problem), ("04:00".into(), &None));
+    assert_eq!(
+        (leader.queue(), &leader.row().schedules[0].problem),
+        ("04:00".into(), &None)
+    );
 }
 
 #[test]
 fn a_zone_that_the_leader_does_not_know_is_reported_once() {
     let (mut leader, mut spec) = (Leader::with(""), spec(HOURLY));
-    spec.policies.schedules.values_mut().flatten().for_each(|one| one.zone = "Mars/Olympus".into());
+    spec.policies
+        .schedules
+        .values_mut()
+        .flatten()
+        .for_each(|one| one.zone = "Mars/Olympus".into());
     leader.change(Change::Apply(spec)).unwrap();
     leader.visit("01:00 02:00");
     assert!(leader.row().schedules[0].outlook(0).contains("unknown time zone"));
@@ -264,14 +336,21 @@ fn a_zone_that_the_leader_does_not_know_is_reported_once() {
 #[test]
 fn times_that_pass_while_no_leader_can_plan_a_schedule_count_as_missed() {
     let (mut leader, mut unknown) = (Leader::with(""), spec(HOURLY));
-    unknown.policies.schedules.values_mut().flatten().for_each(|one| one.zone = "Mars/Olympus".into());
+    unknown
+        .policies
+        .schedules
+        .values_mut()
+        .flatten()
+        .for_each(|one| one.zone = "Mars/Olympus".into());
     leader.change(Change::Apply(unknown)).unwrap();
     leader.visit("00:31 01:30 02:30");
 
     // The next leader knows the zone.
     let mut informed = leader.cluster.clone();
     let (id, schedule) = informed.timetable.schedules.get_min().cloned().unwrap();
-    std::sync::Arc::make_mut(&mut informed.timetable.schedules[&id]).spec.zone = "UTC".into();
+    std::sync::Arc::make_mut(&mut informed.timetable.schedules[&id])
+        .spec
+        .zone = "UTC".into();
     assert!(matches!(schedule.position.next, NextTime::Failed(_)));
     assert_eq!(
         due_command(&informed, time("02:30:59"), JobHold::default(), || false),
@@ -279,7 +358,9 @@ fn times_that_pass_while_no_leader_can_plan_a_schedule_count_as_missed() {
         "it is tried once a minute"
     );
     leader.wall = time("02:31");
-    leader.command(due_command(&informed, leader.wall, JobHold::default(), || false).unwrap()).unwrap();
+    leader
+        .command(due_command(&informed, leader.wall, JobHold::default(), || false).unwrap())
+        .unwrap();
     leader.visit("02:31");
     assert_eq!(leader.queue(), "01:00");
 }

@@ -68,11 +68,18 @@ fn pool() -> Member {
         last: u64::MAX,
         earlier: vec![chain(); EARLIER_KEPT],
     };
-    let crash = Crash { at: Duration::MAX, child: path(0), cause: chain() };
+    let crash = Crash {
+        at: Duration::MAX,
+        child: path(0),
+        cause: chain(),
+    };
     let children = (0..number(MAX_MEMBERS)).map(|child| format!("{child:0MAX_NAME$}").parse::<ChildId>().unwrap());
     let supervisor = Supervisor {
         strategy: Strategy::OneForOne,
-        intensity: Intensity::Limited { max_restarts: MAX_MAX_RESTARTS, within: Duration::MAX },
+        intensity: Intensity::Limited {
+            max_restarts: MAX_MAX_RESTARTS,
+            within: Duration::MAX,
+        },
         auto_shutdown: AutoShutdown::Never,
         colocate: false,
         recovery: None,
@@ -80,8 +87,13 @@ fn pool() -> Member {
         is_pool: true,
         max_children: None,
         children: children.collect(),
-        window: Window { crashes: std::iter::repeat_n(crash, MAX_MAX_RESTARTS as usize + 1).collect() },
-        phase: SupervisorPhase::Up { since: Duration::ZERO, group: Group::Settled },
+        window: Window {
+            crashes: std::iter::repeat_n(crash, MAX_MAX_RESTARTS as usize + 1).collect(),
+        },
+        phase: SupervisorPhase::Up {
+            since: Duration::ZERO,
+            group: Group::Settled,
+        },
     };
     Member {
         fatal_runs: None,
@@ -175,15 +187,24 @@ fn full_mailbox(deliveries: u32) -> Mailbox {
     let all = || (0..number(MAX_MEMBERS)).map(path);
     let mut held: BTreeMap<Path, imbl::OrdMap<u64, u64>> = BTreeMap::new();
     for hand in 0..u64::from(deliveries) {
-        held.entry(path(number(hand % MAX_MEMBERS as u64))).or_default().insert(hand, hand);
+        held.entry(path(number(hand % MAX_MEMBERS as u64)))
+            .or_default()
+            .insert(hand, hand);
     }
-    let strike = Strike { message: u64::MAX, life: u32::MAX, crashes: u32::MAX };
+    let strike = Strike {
+        message: u64::MAX,
+        life: u32::MAX,
+        crashes: u32::MAX,
+    };
     let mut worker = |at: &Path| Worker {
         run: Some(WorkerRun {
             incarnation: Incarnation(u64::MAX),
             node: name(),
             session: SessionId(1),
-            readiness: Readiness { starts: true, prefetch: MAX_PREFETCH },
+            readiness: Readiness {
+                starts: true,
+                prefetch: MAX_PREFETCH,
+            },
             stopping: false,
             alone: false,
             succeeded: false,
@@ -218,12 +239,21 @@ fn full_mailbox(deliveries: u32) -> Mailbox {
         expires: Some(Duration::ZERO),
     };
     let content = Content::new(vec![0; MAX_PAYLOAD].into(), label, Duration::MAX, u64::MAX);
-    let message = Message { content, failure_record: Some(Arc::new(trouble())), state: State::Held(0) };
-    let reply = StoredReply { to: name(), reply: Ok(Some(vec![0; MAX_PAYLOAD].into())) };
+    let message = Message {
+        content,
+        failure_record: Some(Arc::new(trouble())),
+        state: State::Held(0),
+    };
+    let reply = StoredReply {
+        to: name(),
+        reply: Ok(Some(vec![0; MAX_PAYLOAD].into())),
+    };
     let mut mailbox = Mailbox {
         workers: all().map(|at| (at.clone(), Arc::new(worker(&at)))).collect(),
         streaks: all().collect(),
-        accusations: (0..100_u64).map(|number| (number, Arc::new(accusation.clone()))).collect(),
+        accusations: (0..100_u64)
+            .map(|number| (number, Arc::new(accusation.clone())))
+            .collect(),
         risky: (0..u64::from(deliveries)).map(|message| (message, name())).collect(),
         replies: [((Duration::MAX, 1), Arc::new(reply))].into_iter().collect(),
         replied: [(1_u64, Duration::MAX)].into_iter().collect(),
@@ -274,7 +304,10 @@ fn what_is_held_by_a_worker_that_no_mailbox_knows_is_refused() {
     let mut cluster = full();
     cluster.mail.insert(path(0), Arc::default());
     let refused = from_parts(parts(&cluster)).unwrap_err();
-    assert!(refused.contains("hand 0 is for run") && refused.contains("does not know"), "{refused}");
+    assert!(
+        refused.contains("hand 0 is for run") && refused.contains("does not know"),
+        "{refused}"
+    );
 }
 
 /// The index of its variant.

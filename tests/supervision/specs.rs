@@ -25,7 +25,11 @@ fn changed(id: &str) -> ChildSpec {
 }
 
 fn kinds(world: &mut World, spec: &TreeSpec) -> Vec<(String, DifferenceKind)> {
-    world.apply(spec).into_iter().map(|difference| (difference.path.to_string(), difference.what)).collect()
+    world
+        .apply(spec)
+        .into_iter()
+        .map(|difference| (difference.path.to_string(), difference.what))
+        .collect()
 }
 
 #[test]
@@ -41,7 +45,11 @@ fn applying_a_spec_again_changes_nothing() {
 #[test]
 fn only_children_whose_own_spec_changed_are_restarted() {
     let mut world = World::new(&["n1"]);
-    world.apply(&plain(vec![permanent("a"), permanent("b"), nested("s", |_, _| {}, vec![permanent("x")])]));
+    world.apply(&plain(vec![
+        permanent("a"),
+        permanent("b"),
+        nested("s", |_, _| {}, vec![permanent("x")]),
+    ]));
     let runs = |world: &World| ["/t/a", "/t/b", "/t/s/x"].map(|at| world.run(at).expect("it runs").incarnation);
     let before = runs(&world);
     let spec = tree(
@@ -54,7 +62,10 @@ fn only_children_whose_own_spec_changed_are_restarted() {
         ],
     );
     let found = world.apply(&spec);
-    let keys: Vec<_> = found.iter().map(|found| (found.path.as_str(), found.what, found.keys.join(","))).collect();
+    let keys: Vec<_> = found
+        .iter()
+        .map(|found| (found.path.as_str(), found.what, found.keys.join(",")))
+        .collect();
     assert_eq!(
         keys,
         [
@@ -77,7 +88,10 @@ fn children_are_added_and_removed_and_incarnations_grow_when_one_comes_back() {
     let without = plain(vec![permanent("a"), permanent("c")]);
     assert_eq!(
         kinds(&mut world, &without),
-        [("/t/b".into(), DifferenceKind::Removed), ("/t/c".into(), DifferenceKind::Added),]
+        [
+            ("/t/b".into(), DifferenceKind::Removed),
+            ("/t/c".into(), DifferenceKind::Added),
+        ]
     );
     assert!(world.sim.cluster.member(&path("/t/b")).is_none() && world.is_ready("/t/c"));
     world.apply(&plain(vec![permanent("a"), permanent("b")]));
@@ -91,7 +105,10 @@ fn a_tree_that_is_deleted_and_applied_again_counts_its_incarnations_on() {
     world.apply(&spec);
     let first = world.run("/t/a").expect("it runs").incarnation;
     world.change(Change::Delete("t".parse().unwrap())).unwrap();
-    assert!(matches!(world.change(Change::Apply(spec.clone())), Err(Rejection::BeingDeleted(_))));
+    assert!(matches!(
+        world.change(Change::Apply(spec.clone())),
+        Err(Rejection::BeingDeleted(_))
+    ));
     world.settle();
     assert_eq!(world.count(EventKind::TreeDeleted, "/t"), 1);
     world.apply(&spec);
@@ -139,7 +156,10 @@ fn a_supervisor_that_comes_back_while_it_is_being_removed_is_up_again_once_all_i
 #[test]
 fn a_stopped_child_that_is_removed_and_comes_back_is_as_good_as_new() {
     let mut world = World::new(&["n1"]);
-    let with = plain(vec![permanent("a"), nested("s", |_, _| {}, vec![permanent("x"), permanent("y")])]);
+    let with = plain(vec![
+        permanent("a"),
+        nested("s", |_, _| {}, vec![permanent("x"), permanent("y")]),
+    ]);
     world.apply(&with);
     world.stop("/t/s/x");
     world.change(Change::Apply(plain(vec![permanent("a")]))).unwrap();
@@ -166,8 +186,13 @@ fn the_kind_of_a_member_cannot_change() {
     let refusal = world.change(Change::Apply(turned.clone())).expect_err("it is refused");
     assert!(matches!(refusal, Rejection::KindChanged { .. }), "{refusal:?}");
     world.change(Change::Apply(plain(vec![permanent("b")]))).unwrap();
-    let refusal = world.change(Change::Apply(turned.clone())).expect_err("it is still there");
-    assert!(refusal.to_string().contains("wait until it is gone, then apply again"), "{refusal}");
+    let refusal = world
+        .change(Change::Apply(turned.clone()))
+        .expect_err("it is still there");
+    assert!(
+        refusal.to_string().contains("wait until it is gone, then apply again"),
+        "{refusal}"
+    );
     world.settle();
     world.apply(&turned);
     assert!(world.is_ready("/t/a/x"));
@@ -177,13 +202,21 @@ fn the_kind_of_a_member_cannot_change() {
 fn a_new_spec_clears_a_failed_tree_also_while_it_is_failing() {
     for settled in [true, false] {
         let mut world = World::new(&["n1"]);
-        world.apply(&tree("t", |root| root.intensity = budget(0, 10), vec![permanent("a"), permanent("b")]));
+        world.apply(&tree(
+            "t",
+            |root| root.intensity = budget(0, 10),
+            vec![permanent("a"), permanent("b")],
+        ));
         world.crash("/t/a", 1);
         if settled {
             world.settle();
             assert_eq!(world.row("/t").state, State::Failed);
         }
-        world.apply(&tree("t", |root| root.intensity = budget(0, 10), vec![changed("a"), permanent("b")]));
+        world.apply(&tree(
+            "t",
+            |root| root.intensity = budget(0, 10),
+            vec![changed("a"), permanent("b")],
+        ));
         assert!(world.is_ready("/t/a") && world.is_ready("/t/b"));
         assert_eq!(world.count(EventKind::TreeCleared, "/t"), 1);
     }
@@ -209,7 +242,11 @@ fn a_changed_spec_forgives_the_child_and_a_changed_budget_begins_empty() {
     world.crash_times("/t/a", 3);
     assert_eq!(world.row("/t").state, State::Running);
     world.apply(&tree("t", |root| root.intensity = budget(1, 60), vec![changed("a")]));
-    assert_eq!(world.row("/t").state, State::Running, "what was allowed before does not break the new budget");
+    assert_eq!(
+        world.row("/t").state,
+        State::Running,
+        "what was allowed before does not break the new budget"
+    );
     world.crash_times("/t/a", 2);
     assert_eq!(world.row("/t").state, State::Failed);
 }
@@ -261,7 +298,10 @@ fn a_child_that_runs_is_not_stopped_for_a_spec_under_which_no_node_could_start_i
     world.apply(&plain(vec![permanent("a")]));
     let far = || process("a", |_, spec| _ = spec.place.require.insert("zone=b".parse().unwrap()));
     let large = || process("a", |_, spec| spec.slots = 5);
-    for (spec, lacks) in [(far(), "slots = 1, require = [zone=b]"), (large(), "slots = 5, require = []")] {
+    for (spec, lacks) in [
+        (far(), "slots = 1, require = [zone=b]"),
+        (large(), "slots = 5, require = []"),
+    ] {
         let refused = world.change(Change::Apply(plain(vec![spec]))).unwrap_err().to_string();
         assert!(refused.starts_with("/t/a runs") && refused.contains(lacks), "{refused}");
         assert!(world.is_ready("/t/a"));
@@ -279,9 +319,13 @@ fn a_child_that_runs_is_not_stopped_for_a_spec_under_which_no_node_could_start_i
 fn a_bad_spec_is_refused_with_every_mistake_and_changes_nothing() {
     let mut world = World::new(&["n1"]);
     let bad = plain(vec![permanent("a"), permanent("a")]);
-    let Err(Rejection::BadSpec { mistakes, .. }) = world.change(Change::Apply(bad)) else { panic!("it is refused") };
+    let Err(Rejection::BadSpec { mistakes, .. }) = world.change(Change::Apply(bad)) else {
+        panic!("it is refused")
+    };
     assert_eq!(mistakes.len(), 1);
-    let refusal = world.change(Change::Apply(plain(vec![process("a", |_, spec| spec.slots = 0)]))).unwrap_err();
+    let refusal = world
+        .change(Change::Apply(plain(vec![process("a", |_, spec| spec.slots = 0)])))
+        .unwrap_err();
     assert!(refusal.to_string().contains("/t/a: slots: "), "{refusal}");
     assert!(world.sim.cluster.members.is_empty());
 }
@@ -297,7 +341,10 @@ fn a_dry_run_tells_the_difference_and_a_new_order_is_one() {
     assert!(differences(&world.sim.cluster, &turned).unwrap().is_empty());
     world.change(Change::Stop(path("/t"))).unwrap();
     world.sim.now += Duration::from_millis(1);
-    assert_eq!((world.row("/t/a").state, world.row("/t/b").state), (State::Stopping, State::Running));
+    assert_eq!(
+        (world.row("/t/a").state, world.row("/t/b").state),
+        (State::Stopping, State::Running)
+    );
 }
 
 #[test]
@@ -306,21 +353,41 @@ fn what_an_apply_changed_fits_into_a_frame_however_long_its_paths_are() {
     let mut cluster = Cluster::default();
     let mut apply_anew = |sequence, spec: &TreeSpec| {
         let (client, lowest_unanswered, change) = (ClientId(1), sequence, Change::Apply(spec.clone()));
-        let write = Write { client, sequence, lowest_unanswered, change, by: None };
-        match apply(&mut cluster, Stamp { at: Duration::ZERO, wall: 0 }, Command::Write(write)).outcome {
+        let write = Write {
+            client,
+            sequence,
+            lowest_unanswered,
+            change,
+            by: None,
+        };
+        match apply(
+            &mut cluster,
+            Stamp {
+                at: Duration::ZERO,
+                wall: 0,
+            },
+            Command::Write(write),
+        )
+        .outcome
+        {
             Ok(Done::Changed(changed)) => changed,
             other => panic!("{other:?}"),
         }
     };
     let id = |number: usize| format!("{number:0MAX_NAME$}");
     let depth = MAX_DEPTH - 2;
-    let children = (0..MAX_MEMBERS - depth - 1).map(|number| permanent(&id(number))).collect();
+    let children = (0..MAX_MEMBERS - depth - 1)
+        .map(|number| permanent(&id(number)))
+        .collect();
     let lowest = nested(&id(0), |_, _| {}, children);
     let below = (1..depth).fold(lowest, |below, _| nested(&id(0), |_, _| {}, vec![below]));
     let spec = tree(&id(0), |_| {}, vec![below]);
     let changed = apply_anew(1, &spec);
     let bytes = encode::<FRAME_LIMIT>(&changed).expect("it fits").len();
-    assert!(bytes > FRAME_LIMIT / 4 && changed.differences.len() < MAX_MEMBERS, "{bytes} bytes");
+    assert!(
+        bytes > FRAME_LIMIT / 4 && changed.differences.len() < MAX_MEMBERS,
+        "{bytes} bytes"
+    );
     assert_eq!(apply_anew(2, &spec).differences, [], "all of it was applied");
 }
 
@@ -331,13 +398,23 @@ fn equal_specs_stand_in_memory_once_also_after_a_restore_and_a_change() {
     let mut world = World::new(&["n1"]);
     world.apply(&spec("c"));
     let copies = |cluster: &Cluster| {
-        let of_members = cluster.members.keys().filter_map(|path| Some(&cluster.process(path)?.spec));
-        let of_tree =
-            cluster.trees.values().flat_map(|tree| &tree.root.children).filter_map(|child| match &child.work {
+        let of_members = cluster
+            .members
+            .keys()
+            .filter_map(|path| Some(&cluster.process(path)?.spec));
+        let of_tree = cluster
+            .trees
+            .values()
+            .flat_map(|tree| &tree.root.children)
+            .filter_map(|child| match &child.work {
                 Work::Process(spec) => Some(spec),
                 Work::Pool(_) | Work::Supervisor(_) => None,
             });
-        of_members.chain(of_tree).map(Arc::as_ptr).collect::<BTreeSet<_>>().len()
+        of_members
+            .chain(of_tree)
+            .map(Arc::as_ptr)
+            .collect::<BTreeSet<_>>()
+            .len()
     };
     assert_eq!(copies(&world.sim.cluster), 1);
     world.apply(&spec("d"));

@@ -19,7 +19,11 @@ fn significant(id: &str, restart: Restart) -> ChildSpec {
 
 fn with_auto_shutdown(auto: AutoShutdown) -> World {
     let mut world = World::new(&["n1"]);
-    let children = vec![permanent("a"), significant("b", Restart::Transient), significant("c", Restart::Temporary)];
+    let children = vec![
+        permanent("a"),
+        significant("b", Restart::Transient),
+        significant("c", Restart::Temporary),
+    ];
     world.apply(&tree("t", |root| root.auto_shutdown = auto, children));
     world
 }
@@ -28,12 +32,19 @@ fn with_auto_shutdown(auto: AutoShutdown) -> World {
 fn any_significant_child_that_ends_for_good_ends_its_supervisor() {
     let mut world = with_auto_shutdown(AutoShutdown::AnySignificant);
     world.crash("/t/b", 1);
-    assert_eq!(world.row("/t").state, State::Running, "a transient child that crashed is restarted");
+    assert_eq!(
+        world.row("/t").state,
+        State::Running,
+        "a transient child that crashed is restarted"
+    );
     world.advance_to_run("/t/b");
     world.crash("/t/b", 0);
     assert_eq!(world.row("/t").state, State::Stopping);
     world.settle();
-    assert_eq!((world.row("/t").state, world.row("/t/a").state), (State::Finished, State::Stopped));
+    assert_eq!(
+        (world.row("/t").state, world.row("/t/a").state),
+        (State::Finished, State::Stopped)
+    );
     assert_eq!(world.last("/t").cause.message, "significant children ended: /t/b");
     assert_eq!(world.count(EventKind::SupervisorEnded, "/t"), 1);
 }
@@ -70,7 +81,9 @@ fn significant_on_a_node_of_its_own(auto: AutoShutdown) -> (World, String) {
 fn a_significant_child_that_ends_for_its_nodes_sake_ends_no_supervisor() {
     type End = fn(&mut World, &str);
     let ends: [(&str, End); 4] = [
-        ("a drain", |world, node| _ = world.change(Change::Drain(node.parse().unwrap())).unwrap()),
+        ("a drain", |world, node| {
+            _ = world.change(Change::Drain(node.parse().unwrap())).unwrap()
+        }),
         ("a shutdown", |world, node| world.leave(node)),
         ("a loss", |world, node| world.lose(node)),
         ("a loss while it was to leave", |world, node| {
@@ -83,12 +96,24 @@ fn a_significant_child_that_ends_for_its_nodes_sake_ends_no_supervisor() {
             let (mut world, node) = significant_on_a_node_of_its_own(auto);
             end(&mut world, &node);
             world.settle();
-            assert_eq!((world.row("/t").state, world.row("/t/a").state), (State::Running, State::Running), "{how}");
-            assert_eq!(world.row("/t/c").state, State::Finished, "{how}: a temporary child is never started again");
+            assert_eq!(
+                (world.row("/t").state, world.row("/t/a").state),
+                (State::Running, State::Running),
+                "{how}"
+            );
+            assert_eq!(
+                world.row("/t/c").state,
+                State::Finished,
+                "{how}: a temporary child is never started again"
+            );
             world.start("/t/c");
             world.crash("/t/c", 1);
             world.settle();
-            assert_eq!(world.row("/t").state, State::Finished, "{how}: this time it ended by itself");
+            assert_eq!(
+                world.row("/t").state,
+                State::Finished,
+                "{how}: this time it ended by itself"
+            );
         }
     }
 }
@@ -96,8 +121,15 @@ fn a_significant_child_that_ends_for_its_nodes_sake_ends_no_supervisor() {
 #[test]
 fn the_last_significant_child_that_ends_by_itself_ends_its_supervisor_whatever_became_of_the_others() {
     let mut world = World::new(&["n1", "n2"]);
-    let children = vec![significant("b", Restart::Transient), significant("c", Restart::Temporary)];
-    world.apply(&tree("t", |root| root.auto_shutdown = AutoShutdown::AllSignificant, children));
+    let children = vec![
+        significant("b", Restart::Transient),
+        significant("c", Restart::Temporary),
+    ];
+    world.apply(&tree(
+        "t",
+        |root| root.auto_shutdown = AutoShutdown::AllSignificant,
+        children,
+    ));
     let node = world.node_of("/t/c").expect("it runs");
     world.lose(&node);
     world.settle();
@@ -125,12 +157,18 @@ fn a_child_that_is_not_significant_ends_nothing() {
     );
     world.apply(&spec);
     world.crash("/t/s/x", 1);
-    assert_eq!((world.row("/t/s").state, world.row("/t").state), (State::Finished, State::Running));
+    assert_eq!(
+        (world.row("/t/s").state, world.row("/t").state),
+        (State::Finished, State::Running)
+    );
 }
 
 #[test]
 fn a_nested_supervisor_that_ends_is_restarted_and_charged_only_where_it_is_permanent() {
-    for (restart, state) in [(Restart::Permanent, State::BackingOff), (Restart::Transient, State::Finished)] {
+    for (restart, state) in [
+        (Restart::Permanent, State::BackingOff),
+        (Restart::Transient, State::Finished),
+    ] {
         let mut world = World::new(&["n1"]);
         let below = nested(
             "s",
@@ -144,7 +182,10 @@ fn a_nested_supervisor_that_ends_is_restarted_and_charged_only_where_it_is_perma
         world.crash("/t/s/x", 0);
         assert_eq!(world.row("/t/s").state, state, "{restart:?}");
         let last = world.last("/t/s");
-        assert_eq!((last.cause.class, last.charged), (CauseClass::AutoShutdown, restart == Restart::Permanent));
+        assert_eq!(
+            (last.cause.class, last.charged),
+            (CauseClass::AutoShutdown, restart == Restart::Permanent)
+        );
     }
 }
 
@@ -175,9 +216,15 @@ fn an_escalation_stops_the_children_in_reverse_order_before_the_parent_decides()
     ));
     world.crash("/t/b", 1);
     let stopping = |world: &World| ["/t/a", "/t/b", "/t/c"].map(|child| world.row(child).state == State::Stopping);
-    assert_eq!((world.row("/t").state, stopping(&world)), (State::Stopping, [false, false, true]));
+    assert_eq!(
+        (world.row("/t").state, stopping(&world)),
+        (State::Stopping, [false, false, true])
+    );
     world.crash("/t/c", 143);
-    assert_eq!((world.row("/t").state, stopping(&world)), (State::Stopping, [true, false, false]));
+    assert_eq!(
+        (world.row("/t").state, stopping(&world)),
+        (State::Stopping, [true, false, false])
+    );
     world.crash("/t/a", 143);
     assert_eq!(world.row("/t").state, State::Failed);
     assert_eq!(world.last("/t/a").cause.class, CauseClass::Stopped);
@@ -192,7 +239,10 @@ fn a_supervisor_that_stops_starts_nothing_that_waited_below_it() {
     assert_eq!(world.row("/t/b").state, State::Waiting);
     world.change(Change::Restart(path("/t"))).unwrap();
     world.join("n2", 10, &[]);
-    assert!(world.run("/t/b").is_none(), "there is room now, and its supervisor stops");
+    assert!(
+        world.run("/t/b").is_none(),
+        "there is room now, and its supervisor stops"
+    );
     world.advance(Duration::from_secs(1));
     assert!(world.is_ready("/t/a") && world.is_ready("/t/b") && world.is_ready("/t/s/x"));
 }
@@ -266,10 +316,21 @@ fn charged_restarts_are_counted_by_what_ended_the_member() {
     world.crash_times("/t/pool/a", 2);
     // Its own account is spent by then: that is told in the cause, and is not what ended it.
     let counted = |world: &World, path: &str| {
-        world.member(path).restarts.iter().map(|(class, count)| (*class, *count)).collect::<Vec<_>>()
+        world
+            .member(path)
+            .restarts
+            .iter()
+            .map(|(class, count)| (*class, *count))
+            .collect::<Vec<_>>()
     };
-    assert_eq!(counted(&world, "/t/pool/a"), [(CauseClass::Normal, 1), (CauseClass::Crash, 2)]);
-    assert_eq!((world.row("/t/pool/a").restarts, counted(&world, "/t/pool")), (3, vec![]));
+    assert_eq!(
+        counted(&world, "/t/pool/a"),
+        [(CauseClass::Normal, 1), (CauseClass::Crash, 2)]
+    );
+    assert_eq!(
+        (world.row("/t/pool/a").restarts, counted(&world, "/t/pool")),
+        (3, vec![])
+    );
     world.lose("n1");
     assert_eq!(world.row("/t/pool/a").restarts, 3, "a loss is no charged restart");
     world.crash_times("/t/pool/a", 6);
@@ -281,21 +342,34 @@ fn escalations_are_counted_also_of_supervisors_that_nobody_restarts() {
     let mut world = World::new(&["n1"]);
     let mut once = nested("once", |_, pool| pool.intensity = budget(1, 60), vec![permanent("a")]);
     once.restart = Restart::Temporary;
-    world.apply(&tree("t", |root| root.intensity = budget(1, 60), vec![once, permanent("b")]));
+    world.apply(&tree(
+        "t",
+        |root| root.intensity = budget(1, 60),
+        vec![once, permanent("b")],
+    ));
     let escalated = |world: &World, path: &str| world.member(path).endings.get(&CauseClass::Escalated).copied();
     world.crash_times("/t/once/a", 2);
     assert_eq!((escalated(&world, "/t/once"), escalated(&world, "/t")), (Some(1), None));
     world.crash_times("/t/b", 2);
-    assert_eq!((escalated(&world, "/t/once"), escalated(&world, "/t")), (Some(1), Some(1)), "the tree has failed");
+    assert_eq!(
+        (escalated(&world, "/t/once"), escalated(&world, "/t")),
+        (Some(1), Some(1)),
+        "the tree has failed"
+    );
 }
 
 #[test]
 fn a_significant_child_that_a_new_spec_took_out_is_not_waited_for() {
     let mut world = World::new(&["n1"]);
     let spec = |children| tree("t", |root| root.auto_shutdown = AutoShutdown::AllSignificant, children);
-    let (b, c) = (|| significant("b", Restart::Transient), || significant("c", Restart::Transient));
+    let (b, c) = (
+        || significant("b", Restart::Transient),
+        || significant("c", Restart::Transient),
+    );
     world.apply(&spec(vec![permanent("a"), b(), c()]));
-    world.change(Change::Apply(spec(vec![permanent("a"), b()]))).expect("the spec is accepted"); // c still stops.
+    world
+        .change(Change::Apply(spec(vec![permanent("a"), b()])))
+        .expect("the spec is accepted"); // c still stops.
     world.crash("/t/b", 0);
     assert_eq!(world.row("/t").state, State::Stopping, "all that count have ended");
 }

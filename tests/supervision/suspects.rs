@@ -23,13 +23,21 @@ fn world(nodes: usize, child: ChildSpec, bystanders: usize) -> World {
 
 fn announce_versions(world: &mut World) {
     for (node, known) in world.sim.cluster.nodes.clone() {
-        world.command(Command::NodeKnows { node, session: known.current.unwrap(), enforces: None, rules: RULES });
+        world.command(Command::NodeKnows {
+            node,
+            session: known.current.unwrap(),
+            enforces: None,
+            rules: RULES,
+        });
     }
 }
 
 fn quarantined(world: &World) -> Vec<&str> {
     let members = world.sim.cluster.members.iter();
-    members.filter(|(_, member)| member.is_held()).map(|(path, _)| path.as_str()).collect()
+    members
+        .filter(|(_, member)| member.is_held())
+        .map(|(path, _)| path.as_str())
+        .collect()
 }
 
 fn is_suspect(world: &World) -> bool {
@@ -85,7 +93,11 @@ fn the_last_trial_convicts_no_child_if_another_node_is_lost_just_after_it() {
         world.advance(SECOND * apart);
         world.lose(if lost == "n1" { "n2" } else { "n1" });
         world.advance(SECOND * 60);
-        assert_eq!(quarantined(&world).len(), usize::from(is_convicted), "a lease of {lease} s, {apart} s apart");
+        assert_eq!(
+            quarantined(&world).len(),
+            usize::from(is_convicted),
+            "a lease of {lease} s, {apart} s apart"
+        );
         assert_eq!(world.is_ready(A), !is_convicted);
     }
 }
@@ -93,11 +105,20 @@ fn the_last_trial_convicts_no_child_if_another_node_is_lost_just_after_it() {
 #[test]
 fn a_quarantine_shows_its_evidence_and_a_start_forgets_it() {
     let mut world = story();
-    assert_eq!((quarantined(&world), world.count(EventKind::MemberQuarantined, A)), (vec![A], 1));
+    assert_eq!(
+        (quarantined(&world), world.count(EventKind::MemberQuarantined, A)),
+        (vec![A], 1)
+    );
     let now = report::explain(&world.sim.cluster, &path(A)).unwrap().now;
-    assert!(now.contains("8 times in a row") && now.matches("after 1 s in a trial").count() == 2, "{now}");
+    assert!(
+        now.contains("8 times in a row") && now.matches("after 1 s in a trial").count() == 2,
+        "{now}"
+    );
     let settled = report::settled(&world.sim.cluster, &path("/t")).unwrap();
-    assert_eq!((settled.whole, settled.verdict), (false, pando_protocol::view::Verdict::Short));
+    assert_eq!(
+        (settled.whole, settled.verdict),
+        (false, pando_protocol::view::Verdict::Short)
+    );
     assert!(settled.stuck.unwrap().contains(&format!("`pando start {A}`")));
     world.restart("/t");
     assert!(world.member(A).conviction().is_some());
@@ -108,7 +129,12 @@ fn a_quarantine_shows_its_evidence_and_a_start_forgets_it() {
 
 #[test]
 fn only_the_killers_are_quarantined_although_others_die_with_them() {
-    for (nodes, fuse, killers) in [(2, 1, &[A][..]), (3, 2, &[A]), (3, 40, &[A]), (5, 3, &[A, "/t/b0", "/t/b1"])] {
+    for (nodes, fuse, killers) in [
+        (2, 1, &[A][..]),
+        (3, 2, &[A]),
+        (3, 40, &[A]),
+        (5, 3, &[A, "/t/b0", "/t/b1"]),
+    ] {
         let mut world = world(nodes, permanent("a"), 9);
         rampage(&mut world, killers, fuse);
         world.settle();
@@ -120,7 +146,11 @@ fn only_the_killers_are_quarantined_although_others_die_with_them() {
 #[test]
 fn a_group_on_one_node_is_tried_as_a_whole() {
     let members = vec![permanent("x"), permanent("y")];
-    let group = nested("g", |_, group| (group.strategy, group.colocate) = (Strategy::OneForAll, true), members);
+    let group = nested(
+        "g",
+        |_, group| (group.strategy, group.colocate) = (Strategy::OneForAll, true),
+        members,
+    );
     let mut world = world(3, group, 3);
     rampage(&mut world, &["/t/g/y"], 2);
     assert_eq!(quarantined(&world), ["/t/g/x", "/t/g/y"]);
@@ -139,7 +169,10 @@ fn five_kills_in_a_row_delay_nothing_and_are_forgotten_once_the_child_survives()
 fn a_suspect_is_cleared_by_its_trial_or_by_an_operator() {
     let mut world = world(3, permanent("a"), 0);
     (0..6).for_each(|_| _ = kill_its_node(&mut world, SECOND));
-    assert_eq!(world.row(A).waiting.unwrap(), "it may take nodes down, and is tried alone in 10 s");
+    assert_eq!(
+        world.row(A).waiting.unwrap(),
+        "it may take nodes down, and is tried alone in 10 s"
+    );
     let mut restarted = world.clone();
     restarted.restart(A);
     assert!(restarted.is_ready(A) && !is_suspect(&restarted));
@@ -182,9 +215,11 @@ fn two_broken_machines_do_not_convict_the_child_that_moves_between_them() {
 
 #[test]
 fn max_node_losses_moves_the_limit_and_a_single_node_proves_nothing() {
-    for (nodes, most, kills, is_held) in
-        [(3, Attempts::Limited(4), 4, true), (3, Attempts::Unlimited, 25, false), (1, Attempts::Limited(4), 25, false)]
-    {
+    for (nodes, most, kills, is_held) in [
+        (3, Attempts::Limited(4), 4, true),
+        (3, Attempts::Unlimited, 25, false),
+        (1, Attempts::Limited(4), 25, false),
+    ] {
         let mut world = world(nodes, process("a", |_, spec| spec.max_node_losses = Some(most)), 0);
         (0..kills).for_each(|_| _ = kill_its_node(&mut world, SECOND));
         world.advance(SECOND * 3);

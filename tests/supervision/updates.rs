@@ -21,8 +21,17 @@ fn plain(children: Vec<ChildSpec>) -> TreeSpec {
 
 fn pool(id: &str, count: u32, edit: impl FnOnce(&mut ProcessSpec)) -> ChildSpec {
     let child = process(id, |_, spec| edit(spec));
-    let Work::Process(process) = child.work else { unreachable!() };
-    ChildSpec { work: Work::Pool(Pool { count, intensity: Intensity::default(), process }), ..child }
+    let Work::Process(process) = child.work else {
+        unreachable!()
+    };
+    ChildSpec {
+        work: Work::Pool(Pool {
+            count,
+            intensity: Intensity::default(),
+            process,
+        }),
+        ..child
+    }
 }
 
 fn running(children: Vec<ChildSpec>) -> World {
@@ -37,7 +46,10 @@ fn running(children: Vec<ChildSpec>) -> World {
 fn begin(world: &mut World, children: Vec<ChildSpec>) -> Vec<Difference> {
     let spec = plain(children);
     let predicted = differences(&world.sim.cluster, &spec).unwrap();
-    assert_eq!(world.change(Change::Apply(spec.clone())).unwrap().differences, predicted);
+    assert_eq!(
+        world.change(Change::Apply(spec.clone())).unwrap().differences,
+        predicted
+    );
     assert_eq!(differences(&world.sim.cluster, &spec).unwrap(), []);
     predicted
 }
@@ -48,8 +60,16 @@ fn kinds(found: &[Difference]) -> Vec<DifferenceKind> {
 
 #[test]
 fn a_renamed_child_starts_after_the_old_one_has_ended() {
-    let group = nested("data", |_, group| group.strategy = Strategy::RestForOne, vec![permanent("db")]);
-    for (new, at) in [(permanent("new"), "/t/new"), (group, "/t/data/db"), (pool("p", 2, |_| {}), "/t/p/1")] {
+    let group = nested(
+        "data",
+        |_, group| group.strategy = Strategy::RestForOne,
+        vec![permanent("db")],
+    );
+    for (new, at) in [
+        (permanent("new"), "/t/new"),
+        (group, "/t/data/db"),
+        (pool("p", 2, |_| {}), "/t/p/1"),
+    ] {
         let mut world = running(vec![permanent("db")]);
         let found = begin(&mut world, vec![new]);
         assert_eq!(found.last().unwrap().waits_for, Some(path("/t/db")));
@@ -65,14 +85,22 @@ fn a_renamed_child_starts_after_the_old_one_has_ended() {
 
 #[test]
 fn a_later_spec_waits_for_a_removed_child_on_a_silent_node_but_a_pool_may_grow() {
-    let mut world =
-        running(vec![process("old", |_, spec| spec.on_disconnect = OnDisconnect::Keep), pool("p", 1, |_| {})]);
+    let mut world = running(vec![
+        process("old", |_, spec| spec.on_disconnect = OnDisconnect::Keep),
+        pool("p", 1, |_| {}),
+    ]);
     world.sim.lose(&"n1".parse().unwrap(), EndProof::Lease).unwrap();
     begin(&mut world, vec![pool("p", 1, |_| {})]);
     begin(&mut world, vec![pool("p", 2, |_| {}), permanent("new")]);
     world.advance(ms(60_000));
     assert!(world.is_ready("/t/p/1"));
-    assert!(world.row("/t/new").waiting.unwrap().contains("`pando node remove n1 --dead`"));
+    assert!(
+        world
+            .row("/t/new")
+            .waiting
+            .unwrap()
+            .contains("`pando node remove n1 --dead`")
+    );
     world.rejoin("n1");
     world.advance_to_run("/t/new");
 }
@@ -99,26 +127,44 @@ fn keys_that_the_process_does_not_see_take_effect_without_a_restart() {
             (child.restart, child.backoff.base) = (Restart::Transient, ms(20));
             (spec.shutdown, spec.stop_signal, spec.slots) = (Shutdown::Grace(ms(grace)), Signal(2), 3);
             (spec.intensity, spec.normal_exit) = (Some(budget(2, 60)), [3].into());
-            spec.on_exit = vec![ExitRule { when: ExitMatch::Code(7), action: ExitAction::Stop }];
+            spec.on_exit = vec![ExitRule {
+                when: ExitMatch::Code(7),
+                action: ExitAction::Stop,
+            }];
             spec.ready = Ready::Notify { within: ms(1_000) };
             spec.place.require.insert("zone=a".parse().unwrap());
         })
     };
-    assert_eq!(kinds(&begin(&mut world, vec![edited(1_000)])), [DifferenceKind::Changed]);
+    assert_eq!(
+        kinds(&begin(&mut world, vec![edited(1_000)])),
+        [DifferenceKind::Changed]
+    );
     world.settle();
-    assert_eq!((world.row("/t/a").incarnation, report::nodes(&world.sim.cluster)[0].used), (before, 3));
-    assert_eq!(world.run("/t/a").unwrap().stop, Some((Signal(2), Shutdown::Grace(ms(1_000)))));
+    assert_eq!(
+        (world.row("/t/a").incarnation, report::nodes(&world.sim.cluster)[0].used),
+        (before, 3)
+    );
+    assert_eq!(
+        world.run("/t/a").unwrap().stop,
+        Some((Signal(2), Shutdown::Grace(ms(1_000))))
+    );
     world.crash("/t/a", 3);
     begin(&mut world, vec![edited(2_000)]);
-    assert_eq!(world.row("/t/a").state, State::Finished, "finished work is not done again");
+    assert_eq!(
+        world.row("/t/a").state,
+        State::Finished,
+        "finished work is not done again"
+    );
 }
 
 #[test]
 fn a_stop_for_an_update_gets_the_longer_time_and_the_signal_of_the_old_command() {
     let (short, long) = (Shutdown::Grace(ms(1_000)), Shutdown::Grace(ms(30_000)));
-    for (old, new, longer) in
-        [(short, long, long), (long, Shutdown::BrutalKill, long), (long, Shutdown::Infinity, Shutdown::Infinity)]
-    {
+    for (old, new, longer) in [
+        (short, long, long),
+        (long, Shutdown::BrutalKill, long),
+        (long, Shutdown::Infinity, Shutdown::Infinity),
+    ] {
         let mut world = running(vec![pool("p", 2, |spec| spec.shutdown = old)]);
         begin(
             &mut world,
@@ -126,7 +172,10 @@ fn a_stop_for_an_update_gets_the_longer_time_and_the_signal_of_the_old_command()
                 (spec.shutdown, spec.stop_signal, spec.command.program) = (new, Signal(2), "other".into());
             })],
         );
-        assert_eq!(["/t/p/0", "/t/p/1"].map(|at| world.run(at).unwrap().stop), [Some((Signal::TERM, longer)); 2]);
+        assert_eq!(
+            ["/t/p/0", "/t/p/1"].map(|at| world.run(at).unwrap().stop),
+            [Some((Signal::TERM, longer)); 2]
+        );
     }
 }
 
@@ -136,7 +185,10 @@ fn a_new_place_moves_only_the_children_that_violate_it() {
     let mut update = |edit: fn(&mut ProcessSpec)| {
         let found = kinds(&begin(&mut world, vec![pool("p", 2, edit)]));
         world.settle();
-        (found, ["/t/p/0", "/t/p/1"].map(|at| format!("{} {}", world.node_of(at).unwrap(), world.history(at).len())))
+        (
+            found,
+            ["/t/p/0", "/t/p/1"].map(|at| format!("{} {}", world.node_of(at).unwrap(), world.history(at).len())),
+        )
     };
     let (found, nodes_and_stops) = update(|spec| spec.place.spread = Some("zone".into()));
     assert_eq!(found, [DifferenceKind::Moved, DifferenceKind::Changed]);
@@ -150,7 +202,12 @@ fn a_new_place_moves_only_the_children_that_violate_it() {
 fn a_process_becomes_a_pool_after_it_has_ended_and_stays_stopped_if_it_was() {
     let mut world = running(vec![permanent("w")]);
     begin(&mut world, vec![pool("w", 2, |_| {})]);
-    world.change(Change::Scale { pool: path("/t/w"), count: 3 }).unwrap();
+    world
+        .change(Change::Scale {
+            pool: path("/t/w"),
+            count: 3,
+        })
+        .unwrap();
     assert_eq!((world.row("/t/w").state, world.run("/t/w/0")), (State::Stopping, None));
     world.settle();
     assert_eq!(world.row("/t/w").alive, 3);
@@ -166,12 +223,17 @@ fn a_mailbox_keeps_its_messages_if_its_pool_becomes_one_worker_and_a_pool_again(
     let mut story = Story::new(&["n1"], 2, |_| {});
     story.send(5);
     let mut single = story.sim.spec();
-    let Work::Pool(pool) = &single.root.children[0].work else { unreachable!() };
+    let Work::Pool(pool) = &single.root.children[0].work else {
+        unreachable!()
+    };
     single.root.children[0].work = Work::Process(Arc::clone(&pool.process));
     story.change(Change::Apply(single)).unwrap();
     story.send(1);
     assert!(story.mailbox().workers.keys().eq([&path("/w/p")]) && story.mailbox().in_flight() > 0);
     story.set(|_| {});
     story.all_done();
-    assert_eq!((story.mailbox().counters.done, story.mailbox().counters.charged), (6, 0));
+    assert_eq!(
+        (story.mailbox().counters.done, story.mailbox().counters.charged),
+        (6, 0)
+    );
 }

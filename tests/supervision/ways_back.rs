@@ -14,12 +14,21 @@ use pando_supervision::Command;
 use pando_supervision::cluster::StopReason;
 
 fn drain(world: &mut World, name: &str) -> Vec<String> {
-    let changed = world.change(Change::Drain(name.parse().unwrap())).expect("it can be drained");
-    changed.differences.iter().map(|difference| difference.path.to_string()).collect()
+    let changed = world
+        .change(Change::Drain(name.parse().unwrap()))
+        .expect("it can be drained");
+    changed
+        .differences
+        .iter()
+        .map(|difference| difference.path.to_string())
+        .collect()
 }
 
 fn nodes_of(world: &World, paths: &[&str]) -> Vec<String> {
-    paths.iter().map(|path| world.node_of(path).unwrap_or_else(|| "nowhere".into())).collect()
+    paths
+        .iter()
+        .map(|path| world.node_of(path).unwrap_or_else(|| "nowhere".into()))
+        .collect()
 }
 
 /// A cluster of n1 alone, with so many slots.
@@ -42,11 +51,18 @@ fn a_drain_names_a_group_that_waits_out_its_delay_there() {
     for strategy in [Strategy::OneForAll, Strategy::RestForOne] {
         let mut world = only_n1(3);
         let inner = nested("in", |_, _| {}, vec![permanent("x")]);
-        world.apply(&tree("g", |root| root.strategy = strategy, vec![permanent("a"), permanent("b"), inner]));
+        world.apply(&tree(
+            "g",
+            |root| root.strategy = strategy,
+            vec![permanent("a"), permanent("b"), inner],
+        ));
         world.crash("/g/a", 1);
         world.settle();
         let all = ["/g/a", "/g/b", "/g/in/x"];
-        assert!(all.iter().all(|path| world.run(path).is_none()), "all of it is down, and its delay goes on");
+        assert!(
+            all.iter().all(|path| world.run(path).is_none()),
+            "all of it is down, and its delay goes on"
+        );
         assert_eq!(drain(&mut world, "n1"), all, "{strategy:?}: they have no other place");
         assert_eq!(drain(&mut world, "n1"), all, "{strategy:?}: said again");
         world.advance(Duration::from_secs(2));
@@ -57,7 +73,11 @@ fn a_drain_names_a_group_that_waits_out_its_delay_there() {
 #[test]
 fn a_drain_names_what_a_supervisor_will_start_afresh_there() {
     let mut world = only_n1(2);
-    let pool = nested("pool", |_, pool| pool.intensity = budget(0, 10), vec![permanent("x"), permanent("y")]);
+    let pool = nested(
+        "pool",
+        |_, pool| pool.intensity = budget(0, 10),
+        vec![permanent("x"), permanent("y")],
+    );
     world.apply(&tree("t", |_| {}, vec![pool]));
     let all = ["/t/pool/x", "/t/pool/y"];
     assert_eq!(drain(&mut world, "n1"), all);
@@ -66,7 +86,11 @@ fn a_drain_names_what_a_supervisor_will_start_afresh_there() {
     assert_eq!(world.row("/t/pool").state, State::BackingOff);
     assert_eq!(drain(&mut world, "n1"), all);
     world.stop("/t/pool/y");
-    assert_eq!(drain(&mut world, "n1"), ["/t/pool/x"], "nobody waits for what an operator stopped");
+    assert_eq!(
+        drain(&mut world, "n1"),
+        ["/t/pool/x"],
+        "nobody waits for what an operator stopped"
+    );
 }
 
 #[test]
@@ -75,7 +99,11 @@ fn a_drain_names_what_is_on_its_way_to_the_node() {
     world.apply(&tree("t", |_| {}, vec![permanent("a")]));
     world.join("n2", 1, &[]);
     drain(&mut world, "n1"); // It is asked to end, and its place is on n2.
-    assert_eq!(drain(&mut world, "n2"), ["/t/a"], "it goes there where no other node has room by then");
+    assert_eq!(
+        drain(&mut world, "n2"),
+        ["/t/a"],
+        "it goes there where no other node has room by then"
+    );
     world.settle();
     assert!(world.is_ready("/t/a"));
 }
@@ -83,7 +111,10 @@ fn a_drain_names_what_is_on_its_way_to_the_node() {
 #[test]
 fn a_drain_names_what_spent_its_own_budget_there_and_is_not_ready_elsewhere() {
     let mut world = only_n1(2);
-    let children = vec![process("a", |_, spec| spec.intensity = Some(budget(0, 10))), permanent("b")];
+    let children = vec![
+        process("a", |_, spec| spec.intensity = Some(budget(0, 10))),
+        permanent("b"),
+    ];
     world.apply(&tree("g", |root| root.strategy = Strategy::OneForAll, children));
     drain(&mut world, "n1");
     world.crash("/g/a", 1);
@@ -104,8 +135,17 @@ fn a_drain_does_not_wait_for_what_left_before_and_could_not_run_there() {
     world.join("n2", 1, &["disk=ssd"]);
     world.apply(&tree("full", |_| {}, vec![permanent("x")]));
     let label = "disk=ssd".parse().expect("a label");
-    world.apply(&tree("t", |_| {}, vec![process("a", |_, spec| _ = spec.place.require.insert(label))]));
-    assert!(world.row("/t/a").waiting.is_some_and(|waiting| waiting.contains("n1 lacks the label disk=ssd")));
+    world.apply(&tree(
+        "t",
+        |_| {},
+        vec![process("a", |_, spec| _ = spec.place.require.insert(label))],
+    ));
+    assert!(
+        world
+            .row("/t/a")
+            .waiting
+            .is_some_and(|waiting| waiting.contains("n1 lacks the label disk=ssd"))
+    );
     assert_eq!(drain(&mut world, "n1"), [""; 0], "no drain is in its way");
     assert_eq!(drain(&mut world, "n1"), [""; 0], "said again");
 }
@@ -113,12 +153,20 @@ fn a_drain_does_not_wait_for_what_left_before_and_could_not_run_there() {
 /// a and what comes between it and c, where c starts after all of that.
 fn rest_for_one(colocate: bool, between: Vec<ChildSpec>) -> TreeSpec {
     let children = [vec![permanent("a")], between, vec![permanent("c")]].concat();
-    tree("g", |root| (root.strategy, root.colocate) = (Strategy::RestForOne, colocate), children)
+    tree(
+        "g",
+        |root| (root.strategy, root.colocate) = (Strategy::RestForOne, colocate),
+        children,
+    )
 }
 
 fn under(strategy: Strategy, colocate: bool, ids: &[&str]) -> ChildSpec {
     let children = ids.iter().map(|id| permanent(id)).collect();
-    nested("in", |_, spec| (spec.strategy, spec.colocate) = (strategy, colocate), children)
+    nested(
+        "in",
+        |_, spec| (spec.strategy, spec.colocate) = (strategy, colocate),
+        children,
+    )
 }
 
 #[test]
@@ -144,14 +192,26 @@ fn what_is_new_deeper_in_a_group_starts_beside_one_that_crashed_and_would_wait_f
                 world.apply(&rest_for_one(colocate, between(&["x", "y"])));
                 let case = format!("{strategy:?}, {together}, in a group with colocate {colocate}, {before:?} before");
                 assert!(world.is_ready("/g/c"), "{case}");
-                assert!(all.iter().any(|path| world.run(path).is_none()), "what is new waits: {case}");
+                assert!(
+                    all.iter().any(|path| world.run(path).is_none()),
+                    "what is new waits: {case}"
+                );
                 world.crash("/g/c", 1);
                 world.advance(Duration::from_secs(3));
-                assert_eq!(nodes_of(&world, &all), ["n1"; 4], "{case}: {:?}", world.row("/g/c").waiting);
+                assert_eq!(
+                    nodes_of(&world, &all),
+                    ["n1"; 4],
+                    "{case}: {:?}",
+                    world.row("/g/c").waiting
+                );
                 assert!(all.iter().all(|path| world.is_ready(path)), "{case}");
                 world.join("n2", 4, &[]);
                 world.advance(Duration::from_secs(3));
-                assert_eq!(nodes_of(&world, &all), ["n2"; 4], "{case}: they went on waiting for room to leave");
+                assert_eq!(
+                    nodes_of(&world, &all),
+                    ["n2"; 4],
+                    "{case}: they went on waiting for room to leave"
+                );
             }
         }
     }
@@ -160,7 +220,13 @@ fn what_is_new_deeper_in_a_group_starts_beside_one_that_crashed_and_would_wait_f
 #[test]
 fn what_is_new_and_stands_behind_who_goes_back_is_given_no_drained_node() {
     let mut world = only_n1(4);
-    let group = |children| tree("g", |root| (root.strategy, root.colocate) = (Strategy::RestForOne, false), children);
+    let group = |children| {
+        tree(
+            "g",
+            |root| (root.strategy, root.colocate) = (Strategy::RestForOne, false),
+            children,
+        )
+    };
     world.apply(&group(vec![permanent("a"), permanent("b")]));
     drain(&mut world, "n1");
     world.crash("/g/b", 1);
@@ -168,7 +234,10 @@ fn what_is_new_and_stands_behind_who_goes_back_is_given_no_drained_node() {
     world.apply(&group(vec![permanent("a"), permanent("b"), inner]));
     world.advance(Duration::from_secs(3));
     assert!(world.is_ready("/g/a") && world.is_ready("/g/b"));
-    let waiting = world.row("/g/in/x").waiting.expect("it is new work, and nobody waits for it");
+    let waiting = world
+        .row("/g/in/x")
+        .waiting
+        .expect("it is new work, and nobody waits for it");
     assert!(waiting.contains("n1 is drained"), "{waiting}");
 }
 
@@ -177,7 +246,13 @@ fn a_temporary_child_that_is_new_runs_beside_its_group_that_goes_back_until_that
     for strategy in [Strategy::OneForAll, Strategy::RestForOne] {
         for colocate in [true, false] {
             let mut world = only_n1(3);
-            let group = |children| tree("g", |root| (root.strategy, root.colocate) = (strategy, colocate), children);
+            let group = |children| {
+                tree(
+                    "g",
+                    |root| (root.strategy, root.colocate) = (strategy, colocate),
+                    children,
+                )
+            };
             world.apply(&group(vec![permanent("a"), permanent("c")]));
             drain(&mut world, "n1");
             let children = vec![permanent("a"), with_restart("once", Restart::Temporary), permanent("c")];
@@ -192,7 +267,11 @@ fn a_temporary_child_that_is_new_runs_beside_its_group_that_goes_back_until_that
             world.join("n2", 2, &[]);
             world.advance(Duration::from_secs(3));
             assert_eq!(nodes_of(&world, &all), ["n2", "nowhere", "n2"], "{case}");
-            assert_eq!(world.row("/g/once").state, State::Finished, "{case}: it is never started again");
+            assert_eq!(
+                world.row("/g/once").state,
+                State::Finished,
+                "{case}: it is never started again"
+            );
             assert!(world.is_ready("/g/a") && world.is_ready("/g/c"), "{case}");
         }
     }
@@ -203,17 +282,26 @@ fn a_group_does_not_leave_without_room_for_a_temporary_member_that_has_not_start
     for strategy in [Strategy::OneForAll, Strategy::RestForOne] {
         let mut world = only_n1(2);
         let children = vec![permanent("a"), with_restart("once", Restart::Temporary)];
-        world.change(Change::Apply(tree("g", |root| root.strategy = strategy, children))).unwrap();
+        world
+            .change(Change::Apply(tree("g", |root| root.strategy = strategy, children)))
+            .unwrap();
         world.advance_to_assigned("/g/once");
         world.join("n2", 1, &[]);
         drain(&mut world, "n1");
         assert_eq!(world.run("/g/a").unwrap().stopping, None, "{strategy:?}");
         let reason = world.row("/g/a").waiting.unwrap_or_default();
-        assert!(reason.contains("no room for all 2 that have to move together"), "{strategy:?}: {reason}");
+        assert!(
+            reason.contains("no room for all 2 that have to move together"),
+            "{strategy:?}: {reason}"
+        );
 
         // Once it has started, it ends with its group and needs no room.
         world.advance(Duration::from_secs(3));
-        assert_eq!(nodes_of(&world, &["/g/a", "/g/once"]), ["n2", "nowhere"], "{strategy:?}");
+        assert_eq!(
+            nodes_of(&world, &["/g/a", "/g/once"]),
+            ["n2", "nowhere"],
+            "{strategy:?}"
+        );
     }
 }
 
@@ -221,14 +309,21 @@ fn a_group_does_not_leave_without_room_for_a_temporary_member_that_has_not_start
 fn a_move_keeps_room_for_a_temporary_child_whose_supervisor_starts_it_again() {
     let mut world = only_n1(2);
     let inner = nested("in", |_, _| {}, vec![with_restart("once", Restart::Temporary)]);
-    let mut spec = tree("g", |root| root.strategy = Strategy::OneForAll, vec![permanent("a"), inner]);
+    let mut spec = tree(
+        "g",
+        |root| root.strategy = Strategy::OneForAll,
+        vec![permanent("a"), inner],
+    );
     spec.root.colocate = true;
     world.change(Change::Apply(spec)).unwrap();
     world.advance_to_assigned("/g/in/once");
     world.join("n2", 2, &[]);
     drain(&mut world, "n1");
     let process = world.sim.cluster.process(&"/g/in/once".parse().unwrap()).unwrap();
-    assert_eq!(process.reservation.as_ref().map(|place| place.node.as_str()), Some("n2"));
+    assert_eq!(
+        process.reservation.as_ref().map(|place| place.node.as_str()),
+        Some("n2")
+    );
 }
 
 #[test]
@@ -238,10 +333,16 @@ fn a_temporary_child_that_stands_before_those_that_leave_ends_with_them() {
     world.apply(&tree("g", |root| root.strategy = Strategy::RestForOne, children));
     drain(&mut world, "n1");
     world.advance(Duration::from_secs(1));
-    assert!(world.is_ready("/g/once"), "its group has no other place, so nothing is won by its end");
+    assert!(
+        world.is_ready("/g/once"),
+        "its group has no other place, so nothing is won by its end"
+    );
     world.join("n2", 2, &[]);
     world.advance(Duration::from_secs(1));
-    assert_eq!((world.row("/g/once").state, nodes_of(&world, &["/g/c"])), (State::Finished, vec!["n2".into()]));
+    assert_eq!(
+        (world.row("/g/once").state, nodes_of(&world, &["/g/c"])),
+        (State::Finished, vec!["n2".into()])
+    );
 }
 
 #[test]
@@ -262,7 +363,11 @@ fn a_temporary_child_whose_group_is_elsewhere_or_stopped_ends_at_once() {
     world.settle();
     assert!(world.is_ready("/g/once"));
     world.stop("/g/c");
-    assert_eq!(world.row("/g/once").state, State::Finished, "nothing else of its group is to go on there");
+    assert_eq!(
+        world.row("/g/once").state,
+        State::Finished,
+        "nothing else of its group is to go on there"
+    );
 }
 
 #[test]
@@ -270,13 +375,20 @@ fn what_stays_together_needs_no_room_for_a_temporary_child_that_ends() {
     for strategy in [Strategy::OneForOne, Strategy::RestForOne] {
         let mut world = only_n1(2);
         let children = vec![with_restart("once", Restart::Temporary), permanent("a")];
-        world.apply(&tree("t", |root| (root.strategy, root.colocate) = (strategy, true), children));
+        world.apply(&tree(
+            "t",
+            |root| (root.strategy, root.colocate) = (strategy, true),
+            children,
+        ));
         world.join("n2", 1, &[]);
         drain(&mut world, "n1");
         let stopping = world.run("/t/a").and_then(|run| run.stopping);
         assert_eq!(stopping, Some(StopReason::Drain), "{strategy:?}: n2 has room for it");
         world.advance(Duration::from_secs(1));
-        assert_eq!((world.row("/t/once").state, nodes_of(&world, &["/t/a"])), (State::Finished, vec!["n2".into()]));
+        assert_eq!(
+            (world.row("/t/once").state, nodes_of(&world, &["/t/a"])),
+            (State::Finished, vec!["n2".into()])
+        );
     }
 }
 
@@ -309,11 +421,30 @@ fn an_older_process_of_a_node_that_goes_costs_nobody_the_way_back_to_the_newer_o
     world.apply(&tree("t", |_| {}, vec![permanent("a")]));
     let older = world.run("/t/a").expect("it runs").session;
     world.sim.come_back_beside_a_ghost(&node).expect("every rule holds");
-    world.apply(&tree("u", |root| root.strategy = Strategy::OneForAll, vec![permanent("x"), permanent("y")]));
+    world.apply(&tree(
+        "u",
+        |root| root.strategy = Strategy::OneForAll,
+        vec![permanent("x"), permanent("y")],
+    ));
     world.change(Change::Drain(node.clone())).expect("it is known");
     world.crash("/u/x", 1); // y is asked to stop, and both go back.
-    let number = world.sim.cluster.session(&node, older).expect("a runs under it").observed + 1;
-    world.command(Command::Observe { node, session: older, number, observation: Observation::Leaving });
+    let number = world
+        .sim
+        .cluster
+        .session(&node, older)
+        .expect("a runs under it")
+        .observed
+        + 1;
+    world.command(Command::Observe {
+        node,
+        session: older,
+        number,
+        observation: Observation::Leaving,
+    });
     world.advance(Duration::from_secs(2));
-    assert!(["/u/x", "/u/y"].iter().all(|path| world.is_ready(path)), "{:?}", world.row("/u"));
+    assert!(
+        ["/u/x", "/u/y"].iter().all(|path| world.is_ready(path)),
+        "{:?}",
+        world.row("/u")
+    );
 }

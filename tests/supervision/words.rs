@@ -31,18 +31,33 @@ fn exited(incarnation: Incarnation) -> Observation {
         unstarted: Vec::new(),
         stderr: None,
     };
-    Observation::Exited { path: path("/t/a"), incarnation, exit, started: Vec::new() }
+    Observation::Exited {
+        path: path("/t/a"),
+        incarnation,
+        exit,
+        started: Vec::new(),
+    }
 }
 
 fn observe(node: &str, session: SessionId, number: u64, observation: Observation) -> Command {
-    Command::Observe { node: node.parse().unwrap(), session, number, observation }
+    Command::Observe {
+        node: node.parse().unwrap(),
+        session,
+        number,
+        observation,
+    }
 }
 
 #[test]
 fn an_observation_that_comes_again_changes_nothing_and_is_acknowledged() {
     let mut world = world();
     world.crash("/t/a", 1);
-    let told = world.sim.runners.values().flat_map(|runner| runner.told.clone()).collect::<Vec<_>>();
+    let told = world
+        .sim
+        .runners
+        .values()
+        .flat_map(|runner| runner.told.clone())
+        .collect::<Vec<_>>();
     let before = world.sim.cluster.clone();
     for (session, number, observation) in told {
         let applied = world.command(observe("n1", session, number, observation));
@@ -56,7 +71,9 @@ fn an_observation_that_comes_again_changes_nothing_and_is_acknowledged() {
 fn an_observation_out_of_order_is_refused_with_the_number_that_is_expected() {
     let mut world = world();
     let run = world.run("/t/a").expect("it runs").clone();
-    let refusal = world.command(observe("n1", run.session, 9, exited(run.incarnation))).outcome;
+    let refusal = world
+        .command(observe("n1", run.session, 9, exited(run.incarnation)))
+        .outcome;
     assert_eq!(refusal, Err(Rejection::OutOfOrder { got: 9, expected: 3 }));
     assert!(world.is_ready("/t/a"));
 }
@@ -69,11 +86,25 @@ fn words_about_a_run_that_is_over_change_nothing_but_the_count() {
     let before = world.sim.cluster.members.clone();
     for observation in [
         exited(old),
-        Observation::Started { path: path("/t/a"), incarnation: old, pid: 1, is_ready: true },
-        Observation::Ready { path: path("/t/a"), incarnation: old },
-        Observation::NeverStarted { path: path("/t/a"), incarnation: old },
+        Observation::Started {
+            path: path("/t/a"),
+            incarnation: old,
+            pid: 1,
+            is_ready: true,
+        },
+        Observation::Ready {
+            path: path("/t/a"),
+            incarnation: old,
+        },
+        Observation::NeverStarted {
+            path: path("/t/a"),
+            incarnation: old,
+        },
         exited(Incarnation(999)),
-        Observation::Ready { path: path("/u/never"), incarnation: old },
+        Observation::Ready {
+            path: path("/u/never"),
+            incarnation: old,
+        },
     ] {
         world.say("n1", observation);
     }
@@ -88,27 +119,47 @@ fn words_of_another_node_or_an_older_session_do_not_touch_the_run() {
     world.command(observe("n2", other, 1, exited(run.incarnation)));
     assert!(world.is_ready("/t/a"));
     world.lose("n1");
-    let late = world.command(observe("n1", run.session, 3, exited(run.incarnation))).outcome;
+    let late = world
+        .command(observe("n1", run.session, 3, exited(run.incarnation)))
+        .outcome;
     assert_eq!(late, Err(Rejection::SessionOver(run.session)));
-    let nobody = world.command(observe("n9", SessionId(77), 1, Observation::Left)).outcome;
+    let nobody = world
+        .command(observe("n9", SessionId(77), 1, Observation::Left))
+        .outcome;
     assert_eq!(nobody, Err(Rejection::SessionOver(SessionId(77))));
 }
 
 #[test]
 fn a_promise_counts_only_for_a_run_that_should_end() {
     let mut world = World::new(&["n1"]);
-    world.change(Change::Apply(tree("t", |_| {}, vec![permanent("a")]))).unwrap();
+    world
+        .change(Change::Apply(tree("t", |_| {}, vec![permanent("a")])))
+        .unwrap();
     let run = world.run("/t/a").expect("assigned").clone();
-    world.say("n1", Observation::NeverStarted { path: path("/t/a"), incarnation: run.incarnation });
+    world.say(
+        "n1",
+        Observation::NeverStarted {
+            path: path("/t/a"),
+            incarnation: run.incarnation,
+        },
+    );
     assert_eq!(world.run("/t/a"), Some(&run));
 }
 
 #[test]
 fn ready_before_started_is_no_word_at_all() {
     let mut world = World::new(&["n1"]);
-    world.change(Change::Apply(tree("t", |_| {}, vec![permanent("a")]))).unwrap();
+    world
+        .change(Change::Apply(tree("t", |_| {}, vec![permanent("a")])))
+        .unwrap();
     let incarnation = world.run("/t/a").expect("assigned").incarnation;
-    world.say("n1", Observation::Ready { path: path("/t/a"), incarnation });
+    world.say(
+        "n1",
+        Observation::Ready {
+            path: path("/t/a"),
+            incarnation,
+        },
+    );
     assert_eq!(world.run("/t/a").expect("assigned").stage, Stage::Assigned);
 }
 
@@ -141,9 +192,15 @@ fn a_retry_of_what_was_answered_or_of_a_client_long_silent_comes_too_late() {
     for write in [&first, &second] {
         world.command(Command::Write(write.clone())).outcome.unwrap();
     }
-    assert_eq!(world.command(Command::Write(first)).outcome, Err(Rejection::TooLateToTell));
+    assert_eq!(
+        world.command(Command::Write(first)).outcome,
+        Err(Rejection::TooLateToTell)
+    );
     world.advance(Duration::from_secs(600));
-    assert_eq!(world.command(Command::Write(second)).outcome, Err(Rejection::TooLateToTell));
+    assert_eq!(
+        world.command(Command::Write(second)).outcome,
+        Err(Rejection::TooLateToTell)
+    );
 }
 
 #[test]
@@ -173,13 +230,40 @@ fn the_largest_numbers_are_taken_like_any_other() {
         unstarted: Vec::new(),
         stderr: Some("\n".repeat(9_999)),
     };
-    let exited = |incarnation, exit| Observation::Exited { path: path("/t/a"), incarnation, exit, started: Vec::new() };
-    let last = Stamp { at: Duration::MAX, wall: u64::MAX };
+    let exited = |incarnation, exit| Observation::Exited {
+        path: path("/t/a"),
+        incarnation,
+        exit,
+        started: Vec::new(),
+    };
+    let last = Stamp {
+        at: Duration::MAX,
+        wall: u64::MAX,
+    };
     let commands = [
-        observe("n1", run.session, 3, exited(run.incarnation, huge(ExitHow::Unready(Duration::MAX)))),
-        observe("n1", run.session, u64::MAX, exited(run.incarnation, huge(ExitHow::ReaperLost))),
-        observe("n1", run.session, 4, exited(Incarnation(u64::MAX), huge(ExitHow::ReaperLost))),
-        Command::EndSession { node: "n2".parse().unwrap(), session: SessionId(2), proof: EndProof::Lease },
+        observe(
+            "n1",
+            run.session,
+            3,
+            exited(run.incarnation, huge(ExitHow::Unready(Duration::MAX))),
+        ),
+        observe(
+            "n1",
+            run.session,
+            u64::MAX,
+            exited(run.incarnation, huge(ExitHow::ReaperLost)),
+        ),
+        observe(
+            "n1",
+            run.session,
+            4,
+            exited(Incarnation(u64::MAX), huge(ExitHow::ReaperLost)),
+        ),
+        Command::EndSession {
+            node: "n2".parse().unwrap(),
+            session: SessionId(2),
+            proof: EndProof::Lease,
+        },
         observe("n1", run.session, 4, Observation::Leaving),
         observe("n1", run.session, 5, Observation::Left),
         Command::RaiseRules(u32::MAX),
@@ -199,7 +283,10 @@ fn rules_are_raised_and_never_lowered() {
         world.command(Command::RaiseRules(pando_supervision::RULES)).outcome,
         Ok(Done::Rules(pando_supervision::RULES))
     );
-    assert_eq!(world.command(Command::RaiseRules(2)).outcome, Ok(Done::Rules(pando_supervision::RULES)));
+    assert_eq!(
+        world.command(Command::RaiseRules(2)).outcome,
+        Ok(Done::Rules(pando_supervision::RULES))
+    );
 }
 
 #[test]
@@ -207,7 +294,10 @@ fn events_tell_who_leads_and_who_votes_whenever_that_changed() {
     let mut world = World::new(&[]);
     let standing = |leader: &str, members: &[(&str, bool)]| {
         let members = members.iter().map(|(name, votes)| (name.parse().unwrap(), *votes));
-        Command::Stand(ReportedLeadership { leader: leader.parse().ok(), members: members.collect() })
+        Command::Stand(ReportedLeadership {
+            leader: leader.parse().ok(),
+            members: members.collect(),
+        })
     };
     let three = [("n1", true), ("n2", true), ("n3", true)];
     let mut told = |leader, members: &[(&str, bool)]| {
@@ -218,6 +308,15 @@ fn events_tell_who_leads_and_who_votes_whenever_that_changed() {
     assert_eq!(told("n1", &three), [""; 0]);
     assert_eq!(told("n2", &three), ["n2 leads, after n1"]);
     let replaced = [("n2", true), ("n3", true), ("n4", false)];
-    assert_eq!(told("n2", &replaced), ["n1 has no vote any more, and gets no log", "n4 gets the log, and has no vote"]);
-    assert_eq!(told("n2", &[("n2", true), ("n3", true), ("n4", true)]), ["n4 votes from now on"]);
+    assert_eq!(
+        told("n2", &replaced),
+        [
+            "n1 has no vote any more, and gets no log",
+            "n4 gets the log, and has no vote"
+        ]
+    );
+    assert_eq!(
+        told("n2", &[("n2", true), ("n3", true), ("n4", true)]),
+        ["n4 votes from now on"]
+    );
 }

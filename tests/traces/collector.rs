@@ -43,7 +43,10 @@ pub struct Span {
 impl Span {
     /// An attribute; empty where it has none of this name.
     pub fn attribute(&self, name: &str) -> &str {
-        self.attributes.iter().find(|(of, _)| of == name).map_or("", |(_, value)| value)
+        self.attributes
+            .iter()
+            .find(|(of, _)| of == name)
+            .map_or("", |(_, value)| value)
     }
 }
 
@@ -89,8 +92,14 @@ impl Collector {
     pub async fn trace_of(&self, name: &str, limit: Duration) -> Vec<Span> {
         let has_it = |spans: &Vec<Span>| spans.iter().any(|span| span.name == name);
         let spans = wait_until(&format!("the span {name:?}"), limit, async || self.spans(), has_it).await;
-        let trace = spans.iter().find(|span| span.name == name).map(|span| span.trace.clone());
-        spans.into_iter().filter(|span| Some(&span.trace) == trace.as_ref()).collect()
+        let trace = spans
+            .iter()
+            .find(|span| span.name == name)
+            .map(|span| span.trace.clone());
+        spans
+            .into_iter()
+            .filter(|span| Some(&span.trace) == trace.as_ref())
+            .collect()
     }
 }
 
@@ -104,19 +113,28 @@ async fn take(State(spans): State<Arc<Mutex<Vec<Span>>>>, body: Bytes) -> Status
     let request = ExportTraceServiceRequest::decode(body).expect("OTLP");
     for of_resource in request.resource_spans {
         let resource = of_resource.resource.expect("who tells it");
-        let node = texts(resource.attributes).into_iter().find(|(name, _)| name == "service.instance.id");
+        let node = texts(resource.attributes)
+            .into_iter()
+            .find(|(name, _)| name == "service.instance.id");
         let node = node.map(|(_, node)| node).expect("the node");
-        let new = of_resource.scope_spans.into_iter().flat_map(|of_scope| of_scope.spans).map(|span| Span {
-            node: node.clone(),
-            trace: hex(&span.trace_id),
-            id: hex(&span.span_id),
-            parent: hex(&span.parent_span_id),
-            name: span.name,
-            times: (span.start_time_unix_nano, span.end_time_unix_nano),
-            attributes: texts(span.attributes),
-            marks: span.events.into_iter().map(|event| event.name).collect(),
-            error: span.status.filter(|status| status.code == 2).map(|status| status.message),
-        });
+        let new = of_resource
+            .scope_spans
+            .into_iter()
+            .flat_map(|of_scope| of_scope.spans)
+            .map(|span| Span {
+                node: node.clone(),
+                trace: hex(&span.trace_id),
+                id: hex(&span.span_id),
+                parent: hex(&span.parent_span_id),
+                name: span.name,
+                times: (span.start_time_unix_nano, span.end_time_unix_nano),
+                attributes: texts(span.attributes),
+                marks: span.events.into_iter().map(|event| event.name).collect(),
+                error: span
+                    .status
+                    .filter(|status| status.code == 2)
+                    .map(|status| status.message),
+            });
         spans.lock().expect("no request panicked").extend(new);
     }
     StatusCode::OK
@@ -128,7 +146,10 @@ fn texts(attributes: Vec<KeyValue>) -> Vec<(String, String)> {
         Some(Value::IntValue(number)) => number.to_string(),
         other => panic!("an attribute is {other:?}"),
     };
-    attributes.into_iter().map(|attribute| (attribute.key, text(attribute.value))).collect()
+    attributes
+        .into_iter()
+        .map(|attribute| (attribute.key, text(attribute.value)))
+        .collect()
 }
 
 fn hex(bytes: &[u8]) -> String {

@@ -67,7 +67,12 @@ fn walk(script: &Script) -> Vec<String> {
 fn difference(expected: &str, output: &str) -> String {
     let (old, new): (Vec<&str>, Vec<&str>) = (expected.lines().collect(), output.lines().collect());
     let same = old.iter().zip(&new).take_while(|(old, new)| old == new).count();
-    let rest = old[same..].iter().rev().zip(new[same..].iter().rev()).take_while(|(old, new)| old == new).count();
+    let rest = old[same..]
+        .iter()
+        .rev()
+        .zip(new[same..].iter().rev())
+        .take_while(|(old, new)| old == new)
+        .count();
     let signed = |sign, lines: &[&str]| lines.iter().map(|line| format!("{sign} {line}\n")).collect::<String>();
     [
         signed(' ', &old[..same]),

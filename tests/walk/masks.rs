@@ -15,7 +15,11 @@ fn masked_line(line: &str) -> String {
     let mut masked: Vec<String> = Vec::new();
     let mut next = 0;
     while let Some(word) = words.get(next) {
-        let before = next.checked_sub(1).and_then(|before| words.get(before)).copied().unwrap_or_default();
+        let before = next
+            .checked_sub(1)
+            .and_then(|before| words.get(before))
+            .copied()
+            .unwrap_or_default();
         let after = words.get(next + 1).map_or("", |word| core(word));
         next += 1;
         if is_rate(word) {
@@ -96,7 +100,9 @@ fn is_unit(word: &str) -> bool {
 
 /// `(2/min)`
 fn is_rate(word: &str) -> bool {
-    word.strip_prefix('(').and_then(|word| word.strip_suffix("/min)")).is_some_and(is_digits)
+    word.strip_prefix('(')
+        .and_then(|word| word.strip_suffix("/min)"))
+        .is_some_and(is_digits)
 }
 
 /// `n2`
@@ -125,7 +131,10 @@ mod tests {
     #[test]
     fn what_differs_from_run_to_run_is_masked() {
         for (line, expected) in [
-            ("├─ web    running  n1    6     13 s  1 (1/min)  churning", "├─ web running n1 N TIME 1 healthy"),
+            (
+                "├─ web    running  n1    6     13 s  1 (1/min)  churning",
+                "├─ web running n1 N TIME 1 healthy",
+            ),
             (
                 "sent SIGUSR1 to /shop: incarnation 3 on n3, pid 15957",
                 "sent SIGUSR1 to /shop: incarnation N on n3, pid N",
@@ -142,12 +151,24 @@ mod tests {
                 "  n1  voter  127.0.0.1:7  http://127.0.0.1:41617/metrics",
                 "n1 voter 127.0.0.1:PORT http://127.0.0.1:PORT/metrics",
             ),
-            ("    27  2026-11-30T12:35:11.719Z  node_lost  n3 lost", "N CLOCK node_lost n3 lost"),
+            (
+                "    27  2026-11-30T12:35:11.719Z  node_lost  n3 lost",
+                "N CLOCK node_lost n3 lost",
+            ),
             ("n2 2 | gap of 217 ms: n1/6 -> n3/9", "n2 N | gap of TIME: n1/N -> n3/N"),
-            ("The cluster is up: 3 voters, leader n2.", "The cluster is up: 3 voters, leader NODE."),
+            (
+                "The cluster is up: 3 voters, leader n2.",
+                "The cluster is up: 3 voters, leader NODE.",
+            ),
             ("  pando dev kill n3   kill a node", "pando dev kill NODE kill a node"),
-            ("cluster dev: leader n3, 2 of 3 nodes up", "cluster dev: leader NODE, 2 of 3 nodes up"),
-            ("is ready since 4.2 s (incarnation 5, pid 77)", "is ready since TIME (incarnation N, pid N)"),
+            (
+                "cluster dev: leader n3, 2 of 3 nodes up",
+                "cluster dev: leader NODE, 2 of 3 nodes up",
+            ),
+            (
+                "is ready since 4.2 s (incarnation 5, pid 77)",
+                "is ready since TIME (incarnation N, pid N)",
+            ),
         ] {
             assert_eq!(masked_line(line), expected);
         }

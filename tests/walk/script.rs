@@ -42,13 +42,19 @@ impl Script {
                 "```" if in_block => in_block = false,
                 _ if in_block => match (line.strip_prefix("$ "), steps.last_mut()) {
                     (Some(command), _) => {
-                        steps.push(Step::Command { text: command.to_owned(), from: number + 1, to: number + 1 });
+                        steps.push(Step::Command {
+                            text: command.to_owned(),
+                            from: number + 1,
+                            to: number + 1,
+                        });
                     }
                     (None, Some(Step::Command { to, .. })) => *to = number + 1,
                     (None, _) => return Err(format!("line {}: output before any command", number + 1)),
                 },
                 _ => {
-                    let condition = line.strip_prefix("<!-- walk:until ").and_then(|rest| rest.strip_suffix(" -->"));
+                    let condition = line
+                        .strip_prefix("<!-- walk:until ")
+                        .and_then(|rest| rest.strip_suffix(" -->"));
                     steps.extend(condition.map(|condition| Step::Until(condition.to_owned())));
                 }
             }
@@ -66,9 +72,10 @@ impl Script {
     pub fn commands(&self) -> impl Iterator<Item = (&str, String)> {
         self.steps.iter().filter_map(|step| match step {
             Step::Until(_) => None,
-            Step::Command { text, from, to } => {
-                Some((text.as_str(), self.lines[*from..*to].iter().map(|line| format!("{line}\n")).collect()))
-            }
+            Step::Command { text, from, to } => Some((
+                text.as_str(),
+                self.lines[*from..*to].iter().map(|line| format!("{line}\n")).collect(),
+            )),
         })
     }
 
@@ -81,11 +88,15 @@ impl Script {
         let mut text = String::new();
         let mut next = 0;
         for ((from, to), output) in places.zip(outputs) {
-            self.lines[next..from].iter().for_each(|line| text.push_str(&format!("{line}\n")));
+            self.lines[next..from]
+                .iter()
+                .for_each(|line| text.push_str(&format!("{line}\n")));
             text.push_str(output);
             next = to;
         }
-        self.lines[next..].iter().for_each(|line| text.push_str(&format!("{line}\n")));
+        self.lines[next..]
+            .iter()
+            .for_each(|line| text.push_str(&format!("{line}\n")));
         text
     }
 }
@@ -115,14 +126,24 @@ The end.
         let script = Script::parse(PAGE).unwrap();
         assert_eq!(script.steps[0], Step::Until("pando wait shop".into()));
         let commands: Vec<_> = script.commands().collect();
-        assert_eq!(commands, [("pando tree", "old\nolder\n".to_owned()), ("pando status", String::new())]);
+        assert_eq!(
+            commands,
+            [
+                ("pando tree", "old\nolder\n".to_owned()),
+                ("pando status", String::new())
+            ]
+        );
     }
 
     #[test]
     fn outputs_are_written_below_their_commands_and_nothing_else_changes() {
         let script = Script::parse(PAGE).unwrap();
         let written = script.with_outputs(&["new\n".into(), "fine\n".into()]);
-        assert_eq!(written, PAGE.replace("old\nolder\n", "new\n").replace("status\n", "status\nfine\n"));
+        assert_eq!(
+            written,
+            PAGE.replace("old\nolder\n", "new\n")
+                .replace("status\n", "status\nfine\n")
+        );
         let same: Vec<String> = script.commands().map(|(_, output)| output).collect();
         assert_eq!(script.with_outputs(&same), PAGE);
     }

@@ -28,12 +28,19 @@ pub struct Session {
 impl Session {
     /// Nothing runs yet.
     pub fn new() -> Self {
-        Self { home: tempfile::tempdir().expect("a temporary folder"), dev: None }
+        Self {
+            home: tempfile::tempdir().expect("a temporary folder"),
+            dev: None,
+        }
     }
 
     /// Runs a command as it is typed, to its end (`pando dev`: until the cluster is up); what it printed.
     pub fn run(&mut self, command: &str) -> String {
-        let printed = if command == DEV { self.start_dev() } else { self.output(command).1 };
+        let printed = if command == DEV {
+            self.start_dev()
+        } else {
+            self.output(command).1
+        };
         printed.replace(&self.home.path().display().to_string(), HOME_ON_PAGE)
     }
 
@@ -52,9 +59,17 @@ impl Session {
     pub fn stop(mut self) {
         let Some(mut dev) = self.dev.take() else { return };
         signal(&dev, Signal::INT);
-        let ended = wait_until_blocking("pando dev to end", LIMIT, || dev.try_wait().ok().flatten(), Option::is_some);
+        let ended = wait_until_blocking(
+            "pando dev to end",
+            LIMIT,
+            || dev.try_wait().ok().flatten(),
+            Option::is_some,
+        );
         let log = self.dev_output();
-        assert!(ended.is_some_and(|status| status.success()), "pando dev did not end well:\n{log}");
+        assert!(
+            ended.is_some_and(|status| status.success()),
+            "pando dev did not end well:\n{log}"
+        );
     }
 
     fn start_dev(&mut self) -> String {
@@ -73,7 +88,9 @@ impl Session {
         // Lines of progress appear only on a slow machine.
         (
             output.status.success(),
-            text.split_inclusive('\n').filter(|line| !line.starts_with("pando: waiting for")).collect(),
+            text.split_inclusive('\n')
+                .filter(|line| !line.starts_with("pando: waiting for"))
+                .collect(),
         )
     }
 
@@ -82,8 +99,17 @@ impl Session {
         let paths = std::iter::once(programs::folder()).chain(std::env::split_paths(&path));
         let home = self.home.path();
         let mut shell = Command::new("sh");
-        shell.args(["-c", command]).current_dir(repository()).stdin(Stdio::null());
-        for variable in ["PANDO_ENDPOINTS", "PANDO_IDENTITY", "PANDO_CONTEXT", "XDG_CONFIG_HOME", "XDG_STATE_HOME"] {
+        shell
+            .args(["-c", command])
+            .current_dir(repository())
+            .stdin(Stdio::null());
+        for variable in [
+            "PANDO_ENDPOINTS",
+            "PANDO_IDENTITY",
+            "PANDO_CONTEXT",
+            "XDG_CONFIG_HOME",
+            "XDG_STATE_HOME",
+        ] {
             shell.env_remove(variable);
         }
         shell.env("PATH", std::env::join_paths(paths).expect("a PATH"));

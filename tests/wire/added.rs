@@ -25,8 +25,22 @@ pub fn compare(golden: &mut Golden) {
     let (node, path): (NodeName, Path) = ("n1".parse().unwrap(), "/shop/web".parse().unwrap());
     let (time, text) = (Duration::from_millis(1_500), || String::from("text"));
     let stop = Some((Signal::TERM, Shutdown::Grace(time)));
-    let build = BuildRow { node: node.clone(), build: Some(Build { name: text(), enforces: None, rules: 4 }) };
-    let failure = StartFailure { node, path: path.clone(), children: 1, why: text(), since_ms: 2, avoided_for_ms: 3 };
+    let build = BuildRow {
+        node: node.clone(),
+        build: Some(Build {
+            name: text(),
+            enforces: None,
+            rules: 4,
+        }),
+    };
+    let failure = StartFailure {
+        node,
+        path: path.clone(),
+        children: 1,
+        why: text(),
+        since_ms: 2,
+        avoided_for_ms: 3,
+    };
     let exits = {
         use ExitKind::*;
         [
@@ -44,9 +58,21 @@ pub fn compare(golden: &mut Golden) {
             NodeLost,
         ]
     };
-    let throttle = EventThrottle { events: 1, next: time, unreported: 2, last: text(), next_sick: time * 2 };
-    let failures =
-        Failures { messages: [1].into(), last: 2, sick: true, announced: false, pauses: 3, paused_until: Some(time) };
+    let throttle = EventThrottle {
+        events: 1,
+        next: time,
+        unreported: 2,
+        last: text(),
+        next_sick: time * 2,
+    };
+    let failures = Failures {
+        messages: [1].into(),
+        last: 2,
+        sick: true,
+        announced: false,
+        pauses: 3,
+        paused_until: Some(time),
+    };
     let setbacks = mail::Setbacks {
         messages: [1_u64].into_iter().collect(),
         since: 300,
@@ -57,10 +83,28 @@ pub fn compare(golden: &mut Golden) {
         pauses: 3,
         paused_until: Some(time),
     };
-    let file = ChildFile { to: text(), checksum: Checksum([7; 32]), mode: 0o755, url: Some(text()) };
-    let fatal = FatalRun { node: "n1".parse().unwrap(), at: time * 2, ran: time, alone: true };
-    let evidence = LossEvidence { runs: vec![fatal], trials: 2, is_convicted: false };
-    let watch = LossWatch { last_loss: Some(time), suspects: [path.clone()].into(), ..LossWatch::default() };
+    let file = ChildFile {
+        to: text(),
+        checksum: Checksum([7; 32]),
+        mode: 0o755,
+        url: Some(text()),
+    };
+    let fatal = FatalRun {
+        node: "n1".parse().unwrap(),
+        at: time * 2,
+        ran: time,
+        alone: true,
+    };
+    let evidence = LossEvidence {
+        runs: vec![fatal],
+        trials: 2,
+        is_convicted: false,
+    };
+    let watch = LossWatch {
+        last_loss: Some(time),
+        suspects: [path.clone()].into(),
+        ..LossWatch::default()
+    };
     let lines = [
         line(1, |of: Node| of.rules, 4),
         line(2, |of: ClusterRow| of.builds, vec![build]),
@@ -77,22 +121,64 @@ pub fn compare(golden: &mut Golden) {
         line(41, |of: Exit| of.probe_failure, Some(text())),
         line(60, |of: Head| of.message_numbers, 300),
         line(310, |of: Head| of.cluster_id, Some(pando_protocol::ids::ClusterId(300))),
-        line(206, |of: Head| of.revoked, [("eve".parse::<NodeName>().unwrap(), 300_u64)].into_iter().collect()),
-        line(190, |of: RestoreProgress| of.of_tree, Some(BackupMoment { begun: time, age: time * 2 })),
+        line(
+            206,
+            |of: Head| of.revoked,
+            [("eve".parse::<NodeName>().unwrap(), 300_u64)].into_iter().collect(),
+        ),
+        line(
+            190,
+            |of: RestoreProgress| of.of_tree,
+            Some(BackupMoment {
+                begun: time,
+                age: time * 2,
+            }),
+        ),
         line(61, |of: Mailbox| of.throttle, throttle),
         line(62, |of: Worker| of.failures, Some(Arc::new(failures))),
-        line(63, |of: Sent| of.duplicates, Duplicates { waiting: 1, in_flight: 2, done: 3, dead: 4, scheduled: 0 }),
+        line(
+            63,
+            |of: Sent| of.duplicates,
+            Duplicates {
+                waiting: 1,
+                in_flight: 2,
+                done: 3,
+                dead: 4,
+                scheduled: 0,
+            },
+        ),
         line(64, |of: Exit| of.refused_line, Some(text())),
-        line(65, |of| if let RunnerWord::Holds { window, .. } = of { window } else { None }, Some(300)),
+        line(
+            65,
+            |of| {
+                if let RunnerWord::Holds { window, .. } = of {
+                    window
+                } else {
+                    None
+                }
+            },
+            Some(300),
+        ),
         line(66, |of: Exit| of.unstarted, vec![299, 300]),
         line(67, |of: Mailbox| of.searcher, Some("/shop/pool/0".parse().unwrap())),
         line(68, |of: Mailbox| of.next_last_attempt, time),
         line(69, |of: mail::FailureRecord| of.suspicion, mail::Suspicion::Among(300)),
         line(70, |of: Worker| of.setbacks, Some(Arc::new(setbacks))),
-        line(71, |of: Worker| of.quiet, Some(Arc::new(mail::Quiet { messages: vec![1, 300], until: Some(time) }))),
+        line(
+            71,
+            |of: Worker| of.quiet,
+            Some(Arc::new(mail::Quiet {
+                messages: vec![1, 300],
+                until: Some(time),
+            })),
+        ),
         line(72, |of: mail::WorkerRun| of.has_handled, true),
         line(73, |of: mail::Delivery| of.is_probe, true),
-        line(74, |of: Member| of.free_restarts, [(pando_protocol::cause::CauseClass::Crash, 300)].into()),
+        line(
+            74,
+            |of: Member| of.free_restarts,
+            [(pando_protocol::cause::CauseClass::Crash, 300)].into(),
+        ),
         line(85, |of: ProcessSpec| of.redirect_stderr, true),
         line(200, |of: pando_protocol::message::Write| of.by, Some(text().into())),
         line(203, |of: pando_supervision::Event| of.is_routine, true),
@@ -105,7 +191,11 @@ pub fn compare(golden: &mut Golden) {
         line(201, |of: pando_supervision::Event| of.by, Some(text().into())),
         line(202, |of: pando_protocol::view::EventRow| of.by, Some(text())),
         line(180, |of: ProcessSpec| of.files, [file].into()),
-        line(181, |of: ProcessSpec| of.max_node_losses, Some(pando_protocol::spec::Attempts::Limited(5))),
+        line(
+            181,
+            |of: ProcessSpec| of.max_node_losses,
+            Some(pando_protocol::spec::Attempts::Limited(5)),
+        ),
         line(182, |of: Member| of.fatal_runs, Some(Arc::new(evidence))),
         line(183, |of: Head| of.loss_watch, Arc::new(watch)),
     ];
@@ -126,8 +216,16 @@ pub fn compare(golden: &mut Golden) {
     .concat();
     golden.bytes(
         "added",
-        &[&lines[..], &of_schedules(), &of_policies(), &on_demand(), &health_and_limits(), &of_services(), &outages]
-            .concat(),
+        &[
+            &lines[..],
+            &of_schedules(),
+            &of_policies(),
+            &on_demand(),
+            &health_and_limits(),
+            &of_services(),
+            &outages,
+        ]
+        .concat(),
     );
 }
 
@@ -137,13 +235,21 @@ fn of_schedules() -> Vec<(String, Vec<u8>)> {
     use super::samples::schedules::{row, spec};
 
     vec![
-        line(270, |of: TreePolicies| of.schedules, [(row().mailbox, vec![spec(row().missed)])].into()),
+        line(
+            270,
+            |of: TreePolicies| of.schedules,
+            [(row().mailbox, vec![spec(row().missed)])].into(),
+        ),
         line(271, |of: Sent| of.due, Some(300)),
         line(272, |of: Duplicates| of.scheduled, 300),
         line(273, |of: MailboxRow| of.scheduled, 300),
         line(274, |of: MailboxRow| of.schedules, vec![row()]),
         line(275, |of: MessageRow| of.due, Some(300)),
-        line(276, |of: pando_supervision::state::schedules::SchedulePosition| of.failed_at, 300),
+        line(
+            276,
+            |of: pando_supervision::state::schedules::SchedulePosition| of.failed_at,
+            300,
+        ),
     ]
 }
 
@@ -156,18 +262,38 @@ fn of_outages(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
     use pando_supervision::cluster::{CutOffCopy, Pending, RunOutage, Session, Stage, StopReason};
 
     let (time, incarnation) = (Duration::from_millis(1_500), Incarnation(5));
-    let copy = CutOffCopy { incarnation, node: "n1".parse().unwrap(), since: time, stage: Stage::Assigned };
-    let outage = RunOutage { stop_after: Some((time, time * 2)), lost_at: Some(time), replaces: Some(copy.clone()) };
-    let (path, exit, failure) = ("/t/a".parse().unwrap(), Exit::new(ExitHow::Code(1), time), Some("text".into()));
+    let copy = CutOffCopy {
+        incarnation,
+        node: "n1".parse().unwrap(),
+        since: time,
+        stage: Stage::Assigned,
+    };
+    let outage = RunOutage {
+        stop_after: Some((time, time * 2)),
+        lost_at: Some(time),
+        replaces: Some(copy.clone()),
+    };
+    let (path, exit, failure) = (
+        "/t/a".parse().unwrap(),
+        Exit::new(ExitHow::Code(1), time),
+        Some("text".into()),
+    );
     let mut restart = LocalRestart::new(path, incarnation, exit, time, 3);
     (restart.failure, restart.count, restart.last) = (failure, 2, 4);
     let restarted = Observation::Restarted(Box::new(restart));
-    golden.values("Outages", &[(restarted, EndProof::Silence(time), StopReason::Disconnect)]);
+    golden.values(
+        "Outages",
+        &[(restarted, EndProof::Silence(time), StopReason::Disconnect)],
+    );
     // The survey of variants cannot read these two, because they always have an added field.
     golden.values("OnDisconnect", &[OnDisconnect::Continue, OnDisconnect::StopAfter(time)]);
     golden.surveyed_elsewhere(&["OnDisconnect"]);
     vec![
-        line(292, |of: ProcessSpec| of.local_restarts, Some(Box::new((Restart::Transient, Default::default())))),
+        line(
+            292,
+            |of: ProcessSpec| of.local_restarts,
+            Some(Box::new((Restart::Transient, Default::default()))),
+        ),
         line(293, |of: Run| of.outage, Some(Box::new(outage))),
         line(294, |of: Pending| of.cut_off, Some(Box::new(copy))),
         line(295, |of: Session| of.silent_for, time),
@@ -175,7 +301,10 @@ fn of_outages(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
 }
 
 fn is_job_failure(facts: &pando_supervision::state::event_facts::EventFacts) -> bool {
-    matches!(facts, pando_supervision::state::event_facts::EventFacts::JobFailed { .. })
+    matches!(
+        facts,
+        pando_supervision::state::event_facts::EventFacts::JobFailed { .. }
+    )
 }
 
 fn event_facts() -> Vec<pando_supervision::state::event_facts::EventFacts> {
@@ -186,22 +315,41 @@ fn event_facts() -> Vec<pando_supervision::state::event_facts::EventFacts> {
         EventFacts::EndedNormally { cause: text() },
         EventFacts::NoLongerReady { failure: text() },
         EventFacts::ReadyAgain,
-        EventFacts::UnreachableUntilReplaced { wait: Duration::from_millis(1_500) },
-        EventFacts::TakenBack { incarnation: pando_protocol::ids::Incarnation(300) },
-        EventFacts::RestartedLocally { count: 2, cause: text() },
-        EventFacts::WorkerSick { mailbox: mailbox(), messages: 3, error: text() },
+        EventFacts::UnreachableUntilReplaced {
+            wait: Duration::from_millis(1_500),
+        },
+        EventFacts::TakenBack {
+            incarnation: pando_protocol::ids::Incarnation(300),
+        },
+        EventFacts::RestartedLocally {
+            count: 2,
+            cause: text(),
+        },
+        EventFacts::WorkerSick {
+            mailbox: mailbox(),
+            messages: 3,
+            error: text(),
+        },
         EventFacts::JobRun,
         EventFacts::JobPaused,
         EventFacts::JobResumed,
     ];
     for recovery in [Recovery::Succeeded, Recovery::Replaced] {
-        facts.push(EventFacts::WorkerWell { mailbox: mailbox(), recovery, dead_letters: 4, since: 300 });
+        facts.push(EventFacts::WorkerWell {
+            mailbox: mailbox(),
+            recovery,
+            dead_letters: 4,
+            since: 300,
+        });
     }
     use JobObstacle::{Postponed, Running, Stopped, SupervisorDown, Waiting};
     for obstacle in [Stopped, SupervisorDown, Running, Waiting, Postponed] {
         facts.push(EventFacts::JobSkips { time: 300, obstacle });
     }
-    facts.push(EventFacts::JobFailed { time: Some(300), cause: text() });
+    facts.push(EventFacts::JobFailed {
+        time: Some(300),
+        cause: text(),
+    });
     facts
 }
 
@@ -214,7 +362,10 @@ fn of_jobs(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
     spec.schedule = Some(super::samples::schedules::spec(pando_protocol::spec::Missed::Skip));
     (spec.timeout, spec.retries, spec.scheduled_for) = (Some(time), 2, Some(300));
     let state = JobState {
-        occasion: Some(Occasion { time: Some(300), failures: 1 }),
+        occasion: Some(Occasion {
+            time: Some(300),
+            failures: 1,
+        }),
         deadline: Some(time),
         paused: true,
         last_times: [2, 3],
@@ -250,24 +401,59 @@ fn of_suspect_nodes(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
     let node = || "n1".parse::<NodeName>().unwrap();
     let path = || "/t/a".parse::<Path>().unwrap();
     let why = || String::from("text");
-    let floor = NumberFloor { incarnation: 300, message: 2 };
+    let floor = NumberFloor {
+        incarnation: 300,
+        message: 2,
+    };
     golden.values(
         "SuspectCommands",
-        &[Command::Penalize { node: node(), why: why(), filler: None }, Command::SkipNumbers(floor)],
+        &[
+            Command::Penalize {
+                node: node(),
+                why: why(),
+                filler: None,
+            },
+            Command::SkipNumbers(floor),
+        ],
     );
     golden.values("NoteLease", &[Command::NoteLease(at)]);
-    golden.values("GivenBack", &[Observation::GivenBack { path: path(), incarnation: Incarnation(300), why: why() }]);
-    let lacks = LeaderWord::Lacks { session: SessionId(3), refused: 300, expected: 2 };
+    golden.values(
+        "GivenBack",
+        &[Observation::GivenBack {
+            path: path(),
+            incarnation: Incarnation(300),
+            why: why(),
+        }],
+    );
+    let lacks = LeaderWord::Lacks {
+        session: SessionId(3),
+        refused: 300,
+        expected: 2,
+    };
     golden.values("TwinAndLacks", &[LeaderWord::Twin { why: why() }, lacks]);
     let avoided = Found::AvoidedNodes(vec![AvoidedNode::new(node(), why(), 300)]);
     golden.values("AvoidedNodes", &[(Query::AvoidedNodes, avoided)]);
-    let setbacks = Refusal { count: 2, at, why: why(), failing_for: Duration::ZERO };
-    let verdict = PendingVerdict { at, node: node(), messages: vec![(path(), 300)] };
+    let setbacks = Refusal {
+        count: 2,
+        at,
+        why: why(),
+        failing_for: Duration::ZERO,
+    };
+    let verdict = PendingVerdict {
+        at,
+        node: node(),
+        messages: vec![(path(), 300)],
+    };
     vec![
         line(
             450,
             |of: Node| of.penalty,
-            Some(Box::new(NodePenalty { setbacks, losses: 3, awaits_return: true, filler: None })),
+            Some(Box::new(NodePenalty {
+                setbacks,
+                losses: 3,
+                awaits_return: true,
+                filler: None,
+            })),
         ),
         line(451, |of: LossWatch| of.verdict, Some(verdict)),
         line(452, |of: Head| of.was_restored, true),
@@ -292,7 +478,14 @@ fn of_large_clusters(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
     golden.values("LeaseReport", &[Observation::Lease(lease)]);
     golden.values(
         "LeaseWords",
-        &[LeaderWord::LeaseAdvice { index: 300, lease }, LeaderWord::GrantedFor { nonce: 300, session, lease }],
+        &[
+            LeaderWord::LeaseAdvice { index: 300, lease },
+            LeaderWord::GrantedFor {
+                nonce: 300,
+                session,
+                lease,
+            },
+        ],
     );
     golden.values("LeaseQuery", &[(Query::Lease, Found::Lease(lease))]);
     vec![
@@ -319,17 +512,35 @@ fn of_disks_and_problems(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
     usage.folders.push(FolderUsage::new(path(), 300, 2, true));
     golden.values(
         "Disk",
-        &[(Call::Disk { node: "n1".parse().unwrap(), remove: vec![path()] }, Reply::Disk(usage.into()))],
+        &[(
+            Call::Disk {
+                node: "n1".parse().unwrap(),
+                remove: vec![path()],
+            },
+            Reply::Disk(usage.into()),
+        )],
     );
     handovers(golden);
-    let problem = |severity| Problem::new("kind", path(), severity, "title".into()).because("cause").advising("action");
+    let problem = |severity| {
+        Problem::new("kind", path(), severity, "title".into())
+            .because("cause")
+            .advising("action")
+    };
     let problems = Found::Problems([Severity::Critical, Severity::Warning].map(problem).into());
     golden.values("Problems", &[(Query::Problems(Some(path())), problems)]);
-    golden.values("Kinds", &[(Query::Kinds(vec![path()]), Found::Kinds(vec![Some(Kind::Process), None]))]);
+    golden.values(
+        "Kinds",
+        &[(
+            Query::Kinds(vec![path()]),
+            Found::Kinds(vec![Some(Kind::Process), None]),
+        )],
+    );
     let mut named = NamedContent::default();
     named.files.insert(Checksum([7; 32]));
     let package = |kind| Package::new("to".into(), kind, [Checksum([7; 32])].into());
-    named.packages.extend([PackageKind::Files, PackageKind::Archive, PackageKind::Image].map(package));
+    named
+        .packages
+        .extend([PackageKind::Files, PackageKind::Archive, PackageKind::Image].map(package));
     named.packages[1].url = Some("https://example.com/a.zip".into());
 
     golden.values("NamedContent", &[(Query::NamedContent, Found::NamedContent(named))]);
@@ -351,7 +562,11 @@ fn of_keys() -> Vec<(String, Vec<u8>)> {
         line(402, |of: pando_protocol::spec::MailboxSpec| of.hold_failed_keys, true),
         line(403, |of: ProcessSpec| of.sends_to, paths()),
         line(404, |of: mail::MessageLabel| of.key, Some("alice".into())),
-        line(405, |of: mail::MessageLabel| of.expires, Some(Duration::from_millis(1_500))),
+        line(
+            405,
+            |of: mail::MessageLabel| of.expires,
+            Some(Duration::from_millis(1_500)),
+        ),
         line(406, |of: mail::DeadLetter| of.state, Some("state".into())),
         line(407, |of: mail::DeadLetter| of.holds_key, true),
         line(408, |of: Mailbox| of.overfull_targets, paths()),
@@ -375,20 +590,42 @@ fn of_deploys(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
     let mut image = Image::new(package(PackageKind::Image));
     image.mounts.push(mount);
     let plan = |wish, files| {
-        let destination = Some(Destination { node: "n1".parse().unwrap(), files });
+        let destination = Some(Destination {
+            node: "n1".parse().unwrap(),
+            files,
+        });
         line(428, |of: Run| of.plan, Some(Box::new(RunPlan { wish, destination })))
     };
-    let revoked = EventFacts::CertificatesRevoked { name: "eve".parse().unwrap() };
-    golden.values("AccessEvents", &[revoked, EventFacts::TreeRestored { messages: 300, dead_letters: 2 }]);
+    let revoked = EventFacts::CertificatesRevoked {
+        name: "eve".parse().unwrap(),
+    };
+    golden.values(
+        "AccessEvents",
+        &[
+            revoked,
+            EventFacts::TreeRestored {
+                messages: 300,
+                dead_letters: 2,
+            },
+        ],
+    );
     golden.values("Rebalance", &[StopReason::Rebalance]);
     golden.values("SpareEvents", &[EventFacts::SpareAdded, EventFacts::SpareRemoved]);
     vec![
         line(420, |of: UpdatePolicy| of.extra, 2),
         line(421, |of: ProcessSpec| of.on_every_node, true),
         line(422, |of: ProcessSpec| of.variable_files, [text()].into()),
-        line(423, |of: ProcessSpec| of.packages, [package(PackageKind::Files), downloaded].into()),
+        line(
+            423,
+            |of: ProcessSpec| of.packages,
+            [package(PackageKind::Files), downloaded].into(),
+        ),
         line(424, |of: ProcessSpec| of.reloaded_files, [text()].into()),
-        line(425, |of: ProcessSpec| of.download_headers, [(checksum, [("a".into(), text())].into())].into()),
+        line(
+            425,
+            |of: ProcessSpec| of.download_headers,
+            [(checksum, [("a".into(), text())].into())].into(),
+        ),
         line(426, |of: ProcessSpec| of.image, Some(Box::new(image))),
         line(427, |of: NodeAbilities| of.images, true),
         plan(None, FileArrival::Awaited),
@@ -411,21 +648,49 @@ fn of_services() -> Vec<(String, Vec<u8>)> {
     let mut checks = CheckOptions::default();
     (checks.ready.timeout, checks.ready.recheck) = (Some(time), Some(Recheck::new(time * 2, 4)));
     (checks.ready.headers, checks.alive_headers) = ([("a".into(), text())].into(), [("b".into(), text())].into());
-    let unserved = UnservedAddress { path: "/t".parse().unwrap(), address: "a".into(), why: text() };
+    let unserved = UnservedAddress {
+        path: "/t".parse().unwrap(),
+        address: "a".into(),
+        why: text(),
+    };
     vec![
-        line(230, |of: ProcessSpec| of.ports, [NamedPort { name: text(), number: Some(300) }].into()),
+        line(
+            230,
+            |of: ProcessSpec| of.ports,
+            [NamedPort {
+                name: text(),
+                number: Some(300),
+            }]
+            .into(),
+        ),
         line(
             231,
             |of: ProcessSpec| of.service,
-            Some(Box::new(ServiceSpec { port: 300, to: Some(text()), ..Default::default() })),
+            Some(Box::new(ServiceSpec {
+                port: 300,
+                to: Some(text()),
+                ..Default::default()
+            })),
         ),
         line(232, |of: NetworkCheck| of.port_name, Some(text())),
         line(233, |of: NodeRow| of.unserved, vec![unserved]),
-        line(380, |of: ProcessSpec| of.allowed_clients, ["10.0.0.0/8".parse().unwrap()].into()),
+        line(
+            380,
+            |of: ProcessSpec| of.allowed_clients,
+            ["10.0.0.0/8".parse().unwrap()].into(),
+        ),
         line(381, |of: ProcessSpec| of.proxy_protocol, Some(ProxyProtocol::V1)),
         line(381, |of: ProcessSpec| of.proxy_protocol, Some(ProxyProtocol::V2)),
         line(382, |of: ProcessSpec| of.check_options, Some(Box::new(checks))),
-        line(383, |of: Run| of.unready, Some(Box::new(FailingCheck { why: text(), since: time, is_stopped: false }))),
+        line(
+            383,
+            |of: Run| of.unready,
+            Some(Box::new(FailingCheck {
+                why: text(),
+                since: time,
+                is_stopped: false,
+            })),
+        ),
         line(384, |of: ProcessSpec| of.is_attached, true),
     ]
 }
@@ -441,17 +706,40 @@ fn of_retries_and_states(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
     let (path, text) = (|| "/t/w".parse::<Path>().unwrap(), || String::from("text"));
     let mut filter = MessageFilter::default();
     (filter.key, filter.text, filter.awaits_retry) = (Some("alice".into()), Some(text()), true);
-    let treat = |treatment| Change::TreatWaiting { of: path(), numbers: vec![300], treatment };
+    let treat = |treatment| Change::TreatWaiting {
+        of: path(),
+        numbers: vec![300],
+        treatment,
+    };
     golden.values("MatchingMessages", &[Query::messages(path(), filter, 300, 2, true)]);
     golden.values("TreatWaiting", &[Treatment::Retry, Treatment::Purge].map(treat));
-    golden.values("SetStates", &[Change::SetStates { of: path(), states: vec![(text(), "7".into())] }]);
-    golden.values("HungAndCapacity", &[(Word::Hung { error: text() }, Command::NoteMailCapacity(300))]);
+    golden.values(
+        "SetStates",
+        &[Change::SetStates {
+            of: path(),
+            states: vec![(text(), "7".into())],
+        }],
+    );
+    golden.values(
+        "HungAndCapacity",
+        &[(Word::Hung { error: text() }, Command::NoteMailCapacity(300))],
+    );
     golden.values("NoteCommitTime", &[Command::NoteCommitTime(Duration::from_millis(50))]);
-    golden.values("MailEvents", &[EventFacts::StatesSet { count: 300 }, EventFacts::MessagesRetried { count: 300 }]);
+    golden.values(
+        "MailEvents",
+        &[
+            EventFacts::StatesSet { count: 300 },
+            EventFacts::MessagesRetried { count: 300 },
+        ],
+    );
     vec![
         line(490, |of: MailboxSpec| of.max_crashes, Some(300)),
         line(491, |of: mail::FailureRecord| of.crashes, 300),
-        line(492, |of| if let Part::EndedId(.., key) = of { key } else { None }, Some(300)),
+        line(
+            492,
+            |of| if let Part::EndedId(.., key) = of { key } else { None },
+            Some(300),
+        ),
         line(493, |of: Letters| of.key, Some(text())),
         line(494, |of: Head| of.mail_capacity, 300),
         line(495, |of: ReadyOptions| of.within, Some(Duration::from_millis(1_500))),
@@ -468,10 +756,20 @@ fn of_homes(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
 
     let node = || "n1".parse::<NodeName>().unwrap();
     let rehome = |home| PlannedChange::Rehome("/t/a".parse().unwrap(), home);
-    golden.values("Rehome", &[NewHome::Same, NewHome::Node(node()), NewHome::Any].map(rehome));
-    golden.values("Staying", &[(PlannedChange::ExpectReturn(node()), MoveGoal::Staying(node()))]);
-    let folder =
-        HomeFolder { marker: 300, marked_by: Some(Incarnation(2)), is_tentative: true, mismatch: Some("text".into()) };
+    golden.values(
+        "Rehome",
+        &[NewHome::Same, NewHome::Node(node()), NewHome::Any].map(rehome),
+    );
+    golden.values(
+        "Staying",
+        &[(PlannedChange::ExpectReturn(node()), MoveGoal::Staying(node()))],
+    );
+    let folder = HomeFolder {
+        marker: 300,
+        marked_by: Some(Incarnation(2)),
+        is_tentative: true,
+        mismatch: Some("text".into()),
+    };
     let home = |tie| line(573, |of: Process| of.home, Some(Box::new(Home { node: node(), tie })));
     vec![
         line(570, |of: Place| of.stay, true),
@@ -490,17 +788,35 @@ fn of_missed_times(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
     use pando_supervision::state::schedules::{LaterTimes, Schedule, ScheduleStep};
     use pando_supervision::state::spec_history::KeptSpec;
 
-    golden.values("MissedTimes", &[(JobAction::RunFor(300), StopReason::Skipped, EventFacts::JobMissed { time: 300 })]);
+    golden.values(
+        "MissedTimes",
+        &[(
+            JobAction::RunFor(300),
+            StopReason::Skipped,
+            EventFacts::JobMissed { time: 300 },
+        )],
+    );
     vec![
         line(500, |of: JobSpec| of.is_dropped, true),
         line(501, |of: JobState| of.start, JobStart::Requested),
         line(501, |of: JobState| of.start, JobStart::Dropped),
         line(502, |of: JobState| of.excuse, JobExcuse::Granted),
         line(502, |of: JobState| of.excuse, JobExcuse::Used),
-        line(503, |of: KeptSpec| of.succeeded_jobs, ["/t/j".parse::<Path>().unwrap()].into_iter().collect()),
+        line(
+            503,
+            |of: KeptSpec| of.succeeded_jobs,
+            ["/t/j".parse::<Path>().unwrap()].into_iter().collect(),
+        ),
         line(504, |of: Schedule| of.missed_at, Some(300)),
         line(505, |of: Schedule| of.is_paused, true),
-        line(506, |of: ScheduleStep| of.later, Some(LaterTimes { count: 2, last: [300, 301] })),
+        line(
+            506,
+            |of: ScheduleStep| of.later,
+            Some(LaterTimes {
+                count: 2,
+                last: [300, 301],
+            }),
+        ),
         line(507, |of: JobState| of.first_time, 300),
     ]
 }
@@ -511,12 +827,29 @@ fn of_access(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
     use pando_protocol::token::{ListedToken, TokenHash};
 
     let node = || "n4".parse::<NodeName>().unwrap();
-    golden.values("RevokedNodes", &[LeaderWord::RevokedNodes { index: 300, until: [(node(), 400)].into() }]);
+    golden.values(
+        "RevokedNodes",
+        &[LeaderWord::RevokedNodes {
+            index: 300,
+            until: [(node(), 400)].into(),
+        }],
+    );
     let listed = ListedToken::new(crate::samples::tokens::rows().remove(0), Some("ada".into()));
-    golden.values("ListedTokens", &[(Query::ListedTokens, Found::ListedTokens(vec![listed]))]);
+    golden.values(
+        "ListedTokens",
+        &[(Query::ListedTokens, Found::ListedTokens(vec![listed]))],
+    );
     vec![
-        line(520, |of: Head| of.token_creators, [(TokenHash([7; 32]), Arc::<str>::from("ada"))].into_iter().collect()),
-        line(521, |of: Head| of.revoked_nodes, [(node(), 300_u64)].into_iter().collect()),
+        line(
+            520,
+            |of: Head| of.token_creators,
+            [(TokenHash([7; 32]), Arc::<str>::from("ada"))].into_iter().collect(),
+        ),
+        line(
+            521,
+            |of: Head| of.revoked_nodes,
+            [(node(), 300_u64)].into_iter().collect(),
+        ),
     ]
 }
 
@@ -531,7 +864,11 @@ fn of_containers(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
     (exec.node, exec.folder_of_run) = ("n1".parse().ok(), Some(pando_protocol::ids::Incarnation(300)));
     golden.values(
         "Exec",
-        &[(StreamStep::Resize(size), TaskReply::Resized, EventFacts::CommandExecuted { program: "sh".into() })],
+        &[(
+            StreamStep::Resize(size),
+            TaskReply::Resized,
+            EventFacts::CommandExecuted { program: "sh".into() },
+        )],
     );
     vec![
         line(540, |of: Image| of.args, Some(vec!["-v".into()])),
@@ -547,9 +884,17 @@ fn of_containers(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
 fn of_policies() -> Vec<(String, Vec<u8>)> {
     let (path, text) = (|| "/shop/web".parse::<Path>().unwrap(), || Some(String::from("text")));
     vec![
-        line(140, |of: TreePolicies| of.update, [(path(), UpdatePolicy::default())].into()),
+        line(
+            140,
+            |of: TreePolicies| of.update,
+            [(path(), UpdatePolicy::default())].into(),
+        ),
         line(141, |of: TreePolicies| of.after, [(path(), [path()].into())].into()),
-        line(142, |of: TreePolicies| of.when_spent, [(path(), WhenSpent::Hold)].into()),
+        line(
+            142,
+            |of: TreePolicies| of.when_spent,
+            [(path(), WhenSpent::Hold)].into(),
+        ),
         line(143, |of: Run| of.dependency_stage, DependencyStage::Waiting),
         line(143, |of: Run| of.dependency_stage, DependencyStage::Passed),
         line(144, |of: Difference| of.at_once, Some(2)),
@@ -564,12 +909,22 @@ fn on_demand() -> Vec<(String, Vec<u8>)> {
     use pando_protocol::on_demand::OnDemand;
 
     let template = OnDemand::Template([("plan".into(), Some("free".into())), ("user".into(), None)].into());
-    let task = OnDemand::Task { abandon_after: Duration::from_secs(60) };
+    let task = OnDemand::Task {
+        abandon_after: Duration::from_secs(60),
+    };
     vec![
         line(250, |of: ProcessSpec| of.on_demand, Some(Box::new(template))),
         line(250, |of: ProcessSpec| of.on_demand, Some(Box::new(task))),
-        line(251, |of: pando_supervision::cluster::Supervisor| of.max_children, Some(300)),
-        line(252, |of: pando_protocol::logs::LogReadOptions| of.node, "n1".parse().ok()),
+        line(
+            251,
+            |of: pando_supervision::cluster::Supervisor| of.max_children,
+            Some(300),
+        ),
+        line(
+            252,
+            |of: pando_protocol::logs::LogReadOptions| of.node,
+            "n1".parse().ok(),
+        ),
         line(253, |of: Settled| of.can_spawn, true),
     ]
 }
@@ -589,27 +944,74 @@ fn health_and_limits() -> Vec<(String, Vec<u8>)> {
         line(
             101,
             |of: ProcessSpec| of.alive,
-            Some(Box::new(LivenessSpec { check, every: time, timeout: time * 2, failures: 4 })),
+            Some(Box::new(LivenessSpec {
+                check,
+                every: time,
+                timeout: time * 2,
+                failures: 4,
+            })),
         )
     };
-    let limits = ResourceLimits { memory: Some(1), millicores: Some(2), processes: Some(3), open_files: Some(4) };
-    let abilities =
-        NodeAbilities { memory: true, cpu: false, processes: true, open_files: 9, user: false, images: false };
-    let enforces = Enforcement { abilities, cgroup_problem: Some(text()) };
-    let recovery = PoolRecovery { restarting: "/t/p/0".parse().ok(), waiting: [(time, 1_u32)].into_iter().collect() };
+    let limits = ResourceLimits {
+        memory: Some(1),
+        millicores: Some(2),
+        processes: Some(3),
+        open_files: Some(4),
+    };
+    let abilities = NodeAbilities {
+        memory: true,
+        cpu: false,
+        processes: true,
+        open_files: 9,
+        user: false,
+        images: false,
+    };
+    let enforces = Enforcement {
+        abilities,
+        cgroup_problem: Some(text()),
+    };
+    let recovery = PoolRecovery {
+        restarting: "/t/p/0".parse().ok(),
+        waiting: [(time, 1_u32)].into_iter().collect(),
+    };
     vec![
         line(24, |of: Member| of.exits, [(ExitKind::NotAlive, 1)].into()),
         line(100, |check: Box<NetworkCheck>| check, Box::new(network.clone())),
-        alive(LivenessCheck::Exec(Command { program: text(), args: vec![text()] })),
+        alive(LivenessCheck::Exec(Command {
+            program: text(),
+            args: vec![text()],
+        })),
         alive(LivenessCheck::Network(network)),
         alive(LivenessCheck::Notify),
         line(102, |of: ProcessSpec| of.port, Some(8080)),
         line(103, |of: ProcessSpec| of.reload_signal, Some(Signal(10))),
-        line(104, |of: Run| of.failing, Some(Box::new(FailingCheck { why: text(), since: time, is_stopped: true }))),
+        line(
+            104,
+            |of: Run| of.failing,
+            Some(Box::new(FailingCheck {
+                why: text(),
+                since: time,
+                is_stopped: true,
+            })),
+        ),
         line(105, |of: Supervisor| of.recovery, Some(Box::new(recovery))),
-        line(106, |of: TreeRow| of.live, Some(Box::new(LiveRun { status: Some(text()), ..LiveRun::default() }))),
+        line(
+            106,
+            |of: TreeRow| of.live,
+            Some(Box::new(LiveRun {
+                status: Some(text()),
+                ..LiveRun::default()
+            })),
+        ),
         line(120, |of: ProcessSpec| of.limits, Some(Box::new(limits))),
-        line(121, |of: ProcessSpec| of.run_as, Some(Box::new(RunAs { user: Some(text()), group: Some("7".into()) }))),
+        line(
+            121,
+            |of: ProcessSpec| of.run_as,
+            Some(Box::new(RunAs {
+                user: Some(text()),
+                group: Some("7".into()),
+            })),
+        ),
         line(122, |of: ProcessSpec| of.umask, Some(0o27)),
         line(123, |of: ProcessSpec| of.env_files, [(text(), "/file".into())].into()),
         line(124, |of: Build| of.enforces, Some(Arc::new(enforces.clone()))),
@@ -625,7 +1027,10 @@ fn health_and_limits() -> Vec<(String, Vec<u8>)> {
 fn line<S, T: Serialize + Debug>(number: u32, _: fn(S) -> T, value: T) -> (String, Vec<u8>) {
     let field = added::field(number).expect("a row in the table");
     let row = (number, field.kind == added::FieldKind::Demand, field.feature.since);
-    (format!("{}: {value:?}", field.feature.name), codec::encode::<1024>(&(row, value)).unwrap())
+    (
+        format!("{}: {value:?}", field.feature.name),
+        codec::encode::<1024>(&(row, value)).unwrap(),
+    )
 }
 
 fn handovers(golden: &mut Golden) {
@@ -635,8 +1040,15 @@ fn handovers(golden: &mut Golden) {
     use pando_supervision::cluster::StopReason;
 
     let node = || "n1".parse().unwrap();
-    let steps = [HandoverStep::Check, HandoverStep::Begin { force: true }, HandoverStep::Watch];
-    golden.values("HandoverCalls", &steps.map(|step| Call::Handover { node: node(), step }));
+    let steps = [
+        HandoverStep::Check,
+        HandoverStep::Begin { force: true },
+        HandoverStep::Watch,
+    ];
+    golden.values(
+        "HandoverCalls",
+        &steps.map(|step| Call::Handover { node: node(), step }),
+    );
     let reply = |stage| {
         let mut status = HandoverStatus::default();
         (status.running, status.guard, status.stage) = ("running".into(), "guard".into(), stage);
@@ -650,5 +1062,8 @@ fn handovers(golden: &mut Golden) {
         HandoverStage::Failed("why".into()),
     ];
     golden.values("HandoverReplies", &stages.map(reply));
-    golden.values("HandoverStops", &[(MoveGoal::LeaveWithMailbox(node()), StopReason::Handover)]);
+    golden.values(
+        "HandoverStops",
+        &[(MoveGoal::LeaveWithMailbox(node()), StopReason::Handover)],
+    );
 }

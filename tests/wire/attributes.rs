@@ -9,7 +9,9 @@ const FORBIDDEN: [&str; 4] = ["flatten", "tag", "untagged", "default"];
 
 #[test]
 fn types_that_are_sent_or_kept_have_no_attribute_that_the_codec_cannot_carry() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the tests are a folder of the workspace");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .parent()
+        .expect("the tests are a folder of the workspace");
     let mut files = 0;
     for folder in ["protocol/src", "node/supervision/src"] {
         // The types in these places only ever become JSON.
@@ -22,9 +24,18 @@ fn types_that_are_sent_or_kept_have_no_attribute_that_the_codec_cannot_carry() {
             let text = fs::read_to_string(&file).unwrap();
             // The derived indexes of the state are neither written nor read, so no position shifts.
             let text = text.replace("#[serde(skip)]\n    pub(crate) index: Index,", "");
-            let text = ["failing", "watched", "culprits", "again_by_attempts", "expiring", "by_missed"]
-                .iter()
-                .fold(text, |text, index| text.replace(&format!("#[serde(skip)]\n    pub {index}: OrdSet<"), ""));
+            let text = [
+                "failing",
+                "watched",
+                "culprits",
+                "again_by_attempts",
+                "expiring",
+                "by_missed",
+            ]
+            .iter()
+            .fold(text, |text, index| {
+                text.replace(&format!("#[serde(skip)]\n    pub {index}: OrdSet<"), "")
+            });
             let text = text.replace("#[serde(skip)]\n    pub worker_index: WorkerIndex,", "");
             let text = text.replace("#[serde(skip)]\n    trial_starts: OrdMap<", "");
             // Snapshots store an unfinished restore in parts of its own.
@@ -54,7 +65,10 @@ fn the_forbidden_attributes_would_be_found() {
     ] {
         assert_eq!(forbidden(attribute).len(), 1, "{attribute}");
     }
-    assert_eq!(forbidden("#[serde(rename_all = \"snake_case\", try_from = \"Default\")] default tag"), [""; 0]);
+    assert_eq!(
+        forbidden("#[serde(rename_all = \"snake_case\", try_from = \"Default\")] default tag"),
+        [""; 0]
+    );
 }
 
 /// The forbidden attributes in a source text.

@@ -27,7 +27,10 @@ fn count(bytes: isize) {
     PEAK.set(PEAK.get().max(held));
 }
 
-#[allow(unsafe_code, reason = "an allocator cannot be written without; each call goes on to the system's as it came")]
+#[allow(
+    unsafe_code,
+    reason = "an allocator cannot be written without; each call goes on to the system's as it came"
+)]
 // SAFETY: every method hands its arguments unchanged to the system's allocator, whose contract is the same. Counting
 // allocates nothing: the cells are constants of the thread without destructors.
 unsafe impl GlobalAlloc for Counting {

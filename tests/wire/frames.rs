@@ -11,7 +11,9 @@ const SEED: u64 = 0x0070_616e_646f;
 /// The seed of this run.
 pub fn seed() -> u64 {
     match std::env::var("PANDO_SEED") {
-        Ok(text) => text.parse().unwrap_or_else(|_| panic!("PANDO_SEED is {text:?}: expected a number")),
+        Ok(text) => text
+            .parse()
+            .unwrap_or_else(|_| panic!("PANDO_SEED is {text:?}: expected a number")),
         Err(_) => SEED,
     }
 }
@@ -80,15 +82,27 @@ impl Frames {
 
     fn byte(&mut self) -> u8 {
         // Small numbers are variants, lengths and answers to "is there one?": most bytes that mean something.
-        if self.0.random_bool(0.5) { self.0.random_range(0..8) } else { self.0.random() }
+        if self.0.random_bool(0.5) {
+            self.0.random_range(0..8)
+        } else {
+            self.0.random()
+        }
     }
 }
 
 /// A body of at most `size` bytes that holds as many as possible of the element that `two` holds twice and `one` once, and
 /// that claims to hold so many.
 pub fn swollen(one: &[u8], two: &[u8], size: usize) -> Vec<u8> {
-    let at = one.iter().zip(two).position(|(a, b)| a != b).expect("two elements are another body than one");
-    assert_eq!((one[at], two[at]), (1, 2), "the first difference is the number of elements");
+    let at = one
+        .iter()
+        .zip(two)
+        .position(|(a, b)| a != b)
+        .expect("two elements are another body than one");
+    assert_eq!(
+        (one[at], two[at]),
+        (1, 2),
+        "the first difference is the number of elements"
+    );
     let element = &one[at + 1..][..two.len() - one.len()];
     let (before, after) = (&one[..at], &one[at + 1 + element.len()..]);
     let room = size.saturating_sub(before.len() + after.len());

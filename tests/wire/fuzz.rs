@@ -21,7 +21,11 @@ fn each_fuzzed_parser_accepts_most_of_its_seeds() {
             // Some seeds are refused, such as the specs that name local files.
             let (accepted, all) = (seeds.iter().filter(|seed| target.run(seed)).count(), seeds.len());
             println!("{} {parser}: {accepted} of {all}", target.name);
-            assert!(2 * accepted > all, "{} {parser} accepts only {accepted} of {all} seeds", target.name);
+            assert!(
+                2 * accepted > all,
+                "{} {parser} accepts only {accepted} of {all} seeds",
+                target.name
+            );
         }
     }
 }
@@ -32,7 +36,13 @@ fn a_log_with_the_largest_index_is_refused_although_its_checksums_match() {
     let (_, logs) = storage.seeds(&project()).find(|(parser, _)| *parser == "log").unwrap();
     // A record that purges the log up to this index. The target fills in its checksums.
     let purged = |index: u64| {
-        [&logs[0][..], &[0, 0, 0, 4, 0xa5], [3, 7, index].map(u64::to_le_bytes).as_flattened(), &[0; 12]].concat()
+        [
+            &logs[0][..],
+            &[0, 0, 0, 4, 0xa5],
+            [3, 7, index].map(u64::to_le_bytes).as_flattened(),
+            &[0; 12],
+        ]
+        .concat()
     };
     assert!(storage.run(&purged(u64::MAX - 1)));
     assert!(!storage.run(&purged(u64::MAX)));
@@ -41,7 +51,17 @@ fn a_log_with_the_largest_index_is_refused_although_its_checksums_match() {
 #[test]
 fn a_snapshot_with_the_largest_index_is_refused_although_its_checksums_match() {
     let refusal = |index| {
-        let header = Header { applied: Some(StoredLogId { term: 3, node: 7, index }.into()), ..Header::default() };
+        let header = Header {
+            applied: Some(
+                StoredLogId {
+                    term: 3,
+                    node: 7,
+                    index,
+                }
+                .into(),
+            ),
+            ..Header::default()
+        };
         let mut bytes = Vec::new();
         format::write(&mut bytes, &header, std::iter::empty()).unwrap();
         Reader::open(&bytes[..]).err()

@@ -27,7 +27,14 @@ fn golden_bytes_of_what_is_sent_and_of_the_replicated_state_are_written_and_read
     golden.values::<RunnerWord>("RunnerWord", &samples::runner_words());
     golden.values::<LeaderWord>("LeaderWord", &samples::leader_words());
     golden.values::<Obituary>("Obituary", &samples::obituaries());
-    golden.values("ObituaryReply", &[ObituaryReply::Recorded, ObituaryReply::NotLeader, ObituaryReply::Refused]);
+    golden.values(
+        "ObituaryReply",
+        &[
+            ObituaryReply::Recorded,
+            ObituaryReply::NotLeader,
+            ObituaryReply::Refused,
+        ],
+    );
     golden.values::<TreeSpec>("TreeSpec", &samples::trees());
     golden.values::<Batch>("Batch", &samples::batches());
     golden.values::<Vec<Outcome>>("Outcomes", &[samples::outcomes()]);
@@ -44,21 +51,42 @@ fn golden_bytes_of_what_is_sent_and_of_the_replicated_state_are_written_and_read
 
 fn pages(golden: &mut Golden) {
     let (form, version) = (Some("do=stop".into()), Some("7".into()));
-    let request = PageRequest { page: "action".into(), query: "path=/shop".into(), form, version };
+    let request = PageRequest {
+        page: "action".into(),
+        query: "path=/shop".into(),
+        form,
+        version,
+    };
     golden.values("PageRequest", &[request, PageRequest::default()]);
-    golden.values("PageReceipt", &[PageReceipt::Current, PageReceipt::Stale, PageReceipt::Refused("busy".into())]);
-    golden.values("PageResponse", &[PageResponse::text(200, "hello"), PageResponse::empty(204)]);
+    golden.values(
+        "PageReceipt",
+        &[
+            PageReceipt::Current,
+            PageReceipt::Stale,
+            PageReceipt::Refused("busy".into()),
+        ],
+    );
+    golden.values(
+        "PageResponse",
+        &[PageResponse::text(200, "hello"), PageResponse::empty(204)],
+    );
 }
 
 /// The first byte of each kind of stream.
 fn channels() -> Vec<(String, Vec<u8>)> {
     let channels = (0..=u8::MAX).filter_map(Channel::from_byte);
-    channels.map(|channel| (format!("{channel:?}"), vec![channel as u8])).collect()
+    channels
+        .map(|channel| (format!("{channel:?}"), vec![channel as u8]))
+        .collect()
 }
 
 #[test]
 fn the_parts_of_the_samples_make_a_state_that_comes_apart_into_them() {
     let samples = samples::state::parts();
     let state = from_parts(samples.clone()).unwrap();
-    assert_eq!(parts(&state).collect::<Vec<_>>(), samples, "parts that replace one another would hide a change");
+    assert_eq!(
+        parts(&state).collect::<Vec<_>>(),
+        samples,
+        "parts that replace one another would hide a change"
+    );
 }

@@ -24,15 +24,26 @@ use pando_protocol::spec::{ResourceLimits, RunAs, Signal};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-const RUN: RunId = RunId { incarnation: Incarnation(70_000), probe: 2 };
+const RUN: RunId = RunId {
+    incarnation: Incarnation(70_000),
+    probe: 2,
+};
 const SESSION: SessionId = SessionId(3);
 const SHORT: Duration = Duration::from_millis(250);
 const LONG: Duration = Duration::from_millis(5_500);
 const SENT: BootTime = BootTime::after_boot(Duration::from_millis(60_100));
 const KILL_AT: BootTime = BootTime::after_boot(Duration::from_millis(61_950));
-const STOP_LIMIT: StopLimit = StopLimit { after: LONG, signal: Signal::TERM, grace: SHORT };
-const LIMITS: ResourceLimits =
-    ResourceLimits { memory: Some(1 << 30), millicores: Some(500), processes: Some(64), open_files: Some(1_024) };
+const STOP_LIMIT: StopLimit = StopLimit {
+    after: LONG,
+    signal: Signal::TERM,
+    grace: SHORT,
+};
+const LIMITS: ResourceLimits = ResourceLimits {
+    memory: Some(1 << 30),
+    millicores: Some(500),
+    processes: Some(64),
+    open_files: Some(1_024),
+};
 
 #[test]
 fn golden_bytes_of_the_guard_are_written_and_read_as_they_were() {
@@ -50,8 +61,10 @@ fn golden_bytes_of_the_guard_are_written_and_read_as_they_were() {
 /// Also compares the order of the samples, because only that shows a swap of two variants with equal content.
 fn compare<T: Serialize + DeserializeOwned + PartialEq + Debug>(golden: &mut Golden, name: &str, samples: &[T]) {
     golden.values(name, samples);
-    let written: Vec<_> =
-        samples.iter().map(|sample| (format!("{sample:?}"), encode::<FRAME_LIMIT>(sample).unwrap())).collect();
+    let written: Vec<_> = samples
+        .iter()
+        .map(|sample| (format!("{sample:?}"), encode::<FRAME_LIMIT>(sample).unwrap()))
+        .collect();
     for (recorded, (sample, bytes)) in golden.bytes(name, &written).iter().zip(&written) {
         assert_eq!(
             recorded, bytes,
@@ -68,7 +81,11 @@ fn compare_json<T: Serialize + DeserializeOwned + PartialEq + Debug>(golden: &mu
 }
 
 fn to_guard() -> Vec<ToGuard> {
-    let voter = VoterAddress { name: "n2".parse().unwrap(), address: "n2:7400".into(), cluster: Some(ClusterId(9)) };
+    let voter = VoterAddress {
+        name: "n2".parse().unwrap(),
+        address: "n2:7400".into(),
+        cluster: Some(ClusterId(9)),
+    };
     let configuration = Configuration {
         node: "n1".parse().unwrap(),
         identity: "/etc/pando/identity".into(),
@@ -77,19 +94,37 @@ fn to_guard() -> Vec<ToGuard> {
     };
     vec![
         ToGuard::Configure(configuration),
-        ToGuard::Renew { session: SESSION, renewal: Renewal { sent: SENT, beat: SHORT, kill_at: KILL_AT } },
+        ToGuard::Renew {
+            session: SESSION,
+            renewal: Renewal {
+                sent: SENT,
+                beat: SHORT,
+                kill_at: KILL_AT,
+            },
+        },
         start(Outlives::Never, Confinement::default()),
         start(Outlives::Always, Confinement::default()),
         start(Outlives::AndRestarts, Confinement::default()),
         start(Outlives::Until(STOP_LIMIT), confinement()),
-        ToGuard::Stop { run: RUN, signal: Signal::TERM, grace: Some(LONG) },
+        ToGuard::Stop {
+            run: RUN,
+            signal: Signal::TERM,
+            grace: Some(LONG),
+        },
         ToGuard::Kill { run: RUN },
-        ToGuard::Signal { run: RUN, signal: Signal::TERM },
+        ToGuard::Signal {
+            run: RUN,
+            signal: Signal::TERM,
+        },
         ToGuard::EndSession { session: SESSION },
         ToGuard::Leave,
         ToGuard::Call { number: 300 },
         ToGuard::Extend { run: RUN, time: LONG },
-        ToGuard::Limit { run: RUN, session: SESSION, limit: STOP_LIMIT },
+        ToGuard::Limit {
+            run: RUN,
+            session: SESSION,
+            limit: STOP_LIMIT,
+        },
     ]
 }
 
@@ -124,7 +159,10 @@ fn confinement() -> Confinement {
 }
 
 fn run_as() -> RunAs {
-    RunAs { user: Some("web".into()), group: Some("shop".into()) }
+    RunAs {
+        user: Some("web".into()),
+        group: Some("shop".into()),
+    }
 }
 
 fn cgroup() -> RunCgroup {
@@ -134,8 +172,15 @@ fn cgroup() -> RunCgroup {
 fn from_guard() -> Vec<FromGuard> {
     let mut messages = vec![
         FromGuard::Configured,
-        FromGuard::Renewed { session: SESSION, kill_at: KILL_AT },
-        FromGuard::Started { run: RUN, pid: 301, reaper: 300 },
+        FromGuard::Renewed {
+            session: SESSION,
+            kill_at: KILL_AT,
+        },
+        FromGuard::Started {
+            run: RUN,
+            pid: 301,
+            reaper: 300,
+        },
         FromGuard::NotStarted { run: RUN },
         FromGuard::TooLate { run: RUN },
         FromGuard::MainEnded { run: RUN },
@@ -161,8 +206,17 @@ fn endings() -> [RunEnding; 4] {
     };
     [
         plain(),
-        RunEnding { how: EndedHow::Code(3), killed: true, limit: Some(ReachedLimit::Processes(64)), ..plain() },
-        RunEnding { how: EndedHow::StartFailed("no such file".into()), service_stops: true, ..plain() },
+        RunEnding {
+            how: EndedHow::Code(3),
+            killed: true,
+            limit: Some(ReachedLimit::Processes(64)),
+            ..plain()
+        },
+        RunEnding {
+            how: EndedHow::StartFailed("no such file".into()),
+            service_stops: true,
+            ..plain()
+        },
         RunEnding {
             how: EndedHow::Signal(Signal::KILL),
             out_of_memory: true,
@@ -174,7 +228,10 @@ fn endings() -> [RunEnding; 4] {
 
 fn to_reaper() -> Vec<ToReaper> {
     vec![
-        ToReaper::Stop { signal: Signal::TERM, grace: Some(LONG) },
+        ToReaper::Stop {
+            signal: Signal::TERM,
+            grace: Some(LONG),
+        },
         ToReaper::Kill,
         ToReaper::Signal(Signal::TERM),
         ToReaper::Extend(LONG),
@@ -182,7 +239,11 @@ fn to_reaper() -> Vec<ToReaper> {
 }
 
 fn from_reaper() -> Vec<FromReaper> {
-    let mut messages = vec![FromReaper::Started { pid: 301 }, FromReaper::MainEnded, FromReaper::TooLate];
+    let mut messages = vec![
+        FromReaper::Started { pid: 301 },
+        FromReaper::MainEnded,
+        FromReaper::TooLate,
+    ];
     messages.extend(endings().map(FromReaper::Ended));
     messages
 }

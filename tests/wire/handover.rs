@@ -22,7 +22,10 @@ struct Sample {
 
 #[test]
 fn the_handover_of_release_0_8_keeps_its_bytes_and_its_meaning() {
-    assert_eq!(HANDOVER_VERSION, 1, "with another version, an upgrade from 0.8 restarts all children");
+    assert_eq!(
+        HANDOVER_VERSION, 1,
+        "with another version, an upgrade from 0.8 restarts all children"
+    );
     compare_file::<Envelope>("0.8/envelope.jsonl");
     compare_file::<HandoverRecord>("0.8/record.jsonl");
 }
@@ -39,13 +42,18 @@ fn a_renamed_field_passes_and_two_swapped_fields_fail() {
         reaper: u32,
         pid: u32,
     }
-    let sample = Sample { hex: "010708".into(), meaning: json!({ "pid": 7, "reaper": 8 }) };
+    let sample = Sample {
+        hex: "010708".into(),
+        meaning: json!({ "pid": 7, "reaper": 8 }),
+    };
     assert_eq!(compare::<Renamed>(&sample), Ok(()));
     assert_eq!(compare::<Swapped>(&sample), Err(".pid was 7, but is read as 8".into()));
 }
 
 fn compare_file<T: Serialize + DeserializeOwned>(name: &str) {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/handover").join(name);
+    let file = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("fixtures/handover")
+        .join(name);
     let text = std::fs::read_to_string(file).unwrap();
     assert!(!text.is_empty(), "{name} has no sample");
     for line in text.lines() {

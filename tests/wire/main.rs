@@ -62,7 +62,11 @@ fn words_of_leaders_survive_hostile_bytes() {
 #[test]
 fn obituaries_and_their_replies_survive_hostile_bytes() {
     survive::<Obituary, FRAME_LIMIT>("Obituary", &samples::obituaries(), |_| {});
-    let replies = [ObituaryReply::Recorded, ObituaryReply::NotLeader, ObituaryReply::Refused];
+    let replies = [
+        ObituaryReply::Recorded,
+        ObituaryReply::NotLeader,
+        ObituaryReply::Refused,
+    ];
     survive::<ObituaryReply, FRAME_LIMIT>("ObituaryReply", &replies, |_| {});
 }
 
@@ -82,7 +86,10 @@ fn batches_and_outcomes_survive_hostile_bytes() {
 
 #[test]
 fn vectors_of_the_smallest_elements_take_no_more_memory_than_their_class_allows() {
-    println!("{:>28}  {:>8}  {:>12}  {:>6}  ", "full frame of", "bytes", "peak", "times");
+    println!(
+        "{:>28}  {:>8}  {:>12}  {:>6}  ",
+        "full frame of", "bytes", "peak", "times"
+    );
     let (one, two) = (Elements(1), Elements(2));
     swell::<TreeSpec, FRAME_LIMIT>("arguments", &one.arguments(), &two.arguments());
     swell::<TreeSpec, FRAME_LIMIT>("members", &one.members(), &two.members());
@@ -118,21 +125,39 @@ where
     let seed = frames::seed();
     let mut frames = Frames::new(seed, name);
     let (mut decoded, mut peak) = (0usize, 0usize);
-    let count = if pando_tests::rules::is_long_run() { FRAMES } else { FEW_FRAMES };
+    let count = if pando_tests::rules::is_long_run() {
+        FRAMES
+    } else {
+        FEW_FRAMES
+    };
     for number in 0..count {
-        let body = if number % 8 < MUTATED_OF_EIGHT { frames.mutated(&bodies) } else { frames.random() };
+        let body = if number % 8 < MUTATED_OF_EIGHT {
+            frames.mutated(&bodies)
+        } else {
+            frames.random()
+        };
         let (result, used) = peak_while(|| decode::<T, LIMIT>(&body));
         peak = peak.max(used);
-        assert!(used <= bound(LIMIT), "frame {number} of {name} took {used} bytes: PANDO_SEED={seed} repeats it");
+        assert!(
+            used <= bound(LIMIT),
+            "frame {number} of {name} took {used} bytes: PANDO_SEED={seed} repeats it"
+        );
         if let Ok(value) = result {
             decoded += 1;
             also(&value);
             let again = encode::<LIMIT>(&value).unwrap();
-            assert_eq!(decode::<T, LIMIT>(&again).unwrap(), value, "frame {number} of {name}: PANDO_SEED={seed}");
+            assert_eq!(
+                decode::<T, LIMIT>(&again).unwrap(),
+                value,
+                "frame {number} of {name}: PANDO_SEED={seed}"
+            );
         }
     }
     println!("{name}: {count} frames, {decoded} decoded, at most {peak} bytes for one; PANDO_SEED={seed}");
-    assert!(decoded > 0, "no mutation of {name} decoded: the mutations are too coarse to tell anything");
+    assert!(
+        decoded > 0,
+        "no mutation of {name} decoded: the mutations are too coarse to tell anything"
+    );
 }
 
 #[test]
@@ -140,7 +165,11 @@ fn maps_of_the_smallest_entries_take_no_more_memory_than_their_class_allows() {
     for count in [1_000, 50_000, 200_000, 280_000, 400_000] {
         let body = encode::<FRAME_LIMIT>(&samples::variables(count)).unwrap();
         let (tree, used) = peak_while(|| decode::<TreeSpec, FRAME_LIMIT>(&body).is_ok());
-        println!("{count} variables in {} bytes: {used} bytes, {}", body.len(), if tree { "read" } else { "refused" });
+        println!(
+            "{count} variables in {} bytes: {used} bytes, {}",
+            body.len(),
+            if tree { "read" } else { "refused" }
+        );
         assert!(used <= bound(FRAME_LIMIT), "{used} bytes for {count} variables");
     }
 }
@@ -151,7 +180,11 @@ where
     T: Serialize + DeserializeOwned,
 {
     let (one, two) = (encode::<LIMIT>(one).unwrap(), encode::<LIMIT>(two).unwrap());
-    assert_eq!(swollen(&one, &two, two.len()), two, "{name}: two elements are swollen from one");
+    assert_eq!(
+        swollen(&one, &two, two.len()),
+        two,
+        "{name}: two elements are swollen from one"
+    );
     let mut worst = (0, 0);
     // Some are accepted, others refused half-way; none may take more on the way.
     // Only full frames come near the bound, but they take long without optimization. So a short run fills only a few.
@@ -166,7 +199,10 @@ where
         }
     }
     let (peak, bytes) = worst;
-    println!("{name:>28}  {bytes:>8}  {peak:>12}  {:>6.1}", peak as f64 / LIMIT as f64);
+    println!(
+        "{name:>28}  {bytes:>8}  {peak:>12}  {:>6.1}",
+        peak as f64 / LIMIT as f64
+    );
 }
 
 /// The most that decoding one body may take at any moment: [`MEMORY_FACTOR`] times the limit of its class.

@@ -50,7 +50,9 @@ impl ApplyCommand {
         with(target, async |connection| {
             fit_to_rules(connection, &mut sources, Freshness::Linearizable).await?;
             if self.dry_run {
-                show_differences(connection, sources.bundle.spec, self.keep_size, Reading::default()).await.map(drop)
+                show_differences(connection, sources.bundle.spec, self.keep_size, Reading::default())
+                    .await
+                    .map(drop)
             } else {
                 self.apply(connection, sources).await
             }
@@ -70,22 +72,36 @@ impl ApplyCommand {
             waiting::until("the sizes of the pools", begun, limit.time(), read_sizes).await?;
         } else if self.keep_size {
             connection.let_reads_wait_for_leader();
-            read_sizes().await.map_err(|why| why.context("the spec was not applied"))?;
+            read_sizes()
+                .await
+                .map_err(|why| why.context("the spec was not applied"))?;
         }
         let (root, fingerprint) = (Path::root(&spec.name), spec.fingerprint());
         let advice = advice::on_default_budgets(&spec);
         let next_times = NextTimes::of(&spec);
         let change = Change::apply(spec.clone(), self.leaving.leftover());
         let changed = match self.wait {
-            true => connection.change_within(change, limit.time().saturating_sub(begun.elapsed())).await?,
+            true => {
+                connection
+                    .change_within(change, limit.time().saturating_sub(begun.elapsed()))
+                    .await?
+            }
             false => connection.change(change).await?,
         };
         let same = format!("{root} already matches the spec: nothing was changed");
-        output::emit(&differences::render(&changed.differences, &same, output::wants_colour()))?;
+        output::emit(&differences::render(
+            &changed.differences,
+            &same,
+            output::wants_colour(),
+        ))?;
         next_times.show(connection).await?;
         warn_about_labels(connection, &spec).await;
-        let is_new =
-            |path: &Path| changed.differences.iter().any(|one| one.path == *path && one.what == DifferenceKind::Added);
+        let is_new = |path: &Path| {
+            changed
+                .differences
+                .iter()
+                .any(|one| one.path == *path && one.what == DifferenceKind::Added)
+        };
         for (_, text) in advice.iter().filter(|(path, _)| is_new(path)).take(2) {
             stderr::eprint_message(format_args!("pando: warning: {text}"));
         }

@@ -58,7 +58,14 @@ impl AskCommand {
     /// Asks.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let begun = Instant::now();
-        let Self { path, text, file, labels, timeout, fail_fast } = self;
+        let Self {
+            path,
+            text,
+            file,
+            labels,
+            timeout,
+            fail_fast,
+        } = self;
         let message = labels.message(content::payload(text, file.as_deref())?)?;
         let to = path.clone();
         let ask = async move |timeout: Duration| {
@@ -66,15 +73,27 @@ impl AskCommand {
                 in_handler::refuse_own_key(&path, &message)?;
                 let mut options = AskOptions::from(timeout);
                 options.fail_fast = fail_fast;
-                return node.ask(path.as_str(), message, options).await?.map_or(Ok(()), |reply| print(&reply));
+                return node
+                    .ask(path.as_str(), message, options)
+                    .await?
+                    .map_or(Ok(()), |reply| print(&reply));
             }
             let reply = with(target, async |connection| {
                 let given = message.id.clone();
-                let Sent { first, accepted, known, .. } =
-                    connection.send_one(&path, message, SendMode::Ask, timeout).await?;
+                let Sent {
+                    first, accepted, known, ..
+                } = connection.send_one(&path, message, SendMode::Ask, timeout).await?;
                 let number = known.first().map_or(first, |known| known.number);
                 let id = given.map_or_else(|| format!("#{number}"), |id| id.to_string());
-                let question = AwaitedReply { path, id, number, is_new: accepted > 0, begun, timeout, fail_fast };
+                let question = AwaitedReply {
+                    path,
+                    id,
+                    number,
+                    is_new: accepted > 0,
+                    begun,
+                    timeout,
+                    fail_fast,
+                };
                 question.reply(connection).await
             })
             .await?;
@@ -110,17 +129,30 @@ impl AwaitedReply {
         let mut tolerated = if self.is_new { Some(0) } else { None };
         let mut seen = AttemptsSeen::default();
         loop {
-            match timeout_at(deadline.max(first_deadline), connection.asked(self.path.clone(), self.number)).await {
+            match timeout_at(
+                deadline.max(first_deadline),
+                connection.asked(self.path.clone(), self.number),
+            )
+            .await
+            {
                 Ok(Ok(Asked::Done { reply })) => return Ok(reply),
                 Ok(Ok(Asked::Dead { why })) => return Err(self.ends(Code::Dead, &why)),
                 Ok(Ok(Asked::Unknown)) => return Err(self.ends(Code::Failed, sentences::REPLY_FORGOTTEN)),
                 Ok(Ok(Asked::Open { attempts, last })) => {
-                    seen = AttemptsSeen { is_there: true, attempts, last };
+                    seen = AttemptsSeen {
+                        is_there: true,
+                        attempts,
+                        last,
+                    };
                     if self.fail_fast && attempts > *tolerated.get_or_insert(attempts) {
                         return Err(self.ends(Code::AttemptEnded, &seen.describe()));
                     }
                 }
-                Ok(Err(Failure { code: Some(Code::Unreached), .. })) | Err(_) => {}
+                Ok(Err(Failure {
+                    code: Some(Code::Unreached),
+                    ..
+                }))
+                | Err(_) => {}
                 Ok(Err(failure)) => return Err(failure),
             }
             if Instant::now() + pause > deadline {
@@ -163,7 +195,11 @@ struct AttemptsSeen {
 
 impl AttemptsSeen {
     fn describe(&self) -> String {
-        if self.is_there { sentences::attempts(self.attempts, self.last.as_deref()) } else { "no answer yet".into() }
+        if self.is_there {
+            sentences::attempts(self.attempts, self.last.as_deref())
+        } else {
+            "no answer yet".into()
+        }
     }
 }
 
@@ -171,7 +207,11 @@ impl AttemptsSeen {
 pub fn print(reply: &Payload) -> Result<(), Failure> {
     output::emit_bytes(reply.bytes())?;
     let is_open_text = std::str::from_utf8(reply.bytes()).is_ok_and(|text| !text.is_empty() && !text.ends_with('\n'));
-    if is_open_text && std::io::stdout().is_terminal() { output::emit("\n") } else { Ok(()) }
+    if is_open_text && std::io::stdout().is_terminal() {
+        output::emit("\n")
+    } else {
+        Ok(())
+    }
 }
 
 /// Pause between the first two looks: a worker that is free answers within some milliseconds.
@@ -209,12 +249,27 @@ mod tests {
                         known: Vec::new(),
                         duplicates: Default::default(),
                     });
-                    Reply::Changed(Changed { differences: Vec::new(), event: 1, mail: Some(mail) })
+                    Reply::Changed(Changed {
+                        differences: Vec::new(),
+                        event: 1,
+                        mail: Some(mail),
+                    })
                 }
-                Call::Read { query: Query::Asked { number: 17, .. }, .. } => {
+                Call::Read {
+                    query: Query::Asked { number: 17, .. },
+                    ..
+                } => {
                     let at = answered.fetch_add(1, Ordering::SeqCst) as usize;
-                    let view = ViewAge { answered_by: "n1".parse().unwrap(), leader: None, confirmed: true, age_ms: 0 };
-                    Reply::Found { found: Found::Asked(answers[at.min(answers.len() - 1)].clone()), view }
+                    let view = ViewAge {
+                        answered_by: "n1".parse().unwrap(),
+                        leader: None,
+                        confirmed: true,
+                        age_ms: 0,
+                    };
+                    Reply::Found {
+                        found: Found::Asked(answers[at.min(answers.len() - 1)].clone()),
+                        view,
+                    }
                 }
                 other => panic!("{other:?}"),
             };
@@ -231,18 +286,34 @@ mod tests {
         let connection = Connection::to(&cluster.context()).unwrap();
         let path: Path = "/shop/orders".parse().unwrap();
         let message = pando_protocol::mail::NewMessage::of("hello");
-        let sent = connection.send_one(&path, message, SendMode::Ask, timeout).await.unwrap();
+        let sent = connection
+            .send_one(&path, message, SendMode::Ask, timeout)
+            .await
+            .unwrap();
         let (number, begun) = (sent.first, Instant::now());
-        let question = AwaitedReply { path, id: "#17".into(), number, is_new: true, begun, timeout, fail_fast };
+        let question = AwaitedReply {
+            path,
+            id: "#17".into(),
+            number,
+            is_new: true,
+            begun,
+            timeout,
+            fail_fast,
+        };
         let reply = question.reply(&connection).await;
         reply.map_err(|failure| (failure.code, failure.error.unwrap().to_string()))
     }
 
     #[tokio::test]
     async fn the_reply_of_a_later_attempt_is_the_reply() {
-        let done = Asked::Done { reply: Some("hi".into()) };
+        let done = Asked::Done {
+            reply: Some("hi".into()),
+        };
         let answers = vec![open(0), open(1), open(2), done];
-        assert_eq!(ask(answers, Duration::from_secs(30), false).await, Ok(Some("hi".into())));
+        assert_eq!(
+            ask(answers, Duration::from_secs(30), false).await,
+            Ok(Some("hi".into()))
+        );
     }
 
     #[tokio::test]
@@ -255,12 +326,26 @@ mod tests {
             "no reply to message #17 of /shop/orders: 1 attempt ended; the last one: /shop/orders/0: exit code 1"
         );
         // The first attempt may have ended before anybody looked.
-        assert_eq!(ask(vec![open(1)], second, true).await.unwrap_err().0, Some(Code::AttemptEnded));
-        let dead = Asked::Dead { why: "it is a dead letter: 3 attempts".into() };
-        assert_eq!(ask(vec![open(2), dead], second, false).await.unwrap_err().0, Some(Code::Dead));
-        assert_eq!(ask(vec![Asked::Unknown], second, false).await.unwrap_err().0, Some(Code::Failed));
+        assert_eq!(
+            ask(vec![open(1)], second, true).await.unwrap_err().0,
+            Some(Code::AttemptEnded)
+        );
+        let dead = Asked::Dead {
+            why: "it is a dead letter: 3 attempts".into(),
+        };
+        assert_eq!(
+            ask(vec![open(2), dead], second, false).await.unwrap_err().0,
+            Some(Code::Dead)
+        );
+        assert_eq!(
+            ask(vec![Asked::Unknown], second, false).await.unwrap_err().0,
+            Some(Code::Failed)
+        );
         let (code, text) = ask(vec![open(0)], Duration::ZERO, false).await.unwrap_err();
         assert_eq!(code, Some(Code::NoReply));
-        assert!(text.contains("stays in the mailbox; no attempt has ended yet"), "{text}");
+        assert!(
+            text.contains("stays in the mailbox; no attempt has ended yet"),
+            "{text}"
+        );
     }
 }

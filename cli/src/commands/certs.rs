@@ -99,9 +99,15 @@ impl CertsCommand {
     /// Makes what is missing, or renews what is there.
     pub async fn run(mut self, target: &Target) -> Result<(), Failure> {
         match (self.subcommand.take(), self.ca.take()) {
-            (Some(CertsSubcommand::Renew { ca, folders, nodes, validity }), _) => {
-                renew::renew(&ca, &folders, nodes, validity.duration(), target).await
-            }
+            (
+                Some(CertsSubcommand::Renew {
+                    ca,
+                    folders,
+                    nodes,
+                    validity,
+                }),
+                _,
+            ) => renew::renew(&ca, &folders, nodes, validity.duration(), target).await,
             (Some(CertsSubcommand::Revoke { name }), _) => revoke::revoke(name, target).await,
             (Some(CertsSubcommand::Revoked(reading)), _) => revoke::list_revoked(reading, target).await,
             (None, Some(ca)) => self.make(&ca, target),
@@ -121,7 +127,11 @@ impl CertsCommand {
             named => Authority::create_or_load(ca, named.as_deref().unwrap_or("pando")),
         };
         let authority = authority.map_err(failure)?.with_validity(self.validity.duration());
-        let done = if had_authority { Issued::AlreadyThere } else { Issued::Made };
+        let done = if had_authority {
+            Issued::AlreadyThere
+        } else {
+            Issued::Made
+        };
         report(&format!("CA of cluster {}", authority.cluster()), ca, done)?;
         let beside = ca.parent().map(Path::to_owned).unwrap_or_default();
         let named = [
@@ -142,7 +152,11 @@ impl CertsCommand {
         let folder = folder.unwrap_or_else(|| beside.join(ADMIN));
         let done = authority.issue(&admin_name()?, Role::Admin, &folder).map_err(failure)?;
         report("admin", &folder, done)?;
-        if target.endpoints.is_empty() { Ok(()) } else { remember(target, authority.cluster(), &folder) }
+        if target.endpoints.is_empty() {
+            Ok(())
+        } else {
+            remember(target, authority.cluster(), &folder)
+        }
     }
 }
 
@@ -191,25 +205,45 @@ pub fn remember(target: &Target, cluster: &str, identity: &Path) -> Result<(), F
     let file = Environment::of_process().context_file()?;
     let name = target.context.as_deref().unwrap_or(cluster);
     let identity = std::path::absolute(identity).map_err(Failure::failed)?;
-    Contexts::remember(&file, name, Context { endpoints: target.endpoints.clone(), identity, data: None })?;
+    Contexts::remember(
+        &file,
+        name,
+        Context {
+            endpoints: target.endpoints.clone(),
+            identity,
+            data: None,
+        },
+    )?;
     output::emit(&format!("{:<9}  context {name}: {}\n", "written", file.display()))
 }
 
 fn days(text: &str) -> Result<u32, String> {
-    let with_unit =
-        [('d', 1), ('w', 7), ('y', 365)].into_iter().find_map(|(unit, days)| Some((text.strip_suffix(unit)?, days)));
+    let with_unit = [('d', 1), ('w', 7), ('y', 365)]
+        .into_iter()
+        .find_map(|(unit, days)| Some((text.strip_suffix(unit)?, days)));
     let (number, unit) = with_unit.unwrap_or((text, 1));
-    let days = number.trim().parse::<u32>().ok().and_then(|number| number.checked_mul(unit));
-    days.filter(|days| (1..=3650).contains(days)).ok_or_else(|| "expected 1 to 3650 days, such as 90, 12w or 1y".into())
+    let days = number
+        .trim()
+        .parse::<u32>()
+        .ok()
+        .and_then(|number| number.checked_mul(unit));
+    days.filter(|days| (1..=3650).contains(days))
+        .ok_or_else(|| "expected 1 to 3650 days, such as 90, 12w or 1y".into())
 }
 
 fn holder(text: &str) -> Result<Holder, String> {
     let (name, folder) = match text.split_once('=') {
-        Some((_, "")) => return Err(format!("{text:?} names no folder after the =: leave the = out for the default")),
+        Some((_, "")) => {
+            return Err(format!(
+                "{text:?} names no folder after the =: leave the = out for the default"
+            ));
+        }
         Some((name, folder)) => (name, Some(pando_protocol::input::folder(folder.into())?)),
         None => (text, None),
     };
-    let name = name.parse().map_err(|error: pando_protocol::ids::BadName| error.to_string())?;
+    let name = name
+        .parse()
+        .map_err(|error: pando_protocol::ids::BadName| error.to_string())?;
     Ok(Holder { name, folder })
 }
 
@@ -227,7 +261,10 @@ mod tests {
     }
 
     fn certs(folder: &Path) -> CertsCommand {
-        let nodes = vec![holder("n1").unwrap(), holder(&format!("n2={}", folder.join("elsewhere").display())).unwrap()];
+        let nodes = vec![
+            holder("n1").unwrap(),
+            holder(&format!("n2={}", folder.join("elsewhere").display())).unwrap(),
+        ];
         let (viewers, producers) = (vec![holder("eve").unwrap()], vec![holder("till").unwrap()]);
         let (ca, validity) = (Some(folder.join("ca")), Validity { days: 365 });
         CertsCommand {
@@ -254,14 +291,21 @@ mod tests {
         certs(folder.path()).make_now(&Target::default()).unwrap();
         assert_eq!(made, names.map(certificate));
         let role = |name: &str| Identity::load(&folder.path().join(name)).unwrap().role();
-        assert_eq!(names.map(role), [Role::Node, Role::Node, Role::Admin, Role::Viewer, Role::Producer]);
+        assert_eq!(
+            names.map(role),
+            [Role::Node, Role::Node, Role::Admin, Role::Viewer, Role::Producer]
+        );
     }
 
     #[test]
     fn an_existing_ca_gives_the_name_of_the_cluster() {
         let folder = tempfile::tempdir().unwrap();
         certs(folder.path()).make_now(&Target::default()).unwrap();
-        let later = CertsCommand { cluster: None, nodes: vec![holder("n4").unwrap()], ..certs(folder.path()) };
+        let later = CertsCommand {
+            cluster: None,
+            nodes: vec![holder("n4").unwrap()],
+            ..certs(folder.path())
+        };
         later.make_now(&Target::default()).unwrap();
         assert_eq!(Identity::load(&folder.path().join("n4")).unwrap().cluster(), "grove");
     }
@@ -269,8 +313,16 @@ mod tests {
     #[test]
     fn a_context_without_an_identity_is_refused_before_anything_is_made() {
         let folder = tempfile::tempdir().unwrap();
-        let target = Target { endpoints: vec!["127.0.0.1:7600".into()], ..Target::default() };
-        let failure = CertsCommand { admin: None, ..certs(folder.path()) }.make_now(&target).unwrap_err();
+        let target = Target {
+            endpoints: vec!["127.0.0.1:7600".into()],
+            ..Target::default()
+        };
+        let failure = CertsCommand {
+            admin: None,
+            ..certs(folder.path())
+        }
+        .make_now(&target)
+        .unwrap_err();
         assert_eq!(failure.code, Some(crate::exit::Code::Usage));
         assert!(!folder.path().join("ca").exists());
     }
@@ -280,9 +332,12 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let (all, foreign) = (certs(folder.path()), tempfile::tempdir().unwrap());
         all.make_now(&Target::default()).unwrap();
-        CertsCommand { nodes: vec![holder("n9").unwrap()], ..certs(foreign.path()) }
-            .make_now(&Target::default())
-            .unwrap();
+        CertsCommand {
+            nodes: vec![holder("n9").unwrap()],
+            ..certs(foreign.path())
+        }
+        .make_now(&Target::default())
+        .unwrap();
         std::fs::rename(foreign.path().join("n9"), folder.path().join("n9")).unwrap();
         let ca = folder.path().join("ca");
         let names = ["n1", "elsewhere", "admin", "eve", "till", "n9"];
@@ -291,12 +346,21 @@ mod tests {
         let authority = Authority::open(&ca).unwrap();
         renew_folders(&authority, &[folder.path().join("n1")]).unwrap();
         let one = certificates();
-        assert_eq!([0, 1, 2, 3, 4, 5].map(|n| one[n] == before[n]), [false, true, true, true, true, true]);
+        assert_eq!(
+            [0, 1, 2, 3, 4, 5].map(|n| one[n] == before[n]),
+            [false, true, true, true, true, true]
+        );
         renew_folders(&authority, &identity_folders_near(&ca, &authority).unwrap()).unwrap();
         let rest = certificates();
-        assert_eq!([0, 1, 2, 3, 4, 5].map(|n| rest[n] == one[n]), [false, false, false, false, false, true]);
+        assert_eq!(
+            [0, 1, 2, 3, 4, 5].map(|n| rest[n] == one[n]),
+            [false, false, false, false, false, true]
+        );
         let refused = renew_folders(&authority, &[folder.path().join("n1"), folder.path().join("n9")]);
-        assert_eq!((refused.unwrap_err().code, certificates() == rest), (Some(crate::exit::Code::Failed), true));
+        assert_eq!(
+            (refused.unwrap_err().code, certificates() == rest),
+            (Some(crate::exit::Code::Failed), true)
+        );
     }
 
     #[test]

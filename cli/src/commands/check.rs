@@ -27,6 +27,9 @@ impl CheckCommand {
             stderr::eprint_message(format_args!("pando: warning: {text}"));
         }
         let members = human::count(spec.children().len() as u64, "member");
-        output::emit(&format!("the spec of {} is valid: it has {members}\n", Path::root(&spec.name)))
+        output::emit(&format!(
+            "the spec of {} is valid: it has {members}\n",
+            Path::root(&spec.name)
+        ))
     }
 }

@@ -58,7 +58,11 @@ impl ClusterCommand {
 async fn status(target: &Target, reading: Reading) -> Result<(), Failure> {
     let (read, id) = with(target, async |connection| {
         let read = connection.cluster(reading.freshness()).await?;
-        let id = if read.value.rules >= Some(CLUSTER_ID.since) { connection.cluster_id().await } else { None };
+        let id = if read.value.rules >= Some(CLUSTER_ID.since) {
+            connection.cluster_id().await
+        } else {
+            None
+        };
         Ok((read, id))
     })
     .await?;
@@ -66,16 +70,32 @@ async fn status(target: &Target, reading: Reading) -> Result<(), Failure> {
         OutputFormat::Table => output::emit(&render(&read, id, output::wants_colour()))?,
         OutputFormat::Json => {
             let cluster = ClusterJson::from(read.value).with_id(id);
-            output::emit_json(&ClusterStatusJson { cluster, view: read.view.clone() })?;
+            output::emit_json(&ClusterStatusJson {
+                cluster,
+                view: read.view.clone(),
+            })?;
         }
     }
     reading.judge(&read.view)
 }
 
 fn render(read: &Read<ClusterRow>, id: Option<ClusterId>, colour: bool) -> String {
-    let ClusterRow { cluster, leader, term, applied, cluster_time_ms, voters, rules, builds } = &read.value;
+    let ClusterRow {
+        cluster,
+        leader,
+        term,
+        applied,
+        cluster_time_ms,
+        voters,
+        rules,
+        builds,
+    } = &read.value;
     let leader_name = leader.as_ref().map_or("none", NodeName::as_str);
-    let age = if read.view.confirmed { "confirmed".into() } else { format!("{} old", human::millis(read.view.age_ms)) };
+    let age = if read.view.confirmed {
+        "confirmed".into()
+    } else {
+        format!("{} old", human::millis(read.view.age_ms))
+    };
     let mut table = Table::new(["VOTER", "LAG", "ADDRESS", "RAFT ID"]);
     for voter in voters {
         table.row(cells(voter, leader.as_ref()));
@@ -84,7 +104,9 @@ fn render(read: &Read<ClusterRow>, id: Option<ClusterId>, colour: bool) -> Strin
         "cluster {cluster}: leader {leader_name}, term {term}, entry {applied} applied, cluster time {up}\n\
          {id}view of {by}, {age}\n\n{table}{builds}",
         id = id.map(|id| format!("cluster id {id}\n")).unwrap_or_default(),
-        builds = rules.map(|rules| render_builds(rules, builds, colour)).unwrap_or_default(),
+        builds = rules
+            .map(|rules| render_builds(rules, builds, colour))
+            .unwrap_or_default(),
         up = human::millis(*cluster_time_ms),
         by = read.view.answered_by,
         table = table.render(colour)
@@ -94,22 +116,36 @@ fn render(read: &Read<ClusterRow>, id: Option<ClusterId>, colour: bool) -> Strin
 fn render_builds(rules: u32, builds: &[BuildRow], colour: bool) -> String {
     let mut table = Table::new(["NODE", "BUILD", "KNOWS VERSION"]);
     for BuildRow { node, build } in builds {
-        let (name, known) =
-            build.as_ref().map_or(("unknown", "unknown".into()), |build| (&build.name, build.rules.to_string()));
+        let (name, known) = build.as_ref().map_or(("unknown", "unknown".into()), |build| {
+            (&build.name, build.rules.to_string())
+        });
         table.row([node.as_str().into(), name.into(), known.into()]);
     }
-    format!("\nthe cluster uses version {rules} of the rules\n{}", table.render(colour))
+    format!(
+        "\nthe cluster uses version {rules} of the rules\n{}",
+        table.render(colour)
+    )
 }
 
 fn cells(voter: &VoterRow, leader: Option<&NodeName>) -> [Cell; 4] {
-    let VoterRow { name, raft_id, address, lag } = voter;
+    let VoterRow {
+        name,
+        raft_id,
+        address,
+        lag,
+    } = voter;
     let leads = leader == Some(name);
     let lag = match lag {
         _ if leads => Cell::styled("leader", Style::Green),
         None => "unknown".into(),
         Some(lag) => lag.to_string().into(),
     };
-    [name.as_str().into(), lag, address.as_str().into(), raft_id.to_string().into()]
+    [
+        name.as_str().into(),
+        lag,
+        address.as_str().into(),
+        raft_id.to_string().into(),
+    ]
 }
 
 #[cfg(test)]
@@ -136,7 +172,15 @@ mod tests {
             cluster_time_ms: 65_000,
             voters: vec![voter("n1", Some(0)), voter("n2", Some(4)), voter("n3", None)],
         };
-        Read { value: cluster, view: ViewAge { answered_by: "n2".parse().unwrap(), leader, confirmed, age_ms: 4_200 } }
+        Read {
+            value: cluster,
+            view: ViewAge {
+                answered_by: "n2".parse().unwrap(),
+                leader,
+                confirmed,
+                age_ms: 4_200,
+            },
+        }
     }
 
     #[test]
@@ -158,10 +202,19 @@ n3     unknown  127.0.0.1:7601  18446744073709551615
     #[test]
     fn programs_find_leader_voters_and_the_age_of_the_view() {
         let read = read(true);
-        let json =
-            serde_json::to_value(ClusterStatusJson { cluster: read.value.into(), view: read.view.clone() }).unwrap();
+        let json = serde_json::to_value(ClusterStatusJson {
+            cluster: read.value.into(),
+            view: read.view.clone(),
+        })
+        .unwrap();
         assert_eq!((&json["leader"], &json["voters"][1]["lag"]), (&"n1".into(), &4.into()));
-        assert_eq!(json["voters"][0]["raft_id"], "18446744073709551615", "exact for every reader");
-        assert_eq!((&json["view"]["age_ms"], &json["view"]["answered_by"]), (&4_200.into(), &"n2".into()));
+        assert_eq!(
+            json["voters"][0]["raft_id"], "18446744073709551615",
+            "exact for every reader"
+        );
+        assert_eq!(
+            (&json["view"]["age_ms"], &json["view"]["answered_by"]),
+            (&4_200.into(), &"n2".into())
+        );
     }
 }

@@ -59,7 +59,9 @@ mod tests {
     /// The names of all subcommands, including nested ones.
     fn subcommands(command: &Command) -> Vec<String> {
         let own = |subcommand: &Command| {
-            std::iter::once(subcommand.get_name().to_owned()).chain(subcommands(subcommand)).collect::<Vec<_>>()
+            std::iter::once(subcommand.get_name().to_owned())
+                .chain(subcommands(subcommand))
+                .collect::<Vec<_>>()
         };
         command.get_subcommands().flat_map(own).collect()
     }
@@ -67,13 +69,20 @@ mod tests {
     #[test]
     fn every_verb_is_completed_in_every_shell() {
         let subcommands = subcommands(&CommandLine::command());
-        assert!(subcommands.len() > 20 && subcommands.contains(&"renew".to_owned()), "{subcommands:?}");
+        assert!(
+            subcommands.len() > 20 && subcommands.contains(&"renew".to_owned()),
+            "{subcommands:?}"
+        );
         for shell in KnownShell::value_variants() {
             let script = script(*shell, CommandLine::command()).unwrap();
-            let words: Vec<&str> =
-                script.split(|c: char| !(c.is_ascii_alphanumeric() || c == '-' || c == '_')).collect();
+            let words: Vec<&str> = script
+                .split(|c: char| !(c.is_ascii_alphanumeric() || c == '-' || c == '_'))
+                .collect();
             for subcommand in &subcommands {
-                assert!(words.contains(&subcommand.as_str()), "{shell:?} does not know {subcommand}");
+                assert!(
+                    words.contains(&subcommand.as_str()),
+                    "{shell:?} does not know {subcommand}"
+                );
             }
         }
     }
@@ -81,7 +90,11 @@ mod tests {
     #[test]
     fn bash_accepts_the_script() {
         let _alone = crate::commands::dev::orphans::OWN_CHILDREN.blocking_lock();
-        let mut bash = std::process::Command::new("bash").arg("-n").stdin(Stdio::piped()).spawn().unwrap();
+        let mut bash = std::process::Command::new("bash")
+            .arg("-n")
+            .stdin(Stdio::piped())
+            .spawn()
+            .unwrap();
         let script = script(KnownShell::Bash, CommandLine::command()).unwrap();
         bash.stdin.take().unwrap().write_all(script.as_bytes()).unwrap();
         assert!(bash.wait().unwrap().success());

@@ -33,7 +33,9 @@ impl DashboardCommand {
     /// Serves the page until a signal ends the command.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let mut context = context::resolve(target, &Environment::of_process())?;
-        let cluster = with(target, async |connection| connection.cluster(Freshness::Stale).await).await?.value;
+        let cluster = with(target, async |connection| connection.cluster(Freshness::Stale).await)
+            .await?
+            .value;
         // Only voters have the page, and the context may name only one of them, or only agents.
         for voter in cluster.voters {
             if !context.endpoints.contains(&voter.address) {
@@ -66,9 +68,16 @@ impl DashboardCommand {
 
 /// Runs `$BROWSER` or the desktop's default browser. Returns whether that worked.
 async fn open_browser(link: &str) -> bool {
-    let program = std::env::var_os("BROWSER").filter(|name| !name.is_empty()).unwrap_or_else(|| "xdg-open".into());
+    let program = std::env::var_os("BROWSER")
+        .filter(|name| !name.is_empty())
+        .unwrap_or_else(|| "xdg-open".into());
     let mut command = Command::new(program);
     // In a process group of its own, the browser survives Ctrl-C.
-    command.arg(link).process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    command
+        .arg(link)
+        .process_group(0)
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null());
     command.status().await.is_ok_and(|status| status.success())
 }

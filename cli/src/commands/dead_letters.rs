@@ -78,13 +78,30 @@ struct DeadLetterFilter {
 
 impl DeadLetterFilter {
     fn letters(&self) -> Letters {
-        let Self { path: _, since: _, ids, cause, worker, older_than, text, key } = self.clone();
-        Letters { ids, cause, worker, older_than, text, key }
+        let Self {
+            path: _,
+            since: _,
+            ids,
+            cause,
+            worker,
+            older_than,
+            text,
+            key,
+        } = self.clone();
+        Letters {
+            ids,
+            cause,
+            worker,
+            older_than,
+            text,
+            key,
+        }
     }
 
     /// The cluster applies all filters except `--since`.
     fn is_recent(&self, letter: &DeadLetterRow) -> bool {
-        self.since.is_none_or(|since| Duration::from_millis(letter.died) >= since)
+        self.since
+            .is_none_or(|since| Duration::from_millis(letter.died) >= since)
     }
 }
 
@@ -113,7 +130,10 @@ async fn list(connection: &Connection, which: &DeadLetterFilter, reading: Readin
 }
 
 async fn show(target: &Target, path: Path, id: String, reading: Reading) -> Result<(), Failure> {
-    let read = with(target, async |connection| connection.dead_letter(path, id, reading.freshness()).await).await?;
+    let read = with(target, async |connection| {
+        connection.dead_letter(path, id, reading.freshness()).await
+    })
+    .await?;
     match reading.output {
         OutputFormat::Table => output::emit(&rows::one(&read.value, human::now(), output::wants_colour()))?,
         OutputFormat::Json => output::emit_json(&DeadLetterJson::from(read.value))?,
@@ -132,7 +152,9 @@ async fn all(
     let (mut letters, mut view): (Vec<DeadLetterRow>, Option<ViewAge>) = (Vec::new(), None);
     loop {
         let after = letters.last().map_or(0, |last| last.number);
-        let page = connection.dead_letters(&which.path, &asked, after, whole, freshness).await?;
+        let page = connection
+            .dead_letters(&which.path, &asked, after, whole, freshness)
+            .await?;
         let is_last =
             page.value.letters.is_empty() || letters.len() + page.value.letters.len() == page.value.total as usize;
         letters.extend(page.value.letters);
@@ -143,14 +165,21 @@ async fn all(
         }
         if is_last {
             letters.retain(|letter| which.is_recent(letter));
-            return Ok(Read { value: letters, view: view.clone() });
+            return Ok(Read {
+                value: letters,
+                view: view.clone(),
+            });
         }
     }
 }
 
 fn cause(text: &str) -> Result<DeathKind, String> {
-    DeathKind::KNOWN.iter().copied().find(|kind| kind.as_str() == text).ok_or_else(|| {
-        let words: Vec<_> = DeathKind::KNOWN.iter().copied().map(DeathKind::as_str).collect();
-        format!("expected one of {}", words.join(", "))
-    })
+    DeathKind::KNOWN
+        .iter()
+        .copied()
+        .find(|kind| kind.as_str() == text)
+        .ok_or_else(|| {
+            let words: Vec<_> = DeathKind::KNOWN.iter().copied().map(DeathKind::as_str).collect();
+            format!("expected one of {}", words.join(", "))
+        })
 }

@@ -67,10 +67,17 @@ pub(super) async fn until_gone(
         if read.value.is_empty() {
             return Ok(WaitProgress::There(()));
         }
-        let running: Vec<&str> =
-            read.value.iter().filter(|row| row.incarnation.is_some()).map(|row| row.path.as_str()).collect();
+        let running: Vec<&str> = read
+            .value
+            .iter()
+            .filter(|row| row.incarnation.is_some())
+            .map(|row| row.path.as_str())
+            .collect();
         let first = running.iter().take(3).copied().collect::<Vec<_>>().join(", ");
-        Ok(WaitProgress::NotYet(format!("{} still stopping: {first}", running.len())))
+        Ok(WaitProgress::NotYet(format!(
+            "{} still stopping: {first}",
+            running.len()
+        )))
     })
     .await
 }

@@ -33,7 +33,10 @@ pub struct DespawnCommand {
 impl DespawnCommand {
     /// Ends the child.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        let (child, begun) = (self.name.map(|name| self.path.child(&name)).unwrap_or(self.path), Instant::now());
+        let (child, begun) = (
+            self.name.map(|name| self.path.child(&name)).unwrap_or(self.path),
+            Instant::now(),
+        );
         let same = format!("{child} does not exist or is already stopping: nothing was changed");
         let change = Change::OnDemand(OnDemandChange::Despawn(child.clone()));
         if !self.wait {
@@ -41,7 +44,11 @@ impl DespawnCommand {
         }
         with(target, async |connection| {
             let changed = connection.change_within(change, self.timeout).await?;
-            output::emit(&differences::render(&changed.differences, &same, output::wants_colour()))?;
+            output::emit(&differences::render(
+                &changed.differences,
+                &same,
+                output::wants_colour(),
+            ))?;
             until_gone(connection, &child, begun, self.timeout).await
         })
         .await

@@ -79,15 +79,23 @@ impl DevCommand {
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         match self.subcommand {
             None => {
-                let wanted =
-                    layout::RequestedSize { nodes: self.nodes.map(usize::from), voters: self.voters.map(usize::from) };
+                let wanted = layout::RequestedSize {
+                    nodes: self.nodes.map(usize::from),
+                    voters: self.voters.map(usize::from),
+                };
                 let environment = Environment::of_process();
                 let folder = match self.folder.data {
                     Some(folder) => folder,
                     None => environment.dev_folder()?,
                 };
                 let name = target.context.clone().unwrap_or_else(|| CONTEXT.into());
-                run::run(&std::path::absolute(folder).map_err(Failure::failed)?, wanted, &name, &environment).await
+                run::run(
+                    &std::path::absolute(folder).map_err(Failure::failed)?,
+                    wanted,
+                    &name,
+                    &environment,
+                )
+                .await
             }
             Some(DevSubcommand::Kill { name, folder }) => kill::run(&folder.of_running(target)?, &name),
             Some(DevSubcommand::Start { name, folder }) => start::run(&folder.of_running(target)?, &name).await,
@@ -102,7 +110,10 @@ impl Folder {
             return Ok(folder);
         }
         let environment = Environment::of_process();
-        match context::resolve(target, &environment).ok().and_then(|context| context.data) {
+        match context::resolve(target, &environment)
+            .ok()
+            .and_then(|context| context.data)
+        {
             Some(folder) => Ok(folder),
             None => environment.dev_folder(),
         }
@@ -125,6 +136,8 @@ const MOST_NODES: u64 = 32;
 fn voters(text: &str) -> Result<u8, String> {
     match text.parse() {
         Ok(voters @ (1 | 3 | 5)) => Ok(voters),
-        _ => Err(format!("{text:?}: expected 1, 3 or 5, because an even number of voters can split in half")),
+        _ => Err(format!(
+            "{text:?}: expected 1, 3 or 5, because an even number of voters can split in half"
+        )),
     }
 }

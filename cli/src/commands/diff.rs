@@ -42,7 +42,11 @@ impl DiffCommand {
             fit_to_rules(connection, &mut sources, self.reading.freshness()).await?;
             show_differences(connection, sources.bundle.spec, self.keep_size, self.reading).await
         });
-        if differs.await? && self.exit_code { Err(Failure::already_reported(Code::Failed)) } else { Ok(()) }
+        if differs.await? && self.exit_code {
+            Err(Failure::already_reported(Code::Failed))
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -53,20 +57,42 @@ pub async fn show_differences(
     keeps_sizes: bool,
     reading: Reading,
 ) -> Result<bool, Failure> {
-    let unconfirmed = if keeps_sizes { keep_sizes(connection, &mut spec, reading.freshness()).await? } else { None };
+    let unconfirmed = if keeps_sizes {
+        keep_sizes(connection, &mut spec, reading.freshness()).await?
+    } else {
+        None
+    };
     let read = connection.diff(spec.clone(), reading.freshness()).await?;
     let differs = !read.value.is_empty();
     match reading.output {
         OutputFormat::Table => {
             let has_values = differs && !reading.stale;
-            let mut values = if has_values { changed(connection, spec.clone()).await } else { BTreeMap::new() };
+            let mut values = if has_values {
+                changed(connection, spec.clone()).await
+            } else {
+                BTreeMap::new()
+            };
             // The values of a pool stand with the first of its workers.
             let below = |one: &Difference| {
                 let of_pool = one.path.parent().filter(|_| one.path.index().is_some());
-                values.remove(&one.path).or_else(|| values.remove(&of_pool?)).iter().flatten().map(line).collect()
+                values
+                    .remove(&one.path)
+                    .or_else(|| values.remove(&of_pool?))
+                    .iter()
+                    .flatten()
+                    .map(line)
+                    .collect()
             };
-            let same = format!("{} already matches the spec: apply would change nothing", Path::root(&spec.name));
-            output::emit(&differences::render_with(&read.value, &same, output::wants_colour(), below))?;
+            let same = format!(
+                "{} already matches the spec: apply would change nothing",
+                Path::root(&spec.name)
+            );
+            output::emit(&differences::render_with(
+                &read.value,
+                &same,
+                output::wants_colour(),
+                below,
+            ))?;
             NextTimes::of(&spec).show(connection).await?;
         }
         OutputFormat::Json => output::emit_json(&Vec::from_iter(read.value.into_iter().map(DifferenceJson::from)))?,
@@ -77,7 +103,10 @@ pub async fn show_differences(
 
 /// There are no values to show for a new tree, or if the cluster is too old to show its spec.
 async fn changed(connection: &Connection, mut new: TreeSpec) -> BTreeMap<Path, Vec<ChangedValue>> {
-    let Ok(old) = connection.spec(new.name.clone(), None, true, Freshness::Linearizable).await.map(|read| read.value)
+    let Ok(old) = connection
+        .spec(new.name.clone(), None, true, Freshness::Linearizable)
+        .await
+        .map(|read| read.value)
     else {
         return BTreeMap::new();
     };

@@ -39,15 +39,27 @@ pub struct EventsCommand {
 impl EventsCommand {
     /// Shows them.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        let Self { follow, after, since, until, output } = self;
+        let Self {
+            follow,
+            after,
+            since,
+            until,
+            output,
+        } = self;
         timestamp::check_span(since, until, follow).map_err(|why| Failure::usage(anyhow!(why)))?;
         let span = since.unwrap_or_default()..=until.unwrap_or(Duration::MAX);
         let colour = output::wants_colour();
         let last = Cell::new(after);
         with(target, async |connection| {
-            let call = |_| Call::Events { after: last.get(), last: None, follow };
+            let call = |_| Call::Events {
+                after: last.get(),
+                last: None,
+                follow,
+            };
             following::run(connection, follow, call, |item| {
-                let Item::Event(row) = item else { return Ok(String::new()) };
+                let Item::Event(row) = item else {
+                    return Ok(String::new());
+                };
                 last.set(row.number);
                 match output {
                     _ if !span.contains(&Duration::from_millis(row.at)) => Ok(String::new()),
@@ -68,7 +80,11 @@ fn event_number(text: &str) -> Result<u64, String> {
 fn line(row: &EventRow, colour: bool) -> String {
     let number = Style::Dim.paint(&format!("{:>6}", row.number), colour);
     let time = Style::Dim.paint(&timestamp::full(row.at), colour);
-    format!("{number}  {time}  {kind:<18}  {text}\n", kind = row.kind, text = one_line(&row.sentence()))
+    format!(
+        "{number}  {time}  {kind:<18}  {text}\n",
+        kind = row.kind,
+        text = one_line(&row.sentence())
+    )
 }
 
 #[cfg(test)]

@@ -50,15 +50,21 @@ impl ExecCommand {
         let ending = with(target, async |connection| {
             let mut interrupts = Interrupts::catch().map_err(Failure::failed)?;
             let task = Task::new(connection, spec.name.clone(), ABANDON_AFTER);
-            task.run(spec, &mut TaskInput::new(!self.no_input), &mut interrupts).await
+            task.run(spec, &mut TaskInput::new(!self.no_input), &mut interrupts)
+                .await
         });
         let (code, remark) = match ending.await? {
             TaskEnding::Final { code, remark } => (code, remark),
-            TaskEnding::NodeGone(why) => {
-                (CUT_SHORT, Some(format!("the task was cut short, and may have done part of its work: {why}")))
-            }
+            TaskEnding::NodeGone(why) => (
+                CUT_SHORT,
+                Some(format!(
+                    "the task was cut short, and may have done part of its work: {why}"
+                )),
+            ),
         };
-        remark.iter().for_each(|remark| stderr::eprint_message(format_args!("pando: {remark}")));
+        remark
+            .iter()
+            .for_each(|remark| stderr::eprint_message(format_args!("pando: {remark}")));
         // A return would wait for a thread that may still be writing to a full pipe.
         std::process::exit(code.into())
     }
@@ -71,10 +77,15 @@ impl ExecCommand {
         }
         // An interactive shell ignores SIGTERM.
         let stop_signal = if size.is_some() { "SIGHUP" } else { "SIGTERM" };
-        let keys = [("command", json!(self.command)), ("env", json!(env)), ("stop_signal", json!(stop_signal))];
+        let keys = [
+            ("command", json!(self.command)),
+            ("env", json!(env)),
+            ("stop_signal", json!(stop_signal)),
+        ];
         let keys = keys.into_iter().map(|(key, value)| (key.into(), value)).collect();
-        let mut spec =
-            read_task(&new_name("exec")?, keys, ABANDON_AFTER, None).map_err(|why| Failure::usage(anyhow!(why)))?.spec;
+        let mut spec = read_task(&new_name("exec")?, keys, ABANDON_AFTER, None)
+            .map_err(|why| Failure::usage(anyhow!(why)))?
+            .spec;
         for child in &mut spec.root.children {
             if let Work::Process(process) = &mut child.work {
                 Arc::make_mut(process).exec = Some(Box::new(ExecTarget::new(self.path.clone(), size)));

@@ -46,23 +46,43 @@ impl ExplainCommand {
 
 /// The explanation in words.
 pub fn render(explanation: &Explanation, colour: bool) -> String {
-    let Explanation { row, now, next, gives_up, update, last, window, node_losses, start_failures, avoided_nodes } =
-        explanation;
+    let Explanation {
+        row,
+        now,
+        next,
+        gives_up,
+        update,
+        last,
+        window,
+        node_losses,
+        start_failures,
+        avoided_nodes,
+    } = explanation;
     let mut text = headline(row, colour);
     let update = &update.clone().unwrap_or_default();
     let live = row.live.clone().unwrap_or_default();
-    let uses = live.usage.map(|usage| format!("memory {}, CPU {}", usage.memory_text(), usage.cpu_text()));
+    let uses = live
+        .usage
+        .map(|usage| format!("memory {}, CPU {}", usage.memory_text(), usage.cpu_text()));
     let (status, uses) = (&live.status_text(), &uses.unwrap_or_default());
-    for (label, sentence) in
-        [("now", now), ("status", status), ("uses", uses), ("next", next), ("gives up", gives_up), ("update", update)]
-    {
+    for (label, sentence) in [
+        ("now", now),
+        ("status", status),
+        ("uses", uses),
+        ("next", next),
+        ("gives up", gives_up),
+        ("update", update),
+    ] {
         if !sentence.is_empty() {
             text.push_str(&format!("  {label:<10}{}\n", one_line(sentence)));
         }
     }
     if let Some(depth) = &row.mailbox {
         let stands = mailbox_depth(depth);
-        text.push_str(&format!("  {:<10}{stands}; `pando mailbox {}` tells more\n", "mailbox", row.path));
+        text.push_str(&format!(
+            "  {:<10}{stands}; `pando mailbox {}` tells more\n",
+            "mailbox", row.path
+        ));
     }
     text.push_str(&last_ending(last.as_ref(), colour));
     text.push_str(&budget_window(window, row.state == State::Failed, colour));
@@ -77,7 +97,11 @@ fn headline(row: &TreeRow, colour: bool) -> String {
         Kind::Supervisor => "supervisor",
         Kind::Process => "process",
     };
-    let mut text = format!("{}: {kind}, {}", Style::Bold.paint(row.path.as_str(), colour), state_name(row.state));
+    let mut text = format!(
+        "{}: {kind}, {}",
+        Style::Bold.paint(row.path.as_str(), colour),
+        state_name(row.state)
+    );
     if let Some(node) = &row.node {
         text.push_str(&format!(" on {node}"));
     }
@@ -93,12 +117,17 @@ fn headline(row: &TreeRow, colour: bool) -> String {
     if row.kind == Kind::Supervisor {
         text.push_str(&format!(", {} of {} ready", row.alive, row.configured));
     }
-    text.push_str(&format!("; {}\n", Style::of(row.verdict).paint(verdict_name(row.verdict), colour)));
+    text.push_str(&format!(
+        "; {}\n",
+        Style::of(row.verdict).paint(verdict_name(row.verdict), colour)
+    ));
     text
 }
 
 fn last_ending(last: Option<&CauseChain>, colour: bool) -> String {
-    let Some(chain) = last else { return heading("no run has ended yet", colour) };
+    let Some(chain) = last else {
+        return heading("no run has ended yet", colour);
+    };
     let mut text = heading("what ended last", colour);
     for (depth, cause) in chain.levels.iter().enumerate() {
         let indent = "  ".repeat(depth + 1);
@@ -130,8 +159,10 @@ fn lost_nodes(losses: &[(NodeName, u64)], colour: bool) -> String {
     if losses.is_empty() {
         return String::new();
     }
-    let each: Vec<String> =
-        losses.iter().map(|(node, count)| format!("{node} {}", human::count(*count, "time"))).collect();
+    let each: Vec<String> = losses
+        .iter()
+        .map(|(node, count)| format!("{node} {}", human::count(*count, "time")))
+        .collect();
     let mut text = heading("nodes that were lost while it ran there", colour);
     text.push_str(&format!("  {}\n", each.join(", ")));
     text

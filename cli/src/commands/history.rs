@@ -24,7 +24,10 @@ impl HistoryCommand {
     /// Shows it.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { path, reading } = self;
-        let read = with(target, async |connection| connection.history(path.clone(), reading.freshness()).await).await?;
+        let read = with(target, async |connection| {
+            connection.history(path.clone(), reading.freshness()).await
+        })
+        .await?;
         match reading.output {
             OutputFormat::Table => output::emit(&render(&path, &read.value, human::now(), output::wants_colour()))?,
             OutputFormat::Json => output::emit_json(&read.value)?,
@@ -42,10 +45,24 @@ fn render(path: &Path, rows: &[HistoryRow], now: u64, colour: bool) -> String {
     }
     let mut table = Table::new(["INCARNATION", "NODE", "ENDED", "COUNT", "CAUSE", "PAID BY", "DECISION"]);
     for row in rows {
-        let HistoryRow { incarnation, node, cause, charged: _, payer, decision, count, first: _, last, chain, earlier } =
-            row;
+        let HistoryRow {
+            incarnation,
+            node,
+            cause,
+            charged: _,
+            payer,
+            decision,
+            count,
+            first: _,
+            last,
+            chain,
+            earlier,
+        } = row;
         table.row([
-            incarnation.map(|incarnation| incarnation.to_string()).unwrap_or_default().into(),
+            incarnation
+                .map(|incarnation| incarnation.to_string())
+                .unwrap_or_default()
+                .into(),
             node.as_ref().map(ToString::to_string).unwrap_or_default().into(),
             human::ago(*last, now).into(),
             times(row, *count, now).into(),
@@ -66,7 +83,10 @@ fn render(path: &Path, rows: &[HistoryRow], now: u64, colour: bool) -> String {
             table.note(format!("  │ {line}"));
         }
         if !earlier.is_empty() {
-            let before: Vec<_> = earlier.iter().map(|cause| format!("{}: {}", cause.path, cause.message)).collect();
+            let before: Vec<_> = earlier
+                .iter()
+                .map(|cause| format!("{}: {}", cause.path, cause.message))
+                .collect();
             table.note(format!("  after {}", before.join("; ")));
         }
     }
@@ -74,7 +94,11 @@ fn render(path: &Path, rows: &[HistoryRow], now: u64, colour: bool) -> String {
 }
 
 fn times(row: &HistoryRow, count: u64, now: u64) -> String {
-    if count == 1 { "1".into() } else { format!("{count}, first {}", human::ago(row.first, now)) }
+    if count == 1 {
+        "1".into()
+    } else {
+        format!("{count}, first {}", human::ago(row.first, now))
+    }
 }
 
 /// The last words of the process that ended: of the innermost level.
@@ -93,14 +117,26 @@ mod tests {
 
     fn cause(path: &str, class: CauseClass, message: &str, stderr: &str) -> CauseRow {
         let (message, stderr) = (message.into(), stderr.into());
-        CauseRow { path: path.parse().unwrap(), class, code: None, signal: None, message, stderr }
+        CauseRow {
+            path: path.parse().unwrap(),
+            class,
+            code: None,
+            signal: None,
+            message,
+            stderr,
+        }
     }
 
     fn crashes() -> HistoryRow {
         HistoryRow {
             incarnation: Some(Incarnation(9)),
             node: Some("n2".parse().unwrap()),
-            cause: cause("/shop/feed", CauseClass::Crash, "exit code 1 after 12 ms", "a\nb\nc\nKeyError"),
+            cause: cause(
+                "/shop/feed",
+                CauseClass::Crash,
+                "exit code 1 after 12 ms",
+                "a\nb\nc\nKeyError",
+            ),
             charged: true,
             payer: "budget".into(),
             decision: "restart".into(),
@@ -146,7 +182,12 @@ INCARNATION  NODE  ENDED      COUNT              CAUSE                          
         row.cause = cause("/shop", CauseClass::Escalated, "6 crashes within 10 s", "");
         row.chain = vec![
             cause("/shop/ingest", CauseClass::Escalated, "3 crashes within 5 s", ""),
-            cause("/shop/ingest/feed", CauseClass::Crash, "exit code 1 after 12 ms", "KeyError"),
+            cause(
+                "/shop/ingest/feed",
+                CauseClass::Crash,
+                "exit code 1 after 12 ms",
+                "KeyError",
+            ),
         ];
         (row.payer, row.decision) = ("nobody".into(), "the tree has failed".into());
         let expected = "\

@@ -24,8 +24,10 @@ impl WhereCommand {
     /// Shows them.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { path, reading } = self;
-        let read =
-            with(target, async |connection| connection.instances(path.clone(), reading.freshness()).await).await?;
+        let read = with(target, async |connection| {
+            connection.instances(path.clone(), reading.freshness()).await
+        })
+        .await?;
         match reading.output {
             OutputFormat::Table => output::emit(&render(&read.value, output::wants_colour()))?,
             OutputFormat::Json => output::emit_json(&read.value)?,
@@ -52,10 +54,18 @@ fn render(rows: &[InstanceRow], colour: bool) -> String {
             table.row([
                 row.path.as_str().into(),
                 row.node.as_ref().map(ToString::to_string).unwrap_or_default().into(),
-                if row.ready { Cell::styled("yes", Style::Green) } else { Cell::styled("no", Style::Yellow) },
+                if row.ready {
+                    Cell::styled("yes", Style::Green)
+                } else {
+                    Cell::styled("no", Style::Yellow)
+                },
                 name.into(),
                 address.into(),
-                row.service.as_deref().filter(|_| row.served_port.as_deref() == Some(name)).unwrap_or_default().into(),
+                row.service
+                    .as_deref()
+                    .filter(|_| row.served_port.as_deref() == Some(name))
+                    .unwrap_or_default()
+                    .into(),
             ]);
         }
     }

@@ -77,23 +77,37 @@ impl JobCommand {
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         with(target, async |connection| match self.subcommand {
             JobSubcommand::Ls { path, reading } => list(connection, path, reading).await,
-            JobSubcommand::Run { path, time, wait, timeout } => {
+            JobSubcommand::Run {
+                path,
+                time,
+                wait,
+                timeout,
+            } => {
                 let change = Change::Job(path.clone(), time.map_or(JobAction::Run, JobAction::RunFor));
                 if wait {
                     return run_and_wait(connection, &path, change, timeout).await;
                 }
                 connection.change(change).await?;
-                output::emit(&format!("{path} starts a run: `pando logs {path} --follow` shows its output\n"))
+                output::emit(&format!(
+                    "{path} starts a run: `pando logs {path} --follow` shows its output\n"
+                ))
             }
             JobSubcommand::Pause { path } => {
                 let changed = connection.change(Change::Job(path.clone(), JobAction::Pause)).await?;
-                let auxiliary = if changed.differences.is_empty() { "was already" } else { "is" };
+                let auxiliary = if changed.differences.is_empty() {
+                    "was already"
+                } else {
+                    "is"
+                };
                 output::emit(&format!("{path} {auxiliary} paused until `pando job resume {path}`\n"))
             }
             JobSubcommand::Resume { path } => {
                 let changed = connection.change(Change::Job(path.clone(), JobAction::Resume)).await?;
-                let what =
-                    if changed.differences.is_empty() { "is not paused: nothing was changed" } else { "is resumed" };
+                let what = if changed.differences.is_empty() {
+                    "is not paused: nothing was changed"
+                } else {
+                    "is resumed"
+                };
                 output::emit(&format!("{path} {what}\n"))
             }
         })
@@ -116,7 +130,9 @@ async fn jobs_within(connection: &Connection, path: &Path, limit: Duration) -> R
     let read = connection.jobs(Some(path.clone()), Freshness::Linearizable);
     match tokio::time::timeout(limit.max(SHORTEST_CALL), read).await {
         Ok(read) => read?.confirmed(),
-        Err(_) => Err(Failure::unreached(anyhow!("no leader has answered within --timeout: see `pando status`"))),
+        Err(_) => Err(Failure::unreached(anyhow!(
+            "no leader has answered within --timeout: see `pando status`"
+        ))),
     }
 }
 
@@ -133,7 +149,10 @@ async fn run_and_wait(
     let before = jobs_within(connection, path, limit).await;
     let before = by_path(before.map_err(|why| why.context("no run was started"))?);
     let counts = |path: &Path| before.get(path).map_or((0, 0), |job| (job.succeeded, job.failed));
-    let runs = connection.change_within(change, limit.saturating_sub(started.elapsed())).await?.differences;
+    let runs = connection
+        .change_within(change, limit.saturating_sub(started.elapsed()))
+        .await?
+        .differences;
     let what = format!("the run of {path}");
     let ended = waiting::until(&what, started, limit, async || {
         let read = connection.jobs(Some(path.clone()), Freshness::Linearizable).await?;
@@ -162,16 +181,19 @@ async fn run_and_wait(
                     human::millis(job.last_duration_ms.unwrap_or(0))
                 ))?;
             }
-            Some(_) => failures.push(format!("the run of {path} was stopped: `pando history {path}` says why")),
+            Some(_) => failures.push(format!(
+                "the run of {path} was stopped: `pando history {path}` says why"
+            )),
             None => failures.push(format!("{path} is gone: `pando events` says how its run ended")),
         }
     }
     match failures.as_slice() {
         [] => Ok(()),
         [only] => Err(Failure::failed(anyhow!("{only}"))),
-        [first, others @ ..] => {
-            Err(Failure::failed(anyhow!("{first}; {} more did not succeed: see `pando job ls {path}`", others.len())))
-        }
+        [first, others @ ..] => Err(Failure::failed(anyhow!(
+            "{first}; {} more did not succeed: see `pando job ls {path}`",
+            others.len()
+        ))),
     }
 }
 
@@ -179,12 +201,25 @@ fn render(jobs: &[JobRow], now: u64, colour: bool) -> String {
     if jobs.is_empty() {
         return "no jobs: a child with the key cron or with job = true is one\n".into();
     }
-    let mut table =
-        Table::new(["JOB", "STATE", "CRON", "ZONE", "NEXT", "LAST SUCCESS", "LAST RUN TOOK", "SKIPPED", "PROBLEM"]);
+    let mut table = Table::new([
+        "JOB",
+        "STATE",
+        "CRON",
+        "ZONE",
+        "NEXT",
+        "LAST SUCCESS",
+        "LAST RUN TOOK",
+        "SKIPPED",
+        "PROBLEM",
+    ]);
     for job in jobs {
         let state = match job {
             JobRow { stopped: true, .. } => "stopped",
-            JobRow { active: true, paused: true, .. } => "active, paused",
+            JobRow {
+                active: true,
+                paused: true,
+                ..
+            } => "active, paused",
             JobRow { active: true, .. } => "active",
             JobRow { paused: true, .. } => "paused",
             JobRow { cron: Some(_), .. } => "waiting",
@@ -199,9 +234,15 @@ fn render(jobs: &[JobRow], now: u64, colour: bool) -> String {
             text(&job.cron).into(),
             text(&job.zone).into(),
             next.map(|next| describe_due(next, now)).unwrap_or_default().into(),
-            job.last_success.map_or_else(|| "never".into(), |at| human::ago(at, now)).into(),
+            job.last_success
+                .map_or_else(|| "never".into(), |at| human::ago(at, now))
+                .into(),
             job.last_duration_ms.map(human::millis).unwrap_or_default().into(),
-            job.cron.as_ref().map(|_| job.skipped.to_string()).unwrap_or_default().into(),
+            job.cron
+                .as_ref()
+                .map(|_| job.skipped.to_string())
+                .unwrap_or_default()
+                .into(),
             Cell::styled(text(&job.problem), Style::Red),
         ]);
     }
@@ -214,24 +255,35 @@ pub struct NextTimes(Vec<(Path, Arc<ProcessSpec>)>);
 impl NextTimes {
     /// Finds the cron jobs of `spec`.
     pub fn of(spec: &TreeSpec) -> Self {
-        let jobs = spec.children().into_iter().filter_map(|(path, child)| match &child.work {
-            Work::Process(process) | Work::Pool(Pool { process, .. }) if process.cron().is_some() => {
-                Some((path, process.clone()))
-            }
-            _ => None,
-        });
+        let jobs = spec
+            .children()
+            .into_iter()
+            .filter_map(|(path, child)| match &child.work {
+                Work::Process(process) | Work::Pool(Pool { process, .. }) if process.cron().is_some() => {
+                    Some((path, process.clone()))
+                }
+                _ => None,
+            });
         Self(jobs.collect())
     }
 
     /// Prints the next time of each job by this machine's clock, unless an operator has paused or stopped the job. Warns
     /// about a job that no node can take, because nothing else shows that before its first time.
     pub async fn show(self, connection: &Connection) -> Result<(), Failure> {
-        let Some((first, _)) = self.0.first() else { return Ok(()) };
+        let Some((first, _)) = self.0.first() else {
+            return Ok(());
+        };
         // The tree may not exist yet, and the times are worth showing in any case.
-        let known = connection.jobs(Some(Path::root(&first.tree())), Freshness::Linearizable).await;
+        let known = connection
+            .jobs(Some(Path::root(&first.tree())), Freshness::Linearizable)
+            .await;
         let known = known.map(|read| read.value).unwrap_or_default();
         if let Ok(nodes) = connection.nodes(Freshness::Linearizable).await {
-            for (path, _) in self.0.iter().filter(|(_, job)| !nodes.value.iter().any(|node| could_take(node, job))) {
+            for (path, _) in self
+                .0
+                .iter()
+                .filter(|(_, job)| !nodes.value.iter().any(|node| could_take(node, job)))
+            {
                 stderr::eprint_message(format_args!(
                     "pando: warning: {path} cannot run yet, because no node that is up has the slots and labels \
                      that it needs: compare its spec with `pando node ls`"
@@ -248,7 +300,9 @@ impl NextTimes {
             Some(job) if job.stopped => Some(format!("{path} is stopped, so it does not run at its times\n")),
             _ => {
                 let schedule = spec.cron()?;
-                let next = CronTimes::new(&schedule.cron, &schedule.zone).and_then(|times| times.after(now)).ok()?;
+                let next = CronTimes::new(&schedule.cron, &schedule.zone)
+                    .and_then(|times| times.after(now))
+                    .ok()?;
                 Some(format!("{path} runs next at {}\n", describe_due(next, now)))
             }
         };
@@ -258,7 +312,11 @@ impl NextTimes {
 
 /// Whether a node could run the job if it were empty.
 fn could_take(node: &NodeRow, job: &ProcessSpec) -> bool {
-    let has_labels = job.place.require.iter().all(|label| node.labels.contains(&label.to_string()));
+    let has_labels = job
+        .place
+        .require
+        .iter()
+        .all(|label| node.labels.contains(&label.to_string()));
     node.state == NodeState::Up
         && job.slots <= node.slots
         && has_labels

@@ -54,7 +54,16 @@ pub struct LogsCommand {
 impl LogsCommand {
     /// Prints the lines.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        let Self { path, follow, tail, since, until, times, no_times, output } = self;
+        let Self {
+            path,
+            follow,
+            tail,
+            since,
+            until,
+            times,
+            no_times,
+            output,
+        } = self;
         timestamp::check_span(since, until, follow).map_err(|why| Failure::usage(anyhow!(why)))?;
         let mut request = LogRequest::below(path.clone(), tail, follow, since);
         request.options.until = until;
@@ -79,10 +88,16 @@ impl LogsCommand {
             Ok(text)
         };
         let call = |again| progress.borrow_mut().request(again).into();
-        let shown = with(target, async |connection| following::run(connection, follow, call, take).await).await;
+        let shown = with(target, async |connection| {
+            following::run(connection, follow, call, take).await
+        })
+        .await;
         shown.map_err(|failure| match failure.rejection() {
             // The request was accepted, but a node did not send all its lines.
-            Some(Rejection::WrongNodeState { .. }) => Failure { code: Some(Code::Failed), ..failure },
+            Some(Rejection::WrongNodeState { .. }) => Failure {
+                code: Some(Code::Failed),
+                ..failure
+            },
             _ => failure,
         })
     }
@@ -90,7 +105,10 @@ impl LogsCommand {
 
 /// The progress of a stream that begins now and has the lines at and below `path`.
 pub fn progress(path: Path, tail: Option<u32>, follow: bool, since: Option<Duration>) -> LogProgress {
-    LogProgress::new(LogRequest::below(path, tail, follow, since), Duration::from_millis(human::now()))
+    LogProgress::new(
+        LogRequest::below(path, tail, follow, since),
+        Duration::from_millis(human::now()),
+    )
 }
 
 fn lines(text: &str) -> Result<u32, String> {
@@ -123,7 +141,11 @@ impl LogLayout {
         if let Some(path) = &line.path {
             origin.extend([path.as_str(), " "]);
         }
-        let (sign, style) = if line.is_stderr { ("!", Style::Yellow) } else { ("|", Style::Dim) };
+        let (sign, style) = if line.is_stderr {
+            ("!", Style::Yellow)
+        } else {
+            ("|", Style::Dim)
+        };
         origin.extend([line.node.as_str(), " ", &line.incarnation.to_string(), " ", sign]);
         text.reserve(origin.len() + line.line.len() + 2);
         style.append(&origin, self.colour, text);

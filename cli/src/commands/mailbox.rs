@@ -115,7 +115,11 @@ impl MailboxCommand {
         match self.subcommand {
             None => selection(target, self.selection).await,
             Some(MailboxSubcommand::Ls {
-                selection: MailboxSelection { path: Some(path), reading },
+                selection:
+                    MailboxSelection {
+                        path: Some(path),
+                        reading,
+                    },
                 messages,
                 which,
                 limit,
@@ -126,11 +130,15 @@ impl MailboxCommand {
                 .await
             }
             Some(MailboxSubcommand::ShowMessage { one, id, reading }) => {
-                with(target, async |connection| messages::show(connection, one.path, id, reading).await).await
+                with(target, async |connection| {
+                    messages::show(connection, one.path, id, reading).await
+                })
+                .await
             }
-            Some(MailboxSubcommand::Ls { selection: MailboxSelection { path, reading }, .. }) => {
-                list(target, path, reading).await
-            }
+            Some(MailboxSubcommand::Ls {
+                selection: MailboxSelection { path, reading },
+                ..
+            }) => list(target, path, reading).await,
             Some(MailboxSubcommand::Show { one, reading }) => show(target, one.path, reading).await,
             Some(MailboxSubcommand::Wait(wait)) => wait.run(target).await,
             Some(MailboxSubcommand::Pause(One { path })) => {
@@ -142,10 +150,16 @@ impl MailboxCommand {
                 change(target, Change::Resume(path), done, same).await
             }
             Some(MailboxSubcommand::Retry { one, ids, which }) => {
-                with(target, async |connection| selection::retry(connection, &one.path, ids, which).await).await
+                with(target, async |connection| {
+                    selection::retry(connection, &one.path, ids, which).await
+                })
+                .await
             }
             Some(MailboxSubcommand::Purge { one, which, yes, .. }) if which.is_given() => {
-                with(target, async |connection| selection::purge(connection, &one.path, which, yes).await).await
+                with(target, async |connection| {
+                    selection::purge(connection, &one.path, which, yes).await
+                })
+                .await
             }
             Some(MailboxSubcommand::Purge { one, ids, yes, .. }) => {
                 with(target, async |connection| purge(connection, one.path, ids, yes).await).await
@@ -157,9 +171,13 @@ impl MailboxCommand {
 /// Shows the mailbox at the path, or lists those below it.
 async fn selection(target: &Target, selection: MailboxSelection) -> Result<(), Failure> {
     let MailboxSelection { path, reading } = selection;
-    let Some(path) = path else { return list(target, None, reading).await };
-    let read =
-        with(target, async |connection| connection.mailboxes(Some(path.clone()), reading.freshness()).await).await?;
+    let Some(path) = path else {
+        return list(target, None, reading).await;
+    };
+    let read = with(target, async |connection| {
+        connection.mailboxes(Some(path.clone()), reading.freshness()).await
+    })
+    .await?;
     match (read.value.iter().find(|row| row.path == path), reading.output) {
         (Some(row), OutputFormat::Table) => output::emit(&rows::one(row, output::wants_colour()))?,
         (Some(row), OutputFormat::Json) => output::emit_json(row)?,
@@ -170,7 +188,10 @@ async fn selection(target: &Target, selection: MailboxSelection) -> Result<(), F
 }
 
 async fn list(target: &Target, path: Option<Path>, reading: Reading) -> Result<(), Failure> {
-    let read = with(target, async |connection| connection.mailboxes(path, reading.freshness()).await).await?;
+    let read = with(target, async |connection| {
+        connection.mailboxes(path, reading.freshness()).await
+    })
+    .await?;
     match reading.output {
         OutputFormat::Table => output::emit(&rows::list(&read.value, output::wants_colour()))?,
         OutputFormat::Json => output::emit_json(&read.value)?,
@@ -179,8 +200,10 @@ async fn list(target: &Target, path: Option<Path>, reading: Reading) -> Result<(
 }
 
 async fn show(target: &Target, path: Path, reading: Reading) -> Result<(), Failure> {
-    let read =
-        with(target, async |connection| connection.mailboxes(Some(path.clone()), reading.freshness()).await).await?;
+    let read = with(target, async |connection| {
+        connection.mailboxes(Some(path.clone()), reading.freshness()).await
+    })
+    .await?;
     let Some(row) = read.value.iter().find(|row| row.path == path) else {
         reading.judge(&read.view)?;
         return Err(Failure::refused(anyhow!(
@@ -202,13 +225,32 @@ async fn change(target: &Target, change: Change, done: String, same: String) -> 
 async fn purge(connection: &Connection, path: Path, ids: Vec<String>, is_sure: bool) -> Result<(), Failure> {
     if is_sure {
         let from = path.clone();
-        let change = if ids.is_empty() { Change::PurgeWaiting(from) } else { Change::PurgeMessages { from, ids } };
+        let change = if ids.is_empty() {
+            Change::PurgeWaiting(from)
+        } else {
+            Change::PurgeMessages { from, ids }
+        };
         let purged = connection.move_messages(change).await?;
-        return output::emit(&format!("{} of {path} purged\n", human::count(purged, "waiting message")));
+        return output::emit(&format!(
+            "{} of {path} purged\n",
+            human::count(purged, "waiting message")
+        ));
     }
     connection.let_reads_wait_for_leader();
-    let read = connection.mailboxes(Some(path.clone()), Freshness::Linearizable).await?;
-    let waiting = read.confirmed()?.iter().filter(|row| row.path == path).map(|row| row.waiting).sum();
-    let what = human::count(if ids.is_empty() { waiting } else { ids.len() as u64 }, "waiting message");
-    Err(Failure::usage(anyhow!("this deletes {what} of {path} for good: confirm with --yes; nothing was changed")))
+    let read = connection
+        .mailboxes(Some(path.clone()), Freshness::Linearizable)
+        .await?;
+    let waiting = read
+        .confirmed()?
+        .iter()
+        .filter(|row| row.path == path)
+        .map(|row| row.waiting)
+        .sum();
+    let what = human::count(
+        if ids.is_empty() { waiting } else { ids.len() as u64 },
+        "waiting message",
+    );
+    Err(Failure::usage(anyhow!(
+        "this deletes {what} of {path} for good: confirm with --yes; nothing was changed"
+    )))
 }

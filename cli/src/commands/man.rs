@@ -44,7 +44,10 @@ mod tests {
     /// Checks that a command and all below it have a page that says what they are for.
     fn has_pages(folder: &Path, name: &str, command: &Command) {
         let page = std::fs::read_to_string(folder.join(format!("{name}.1"))).unwrap_or_else(|e| panic!("{name}: {e}"));
-        let about = command.get_about().unwrap_or_else(|| panic!("{name} does not say what it is for")).to_string();
+        let about = command
+            .get_about()
+            .unwrap_or_else(|| panic!("{name} does not say what it is for"))
+            .to_string();
         let first = about.split([' ', '-']).next().unwrap();
         assert!(page.contains(".SH SYNOPSIS") && page.contains(first), "{name}: {page}");
         for subcommand in command.get_subcommands() {
@@ -56,7 +59,11 @@ mod tests {
     fn every_verb_has_a_page() {
         let folder = tempfile::tempdir().unwrap();
         let pages = folder.path().join("man1");
-        ManualCommand { folder: Some(pages.clone()) }.run(CommandLine::command()).unwrap();
+        ManualCommand {
+            folder: Some(pages.clone()),
+        }
+        .run(CommandLine::command())
+        .unwrap();
         has_pages(&pages, "pando", &CommandLine::command());
     }
 }

@@ -84,7 +84,10 @@ async fn list(target: &Target, reading: Reading) -> Result<(), Failure> {
         }
         OutputFormat::Json => {
             let avoided: BTreeMap<_, _> = avoided.iter().map(|one| (&one.node, one)).collect();
-            let rows = read.value.iter().map(|row| ListedNode { row, avoided: avoided.get(&row.name).copied() });
+            let rows = read.value.iter().map(|row| ListedNode {
+                row,
+                avoided: avoided.get(&row.name).copied(),
+            });
             output::emit_json(&Vec::from_iter(rows))?;
         }
     }
@@ -102,16 +105,25 @@ async fn list_limits(target: &Target, reading: Reading) -> Result<(), Failure> {
 
 /// One line for each node that gets new children last, with the reason.
 pub fn describe_avoided(nodes: &[AvoidedNode], indent: &str) -> String {
-    let describe = |AvoidedNode { node, why, avoided_for_ms, .. }: &AvoidedNode| {
+    let describe = |AvoidedNode {
+                        node,
+                        why,
+                        avoided_for_ms,
+                        ..
+                    }: &AvoidedNode| {
         let time = human::millis(*avoided_for_ms);
-        format!("{indent}{node} is avoided for another {time}, because {}\n", one_line(why))
+        format!(
+            "{indent}{node} is avoided for another {time}, because {}\n",
+            one_line(why)
+        )
     };
     nodes.iter().map(describe).collect()
 }
 
 /// The columns of a list of nodes.
-pub const HEADINGS: [&str; 10] =
-    ["NODE", "ROLE", "STATE", "CHILDREN", "SLOTS", "LOST", "LABELS", "SESSION", "PID", "ADDRESS"];
+pub const HEADINGS: [&str; 10] = [
+    "NODE", "ROLE", "STATE", "CHILDREN", "SLOTS", "LOST", "LABELS", "SESSION", "PID", "ADDRESS",
+];
 const STATE_COLUMN: usize = 2;
 
 /// The nodes as a table.
@@ -148,8 +160,19 @@ fn render_with(rows: &[NodeRow], cells: fn(&NodeRow) -> [Cell; 10], colour: bool
 
 /// What a node could not start, since when, and for how long it is avoided.
 pub fn start_failure(failure: &StartFailure) -> String {
-    let StartFailure { node, path, children, why, since_ms, avoided_for_ms } = failure;
-    let others = if *children > 1 { format!(" and {} more", children - 1) } else { String::new() };
+    let StartFailure {
+        node,
+        path,
+        children,
+        why,
+        since_ms,
+        avoided_for_ms,
+    } = failure;
+    let others = if *children > 1 {
+        format!(" and {} more", children - 1)
+    } else {
+        String::new()
+    };
     let (since, avoided) = (human::millis(*since_ms), human::millis(*avoided_for_ms));
     format!("{path}{others} {why} (failing since {since} ago; {node} is avoided for another {avoided})")
 }
@@ -187,7 +210,11 @@ pub fn cells(row: &NodeRow) -> [Cell; 10] {
         Cell::styled(state, style),
         children.to_string().into(),
         format!("{used} of {slots}").into(),
-        if *losses == 0 { "".into() } else { losses.to_string().into() },
+        if *losses == 0 {
+            "".into()
+        } else {
+            losses.to_string().into()
+        },
         labels.join(",").into(),
         session.map(|session| session.to_string()).unwrap_or_default().into(),
         pid.map(|pid| pid.to_string()).unwrap_or_default().into(),
@@ -227,8 +254,12 @@ mod tests {
             start_failures: Vec::new(),
             unserved: Vec::new(),
         };
-        let mut down =
-            NodeRow { name: "n2".parse().unwrap(), role: NodeRole::Agent, state: NodeState::Down, ..up.clone() };
+        let mut down = NodeRow {
+            name: "n2".parse().unwrap(),
+            role: NodeRole::Agent,
+            state: NodeState::Down,
+            ..up.clone()
+        };
         (down.session, down.pid, down.children, down.used, down.losses) = (None, None, 0, 0, 2);
         let expected = "\
 NODE  ROLE   STATE  CHILDREN  SLOTS    LOST  LABELS  SESSION  PID   ADDRESS

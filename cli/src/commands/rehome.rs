@@ -33,7 +33,12 @@ pub struct RehomeCommand {
 impl RehomeCommand {
     /// Records the decision.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        let Self { path, accept, to, release: _ } = self;
+        let Self {
+            path,
+            accept,
+            to,
+            release: _,
+        } = self;
         let (place, home) = match to {
             Some(node) => (node.to_string(), NewHome::Node(node)),
             None if accept => ("its node".into(), NewHome::Same),
@@ -41,6 +46,8 @@ impl RehomeCommand {
         };
         let change = Change::Planned(PlannedChange::Rehome(path.clone(), home));
         with(target, async |connection| connection.change(change).await).await?;
-        output::emit(&format!("{path} stays on {place}, with whatever its folder there holds\n"))
+        output::emit(&format!(
+            "{path} stays on {place}, with whatever its folder there holds\n"
+        ))
     }
 }

@@ -38,9 +38,13 @@ impl ReloadCommand {
     /// Reloads them.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         with(target, async |connection| {
-            let Read { value: rows, view } = connection.tree(Some(self.path.clone()), Freshness::Linearizable).await?;
+            let Read { value: rows, view } = connection
+                .tree(Some(self.path.clone()), Freshness::Linearizable)
+                .await?;
             let judge_view = || Reading::default().judge(&view);
-            let running = self.running(&rows).map_err(|refusal| judge_view().err().unwrap_or(refusal))?;
+            let running = self
+                .running(&rows)
+                .map_err(|refusal| judge_view().err().unwrap_or(refusal))?;
             let has_named_children = rows.iter().skip(1).any(|row| row.path.index().is_none());
             let is_nested = rows.iter().skip(1).any(|row| row.kind == Kind::Supervisor);
             if is_nested || (has_named_children && !connection.settled(self.path.clone()).await?.value.can_spawn) {
@@ -123,7 +127,11 @@ async fn has_ended_before(connection: &Connection, listed: &TreeRow, failure: &F
     let began = Instant::now();
     loop {
         let is_last = began.elapsed() >= REACTION;
-        let read = unless_gone(connection.tree(Some(listed.path.clone()), Freshness::Linearizable).await)?;
+        let read = unless_gone(
+            connection
+                .tree(Some(listed.path.clone()), Freshness::Linearizable)
+                .await,
+        )?;
         let is_over = read.is_none_or(|read| {
             read.view.confirmed && read.value.iter().all(|row| row.incarnation != listed.incarnation)
         });

@@ -35,10 +35,15 @@ impl RestartCommand {
         let Self { path, wait, timeout } = self;
         with(target, async |connection| {
             let begun = Instant::now();
-            let changed =
-                connection.change_within(Change::Restart(path.clone()), timeout.unwrap_or(LONGEST_CALL)).await?;
+            let changed = connection
+                .change_within(Change::Restart(path.clone()), timeout.unwrap_or(LONGEST_CALL))
+                .await?;
             let same = format!("{path} is restarting");
-            output::emit(&differences::render(&changed.differences, &same, output::wants_colour()))?;
+            output::emit(&differences::render(
+                &changed.differences,
+                &same,
+                output::wants_colour(),
+            ))?;
             if !wait {
                 return Ok(());
             }

@@ -51,10 +51,13 @@ pub struct RevertCommand {
 impl RevertCommand {
     /// Reverts the tree, or lists its specs.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        with(
-            target,
-            async |connection| if self.list { self.list(connection).await } else { self.revert(connection).await },
-        )
+        with(target, async |connection| {
+            if self.list {
+                self.list(connection).await
+            } else {
+                self.revert(connection).await
+            }
+        })
         .await
     }
 
@@ -68,7 +71,11 @@ impl RevertCommand {
         let limit = self.timeout.filter(|_| self.wait).unwrap_or(LONGEST_CALL);
         let changed = connection.change_within(change, limit).await?;
         let same = format!("{root} has that spec now: no child had to be changed");
-        output::emit(&differences::render(&changed.differences, &same, output::wants_colour()))?;
+        output::emit(&differences::render(
+            &changed.differences,
+            &same,
+            output::wants_colour(),
+        ))?;
         if !self.wait {
             return Ok(());
         }
@@ -89,11 +96,25 @@ impl RevertCommand {
 
 fn render(rows: &[SpecRow], colour: bool) -> String {
     let mut table = Table::new(["SPEC", "APPLIED", "ROLLED OUT", "ROLE"]);
-    for SpecRow { number, applied, current, previous, complete } in rows {
+    for SpecRow {
+        number,
+        applied,
+        current,
+        previous,
+        complete,
+    } in rows
+    {
         let applied = applied.map_or_else(|| "unknown".into(), timestamp::full);
-        let role = [(current, "current"), (previous, "previous")].into_iter().find_map(|(is, role)| is.then_some(role));
+        let role = [(current, "current"), (previous, "previous")]
+            .into_iter()
+            .find_map(|(is, role)| is.then_some(role));
         let rolled_out = if *complete { "yes" } else { "no" };
-        table.row([number.to_string().into(), applied.into(), rolled_out.into(), role.unwrap_or_default().into()]);
+        table.row([
+            number.to_string().into(),
+            applied.into(),
+            rolled_out.into(),
+            role.unwrap_or_default().into(),
+        ]);
     }
     table.render(colour)
 }

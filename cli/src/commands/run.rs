@@ -52,9 +52,15 @@ impl RunCommand {
     /// Runs the task, and ends this program with its exit code.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let (name, time) = (new_name("run")?, self.abandon_after.unwrap_or(ABANDON_AFTER));
-        let sources = self.process.keys().and_then(|keys| read_task_sources(&name, keys, time, "".as_ref()));
+        let sources = self
+            .process
+            .keys()
+            .and_then(|keys| read_task_sources(&name, keys, time, "".as_ref()));
         let sources = sources.map_err(|why| Failure::usage(anyhow!(why)))?;
-        let code = with(target, async |connection| self.attempts(connection, sources, time).await).await?;
+        let code = with(target, async |connection| {
+            self.attempts(connection, sources, time).await
+        })
+        .await?;
         // A return would wait for a thread that may still be writing to a full pipe.
         std::process::exit(code.into())
     }
@@ -67,9 +73,14 @@ impl RunCommand {
         let (mut repeats, mut input) = (1..=most, TaskInput::new(!self.no_input));
         loop {
             let task = Task::new(connection, sources.bundle.spec.name.clone(), time);
-            let why = match task.run(sources.bundle.spec.clone(), &mut input, &mut interrupts).await? {
+            let why = match task
+                .run(sources.bundle.spec.clone(), &mut input, &mut interrupts)
+                .await?
+            {
                 TaskEnding::Final { code, remark } => {
-                    remark.iter().for_each(|remark| stderr::eprint_message(format_args!("pando: {remark}")));
+                    remark
+                        .iter()
+                        .for_each(|remark| stderr::eprint_message(format_args!("pando: {remark}")));
                     return Ok(code);
                 }
                 TaskEnding::NodeGone(why) => why,
@@ -78,7 +89,11 @@ impl RunCommand {
                 "pando: the task was cut short, and may have done part of its work: {why}"
             ));
             let Some(repeat) = repeats.next() else {
-                let advice = if most == 0 { "it is repeated only with --retry" } else { "no retry is left" };
+                let advice = if most == 0 {
+                    "it is repeated only with --retry"
+                } else {
+                    "no retry is left"
+                };
                 stderr::eprint_message(format_args!("pando: {advice}"));
                 return Ok(CUT_SHORT);
             };
@@ -100,7 +115,9 @@ impl RunCommand {
 pub(super) fn new_name(prefix: &str) -> Result<TreeName, Failure> {
     let random =
         generate(&SystemRandom::new()).map_err(|_| Failure::failed(anyhow!("the system gives no random numbers")))?;
-    format!("{prefix}-{:012x}", u64::from_le_bytes(random.expose()) >> 16).parse().map_err(Failure::failed)
+    format!("{prefix}-{:012x}", u64::from_le_bytes(random.expose()) >> 16)
+        .parse()
+        .map_err(Failure::failed)
 }
 
 fn repeats(text: &str) -> Result<u32, String> {

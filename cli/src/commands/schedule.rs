@@ -72,12 +72,21 @@ impl ScheduleCommand {
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         match self.subcommand {
             ScheduleSubcommand::Ls { path, limit, reading } => {
-                with(target, async |connection| list(connection, path, limit.unwrap_or(u32::MAX), reading).await).await
+                with(target, async |connection| {
+                    list(connection, path, limit.unwrap_or(u32::MAX), reading).await
+                })
+                .await
             }
             ScheduleSubcommand::Cancel { path, ids, all } => {
-                let change = Change::CancelScheduled { from: path.clone(), ids: (!all).then_some(ids) };
+                let change = Change::CancelScheduled {
+                    from: path.clone(),
+                    ids: (!all).then_some(ids),
+                };
                 let count = with(target, async |connection| connection.move_messages(change).await).await?;
-                output::emit(&format!("{} of {path} cancelled\n", human::count(count, "scheduled message")))
+                output::emit(&format!(
+                    "{} of {path} cancelled\n",
+                    human::count(count, "scheduled message")
+                ))
             }
         }
     }
@@ -85,12 +94,18 @@ impl ScheduleCommand {
 
 async fn list(connection: &Connection, path: Option<Path>, limit: u32, reading: Reading) -> Result<(), Failure> {
     let mailboxes = connection.mailboxes(path, reading.freshness()).await?;
-    let (mut upcoming, mut view, whole) = (Upcoming::default(), mailboxes.view, reading.output == OutputFormat::Json);
+    let (mut upcoming, mut view, whole) = (
+        Upcoming::default(),
+        mailboxes.view,
+        reading.output == OutputFormat::Json,
+    );
     for mailbox in mailboxes.value {
         upcoming.schedules.extend(mailbox.schedules);
         let (mut left, mut after) = (mailbox.scheduled.min(limit.into()) as u32, (0, 0));
         while left > 0 {
-            let page = connection.scheduled(mailbox.path.clone(), after, left, whole, reading.freshness()).await;
+            let page = connection
+                .scheduled(mailbox.path.clone(), after, left, whole, reading.freshness())
+                .await;
             let Some(page) = unless_gone(page)? else { break };
             if !page.view.confirmed {
                 view = page.view;
@@ -107,7 +122,10 @@ async fn list(connection: &Connection, path: Option<Path>, limit: u32, reading: 
         OutputFormat::Table => output::emit(&upcoming.render(human::now(), output::wants_colour()))?,
         OutputFormat::Json => {
             let Upcoming { schedules, messages } = upcoming;
-            output::emit_json(&UpcomingJson { schedules, messages: MessageJson::list(messages) })?;
+            output::emit_json(&UpcomingJson {
+                schedules,
+                messages: MessageJson::list(messages),
+            })?;
         }
     }
     reading.judge(&view)

@@ -72,7 +72,18 @@ pub struct SendCommand {
 impl SendCommand {
     /// Sends.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        let Self { path, text, file, lines, skip, in_order, delay, at, labels, output } = self;
+        let Self {
+            path,
+            text,
+            file,
+            lines,
+            skip,
+            in_order,
+            delay,
+            at,
+            labels,
+            output,
+        } = self;
         let when = delay.or(at);
         let Some(file_of_lines) = lines else {
             let message = labels.message(content::payload(text, file.as_deref())?)?;
@@ -81,14 +92,22 @@ impl SendCommand {
         // A key promises order, and batches that are under way together can overtake each other.
         let in_order = in_order || labels.key.is_some();
         let lines = LineReader::open(&file_of_lines, skip, labels)?;
-        let tally = with_sender(target, async |sender| bulk::send(sender, &path, lines, in_order, when).await).await?;
+        let tally = with_sender(target, async |sender| {
+            bulk::send(sender, &path, lines, in_order, when).await
+        })
+        .await?;
         let (accepted, known, due) = (tally.accepted, tally.known, tally.due);
         match output {
             OutputFormat::Table if accepted == 0 => output::emit(&tally.describe(&path)),
             OutputFormat::Table => output::emit(&(tally.describe(&path) + &timing(when, due))),
-            OutputFormat::Json => {
-                output::emit_json(&SentJson { path, id: None, accepted, known, known_as: tally.duplicates, due })
-            }
+            OutputFormat::Json => output::emit_json(&SentJson {
+                path,
+                id: None,
+                accepted,
+                known,
+                known_as: tally.duplicates,
+                due,
+            }),
         }
     }
 }
@@ -102,18 +121,31 @@ async fn send_one(
 ) -> Result<(), Failure> {
     let given = message.id.clone();
     let sent = with_sender(target, async |sender| sender.send_one(path, message, when).await).await?;
-    let Receipt { first_id, accepted, known, known_as, due } = sent;
+    let Receipt {
+        first_id,
+        accepted,
+        known,
+        known_as,
+        due,
+    } = sent;
     let id = given.map_or(first_id, |id| id.to_string());
     match format {
-        OutputFormat::Table if accepted == 0 => {
-            output::emit(&format!("message {id} of {path} is known already: nothing was sent{}\n", state_of(known_as)))
-        }
-        OutputFormat::Table => {
-            output::emit(&format!("message {id} is in the mailbox of {path}\n{}", timing(when, due)))
-        }
-        OutputFormat::Json => {
-            output::emit_json(&SentJson { path: path.clone(), id: Some(id), accepted, known, known_as, due })
-        }
+        OutputFormat::Table if accepted == 0 => output::emit(&format!(
+            "message {id} of {path} is known already: nothing was sent{}\n",
+            state_of(known_as)
+        )),
+        OutputFormat::Table => output::emit(&format!(
+            "message {id} is in the mailbox of {path}\n{}",
+            timing(when, due)
+        )),
+        OutputFormat::Json => output::emit_json(&SentJson {
+            path: path.clone(),
+            id: Some(id),
+            accepted,
+            known,
+            known_as,
+            due,
+        }),
     }
 }
 
@@ -122,7 +154,10 @@ fn timing(when: Option<SendTime>, due: Option<u64>) -> String {
     match (due, when) {
         (Some(due), _) => format!("scheduled for {}\n", describe_due(due, human::now())),
         (None, Some(SendTime::At(at))) => {
-            format!("due immediately, because {} has passed\n", describe_due(at, human::now()))
+            format!(
+                "due immediately, because {} has passed\n",
+                describe_due(at, human::now())
+            )
         }
         (None, _) => String::new(),
     }

@@ -74,43 +74,75 @@ impl SetupCommand {
             )));
         }
         let had_authority = self.ca.join(CA_FILE).exists();
-        let shared = self.shared_settings(had_authority).map_err(|why| Failure::usage(anyhow!(why)))?;
+        let shared = self
+            .shared_settings(had_authority)
+            .map_err(|why| Failure::usage(anyhow!(why)))?;
         let authority = match &self.cluster {
             None if had_authority => Authority::open(&self.ca),
             named => Authority::create_or_load(&self.ca, named.as_deref().unwrap_or("pando")),
         };
         let authority = authority.map_err(failure)?.with_validity(self.validity.duration());
-        let lines: String = shared.settings().iter().map(|(name, value)| format!("{name}={value}\n")).collect();
+        let lines: String = shared
+            .settings()
+            .iter()
+            .map(|(name, value)| format!("{name}={value}\n"))
+            .collect();
         write(&self.ca.join(SHARED_FILE), &lines)?;
-        let done = if had_authority { Issued::AlreadyThere } else { Issued::Made };
+        let done = if had_authority {
+            Issued::AlreadyThere
+        } else {
+            Issued::Made
+        };
         report(&format!("CA of cluster {}", authority.cluster()), &self.ca, done)?;
         let beside = self.ca.parent().unwrap_or(Path::new(""));
         if !had_authority {
             let admin = beside.join(ADMIN);
-            report(ADMIN, &admin, authority.issue(&admin_name()?, Role::Admin, &admin).map_err(failure)?)?;
+            report(
+                ADMIN,
+                &admin,
+                authority.issue(&admin_name()?, Role::Admin, &admin).map_err(failure)?,
+            )?;
             let endpoints = shared.voters.iter().map(|voter| voter.address.clone()).collect();
-            remember(&Target { endpoints, ..target.clone() }, authority.cluster(), &admin)?;
+            remember(
+                &Target {
+                    endpoints,
+                    ..target.clone()
+                },
+                authority.cluster(),
+                &admin,
+            )?;
         }
         let mut steps = String::new();
         for node in &self.nodes {
-            let own = [("PANDO_NODE_NAME", node.name.as_str()), ("PANDO_NODE_ADVERTISE", &node.address)];
+            let own = [
+                ("PANDO_NODE_NAME", node.name.as_str()),
+                ("PANDO_NODE_ADVERTISE", &node.address),
+            ];
             let mut settings: Vec<_> = own.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
             let (host, port) = node.address.rsplit_once(':').unwrap_or_default();
             settings.extend((port != PORT.to_string()).then(|| ("PANDO_NODE_LISTEN".into(), format!(":{port}"))));
             settings.extend(self.labels_of(&node.name));
             settings.extend(shared.settings());
             let file = beside.join(format!("{}.node", node.name));
-            write(&file, &authority.node_file(&node.name, settings).map_err(failure)?.to_string())?;
+            write(
+                &file,
+                &authority.node_file(&node.name, settings).map_err(failure)?.to_string(),
+            )?;
             let role = if shared.voters.contains(node) { "voter" } else { "agent" };
             report(&format!("{role} {}", node.name), &file, Issued::Made)?;
             steps += &steps_for(&node.name, host, &file);
         }
-        output::emit(&format!("\nWith the packages in this folder, these commands start the nodes:\n\n{steps}"))
+        output::emit(&format!(
+            "\nWith the packages in this folder, these commands start the nodes:\n\n{steps}"
+        ))
     }
 
     /// The setting with the labels of a node, if it has any.
     fn labels_of(&self, name: &NodeName) -> Option<(String, String)> {
-        let own = self.labels.iter().filter(|(node, _)| node.as_ref().is_none_or(|node| node == name));
+        let own = self
+            .labels
+            .iter()
+            .filter(|(node, _)| node.as_ref().is_none_or(|node| node == name));
         let labels = Vec::from_iter(own.flat_map(|(_, labels)| labels).map(Label::to_string));
         (!labels.is_empty()).then(|| ("PANDO_NODE_LABELS".into(), labels.join(",")))
     }
@@ -120,7 +152,9 @@ impl SetupCommand {
         let network = self.network.as_ref().map(|network| network.to_lowercase());
         let network = match (network, known.as_ref().map(|known| &known.network)) {
             (Some(asked), Some(known)) if asked != *known && self.join.is_empty() => {
-                return Err(format!("the nodes of this cluster use --network {known}, and all must use the same"));
+                return Err(format!(
+                    "the nodes of this cluster use --network {known}, and all must use the same"
+                ));
             }
             (None, None) if had_authority && !self.join.is_empty() => {
                 stderr::eprint_message(
@@ -143,12 +177,14 @@ impl SetupCommand {
             Some(known) if count.is_none_or(|count| count == known.voters.len()) => known.voters,
             Some(_) => {
                 return Err(
-                    "this CA already has its voters: add an agent, and promote it as docs/voters.md shows".into()
+                    "this CA already has its voters: add an agent, and promote it as docs/voters.md shows".into(),
                 );
             }
             None if had_authority => {
                 let ca = self.ca.display();
-                return Err(format!("the voters of the CA in {ca} are not known: name them with --join NAME=HOST,.."));
+                return Err(format!(
+                    "the voters of the CA in {ca} are not known: name them with --join NAME=HOST,.."
+                ));
             }
             None => {
                 let count = count.unwrap_or(if self.nodes.len() < 3 { 1 } else { 3 });
@@ -165,8 +201,15 @@ impl SetupCommand {
 
 impl SharedSettings {
     fn settings(&self) -> [(String, String); 2] {
-        let voters: Vec<_> = self.voters.iter().map(|voter| format!("{}={}", voter.name, voter.address)).collect();
-        [(VOTERS.into(), voters.join(",")), (NETWORK.into(), self.network.clone())]
+        let voters: Vec<_> = self
+            .voters
+            .iter()
+            .map(|voter| format!("{}={}", voter.name, voter.address))
+            .collect();
+        [
+            (VOTERS.into(), voters.join(",")),
+            (NETWORK.into(), self.network.clone()),
+        ]
     }
 }
 
@@ -175,13 +218,27 @@ fn read_shared(file: &Path) -> Result<Option<SharedSettings>, String> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         read => read.map_err(|error| format!("{} cannot be read: {error}", file.display()))?,
     };
-    let settings: Vec<_> = text.trim_start_matches('\u{feff}').lines().filter_map(setting).collect();
-    let value = |wanted| settings.iter().find(|(name, _)| name == wanted).map_or("", |(_, value)| value);
+    let settings: Vec<_> = text
+        .trim_start_matches('\u{feff}')
+        .lines()
+        .filter_map(setting)
+        .collect();
+    let value = |wanted| {
+        settings
+            .iter()
+            .find(|(name, _)| name == wanted)
+            .map_or("", |(_, value)| value)
+    };
     let voters = value(VOTERS).split(',').map(machine).collect::<Result<_, _>>();
     let voters = voters.map_err(|why| format!("{} is damaged: {why}; delete it, and use --join", file.display()))?;
     Ok(Some(SharedSettings {
         voters,
-        network: if value(NETWORK).eq_ignore_ascii_case("wan") { "wan" } else { "lan" }.into(),
+        network: if value(NETWORK).eq_ignore_ascii_case("wan") {
+            "wan"
+        } else {
+            "lan"
+        }
+        .into(),
     }))
 }
 
@@ -228,7 +285,14 @@ mod tests {
             [address("n1=fd00::1").unwrap(), address("n1=[fd00::1]:9").unwrap()],
             ["[fd00::1]:7400", "[fd00::1]:9"]
         );
-        for wrong in ["10.0.0.1", "n1=", "n1=a'b", "n1=0.0.0.0", "n1=-oProxyCommand", "n_1=10.0.0.1"] {
+        for wrong in [
+            "10.0.0.1",
+            "n1=",
+            "n1=a'b",
+            "n1=0.0.0.0",
+            "n1=-oProxyCommand",
+            "n_1=10.0.0.1",
+        ] {
             assert!(address(wrong).is_err(), "{wrong}");
         }
     }

@@ -51,9 +51,16 @@ impl SpawnCommand {
             return differences::make(target, change, &same).await;
         }
         with(target, async |connection| {
-            let before = events(connection, 0, Some(1)).await?.last().map_or(0, |event| event.number);
+            let before = events(connection, 0, Some(1))
+                .await?
+                .last()
+                .map_or(0, |event| event.number);
             let changed = connection.change_within(change, self.timeout).await?;
-            output::emit(&differences::render(&changed.differences, &same, output::wants_colour()))?;
+            output::emit(&differences::render(
+                &changed.differences,
+                &same,
+                output::wants_colour(),
+            ))?;
             match waiting::until_whole(connection, &child, begun, WaitLimit(Some(self.timeout))).await {
                 Err(failure) if failure.is_gone() => report_end(connection, &child, before).await,
                 settled => output::emit(&waiting::whole(&child, &settled?)),
@@ -85,7 +92,16 @@ async fn report_end(connection: &Connection, child: &Path, mut before: u64) -> R
 }
 
 async fn events(connection: &Connection, after: u64, last: Option<u32>) -> Result<Vec<EventRow>, Failure> {
-    let (mut items, mut events) = (connection.stream(Call::Events { after, last, follow: false }).await?, Vec::new());
+    let (mut items, mut events) = (
+        connection
+            .stream(Call::Events {
+                after,
+                last,
+                follow: false,
+            })
+            .await?,
+        Vec::new(),
+    );
     while let Some(item) = items.next().await? {
         if let Item::Event(event) = item {
             events.push(event);

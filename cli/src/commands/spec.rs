@@ -37,7 +37,9 @@ impl SpecCommand {
     /// Prints the spec.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let read = with(target, async |connection| {
-            connection.spec(self.tree, self.number, true, Freshness::Linearizable).await
+            connection
+                .spec(self.tree, self.number, true, Freshness::Linearizable)
+                .await
         })
         .await?;
         match self.output {

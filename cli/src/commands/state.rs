@@ -93,11 +93,15 @@ impl StateCommand {
 
 async fn list(connection: &Connection, path: &Path, limit: u32, reading: Reading) -> Result<(), Failure> {
     let (whole, freshness) = (reading.output == OutputFormat::Json, reading.freshness());
-    let first = connection.keys(path.clone(), String::new(), limit, whole, freshness).await?;
+    let first = connection
+        .keys(path.clone(), String::new(), limit, whole, freshness)
+        .await?;
     let (mut rows, summary, mut view) = (first.value.keys, first.value.summary, first.view);
     while let Some(last) = rows.last().filter(|_| rows.len() < limit as usize) {
         let left = limit - rows.len() as u32;
-        let page = connection.keys(path.clone(), last.key.clone(), left, whole, freshness).await?;
+        let page = connection
+            .keys(path.clone(), last.key.clone(), left, whole, freshness)
+            .await?;
         if !page.view.confirmed {
             view = page.view;
         }
@@ -133,9 +137,15 @@ fn table(rows: &[KeyRow]) -> Table {
 
 fn describe(summary: KeySummary) -> String {
     let size = mailbox::rows::bytes(summary.state_bytes);
-    let mut text = format!("{} with state, using {size} of the mailbox", human::count(summary.states, "key"));
+    let mut text = format!(
+        "{} with state, using {size} of the mailbox",
+        human::count(summary.states, "key")
+    );
     if summary.behind > 0 {
-        text += &format!("; {} behind another of the same key", human::count(summary.behind, "message"));
+        text += &format!(
+            "; {} behind another of the same key",
+            human::count(summary.behind, "message")
+        );
     }
     if summary.held > 0 {
         text += &format!("; dead letters hold {}", human::count(summary.held, "key"));
@@ -164,11 +174,24 @@ async fn show(connection: &Connection, path: &Path, key: &str, reading: Reading)
 async fn delete(connection: &Connection, path: &Path, keys: Option<Vec<String>>, is_sure: bool) -> Result<(), Failure> {
     connection.let_reads_wait_for_leader();
     if is_sure {
-        let deleted = connection.move_messages(Change::DeleteStates { from: path.clone(), keys }).await?;
-        return output::emit(&format!("the state of {} of {path} is deleted\n", human::count(deleted, "key")));
+        let deleted = connection
+            .move_messages(Change::DeleteStates {
+                from: path.clone(),
+                keys,
+            })
+            .await?;
+        return output::emit(&format!(
+            "the state of {} of {path} is deleted\n",
+            human::count(deleted, "key")
+        ));
     }
-    let read = connection.keys(path.clone(), String::new(), 1, false, Freshness::Linearizable).await?;
-    let what = human::count(keys.map_or(read.confirmed()?.summary.states, |keys| keys.len() as u64), "key");
+    let read = connection
+        .keys(path.clone(), String::new(), 1, false, Freshness::Linearizable)
+        .await?;
+    let what = human::count(
+        keys.map_or(read.confirmed()?.summary.states, |keys| keys.len() as u64),
+        "key",
+    );
     Err(Failure::usage(anyhow!(
         "this deletes the state of {what} of {path} for good: confirm with --yes; nothing was changed"
     )))

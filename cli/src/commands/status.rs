@@ -30,7 +30,10 @@ pub struct StatusCommand {
 impl StatusCommand {
     /// Shows it.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        let read = with(target, async |connection| read(connection, self.reading.freshness()).await).await;
+        let read = with(target, async |connection| {
+            read(connection, self.reading.freshness()).await
+        })
+        .await;
         let (glance, listed) = read.map_err(|failure| if self.check { without_answer(failure) } else { failure })?;
         let printed = match self.reading.output {
             OutputFormat::Table => output::emit(&render(&glance, output::wants_colour())),
@@ -61,50 +64,102 @@ async fn read(
     let view = weakest([cluster.view, nodes.view, trees.view]);
     // The node may notice only during those reads that it has no leader, so the problems come last.
     let freshness = if view.confirmed { freshness } else { Freshness::Stale };
-    let (troubles, lease, problems) =
-        tokio::join!(connection.troubles(), connection.lease(), connection.problems(freshness));
+    let (troubles, lease, problems) = tokio::join!(
+        connection.troubles(),
+        connection.lease(),
+        connection.problems(freshness)
+    );
     let own = connection.own_trouble(&view.answered_by);
     let mut cluster =
         ClusterJson::from(cluster.value).with_troubles(troubles?.into_iter().chain(own.clone()).collect());
     cluster.lease_ms = lease?.map(|lease| lease.as_millis() as u64);
-    let listed = problems.map_err(|failure| failure.context("the problems cannot be listed")).map(|read| {
-        let own = own.map(|own| Problem::new(&own.kind, "client", Severity::Warning, own.message).advising(own.advice));
-        cluster.problems = Some(read.value.into_iter().chain(own.map(|own| own.began(Some(human::now())))).collect());
-        read.view
-    });
-    Ok((StatusJson { cluster, nodes: nodes.value, trees: trees.value, view }, listed))
+    let listed = problems
+        .map_err(|failure| failure.context("the problems cannot be listed"))
+        .map(|read| {
+            let own =
+                own.map(|own| Problem::new(&own.kind, "client", Severity::Warning, own.message).advising(own.advice));
+            cluster.problems = Some(
+                read.value
+                    .into_iter()
+                    .chain(own.map(|own| own.began(Some(human::now()))))
+                    .collect(),
+            );
+            read.view
+        });
+    Ok((
+        StatusJson {
+            cluster,
+            nodes: nodes.value,
+            trees: trees.value,
+            view,
+        },
+        listed,
+    ))
 }
 
 /// With `--check`, the exit code 1 means only that the cluster has named a problem.
 fn without_answer(failure: Failure) -> Failure {
-    if failure.code == Some(Code::Failed) { Failure { code: Some(Code::Unreached), ..failure } } else { failure }
+    if failure.code == Some(Code::Failed) {
+        Failure {
+            code: Some(Code::Unreached),
+            ..failure
+        }
+    } else {
+        failure
+    }
 }
 
 /// The problems, or the troubles if the cluster is too old for that list.
 fn warnings(cluster: &ClusterJson, colour: bool) -> String {
     let warning = |what: &str, advice: &str| {
-        format!("{} {}\n  {}\n", Style::Red.paint("warning:", colour), one_line(what), one_line(advice))
+        format!(
+            "{} {}\n  {}\n",
+            Style::Red.paint("warning:", colour),
+            one_line(what),
+            one_line(advice)
+        )
     };
     let Some(problems) = &cluster.problems else {
-        return cluster.troubles.iter().map(|trouble| warning(&trouble.message, &trouble.advice)).collect();
+        return cluster
+            .troubles
+            .iter()
+            .map(|trouble| warning(&trouble.message, &trouble.advice))
+            .collect();
     };
     let mut text = String::new();
     for problem in problems.iter().take(PROBLEMS_SHOWN) {
-        let severity = if problem.severity == Severity::Critical { "critical, " } else { "" };
+        let severity = if problem.severity == Severity::Critical {
+            "critical, "
+        } else {
+            ""
+        };
         let age = human::millis(human::now().saturating_sub(problem.since));
         text += &warning(&format!("{} ({severity}for {age})", problem.summary()), &problem.action);
     }
     if problems.len() > PROBLEMS_SHOWN {
-        text += &format!("and {} more, which `--output json` lists\n", problems.len() - PROBLEMS_SHOWN);
+        text += &format!(
+            "and {} more, which `--output json` lists\n",
+            problems.len() - PROBLEMS_SHOWN
+        );
     }
     text
 }
 
 fn render(glance: &StatusJson, colour: bool) -> String {
-    let StatusJson { cluster, nodes, trees, view } = glance;
+    let StatusJson {
+        cluster,
+        nodes,
+        trees,
+        view,
+    } = glance;
     let up = nodes
         .iter()
-        .filter(|node| !matches!(node.state, NodeState::Down | NodeState::Leaving | NodeState::Unreachable))
+        .filter(|node| {
+            !matches!(
+                node.state,
+                NodeState::Down | NodeState::Leaving | NodeState::Unreachable
+            )
+        })
         .count();
     let leader = match &cluster.leader {
         Some(leader) => format!("leader {leader}"),
@@ -118,13 +173,31 @@ fn render(glance: &StatusJson, colour: bool) -> String {
     // Without a leader, nobody records that a node or a child has died.
     let is_known = view.confirmed || view.leader.is_some();
     let all_nodes = human::count(nodes.len() as u64, "node");
-    let nodes_up = if is_known { format!("{up} of {all_nodes} up") } else { all_nodes };
+    let nodes_up = if is_known {
+        format!("{up} of {all_nodes} up")
+    } else {
+        all_nodes
+    };
     let all_trees = human::count(trees.len() as u64, "tree");
-    let lease = cluster.lease_ms.map(|ms| format!(", lease {}", human::millis(ms))).unwrap_or_default();
-    let head = format!("cluster {}: {leader}, {nodes_up}, {all_trees}{lease}{age}\n", cluster.cluster);
+    let lease = cluster
+        .lease_ms
+        .map(|ms| format!(", lease {}", human::millis(ms)))
+        .unwrap_or_default();
+    let head = format!(
+        "cluster {}: {leader}, {nodes_up}, {all_trees}{lease}{age}\n",
+        cluster.cluster
+    );
     let warnings = warnings(cluster, colour);
-    let render_nodes = if is_known { commands::node::render } else { commands::node::render_without_states };
-    format!("{head}{warnings}\n{}\n{}", trees_table(trees, is_known, colour), render_nodes(nodes, colour))
+    let render_nodes = if is_known {
+        commands::node::render
+    } else {
+        commands::node::render_without_states
+    };
+    format!(
+        "{head}{warnings}\n{}\n{}",
+        trees_table(trees, is_known, colour),
+        render_nodes(nodes, colour)
+    )
 }
 
 fn trees_table(trees: &[TreeRow], is_known: bool, colour: bool) -> String {
@@ -142,7 +215,11 @@ fn trees_table(trees: &[TreeRow], is_known: bool, colour: bool) -> String {
             verdict,
             state_name(row.state).into(),
             format!("{} of {}", row.alive, row.configured).into(),
-            if row.restart_rate == 0 { "".into() } else { format!("{} in the last minute", row.restart_rate).into() },
+            if row.restart_rate == 0 {
+                "".into()
+            } else {
+                format!("{} in the last minute", row.restart_rate).into()
+            },
             row.waiting.clone().unwrap_or_default().into(),
         ]);
     }
@@ -157,12 +234,21 @@ mod tests {
     use crate::commands::tree::tests::row;
 
     fn view(confirmed: bool, age_ms: u64) -> ViewAge {
-        ViewAge { answered_by: "n1".parse().unwrap(), leader: None, confirmed, age_ms }
+        ViewAge {
+            answered_by: "n1".parse().unwrap(),
+            leader: None,
+            confirmed,
+            age_ms,
+        }
     }
 
     #[test]
     fn a_glance_begins_with_the_leader_and_the_trees() {
-        let mut failed = TreeRow { state: State::Failed, verdict: Verdict::Failed, ..row("/ladder", Kind::Supervisor) };
+        let mut failed = TreeRow {
+            state: State::Failed,
+            verdict: Verdict::Failed,
+            ..row("/ladder", Kind::Supervisor)
+        };
         (failed.alive, failed.restart_rate) = (0, 12);
         let cluster = ClusterRow {
             rules: None,
@@ -175,7 +261,12 @@ mod tests {
             voters: Vec::new(),
         };
         let trees = vec![failed, row("/shop", Kind::Supervisor)];
-        let glance = StatusJson { cluster: cluster.into(), nodes: Vec::new(), trees, view: view(true, 0) };
+        let glance = StatusJson {
+            cluster: cluster.into(),
+            nodes: Vec::new(),
+            trees,
+            view: view(true, 0),
+        };
         let expected = "\
 cluster grove: leader n2, 0 of 0 nodes up, 2 trees
 
@@ -186,7 +277,10 @@ TREE     VERDICT  STATE    READY   RESTARTS
 no node has joined yet
 ";
         assert_eq!(render(&glance, false), expected);
-        let mut stale = StatusJson { view: view(false, 12_000), ..glance };
+        let mut stale = StatusJson {
+            view: view(false, 12_000),
+            ..glance
+        };
         assert!(render(&stale, false).contains("/shop    unknown  running"));
         stale.view.leader = stale.cluster.leader.clone();
         let text = render(&stale, false);

@@ -68,7 +68,10 @@ impl TokenCommand {
         match self.subcommand {
             TokenSubcommand::Create(creation) => create(creation, target).await,
             TokenSubcommand::Ls(reading) => {
-                let read = with(target, async |connection| connection.listed_tokens(reading.freshness()).await).await?;
+                let read = with(target, async |connection| {
+                    connection.listed_tokens(reading.freshness()).await
+                })
+                .await?;
                 match reading.output {
                     OutputFormat::Table => output::emit(&render(&read.value))?,
                     OutputFormat::Json => output::emit_json(&read.value)?,
@@ -96,7 +99,9 @@ async fn revoke_all(target: &Target) -> Result<(), Failure> {
                 return output::emit("no token is left\n");
             }
             for TokenRow { name, .. } in tokens {
-                connection.change(Change::Token(TokenChange::Revoke(name.clone()))).await?;
+                connection
+                    .change(Change::Token(TokenChange::Revoke(name.clone())))
+                    .await?;
                 output::emit(&format!("token {name} is revoked\n"))?;
             }
         }
@@ -108,10 +113,21 @@ async fn revoke_all(target: &Target) -> Result<(), Failure> {
 }
 
 async fn create(creation: TokenCreation, target: &Target) -> Result<(), Failure> {
-    let TokenCreation { name, role, path, days, output } = creation;
+    let TokenCreation {
+        name,
+        role,
+        path,
+        days,
+        output,
+    } = creation;
     let token = token::new_secret().map_err(Failure::failed)?;
-    let change =
-        TokenChange::Create { name: name.clone(), role, path: path.clone(), days, hash: TokenHash::of(&token) };
+    let change = TokenChange::Create {
+        name: name.clone(),
+        role,
+        path: path.clone(),
+        days,
+        hash: TokenHash::of(&token),
+    };
     with(target, async |connection| {
         connection.change(Change::Token(change)).await?;
         if let Some(path) = path {
@@ -149,7 +165,11 @@ fn render(tokens: &[ListedToken]) -> String {
             token.name.as_str().into(),
             Role::from(token.role).as_str().into(),
             token.path.as_ref().map_or("all", Path::as_str).into(),
-            if token.expires > human::now() { "valid".into() } else { Cell::styled("expired", Style::Red) },
+            if token.expires > human::now() {
+                "valid".into()
+            } else {
+                Cell::styled("expired", Style::Red)
+            },
             timestamp::full(token.expires).into(),
             token.created_by.as_deref().unwrap_or("unknown").into(),
         ]);
@@ -158,12 +178,23 @@ fn render(tokens: &[ListedToken]) -> String {
 }
 
 fn role(text: &str) -> Result<TokenRole, String> {
-    let mut roles = [TokenRole::Admin, TokenRole::Operator, TokenRole::Viewer, TokenRole::Producer].into_iter();
+    let mut roles = [
+        TokenRole::Admin,
+        TokenRole::Operator,
+        TokenRole::Viewer,
+        TokenRole::Producer,
+    ]
+    .into_iter();
     let found = roles.find(|role| Role::from(*role).as_str().eq_ignore_ascii_case(text.trim()));
     found.ok_or_else(|| "expected admin, operator, viewer or producer".into())
 }
 
 fn days(text: &str) -> Result<u32, String> {
-    let days = text.trim().trim_end_matches('d').parse().ok().filter(|days| (1..=MAX_TOKEN_DAYS).contains(days));
+    let days = text
+        .trim()
+        .trim_end_matches('d')
+        .parse()
+        .ok()
+        .filter(|days| (1..=MAX_TOKEN_DAYS).contains(days));
     days.ok_or_else(|| format!("expected a number of days from 1 to {MAX_TOKEN_DAYS}"))
 }

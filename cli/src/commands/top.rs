@@ -57,7 +57,14 @@ impl TopCommand {
                  --watch`, `pando events --follow` or another command with `--output json` instead"
             )));
         }
-        let freshness = if stale { Freshness::Stale } else { Freshness::Linearizable };
-        with(target, async |connection| screen::run(connection, path, freshness).await).await
+        let freshness = if stale {
+            Freshness::Stale
+        } else {
+            Freshness::Linearizable
+        };
+        with(target, async |connection| {
+            screen::run(connection, path, freshness).await
+        })
+        .await
     }
 }

@@ -34,7 +34,12 @@ pub struct TreeCommand {
 impl TreeCommand {
     /// Shows it.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        let Self { path, watch, usage, reading } = self;
+        let Self {
+            path,
+            watch,
+            usage,
+            reading,
+        } = self;
         with(target, async |connection| {
             if watch {
                 return watch::run(connection, path, reading).await;

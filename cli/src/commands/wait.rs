@@ -35,9 +35,10 @@ impl WaitCommand {
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { path, timeout, output } = self;
         let begun = Instant::now();
-        let settled =
-            with(target, async |connection| waiting::until_whole(connection, &path, begun, WaitLimit(timeout)).await)
-                .await?;
+        let settled = with(target, async |connection| {
+            waiting::until_whole(connection, &path, begun, WaitLimit(timeout)).await
+        })
+        .await?;
         if let Some(why) = &settled.reverted {
             stderr::eprint_message(format_args!(
                 "pando: the last update of /{} was reverted, because {why}",

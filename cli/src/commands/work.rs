@@ -68,9 +68,17 @@ impl WorkCommand {
         program::check(&command[0]).map_err(Failure::usage)?;
         allow_descriptors(u64::from(concurrency) * DESCRIPTORS_EACH + DESCRIPTORS_BESIDE);
         let worker = Worker::connect().await.map_err(ended)?;
-        let mut worker = worker.starts(true).timeouts().prefetch(concurrency).concurrency(concurrency as usize);
+        let mut worker = worker
+            .starts(true)
+            .timeouts()
+            .prefetch(concurrency)
+            .concurrency(concurrency as usize);
         // If only one command runs, the node may as well kill the whole worker. That also finds its daemons.
-        let cancellations = if concurrency > 1 { worker.cancellations() } else { Cancellations::default() };
+        let cancellations = if concurrency > 1 {
+            worker.cancellations()
+        } else {
+            Cancellations::default()
+        };
         let (progress, broken) = (worker.progress(), OnceCell::new());
         let handle = async |delivery: Delivery| match handler::run(&command, &delivery, &cancellations, || {
             progress.say(&delivery.message.id);
@@ -89,7 +97,9 @@ impl WorkCommand {
             }
         };
         worker.run_deliveries(&handle).await.map_err(ended)?;
-        broken.get().map_or(Ok(()), |why| Err(Failure::failed(anyhow!("cannot run {:?}: {why}", command[0]))))
+        broken.get().map_or(Ok(()), |why| {
+            Err(Failure::failed(anyhow!("cannot run {:?}: {why}", command[0])))
+        })
     }
 }
 
@@ -115,5 +125,9 @@ fn ended(error: WorkerError) -> Failure {
 
 fn concurrency(text: &str) -> Result<u32, String> {
     let found: u32 = values::number(text, "how many messages")?;
-    if found == 0 { Err("expected at least 1 message".into()) } else { Ok(found) }
+    if found == 0 {
+        Err("expected at least 1 message".into())
+    } else {
+        Ok(found)
+    }
 }

@@ -17,11 +17,20 @@ const RENEWAL_LIMIT: Duration = CALL_LIMIT.saturating_mul(2);
 impl Connection {
     /// The tokens, with their creators if the cluster is new enough.
     pub async fn listed_tokens(&self, freshness: Freshness) -> Result<Read<Vec<ListedToken>>, Failure> {
-        let take = |found| if let Found::ListedTokens(all) = found { Some(all) } else { None };
+        let take = |found| {
+            if let Found::ListedTokens(all) = found {
+                Some(all)
+            } else {
+                None
+            }
+        };
         match self.read(Query::ListedTokens, freshness, take).await {
             Err(failure) if is_too_old(&failure) => {
                 let Read { value, view } = self.tokens(freshness).await?;
-                Ok(Read { value: value.into_iter().map(|token| ListedToken::new(token, None)).collect(), view })
+                Ok(Read {
+                    value: value.into_iter().map(|token| ListedToken::new(token, None)).collect(),
+                    view,
+                })
             }
             read => read,
         }
@@ -29,13 +38,29 @@ impl Connection {
 
     /// The revoked certificates.
     pub async fn revocations(&self, freshness: Freshness) -> Result<Read<Vec<Revocation>>, Failure> {
-        let take = |found| if let Found::Revocations(all) = found { Some(all) } else { None };
+        let take = |found| {
+            if let Found::Revocations(all) = found {
+                Some(all)
+            } else {
+                None
+            }
+        };
         self.read(Query::Revocations, freshness, take).await
     }
 
     /// The certificate that a node shows, after it has installed `new`.
     pub async fn certificate(&self, node: &NodeName, new: Option<String>) -> Result<Vec<u8>, Failure> {
-        match self.client.call(Call::Certificate { node: node.clone(), new }, RENEWAL_LIMIT).await? {
+        match self
+            .client
+            .call(
+                Call::Certificate {
+                    node: node.clone(),
+                    new,
+                },
+                RENEWAL_LIMIT,
+            )
+            .await?
+        {
             Reply::Certificate(shown) => Ok(shown),
             other => Err(unexpected(&other)),
         }
@@ -44,10 +69,20 @@ impl Connection {
     /// The warning if the certificate of this client expires soon. It belongs to no node, so it names `answered_by`.
     pub fn own_trouble(&self, answered_by: &NodeName) -> Option<Trouble> {
         let identity = self.client.identity();
-        let end = identity.valid_until().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() * 1000;
+        let end = identity
+            .valid_until()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_secs()
+            * 1000;
         let message =
             sentences::certificate_ends(&format!("your certificate ({})", identity.name()), end, human::now())?;
         let advice = "run `pando certs renew --ca DIR` on the computer that has the CA";
-        Some(Trouble::new("certificate_expires", answered_by.clone(), message, advice))
+        Some(Trouble::new(
+            "certificate_expires",
+            answered_by.clone(),
+            message,
+            advice,
+        ))
     }
 }

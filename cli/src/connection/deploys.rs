@@ -18,8 +18,24 @@ impl Connection {
         with_secrets: bool,
         freshness: Freshness,
     ) -> Result<Read<TreeSpec>, Failure> {
-        let take = |found| if let Found::Spec(spec) = found { Some(*spec) } else { None };
-        let ask = |with_secrets| self.read(Query::Spec { tree: tree.clone(), number, with_secrets }, freshness, take);
+        let take = |found| {
+            if let Found::Spec(spec) = found {
+                Some(*spec)
+            } else {
+                None
+            }
+        };
+        let ask = |with_secrets| {
+            self.read(
+                Query::Spec {
+                    tree: tree.clone(),
+                    number,
+                    with_secrets,
+                },
+                freshness,
+                take,
+            )
+        };
         match ask(with_secrets).await {
             Err(failure) if with_secrets && matches!(failure.rejection(), Some(Rejection::Forbidden { .. })) => {
                 ask(false).await
@@ -30,24 +46,45 @@ impl Connection {
 
     /// How far the work at and below a path is. An older cluster only says whether its children are ready.
     pub async fn deployment(&self, path: Path) -> Result<Read<Deployment>, Failure> {
-        let take = |found| if let Found::Deployment(deployment) = found { Some(*deployment) } else { None };
-        match self.read(Query::Deployment(path.clone()), Freshness::Linearizable, take).await {
+        let take = |found| {
+            if let Found::Deployment(deployment) = found {
+                Some(*deployment)
+            } else {
+                None
+            }
+        };
+        match self
+            .read(Query::Deployment(path.clone()), Freshness::Linearizable, take)
+            .await
+        {
             // An older leader cannot read the query, so nobody confirms the answer of a newer voter.
             Ok(read) if read.view.confirmed => return Ok(read),
             Err(failure) if !is_too_old(&failure) => return Err(failure),
             Ok(_) | Err(_) => {}
         }
-        self.settled(path).await.map(|Read { value, view }| Read { value: Deployment::new(value), view })
+        self.settled(path).await.map(|Read { value, view }| Read {
+            value: Deployment::new(value),
+            view,
+        })
     }
 
     /// The moves that would reach a goal.
     pub async fn moves(&self, goal: MoveGoal) -> Result<Read<Vec<Move>>, Failure> {
-        let take = |found| if let Found::Moves(moves) = found { Some(moves) } else { None };
+        let take = |found| {
+            if let Found::Moves(moves) = found {
+                Some(moves)
+            } else {
+                None
+            }
+        };
         self.read(Query::Moves(goal), Freshness::Linearizable, take).await
     }
 }
 
 /// Whether a request was refused because a node does not know it.
 pub fn is_too_old(failure: &Failure) -> bool {
-    matches!(failure.rejection(), Some(Rejection::BadRequest(_) | Rejection::RulesTooOld { .. }))
+    matches!(
+        failure.rejection(),
+        Some(Rejection::BadRequest(_) | Rejection::RulesTooOld { .. })
+    )
 }

@@ -54,7 +54,8 @@ impl Connection {
     /// Sends the files that the voters lack, and waits until the nodes have downloaded those with a URL.
     pub async fn send_files(&self, sources: &SpecSources) -> Result<(), Failure> {
         self.send_missing(sources).await?;
-        self.await_downloads(&sources.bundle.spec, &mut ProgressLine::new()).await?;
+        self.await_downloads(&sources.bundle.spec, &mut ProgressLine::new())
+            .await?;
         // If a voter has died meanwhile, a file may have lost its majority.
         for _ in 0..RESENDS {
             if self.send_missing(sources).await? == 0 {
@@ -67,19 +68,33 @@ impl Connection {
     /// Returns the number of bytes that it has sent.
     async fn send_missing(&self, SpecSources { bundle, packages, .. }: &SpecSources) -> Result<usize, Failure> {
         let small = bundle.contents.iter().map(|(file, content)| (*file, content.len()));
-        let sizes: BTreeMap<Checksum, usize> =
-            small.chain(packages.iter().flat_map(|one| one.pieces.iter().copied())).collect();
-        let mut transfer = Transfer { line: ProgressLine::new(), sent: 0, total: 0, reported: Instant::now() };
+        let sizes: BTreeMap<Checksum, usize> = small
+            .chain(packages.iter().flat_map(|one| one.pieces.iter().copied()))
+            .collect();
+        let mut transfer = Transfer {
+            line: ProgressLine::new(),
+            sent: 0,
+            total: 0,
+            reported: Instant::now(),
+        };
         if !sizes.is_empty() {
-            let asked = self.file_call(FileCall::Missing(sizes.keys().copied().collect())).await?;
-            let FileReply::Missing(mut missing) = asked else { return Err(mismatched_answer()) };
+            let asked = self
+                .file_call(FileCall::Missing(sizes.keys().copied().collect()))
+                .await?;
+            let FileReply::Missing(mut missing) = asked else {
+                return Err(mismatched_answer());
+            };
             transfer.total = missing.iter().filter_map(|file| sizes.get(file)).sum();
             for (_, content) in bundle.contents.iter().filter(|(file, _)| missing.remove(file)) {
                 self.file_call(FileCall::Store(content.clone())).await?;
                 transfer.add(content.len());
             }
             for package in packages {
-                let pieces = package.pieces.iter().map(|(piece, _)| *piece).filter(|piece| missing.remove(piece));
+                let pieces = package
+                    .pieces
+                    .iter()
+                    .map(|(piece, _)| *piece)
+                    .filter(|piece| missing.remove(piece));
                 self.send_pieces(package, pieces.collect(), &mut transfer).await?;
             }
         }
@@ -109,12 +124,19 @@ impl Connection {
         while let Some(length) = stored.try_next().await? {
             transfer.add(length);
         }
-        reader.await.map_err(Failure::failed)?.map_err(|why| Failure::failed(anyhow!(why)))
+        reader
+            .await
+            .map_err(Failure::failed)?
+            .map_err(|why| Failure::failed(anyhow!(why)))
     }
 
     /// Sends one request about files.
     pub async fn file_call(&self, call: FileCall) -> Result<FileReply, Failure> {
-        match self.client.call_patiently(Call::Files(call), FILE_LIMIT, super::LONGEST_CALL).await? {
+        match self
+            .client
+            .call_patiently(Call::Files(call), FILE_LIMIT, super::LONGEST_CALL)
+            .await?
+        {
             Reply::Files(reply) => Ok(reply),
             other => Err(unexpected(&other)),
         }

@@ -43,7 +43,13 @@ pub enum SendMode {
 impl Connection {
     /// The mailboxes at and below a path, or all.
     pub async fn mailboxes(&self, at: Option<Path>, freshness: Freshness) -> Result<Read<Vec<MailboxRow>>, Failure> {
-        let take = |found| if let Found::Mailboxes(rows) = found { Some(rows) } else { None };
+        let take = |found| {
+            if let Found::Mailboxes(rows) = found {
+                Some(rows)
+            } else {
+                None
+            }
+        };
         self.read(Query::Mailboxes(at), freshness, take).await
     }
 
@@ -58,7 +64,13 @@ impl Connection {
         freshness: Freshness,
     ) -> Result<Read<SomeLetters>, Failure> {
         let (of, letters) = (of.clone(), letters.clone());
-        let query = Query::DeadLetters { of, letters, after, limit: u32::MAX, whole };
+        let query = Query::DeadLetters {
+            of,
+            letters,
+            after,
+            limit: u32::MAX,
+            whole,
+        };
         self.page(query, after == 0, freshness, some_letters).await
     }
 
@@ -72,7 +84,13 @@ impl Connection {
         whole: bool,
         freshness: Freshness,
     ) -> Result<Read<Vec<MessageRow>>, Failure> {
-        self.page(Query::messages(of, filter.clone(), after, limit, whole), after == 0, freshness, messages).await
+        self.page(
+            Query::messages(of, filter.clone(), after, limit, whole),
+            after == 0,
+            freshness,
+            messages,
+        )
+        .await
     }
 
     /// A page of the scheduled messages, after this due time and number.
@@ -84,12 +102,24 @@ impl Connection {
         whole: bool,
         freshness: Freshness,
     ) -> Result<Read<Vec<MessageRow>>, Failure> {
-        self.page(Query::Scheduled { of, after, limit, whole }, after.1 == 0, freshness, messages).await
+        self.page(
+            Query::Scheduled {
+                of,
+                after,
+                limit,
+                whole,
+            },
+            after.1 == 0,
+            freshness,
+            messages,
+        )
+        .await
     }
 
     /// One message that waits or is in flight.
     pub async fn message(&self, of: Path, id: String, freshness: Freshness) -> Result<Read<MessageRow>, Failure> {
-        self.read(Query::Message { of, id }, freshness, |found| messages(found)?.pop()).await
+        self.read(Query::Message { of, id }, freshness, |found| messages(found)?.pop())
+            .await
     }
 
     /// A page of the keys that have state or messages. It is empty if there are none after the key `after`.
@@ -102,12 +132,26 @@ impl Connection {
         freshness: Freshness,
     ) -> Result<Read<SomeKeys>, Failure> {
         let is_first = after.is_empty();
-        self.page(Query::Keys { of, after, limit, whole }, is_first, freshness, some_keys).await
+        self.page(
+            Query::Keys {
+                of,
+                after,
+                limit,
+                whole,
+            },
+            is_first,
+            freshness,
+            some_keys,
+        )
+        .await
     }
 
     /// One key with its whole state. The value is `None` if the key has neither state nor messages.
     pub async fn key(&self, of: Path, key: String, freshness: Freshness) -> Result<Read<Option<KeyRow>>, Failure> {
-        self.read(Query::Key { of, key }, freshness, |found| Some(some_keys(found)?.keys.pop())).await
+        self.read(Query::Key { of, key }, freshness, |found| {
+            Some(some_keys(found)?.keys.pop())
+        })
+        .await
     }
 
     async fn page<T>(
@@ -120,8 +164,9 @@ impl Connection {
         let end = Instant::now() + CALL_LIMIT;
         loop {
             let page = self.read(query.clone(), freshness, take).await;
-            let is_busy =
-                page.as_ref().is_err_and(|failure| matches!(failure.rejection(), Some(Rejection::Busy { .. })));
+            let is_busy = page
+                .as_ref()
+                .is_err_and(|failure| matches!(failure.rejection(), Some(Rejection::Busy { .. })));
             // A command that is half done does not give up because one page was refused.
             if !is_busy || is_first || Instant::now() >= end {
                 return page;
@@ -143,9 +188,17 @@ impl Connection {
 
     /// What became of a message that was sent with the wish for a reply.
     pub async fn asked(&self, of: Path, number: u64) -> Result<Asked, Failure> {
-        let take = |found| if let Found::Asked(asked) = found { Some(asked) } else { None };
+        let take = |found| {
+            if let Found::Asked(asked) = found {
+                Some(asked)
+            } else {
+                None
+            }
+        };
         let by = self.client.name().clone();
-        let read = self.read(Query::Asked { of, number, by }, Freshness::Linearizable, take).await?;
+        let read = self
+            .read(Query::Asked { of, number, by }, Freshness::Linearizable, take)
+            .await?;
         // A node that answers without a leader may not know the message yet.
         if read.view.confirmed {
             Ok(read.value)
@@ -171,7 +224,11 @@ impl Connection {
         };
         match self
             .client
-            .change_patiently(change, limit.clamp(SHORTEST_CALL, CALL_LIMIT), limit.min(super::LONGEST_CALL))
+            .change_patiently(
+                change,
+                limit.clamp(SHORTEST_CALL, CALL_LIMIT),
+                limit.min(super::LONGEST_CALL),
+            )
             .await?
         {
             Reply::Changed(changed) => match changed.mail {
@@ -190,12 +247,14 @@ impl Connection {
         mode: SendMode,
         limit: Duration,
     ) -> Result<Sent, Failure> {
-        self.send(to, vec![message], mode, limit).await.map_err(|failure| match failure.rejection() {
-            Some(Rejection::BadMessage { why, .. }) => {
-                Failure::refused(anyhow::anyhow!("the message is refused: {why}"))
-            }
-            _ => failure,
-        })
+        self.send(to, vec![message], mode, limit)
+            .await
+            .map_err(|failure| match failure.rejection() {
+                Some(Rejection::BadMessage { why, .. }) => {
+                    Failure::refused(anyhow::anyhow!("the message is refused: {why}"))
+                }
+                _ => failure,
+            })
     }
 
     /// Redrives or purges messages, and gives how many.
@@ -208,13 +267,25 @@ impl Connection {
 }
 
 fn some_letters(found: Found) -> Option<SomeLetters> {
-    if let Found::DeadLetters { letters, total } = found { Some(SomeLetters { letters, total }) } else { None }
+    if let Found::DeadLetters { letters, total } = found {
+        Some(SomeLetters { letters, total })
+    } else {
+        None
+    }
 }
 
 fn some_keys(found: Found) -> Option<SomeKeys> {
-    if let Found::Keys { keys, summary } = found { Some(SomeKeys { keys, summary }) } else { None }
+    if let Found::Keys { keys, summary } = found {
+        Some(SomeKeys { keys, summary })
+    } else {
+        None
+    }
 }
 
 fn messages(found: Found) -> Option<Vec<MessageRow>> {
-    if let Found::Messages(rows) = found { Some(rows) } else { None }
+    if let Found::Messages(rows) = found {
+        Some(rows)
+    } else {
+        None
+    }
 }

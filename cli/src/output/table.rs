@@ -93,7 +93,12 @@ impl Column {
             let width = text.chars().count();
             self.width = self.width.max(width);
             self.text.push_str(text);
-            self.cells.push(RepeatedCell { bytes: text.len() as u32, width: width as u32, rows: 1, style: *style });
+            self.cells.push(RepeatedCell {
+                bytes: text.len() as u32,
+                width: width as u32,
+                rows: 1,
+                style: *style,
+            });
         }
     }
 
@@ -113,7 +118,12 @@ impl Table {
     /// An empty table.
     pub fn new<const N: usize>(headings: [&'static str; N]) -> Self {
         Self {
-            columns: headings.map(|heading| Column { heading, ..Column::default() }).into(),
+            columns: headings
+                .map(|heading| Column {
+                    heading,
+                    ..Column::default()
+                })
+                .into(),
             rows: vec![TableRow::Cells],
         }
     }
@@ -158,8 +168,9 @@ impl Table {
         mut after_line: impl FnMut(&mut String) -> Result<(), E>,
     ) -> Result<(), E> {
         let shown = self.columns.iter().filter(|column| column.width > 0);
-        let mut columns: Vec<_> =
-            shown.map(|column| (column.cells(), column.width.max(column.heading.len()) + GAP)).collect();
+        let mut columns: Vec<_> = shown
+            .map(|column| (column.cells(), column.width.max(column.heading.len()) + GAP))
+            .collect();
         let blanks = " ".repeat(columns.iter().map(|(_, step)| step).sum());
         for row in &self.rows {
             match row {
@@ -222,13 +233,20 @@ PATH           NODE  STATE
             table.row([a.into(), b.into()]);
         }
         table.row([Cell::styled("y", Style::Green), "1".into()]);
-        assert!(table.render(true).ends_with("\nxy  1\ny   1\ny\ny   1\n\x1b[32my\x1b[0m   1\n"));
+        assert!(
+            table
+                .render(true)
+                .ends_with("\nxy  1\ny   1\ny\ny   1\n\x1b[32my\x1b[0m   1\n")
+        );
     }
 
     #[test]
     fn colours_do_not_move_columns() {
         let mut table = Table::new(["A", "B"]);
         table.row([Cell::styled("x", Style::Red), "y".into()]);
-        assert_eq!(table.render(true), "\x1b[2mA\x1b[0m  \x1b[2mB\x1b[0m\n\x1b[1;31mx\x1b[0m  y\n");
+        assert_eq!(
+            table.render(true),
+            "\x1b[2mA\x1b[0m  \x1b[2mB\x1b[0m\n\x1b[1;31mx\x1b[0m  y\n"
+        );
     }
 }

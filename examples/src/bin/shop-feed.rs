@@ -30,18 +30,26 @@ fn main() -> ExitCode {
     let task = task(Arguments::of_this_process()).unwrap_or_else(|mistake| refuse("shop-feed", &mistake, USAGE));
     let Task { name, .. } = &task;
     if !signals::catch_user_signal() {
-        complain(format_args!("{name}: SIGUSR1 cannot be caught and would end this process without a message"));
+        complain(format_args!(
+            "{name}: SIGUSR1 cannot be caught and would end this process without a message"
+        ));
         return ExitCode::FAILURE;
     }
     let folder = env::current_dir().unwrap_or_default();
-    say(format_args!("{name}: {} begins in {}", Run::of_this_process(), folder.display()));
+    say(format_args!(
+        "{name}: {} begins in {}",
+        Run::of_this_process(),
+        folder.display()
+    ));
     if let Err(why) = ready::notify() {
         complain(format_args!("{name}: cannot say that it is ready: {why}"));
         return ExitCode::FAILURE;
     }
     let reason = beat_until_told(&task);
     complain(format_args!("{name}: lost its upstream: {reason}"));
-    complain(format_args!("{name}: cannot go on without it, exit code 1; what happens next is up to the supervisor"));
+    complain(format_args!(
+        "{name}: cannot go on without it, exit code 1; what happens next is up to the supervisor"
+    ));
     ExitCode::FAILURE
 }
 

@@ -43,7 +43,11 @@ struct Task {
 
 fn main() -> ExitCode {
     let task = task(Arguments::of_this_process()).unwrap_or_else(|mistake| refuse("shop-load", &mistake, USAGE));
-    say(format_args!("asks {} every {} ms", task.candidates.join(" "), PACE.as_millis()));
+    say(format_args!(
+        "asks {} every {} ms",
+        task.candidates.join(" "),
+        PACE.as_millis()
+    ));
     let (answers, received) = channel();
     for candidate in &task.candidates {
         let (candidate, answers) = (candidate.clone(), answers.clone());
@@ -55,14 +59,25 @@ fn main() -> ExitCode {
 
 fn task(mut arguments: Arguments) -> Result<Task, BadArguments> {
     let span = "a time span such as 500ms or 3s";
-    let silence = arguments.value::<Span>("--silence", span)?.map_or(Duration::from_millis(100), |Span(span)| span);
+    let silence = arguments
+        .value::<Span>("--silence", span)?
+        .map_or(Duration::from_millis(100), |Span(span)| span);
     let gaps = arguments.value::<u64>("--gaps", "a number")?;
     let within = arguments.value::<Span>("--within", span)?.map(|Span(span)| span);
-    let candidates: Vec<String> = arguments.words()?.iter().map(|word| host_and_port(word).to_owned()).collect();
+    let candidates: Vec<String> = arguments
+        .words()?
+        .iter()
+        .map(|word| host_and_port(word).to_owned())
+        .collect();
     if candidates.is_empty() {
         return Err("nothing to ask: name at least one HOST:PORT".into());
     }
-    Ok(Task { silence, gaps, within, candidates })
+    Ok(Task {
+        silence,
+        gaps,
+        within,
+        candidates,
+    })
 }
 
 /// The part of a URL that says where to connect.
@@ -77,7 +92,9 @@ fn watch(task: &Task, received: &Receiver<Answer>) -> ExitCode {
     let mut watch = Watch::new(task.silence);
     let mut gaps = 0;
     loop {
-        let left = task.within.map_or(LOOKUP_PACE, |within| within.saturating_sub(start.elapsed()));
+        let left = task
+            .within
+            .map_or(LOOKUP_PACE, |within| within.saturating_sub(start.elapsed()));
         if left.is_zero() {
             complain(format_args!(
                 "shop-load: {gaps} gaps in {:?}: wanted {}",
@@ -119,7 +136,9 @@ fn follow(candidate: &str, answers: &Sender<Answer>) {
             found.contains(address)
         });
         for address in found {
-            asked.entry(address).or_insert_with(|| ask_in_a_thread(address, answers.clone()));
+            asked
+                .entry(address)
+                .or_insert_with(|| ask_in_a_thread(address, answers.clone()));
         }
         thread::sleep(LOOKUP_PACE);
     }
@@ -134,7 +153,13 @@ fn ask_in_a_thread(address: SocketAddr, answers: Sender<Answer>) -> Arc<AtomicBo
             let asked = Instant::now();
             // No answer is what this program is there to see: it shows as a gap.
             if let Ok(from) = http::ask(address)
-                && answers.send(Answer { from, asked, answered: Instant::now() }).is_err()
+                && answers
+                    .send(Answer {
+                        from,
+                        asked,
+                        answered: Instant::now(),
+                    })
+                    .is_err()
             {
                 return;
             }

@@ -44,8 +44,12 @@ fn main() -> ExitCode {
 
 fn task(mut arguments: Arguments) -> Result<Task, BadArguments> {
     let checks = arguments.switch("--check");
-    let bind = arguments.value::<IpAddr>("--bind", "an IP address")?.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
-    let port = arguments.value::<u16>("--port", "a port, 0 to 65535")?.or(variable("PORT").parse().ok());
+    let bind = arguments
+        .value::<IpAddr>("--bind", "an IP address")?
+        .unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
+    let port = arguments
+        .value::<u16>("--port", "a port, 0 to 65535")?
+        .or(variable("PORT").parse().ok());
     if !arguments.words()?.is_empty() {
         return Err("it takes flags only".into());
     }
@@ -60,7 +64,10 @@ fn task(mut arguments: Arguments) -> Result<Task, BadArguments> {
 fn serve(address: SocketAddr) -> Result<(), String> {
     // The standard library binds with SO_REUSEADDR, so the connections of the run before do not hold the port.
     let listener = TcpListener::bind(address).map_err(|e| format!("cannot listen on {address}: {e}"))?;
-    let port = listener.local_addr().map_err(|e| format!("the socket has no address: {e}"))?.port();
+    let port = listener
+        .local_addr()
+        .map_err(|e| format!("the socket has no address: {e}"))?
+        .port();
     write_port(port).map_err(|e| format!("cannot write the file {PORT_FILE:?} in the working folder: {e}"))?;
     let run = Run::of_this_process();
     let body: Arc<str> = http::body(&run, &variable("PANDO_PATH"), &variable("GREETING")).into();
@@ -96,14 +103,18 @@ fn check(port: Option<u16>) -> Result<(), String> {
         Some(port) => port,
         None => {
             let text = fs::read_to_string(PORT_FILE).map_err(|e| format!("no file {PORT_FILE:?} yet: {e}"))?;
-            text.trim().parse().map_err(|_| format!("the file {PORT_FILE:?} holds no port: {text:?}"))?
+            text.trim()
+                .parse()
+                .map_err(|_| format!("the file {PORT_FILE:?} holds no port: {text:?}"))?
         }
     };
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let answering = http::ask(address).map_err(|e| format!("no answer from {address}: {e}"))?;
     let own = Run::of_this_process();
     if own.incarnation != 0 && answering != own {
-        return Err(format!("{answering} answers on {address}, and this is {own}: the port is taken by another run"));
+        return Err(format!(
+            "{answering} answers on {address}, and this is {own}: the port is taken by another run"
+        ));
     }
     Ok(())
 }

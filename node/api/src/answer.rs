@@ -34,7 +34,9 @@ impl Api {
     ///
     /// A stream may also end with a refusal later.
     pub(crate) async fn answer(self: &Arc<Self>, caller: &Caller, mut call: Call) -> Result<Answered, Rejection> {
-        caller.may(&call).inspect_err(|_| tracing::info!(%caller, "refused: the caller may not do this"))?;
+        caller
+            .may(&call)
+            .inspect_err(|_| tracing::info!(%caller, "refused: the caller may not do this"))?;
         if caller.role == Role::Node {
             self.accept_relayed(caller)?;
         }
@@ -44,16 +46,23 @@ impl Api {
         }
         caller.sign(&mut call);
         if !call.is_stream() {
-            return self.answer_once(call).await.map_err(|refusal| self.peers.cluster_id_check().explain(refusal));
+            return self
+                .answer_once(call)
+                .await
+                .map_err(|refusal| self.peers.cluster_id_check().explain(refusal));
         }
         let (api, holder) = (self.clone(), caller.clone());
-        Ok(Answered::Items(ItemStream::spawn(pool_of(&call), caller.within.clone(), |sink| async move {
-            tokio::select! {
-                biased;
-                ended = api.stream(call, &sink) => ended,
-                refusal = api.until_invalid(&holder) => Err(refusal.into()),
-            }
-        })))
+        Ok(Answered::Items(ItemStream::spawn(
+            pool_of(&call),
+            caller.within.clone(),
+            |sink| async move {
+                tokio::select! {
+                    biased;
+                    ended = api.stream(call, &sink) => ended,
+                    refusal = api.until_invalid(&holder) => Err(refusal.into()),
+                }
+            },
+        )))
     }
 
     /// Answers a call that has a single reply.
@@ -64,7 +73,10 @@ impl Api {
     /// Answers a call that this node makes itself, so there are no permissions to check.
     pub(super) async fn own_reply(&self, call: Call) -> Answer {
         let answered = Box::pin(self.answer_once(call)).await;
-        answered.map_err(|refusal| self.peers.cluster_id_check().explain(refusal))?.into_reply().await
+        answered
+            .map_err(|refusal| self.peers.cluster_id_check().explain(refusal))?
+            .into_reply()
+            .await
     }
 
     /// Answers a query.
@@ -98,8 +110,14 @@ impl Api {
 
     /// Reserves the memory for a request of this many bytes. A transport does this before it reads the request.
     pub fn reserve_request(&self, length: usize) -> Result<Reserved, Rejection> {
-        let share = if length > LARGE { Share::LargeRequests } else { Share::SmallRequests };
-        let reserved = self.memory.reserve(share, length as u64 * REQUEST_COPIES + REQUEST_OVERHEAD);
+        let share = if length > LARGE {
+            Share::LargeRequests
+        } else {
+            Share::SmallRequests
+        };
+        let reserved = self
+            .memory
+            .reserve(share, length as u64 * REQUEST_COPIES + REQUEST_OVERHEAD);
         reserved.ok_or_else(|| self.busy(Busy("its memory for requests is used up".into())))
     }
 
@@ -113,9 +131,15 @@ impl Api {
     fn accept_relayed(&self, node: &Caller) -> Result<(), Rejection> {
         if self.relays() {
             if let Some(why) = self.peers.cluster_id_check().missing_founders() {
-                return Err(Rejection::NoLeader { waited: Duration::ZERO, why });
+                return Err(Rejection::NoLeader {
+                    waited: Duration::ZERO,
+                    why,
+                });
             }
-            let why = format!("{} holds no state of the cluster, or its state is no longer updated", self.own);
+            let why = format!(
+                "{} holds no state of the cluster, or its state is no longer updated",
+                self.own
+            );
             return Err(no_leader(Duration::ZERO, &why));
         }
         if !self.knows(&node.name) {
@@ -129,9 +153,9 @@ impl Api {
         match call {
             Call::Task(call) if call.node == self.own => Box::pin(self.task_call_here(call)).await.map(Answered::Reply),
             call if self.relays() => Box::pin(self.relay(call)).await,
-            Call::Read { query, freshness } => {
-                Box::pin(self.read_within_limits(query, freshness)).await.map(Answered::Encoded)
-            }
+            Call::Read { query, freshness } => Box::pin(self.read_within_limits(query, freshness))
+                .await
+                .map(Answered::Encoded),
             call => self.answer_here(call).await.map(Answered::Reply),
         }
     }
@@ -142,7 +166,12 @@ impl Api {
             call if self.relays() => self.relay_stream(call, sink).await,
             Call::Backup => self.stream_backup(Freshness::Linearizable, sink).await,
             Call::Events { after, last, follow } => self.stream_events(after, last, follow, sink).await,
-            Call::Logs { path, tail, follow, options } => self.stream_logs(path, tail, follow, options, sink).await,
+            Call::Logs {
+                path,
+                tail,
+                follow,
+                options,
+            } => self.stream_logs(path, tail, follow, options, sink).await,
             _ => Err(Rejection::Internal("this request returns no stream".into()).into()),
         }
     }
@@ -176,7 +205,10 @@ impl Api {
             return Ok(EncodedAnswer { body, permits: None });
         }
         let reserved = self.reserve_answer(body.len())?;
-        Ok(EncodedAnswer { permits: Some((self.reads.turn(asked).await, reserved)), body })
+        Ok(EncodedAnswer {
+            permits: Some((self.reads.turn(asked).await, reserved)),
+            body,
+        })
     }
 
     /// Answers a call that has one answer, on a node that holds the state.
@@ -196,14 +228,18 @@ impl Api {
             Call::Handover { node, step } => Box::pin(self.handover(node, step)).await,
             Call::Disk { node, remove } => Box::pin(self.disk_usage(node, remove)).await,
             Call::Certificate { node, new } => Box::pin(self.certificate(node, new)).await,
-            Call::Events { .. } | Call::Logs { .. } | Call::Backup | Call::StaleBackup => {
-                Err(Rejection::BadRequest("this request returns a stream, but a single answer was expected".into()))
-            }
+            Call::Events { .. } | Call::Logs { .. } | Call::Backup | Call::StaleBackup => Err(Rejection::BadRequest(
+                "this request returns a stream, but a single answer was expected".into(),
+            )),
         }
     }
 }
 
 /// The threads that make and encode the items of a stream. Events are few and should be prompt.
 pub(super) fn pool_of(call: &Call) -> Pool {
-    if matches!(call, Call::Events { .. }) { Pool::Work } else { Pool::Read }
+    if matches!(call, Call::Events { .. }) {
+        Pool::Work
+    } else {
+        Pool::Read
+    }
 }

@@ -39,7 +39,10 @@ impl Answered {
     pub(super) async fn into_reply(self) -> Answer {
         match self {
             Self::Reply(reply) => Ok(reply),
-            Self::Encoded(EncodedAnswer { body, permits: _permits }) => {
+            Self::Encoded(EncodedAnswer {
+                body,
+                permits: _permits,
+            }) => {
                 if body.len() > LARGE {
                     Pool::Read.blocking(move || decoded(&body)).await
                 } else {
@@ -61,11 +64,18 @@ pub struct RelayedAnswer {
 
 impl RelayedAnswer {
     pub(super) async fn next_body(&mut self) -> Result<Option<Bytes>, FrameError> {
-        if self.first.is_some() { Ok(self.first.take()) } else { self.reader.next_body().await }
+        if self.first.is_some() {
+            Ok(self.first.take())
+        } else {
+            self.reader.next_body().await
+        }
     }
 
     pub(super) async fn whole(mut self) -> Answer {
-        self.reader.complete_answer::<Answer>(self.first.take().unwrap_or_default()).await.map_err(|_| lost_voter())?
+        self.reader
+            .complete_answer::<Answer>(self.first.take().unwrap_or_default())
+            .await
+            .map_err(|_| lost_voter())?
     }
 }
 

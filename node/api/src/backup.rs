@@ -32,7 +32,10 @@ const NOT_CONFIRMED: &str = "no leader confirms that this state is current; if t
 
 impl Api {
     pub(super) async fn stream_backup(&self, freshness: Freshness, sink: &ItemSink) -> Result<(), StreamStop> {
-        let _turn = self.backing_up.try_lock().map_err(|_| self.busy(Busy("it is sending another backup".into())))?;
+        let _turn = self
+            .backing_up
+            .try_lock()
+            .map_err(|_| self.busy(Busy("it is sending another backup".into())))?;
         let is_stale = freshness == Freshness::Stale;
         let state = match is_stale {
             true => self.surviving_state(sink).await?,
@@ -62,7 +65,11 @@ impl Api {
                 Err(why) if is_stale => Item::Note(missing_file(&why)),
                 Err(why) => {
                     let why = format!("cannot get a file that belongs in the backup: {why}");
-                    return Err(Rejection::WrongNodeState { node: self.own.clone(), why }.into());
+                    return Err(Rejection::WrongNodeState {
+                        node: self.own.clone(),
+                        why,
+                    }
+                    .into());
                 }
             };
             send(item, sink).await?;
@@ -81,9 +88,15 @@ impl Api {
 
     /// A state with everything that this voter has. The client is warned of what may be missing.
     async fn surviving_state(&self, sink: &ItemSink) -> Result<Cluster, StreamStop> {
-        let refusal = |why| Rejection::WrongNodeState { node: self.own.clone(), why };
-        let (control, log) =
-            self.control.as_ref().zip(self.log.clone()).ok_or_else(|| refusal("it has no log".into()))?;
+        let refusal = |why| Rejection::WrongNodeState {
+            node: self.own.clone(),
+            why,
+        };
+        let (control, log) = self
+            .control
+            .as_ref()
+            .zip(self.log.clone())
+            .ok_or_else(|| refusal("it has no log".into()))?;
         let (now, own) = (control.published.borrow().clone(), self.own.clone());
         let state =
             Pool::Read.run(async move { SurvivingState::of(own.as_str(), now.cluster, now.applied, log).await });
@@ -94,7 +107,9 @@ impl Api {
 }
 
 async fn send(item: Item, sink: &ItemSink) -> Result<(), StreamStop> {
-    timeout(RECORD_LIMIT, sink.send(vec![item])).await.unwrap_or(Err(StreamStop::Broken))
+    timeout(RECORD_LIMIT, sink.send(vec![item]))
+        .await
+        .unwrap_or(Err(StreamStop::Broken))
 }
 
 /// Passes the summary and the state on, until they end or `pass_on` returns false. Returns the files that they need.
@@ -103,13 +118,25 @@ pub fn encode_backup(
     name: String,
     mut pass_on: impl FnMut(BackupRecord) -> bool,
 ) -> Result<BTreeSet<Checksum>, Rejection> {
-    let saved_at =
-        u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis()).unwrap_or(0);
+    let saved_at = u64::try_from(
+        SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_millis(),
+    )
+    .unwrap_or(0);
     let state = backup::portable(state, saved_at);
     let files = state.sent_files();
-    if pass_on(BackupRecord::Summary(summary(&state, name, saved_at, files.len() as u64))) {
+    if pass_on(BackupRecord::Summary(summary(
+        &state,
+        name,
+        saved_at,
+        files.len() as u64,
+    ))) {
         for piece in backup::pieces(&state) {
-            if !pass_on(BackupRecord::State(piece.map_err(|error| Rejection::Internal(error.to_string()))?)) {
+            if !pass_on(BackupRecord::State(
+                piece.map_err(|error| Rejection::Internal(error.to_string()))?,
+            )) {
                 break;
             }
         }
@@ -124,9 +151,17 @@ fn summary(state: &Cluster, cluster: String, saved_at: u64, files: u64) -> Backu
         build: builds::name(),
         rules: state.head.rules,
         trees: state.trees.len() as u64,
-        children: state.members.values().filter(|member| matches!(member.body, Body::Process(_))).count() as u64,
+        children: state
+            .members
+            .values()
+            .filter(|member| matches!(member.body, Body::Process(_)))
+            .count() as u64,
         mailboxes: state.mail.len() as u64,
-        messages: state.mail.values().map(|mailbox| mailbox.messages.len() as u64 + mailbox.scheduled.count()).sum(),
+        messages: state
+            .mail
+            .values()
+            .map(|mailbox| mailbox.messages.len() as u64 + mailbox.scheduled.count())
+            .sum(),
         dead_letters: state.mail.values().map(|mailbox| mailbox.dead.len() as u64).sum(),
         files,
         state_bytes: weight(state),

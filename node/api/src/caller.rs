@@ -37,24 +37,43 @@ pub struct Caller {
 impl Caller {
     /// A caller without a token.
     pub fn new(name: NodeName, role: Role) -> Self {
-        Self { name, role, within: None, token: None, certified: None }
+        Self {
+            name,
+            role,
+            within: None,
+            token: None,
+            certified: None,
+        }
     }
 
     /// The holder of a certificate. `made_at` says when that was made.
     pub fn certified(peer: &PeerName, made_at: impl FnOnce() -> u64) -> Self {
-        Self { certified: (peer.role != Role::Node).then(made_at), ..Self::new(peer.name.clone(), peer.role) }
+        Self {
+            certified: (peer.role != Role::Node).then(made_at),
+            ..Self::new(peer.name.clone(), peer.role)
+        }
     }
 
     fn holding(token: &TokenRow, hash: TokenHash) -> Self {
         let name = token.name.as_str().parse().expect("all names follow the same rule");
-        Self { name, role: token.role.into(), within: token.path.clone(), token: Some(hash), certified: None }
+        Self {
+            name,
+            role: token.role.into(),
+            within: token.path.clone(),
+            token: Some(hash),
+            certified: None,
+        }
     }
 
     /// The name for which replies are kept. A token does not share them with a certificate or an earlier token of its name.
     pub fn reply_name(&self) -> NodeName {
-        let Some(TokenHash(hash)) = self.token else { return self.name.clone() };
+        let Some(TokenHash(hash)) = self.token else {
+            return self.name.clone();
+        };
         let digits = hash.map(|byte| format!("{byte:02x}"))[..12].concat();
-        format!("token-{digits}").parse().expect("hexadecimal digits are allowed in a name")
+        format!("token-{digits}")
+            .parse()
+            .expect("hexadecimal digits are allowed in a name")
     }
 
     /// Names the caller as the author of the writes, and hides the logs of tasks from all but admins. A node passes on
@@ -70,14 +89,19 @@ impl Caller {
             | Call::Members(_)
             | Call::Backup
             | Call::StaleBackup
-            | Call::Handover { step: HandoverStep::Begin { .. }, .. }
+            | Call::Handover {
+                step: HandoverStep::Begin { .. },
+                ..
+            }
             | Call::Upgrade { .. } => {
                 return tracing::info!(by = %self, ?call, "an operator makes a request");
             }
             Call::Disk { node, remove } if !remove.is_empty() => {
                 return tracing::info!(by = %self, %node, ?remove, "an operator deletes the folders of children that are gone");
             }
-            Call::Logs { options: Some(options), .. } => {
+            Call::Logs {
+                options: Some(options), ..
+            } => {
                 options.hides_tasks = self.role != Role::Admin;
                 return;
             }
@@ -122,8 +146,10 @@ impl Api {
     /// Fails if no voter can check the token at the moment.
     pub async fn recognize(self: &Arc<Self>, secret: &str) -> Result<Option<Caller>, Rejection> {
         let hash = TokenHash::of(secret.trim());
-        let known =
-            self.control.as_ref().and_then(|control| control.published.borrow().cluster.tokens.get(&hash).cloned());
+        let known = self
+            .control
+            .as_ref()
+            .and_then(|control| control.published.borrow().cluster.tokens.get(&hash).cloned());
         match known.filter(|token| token.expires > human::now()) {
             Some(token) => Ok(Some(Caller::holding(&token, hash))),
             None => self.authenticate(secret).await,
@@ -135,19 +161,34 @@ impl Api {
         let mut freshness = Freshness::Linearizable;
         if let Some(control) = self.control.as_ref().filter(|_| !self.relays()) {
             let cluster = control.cluster();
-            let has_no_leader = self.freshness.as_ref().is_some_and(|tracker| tracker.seen().leader.is_none());
+            let has_no_leader = self
+                .freshness
+                .as_ref()
+                .is_some_and(|tracker| tracker.seen().leader.is_none());
             if has_no_leader && cluster.tokens.contains_key(&hash) {
                 freshness = Freshness::Stale;
             } else if !has_no_leader && cluster.head.rules < added::TOKENS.since {
                 return Ok(None); // The leader may be too old for the question.
             }
         }
-        let answered = self.answer_once(Call::Read { query: Query::Tokens(Some(hash)), freshness }).await?;
-        let Reply::Found { found: Found::Tokens(mut tokens), view } = answered.into_reply().await? else {
+        let answered = self
+            .answer_once(Call::Read {
+                query: Query::Tokens(Some(hash)),
+                freshness,
+            })
+            .await?;
+        let Reply::Found {
+            found: Found::Tokens(mut tokens),
+            view,
+        } = answered.into_reply().await?
+        else {
             return Err(mismatch());
         };
         if tokens.is_empty() && !view.confirmed {
-            let why = format!("{} does not know this token, but its state may be old", view.answered_by);
+            let why = format!(
+                "{} does not know this token, but its state may be old",
+                view.answered_by
+            );
             return Err(no_leader(Duration::from_millis(view.age_ms), &why));
         }
         Ok(tokens.pop().filter(|token| token.expires > human::now()))

@@ -42,10 +42,17 @@ impl Api {
     pub fn follow_revoked_nodes(self: Arc<Self>, mut control: Control) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let mut known = Default::default();
-            while let Ok(now) = control.published.wait_for(|now| now.cluster.head.revoked_nodes != known).await {
+            while let Ok(now) = control
+                .published
+                .wait_for(|now| now.cluster.head.revoked_nodes != known)
+                .await
+            {
                 known = now.cluster.head.revoked_nodes.clone();
                 let index = now.applied.map_or(0, |applied| applied.index);
-                self.peers.credentials().revoked_nodes().learn(index, known.clone().into_iter().collect());
+                self.peers
+                    .credentials()
+                    .revoked_nodes()
+                    .learn(index, known.clone().into_iter().collect());
             }
         })
     }
@@ -69,11 +76,28 @@ impl Api {
 
     fn check_revocations(&self, caller: &Caller) -> Result<(), Rejection> {
         let Some(made) = caller.certified else { return Ok(()) };
-        let in_state = |control: &Control| control.published.borrow().cluster.head.revoked.get(&caller.name).copied();
-        let (own, fetched) =
-            (self.control.as_ref().and_then(in_state), self.revocations.lock().1.get(&caller.name).copied());
-        let until = if self.holds_state() { own.or(fetched) } else { fetched.or(own) };
-        let Some(until) = until.filter(|until| made <= *until) else { return Ok(()) };
+        let in_state = |control: &Control| {
+            control
+                .published
+                .borrow()
+                .cluster
+                .head
+                .revoked
+                .get(&caller.name)
+                .copied()
+        };
+        let (own, fetched) = (
+            self.control.as_ref().and_then(in_state),
+            self.revocations.lock().1.get(&caller.name).copied(),
+        );
+        let until = if self.holds_state() {
+            own.or(fetched)
+        } else {
+            fetched.or(own)
+        };
+        let Some(until) = until.filter(|until| made <= *until) else {
+            return Ok(());
+        };
         tracing::info!(%caller, "refused: the certificate was revoked");
         Err(Rejection::Forbidden {
             needed: format!("{} that was made after {}", caller.role, timestamp::to_second(until)),
@@ -88,23 +112,41 @@ impl Api {
         }
         // An earlier time comes from a voter that is behind, or corrects a wrong clock. Only the leader knows which.
         let mut fetched = self.fetch_revocations(Freshness::Stale).await?;
-        if fetched.all.iter().any(|one| self.revocations.lock().1.get(&one.name) > Some(&one.until)) {
+        if fetched
+            .all
+            .iter()
+            .any(|one| self.revocations.lock().1.get(&one.name) > Some(&one.until))
+        {
             fetched = self.fetch_revocations(Freshness::Linearizable).await?;
         }
         let mut known = self.revocations.lock();
         for Revocation { name, until, .. } in fetched.all {
             let latest = known.1.entry(name).or_default();
-            *latest = if fetched.is_confirmed { until } else { until.max(*latest) };
+            *latest = if fetched.is_confirmed {
+                until
+            } else {
+                until.max(*latest)
+            };
         }
         known.0 = Some(Instant::now());
         Ok(())
     }
 
     async fn fetch_revocations(&self, freshness: Freshness) -> Result<FetchedRevocations, Rejection> {
-        match self.own_reply(Call::Read { query: Query::Revocations, freshness }).await {
-            Ok(Reply::Found { found: Found::Revocations(all), view }) => {
-                Ok(FetchedRevocations { all, is_confirmed: view.confirmed })
-            }
+        match self
+            .own_reply(Call::Read {
+                query: Query::Revocations,
+                freshness,
+            })
+            .await
+        {
+            Ok(Reply::Found {
+                found: Found::Revocations(all),
+                view,
+            }) => Ok(FetchedRevocations {
+                all,
+                is_confirmed: view.confirmed,
+            }),
             Err(refusal @ (Rejection::NoLeader { .. } | Rejection::Busy { .. })) => Err(refusal),
             // A voter that does not know the query is too old for revocations.
             _ => Ok(FetchedRevocations::default()),
@@ -116,7 +158,11 @@ impl Api {
             return self.own_certificate(new).await;
         }
         let address = self.address_of(&node).await?;
-        let why = match self.peers.ask(&node, &address, &PeerCall::Certificate(new), RENEWAL_LIMIT).await {
+        let why = match self
+            .peers
+            .ask(&node, &address, &PeerCall::Certificate(new), RENEWAL_LIMIT)
+            .await
+        {
             Ok(PeerAnswer::Led(answer)) => return answer,
             Ok(_) => return Err(super::mismatch()),
             Err(error) => format!("does not answer at {address}: {error}; check that it is running and up to date"),
@@ -127,7 +173,13 @@ impl Api {
     pub(super) async fn own_certificate(&self, new: Option<String>) -> Answer {
         let credentials = self.peers.credentials();
         if let Some(new) = new {
-            credentials.install(new).await.map_err(|why| Rejection::WrongNodeState { node: self.own.clone(), why })?;
+            credentials
+                .install(new)
+                .await
+                .map_err(|why| Rejection::WrongNodeState {
+                    node: self.own.clone(),
+                    why,
+                })?;
         }
         Ok(Reply::Certificate(credentials.now().certificate().to_vec()))
     }

@@ -53,7 +53,11 @@ impl Api {
     }
 
     async fn change_once(self: &Arc<Self>, caller: Option<&Caller>, change: Change) -> Result<Changed, Rejection> {
-        let limit = if caller.is_some() { RETRY_LIMIT } else { CHILD_RETRY_LIMIT };
+        let limit = if caller.is_some() {
+            RETRY_LIMIT
+        } else {
+            CHILD_RETRY_LIMIT
+        };
         // Each try decodes its own copy. A change that other nodes could not decode thus never reaches the log.
         let too_large = |error: CodecError| Rejection::BadRequest(format!("the change is too large: {error}"));
         let encoded = codec::encode::<CHANGE_BYTES>(&change).map_err(too_large)?;
@@ -63,7 +67,13 @@ impl Api {
         let answer = loop {
             let NumberedWriter { client, sequence, .. } = writer;
             let change = codec::decode::<Change, CHANGE_BYTES>(&encoded).map_err(too_large)?;
-            let write = Write { client, sequence, lowest_unanswered: sequence, change, by: None };
+            let write = Write {
+                client,
+                sequence,
+                lowest_unanswered: sequence,
+                change,
+                by: None,
+            };
             let answer = match caller {
                 Some(caller) => self.reply(caller, Call::Write(write)).await,
                 None => self.own_reply(Call::Write(write)).await,
@@ -78,16 +88,21 @@ impl Api {
             }
             if begun.elapsed() >= limit {
                 return Err(match answer {
-                    Err(Rejection::NoLeader { why, .. }) if !may_be_applied => {
-                        Rejection::NoLeader { waited: begun.elapsed(), why }
-                    }
+                    Err(Rejection::NoLeader { why, .. }) if !may_be_applied => Rejection::NoLeader {
+                        waited: begun.elapsed(),
+                        why,
+                    },
                     Err(busy @ Rejection::Busy { .. }) if !may_be_applied => busy,
                     _ => Rejection::Unknown,
                 });
             }
             sleep(PAUSE).await;
         };
-        self.writers.lock().push(NumberedWriter { sequence: writer.sequence + 1, last_used: Instant::now(), ..writer });
+        self.writers.lock().push(NumberedWriter {
+            sequence: writer.sequence + 1,
+            last_used: Instant::now(),
+            ..writer
+        });
         match answer? {
             Reply::Changed(changed) => Ok(changed),
             _ => Err(mismatch()),
@@ -97,7 +112,10 @@ impl Api {
 
 impl IdleWriters {
     fn take(&self) -> NumberedWriter {
-        self.lock().pop().filter(|writer| writer.last_used.elapsed() < IDLE_LIMIT).unwrap_or_else(NumberedWriter::new)
+        self.lock()
+            .pop()
+            .filter(|writer| writer.last_used.elapsed() < IDLE_LIMIT)
+            .unwrap_or_else(NumberedWriter::new)
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<NumberedWriter>> {
@@ -107,6 +125,10 @@ impl IdleWriters {
 
 impl NumberedWriter {
     fn new() -> Self {
-        Self { client: ClientId(rand::random()), sequence: 1, last_used: Instant::now() }
+        Self {
+            client: ClientId(rand::random()),
+            sequence: 1,
+            last_used: Instant::now(),
+        }
     }
 }

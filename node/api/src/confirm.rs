@@ -76,16 +76,26 @@ impl Api {
     /// Returns the leader once it has proved its leadership and this node has applied all entries committed before
     /// that.
     async fn confirm(&self, control: &Control, end: Instant) -> Option<NodeName> {
-        let call = Call::Read { query: Query::Cluster, freshness: Freshness::Linearizable };
+        let call = Call::Read {
+            query: Query::Cluster,
+            freshness: Freshness::Linearizable,
+        };
         let limit = end.saturating_duration_since(Instant::now());
         let answered = tokio::time::timeout_at(end, self.to_leader(control, &call, limit, limit)).await;
-        let Ok(Forwarded::Answered(Ok(Reply::Found { found: Found::Cluster(row), view: _ }))) = answered else {
+        let Ok(Forwarded::Answered(Ok(Reply::Found {
+            found: Found::Cluster(row),
+            view: _,
+        }))) = answered
+        else {
             return None;
         };
         let mut published = control.published.clone();
         let is_there = |applied: u64| applied >= row.applied;
         let caught_up = async move {
-            published.wait_for(|now| is_there(now.applied.map_or(0, |applied| applied.index))).await.is_ok()
+            published
+                .wait_for(|now| is_there(now.applied.map_or(0, |applied| applied.index)))
+                .await
+                .is_ok()
         };
         match tokio::time::timeout_at(end, caught_up).await {
             Ok(true) => row.leader,

@@ -36,10 +36,20 @@ impl Api {
         let (files, board) = (self.files.clone(), self.children.board().clone());
         let started = Instant::now();
         room::set_evictor(Box::new(move |has_room| {
-            files.evict((started.elapsed() > CHILDREN_BACK_AFTER).then(|| running(&board)).as_ref(), has_room);
+            files.evict(
+                (started.elapsed() > CHILDREN_BACK_AFTER)
+                    .then(|| running(&board))
+                    .as_ref(),
+                has_room,
+            );
         }));
         Box::pin(async move {
-            tokio::join!(self.keep_margin(), self.clear_leftovers(), self.expire_logs(), self.watch_largest_folder());
+            tokio::join!(
+                self.keep_margin(),
+                self.clear_leftovers(),
+                self.expire_logs(),
+                self.watch_largest_folder()
+            );
         })
     }
 
@@ -54,7 +64,9 @@ impl Api {
             let keep = move || {
                 room::make(&File::open(&data)?, 0);
                 let reserves = [Reserve::Records].into_iter().chain(has_log.then_some(Reserve::Log));
-                reserves.filter(|_| !is_full).try_for_each(|reserve| reserve.fill(&data))
+                reserves
+                    .filter(|_| !is_full)
+                    .try_for_each(|reserve| reserve.fill(&data))
             };
             if let Err(error) = DiskThreads::Bulk.run(keep).await
                 && !std::mem::replace(&mut has_warned, true)
@@ -110,7 +122,9 @@ impl Api {
             sleep(CLEAR_SOON).await;
             if session.is_some() && session == self.children.presence().session {
                 let (data, board) = (self.children.disk().folder().to_owned(), self.children.board().clone());
-                DiskThreads::Bulk.run(move || expiry::remove_expired(&data, &running(&board))).await;
+                DiskThreads::Bulk
+                    .run(move || expiry::remove_expired(&data, &running(&board)))
+                    .await;
                 sleep(EXPIRE_EVERY).await;
             }
         }
@@ -129,10 +143,14 @@ impl Api {
             } else if level > before || due <= Instant::now() {
                 let (survey, data) = (self.survey_folders().await, disk.folder().to_owned());
                 let began = Instant::now();
-                let folders = on_own_thread(move || Ok(survey.measure(&data))).await.unwrap_or_default();
+                let folders = on_own_thread(move || Ok(survey.measure(&data)))
+                    .await
+                    .unwrap_or_default();
                 // A child that is gone cannot fill a second disk, so one that can comes first.
                 let space = disk.space().unwrap_or_default();
-                let living = folders.iter().find(|folder| !folder.is_gone && space.has_margin_without(folder));
+                let living = folders
+                    .iter()
+                    .find(|folder| !folder.is_gone && space.has_margin_without(folder));
                 disk.set_largest_folder(living.or(folders.first()).cloned());
                 due = Instant::now() + (began.elapsed() * MEASURING_SHARE).clamp(CLEAR_SOON, LONGEST_MEASURING_PAUSE);
             }

@@ -47,7 +47,11 @@ impl Api {
             return Err(DISK_USAGE.refused_by(node));
         }
         let address = self.address_of(&node).await?;
-        match self.peers.ask(&node, &address, &PeerCall::Disk(remove), MEASURE_LIMIT).await {
+        match self
+            .peers
+            .ask(&node, &address, &PeerCall::Disk(remove), MEASURE_LIMIT)
+            .await
+        {
             Ok(PeerAnswer::Led(answer)) => answer,
             Ok(_) => Err(mismatch()),
             Err(error) => {
@@ -60,9 +64,15 @@ impl Api {
     pub(super) async fn own_disk_usage(&self, remove: Vec<Path>) -> Answer {
         if remove.len() > MAX_FOLDERS {
             let what = format!("{} folders in one request", remove.len());
-            return Err(Rejection::TooMany { what, limit: MAX_FOLDERS as u64 });
+            return Err(Rejection::TooMany {
+                what,
+                limit: MAX_FOLDERS as u64,
+            });
         }
-        let refusal = |why| Rejection::WrongNodeState { node: self.own.clone(), why };
+        let refusal = |why| Rejection::WrongNodeState {
+            node: self.own.clone(),
+            why,
+        };
         let _turn = self.clearing.lock().await;
         let mut survey = self.survey_folders().await;
         if let Some(path) = remove.iter().find(|path| !survey.gone.contains(*path)) {
@@ -76,7 +86,11 @@ impl Api {
             survey.gone.remove(&path);
         }
         let data = self.children.disk().folder().to_owned();
-        Ok(Reply::Disk(on_own_thread(move || Ok(Box::new(survey.usage(&data)))).await.map_err(refusal)?))
+        Ok(Reply::Disk(
+            on_own_thread(move || Ok(Box::new(survey.usage(&data))))
+                .await
+                .map_err(refusal)?,
+        ))
     }
 
     /// Goes through `work/` level by level. It asks the cluster only about folders that no running child explains.
@@ -90,7 +104,12 @@ impl Api {
             );
         }
         kinds.extend(runs.iter().map(|(_, path)| (path.clone(), Some(Kind::Process))));
-        let mut survey = FolderSurvey { asked, gone: BTreeSet::new(), others: Vec::new(), runs };
+        let mut survey = FolderSurvey {
+            asked,
+            gone: BTreeSet::new(),
+            others: Vec::new(),
+            runs,
+        };
         let mut parents: Vec<Option<Path>> = vec![None];
         while !parents.is_empty() {
             let (data, above) = (self.children.disk().folder().to_owned(), std::mem::take(&mut parents));
@@ -115,7 +134,13 @@ impl Api {
 
     /// The answer to a query, if a leader confirms it.
     pub(super) async fn confirmed(&self, query: Query) -> Option<Found> {
-        match self.own_reply(Call::Read { query, freshness: Freshness::Linearizable }).await {
+        match self
+            .own_reply(Call::Read {
+                query,
+                freshness: Freshness::Linearizable,
+            })
+            .await
+        {
             Ok(Reply::Found { found, view }) if view.confirmed => Some(found),
             _ => None,
         }
@@ -126,7 +151,12 @@ impl FolderSurvey {
     /// Measures the folders of children, and returns the largest first. If the disk lacks inodes, those count. This blocks.
     pub fn measure(&self, data: &FilePath) -> Vec<FolderUsage> {
         let mut all = BTreeMap::<&Path, Vec<PathBuf>>::new();
-        all.extend(self.gone.iter().chain(&self.others).map(|path| (path, vec![folder_of(data, path)])));
+        all.extend(
+            self.gone
+                .iter()
+                .chain(&self.others)
+                .map(|path| (path, vec![folder_of(data, path)])),
+        );
         for (run, path) in &self.runs {
             all.entry(path).or_default().extend(folders_of_run(data, *run));
         }

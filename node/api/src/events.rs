@@ -22,9 +22,13 @@ impl Api {
         follow: bool,
         sink: &ItemSink,
     ) -> Result<(), StreamStop> {
-        let Some(control) = &self.control else { return Err(StreamStop::Broken) };
+        let Some(control) = &self.control else {
+            return Err(StreamStop::Broken);
+        };
         let Some(_reserved) = self.memory.reserve(Share::Streams, STREAM_BYTES) else {
-            return Err(self.busy(Busy("its memory for logs and events is used up".into())).into());
+            return Err(self
+                .busy(Busy("its memory for logs and events is used up".into()))
+                .into());
         };
         let end = control.published.borrow().cluster.head.next_event;
         let mut next = first_of_last(&control.cluster(), after.saturating_add(1), last);
@@ -42,7 +46,11 @@ impl Api {
             if !follow && next >= end {
                 return Ok(());
             }
-            if published.wait_for(|published| published.cluster.head.next_event > next).await.is_err() {
+            if published
+                .wait_for(|published| published.cluster.head.next_event > next)
+                .await
+                .is_err()
+            {
                 return Err(StreamStop::Broken);
             }
         }
@@ -62,15 +70,31 @@ fn events_from(cluster: &Cluster, next: &mut u64) -> Vec<Item> {
     let mut items = Vec::new();
     let oldest = cluster.events.first_number().unwrap_or(cluster.head.next_event);
     if *next < oldest && oldest > 1 && *next > 1 {
-        let has_older = cluster.events.since(*next).next().is_some_and(|event| event.number < oldest);
-        let except = if has_older { ", except those about requests, nodes and failures" } else { "" };
-        items.push(Item::Note(format!("events {next} to {} are no longer kept{except}", oldest - 1)));
+        let has_older = cluster
+            .events
+            .since(*next)
+            .next()
+            .is_some_and(|event| event.number < oldest);
+        let except = if has_older {
+            ", except those about requests, nodes and failures"
+        } else {
+            ""
+        };
+        items.push(Item::Note(format!(
+            "events {next} to {} are no longer kept{except}",
+            oldest - 1
+        )));
     }
     for event in cluster.events.since(*next).take(EVENTS_AT_ONCE) {
         items.push(Item::Event(report::event_row(event)));
         *next = event.number + 1;
     }
-    if cluster.events.since(*next).next().is_none_or(|event| event.number >= oldest) {
+    if cluster
+        .events
+        .since(*next)
+        .next()
+        .is_none_or(|event| event.number >= oldest)
+    {
         *next = (*next).max(oldest);
     }
     items
@@ -91,8 +115,27 @@ mod tests {
         for nonce in 1..=count {
             let (node, address, role) = ("n1".parse().unwrap(), String::new(), NodeRole::Agent);
             let (labels, proven_over, stopped) = (vec![], vec![], vec![]);
-            let request = SessionRequest { node, nonce, address, role, labels, slots: 1, pid: 1, proven_over, stopped };
-            apply(&mut cluster, Stamp { at: Duration::ZERO, wall: 0 }, Command::GrantSession(request)).outcome.unwrap();
+            let request = SessionRequest {
+                node,
+                nonce,
+                address,
+                role,
+                labels,
+                slots: 1,
+                pid: 1,
+                proven_over,
+                stopped,
+            };
+            apply(
+                &mut cluster,
+                Stamp {
+                    at: Duration::ZERO,
+                    wall: 0,
+                },
+                Command::GrantSession(request),
+            )
+            .outcome
+            .unwrap();
         }
         cluster
     }
@@ -116,10 +159,20 @@ mod tests {
             events_from(&cluster, &mut next).len()
         };
         assert_eq!(
-            [selected(1, None), selected(1, Some(9)), selected(1, Some(5)), selected(1, Some(2)), selected(1, Some(0))],
+            [
+                selected(1, None),
+                selected(1, Some(9)),
+                selected(1, Some(5)),
+                selected(1, Some(2)),
+                selected(1, Some(0))
+            ],
             [5, 5, 5, 2, 0]
         );
-        assert_eq!([selected(3, Some(4)), selected(5, Some(4)), selected(9, Some(4))], [3, 1, 0], "none that was seen");
+        assert_eq!(
+            [selected(3, Some(4)), selected(5, Some(4)), selected(9, Some(4))],
+            [3, 1, 0],
+            "none that was seen"
+        );
     }
 
     #[test]

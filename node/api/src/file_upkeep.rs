@@ -38,18 +38,23 @@ async fn follow_state(files: NodeFiles, disk: Disk, mut control: Control, freshn
             (is_short || !surplus.due(Instant::now()).is_empty()) && freshness.view().await.leader.is_some();
         let (cluster, stored) = (control.cluster(), files.stored.clone());
         let trees = cluster.trees.clone();
-        let (named, here) =
-            DiskThreads::Read.run(move || (cluster.sent_files(), BTreeSet::from_iter(stored.list()))).await;
+        let (named, here) = DiskThreads::Read
+            .run(move || (cluster.sent_files(), BTreeSet::from_iter(stored.list())))
+            .await;
         surplus.update(&here - &named, Instant::now());
         for file in surplus.due(Instant::now()).into_iter().filter(|_| may_delete) {
             let stored = files.stored.clone();
-            DiskThreads::Bulk.run(move || stored.remove_unused(file, SURPLUS_STAYS)).await;
+            DiskThreads::Bulk
+                .run(move || stored.remove_unused(file, SURPLUS_STAYS))
+                .await;
         }
         once_named = &(&once_named | &named) & &here;
         let former = &once_named - &named;
         for file in former.iter().copied().filter(|_| may_delete && is_short) {
             let stored = files.stored.clone();
-            DiskThreads::Bulk.run(move || stored.remove_unused(file, FORMER_STAYS)).await;
+            DiskThreads::Bulk
+                .run(move || stored.remove_unused(file, FORMER_STAYS))
+                .await;
         }
         if let Err(why) = copy(&files, &named - &here).await {
             if pause == LONGEST_PAUSE {
@@ -85,7 +90,10 @@ async fn copy(files: &NodeFiles, missing: BTreeSet<Checksum>) -> Result<(), Stri
         match files.read_elsewhere(file).await {
             None => result = Err(format!("no other voter that answers has {file}")),
             Some(content) => {
-                DiskThreads::Bulk.run(move || stored.put(&content)).await.map_err(|error| error.to_string())?;
+                DiskThreads::Bulk
+                    .run(move || stored.put(&content))
+                    .await
+                    .map_err(|error| error.to_string())?;
             }
         }
     }
@@ -98,11 +106,18 @@ struct SurplusFiles(BTreeMap<Checksum, Instant>);
 
 impl SurplusFiles {
     fn update(&mut self, files: BTreeSet<Checksum>, now: Instant) {
-        self.0 = files.into_iter().map(|file| (file, self.0.get(&file).copied().unwrap_or(now))).collect();
+        self.0 = files
+            .into_iter()
+            .map(|file| (file, self.0.get(&file).copied().unwrap_or(now)))
+            .collect();
     }
 
     fn due(&self, now: Instant) -> Vec<Checksum> {
-        self.0.iter().filter(|(_, since)| **since + SURPLUS_STAYS <= now).map(|(file, _)| *file).collect()
+        self.0
+            .iter()
+            .filter(|(_, since)| **since + SURPLUS_STAYS <= now)
+            .map(|(file, _)| *file)
+            .collect()
     }
 }
 

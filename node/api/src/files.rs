@@ -40,18 +40,25 @@ const CHECKS_AT_ONCE: usize = 16;
 impl Api {
     /// Answers a client. Any voter can do that without the leader.
     pub(super) async fn file_call(&self, call: FileCall) -> Answer {
-        let Some(control) = &self.control else { return Err(Rejection::BadRequest("an agent stores no files".into())) };
+        let Some(control) = &self.control else {
+            return Err(Rejection::BadRequest("an agent stores no files".into()));
+        };
         versions::await_rules(control, added::FILES).await?;
         Ok(Reply::Files(match call {
             FileCall::Missing(files) => {
-                let answers = self.ask_nodes(voters(control), has(&files)?, |answers| answers.decide(&files)).await;
+                let answers = self
+                    .ask_nodes(voters(control), has(&files)?, |answers| answers.decide(&files))
+                    .await;
                 FileReply::Missing(answers.without_majority(&files))
             }
             FileCall::Store(content) => FileReply::Stored(self.store_file(control, content).await?),
             FileCall::Fetch(file) => FileReply::Content(self.files.fetch(file).await.map_err(Rejection::BadRequest)?),
             FileCall::Download { child, require, file } => {
                 let suits = |_: &NodeName, node: &Node| require.is_subset(&node.labels);
-                FileReply::Downloading(self.download_ahead(control, child, suits, PeerFileCall::Download(file)).await?)
+                FileReply::Downloading(
+                    self.download_ahead(control, child, suits, PeerFileCall::Download(file))
+                        .await?,
+                )
             }
             FileCall::Prepare { child, spec } => {
                 versions::await_rules(control, added::DEPLOYING).await?;
@@ -72,7 +79,9 @@ impl Api {
             return Ok(());
         };
         // The rules refuse a revert to a spec that does not exist.
-        let Ok(kept) = spec_to_restore(&control.cluster(), tree, *to) else { return Ok(()) };
+        let Ok(kept) = spec_to_restore(&control.cluster(), tree, *to) else {
+            return Ok(());
+        };
         self.admit_sent_files(control, &kept.spec).await?;
         self.admit_small_files(control, &kept.spec).await?;
         // A revert is urgent. It does not wait for a download that is still going on after its first second.
@@ -102,7 +111,10 @@ impl Api {
         let enough = |answers: &FileHolders| answers.without_majority(&files).is_empty();
         let answers = self.ask_nodes(voters(control), has(&files)?, enough).await;
         if !answers.is_majority() {
-            return Err(no_leader(begun.elapsed(), "too few voters answer to confirm that they have the files"));
+            return Err(no_leader(
+                begun.elapsed(),
+                "too few voters answer to confirm that they have the files",
+            ));
         }
         let missing = answers.without_majority(&files);
         for (path, process) in spec.children_with_files() {
@@ -135,15 +147,23 @@ impl Api {
                 checks.push(self.check_ahead(control, child, Arc::new(process.clone())));
             }
         }
-        let all = stream::iter(checks).buffer_unordered(CHECKS_AT_ONCE).try_collect::<Vec<_>>();
-        tokio::time::timeout(QUESTION_LIMIT, all).await.map_or(Ok(()), |checked| checked.map(drop))
+        let all = stream::iter(checks)
+            .buffer_unordered(CHECKS_AT_ONCE)
+            .try_collect::<Vec<_>>();
+        tokio::time::timeout(QUESTION_LIMIT, all)
+            .await
+            .map_or(Ok(()), |checked| checked.map(drop))
     }
 
     /// Refuses to remove a voter while the remaining voters still have to copy files from it.
     pub(super) async fn admit_removal(&self, control: &Control, change: &MemberChange) -> Result<(), Rejection> {
         let (mut remaining, cluster, begun) = (voters(control), control.cluster(), Instant::now());
-        let MemberChange::Remove(name) = change else { return Ok(()) };
-        let Some(leaving) = remaining.remove_entry(name).filter(|_| !cluster.trees.is_empty()) else { return Ok(()) };
+        let MemberChange::Remove(name) = change else {
+            return Ok(());
+        };
+        let Some(leaving) = remaining.remove_entry(name).filter(|_| !cluster.trees.is_empty()) else {
+            return Ok(());
+        };
         let mut files = Pool::Read.blocking(move || cluster.sent_files()).await;
         while !files.is_empty() {
             if begun.elapsed() > QUESTION_LIMIT {
@@ -156,7 +176,9 @@ impl Api {
                 });
             }
             let enough = |answers: &FileHolders| answers.without_majority(&files).is_empty();
-            let answers = self.ask_nodes(remaining.clone(), PeerFileCall::Has(files.clone()), enough).await;
+            let answers = self
+                .ask_nodes(remaining.clone(), PeerFileCall::Has(files.clone()), enough)
+                .await;
             // Without a majority the removal is refused anyway, and with a better reason.
             if enough(&answers) || !answers.is_majority() {
                 break;
@@ -172,10 +194,15 @@ impl Api {
     async fn store_file(&self, control: &Control, content: Bytes) -> Result<Checksum, Rejection> {
         if content.len() > MAX_SENT_FILE {
             let what = format!("{} bytes in one file (a larger one can come from a URL)", content.len());
-            return Err(Rejection::TooMany { what, limit: MAX_SENT_FILE as u64 });
+            return Err(Rejection::TooMany {
+                what,
+                limit: MAX_SENT_FILE as u64,
+            });
         }
         let (file, begun) = (Checksum::of(&content), Instant::now());
-        let answers = self.ask_nodes(voters(control), PeerFileCall::Put(content), FileHolders::is_majority).await;
+        let answers = self
+            .ask_nodes(voters(control), PeerFileCall::Put(content), FileHolders::is_majority)
+            .await;
         match (answers.is_majority(), answers.failure) {
             (true, _) => Ok(file),
             (false, Some((node, why))) => Err(Rejection::WrongNodeState { node, why }),
@@ -200,7 +227,9 @@ impl Api {
         if busy.is_empty() && spec.has_new_archives && cluster.head.rules < MARKS_SINCE {
             Arc::make_mut(&mut spec).has_new_archives = false;
             let call = PeerFileCall::Prepare(spec.clone());
-            return self.download_ahead(control, child, |name, node| can_run(name, node, &spec), call).await;
+            return self
+                .download_ahead(control, child, |name, node| can_run(name, node, &spec), call)
+                .await;
         }
         Ok(busy)
     }
@@ -212,8 +241,14 @@ impl Api {
         spec: Arc<ProcessSpec>,
     ) -> Result<Vec<NodeName>, Rejection> {
         let call = PeerFileCall::Prepare(spec.clone());
-        let busy = self.download_ahead(control, child.clone(), |name, node| can_run(name, node, &spec), call).await?;
-        if busy.is_empty() { self.check_ahead(control, child, spec).await } else { Ok(busy) }
+        let busy = self
+            .download_ahead(control, child.clone(), |name, node| can_run(name, node, &spec), call)
+            .await?;
+        if busy.is_empty() {
+            self.check_ahead(control, child, spec).await
+        } else {
+            Ok(busy)
+        }
     }
 
     /// Lets the child's nodes look for conflicts of paths, if its files change. Returns those that are still looking.
@@ -238,7 +273,9 @@ impl Api {
         let mut nodes = nodes_ahead(&cluster, &child, |name, node| can_run(name, node, &spec));
         nodes.retain(|name, _| checks_folders(control, name) && (may_overlap || folders.contains_key(name)));
         let call = |name: &NodeName| PeerFileCall::Check(folders.get(name).cloned().unwrap_or_default(), spec.clone());
-        self.ask_each(nodes, call, |answers| answers.failure.is_some()).await.unfinished(child)
+        self.ask_each(nodes, call, |answers| answers.failure.is_some())
+            .await
+            .unfinished(child)
     }
 
     /// Returns the nodes that are still downloading. A node that does not answer downloads when the child starts.
@@ -250,7 +287,9 @@ impl Api {
         call: PeerFileCall,
     ) -> Result<Vec<NodeName>, Rejection> {
         let nodes = nodes_ahead(&control.cluster(), &child, suits);
-        self.ask_nodes(nodes, call, |answers| answers.failure.is_some()).await.unfinished(child)
+        self.ask_nodes(nodes, call, |answers| answers.failure.is_some())
+            .await
+            .unfinished(child)
     }
 
     /// Asks all nodes at once, and returns as soon as the answers are `enough`.
@@ -269,7 +308,11 @@ impl Api {
         call_for: impl Fn(&NodeName) -> PeerFileCall,
         enough: impl Fn(&FileHolders) -> bool,
     ) -> FileHolders {
-        let mut answers = FileHolders { asked: nodes.len(), has: BTreeMap::new(), failure: None };
+        let mut answers = FileHolders {
+            asked: nodes.len(),
+            has: BTreeMap::new(),
+            failure: None,
+        };
         let mut asking = FuturesUnordered::new();
         for (name, address) in nodes {
             let call = call_for(&name);
@@ -288,12 +331,20 @@ impl Api {
     }
 
     pub(super) async fn ask_node(&self, name: &NodeName, address: &str, call: PeerFileCall) -> Option<PeerFileAnswer> {
-        let limit = if matches!(call, PeerFileCall::Put(_)) { TRANSFER_LIMIT } else { QUESTION_LIMIT };
+        let limit = if matches!(call, PeerFileCall::Put(_)) {
+            TRANSFER_LIMIT
+        } else {
+            QUESTION_LIMIT
+        };
         if *name == self.own {
             return tokio::time::timeout(limit, self.files.answer(call)).await.ok();
         }
         let answer = self.peers.ask(name, address, &PeerCall::Files(call), limit).await;
-        if let Ok(PeerAnswer::Files(answer)) = answer { Some(answer) } else { None }
+        if let Ok(PeerAnswer::Files(answer)) = answer {
+            Some(answer)
+        } else {
+            None
+        }
     }
 }
 
@@ -314,13 +365,19 @@ impl FileHolders {
     }
 
     fn without_majority(&self, files: &BTreeSet<Checksum>) -> BTreeSet<Checksum> {
-        files.iter().copied().filter(|file| self.copies(file) <= self.asked / 2).collect()
+        files
+            .iter()
+            .copied()
+            .filter(|file| self.copies(file) <= self.asked / 2)
+            .collect()
     }
 
     /// Whether no further answer can give one of these files a majority.
     fn decide(&self, files: &BTreeSet<Checksum>) -> bool {
         let silent = self.asked - self.has.len();
-        self.without_majority(files).iter().all(|file| self.copies(file) + silent <= self.asked / 2)
+        self.without_majority(files)
+            .iter()
+            .all(|file| self.copies(file) + silent <= self.asked / 2)
     }
 
     /// The nodes that still prepare the files of a child. Fails if one of the nodes has failed.
@@ -329,13 +386,22 @@ impl FileHolders {
             let why = format!("would not start, so nothing was changed: {node} {why}");
             return Err(Rejection::WrongState { path: child, why });
         }
-        Ok(self.has.into_iter().filter(|(_, has)| has.is_empty()).map(|(name, _)| name).collect())
+        Ok(self
+            .has
+            .into_iter()
+            .filter(|(_, has)| has.is_empty())
+            .map(|(name, _)| name)
+            .collect())
     }
 }
 
 /// The suitable nodes that run a child, or else one other. A child may restart on its node even if that is drained.
 fn nodes_ahead(cluster: &Cluster, child: &Path, suits: impl Fn(&NodeName, &Node) -> bool) -> Addresses {
-    let homes: BTreeSet<_> = cluster.walk(child).iter().filter_map(|path| Some(&cluster.run(path)?.node)).collect();
+    let homes: BTreeSet<_> = cluster
+        .walk(child)
+        .iter()
+        .filter_map(|path| Some(&cluster.run(path)?.node))
+        .collect();
     let (mut nodes, mut others): (Addresses, Addresses) = (cluster.nodes.iter())
         .filter(|(name, node)| node.current.is_some() && (!node.drained || homes.contains(name)) && suits(name, node))
         .map(|(name, node)| (name.clone(), node.address.clone()))
@@ -352,17 +418,29 @@ fn can_run(name: &NodeName, node: &Node, spec: &ProcessSpec) -> bool {
 }
 
 pub(super) fn checks_folders(control: &Control, node: &NodeName) -> bool {
-    control.cluster().nodes.get(node).is_some_and(|node| node.rules >= CHECKS_SINCE)
+    control
+        .cluster()
+        .nodes
+        .get(node)
+        .is_some_and(|node| node.rules >= CHECKS_SINCE)
 }
 
 fn has(files: &BTreeSet<Checksum>) -> Result<PeerFileCall, Rejection> {
     if files.len() > MAX_TREE_FILES {
-        return Err(Rejection::TooMany { what: format!("{} files", files.len()), limit: MAX_TREE_FILES as u64 });
+        return Err(Rejection::TooMany {
+            what: format!("{} files", files.len()),
+            limit: MAX_TREE_FILES as u64,
+        });
     }
     Ok(PeerFileCall::Has(files.clone()))
 }
 
 fn voters(control: &Control) -> Addresses {
-    let members = members_of(&control.published.borrow().membership).into_iter().flat_map(|all| all.members);
-    members.filter(|member| member.votes).map(|member| (member.name, member.address)).collect()
+    let members = members_of(&control.published.borrow().membership)
+        .into_iter()
+        .flat_map(|all| all.members);
+    members
+        .filter(|member| member.votes)
+        .map(|member| (member.name, member.address))
+        .collect()
 }

@@ -33,22 +33,45 @@ impl Api {
                 _ = control.published.changed().await;
             }
             sleep(POLL_EVERY).await;
-            if control.leadership.borrow().leader.as_ref().is_some_and(|leader| leader.name == self.own) {
+            if control
+                .leadership
+                .borrow()
+                .leader
+                .as_ref()
+                .is_some_and(|leader| leader.name == self.own)
+            {
                 let wishes = stream::iter(file_wishes(&control.cluster()));
-                wishes.for_each_concurrent(AT_ONCE, |wish| self.fetch(&control, wish)).await;
+                wishes
+                    .for_each_concurrent(AT_ONCE, |wish| self.fetch(&control, wish))
+                    .await;
             }
         }
     }
 
     /// What fails here is tried again in the next round.
-    async fn fetch(self: &Arc<Self>, control: &Control, FileWish { node, spec, runs, problem: known }: FileWish) {
-        let Some(address) = control.cluster().nodes.get(&node).map(|node| node.address.clone()) else { return };
-        let mut answer = self.ask_node(&node, &address, PeerFileCall::Prepare(spec.clone())).await;
+    async fn fetch(
+        self: &Arc<Self>,
+        control: &Control,
+        FileWish {
+            node,
+            spec,
+            runs,
+            problem: known,
+        }: FileWish,
+    ) {
+        let Some(address) = control.cluster().nodes.get(&node).map(|node| node.address.clone()) else {
+            return;
+        };
+        let mut answer = self
+            .ask_node(&node, &address, PeerFileCall::Prepare(spec.clone()))
+            .await;
         let has_arrived = matches!(&answer, Some(PeerFileAnswer::Has(files)) if !files.is_empty());
         // The node may have a folder from an earlier stay of the child.
         if has_arrived && checks_folders(control, &node) && !spec.is_transitory() {
             let children = runs.iter().map(|(child, _)| child.clone()).collect();
-            answer = self.ask_node(&node, &address, PeerFileCall::Check(children, spec)).await;
+            answer = self
+                .ask_node(&node, &address, PeerFileCall::Check(children, spec))
+                .await;
         }
         let problem = match answer {
             Some(PeerFileAnswer::Has(files)) if !files.is_empty() => None,
@@ -56,6 +79,8 @@ impl Api {
             Some(PeerFileAnswer::Failed(why)) if known.is_none() => Some(why),
             _ => return,
         };
-        _ = self.own_change(Change::Planned(PlannedChange::FilesFetched { node, runs, problem })).await;
+        _ = self
+            .own_change(Change::Planned(PlannedChange::FilesFetched { node, runs, problem }))
+            .await;
     }
 }

@@ -30,7 +30,11 @@ pub(super) enum Forwarded {
     /// The leader answered.
     Answered(Answer),
     /// No leader answered in time. `was_sent` says whether the call may have reached one.
-    TimedOut { was_sent: bool, waited: Duration, last_seen: String },
+    TimedOut {
+        was_sent: bool,
+        waited: Duration,
+        last_seen: String,
+    },
 }
 
 impl Forwarded {
@@ -39,7 +43,11 @@ impl Forwarded {
         match self {
             Self::Answered(answer) => answer,
             Self::TimedOut { was_sent: true, .. } => Err(Rejection::Unknown),
-            Self::TimedOut { was_sent: false, waited, last_seen } => Err(no_leader(waited, &last_seen)),
+            Self::TimedOut {
+                was_sent: false,
+                waited,
+                last_seen,
+            } => Err(no_leader(waited, &last_seen)),
         }
     }
 }
@@ -65,11 +73,15 @@ enum AttemptOutcome {
 impl Api {
     /// Has the leader change the members or pass on its leadership. Each new leader is asked again.
     pub(super) async fn operate(&self, call: Call) -> Answer {
-        let Some(control) = &self.control else { return Err(no_leader(OPERATION_SEARCH, "an agent holds no state")) };
+        let Some(control) = &self.control else {
+            return Err(no_leader(OPERATION_SEARCH, "an agent holds no state"));
+        };
         if let Call::Members(change) = &call {
             self.admit_removal(control, change).await?;
         }
-        self.to_leader(control, &call, OPERATION_SEARCH, OPERATION_LIMIT).await.into_answer()
+        self.to_leader(control, &call, OPERATION_SEARCH, OPERATION_LIMIT)
+            .await
+            .into_answer()
     }
 
     /// Has the leader answer `call`. It retries with each new leader until `limit`, so the call must be safe to repeat.
@@ -88,7 +100,11 @@ impl Api {
         loop {
             let left = (if was_sent { limit } else { search }).saturating_sub(begun.elapsed());
             if left.is_zero() {
-                return Forwarded::TimedOut { was_sent, waited: begun.elapsed(), last_seen };
+                return Forwarded::TimedOut {
+                    was_sent,
+                    waited: begun.elapsed(),
+                    last_seen,
+                };
             }
             if !control.leads() && control.leader_within(left).await.is_none() {
                 tokio::time::sleep(PAUSE).await;
@@ -106,7 +122,10 @@ impl Api {
                 Some(leader) => Box::pin(self.ask(control, leader, call, end)).await,
                 None => AttemptOutcome::NotDone(last_seen.clone()),
             };
-            if matches!(outcome, AttemptOutcome::Lost(_) | AttemptOutcome::Answered(Err(Rejection::Unknown))) {
+            if matches!(
+                outcome,
+                AttemptOutcome::Lost(_) | AttemptOutcome::Answered(Err(Rejection::Unknown))
+            ) {
                 unanswered.extend(now.leader.map(|leader| (now.term, leader.name)));
             }
             match outcome {
@@ -198,13 +217,21 @@ impl Api {
 
 /// The time for one try. A change waits for disks and links, so its leader decides when to give up.
 fn try_limit(call: &Call, otherwise: Duration) -> Duration {
-    if matches!(call, Call::Write(_) | Call::Members(_)) { LONGEST_CHANGE } else { otherwise }
+    if matches!(call, Call::Write(_) | Call::Members(_)) {
+        LONGEST_CHANGE
+    } else {
+        otherwise
+    }
 }
 
 /// A read needs a proof of leadership that begins after it arrived. A write needs a recent one. Otherwise a leader
 /// without a majority would append the write, and its outcome would be unknown.
 fn proof_kind(call: &Call) -> Proof {
-    if matches!(call, Call::Write(_)) { Proof::RecentHeartbeat } else { Proof::Linearizable }
+    if matches!(call, Call::Write(_)) {
+        Proof::RecentHeartbeat
+    } else {
+        Proof::Linearizable
+    }
 }
 
 /// The refusal for a client if no leader was found.

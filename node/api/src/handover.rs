@@ -32,7 +32,11 @@ impl Api {
             return self.handover_here(step).await;
         }
         let address = self.address_of(&node).await?;
-        let limit = if step == HandoverStep::Watch { ROUND_TRIP } else { CHECK_LIMIT + ROUND_TRIP };
+        let limit = if step == HandoverStep::Watch {
+            ROUND_TRIP
+        } else {
+            CHECK_LIMIT + ROUND_TRIP
+        };
         match self.peers.ask(&node, &address, &PeerCall::Handover(step), limit).await {
             Ok(PeerAnswer::Led(answer)) => answer,
             Err(error) if !matches!(step, HandoverStep::Begin { .. }) => {
@@ -67,16 +71,28 @@ impl Api {
 
     /// The installed build, and why it cannot take the children over, if that is so.
     async fn check_for_handover(&self) -> Result<(String, Option<String>), Rejection> {
-        let refusal = |why| Rejection::WrongNodeState { node: self.own.clone(), why };
+        let refusal = |why| Rejection::WrongNodeState {
+            node: self.own.clone(),
+            why,
+        };
         let installed = program_switch::check(&self.build).await.map_err(refusal)?;
         let asked = Instant::now();
         let Some(Found::Cluster(cluster)) = self.confirmed(Query::Cluster).await else {
-            return Err(no_leader(asked.elapsed(), "only a leader can extend the lease for a handover"));
+            return Err(no_leader(
+                asked.elapsed(),
+                "only a leader can extend the lease for a handover",
+            ));
         };
         let obstacle = if installed.handover != Some(HANDOVER_VERSION) {
-            Some(format!("{} cannot take over the children of {}", installed.build.name, self.build.name))
+            Some(format!(
+                "{} cannot take over the children of {}",
+                installed.build.name, self.build.name
+            ))
         } else if cluster.rules < Some(HANDOVER.since) {
-            Some(format!("the cluster does not use version {} of the rules yet", HANDOVER.since))
+            Some(format!(
+                "the cluster does not use version {} of the rules yet",
+                HANDOVER.since
+            ))
         } else {
             None
         };
@@ -88,7 +104,10 @@ impl Api {
             let why = format!(
                 "cannot be upgraded in place, because {obstacle}: use `pando node upgrade`, which then restarts its children"
             );
-            return Err(Rejection::WrongNodeState { node: self.own.clone(), why });
+            return Err(Rejection::WrongNodeState {
+                node: self.own.clone(),
+                why,
+            });
         }
         self.announce_upgrade(force).await
     }
@@ -118,16 +137,23 @@ impl Api {
     /// Moves the mailbox workers of whole pools in turn. The runner stops those that stay.
     async fn move_workers_away(self: &Arc<Self>) -> Result<(), String> {
         let goal = MoveGoal::LeaveWithMailbox(self.own.clone());
-        let Some(Found::Moves(moves)) = self.confirmed(Query::Moves(goal)).await else { return Err(NO_LEADER.into()) };
+        let Some(Found::Moves(moves)) = self.confirmed(Query::Moves(goal)).await else {
+            return Err(NO_LEADER.into());
+        };
         for of_pool in moves.chunk_by(|one, other| one.path.parent() == other.path.parent()) {
             let Some(pool) = of_pool[0].path.parent() else { continue };
             if !self.pool_state(&pool).await?.is_some_and(|settled| settled.whole) {
                 continue;
             }
-            self.children.handover().wait_for(format!("the workers of {pool} move away in turn"));
+            self.children
+                .handover()
+                .wait_for(format!("the workers of {pool} move away in turn"));
             let moving = self.own_change(Change::Planned(PlannedChange::Move(of_pool.to_vec())));
-            moving.await.map_err(|why| format!("the workers of {pool} cannot move: {why}"))?;
-            self.await_moves(&pool, Instant::now() + MOVE_LIMIT * of_pool.len() as u32).await?;
+            moving
+                .await
+                .map_err(|why| format!("the workers of {pool} cannot move: {why}"))?;
+            self.await_moves(&pool, Instant::now() + MOVE_LIMIT * of_pool.len() as u32)
+                .await?;
         }
         Ok(())
     }
@@ -141,7 +167,9 @@ impl Api {
                 Err(_) => false,
             };
             if is_hopeless || Instant::now() > deadline {
-                return Err(format!("{pool} is not whole after the move of its workers: see `pando explain {pool}`"));
+                return Err(format!(
+                    "{pool} is not whole after the move of its workers: see `pando explain {pool}`"
+                ));
             }
             sleep(POLL_EVERY).await;
         }
@@ -149,9 +177,15 @@ impl Api {
 
     /// The state of a pool, or `None` if it was deleted.
     async fn pool_state(&self, pool: &Path) -> Result<Option<Settled>, &'static str> {
-        let read = Call::Read { query: Query::Settled(pool.clone()), freshness: Freshness::Linearizable };
+        let read = Call::Read {
+            query: Query::Settled(pool.clone()),
+            freshness: Freshness::Linearizable,
+        };
         match self.own_reply(read).await {
-            Ok(Reply::Found { found: Found::Settled(settled), view }) if view.confirmed => Ok(Some(settled)),
+            Ok(Reply::Found {
+                found: Found::Settled(settled),
+                view,
+            }) if view.confirmed => Ok(Some(settled)),
             Err(Rejection::NoSuchPath { .. }) => Ok(None),
             _ => Err(NO_LEADER),
         }

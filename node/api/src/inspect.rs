@@ -30,14 +30,21 @@ impl Api {
         freshness: Freshness,
     ) -> BoxFuture<'a, Result<Inspection<'a>, Rejection>> {
         Box::pin(async move {
-            caller.may(&Call::Read { query: Query::Tree(caller.within.clone()), freshness })?;
+            caller.may(&Call::Read {
+                query: Query::Tree(caller.within.clone()),
+                freshness,
+            })?;
             let control = self.own_state()?;
             self.ensure_not_revoked(caller).await?;
             let view = match freshness {
                 Freshness::Linearizable => self.catch_up(control, freshness).await?,
                 Freshness::Stale => self.view(control, false),
             };
-            Ok(Inspection { api: self, control, view })
+            Ok(Inspection {
+                api: self,
+                control,
+                view,
+            })
         })
     }
 
@@ -49,17 +56,24 @@ impl Api {
     }
 
     fn own_state(&self) -> Result<&Control, Rejection> {
-        self.control.as_ref().filter(|_| self.holds_state()).ok_or_else(|| Rejection::WrongNodeState {
-            node: self.own.clone(),
-            why: "holds no state of the cluster: open the page of a voter, or run `pando dashboard`".into(),
-        })
+        self.control
+            .as_ref()
+            .filter(|_| self.holds_state())
+            .ok_or_else(|| Rejection::WrongNodeState {
+                node: self.own.clone(),
+                why: "holds no state of the cluster: open the page of a voter, or run `pando dashboard`".into(),
+            })
     }
 }
 
 impl Inspection<'_> {
     /// The index of the last log entry in the state.
     pub fn applied(&self) -> u64 {
-        self.control.published.borrow().applied.map_or(0, |applied| applied.index)
+        self.control
+            .published
+            .borrow()
+            .applied
+            .map_or(0, |applied| applied.index)
     }
 
     /// The troubles that this voter knows of.
@@ -84,6 +98,12 @@ impl Inspection<'_> {
     pub async fn report<T: Send + 'static>(&self, make: impl FnOnce() -> T + Send + 'static) -> Result<T, Rejection> {
         let (cluster, memory) = (self.control.cluster(), self.api.memory.clone());
         let make = move || reports::ensure_memory(&cluster, 2, &memory).map(|()| make());
-        self.api.reads.queue.alone(make).await.flatten().map_err(|busy| self.api.busy(busy))
+        self.api
+            .reads
+            .queue
+            .alone(make)
+            .await
+            .flatten()
+            .map_err(|busy| self.api.busy(busy))
     }
 }

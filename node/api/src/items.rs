@@ -42,8 +42,14 @@ impl ItemStream {
         F: Future<Output = Result<(), StreamStop>> + Send + 'static,
     {
         let (sender, batches) = mpsc::channel(1);
-        let source = pool.handle().spawn(source(ItemSink { batches: sender, within }));
-        Self { batches, source: Some(AbortOnDropHandle::new(source)) }
+        let source = pool.handle().spawn(source(ItemSink {
+            batches: sender,
+            within,
+        }));
+        Self {
+            batches,
+            source: Some(AbortOnDropHandle::new(source)),
+        }
     }
 
     /// The next items, or `None` at the end. A stream that ends early has [`Item::Failed`] last. This is cancel-safe.
@@ -60,7 +66,9 @@ impl ItemStream {
         if let Some(items) = self.batches.recv().await {
             return Ok(Some(items));
         }
-        let Some(source) = &mut self.source else { return Ok(None) };
+        let Some(source) = &mut self.source else {
+            return Ok(None);
+        };
         let ended = source.await.unwrap_or(Err(StreamStop::Broken));
         self.source = None;
         ended.map(|()| None)
@@ -86,5 +94,8 @@ impl ItemSink {
 
 /// The refusal of a read whose answer broke off.
 pub(super) fn lost_voter() -> Rejection {
-    Rejection::NoLeader { waited: Duration::ZERO, why: "the voter that was answering is gone; try again".into() }
+    Rejection::NoLeader {
+        waited: Duration::ZERO,
+        why: "the voter that was answering is gone; try again".into(),
+    }
 }

@@ -13,7 +13,14 @@
 //! The functions that other crates call return a boxed future. The compiler builds an `async fn` again in each crate that awaits it,
 //! and with it all that it awaits.
 
-#![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test keeps no lease"))]
+#![cfg_attr(
+    test,
+    allow(
+        clippy::disallowed_methods,
+        clippy::disallowed_types,
+        reason = "a test keeps no lease"
+    )
+)]
 
 mod answer;
 mod answered;
@@ -146,7 +153,10 @@ pub struct Api {
 
 impl Api {
     fn busy(&self, Busy(why): Busy) -> Rejection {
-        Rejection::Busy { node: self.own.clone(), why }
+        Rejection::Busy {
+            node: self.own.clone(),
+            why,
+        }
     }
 
     /// Whether this node answers from its own state, because it is a voter and has applied a membership. Any other node
@@ -154,7 +164,15 @@ impl Api {
     /// state.
     pub fn holds_state(&self) -> bool {
         self.control.as_ref().is_some_and(|control| {
-            control.votes() && control.published.borrow().membership.membership().voter_ids().next().is_some()
+            control.votes()
+                && control
+                    .published
+                    .borrow()
+                    .membership
+                    .membership()
+                    .voter_ids()
+                    .next()
+                    .is_some()
         })
     }
 
@@ -162,7 +180,10 @@ impl Api {
     /// has missed its election.
     fn relays(&self) -> bool {
         !self.holds_state()
-            || self.control.as_ref().is_some_and(|control| control.is_left_behind(&self.troubles.detours))
+            || self
+                .control
+                .as_ref()
+                .is_some_and(|control| control.is_left_behind(&self.troubles.detours))
     }
 
     /// Whether a node belongs to the cluster. That holds for voters and learners, and for nodes that have or had a

@@ -37,9 +37,18 @@ pub(super) struct LiveScope {
 impl LiveScope {
     pub(super) fn of(query: &Query) -> Option<Self> {
         match query {
-            Query::Tree(below) => Some(Self { below: below.clone(), with_usage: false }),
-            Query::Usage(below) => Some(Self { below: below.clone(), with_usage: true }),
-            Query::Explain(path) => Some(Self { below: Some(path.clone()), with_usage: true }),
+            Query::Tree(below) => Some(Self {
+                below: below.clone(),
+                with_usage: false,
+            }),
+            Query::Usage(below) => Some(Self {
+                below: below.clone(),
+                with_usage: true,
+            }),
+            Query::Explain(path) => Some(Self {
+                below: Some(path.clone()),
+                with_usage: true,
+            }),
             _ => None,
         }
     }
@@ -54,10 +63,16 @@ impl LiveRuns {
         for row in rows_of(found) {
             row.live = row.incarnation.and_then(|run| self.0.get(&run)).cloned().map(Box::new);
         }
-        let explained =
-            if let Found::Explanation(explanation) = found { explanation.row.waiting.clone() } else { None };
+        let explained = if let Found::Explanation(explanation) = found {
+            explanation.row.waiting.clone()
+        } else {
+            None
+        };
         // The status of a run without a process comes from its node, and says what the start waits for.
-        for row in rows_of(found).iter_mut().filter(|row| row.pid.is_none() && row.state == State::Starting) {
+        for row in rows_of(found)
+            .iter_mut()
+            .filter(|row| row.pid.is_none() && row.state == State::Starting)
+        {
             let status = row.live.take().and_then(|live| live.status);
             if let Some((node, status)) = row.node.as_ref().zip(status) {
                 row.waiting = Some(format!("{node} {status}"));
@@ -78,13 +93,24 @@ pub(super) struct RecentLiveRuns([Mutex<Option<(Instant, LiveRuns)>>; 2]);
 impl Api {
     /// Completes a short answer.
     pub(super) async fn add_live_runs(&self, cluster: &Cluster, scope: LiveScope, found: &mut Found) {
-        let notifies = |row: &TreeRow| cluster.process(&row.path).is_some_and(|process| process.spec.notifies());
-        let awaits_files = |row: &TreeRow| {
-            row.state == State::Starting && cluster.process(&row.path).is_some_and(|process| process.spec.has_files())
+        let notifies = |row: &TreeRow| {
+            cluster
+                .process(&row.path)
+                .is_some_and(|process| process.spec.notifies())
         };
-        let rows = rows_of(found)
-            .iter()
-            .filter(|row| if row.pid.is_some() { scope.with_usage || notifies(row) } else { awaits_files(row) });
+        let awaits_files = |row: &TreeRow| {
+            row.state == State::Starting
+                && cluster
+                    .process(&row.path)
+                    .is_some_and(|process| process.spec.has_files())
+        };
+        let rows = rows_of(found).iter().filter(|row| {
+            if row.pid.is_some() {
+                scope.with_usage || notifies(row)
+            } else {
+                awaits_files(row)
+            }
+        });
         let nodes = rows.filter_map(|row| row.node.clone()).collect();
         self.ask_for_live_runs(cluster, nodes, scope).await.add_to(found);
     }
@@ -92,18 +118,30 @@ impl Api {
     pub(super) async fn own_live_runs(&self, below: Option<Path>, with_usage: bool) -> Vec<(Incarnation, LiveRun)> {
         let waiting = self.files.awaited.statuses(below.as_ref());
         let running = self.children.board().read(below, with_usage).await;
-        waiting.into_iter().chain(running.into_iter().map(|(_, run, live)| (run, live))).collect()
+        waiting
+            .into_iter()
+            .chain(running.into_iter().map(|(_, run, live)| (run, live)))
+            .collect()
     }
 
     async fn ask_for_live_runs(&self, cluster: &Cluster, nodes: BTreeSet<NodeName>, scope: LiveScope) -> LiveRuns {
         let mut asked = Vec::new();
         for name in nodes.into_iter().take(MOST_NODES) {
             // A node that has not reported its limits is too old for the question.
-            if let Some(node) = cluster.nodes.get(&name).filter(|node| node.leases() > 0 && node.enforces.is_some()) {
-                asked.push(tokio::time::timeout(NODE_LIMIT, self.live_runs_of(name, &node.address, &scope)));
+            if let Some(node) = cluster
+                .nodes
+                .get(&name)
+                .filter(|node| node.leases() > 0 && node.enforces.is_some())
+            {
+                asked.push(tokio::time::timeout(
+                    NODE_LIMIT,
+                    self.live_runs_of(name, &node.address, &scope),
+                ));
             }
         }
-        LiveRuns(Arc::new(join_all(asked).await.into_iter().flatten().flatten().collect()))
+        LiveRuns(Arc::new(
+            join_all(asked).await.into_iter().flatten().flatten().collect(),
+        ))
     }
 
     async fn live_runs_of(&self, node: NodeName, address: &str, scope: &LiveScope) -> Vec<(Incarnation, LiveRun)> {
@@ -111,7 +149,11 @@ impl Api {
         if node == self.own {
             return self.own_live_runs(below, with_usage).await;
         }
-        match self.peers.ask(&node, address, &PeerCall::Live { below, with_usage }, NODE_LIMIT).await {
+        match self
+            .peers
+            .ask(&node, address, &PeerCall::Live { below, with_usage }, NODE_LIMIT)
+            .await
+        {
             Ok(PeerAnswer::Live(runs)) => runs,
             _ => Vec::new(),
         }
@@ -131,16 +173,36 @@ impl Api {
             return runs.clone();
         }
         let members = cluster.members.clone();
-        let nodes = Pool::Read
-            .blocking(move || members.values().filter_map(|member| node_to_ask(member, with_usage)).collect());
-        let runs = self.ask_for_live_runs(&cluster, nodes.await, LiveScope { below: None, with_usage }).await;
+        let nodes = Pool::Read.blocking(move || {
+            members
+                .values()
+                .filter_map(|member| node_to_ask(member, with_usage))
+                .collect()
+        });
+        let runs = self
+            .ask_for_live_runs(
+                &cluster,
+                nodes.await,
+                LiveScope {
+                    below: None,
+                    with_usage,
+                },
+            )
+            .await;
         *recent = Some((Instant::now(), runs.clone()));
         runs
     }
 }
 
 fn node_to_ask(member: &Member, with_usage: bool) -> Option<NodeName> {
-    let Body::Process(Process { spec, phase: ProcessPhase::Assigned(run), .. }) = &member.body else { return None };
+    let Body::Process(Process {
+        spec,
+        phase: ProcessPhase::Assigned(run),
+        ..
+    }) = &member.body
+    else {
+        return None;
+    };
     (with_usage || spec.notifies()).then(|| run.node.clone())
 }
 

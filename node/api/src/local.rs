@@ -28,7 +28,12 @@ pub struct LocalChildren {
 impl LocalChildren {
     /// Those of `node`, with logs in the data folder on `disk`.
     pub fn new(node: NodeName, disk: Disk, runner: RunnerHandle, board: RunBoard) -> Self {
-        Self { node, disk, runner, board }
+        Self {
+            node,
+            disk,
+            runner,
+            board,
+        }
     }
 
     pub(crate) fn handover(&self) -> &pando_node_runner::HandoverControl {
@@ -78,8 +83,12 @@ impl LocalChildren {
     #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     pub async fn lines(&self, request: LogRequest) -> io::Result<LocalLines> {
         let Self { node, disk, .. } = self.clone();
-        let reader = DiskThreads::Read.run(move || logs::LogReader::open(disk.folder(), node, request)).await?;
-        Ok(LocalLines { reader: Some(DropOnDiskThread::new(reader)) })
+        let reader = DiskThreads::Read
+            .run(move || logs::LogReader::open(disk.folder(), node, request))
+            .await?;
+        Ok(LocalLines {
+            reader: Some(DropOnDiskThread::new(reader)),
+        })
     }
 }
 

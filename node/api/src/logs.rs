@@ -46,7 +46,12 @@ impl Api {
         sink: &ItemSink,
     ) -> Result<(), StreamStop> {
         let is_older = options.is_none();
-        let mut request = LogRequest { path, tail, follow, options: options.unwrap_or_default() };
+        let mut request = LogRequest {
+            path,
+            tail,
+            follow,
+            options: options.unwrap_or_default(),
+        };
         let is_known = self.resolve(&mut request)?;
         let turn = if self.is_large(&request) {
             Some(self.reads.turn_for_log().await.map_err(|busy| self.busy(busy))?)
@@ -75,10 +80,17 @@ impl Api {
         mut stream: IncomingStream,
     ) {
         let is_older = options.is_none();
-        let request = LogRequest { path, tail, follow, options: options.unwrap_or_default() };
+        let request = LogRequest {
+            path,
+            tail,
+            follow,
+            options: options.unwrap_or_default(),
+        };
         match self.reserve_for(&request) {
             Ok(_reserved) => {
-                Pool::Read.run(LogSender::new(stream, is_older).serve_node(request, self.children.clone())).await;
+                Pool::Read
+                    .run(LogSender::new(stream, is_older).serve_node(request, self.children.clone()))
+                    .await;
             }
             Err(busy) => {
                 _ = stream.writer.send(&PeerItem::Failed(busy.to_string())).await;
@@ -89,14 +101,19 @@ impl Api {
 
     /// Narrows the request if its path is a process. Returns false if the cluster has no such path.
     fn resolve(&self, request: &mut LogRequest) -> Result<bool, Rejection> {
-        let Some(control) = self.control.as_ref().filter(|_| !self.relays()) else { return Ok(true) };
+        let Some(control) = self.control.as_ref().filter(|_| !self.relays()) else {
+            return Ok(true);
+        };
         let cluster = control.cluster();
         let is_known = cluster.member(&request.path).is_some();
         if cluster.process(&request.path).is_some() {
             request.options.recursive = false;
         } else if is_known && !request.options.recursive {
             let why = "is a supervisor: name one of its children".into();
-            return Err(Rejection::WrongState { path: request.path.clone(), why });
+            return Err(Rejection::WrongState {
+                path: request.path.clone(),
+                why,
+            });
         }
         Ok(is_known)
     }
@@ -109,9 +126,21 @@ impl Api {
         else {
             return self.resolve(request).map(drop);
         };
-        let verb = if matches!(refusal, Rejection::NoSuchPath { .. }) { "is" } else { "may be" };
-        let options = LogReadOptions { recursive: request.options.recursive, ..LogReadOptions::default() };
-        let probe = LogRequest { path: path.clone(), tail: 1, follow: false, options };
+        let verb = if matches!(refusal, Rejection::NoSuchPath { .. }) {
+            "is"
+        } else {
+            "may be"
+        };
+        let options = LogReadOptions {
+            recursive: request.options.recursive,
+            ..LogReadOptions::default()
+        };
+        let probe = LogRequest {
+            path: path.clone(),
+            tail: 1,
+            follow: false,
+            options,
+        };
         let (mut collector, mut notes) = (LogCollector::start(probe, self.log_nodes()), Vec::new());
         while let Some(items) = collector.next().await {
             for item in items {
@@ -135,17 +164,31 @@ impl Api {
     fn is_large(&self, request: &LogRequest) -> bool {
         let tree = Query::Tree(Some(request.path.clone()));
         request.tail > LONG_TAIL
-            || self.control.as_ref().is_some_and(|control| reports::is_long(&control.cluster(), &tree))
+            || self
+                .control
+                .as_ref()
+                .is_some_and(|control| reports::is_long(&control.cluster(), &tree))
     }
 
     fn reserve_for(&self, request: &LogRequest) -> Result<Reserved, Rejection> {
-        let small = if request.options.recursive { SUPERVISOR_BYTES } else { CHILD_BYTES };
-        let reserved = self.memory.reserve(Share::Streams, if self.is_large(request) { LARGE_BYTES } else { small });
+        let small = if request.options.recursive {
+            SUPERVISOR_BYTES
+        } else {
+            CHILD_BYTES
+        };
+        let reserved = self
+            .memory
+            .reserve(Share::Streams, if self.is_large(request) { LARGE_BYTES } else { small });
         reserved.ok_or_else(|| self.busy(Busy("its memory for logs and events is used up".into())))
     }
 
     fn log_nodes(&self) -> LogNodes {
         let control = self.control.clone().filter(|_| self.holds_state());
-        LogNodes { own: self.own.clone(), children: self.children.clone(), peers: self.peers.clone(), control }
+        LogNodes {
+            own: self.own.clone(),
+            children: self.children.clone(),
+            peers: self.peers.clone(),
+            control,
+        }
     }
 }

@@ -60,7 +60,12 @@ impl LongReads {
     /// Waits for a turn to send a finished answer to a question that came at `asked`. If none comes in time, the answer
     /// is sent beside the others.
     pub(super) async fn turn(&self, asked: Instant) -> Turn {
-        Turn(timeout_at(asked + QUEUE_LIMIT, self.transfers.clone().acquire_owned()).await.ok().and_then(Result::ok))
+        Turn(
+            timeout_at(asked + QUEUE_LIMIT, self.transfers.clone().acquire_owned())
+                .await
+                .ok()
+                .and_then(Result::ok),
+        )
     }
 
     /// Waits for a turn to read and send a large log.
@@ -97,7 +102,11 @@ impl Api {
         query: Query,
         freshness: Freshness,
     ) -> Result<Bytes, Rejection> {
-        let queue = if query == Query::Roots { &self.reads.sums } else { &self.reads.queue };
+        let queue = if query == Query::Roots {
+            &self.reads.sums
+        } else {
+            &self.reads.queue
+        };
         let view = self.catch_up(control, freshness).await?;
         let question = codec::encode::<ANSWER_LIMIT>(&(&query, freshness, &view))
             .map_err(|error| Rejection::BadRequest(error.to_string()))?;
@@ -120,17 +129,29 @@ impl Api {
 
     /// Waits until this voter has applied all that the leader had when it was asked. Says how fresh the state here is then.
     pub(super) async fn catch_up(&self, control: &Control, freshness: Freshness) -> Result<ViewAge, Rejection> {
-        let Reply::Found { found: Found::Cluster(leader), view } = self.read(Query::Cluster, freshness).await? else {
+        let Reply::Found {
+            found: Found::Cluster(leader),
+            view,
+        } = self.read(Query::Cluster, freshness).await?
+        else {
             return Err(Rejection::Internal("the leader answered another question".into()));
         };
-        until_applied(control.published.clone(), leader.applied).await.map_err(|busy| self.busy(busy))?;
-        Ok(ViewAge { answered_by: self.own.clone(), ..view })
+        until_applied(control.published.clone(), leader.applied)
+            .await
+            .map_err(|busy| self.busy(busy))?;
+        Ok(ViewAge {
+            answered_by: self.own.clone(),
+            ..view
+        })
     }
 }
 
 /// Waits a moment until the entry at `index` is applied.
 async fn until_applied(mut published: watch::Receiver<Published>, index: u64) -> Result<(), Busy> {
-    let is_near = published.borrow().applied.is_some_and(|applied| applied.index + FAR_BEHIND >= index);
+    let is_near = published
+        .borrow()
+        .applied
+        .is_some_and(|applied| applied.index + FAR_BEHIND >= index);
     let there = published.wait_for(|now| now.applied.is_some_and(|applied| applied.index >= index));
     if !is_near || !timeout(QUEUE_LIMIT, there).await.is_ok_and(|there| there.is_ok()) {
         return Err(Busy("it is catching up with the leader".into()));
@@ -142,9 +163,15 @@ async fn until_applied(mut published: watch::Receiver<Published>, index: u64) ->
 pub(super) fn encoded(answer: &Answer) -> Bytes {
     let refusal = |_| {
         let what = "the answer has too many bytes, so ask for a single tree".into();
-        codec::encode::<ANSWER_LIMIT>(&Answer::Err(Rejection::TooMany { what, limit: ANSWER_LIMIT as u64 }))
+        codec::encode::<ANSWER_LIMIT>(&Answer::Err(Rejection::TooMany {
+            what,
+            limit: ANSWER_LIMIT as u64,
+        }))
     };
-    codec::encode::<ANSWER_LIMIT>(answer).or_else(refusal).unwrap_or_default().into()
+    codec::encode::<ANSWER_LIMIT>(answer)
+        .or_else(refusal)
+        .unwrap_or_default()
+        .into()
 }
 
 #[cfg(test)]

@@ -10,15 +10,24 @@ const NAMED: usize = 20;
 
 /// The troubles of mailboxes. They belong to no node, so they name `own`, which reports them.
 pub fn find(cluster: &Cluster, own: &NodeName) -> Vec<Trouble> {
-    let paused = cluster.mail.iter().filter(|(_, mailbox)| !mailbox.overfull_targets.is_empty());
+    let paused = cluster
+        .mail
+        .iter()
+        .filter(|(_, mailbox)| !mailbox.overfull_targets.is_empty());
     let paused = paused.take(NAMED).map(|(path, mailbox)| {
         let targets: Vec<&str> = mailbox.overfull_targets.iter().map(Path::as_str).collect();
-        let message = format!("{path} is paused, because its results have overfilled {}", targets.join(", "));
+        let message = format!(
+            "{path} is paused, because its results have overfilled {}",
+            targets.join(", ")
+        );
         let advice =
             "it resumes once there is room; if nothing drains there, raise the limits, purge messages or delete state";
         Trouble::new("target_overfull", own.clone(), message, advice)
     });
-    let held = cluster.mail.iter().map(|(path, mailbox)| (path, mailbox.key_summary().held));
+    let held = cluster
+        .mail
+        .iter()
+        .map(|(path, mailbox)| (path, mailbox.key_summary().held));
     let held = held.filter(|(_, count)| *count > 0).take(NAMED).map(|(path, count)| {
         let message = format!("dead letters hold {} of {path}", human::count(count, "key"));
         let advice = format!("redrive or purge those dead letters; `pando state ls {path}` names them");

@@ -67,7 +67,11 @@ impl NodeSocket {
         let name = format!("pando-node-{:032x}", rand::random::<u128>());
         let listener = StdUnixListener::bind_addr(&SocketAddr::from_abstract_name(&name)?)?;
         listener.set_nonblocking(true)?;
-        Ok(Self { listener, name: format!("@{name}"), paused: Vec::new() })
+        Ok(Self {
+            listener,
+            name: format!("@{name}"),
+            paused: Vec::new(),
+        })
     }
 
     /// The value of `$PANDO_NODE_SOCKET`.
@@ -98,11 +102,18 @@ impl NodeSocket {
             connections.spawn(connection::serve(paused, None, state.clone()));
         }
         let mut paused = Vec::new();
-        state.handover.run_until_cancelled(accept(&listener, &state, &mut connections, &mut paused)).await;
+        state
+            .handover
+            .run_until_cancelled(accept(&listener, &state, &mut connections, &mut paused))
+            .await;
         while let Some(ended) = connections.join_next().await {
             paused.extend(ended.ok().flatten());
         }
-        Ok(Self { listener: listener.into_std()?, name: self.name, paused })
+        Ok(Self {
+            listener: listener.into_std()?,
+            name: self.name,
+            paused,
+        })
     }
 }
 
@@ -116,7 +127,11 @@ async fn accept(
     while let Ok(place) = unknown.clone().acquire_owned().await {
         match listener.accept().await.and_then(|(stream, _)| stream.into_std()) {
             Ok(stream) => {
-                let new = PausedConnection { stream, unread: Vec::new(), unwritten: Vec::new() };
+                let new = PausedConnection {
+                    stream,
+                    unread: Vec::new(),
+                    unwritten: Vec::new(),
+                };
                 connections.spawn(connection::serve(new, Some(place), state.clone()));
             }
             Err(error) => {

@@ -60,14 +60,18 @@ impl Caller {
     pub fn may(&self, call: &Call) -> Result<(), Rejection> {
         match call.writes() {
             [] => self.check_role(access_for_call(call))?,
-            writes => writes.iter().try_for_each(|write| self.check_role(access_for_change(&write.change)))?,
+            writes => writes
+                .iter()
+                .try_for_each(|write| self.check_role(access_for_change(&write.change)))?,
         }
         if let Some(within) = self.within.as_ref().filter(|within| !stays_within(call, within)) {
             let why = format!("{self} allows only requests about {within} and what lies below it");
             return Err(TokenRefusal::Insufficient(why).into());
         }
         call.writes().iter().try_for_each(|write| self.check_senders(write))?;
-        let another = asks_as(call).into_iter().find(|name| self.role != Role::Node && **name != self.reply_name());
+        let another = asks_as(call)
+            .into_iter()
+            .find(|name| self.role != Role::Node && **name != self.reply_name());
         another.map_or(Ok(()), |name| {
             Err(Rejection::BadRequest(format!(
                 "only the client that asked may get a reply, but this request asks as {name} with the certificate of {self}"
@@ -77,7 +81,13 @@ impl Caller {
 
     /// Checks that the caller may make this change.
     pub fn check_change(&self, change: Change) -> Result<(), Rejection> {
-        self.may(&Call::Write(Write { client: ClientId(0), sequence: 1, lowest_unanswered: 1, change, by: None }))
+        self.may(&Call::Write(Write {
+            client: ClientId(0),
+            sequence: 1,
+            lowest_unanswered: 1,
+            change,
+            by: None,
+        }))
     }
 
     /// Only a node may send for its children, and a token must not give children more rights than it has itself.
@@ -124,7 +134,10 @@ impl Caller {
                 TokenRefusal::Insufficient(format!("this needs the role {needed}, but {self} has the role {yours}"))
                     .into()
             }
-            None => Rejection::Forbidden { needed: needed.to_owned(), yours: yours.to_owned() },
+            None => Rejection::Forbidden {
+                needed: needed.to_owned(),
+                yours: yours.to_owned(),
+            },
         })
     }
 }
@@ -208,7 +221,10 @@ fn changed_path(change: &Change) -> Option<Path> {
 fn asks_as(call: &Call) -> Vec<&NodeName> {
     match call {
         Call::Write(_) | Call::Writes(_) => call.writes().iter().filter_map(asker).collect(),
-        Call::Read { query: Query::Asked { by, .. }, .. } => vec![by],
+        Call::Read {
+            query: Query::Asked { by, .. },
+            ..
+        } => vec![by],
         Call::Read { .. }
         | Call::Events { .. }
         | Call::Logs { .. }
@@ -228,12 +244,20 @@ fn asks_as(call: &Call) -> Vec<&NodeName> {
 }
 
 fn asker(write: &Write) -> Option<&NodeName> {
-    if let Operation::Send { asks, .. } = write.change.operation() { asks } else { None }
+    if let Operation::Send { asks, .. } = write.change.operation() {
+        asks
+    } else {
+        None
+    }
 }
 
 /// The node that a write claims to come from, if it sends for a child.
 fn sending_node(write: &Write) -> Option<&NodeName> {
-    if let Change::SendWith(sending) = &write.change { sending.child.as_ref().map(|(node, _)| node) } else { None }
+    if let Change::SendWith(sending) = &write.change {
+        sending.child.as_ref().map(|(node, _)| node)
+    } else {
+        None
+    }
 }
 
 /// A path in a `sends_to` of this spec that does not lie at or below `within`.
@@ -256,7 +280,10 @@ fn reads_problems(spec: &SupervisorSpec) -> bool {
 /// The refusal for a node that has a valid certificate, but never had a session or was removed.
 pub(super) fn unknown_node(node: &NodeName) -> Rejection {
     let needed = format!("admin, or node once that node has joined ({node} has not, as far as this node knows)");
-    Rejection::Forbidden { needed, yours: Role::Node.as_str().to_owned() }
+    Rejection::Forbidden {
+        needed,
+        yours: Role::Node.as_str().to_owned(),
+    }
 }
 
 // The match has no wildcard, so a new request does not compile until it has a permission.
@@ -285,7 +312,9 @@ fn access_for_call(call: &Call) -> Access {
             | Query::Settled(_)
             | Query::Deployment(_)
             | Query::Moves(_)
-            | Query::Spec { with_secrets: false, .. }
+            | Query::Spec {
+                with_secrets: false, ..
+            }
             | Query::Mailboxes(_)
             | Query::Messages { .. }
             | Query::MatchingMessages { .. }
@@ -307,7 +336,9 @@ fn access_for_call(call: &Call) -> Access {
         // Reading the output takes it away from the client of the task.
         Call::Task(_) => Access::Administer,
         // A request without options cannot tell the nodes to hide the logs of tasks.
-        Call::Logs { path, options: None, .. } if *path == task_path(&path.tree()) => Access::Administer,
+        Call::Logs {
+            path, options: None, ..
+        } if *path == task_path(&path.tree()) => Access::Administer,
         Call::Events { .. } | Call::Logs { .. } => Access::Read,
         Call::Disk { remove, .. } if remove.is_empty() => Access::Read,
         Call::Disk { .. } => Access::Administer,
@@ -335,7 +366,10 @@ fn access_for_change(change: &Change) -> Access {
         | Operation::Planned(PlannedChange::Move(_))
         | Operation::Pause(_)
         | Operation::Resume(_)
-        | Operation::TreatWaiting { treatment: Treatment::Retry, .. }
+        | Operation::TreatWaiting {
+            treatment: Treatment::Retry,
+            ..
+        }
         | Operation::Redrive { .. } => Access::Operate,
         Operation::Apply(..)
         | Operation::Delete(..)
@@ -349,7 +383,10 @@ fn access_for_change(change: &Change) -> Access {
         | Operation::CancelScheduled { .. }
         | Operation::DeleteStates { .. }
         | Operation::SetStates { .. }
-        | Operation::TreatWaiting { treatment: Treatment::Purge, .. }
+        | Operation::TreatWaiting {
+            treatment: Treatment::Purge,
+            ..
+        }
         | Operation::PurgeMessages { .. }
         | Operation::PurgeWaiting(_) => Access::Administer,
         Operation::Send { .. } => Access::Produce,
@@ -370,31 +407,61 @@ mod tests {
     }
 
     fn read_call() -> Call {
-        Call::Read { query: Query::Members, freshness: Freshness::Stale }
+        Call::Read {
+            query: Query::Members,
+            freshness: Freshness::Stale,
+        }
     }
 
     /// One request of each kind that changes something.
     fn operations() -> [Call; 4] {
         let path: Path = "/shop/web".parse().unwrap();
         let change = Change::Stop(path.clone());
-        let write = Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change, by: None };
+        let write = Write {
+            client: ClientId(1),
+            sequence: 1,
+            lowest_unanswered: 1,
+            change,
+            by: None,
+        };
         let signal = Signal::named("SIGTERM").unwrap();
         let members = MemberChange::Remove("n1".parse().unwrap());
-        [Call::Write(write), Call::Kill { path, signal }, Call::Transfer { to: None }, Call::Members(members)]
+        [
+            Call::Write(write),
+            Call::Kill { path, signal },
+            Call::Transfer { to: None },
+            Call::Members(members),
+        ]
     }
 
     #[test]
     fn a_viewer_looks_and_never_operates() {
         let streams = [
-            Call::Events { after: 0, last: None, follow: true },
-            Call::Logs { path: "/shop/web".parse().unwrap(), tail: 10, follow: true, options: None },
+            Call::Events {
+                after: 0,
+                last: None,
+                follow: true,
+            },
+            Call::Logs {
+                path: "/shop/web".parse().unwrap(),
+                tail: 10,
+                follow: true,
+                options: None,
+            },
         ];
         for call in streams.iter().chain([&read_call()]) {
             assert_eq!(may(Role::Viewer, call), Ok(()), "{call:?}");
         }
         for call in operations() {
-            let needed = if matches!(call, Call::Members(_)) { "admin" } else { "admin or operator" };
-            let refused = Rejection::Forbidden { needed: needed.into(), yours: "viewer".into() };
+            let needed = if matches!(call, Call::Members(_)) {
+                "admin"
+            } else {
+                "admin or operator"
+            };
+            let refused = Rejection::Forbidden {
+                needed: needed.into(),
+                yours: "viewer".into(),
+            };
             assert_eq!(may(Role::Viewer, &call), Err(refused), "{call:?}");
         }
     }
@@ -402,19 +469,36 @@ mod tests {
     #[test]
     fn an_operator_steers_what_is_there_and_cannot_hide_another_change_in_a_batch() {
         let path: Path = "/shop/web".parse().unwrap();
-        let write = |change| Write { change, ..crate::tests::write() };
+        let write = |change| Write {
+            change,
+            ..crate::tests::write()
+        };
         let allowed = [
             Change::Restart(path.clone()),
-            Change::Scale { pool: path.clone(), count: 3 },
+            Change::Scale {
+                pool: path.clone(),
+                count: 3,
+            },
             Change::Drain("n1".parse().unwrap()),
-            Change::Redrive { from: path.clone(), letters: Default::default(), rate: None },
+            Change::Redrive {
+                from: path.clone(),
+                letters: Default::default(),
+                rate: None,
+            },
         ];
-        assert_eq!(may(Role::Operator, &Call::Writes(allowed.clone().map(write).into())), Ok(()));
+        assert_eq!(
+            may(Role::Operator, &Call::Writes(allowed.clone().map(write).into())),
+            Ok(())
+        );
         assert_eq!(may(Role::Operator, &read_call()), Ok(()));
         let refused = [
             crate::tests::write().change,
             Change::Delete(path.tree()),
-            Change::Revert { tree: path.tree(), to: None, leftover: Default::default() },
+            Change::Revert {
+                tree: path.tree(),
+                to: None,
+                leftover: Default::default(),
+            },
             Change::PurgeWaiting(path.clone()),
             Change::send(path, vec![NewMessage::of("hello")], None),
         ];
@@ -422,7 +506,13 @@ mod tests {
             let batch = Call::Writes(vec![write(allowed[0].clone()), write(change.clone())]);
             assert!(may(Role::Operator, &batch).is_err(), "{change:?}");
         }
-        for call in [Call::Backup, Call::Read { query: Query::AllTokens, freshness: Freshness::Stale }] {
+        for call in [
+            Call::Backup,
+            Call::Read {
+                query: Query::AllTokens,
+                freshness: Freshness::Stale,
+            },
+        ] {
             assert!(may(Role::Operator, &call).is_err(), "{call:?}");
         }
     }
@@ -430,8 +520,14 @@ mod tests {
     #[test]
     fn a_producer_is_told_what_it_may_and_what_is_needed_instead() {
         let text = may(Role::Producer, &read_call()).unwrap_err().to_string();
-        assert!(text.contains("role viewer or admin, but yours has the role producer"), "{text}");
-        assert!(text.contains("only put messages into mailboxes") && text.contains("--identity"), "{text}");
+        assert!(
+            text.contains("role viewer or admin, but yours has the role producer"),
+            "{text}"
+        );
+        assert!(
+            text.contains("only put messages into mailboxes") && text.contains("--identity"),
+            "{text}"
+        );
         for call in operations() {
             assert!(may(Role::Producer, &call).is_err(), "{call:?}");
         }
@@ -442,13 +538,30 @@ mod tests {
         let of: Path = "/shop/orders".parse().unwrap();
         let calls = |by: &str| {
             let (by, messages) = (by.parse::<NodeName>().unwrap(), vec![NewMessage::of("hello")]);
-            let change = Change::Send { to: of.clone(), messages, asks: Some(by.clone()) };
-            let query = Query::Asked { of: of.clone(), number: 1, by };
-            let write = Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change, by: None };
+            let change = Change::Send {
+                to: of.clone(),
+                messages,
+                asks: Some(by.clone()),
+            };
+            let query = Query::Asked {
+                of: of.clone(),
+                number: 1,
+                by,
+            };
+            let write = Write {
+                client: ClientId(1),
+                sequence: 1,
+                lowest_unanswered: 1,
+                change,
+                by: None,
+            };
             [
                 Call::Write(write.clone()),
                 Call::Writes(vec![write]),
-                Call::Read { query, freshness: Freshness::Linearizable },
+                Call::Read {
+                    query,
+                    freshness: Freshness::Linearizable,
+                },
             ]
         };
         for call in calls("till") {
@@ -473,46 +586,81 @@ mod tests {
         let check = |role, node| Caller::new("n1".parse().unwrap(), role).check_change(from(node));
         assert_eq!(check(Role::Node, "n1"), Ok(()));
         for (role, node) in [(Role::Node, "n2"), (Role::Admin, "n1"), (Role::Producer, "n1")] {
-            assert!(matches!(check(role, node), Err(Rejection::BadRequest(_))), "{role:?} for {node}");
+            assert!(
+                matches!(check(role, node), Err(Rejection::BadRequest(_))),
+                "{role:?} for {node}"
+            );
         }
     }
 
     #[test]
     fn a_token_for_one_tree_cannot_let_a_child_send_to_another() {
         let within = Some("/shop".parse().unwrap());
-        let caller = Caller { within, ..Caller::new("deploy".parse().unwrap(), Role::Admin) };
+        let caller = Caller {
+            within,
+            ..Caller::new("deploy".parse().unwrap(), Role::Admin)
+        };
         let apply = |to: &str| {
-            let Change::Apply(mut spec) = crate::tests::write().change else { panic!("no spec") };
-            let Work::Process(process) = &mut spec.root.children[0].work else { panic!("no process") };
+            let Change::Apply(mut spec) = crate::tests::write().change else {
+                panic!("no spec")
+            };
+            let Work::Process(process) = &mut spec.root.children[0].work else {
+                panic!("no process")
+            };
             std::sync::Arc::make_mut(process).sends_to.insert(to.parse().unwrap());
             caller.check_change(Change::Apply(spec))
         };
         assert_eq!(apply("/shop/orders"), Ok(()));
-        assert!(apply("/bank").unwrap_err().to_string().contains("has /bank in sends_to"));
+        assert!(
+            apply("/bank")
+                .unwrap_err()
+                .to_string()
+                .contains("has /bank in sends_to")
+        );
     }
 
     #[test]
     fn only_a_caller_without_a_path_runs_a_command_like_a_child() {
-        let Change::Apply(mut spec) = crate::tests::write().change else { panic!("no spec") };
+        let Change::Apply(mut spec) = crate::tests::write().change else {
+            panic!("no spec")
+        };
         spec.root.children.truncate(1);
-        let Work::Process(process) = &mut spec.root.children[0].work else { panic!("no process") };
+        let Work::Process(process) = &mut spec.root.children[0].work else {
+            panic!("no process")
+        };
         let target = pando_protocol::spec::ExecTarget::new("/bank/db".parse().unwrap(), None);
         std::sync::Arc::make_mut(process).exec = Some(target.into());
         let admin = Caller::new("deploy".parse().unwrap(), Role::Admin);
         assert_eq!(admin.check_change(Change::Apply(spec.clone())), Ok(()));
-        let limited = Caller { within: Some(Path::root(&spec.name)), ..admin };
+        let limited = Caller {
+            within: Some(Path::root(&spec.name)),
+            ..admin
+        };
         assert!(limited.check_change(Change::Apply(spec)).is_err());
     }
 
     #[test]
     fn only_a_caller_without_a_path_lets_a_child_read_the_problems() {
-        let Change::Apply(mut spec) = crate::tests::write().change else { panic!("no spec") };
-        let Work::Process(process) = &mut spec.root.children[0].work else { panic!("no process") };
+        let Change::Apply(mut spec) = crate::tests::write().change else {
+            panic!("no spec")
+        };
+        let Work::Process(process) = &mut spec.root.children[0].work else {
+            panic!("no process")
+        };
         std::sync::Arc::make_mut(process).reads_problems = true;
         let admin = Caller::new("deploy".parse().unwrap(), Role::Admin);
         assert_eq!(admin.check_change(Change::Apply(spec.clone())), Ok(()));
-        let limited = Caller { within: Some("/shop".parse().unwrap()), ..admin };
-        assert!(limited.check_change(Change::Apply(spec)).unwrap_err().to_string().contains("reads_problems"));
+        let limited = Caller {
+            within: Some("/shop".parse().unwrap()),
+            ..admin
+        };
+        assert!(
+            limited
+                .check_change(Change::Apply(spec))
+                .unwrap_err()
+                .to_string()
+                .contains("reads_problems")
+        );
     }
 
     #[test]
@@ -520,10 +668,20 @@ mod tests {
         for call in operations().iter().chain([&read_call()]) {
             assert_eq!((may(Role::Admin, call), may(Role::Node, call)), (Ok(()), Ok(())));
         }
-        let between_nodes =
-            [Channel::Session, Channel::RaftAppend, Channel::RaftCall, Channel::Peer, Channel::Lease, Channel::Mail];
+        let between_nodes = [
+            Channel::Session,
+            Channel::RaftAppend,
+            Channel::RaftCall,
+            Channel::Peer,
+            Channel::Lease,
+            Channel::Mail,
+        ];
         for channel in between_nodes {
-            let who: Vec<Role> = Role::KNOWN.iter().copied().filter(|role| may_open(*role, channel)).collect();
+            let who: Vec<Role> = Role::KNOWN
+                .iter()
+                .copied()
+                .filter(|role| may_open(*role, channel))
+                .collect();
             assert_eq!(who, [Role::Node], "{channel:?}");
         }
     }

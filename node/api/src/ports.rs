@@ -65,12 +65,21 @@ impl Api {
         for (answer, row) in join_all(nodes.into_iter().map(ask)).await.into_iter().zip(rows) {
             if let Some(PeerAnswer::Unserved(addresses)) = answer {
                 row.unserved = addresses;
-                if cluster.nodes.get(&row.name).is_some_and(|node| node.rules < SERVICE_TERMS.since) {
+                if cluster
+                    .nodes
+                    .get(&row.name)
+                    .is_some_and(|node| node.rules < SERVICE_TERMS.since)
+                {
                     let withheld =
                         declared(cluster).filter(|service| has_binding_terms(cluster, service.address.port()));
-                    row.unserved.extend(withheld.map(|service| too_old(service, "allow and proxy_protocol")));
+                    row.unserved
+                        .extend(withheld.map(|service| too_old(service, "allow and proxy_protocol")));
                 }
-            } else if cluster.nodes.get(&row.name).is_some_and(|node| (1..SERVICES.since).contains(&node.rules)) {
+            } else if cluster
+                .nodes
+                .get(&row.name)
+                .is_some_and(|node| (1..SERVICES.since).contains(&node.rules))
+            {
                 row.unserved = declared(cluster).map(|service| too_old(service, "services")).collect();
             }
         }
@@ -87,12 +96,19 @@ impl Api {
         if name == self.own {
             return Some(here(self));
         }
-        let node = cluster.nodes.get(&name).filter(|node| node.leases() > 0 && node.rules >= SERVICES.since)?;
+        let node = cluster
+            .nodes
+            .get(&name)
+            .filter(|node| node.leases() > 0 && node.rules >= SERVICES.since)?;
         self.peers.ask(&name, &node.address, &call, limit).await.ok()
     }
 }
 
 fn too_old(service: &ServiceRoute, what: &str) -> UnservedAddress {
     let why = format!("the node is too old for {what}; upgrade it");
-    UnservedAddress { path: service.path.clone(), address: service.address.to_string(), why }
+    UnservedAddress {
+        path: service.path.clone(),
+        address: service.address.to_string(),
+        why,
+    }
 }

@@ -46,7 +46,10 @@ fn find(facts: &Facts<'_>, crashes: &mut crashes::CrashTimes) -> ProblemList {
     let mut listed = nodes::of_cluster(facts);
     listed.extend(nodes::of_nodes(facts, &of_trees.stranded));
     listed.extend(of_trees.listed);
-    ProblemList { listed, hidden: of_trees.hidden }
+    ProblemList {
+        listed,
+        hidden: of_trees.hidden,
+    }
 }
 
 /// What a voter needs to make the list on another thread.
@@ -65,7 +68,12 @@ impl ProblemSource {
     pub fn list(&self, within: Option<&Path>) -> Vec<Problem> {
         let cluster = as_of_now(&self.control);
         let panics = self.control.published.borrow().panics;
-        let Self { own, has_leader, troubles, .. } = self;
+        let Self {
+            own,
+            has_leader,
+            troubles,
+            ..
+        } = self;
         let all = self.memory.review(&Observations {
             own,
             cluster: &cluster,
@@ -74,9 +82,15 @@ impl ProblemSource {
             troubles,
             panics,
         });
-        let Some(within) = within else { return all.listed.clone() };
+        let Some(within) = within else {
+            return all.listed.clone();
+        };
         let is_shown = |problem: &&Problem| {
-            problem.path().map_or([NO_LEADER, TOO_MANY].contains(&problem.kind.as_str()), |path| path.is_within(within))
+            problem
+                .path()
+                .map_or([NO_LEADER, TOO_MANY].contains(&problem.kind.as_str()), |path| {
+                    path.is_within(within)
+                })
         };
         let mut shown: Vec<_> = all.listed.iter().chain(&all.hidden).filter(is_shown).cloned().collect();
         shown.sort_by_key(|problem| problem.severity);
@@ -116,10 +130,16 @@ impl Api {
     ) -> Result<Vec<Problem>, Rejection> {
         let mut source = self.problem_source(control);
         if !source.has_leader {
-            source.troubles.extend(self.silent_voters().await.into_iter().map(|trouble| (trouble, None)));
+            source
+                .troubles
+                .extend(self.silent_voters().await.into_iter().map(|trouble| (trouble, None)));
         }
         let memory = self.memory.clone();
-        let listed = self.reads.problems.alone(move || source.list_within_memory(within.as_ref(), &memory)).await;
+        let listed = self
+            .reads
+            .problems
+            .alone(move || source.list_within_memory(within.as_ref(), &memory))
+            .await;
         listed.flatten().map_err(|busy| self.busy(busy))
     }
 

@@ -59,7 +59,10 @@ pub enum AfterShutdown {
 pub async fn check(running: &Build) -> Result<CheckedProgram, String> {
     check_installed(running).await.map_err(|why| {
         let program = std::env::args_os().next().unwrap_or_default();
-        format!("keeps running, because its installed program {} {why}", program.display())
+        format!(
+            "keeps running, because its installed program {} {why}",
+            program.display()
+        )
     })
 }
 
@@ -89,7 +92,10 @@ impl Drop for UpgradeNotice {
 impl Upgrade {
     /// The state of a node whose guard has this build.
     pub fn new(guard_build: String) -> Self {
-        Self(Arc::new(UpgradeState { guard_build, ..UpgradeState::default() }))
+        Self(Arc::new(UpgradeState {
+            guard_build,
+            ..UpgradeState::default()
+        }))
     }
 
     /// The build of the guard, which stays the same in a handover.
@@ -132,7 +138,11 @@ impl Upgrade {
 
     /// What follows the shutdown.
     pub fn after_shutdown(&self) -> AfterShutdown {
-        if self.0.is_wanted.load(Ordering::Relaxed) { AfterShutdown::Switch } else { AfterShutdown::Exit }
+        if self.0.is_wanted.load(Ordering::Relaxed) {
+            AfterShutdown::Switch
+        } else {
+            AfterShutdown::Exit
+        }
     }
 }
 
@@ -154,13 +164,20 @@ async fn check_installed(running: &Build) -> Result<CheckedProgram, String> {
     let output = checked
         .map_err(|_| format!("did not answer within {CHECK_LIMIT:?}: try again"))?
         .map_err(|error| format!("cannot be started: {error}; install it again"))?;
-    let Some(program) =
-        serde_json::from_slice::<CheckedProgram>(&output.stdout).ok().filter(|_| output.status.success())
+    let Some(program) = serde_json::from_slice::<CheckedProgram>(&output.stdout)
+        .ok()
+        .filter(|_| output.status.success())
     else {
         let stderr = String::from_utf8_lossy(&output.stderr);
         // Older builds do not know the variable, and print their warnings before the error.
-        let reason = stderr.lines().find(|line| !line.starts_with("pando-node: warning: ")).unwrap_or("no message");
-        return Err(format!("is older or damaged, or refuses the node's settings ({}): {reason}", output.status));
+        let reason = stderr
+            .lines()
+            .find(|line| !line.starts_with("pando-node: warning: "))
+            .unwrap_or("no message");
+        return Err(format!(
+            "is older or damaged, or refuses the node's settings ({}): {reason}",
+            output.status
+        ));
     };
     if program.build.rules < running.rules {
         return Err(format!(

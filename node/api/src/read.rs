@@ -35,10 +35,18 @@ pub(super) fn unconfirmed_refusal(refusal: Rejection, freshness: Freshness) -> R
 impl Api {
     /// Answers a query as fresh as it asks.
     pub(super) async fn read(&self, query: Query, freshness: Freshness) -> Answer {
-        let freshness = if matches!(query, Query::Troubles | Query::Lease) { Freshness::Stale } else { freshness };
+        let freshness = if matches!(query, Query::Troubles | Query::Lease) {
+            Freshness::Stale
+        } else {
+            freshness
+        };
         let scope = LiveScope::of(&query);
         // The leader only has to answer what is in the state.
-        let query = if let Query::Usage(below) = query { Query::Tree(below) } else { query };
+        let query = if let Query::Usage(below) = query {
+            Query::Tree(below)
+        } else {
+            query
+        };
         let mut reply = self.read_state(query, freshness).await?;
         if let (Some(scope), Some(control), Reply::Found { found, .. }) = (scope, &self.control, &mut reply) {
             self.add_live_runs(&control.cluster(), scope, found).await;
@@ -51,23 +59,40 @@ impl Api {
 
     /// The same without what only the nodes of the children know.
     pub(super) async fn read_state(&self, query: Query, freshness: Freshness) -> Answer {
-        let Some(control) = &self.control else { return Err(no_leader(READ_LIMIT, "an agent holds no state")) };
+        let Some(control) = &self.control else {
+            return Err(no_leader(READ_LIMIT, "an agent holds no state"));
+        };
         let asked = Instant::now();
         if freshness == Freshness::Linearizable {
             // A leader of the first release does not know this query. Only small clusters get here with it.
             let is_roots = query == Query::Roots;
-            let call = Call::Read { query: if is_roots { Query::Tree(None) } else { query.clone() }, freshness };
+            let call = Call::Read {
+                query: if is_roots { Query::Tree(None) } else { query.clone() },
+                freshness,
+            };
             if let Forwarded::Answered(mut answer) = self.to_leader(control, &call, READ_LIMIT, READ_LIMIT).await {
-                if is_roots && let Ok(Reply::Found { found: Found::Tree(rows), .. }) = &mut answer {
+                if is_roots
+                    && let Ok(Reply::Found {
+                        found: Found::Tree(rows),
+                        ..
+                    }) = &mut answer
+                {
                     rows.retain(|row| row.path.depth() == 1);
                 }
-                if let Ok(Reply::Found { found: Found::Cluster(row), .. }) = &mut answer {
+                if let Ok(Reply::Found {
+                    found: Found::Cluster(row),
+                    ..
+                }) = &mut answer
+                {
                     versions::add_builds(control, row);
                 }
                 return answer;
             }
         }
-        let mut found = self.find(control, query).await.map_err(|refusal| unconfirmed_refusal(refusal, freshness))?;
+        let mut found = self
+            .find(control, query)
+            .await
+            .map_err(|refusal| unconfirmed_refusal(refusal, freshness))?;
         if let Found::Cluster(row) = &mut found {
             versions::add_builds(control, row);
         }
@@ -81,14 +106,19 @@ impl Api {
             }
         }
         // The state has been unconfirmed for at least this long, whichever node seems to lead.
-        view.age_ms = view.age_ms.max(u64::try_from(unanswered.as_millis()).unwrap_or(u64::MAX));
+        view.age_ms = view
+            .age_ms
+            .max(u64::try_from(unanswered.as_millis()).unwrap_or(u64::MAX));
         Ok(Reply::Found { found, view })
     }
 
     /// Answers a query as the leader.
     pub(super) async fn read_here(&self, control: &Control, query: Query) -> LeaderOutcome {
         let found = self.find(control, query).await;
-        LeaderOutcome::Answered(found.map(|found| Reply::Found { found, view: self.view(control, true) }))
+        LeaderOutcome::Answered(found.map(|found| Reply::Found {
+            found,
+            view: self.view(control, true),
+        }))
     }
 
     async fn find(&self, control: &Control, query: Query) -> Result<Found, Rejection> {
@@ -99,7 +129,11 @@ impl Api {
                 let tokens = super::token_troubles::find(&cluster, &self.own, pando_protocol::human::now());
                 let mail = super::mail_troubles::find(&cluster, &self.own);
                 let has_leader = self.view(control, false).leader.is_some();
-                let silent = if has_leader { Vec::new() } else { Box::pin(self.silent_voters()).await };
+                let silent = if has_leader {
+                    Vec::new()
+                } else {
+                    Box::pin(self.silent_voters()).await
+                };
                 Found::Troubles([silent, self.troubles.all(), mail, tokens].concat())
             }
             Query::Problems(within) => Found::Problems(Box::pin(self.list_problems(control, within)).await?),
@@ -149,7 +183,10 @@ impl Api {
         let mut age = leadership.without_since.map_or(Duration::ZERO, |since| since.elapsed());
         let mut leader = leadership.leader.map(|leader| leader.name);
         // A leader that has lost its majority still believes that it leads, and so do its followers.
-        let seen = self.freshness.as_ref().map(pando_node_consensus::freshness::FreshnessTracker::seen);
+        let seen = self
+            .freshness
+            .as_ref()
+            .map(pando_node_consensus::freshness::FreshnessTracker::seen);
         if let Some(seen) = seen.filter(|seen| !confirmed && seen.leader.is_none()) {
             (age, leader) = (age.max(seen.age()), None);
         }
@@ -178,9 +215,14 @@ pub(super) fn as_of_now(control: &Control) -> Cluster {
 /// A node's session says what it was when it was granted; whether it votes may have changed since.
 fn with_roles(control: &Control, mut rows: Vec<NodeRow>) -> Vec<NodeRow> {
     let stored = control.published.borrow().membership.clone();
-    let Some(members) = members_of(&stored) else { return rows };
+    let Some(members) = members_of(&stored) else {
+        return rows;
+    };
     for row in &mut rows {
-        let votes = members.members.iter().any(|member| member.votes && member.name == row.name);
+        let votes = members
+            .members
+            .iter()
+            .any(|member| member.votes && member.name == row.name);
         row.role = if votes { NodeRole::Voter } else { NodeRole::Agent };
     }
     rows

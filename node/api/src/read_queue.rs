@@ -40,14 +40,20 @@ enum Progress {
 impl ReadQueue {
     /// A queue that refuses a read if it cannot begin within `wait_limit`.
     pub fn new(wait_limit: Duration) -> Self {
-        Self { wait_limit, turn: Arc::default(), waiting: Arc::default() }
+        Self {
+            wait_limit,
+            turn: Arc::default(),
+            waiting: Arc::default(),
+        }
     }
 
     /// Runs a read in its turn.
     ///
     /// Fails if the turn does not come in time.
     pub async fn alone<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, Busy> {
-        let turn = timeout(self.wait_limit, self.turn.clone().lock_owned()).await.map_err(|_| too_many())?;
+        let turn = timeout(self.wait_limit, self.turn.clone().lock_owned())
+            .await
+            .map_err(|_| too_many())?;
         Ok(run(turn, read).await)
     }
 
@@ -62,8 +68,15 @@ impl ReadQueue {
     ) -> Result<Bytes, Busy> {
         let mut progress = self.join(question, Box::new(read))?;
         let begun = progress.wait_for(|now| !matches!(now, Progress::Waiting));
-        timeout(self.wait_limit, begun).await.map(drop).map_err(|_| too_many())?;
-        match progress.wait_for(|now| matches!(now, Progress::Done(_))).await.as_deref() {
+        timeout(self.wait_limit, begun)
+            .await
+            .map(drop)
+            .map_err(|_| too_many())?;
+        match progress
+            .wait_for(|now| matches!(now, Progress::Done(_)))
+            .await
+            .as_deref()
+        {
             Ok(Progress::Done(answer)) => answer.clone(),
             _ => Err(Busy("a read broke off, and the log of the node says why".into())),
         }
@@ -141,7 +154,10 @@ mod tests {
         let ask = |question: u8, answer: &'static str| queue.shared(vec![question], move || Ok(answer.into()));
         let (first, second, other, ()) =
             tokio::join!(biased; ask(1, "new"), ask(1, "not read"), ask(2, "other"), async { drop(running) });
-        assert_eq!([first, second, other], ["new", "new", "other"].map(|text| Ok(text.into())));
+        assert_eq!(
+            [first, second, other],
+            ["new", "new", "other"].map(|text| Ok(text.into()))
+        );
     }
 
     #[tokio::test]
@@ -165,7 +181,11 @@ mod tests {
     async fn a_full_queue_takes_only_the_questions_that_already_wait() {
         let queue = ReadQueue::new(LONG);
         let _running = occupy(&queue).await;
-        let join = |question: usize| queue.join(question.to_le_bytes().into(), Box::new(|| Ok(Bytes::new()))).map(drop);
+        let join = |question: usize| {
+            queue
+                .join(question.to_le_bytes().into(), Box::new(|| Ok(Bytes::new())))
+                .map(drop)
+        };
         (0..MOST_WAITING).try_for_each(join).unwrap();
         assert_eq!([join(MOST_WAITING), join(0)], [Err(too_many()), Ok(())]);
     }

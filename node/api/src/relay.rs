@@ -74,7 +74,15 @@ impl Api {
     pub(super) async fn relay_stream(&self, call: Call, sink: &ItemSink) -> Result<(), StreamStop> {
         let mut relayed = match (self.ask_voters(&call).await?, call) {
             (VoterSearch::Found(relayed), _) => relayed,
-            (VoterSearch::NoAnswer(_), Call::Logs { path, tail, follow, options }) => {
+            (
+                VoterSearch::NoAnswer(_),
+                Call::Logs {
+                    path,
+                    tail,
+                    follow,
+                    options,
+                },
+            ) => {
                 let note = "no voter answers this node: only the lines written on this node are shown";
                 sink.send(vec![Item::Note(note.into())]).await?;
                 return self.stream_logs(path, tail, follow, options, sink).await;
@@ -94,7 +102,9 @@ impl Api {
     /// Passes a call on to one voter after another, until one of them finds a leader.
     async fn ask_voters(&self, call: &Call) -> Result<VoterSearch, Rejection> {
         let begun = Instant::now();
-        let reserved = may_be_long(call).then(|| self.reserve_answer(RELAY_BYTES)).transpose()?;
+        let reserved = may_be_long(call)
+            .then(|| self.reserve_answer(RELAY_BYTES))
+            .transpose()?;
         let (mut refused, mut best, mut was_lost, mut is_unknown) = (None, None, false, false);
         for (name, address) in &self.voters_to_ask() {
             let outcome = tokio::select! {
@@ -104,7 +114,10 @@ impl Api {
             };
             match outcome {
                 RelayOutcome::Answered(relayed) => {
-                    return Ok(VoterSearch::Found(RelayedAnswer { _reserved: reserved, ..relayed }));
+                    return Ok(VoterSearch::Found(RelayedAnswer {
+                        _reserved: reserved,
+                        ..relayed
+                    }));
                 }
                 RelayOutcome::Unsure(answer) => {
                     best = best.into_iter().chain([answer]).reduce(better);
@@ -140,8 +153,15 @@ impl Api {
     /// delays no call. If the leader is reached only through another voter, that one comes first.
     fn voters_to_ask(&self) -> Vec<(NodeName, String)> {
         let detours = &self.troubles.detours;
-        let first = detours.last_answer().map(|answer| detours.via(&answer.leader).unwrap_or(answer.leader));
-        let mut voters = Vec::from_iter(self.directory.voters().into_iter().filter(|(name, _)| *name != self.own));
+        let first = detours
+            .last_answer()
+            .map(|answer| detours.via(&answer.leader).unwrap_or(answer.leader));
+        let mut voters = Vec::from_iter(
+            self.directory
+                .voters()
+                .into_iter()
+                .filter(|(name, _)| *name != self.own),
+        );
         voters.sort_by_cached_key(|(name, _)| (detours.via(name).is_some(), Some(name) != first.as_ref()));
         voters
     }
@@ -161,10 +181,22 @@ impl Api {
     async fn relay_to(&self, call: &Call, name: &NodeName, address: &str) -> RelayOutcome {
         let opened = self
             .peers
-            .open(if may_be_long(call) { Lane::Bulk } else { Lane::Call }, Channel::Client, name, address, DIAL_LIMIT)
+            .open(
+                if may_be_long(call) { Lane::Bulk } else { Lane::Call },
+                Channel::Client,
+                name,
+                address,
+                DIAL_LIMIT,
+            )
             .await;
-        let Ok((mut writer, mut reader)) = opened else { return RelayOutcome::NotSent };
-        if let Some(feature) = writer.is_for_version_1().then(|| added::beyond_protocol_1(call)).flatten() {
+        let Ok((mut writer, mut reader)) = opened else {
+            return RelayOutcome::NotSent;
+        };
+        if let Some(feature) = writer
+            .is_for_version_1()
+            .then(|| added::beyond_protocol_1(call))
+            .flatten()
+        {
             return RelayOutcome::TooOld(feature.refused_by(name));
         }
         if writer.send(call).await.is_err() {
@@ -184,12 +216,20 @@ impl Api {
         };
         reader.limit_silence(None);
         let poor = first.as_ref().and_then(|body| retryable_outcome(call, body));
-        poor.unwrap_or(RelayOutcome::Answered(RelayedAnswer { first, reader, _reserved: None }))
+        poor.unwrap_or(RelayOutcome::Answered(RelayedAnswer {
+            first,
+            reader,
+            _reserved: None,
+        }))
     }
 
     fn no_answer(&self, is_unknown: bool, waited: Duration) -> Rejection {
         let voters = self.directory.voters();
-        let others: Vec<_> = voters.keys().filter(|name| **name != self.own).map(ToString::to_string).collect();
+        let others: Vec<_> = voters
+            .keys()
+            .filter(|name| **name != self.own)
+            .map(ToString::to_string)
+            .collect();
         let (own, tried) = (&self.own, others.join(", "));
         let why = match is_unknown {
             true => {
@@ -227,6 +267,8 @@ fn retryable_outcome(call: &Call, body: &[u8]) -> Option<RelayOutcome> {
     match codec::decode::<Answer, FRAME_LIMIT>(body).ok()? {
         Err(busy @ Rejection::Busy { .. }) => Some(RelayOutcome::Busy(busy)),
         Err(Rejection::Forbidden { .. }) => Some(RelayOutcome::UnknownNode),
-        answer => call.may_be_answered_better(&answer).then_some(RelayOutcome::Unsure(answer)),
+        answer => call
+            .may_be_answered_better(&answer)
+            .then_some(RelayOutcome::Unsure(answer)),
     }
 }

@@ -65,7 +65,11 @@ impl Api {
     async fn watch_replies(self: Arc<Self>, mut waiting: mpsc::Receiver<WatchRequest>) {
         while let Some(first) = waiting.recv().await {
             let requests = stream::iter([first]).chain(stream::poll_fn(|context| waiting.poll_recv(context)));
-            match self.control.as_ref().filter(|control| control.leads() && !self.relays()) {
+            match self
+                .control
+                .as_ref()
+                .filter(|control| control.leads() && !self.relays())
+            {
                 Some(control) => watch_state(control, &self.troubles.detours, requests, notify_sender).await,
                 None => _ = self.watch_leader(requests).await,
             }
@@ -77,8 +81,11 @@ impl Api {
     /// Has the leader watch messages, until it ends the stream or falls silent.
     async fn watch_leader(&self, requests: impl Stream<Item = WatchRequest>) -> Option<()> {
         let (leader, address) = self.other_leader().await?;
-        let (mut writer, mut reader) =
-            self.peers.open(Lane::Call, Channel::Peer, &leader, &address, DIAL_LIMIT).await.ok()?;
+        let (mut writer, mut reader) = self
+            .peers
+            .open(Lane::Call, Channel::Peer, &leader, &address, DIAL_LIMIT)
+            .await
+            .ok()?;
         writer.send(&PeerCall::Replies).await.ok()?;
         reader.limit_silence(Some(SILENCE_LIMIT));
         let open = Mutex::new(BTreeMap::new());
@@ -114,25 +121,43 @@ impl Api {
     async fn other_leader(&self) -> Option<(NodeName, String)> {
         let leader = match self.control.as_ref().filter(|_| !self.relays()) {
             Some(control) => control.leadership.borrow().leader.clone()?.name,
-            None => match self.own_reply(Call::Read { query: Query::Cluster, freshness: Freshness::Stale }).await {
-                Ok(Reply::Found { found: Found::Cluster(row), .. }) => row.leader?,
+            None => match self
+                .own_reply(Call::Read {
+                    query: Query::Cluster,
+                    freshness: Freshness::Stale,
+                })
+                .await
+            {
+                Ok(Reply::Found {
+                    found: Found::Cluster(row),
+                    ..
+                }) => row.leader?,
                 _ => return None,
             },
         };
-        self.directory.voters().remove_entry(&leader).filter(|(name, _)| *name != self.own)
+        self.directory
+            .voters()
+            .remove_entry(&leader)
+            .filter(|(name, _)| *name != self.own)
     }
 
     /// Serves [`PeerCall::Replies`].
     pub(super) async fn watch_for_peer(&self, stream: IncomingStream) {
-        let IncomingStream { mut reader, mut writer, .. } = stream;
+        let IncomingStream {
+            mut reader, mut writer, ..
+        } = stream;
         let Some(control) = &self.control else { return };
         reader.limit_silence(None);
         // Each item answers one wish, and the other node bounds its wishes.
         let (notify, mut notified) = mpsc::unbounded_channel::<(u64, Option<Asked>)>();
-        let watching =
-            watch_state(control, &self.troubles.detours, stream::unfold(reader, next_request), move |ticket, asked| {
+        let watching = watch_state(
+            control,
+            &self.troubles.detours,
+            stream::unfold(reader, next_request),
+            move |ticket, asked| {
                 _ = notify.send((ticket, asked));
-            });
+            },
+        );
         let writing = async move {
             loop {
                 let mut frames = Vec::new();
@@ -227,12 +252,17 @@ async fn watch_state<T>(
 
 fn state_of(cluster: &Cluster, AwaitedReply { of, number, by }: &AwaitedReply) -> Asked {
     // For a missing mailbox, the report would search all members for a similar one.
-    cluster.mailbox(of).and_then(|_| mail::report::asked(cluster, of, *number, by).ok()).unwrap_or(Asked::Unknown)
+    cluster
+        .mailbox(of)
+        .and_then(|_| mail::report::asked(cluster, of, *number, by).ok())
+        .unwrap_or(Asked::Unknown)
 }
 
 fn endings(cluster: &Cluster, of: &Path) -> u64 {
     let ledger = cluster.mailbox(of).map(|mailbox| &mailbox.counters);
-    ledger.map_or(0, |ledger| ledger.done + ledger.purged + ledger.died.values().sum::<u64>())
+    ledger.map_or(0, |ledger| {
+        ledger.done + ledger.purged + ledger.died.values().sum::<u64>()
+    })
 }
 
 /// A large reply is left to a read, which reserves memory for it.

@@ -23,10 +23,16 @@ pub fn find(cluster: &Cluster, query: Query) -> Result<Found, Rejection> {
     Ok(match query {
         Query::Tree(None) | Query::Usage(None) => Found::Tree(report::tree(cluster, None)),
         Query::Tree(Some(path)) | Query::Usage(Some(path)) => {
-            Found::Tree(existing(cluster, &path, |cluster, path| Some(report::tree(cluster, Some(path))))?)
+            Found::Tree(existing(cluster, &path, |cluster, path| {
+                Some(report::tree(cluster, Some(path)))
+            })?)
         }
         Query::Specs(tree) => Found::Specs(report::kept_specs(cluster, &tree)?),
-        Query::Spec { tree, number, with_secrets } => {
+        Query::Spec {
+            tree,
+            number,
+            with_secrets,
+        } => {
             let mut spec = report::kept_spec(cluster, &tree, number)?;
             if !with_secrets {
                 spec.hide_secrets();
@@ -46,15 +52,25 @@ pub fn find(cluster: &Cluster, query: Query) -> Result<Found, Rejection> {
             Some(report::services::instances(cluster, Some(path)))
         })?),
         Query::Jobs(None) => Found::Jobs(report::jobs(cluster, None)),
-        Query::Jobs(Some(path)) => {
-            Found::Jobs(existing(cluster, &path, |cluster, path| Some(report::jobs(cluster, Some(path))))?)
-        }
+        Query::Jobs(Some(path)) => Found::Jobs(existing(cluster, &path, |cluster, path| {
+            Some(report::jobs(cluster, Some(path)))
+        })?),
         Query::AvoidedNodes => Found::AvoidedNodes(report::avoided_nodes(cluster)),
         Query::Kinds(paths) => {
-            let kind = |member: &Member| if member.process().is_some() { Kind::Process } else { Kind::Supervisor };
+            let kind = |member: &Member| {
+                if member.process().is_some() {
+                    Kind::Process
+                } else {
+                    Kind::Supervisor
+                }
+            };
             // A drain removes a child with `count = "every_node"` only until its node takes work again.
-            let kind_at =
-                |path| cluster.member(path).map(kind).or(cluster.is_on_every_node(path).then_some(Kind::Process));
+            let kind_at = |path| {
+                cluster
+                    .member(path)
+                    .map(kind)
+                    .or(cluster.is_on_every_node(path).then_some(Kind::Process))
+            };
             Found::Kinds(paths.iter().map(kind_at).collect())
         }
         Query::NamedContent => Found::NamedContent(cluster.named_content()),
@@ -63,26 +79,59 @@ pub fn find(cluster: &Cluster, query: Query) -> Result<Found, Rejection> {
         Query::History(path) => Found::History(existing(cluster, &path, report::history)?),
         Query::Settled(path) => Found::Settled(existing(cluster, &path, report::settled)?),
         Query::Mailboxes(from) => Found::Mailboxes(mail::report::mailboxes(cluster, from.as_ref())?),
-        Query::DeadLetters { of, letters, after, limit, whole } => {
+        Query::DeadLetters {
+            of,
+            letters,
+            after,
+            limit,
+            whole,
+        } => {
             let page = mail::report::Page { after, limit, whole };
             let (letters, total) = mail::report::dead_letters(cluster, &of, &letters, page)?;
             Found::DeadLetters { letters, total }
         }
-        Query::DeadLetter { of, id } => {
-            Found::DeadLetters { letters: vec![mail::report::dead_letter(cluster, &of, &id)?], total: 1 }
-        }
-        Query::Messages { of, after, limit, whole } => {
-            Found::Messages(mail::report::messages(cluster, &of, mail::report::Page { after, limit, whole })?)
-        }
-        Query::MatchingMessages { of, filter, after, limit, whole } => {
+        Query::DeadLetter { of, id } => Found::DeadLetters {
+            letters: vec![mail::report::dead_letter(cluster, &of, &id)?],
+            total: 1,
+        },
+        Query::Messages {
+            of,
+            after,
+            limit,
+            whole,
+        } => Found::Messages(mail::report::messages(
+            cluster,
+            &of,
+            mail::report::Page { after, limit, whole },
+        )?),
+        Query::MatchingMessages {
+            of,
+            filter,
+            after,
+            limit,
+            whole,
+        } => {
             let page = mail::report::Page { after, limit, whole };
             Found::Messages(mail::report::matching_messages(cluster, &of, &filter, page)?)
         }
         Query::Message { of, id } => Found::Messages(vec![mail::report::message(cluster, &of, &id)?]),
-        Query::Scheduled { of, after: (due, after), limit, whole } => {
-            Found::Messages(mail::report::scheduled(cluster, &of, due, mail::report::Page { after, limit, whole })?)
-        }
-        Query::Keys { of, after, limit, whole } => {
+        Query::Scheduled {
+            of,
+            after: (due, after),
+            limit,
+            whole,
+        } => Found::Messages(mail::report::scheduled(
+            cluster,
+            &of,
+            due,
+            mail::report::Page { after, limit, whole },
+        )?),
+        Query::Keys {
+            of,
+            after,
+            limit,
+            whole,
+        } => {
             let (keys, summary) = mail::report::keys(cluster, &of, &after, limit, whole)?;
             Found::Keys { keys, summary }
         }
@@ -92,9 +141,14 @@ pub fn find(cluster: &Cluster, query: Query) -> Result<Found, Rejection> {
         }
         Query::Asked { of, number, by } => Found::Asked(mail::report::asked(cluster, &of, number, &by)?),
         Query::ClusterId => Found::ClusterId(cluster.head.cluster_id),
-        Query::Tokens(Some(hash)) => {
-            Found::Tokens(cluster.tokens.get(&hash).map(|token| (**token).clone()).into_iter().collect())
-        }
+        Query::Tokens(Some(hash)) => Found::Tokens(
+            cluster
+                .tokens
+                .get(&hash)
+                .map(|token| (**token).clone())
+                .into_iter()
+                .collect(),
+        ),
         Query::AllTokens => Found::Tokens(tokens(cluster)),
         Query::ListedTokens => Found::ListedTokens(listed_tokens(cluster)),
         Query::Tokens(None) => {
@@ -104,10 +158,18 @@ pub fn find(cluster: &Cluster, query: Query) -> Result<Found, Rejection> {
             Found::Tokens(tokens)
         }
         Query::Revocations => Found::Revocations(
-            cluster.head.revoked.iter().map(|(name, until)| Revocation::new(name.clone(), *until)).collect(),
+            cluster
+                .head
+                .revoked
+                .iter()
+                .map(|(name, until)| Revocation::new(name.clone(), *until))
+                .collect(),
         ),
         Query::Diff(spec) => {
-            spec.check().map_err(|mistakes| Rejection::BadSpec { tree: spec.name.clone(), mistakes })?;
+            spec.check().map_err(|mistakes| Rejection::BadSpec {
+                tree: spec.name.clone(),
+                mistakes,
+            })?;
             Found::Differences(specs::differences(cluster, &spec)?)
         }
         Query::Nodes | Query::Members | Query::Cluster | Query::Troubles | Query::Lease | Query::Problems(_) => {
@@ -124,8 +186,11 @@ fn tokens(cluster: &Cluster) -> Vec<TokenRow> {
 
 fn listed_tokens(cluster: &Cluster) -> Vec<ListedToken> {
     let creator = |hash| cluster.head.token_creators.get(hash).map(ToString::to_string);
-    let mut tokens: Vec<_> =
-        cluster.tokens.iter().map(|(hash, token)| ListedToken::new((**token).clone(), creator(hash))).collect();
+    let mut tokens: Vec<_> = cluster
+        .tokens
+        .iter()
+        .map(|(hash, token)| ListedToken::new((**token).clone(), creator(hash)))
+        .collect();
     tokens.sort_by(|one, other| one.name.cmp(&other.name));
     tokens
 }
@@ -161,7 +226,10 @@ pub fn is_long(cluster: &Cluster, query: &Query) -> bool {
             is_searched(of) || cluster.mailbox(of).is_some_and(has_many)
         }
         Query::Scheduled { of, .. } => {
-            is_searched(of) || cluster.mailbox(of).is_some_and(|mailbox| mailbox.scheduled.messages.len() > FEW)
+            is_searched(of)
+                || cluster
+                    .mailbox(of)
+                    .is_some_and(|mailbox| mailbox.scheduled.messages.len() > FEW)
         }
         Query::Messages { of, .. } | Query::MatchingMessages { of, .. } => {
             is_searched(of) || cluster.mailbox(of).is_some_and(|mailbox| mailbox.messages.len() > FEW)
@@ -182,7 +250,11 @@ pub fn ensure_memory(cluster: &Cluster, copies: u64, memory: &Memory) -> Result<
     if cluster.members.len() <= FEW {
         return Ok(());
     }
-    let needed: u64 = cluster.members.keys().map(|path| (path.as_str().len() as u64 + BESIDE_THE_PATH) * copies).sum();
+    let needed: u64 = cluster
+        .members
+        .keys()
+        .map(|path| (path.as_str().len() as u64 + BESIDE_THE_PATH) * copies)
+        .sum();
     let reading = memory.reading();
     if reading.used + needed <= reading.usable {
         return Ok(());
@@ -206,5 +278,8 @@ fn below<'c>(cluster: &'c Cluster, path: &'c Path) -> impl Iterator<Item = &'c P
 
 fn existing<T>(cluster: &Cluster, path: &Path, view: fn(&Cluster, &Path) -> Option<T>) -> Result<T, Rejection> {
     let found = cluster.member(path).and_then(|_| view(cluster, path));
-    found.ok_or_else(|| Rejection::NoSuchPath { path: path.clone(), nearest: specs::nearest(cluster, path) })
+    found.ok_or_else(|| Rejection::NoSuchPath {
+        path: path.clone(),
+        nearest: specs::nearest(cluster, path),
+    })
 }

@@ -44,14 +44,27 @@ impl Api {
     }
 
     async fn kept_spec(&self, tree: &TreeName, number: Option<u64>) -> Result<Box<TreeSpec>, Rejection> {
-        match self.confirmed_specs(Query::Spec { tree: tree.clone(), number, with_secrets: false }).await? {
+        match self
+            .confirmed_specs(Query::Spec {
+                tree: tree.clone(),
+                number,
+                with_secrets: false,
+            })
+            .await?
+        {
             Found::Spec(spec) => Ok(spec),
             _ => Err(mismatch()),
         }
     }
 
     async fn confirmed_specs(&self, query: Query) -> Result<Found, Rejection> {
-        match self.own_reply(Call::Read { query, freshness: Freshness::Linearizable }).await? {
+        match self
+            .own_reply(Call::Read {
+                query,
+                freshness: Freshness::Linearizable,
+            })
+            .await?
+        {
             Reply::Found { found, view } if view.confirmed => Ok(found),
             _ => Err(no_leader(Duration::ZERO, "the spec to restore could not be checked")),
         }
@@ -63,8 +76,13 @@ fn added_right(current: &TreeSpec, restored: &TreeSpec, within: &Path) -> Option
     let current = processes(current);
     processes(restored).into_iter().find_map(|(path, process)| {
         let present = current.get(&path);
-        let is_allowed =
-            |to: &Path| present.iter().flat_map(|one| &one.sends_to).chain([within]).any(|top| to.is_within(top));
+        let is_allowed = |to: &Path| {
+            present
+                .iter()
+                .flat_map(|one| &one.sends_to)
+                .chain([within])
+                .any(|top| to.is_within(top))
+        };
         if let Some(to) = process.sends_to.iter().find(|to| !is_allowed(to)) {
             return Some(format!("add {to} to the sends_to of {path}"));
         }
@@ -74,9 +92,12 @@ fn added_right(current: &TreeSpec, restored: &TreeSpec, within: &Path) -> Option
 }
 
 fn processes(spec: &TreeSpec) -> BTreeMap<Path, &ProcessSpec> {
-    let all = spec.children().into_iter().filter_map(|(path, child)| match &child.work {
-        Work::Process(process) | Work::Pool(Pool { process, .. }) => Some((path, process.as_ref())),
-        Work::Supervisor(_) => None,
-    });
+    let all = spec
+        .children()
+        .into_iter()
+        .filter_map(|(path, child)| match &child.work {
+            Work::Process(process) | Work::Pool(Pool { process, .. }) => Some((path, process.as_ref())),
+            Work::Supervisor(_) => None,
+        });
     all.collect()
 }

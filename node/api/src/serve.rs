@@ -56,7 +56,16 @@ impl Api {
             },
             Ok(Answered::Relayed(relayed)) => deliver_relayed(relayed, stream).await,
             Ok(Answered::Items(items)) => {
-                Box::pin(pool.run(ItemDelivery { stream, is_complete: false }.send(items))).await;
+                Box::pin(
+                    pool.run(
+                        ItemDelivery {
+                            stream,
+                            is_complete: false,
+                        }
+                        .send(items),
+                    ),
+                )
+                .await;
             }
             Err(refusal) if is_stream => {
                 _ = stream.writer.send(&Item::Failed(readable(refusal, &stream))).await;
@@ -103,15 +112,24 @@ impl Api {
             PeerCall::Upgrade { restart, force } => PeerAnswer::Led(self.upgrade_here(restart, force).await),
             PeerCall::IsLeaving => PeerAnswer::IsLeaving(self.upgrade.is_leaving()),
             PeerCall::Capacity => {
-                let weight = self.control.as_ref().map_or(0, |control| weight(&control.published.borrow().cluster));
+                let weight = self
+                    .control
+                    .as_ref()
+                    .map_or(0, |control| weight(&control.published.borrow().cluster));
                 PeerAnswer::Capacity(Capacity::of(self.memory.reading(), weight))
             }
             PeerCall::Signal { path, signal } => match self.children.signal(path, signal).await {
-                Ok(sent) => PeerAnswer::Signalled { incarnation: sent.incarnation, pid: sent.pid },
+                Ok(sent) => PeerAnswer::Signalled {
+                    incarnation: sent.incarnation,
+                    pid: sent.pid,
+                },
                 Err(error) => PeerAnswer::NotSignalled(error.to_string()),
             },
             PeerCall::Reload(path) => match self.children.reload(path).await {
-                Ok(sent) => PeerAnswer::Signalled { incarnation: sent.incarnation, pid: sent.pid },
+                Ok(sent) => PeerAnswer::Signalled {
+                    incarnation: sent.incarnation,
+                    pid: sent.pid,
+                },
                 Err(error) => PeerAnswer::NotSignalled(error.to_string()),
             },
             PeerCall::Live { below, with_usage } => PeerAnswer::Live(self.own_live_runs(below, with_usage).await),
@@ -136,7 +154,12 @@ impl Api {
             PeerCall::Disk(remove) => PeerAnswer::Led(Box::pin(self.own_disk_usage(remove)).await),
             PeerCall::Ports => self.own_ports(),
             PeerCall::Unserved => self.own_unserved(),
-            PeerCall::Logs { path, tail, follow, options } => {
+            PeerCall::Logs {
+                path,
+                tail,
+                follow,
+                options,
+            } => {
                 return self.own_logs(path, tail, follow, options, stream).await;
             }
         };
@@ -175,9 +198,10 @@ async fn deliver(body: Bytes, mut stream: IncomingStream) {
 /// The first release cannot read *busy*. It gets the refusal after which it tries again, with the true reason in it.
 fn readable(refusal: Rejection, stream: &IncomingStream) -> Rejection {
     match refusal {
-        Rejection::Busy { .. } if stream.purpose.is_none() => {
-            Rejection::NoLeader { waited: Duration::ZERO, why: refusal.to_string() }
-        }
+        Rejection::Busy { .. } if stream.purpose.is_none() => Rejection::NoLeader {
+            waited: Duration::ZERO,
+            why: refusal.to_string(),
+        },
         other => other,
     }
 }
@@ -186,7 +210,12 @@ fn readable(refusal: Rejection, stream: &IncomingStream) -> Rejection {
 async fn deliver_relayed(mut relayed: RelayedAnswer, mut stream: IncomingStream) {
     while let Ok(Some(body)) = relayed.next_body().await {
         let length = body.len() as u32; // The body came in a frame.
-        if stream.writer.send_frames(&[&length.to_le_bytes()[..], &body].concat()).await.is_err() {
+        if stream
+            .writer
+            .send_frames(&[&length.to_le_bytes()[..], &body].concat())
+            .await
+            .is_err()
+        {
             return;
         }
     }
@@ -215,7 +244,10 @@ impl ItemDelivery {
                     Ok(())
                 }
                 Err(StreamStop::Refused(why)) => {
-                    self.stream.writer.send(&Item::Failed(readable(why, &self.stream))).await
+                    self.stream
+                        .writer
+                        .send(&Item::Failed(readable(why, &self.stream)))
+                        .await
                 }
                 Err(StreamStop::Broken) => return,
             };
@@ -229,6 +261,10 @@ impl ItemDelivery {
 impl Drop for ItemDelivery {
     /// An orderly end tells the client that it has all items. That is not true if this node stops meanwhile.
     fn drop(&mut self) {
-        if self.is_complete { self.stream.writer.finish() } else { self.stream.writer.abandon() }
+        if self.is_complete {
+            self.stream.writer.finish()
+        } else {
+            self.stream.writer.abandon()
+        }
     }
 }

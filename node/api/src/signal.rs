@@ -22,13 +22,19 @@ impl Api {
     /// Sends a signal to the process that runs at `path`, on whichever node that is by this node's state.
     /// Without a signal, the child gets its reload signal.
     pub(super) async fn kill(&self, path: Path, signal: Option<Signal>) -> Answer {
-        let Some(control) = &self.control else { return Err(no_leader(SIGNAL_LIMIT, "an agent holds no state")) };
+        let Some(control) = &self.control else {
+            return Err(no_leader(SIGNAL_LIMIT, "an agent holds no state"));
+        };
         // Prefer the leader's state, because this node may not yet have applied what the client saw there.
         let asked = Instant::now();
-        let (row, confirmed) = match self.read_state(Query::Tree(Some(path.clone())), Freshness::Linearizable).await? {
-            Reply::Found { found: Found::Tree(rows), view } => {
-                (rows.into_iter().find(|row| row.path == path), view.confirmed)
-            }
+        let (row, confirmed) = match self
+            .read_state(Query::Tree(Some(path.clone())), Freshness::Linearizable)
+            .await?
+        {
+            Reply::Found {
+                found: Found::Tree(rows),
+                view,
+            } => (rows.into_iter().find(|row| row.path == path), view.confirmed),
             _ => (None, false),
         };
         let refuse = |path: Path, why: String| {
@@ -65,9 +71,13 @@ impl Api {
             sent.map(|sent| (sent.incarnation, sent.pid)).map_err(|e| e.to_string())
         } else {
             let known = cluster.nodes.get(&node).map(|node| node.address.clone());
-            let address = known.or_else(|| self.directory.voters().remove(&node)).unwrap_or_default();
-            let question =
-                signal.map_or(PeerCall::Reload(path.clone()), |signal| PeerCall::Signal { path: path.clone(), signal });
+            let address = known
+                .or_else(|| self.directory.voters().remove(&node))
+                .unwrap_or_default();
+            let question = signal.map_or(PeerCall::Reload(path.clone()), |signal| PeerCall::Signal {
+                path: path.clone(),
+                signal,
+            });
             match self.peers.ask(&node, &address, &question, SIGNAL_LIMIT).await {
                 Ok(PeerAnswer::Signalled { incarnation, pid }) => Ok((incarnation, pid)),
                 Ok(PeerAnswer::NotSignalled(why)) => Err(why),

@@ -19,7 +19,11 @@ impl Api {
     pub(super) async fn silent_voters(&self) -> Vec<Trouble> {
         let voters = self.directory.voters();
         let others = voters.iter().filter(|(name, _)| **name != self.own);
-        join_all(others.map(|(name, address)| self.silence_of(name, address))).await.into_iter().flatten().collect()
+        join_all(others.map(|(name, address)| self.silence_of(name, address)))
+            .await
+            .into_iter()
+            .flatten()
+            .collect()
     }
 
     async fn silence_of(&self, name: &NodeName, address: &str) -> Option<Trouble> {

@@ -19,14 +19,23 @@ impl Api {
             return self.task_call_here(call).await;
         }
         let (path, node) = (call.path.clone(), call.node.clone());
-        let address =
-            self.control.as_ref().and_then(|control| Some(control.cluster().nodes.get(&node)?.address.clone()));
-        let why = match self.peers.ask(&node, &address.unwrap_or_default(), &PeerCall::Task(call), CHUNK_LIMIT).await {
+        let address = self
+            .control
+            .as_ref()
+            .and_then(|control| Some(control.cluster().nodes.get(&node)?.address.clone()));
+        let why = match self
+            .peers
+            .ask(&node, &address.unwrap_or_default(), &PeerCall::Task(call), CHUNK_LIMIT)
+            .await
+        {
             Ok(PeerAnswer::Led(answer)) => return answer,
             Ok(_) => "it answered another question".into(),
             Err(error) => error.to_string(),
         };
-        Err(Rejection::WrongState { path, why: format!("cannot be reached on {node}: {why}") })
+        Err(Rejection::WrongState {
+            path,
+            why: format!("cannot be reached on {node}: {why}"),
+        })
     }
 
     pub(super) async fn task_call_here(&self, call: TaskCall) -> Answer {

@@ -32,9 +32,20 @@ fn start(cluster: &Cluster) -> (Api, ControlEnds) {
     let (membership, at) = (Arc::default(), Instant::now());
     let mut state = pando_supervision::Cluster::default();
     state.head.rules = pando_supervision::RULES;
-    let (_, published) = watch::channel(Published { cluster: state, applied: None, membership, at, panics: 0 });
-    let (control, ends) =
-        Control::new(own.clone(), published, Default::default(), Default::default(), QuorumCheck::new(|| true));
+    let (_, published) = watch::channel(Published {
+        cluster: state,
+        applied: None,
+        membership,
+        at,
+        panics: 0,
+    });
+    let (control, ends) = Control::new(
+        own.clone(),
+        published,
+        Default::default(),
+        Default::default(),
+        QuorumCheck::new(|| true),
+    );
     let api = Api {
         memory: Memory::new(None),
         reads: Default::default(),
@@ -73,15 +84,23 @@ fn elect(ends: &ControlEnds, leader: Option<(&str, &str)>) {
     ends.leadership.send_modify(|now| {
         now.term += 1;
         now.leads = matches!(leader, Some(("n1", _)));
-        now.leader = leader.map(|(name, address)| Leader { name: name.parse().unwrap(), address: address.into() });
+        now.leader = leader.map(|(name, address)| Leader {
+            name: name.parse().unwrap(),
+            address: address.into(),
+        });
     });
 }
 
 /// Elects another node, and waits until it is asked. Returns the call, and the stream for the answer.
 async fn elect_until_asked(ends: &ControlEnds, name: &str, node: &mut Node) -> (Call, IncomingStream) {
     elect(ends, Some((name, &node.address)));
-    let mut stream = timeout(LIMIT, node.streams.recv()).await.expect("the leader is asked").unwrap();
-    let PeerCall::Lead(call) = stream.reader.expect().await.unwrap() else { panic!("no call for a leader") };
+    let mut stream = timeout(LIMIT, node.streams.recv())
+        .await
+        .expect("the leader is asked")
+        .unwrap();
+    let PeerCall::Lead(call) = stream.reader.expect().await.unwrap() else {
+        panic!("no call for a leader")
+    };
     (call, stream)
 }
 
@@ -96,14 +115,35 @@ fn removal() -> Call {
 }
 
 pub(super) fn write() -> Write {
-    let program = Program { program: "true".into(), args: vec![] };
+    let program = Program {
+        program: "true".into(),
+        args: vec![],
+    };
     let work = Work::Process(ProcessSpec::new(program).into());
     let (id, restart, backoff) = ("web".parse().unwrap(), Restart::Permanent, Backoff::default());
-    let children = vec![ChildSpec { id, restart, backoff, significant: false, work }];
+    let children = vec![ChildSpec {
+        id,
+        restart,
+        backoff,
+        significant: false,
+        work,
+    }];
     let (strategy, intensity) = (Strategy::OneForOne, Intensity::default());
-    let root = SupervisorSpec { strategy, intensity, auto_shutdown: AutoShutdown::Never, colocate: false, children };
+    let root = SupervisorSpec {
+        strategy,
+        intensity,
+        auto_shutdown: AutoShutdown::Never,
+        colocate: false,
+        children,
+    };
     let change = Change::Apply(TreeSpec::new("shop".parse().unwrap(), root));
-    Write { client: ClientId(7), sequence: 1, lowest_unanswered: 1, change, by: None }
+    Write {
+        client: ClientId(7),
+        sequence: 1,
+        lowest_unanswered: 1,
+        change,
+        by: None,
+    }
 }
 
 #[tokio::test]
@@ -126,18 +166,30 @@ async fn a_write_whose_reply_is_lost_with_its_leader_goes_unchanged_to_the_next_
 async fn a_call_that_reached_no_leader_is_refused_after_a_short_search() {
     let (api, _ends) = start(&Cluster::new("grove"));
     let transfer = Call::Transfer { to: None };
-    for (call, limit) in
-        [(Call::Write(write()), SEARCH_LIMIT), (removal(), OPERATION_SEARCH), (transfer, OPERATION_SEARCH)]
-    {
+    for (call, limit) in [
+        (Call::Write(write()), SEARCH_LIMIT),
+        (removal(), OPERATION_SEARCH),
+        (transfer, OPERATION_SEARCH),
+    ] {
         let (answer, took) = ask(&api, call).await;
-        assert!(matches!(answer, Err(Rejection::NoLeader { waited, .. }) if waited == took), "{answer:?}");
+        assert!(
+            matches!(answer, Err(Rejection::NoLeader { waited, .. }) if waited == took),
+            "{answer:?}"
+        );
         assert!((limit..limit + SLACK).contains(&took), "{took:?}");
     }
 }
 
 #[tokio::test]
 async fn a_call_has_no_known_result_if_its_leader_falls_silent_and_none_follows() {
-    let transfer = |to: Option<&str>| (Call::Transfer { to: to.map(|name| name.parse().unwrap()) }, OPERATION_LIMIT);
+    let transfer = |to: Option<&str>| {
+        (
+            Call::Transfer {
+                to: to.map(|name| name.parse().unwrap()),
+            },
+            OPERATION_LIMIT,
+        )
+    };
     let changes = [(Call::Write(write()), WRITE_LIMIT), (removal(), OPERATION_LIMIT)];
     for (call, limit) in changes.into_iter().chain([None, Some("n2"), Some("n3")].map(transfer)) {
         let cluster = Cluster::new("grove");
@@ -166,18 +218,32 @@ async fn a_change_that_a_leader_works_on_is_given_up_only_after_the_longest_time
 
 #[tokio::test(start_paused = true)]
 async fn writes_that_are_given_up_before_a_stalled_log_take_bounded_memory() {
-    let (api, ControlEnds { proposals: mut waiting, .. }) = start(&Cluster::new("grove"));
+    let (
+        api,
+        ControlEnds {
+            proposals: mut waiting, ..
+        },
+    ) = start(&Cluster::new("grove"));
     let control = api.control.unwrap();
     let mut large = write();
-    let Change::Apply(spec) = &mut large.change else { panic!("{large:?}") };
-    let program = Program { program: "x".repeat(1 << 20), args: vec![] };
+    let Change::Apply(spec) = &mut large.change else {
+        panic!("{large:?}")
+    };
+    let program = Program {
+        program: "x".repeat(1 << 20),
+        args: vec![],
+    };
     spec.root.children[0].work = Work::Process(ProcessSpec::new(program).into());
     for _ in 0..50 {
         let outcome = timeout(SLACK, control.propose(Command::Write(large.clone()))).await;
         assert!(outcome.is_err(), "{outcome:?}");
     }
     let queued: Vec<_> = std::iter::from_fn(|| waiting.try_recv().ok()).collect();
-    assert!(queued.len() == 7 && queued.iter().all(Proposal::is_abandoned), "{}", queued.len());
+    assert!(
+        queued.len() == 7 && queued.iter().all(Proposal::is_abandoned),
+        "{}",
+        queued.len()
+    );
     drop(queued);
     drop(control.submit_write(large).await);
     assert_eq!(waiting.len(), 1, "the room is free again");
@@ -187,11 +253,26 @@ async fn writes_that_are_given_up_before_a_stalled_log_take_bounded_memory() {
 async fn a_transfer_whose_answers_are_lost_is_judged_by_the_elections_and_tried_at_most_twice() {
     let cases = [
         (None, &["n2"][..], "n3", None),
-        (None, &["n2", "n2"], "n2", Some("node n2 could not pass on leadership: it won the election after 2 tries")),
+        (
+            None,
+            &["n2", "n2"],
+            "n2",
+            Some("node n2 could not pass on leadership: it won the election after 2 tries"),
+        ),
         (Some("n1"), &["n2"], "n1", None),
         (Some("n1"), &["n2", "n3"], "n1", None),
-        (Some("n1"), &["n2", "n3"], "n2", Some("to n1: n2 won the election after 2 tries")),
-        (Some("n1"), &["n2", "n2"], "n2", Some("to n1: n2 won the election after 2 tries")),
+        (
+            Some("n1"),
+            &["n2", "n3"],
+            "n2",
+            Some("to n1: n2 won the election after 2 tries"),
+        ),
+        (
+            Some("n1"),
+            &["n2", "n2"],
+            "n2",
+            Some("to n1: n2 won the election after 2 tries"),
+        ),
     ];
     for (to, silent_leaders, winner, refusal) in cases {
         let cluster = Cluster::new("grove");
@@ -207,9 +288,16 @@ async fn a_transfer_whose_answers_are_lost_is_judged_by_the_elections_and_tried_
             elect(&ends, Some((winner, "")));
             silent
         };
-        let call = Call::Transfer { to: to.map(|name| name.parse().unwrap()) };
+        let call = Call::Transfer {
+            to: to.map(|name| name.parse().unwrap()),
+        };
         match (tokio::join!(api.answer_here(call), elections).0, refusal) {
-            (answer, None) => assert_eq!(answer, Ok(Reply::Transferred { leader: winner.parse().unwrap() })),
+            (answer, None) => assert_eq!(
+                answer,
+                Ok(Reply::Transferred {
+                    leader: winner.parse().unwrap()
+                })
+            ),
             (answer, Some(why)) => assert!(answer.as_ref().unwrap_err().to_string().contains(why), "{answer:?}"),
         }
     }
@@ -228,7 +316,13 @@ async fn a_leader_that_did_not_answer_is_no_proof_of_a_transfer_to_itself() {
 async fn several_writes_are_applied_each_by_itself() {
     let stop = |sequence, path: &str| {
         let change = Change::Stop(path.parse().unwrap());
-        Write { client: ClientId(7), sequence, lowest_unanswered: 1, change, by: None }
+        Write {
+            client: ClientId(7),
+            sequence,
+            lowest_unanswered: 1,
+            change,
+            by: None,
+        }
     };
     // A leader proposes plain changes at once. If one of them is a spec, it handles each write as a follower does.
     let with_spec = vec![write(), stop(2, "/shop/bakery"), stop(3, "/shop/web")];
@@ -240,11 +334,24 @@ async fn several_writes_are_applied_each_by_itself() {
         let proposer = async {
             for _ in 0..3 {
                 let Proposal { command, reply, .. } = timeout(LIMIT, ends.proposals.recv()).await.unwrap().unwrap();
-                _ = reply.send(Ok(apply(&mut state, Stamp { at: Duration::ZERO, wall: 0 }, command).outcome));
+                _ = reply.send(Ok(apply(
+                    &mut state,
+                    Stamp {
+                        at: Duration::ZERO,
+                        wall: 0,
+                    },
+                    command,
+                )
+                .outcome));
             }
         };
         let (answer, ()) = tokio::join!(api.answer_here(Call::Writes(writes)), proposer);
-        let Ok(Reply::Written(written)) = &answer else { panic!("{answer:?}") };
-        assert!(matches!(written[..], [Ok(_), Err(Rejection::NoSuchPath { .. }), Ok(_)]), "{written:?}");
+        let Ok(Reply::Written(written)) = &answer else {
+            panic!("{answer:?}")
+        };
+        assert!(
+            matches!(written[..], [Ok(_), Err(Rejection::NoSuchPath { .. }), Ok(_)]),
+            "{written:?}"
+        );
     }
 }

@@ -13,7 +13,10 @@ const NAMED: usize = 20;
 
 /// One trouble for each token, the most urgent first. They belong to no node, so they name `own`.
 pub fn find(cluster: &Cluster, own: &NodeName, now: u64) -> Vec<Trouble> {
-    by_token(cluster, own, now).into_iter().map(|(_, trouble)| trouble).collect()
+    by_token(cluster, own, now)
+        .into_iter()
+        .map(|(_, trouble)| trouble)
+        .collect()
 }
 
 /// The same, each with its token.
@@ -26,7 +29,11 @@ pub fn by_token<'c>(cluster: &'c Cluster, own: &NodeName, now: u64) -> Vec<(&'c 
             format!("give its holder a new one from `pando token create`, then run `pando token revoke {name}`");
         Trouble::new("token_expires", own.clone(), message, &advice)
     };
-    ending.into_iter().take(NAMED).map(|token| (&**token, trouble(token))).collect()
+    ending
+        .into_iter()
+        .take(NAMED)
+        .map(|token| (&**token, trouble(token)))
+        .collect()
 }
 
 fn ends_soon(token: &TokenRow, now: u64) -> bool {
@@ -45,7 +52,13 @@ mod tests {
         const HOUR: u64 = 3_600_000;
         let warned_hours = |days: u64| {
             let (name, role) = ("ci".parse().unwrap(), TokenRole::Admin);
-            let token = TokenRow { name, role, path: None, created: 0, expires: days * 24 * HOUR };
+            let token = TokenRow {
+                name,
+                role,
+                path: None,
+                created: 0,
+                expires: days * 24 * HOUR,
+            };
             (0..10_000).filter(|hour| ends_soon(&token, hour * HOUR)).count()
         };
         assert_eq!([1, 30, 365].map(warned_hours), [6, 168, 168]);

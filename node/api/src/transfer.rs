@@ -16,7 +16,9 @@ impl Api {
     /// Passes on the leadership of this node.
     pub(super) async fn transfer_here(&self, control: &Control, to: Option<NodeName>) -> Answer {
         let moved = control.transfer(to.clone(), Urgency::of(&self.troubles)).await;
-        moved.map(|leader| Reply::Transferred { leader }).map_err(|why| refusal(self.own.clone(), to, why))
+        moved
+            .map(|leader| Reply::Transferred { leader })
+            .map_err(|why| refusal(self.own.clone(), to, why))
     }
 }
 
@@ -34,7 +36,9 @@ pub(super) fn result_without_answer(
     if to.map_or(leader != *last_asked, |to| leader == *to) {
         return Some(Ok(Reply::Transferred { leader }));
     }
-    let (winner, target) = to.map_or(("it", "the other voters are".into()), |to| (leader.as_str(), format!("{to} is")));
+    let (winner, target) = to.map_or(("it", "the other voters are".into()), |to| {
+        (leader.as_str(), format!("{to} is"))
+    });
     let why = format!(
         "{winner} won the election after {MOST_TRIES} tries: check with `pando cluster status` that {target} up and not \
          behind, and try again"
@@ -45,6 +49,9 @@ pub(super) fn result_without_answer(
 fn refusal(leader: NodeName, to: Option<NodeName>, why: String) -> Rejection {
     match to {
         Some(to) => Rejection::NotTransferred { to, why },
-        None => Rejection::WrongNodeState { node: leader, why: format!("could not pass on leadership: {why}") },
+        None => Rejection::WrongNodeState {
+            node: leader,
+            why: format!("could not pass on leadership: {why}"),
+        },
     }
 }

@@ -77,9 +77,14 @@ impl Api {
             (of_machine, machine) = Pool::Read.blocking(move || (machine.read(), machine)).await;
             values.extend(of_machine.into_iter().map(|(metric, value)| (metric, None, value)));
             let runs = self.children.board().read(None, true).await;
-            let passed = std::mem::replace(&mut measured, Instant::now()).elapsed().as_millis().max(1) as u64;
-            let mut runs: Vec<_> =
-                runs.into_iter().filter_map(|(path, run, live)| Some((path, run, live.usage?))).collect();
+            let passed = std::mem::replace(&mut measured, Instant::now())
+                .elapsed()
+                .as_millis()
+                .max(1) as u64;
+            let mut runs: Vec<_> = runs
+                .into_iter()
+                .filter_map(|(path, run, live)| Some((path, run, live.usage?)))
+                .collect();
             runs.sort_by_key(|(_, _, usage)| std::cmp::Reverse(usage.memory_bytes));
             for (path, run, usage) in runs.iter().take(MOST_CHILDREN) {
                 let cpu = usage.cpu_ms.saturating_sub(cpu_before.get(run).copied().unwrap_or(0)) * 1000 / passed;
@@ -87,10 +92,18 @@ impl Api {
                 values.push((Metric::Cpu, Some(path.clone()), cpu));
             }
             cpu_before = runs.iter().map(|(_, run, usage)| (*run, usage.cpu_ms)).collect();
-            values.extend(connections().into_iter().map(|(path, open)| (Metric::Connections, Some(path), open)));
+            values.extend(
+                connections()
+                    .into_iter()
+                    .map(|(path, open)| (Metric::Connections, Some(path), open)),
+            );
             let values = values.drain(..).filter(|(_, _, value)| *value > 0);
-            self.send_sample(NodeSample(values.map(|(metric, path, value)| (metric, path, narrow(value))).collect()))
-                .await;
+            self.send_sample(NodeSample(
+                values
+                    .map(|(metric, path, value)| (metric, path, narrow(value)))
+                    .collect(),
+            ))
+            .await;
         }
     }
 
@@ -102,7 +115,12 @@ impl Api {
         // Voters refuse the calls of a node that has not joined. A sample that is lost leaves a gap, and nothing else.
         if self.directory.knows(&self.own) || self.children.presence().session.is_some() {
             let call = PeerCall::Sample(sample);
-            join_all(voters.iter().map(|(voter, address)| self.peers.ask(voter, address, &call, SEND_LIMIT))).await;
+            join_all(
+                voters
+                    .iter()
+                    .map(|(voter, address)| self.peers.ask(voter, address, &call, SEND_LIMIT)),
+            )
+            .await;
         }
     }
 
@@ -116,7 +134,9 @@ impl Api {
             let cluster = (self.is_current() == Ok(true)).then(|| as_of_now(control));
             let sample = move || {
                 let now = human::now();
-                trends.read().note_troubles(troubles.into_iter().map(|trouble| (trouble.kind, trouble.node)), now);
+                trends
+                    .read()
+                    .note_troubles(troubles.into_iter().map(|trouble| (trouble.kind, trouble.node)), now);
                 cluster.iter().for_each(|cluster| sampler.sample(cluster, now, &trends));
                 sampler
             };
@@ -162,7 +182,10 @@ impl SampleTimer {
 async fn until_next(offset: u64) {
     // The pause lets the clock pass the last moment, so that no slot gets two samples.
     sleep(Duration::from_secs(1)).await;
-    sleep(Duration::from_millis(SLOT_MS - (human::now() + SLOT_MS - offset) % SLOT_MS)).await;
+    sleep(Duration::from_millis(
+        SLOT_MS - (human::now() + SLOT_MS - offset) % SLOT_MS,
+    ))
+    .await;
 }
 
 fn narrow(value: u64) -> u32 {

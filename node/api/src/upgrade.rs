@@ -25,7 +25,16 @@ impl Api {
             return self.upgrade_here(restart, force).await;
         }
         let address = self.address_of(&node).await?;
-        match self.peers.ask(&node, &address, &PeerCall::Upgrade { restart, force }, CHECK_LIMIT + ROUND_TRIP).await {
+        match self
+            .peers
+            .ask(
+                &node,
+                &address,
+                &PeerCall::Upgrade { restart, force },
+                CHECK_LIMIT + ROUND_TRIP,
+            )
+            .await
+        {
             Ok(PeerAnswer::Led(answer)) => answer,
             Err(error) if !restart || error.kind() == ErrorKind::ConnectionRefused => {
                 let why = format!("does not answer at {address}: {error}; check that it is running");
@@ -38,20 +47,28 @@ impl Api {
     /// Asks the leader, because a voter that has just started may lack the node or have an old address for it.
     pub(super) async fn address_of(&self, node: &NodeName) -> Result<String, Rejection> {
         let asked = Instant::now();
-        let Reply::Found { found: Found::Nodes(nodes), view } =
-            self.read_state(Query::Nodes, Freshness::Linearizable).await?
+        let Reply::Found {
+            found: Found::Nodes(nodes),
+            view,
+        } = self.read_state(Query::Nodes, Freshness::Linearizable).await?
         else {
             return Err(mismatch());
         };
         match nodes.into_iter().find(|row| row.name == *node) {
             Some(known) => Ok(known.address),
             None if view.confirmed => Err(Rejection::NoSuchNode(node.clone())),
-            None => Err(no_leader(asked.elapsed(), &format!("the last known state has no node {node}"))),
+            None => Err(no_leader(
+                asked.elapsed(),
+                &format!("the last known state has no node {node}"),
+            )),
         }
     }
 
     pub(super) async fn upgrade_here(&self, restart: bool, force: bool) -> Answer {
-        let refusal = |why| Rejection::WrongNodeState { node: self.own.clone(), why };
+        let refusal = |why| Rejection::WrongNodeState {
+            node: self.own.clone(),
+            why,
+        };
         let installed = program_switch::check(&self.build).await.map_err(refusal)?;
         if restart {
             self.announce_upgrade(force).await?.upgrade();
@@ -67,15 +84,20 @@ impl Api {
             && self.holds_state()
             && let Some(why) = sentences::no_majority_without(&self.own, &self.staying_voters().await?)
         {
-            return Err(Rejection::WrongNodeState { node: self.own.clone(), why });
+            return Err(Rejection::WrongNodeState {
+                node: self.own.clone(),
+                why,
+            });
         }
         Ok(notice)
     }
 
     /// The voters. A voter that is about to stop counts as not answering.
     async fn staying_voters(&self) -> Result<Vec<MemberRow>, Rejection> {
-        let Reply::Found { found: Found::Members(mut voters), .. } =
-            self.read(Query::Members, Freshness::Linearizable).await?
+        let Reply::Found {
+            found: Found::Members(mut voters),
+            ..
+        } = self.read(Query::Members, Freshness::Linearizable).await?
         else {
             return Err(mismatch());
         };
@@ -86,7 +108,10 @@ impl Api {
     async fn ask_whether_it_stays(&self, mut voter: MemberRow) -> MemberRow {
         let build = self.control.as_ref().and_then(|control| control.builds.of(&voter.name));
         if voter.name != self.own && build.is_none_or(|build| build.rules >= added::UPGRADE.since) {
-            let answer = self.peers.ask(&voter.name, &voter.address, &PeerCall::IsLeaving, ROUND_TRIP).await;
+            let answer = self
+                .peers
+                .ask(&voter.name, &voter.address, &PeerCall::IsLeaving, ROUND_TRIP)
+                .await;
             voter.answers = Some(matches!(answer, Ok(PeerAnswer::IsLeaving(false))));
         }
         voter

@@ -51,10 +51,22 @@ pub(super) async fn await_rules(control: &Control, feature: added::Feature) -> R
     if current >= needed {
         return Ok(());
     }
-    let members = members_of(&membership).into_iter().flat_map(|all| all.members).map(|member| member.name);
-    let too_old = Vec::from_iter(members.filter(|name| is_older(control, name, needed)).collect::<BTreeSet<_>>());
+    let members = members_of(&membership)
+        .into_iter()
+        .flat_map(|all| all.members)
+        .map(|member| member.name);
+    let too_old = Vec::from_iter(
+        members
+            .filter(|name| is_older(control, name, needed))
+            .collect::<BTreeSet<_>>(),
+    );
     if !too_old.is_empty() {
-        return Err(Rejection::RulesTooOld { what: feature.name.into(), needed, current, too_old });
+        return Err(Rejection::RulesTooOld {
+            what: feature.name.into(),
+            needed,
+            current,
+            too_old,
+        });
     }
     // This node's state may be behind, so the leader has the last word.
     _ = tokio::time::timeout(RAISE_LIMIT, async move {
@@ -73,12 +85,20 @@ fn check_children(control: &Control, path: &Path, spec: &SupervisorSpec) -> Resu
 }
 
 fn check_process(control: &Control, path: Path, spec: &ProcessSpec) -> Result<(), Rejection> {
-    let Some(added::Feature { since, name }) = codec::newest_demand(spec) else { return Ok(()) };
+    let Some(added::Feature { since, name }) = codec::newest_demand(spec) else {
+        return Ok(());
+    };
     let cluster = control.cluster();
-    let eligible = cluster.nodes.iter().filter(|(_, node)| spec.place.require.is_subset(&node.labels));
-    let all_older: Option<Vec<&str>> =
-        eligible.map(|(node, _)| is_older(control, node, since).then(|| node.as_str())).collect();
-    let Some(nodes) = all_older.filter(|nodes| !nodes.is_empty()) else { return Ok(()) };
+    let eligible = cluster
+        .nodes
+        .iter()
+        .filter(|(_, node)| spec.place.require.is_subset(&node.labels));
+    let all_older: Option<Vec<&str>> = eligible
+        .map(|(node, _)| is_older(control, node, since).then(|| node.as_str()))
+        .collect();
+    let Some(nodes) = all_older.filter(|nodes| !nodes.is_empty()) else {
+        return Ok(());
+    };
     let why = format!(
         "uses {name}, which needs version {since} of the rules, but every node that could run it is too old: upgrade {}",
         nodes.join(" or ")
@@ -100,8 +120,17 @@ fn is_older(control: &Control, node: &NodeName, version: u32) -> bool {
 /// Adds the versions to the leader's answer. Every voter knows them, so this works under an old leader too.
 pub(super) fn add_builds(control: &Control, row: &mut ClusterRow) {
     let cluster = control.cluster();
-    let nodes: BTreeSet<_> = cluster.nodes.keys().chain(row.voters.iter().map(|voter| &voter.name)).collect();
-    row.builds =
-        nodes.into_iter().map(|node| BuildRow { node: node.clone(), build: control.builds.of(node) }).collect();
+    let nodes: BTreeSet<_> = cluster
+        .nodes
+        .keys()
+        .chain(row.voters.iter().map(|voter| &voter.name))
+        .collect();
+    row.builds = nodes
+        .into_iter()
+        .map(|node| BuildRow {
+            node: node.clone(),
+            build: control.builds.of(node),
+        })
+        .collect();
     row.rules.get_or_insert(cluster.head.rules);
 }

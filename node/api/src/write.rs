@@ -25,12 +25,17 @@ const POLL_EVERY: Duration = Duration::from_millis(500);
 impl Api {
     /// Has the leader apply a write. It carries the client's id and number, so that it may be tried again with each leader.
     pub(super) async fn write(&self, mut write: Write) -> Answer {
-        let Some(control) = &self.control else { return Err(Rejection::BadRequest("an agent applies nothing".into())) };
+        let Some(control) = &self.control else {
+            return Err(Rejection::BadRequest("an agent applies nothing".into()));
+        };
         if !matches!(write.change.operation(), Operation::Send { .. }) || !versions::is_plain(control, &write.change) {
             Box::pin(self.admit(control, &write.change)).await?;
         }
         let sending = self.traces.send(&mut write);
-        let answer = self.to_leader(control, &Call::Write(write), SEARCH_LIMIT, WRITE_LIMIT).await.into_answer();
+        let answer = self
+            .to_leader(control, &Call::Write(write), SEARCH_LIMIT, WRITE_LIMIT)
+            .await
+            .into_answer();
         self.traces.sent(sending, &answer);
         answer
     }
@@ -51,7 +56,11 @@ impl Api {
     async fn admit_restored_tree(&self, control: &Control, tree: &TreeName) -> Result<(), Rejection> {
         self.catch_up(control, Freshness::Linearizable).await?;
         // The rules refuse a restore that lacks the tree.
-        let Some(spec) = control.cluster().restore.and_then(|restore| restore.staged.trees.get(tree).cloned()) else {
+        let Some(spec) = control
+            .cluster()
+            .restore
+            .and_then(|restore| restore.staged.trees.get(tree).cloned())
+        else {
             return Ok(());
         };
         let apply = Change::Apply(spec.as_ref().clone());
@@ -93,7 +102,9 @@ impl Api {
         };
         unless_log_stalls(control, writing).await;
         let mut answers = Vec::with_capacity(sending.len());
-        let outcomes = outcomes.into_iter().chain(std::iter::repeat_with(|| Err(NotProposed::Unknown)));
+        let outcomes = outcomes
+            .into_iter()
+            .chain(std::iter::repeat_with(|| Err(NotProposed::Unknown)));
         for (sending, outcome) in sending.into_iter().zip(outcomes) {
             // The sender retries with the same number, so the write is applied once.
             let answer = answer_to(outcome).unwrap_or(Err(Rejection::Unknown));
@@ -117,7 +128,12 @@ impl Api {
 /// Runs `writing` for as long as this leader applies entries or sends them to others. Returns `None` if it is given up.
 async fn unless_log_stalls<T>(control: &Control, writing: impl Future<Output = T>) -> Option<T> {
     let mut writing = std::pin::pin!(writing);
-    let position = || (control.published.borrow().applied, control.instruments.replication.count());
+    let position = || {
+        (
+            control.published.borrow().applied,
+            control.instruments.replication.count(),
+        )
+    };
     let (mut seen, mut moved) = (position(), Instant::now());
     loop {
         if let Ok(written) = tokio::time::timeout(POLL_EVERY, &mut writing).await {

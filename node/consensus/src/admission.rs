@@ -36,7 +36,13 @@ pub struct Admission<'a> {
 impl<'a> Admission<'a> {
     /// Begins the checks for one log entry.
     pub fn new(cluster: &'a Cluster, capacities: &'a Capacities) -> Self {
-        Self { cluster, capacities, smallest: None, admitted: BTreeSet::new(), added: 0 }
+        Self {
+            cluster,
+            capacities,
+            smallest: None,
+            admitted: BTreeSet::new(),
+            added: 0,
+        }
     }
 
     /// Admits a write, or refuses it if a voter has no memory for it. The size of an admitted write counts against the
@@ -46,7 +52,9 @@ impl<'a> Admission<'a> {
         if growth == 0 {
             return Ok(());
         }
-        let (node, capacity) = &*self.smallest.get_or_insert_with(|| self.capacities.smallest(self.cluster));
+        let (node, capacity) = &*self
+            .smallest
+            .get_or_insert_with(|| self.capacities.smallest(self.cluster));
         let added = self.added + growth;
         let holds = weight(self.cluster);
         let replaces_state =
@@ -84,12 +92,16 @@ impl<'a> Admission<'a> {
             capacity.limit
         );
         Err(match write.change.operation() {
-            Operation::Send { to, .. } => {
-                Rejection::MailboxFull { path: to.clone(), why: format!("node {node} {why}") }
-            }
+            Operation::Send { to, .. } => Rejection::MailboxFull {
+                path: to.clone(),
+                why: format!("node {node} {why}"),
+            },
             _ => {
                 let why = format!("{why}; nothing was changed. Give the node more memory, or remove trees or messages");
-                Rejection::WrongNodeState { node: node.clone(), why }
+                Rejection::WrongNodeState {
+                    node: node.clone(),
+                    why,
+                }
             }
         })
     }
@@ -108,7 +120,12 @@ pub fn capacity_command(cluster: &Cluster, capacities: &Capacities) -> Option<Co
         return None;
     }
     let beside_mail = weight(cluster) - cluster.head.mail_bytes;
-    let capacity = capacities.smallest(cluster).1.now.saturating_sub(beside_mail).max(MAX_MAIL_BYTES);
+    let capacity = capacities
+        .smallest(cluster)
+        .1
+        .now
+        .saturating_sub(beside_mail)
+        .max(MAX_MAIL_BYTES);
     (capacity.abs_diff(cluster.mail_capacity()) > capacity / 20).then_some(Command::NoteMailCapacity(capacity))
 }
 
@@ -116,7 +133,9 @@ pub fn capacity_command(cluster: &Cluster, capacities: &Capacities) -> Option<Co
 fn may_clear_state(cluster: &Cluster, to: &Path, messages: &[NewMessage], added: u64) -> bool {
     cluster.mailbox(to).is_some_and(|mailbox| {
         mailbox.bytes - mailbox.keys.state_bytes + added <= ALWAYS_ADMITTED_BYTES
-            && messages.iter().all(|message| message.key().is_some_and(|key| mailbox.keys.state(key).is_some()))
+            && messages
+                .iter()
+                .all(|message| message.key().is_some_and(|key| mailbox.keys.state(key).is_some()))
     })
 }
 
@@ -128,11 +147,18 @@ fn fits_messages(cluster: &Cluster, added: u64, capacity: &Capacity) -> bool {
 /// many members. Such a change then passes the memory check, and the state machine rejects it with a more helpful
 /// error.
 fn growth(cluster: &Cluster, change: &Change) -> u64 {
-    let more =
-        |now: u64, before: u64| if now > MAX_MEMBERS as u64 { 0 } else { now.saturating_sub(before) * MEMBER_BYTES };
+    let more = |now: u64, before: u64| {
+        if now > MAX_MEMBERS as u64 {
+            0
+        } else {
+            now.saturating_sub(before) * MEMBER_BYTES
+        }
+    };
     let of_revert = |tree, to| {
         let specs = spec_to_restore(cluster, tree, to).ok().zip(cluster.trees.get(tree));
-        specs.map_or(0, |(kept, current)| more(fixed_members(&kept.spec.root), fixed_members(&current.root)))
+        specs.map_or(0, |(kept, current)| {
+            more(fixed_members(&kept.spec.root), fixed_members(&current.root))
+        })
     };
     match change.operation() {
         Operation::Send { to, messages, .. } => {
@@ -168,9 +194,9 @@ fn growth(cluster: &Cluster, change: &Change) -> u64 {
             }),
         },
         Operation::SetStates { of, states } => cluster.mailbox(of).map_or(0, |mailbox| mailbox.growth_by(states)),
-        Operation::Scale { pool, count } => {
-            cluster.supervisor(pool).map_or(0, |pool| more(u64::from(count), pool.children.len() as u64))
-        }
+        Operation::Scale { pool, count } => cluster
+            .supervisor(pool)
+            .map_or(0, |pool| more(u64::from(count), pool.children.len() as u64)),
         Operation::OnDemand(OnDemandChange::Spawn(child, values)) if cluster.member(child).is_none() => {
             MEMBER_BYTES + SpawnedValues::weight(values)
         }
@@ -241,19 +267,40 @@ mod tests {
     use super::*;
 
     fn write(sequence: u64, change: Change) -> Write {
-        Write { client: ClientId(1), sequence, lowest_unanswered: 1, change, by: None }
+        Write {
+            client: ClientId(1),
+            sequence,
+            lowest_unanswered: 1,
+            change,
+            by: None,
+        }
     }
 
     fn send(sequence: u64, id: Option<&str>) -> Write {
-        let message = NewMessage { id: id.map(Into::into), ..NewMessage::of(vec![0; 900 << 10]) };
-        write(sequence, Change::Send { to: "/t/w".parse().unwrap(), messages: vec![message], asks: None })
+        let message = NewMessage {
+            id: id.map(Into::into),
+            ..NewMessage::of(vec![0; 900 << 10])
+        };
+        write(
+            sequence,
+            Change::Send {
+                to: "/t/w".parse().unwrap(),
+                messages: vec![message],
+                asks: None,
+            },
+        )
     }
 
     #[test]
     fn a_full_voter_refuses_new_messages_but_not_those_that_are_in_already() {
-        let command = spec::Command { program: "true".into(), args: Vec::new() };
-        let work =
-            Work::Process(Arc::new(ProcessSpec { mailbox: Some(MailboxSpec::default()), ..ProcessSpec::new(command) }));
+        let command = spec::Command {
+            program: "true".into(),
+            args: Vec::new(),
+        };
+        let work = Work::Process(Arc::new(ProcessSpec {
+            mailbox: Some(MailboxSpec::default()),
+            ..ProcessSpec::new(command)
+        }));
         let child = ChildSpec {
             id: "w".parse().unwrap(),
             restart: Restart::Permanent,
@@ -276,13 +323,25 @@ mod tests {
             Command::Write(send(2, None)),
             Command::Write(send(3, Some("a"))),
         ] {
-            apply(&mut cluster, Stamp { at: Duration::ZERO, wall: 0 }, command).outcome.unwrap();
+            apply(
+                &mut cluster,
+                Stamp {
+                    at: Duration::ZERO,
+                    wall: 0,
+                },
+                command,
+            )
+            .outcome
+            .unwrap();
         }
 
         let capacities = Capacities::new("n1".parse().unwrap(), Memory::new(Some(64 << 20)));
         let mut admission = Admission::new(&cluster, &capacities);
         let refused = admission.admit(&send(4, None)).unwrap_err().to_string();
-        assert!(refused.contains("/t/w is full: node n1") && refused.contains("--memory-limit"), "{refused}");
+        assert!(
+            refused.contains("/t/w is full: node n1") && refused.contains("--memory-limit"),
+            "{refused}"
+        );
         assert_eq!(admission.admit(&send(2, None)), Ok(()), "the same request again");
         assert_eq!(admission.admit(&send(5, Some("a"))), Ok(()), "a known id");
     }

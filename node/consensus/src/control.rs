@@ -129,7 +129,16 @@ impl Proposal {
         // A command that cannot be encoded gets the largest possible length, so it is later refused as too large.
         let bytes = pando_protocol::codec::encoded_length(&command).unwrap_or(usize::MAX);
         let (reply, outcome) = oneshot::channel();
-        (Self { command, bytes, epoch, reply, permit: None }, outcome)
+        (
+            Self {
+                command,
+                bytes,
+                epoch,
+                reply,
+                permit: None,
+            },
+            outcome,
+        )
     }
 
     /// Whether the command sends messages to a mailbox. Such commands enter the log after all other waiting commands.
@@ -169,7 +178,15 @@ impl MailLane {
         let message_budget = Arc::new(Semaphore::new(MESSAGE_BUDGET_KIB));
         let settlement_budget = Arc::new(Semaphore::new(SETTLEMENT_BUDGET_KIB));
         let write_budget = Arc::new(Semaphore::new(WRITE_BUDGET_KIB));
-        (Self { sender, message_budget, settlement_budget, write_budget }, receiver)
+        (
+            Self {
+                sender,
+                message_budget,
+                settlement_budget,
+                write_budget,
+            },
+            receiver,
+        )
     }
 
     /// The bytes of new messages and of workers' results (settlements) that wait to be committed. Each proposal is
@@ -201,9 +218,15 @@ impl MailLane {
 /// Waits for enough permits of the semaphore `budget` to cover `bytes`. The semaphore has `most` permits in total, and
 /// a larger request takes all of them.
 async fn reserve(budget: &Arc<Semaphore>, bytes: u64, most: usize) -> Option<OwnedSemaphorePermit> {
-    let permits = usize::try_from(bytes.div_ceil(PERMIT_BYTES)).unwrap_or(most).clamp(1, most);
+    let permits = usize::try_from(bytes.div_ceil(PERMIT_BYTES))
+        .unwrap_or(most)
+        .clamp(1, most);
     // The semaphore is never closed, so this cannot fail.
-    budget.clone().acquire_many_owned(u32::try_from(permits).unwrap_or(u32::MAX)).await.ok()
+    budget
+        .clone()
+        .acquire_many_owned(u32::try_from(permits).unwrap_or(u32::MAX))
+        .await
+        .ok()
 }
 
 /// The bytes that one permit stands for in the semaphores that limit the size of pending commands.
@@ -298,7 +321,11 @@ pub enum Urgency {
 impl Urgency {
     /// The urgency for a leader that keeps running, and has these troubles.
     pub fn of(troubles: &Troubles) -> Self {
-        if troubles.has_found(TroubleKind::LogStalled) { Self::Stalled } else { Self::Normal }
+        if troubles.has_found(TroubleKind::LogStalled) {
+            Self::Stalled
+        } else {
+            Self::Normal
+        }
     }
 }
 
@@ -333,9 +360,17 @@ pub fn members_of(stored: &StoredMembership) -> Option<Members> {
     let voters: Vec<_> = membership.voter_ids().collect();
     let member = |(id, node): (&u64, &crate::types::Voter)| {
         let name = node.name.clone()?;
-        Some(Member { name, raft_id: *id, address: node.address.clone(), votes: voters.contains(id) })
+        Some(Member {
+            name,
+            raft_id: *id,
+            address: node.address.clone(),
+            votes: voters.contains(id),
+        })
     };
-    Some(Members { index, members: membership.nodes().filter_map(member).collect() })
+    Some(Members {
+        index,
+        members: membership.nodes().filter_map(member).collect(),
+    })
 }
 
 /// The bytes of the messages that a command sends to a mailbox, or `None` if it is another kind of command.
@@ -571,13 +606,19 @@ impl Control {
     ///
     /// If the node stops meanwhile, the error is [`NotProposed::Unknown`].
     pub async fn propose(&self, command: Command) -> Result<Outcome, NotProposed> {
-        self.send(command, None).await.await.unwrap_or(Err(NotProposed::Unknown))
+        self.send(command, None)
+            .await
+            .await
+            .unwrap_or(Err(NotProposed::Unknown))
     }
 
     /// Puts a command into the log and waits until it is applied here. The command is written only if this node is
     /// still in the period of leadership with the number `epoch`. Otherwise the error is [`NotProposed::NotLeader`].
     pub async fn propose_in(&self, epoch: u64, command: Command) -> Result<Outcome, NotProposed> {
-        self.send(command, Some(epoch)).await.await.unwrap_or(Err(NotProposed::Unknown))
+        self.send(command, Some(epoch))
+            .await
+            .await
+            .unwrap_or(Err(NotProposed::Unknown))
     }
 
     async fn send(&self, command: Command, epoch: Option<u64>) -> oneshot::Receiver<Result<Outcome, NotProposed>> {
@@ -628,7 +669,9 @@ impl Control {
     pub async fn change_members(&self, change: MemberChange) -> Result<bool, NotChanged> {
         let (reply, changed) = oneshot::channel();
         _ = self.changes.send(ChangeRequest { change, reply }).await;
-        changed.await.unwrap_or_else(|_| Err(NotChanged::Unknown("the node is stopping".into())))
+        changed
+            .await
+            .unwrap_or_else(|_| Err(NotChanged::Unknown("the node is stopping".into())))
     }
 
     /// Transfers leadership from this node to `to`, or else to the voter with the most complete log. Returns the new
@@ -642,7 +685,9 @@ impl Control {
     /// Whether a voter that this node's Raft does not know as the leader has since answered a beat. That happens if the
     /// disk of this node hangs across an election. Its state is then out of date.
     pub fn has_missed_election(&self, detours: &Detours) -> bool {
-        let Some(answer) = detours.last_answer().filter(|answer| answer.leader != self.own) else { return false };
+        let Some(answer) = detours.last_answer().filter(|answer| answer.leader != self.own) else {
+            return false;
+        };
         let known = self.leadership.borrow();
         answer.at > known.changed_at && known.leader.as_ref().is_none_or(|leader| leader.name != answer.leader)
     }

@@ -37,7 +37,11 @@ impl FreshnessView {
     /// The time since a leader last confirmed that this voter's state is current. It is zero if the latest check
     /// succeeded.
     pub fn age(&self) -> Duration {
-        if self.leader.is_some() { Duration::ZERO } else { self.confirmed_at.elapsed() }
+        if self.leader.is_some() {
+            Duration::ZERO
+        } else {
+            self.confirmed_at.elapsed()
+        }
     }
 }
 
@@ -62,8 +66,11 @@ impl FreshnessTracker {
     /// confirms it.
     pub fn new() -> (Self, FreshnessEnds) {
         let (ask, questions) = mpsc::channel(QUESTIONS_WAITING);
-        let (found, seen) =
-            watch::channel(FreshnessView { leader: None, confirmed_at: Instant::now(), has_caught_up: false });
+        let (found, seen) = watch::channel(FreshnessView {
+            leader: None,
+            confirmed_at: Instant::now(),
+            has_caught_up: false,
+        });
         (Self { questions: ask, seen }, FreshnessEnds { questions, seen: found })
     }
 
@@ -73,7 +80,10 @@ impl FreshnessTracker {
         let (reply, answer) = oneshot::channel();
         _ = self.questions.send(reply).await;
         // No answer comes only if the node is stopping. Report the state as unconfirmed then.
-        answer.await.unwrap_or_else(|_| FreshnessView { leader: None, ..self.seen() })
+        answer.await.unwrap_or_else(|_| FreshnessView {
+            leader: None,
+            ..self.seen()
+        })
     }
 
     /// Subscribes to the results of the checks.

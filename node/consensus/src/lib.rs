@@ -10,7 +10,14 @@
 //! [`sessions`] grants the sessions of nodes and renews their leases on the leader. [`troubles`] detects what keeps the
 //! cluster from working.
 
-#![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test keeps no lease"))]
+#![cfg_attr(
+    test,
+    allow(
+        clippy::disallowed_methods,
+        clippy::disallowed_types,
+        reason = "a test keeps no lease"
+    )
+)]
 
 pub mod admission;
 pub mod control;

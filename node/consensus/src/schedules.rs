@@ -42,7 +42,14 @@ impl JobHold {
 /// `hold`, the time before which a new leader avoids starting them.
 pub fn first_due(cluster: &Cluster, hold: JobHold) -> Option<u64> {
     let missed = cluster.timetable.by_missed.get_min().map(|(at, _)| *at);
-    let mut first = cluster.timetable.mailboxes.get_min().map(|(due, _)| *due).into_iter().chain(missed).min();
+    let mut first = cluster
+        .timetable
+        .mailboxes
+        .get_min()
+        .map(|(due, _)| *due)
+        .into_iter()
+        .chain(missed)
+        .min();
     for (due, id) in &cluster.timetable.by_due {
         if first.is_some_and(|first| first <= *due) {
             break;
@@ -63,15 +70,21 @@ pub fn due_command(
     let is_due = first_due(cluster, hold)? <= now;
     let due = timetable.by_due.iter().take_while(|(due, _)| *due <= now);
     let due = due.filter(|(due, id)| hold.release(cluster, *due, id) <= now);
-    let ahead = timetable.by_handled.iter().rev().take_while(|(handled, _)| is_far_ahead(*handled, now));
+    let ahead = timetable
+        .by_handled
+        .iter()
+        .rev()
+        .take_while(|(handled, _)| is_far_ahead(*handled, now));
     let keeps_times = cluster.head.rules >= OWED_TIMES.since;
     let steps: Vec<_> = due
         .chain(ahead)
         .take(STEPS_AT_ONCE)
         .map(|(_, id)| step(id, &timetable.schedules[id], now, keeps_times))
         .collect();
-    (is_due || !steps.is_empty())
-        .then(|| Command::SendDue { is_memory_short: !steps.is_empty() && is_memory_short(), steps })
+    (is_due || !steps.is_empty()).then(|| Command::SendDue {
+        is_memory_short: !steps.is_empty() && is_memory_short(),
+        steps,
+    })
 }
 
 fn is_far_ahead(handled: u64, now: u64) -> bool {
@@ -92,12 +105,26 @@ fn step(id: &ScheduleId, schedule: &Schedule, now: u64, keeps_times: bool) -> Sc
     };
     let next = CronTimes::new(&spec.cron, &spec.zone).and_then(|times| times.after(handled));
     let next = next.map_or_else(|error| NextTime::Failed(error.to_string()), NextTime::At);
-    let failed_at = if keeps_times && matches!(next, NextTime::Failed(_)) { now } else { 0 };
+    let failed_at = if keeps_times && matches!(next, NextTime::Failed(_)) {
+        now
+    } else {
+        0
+    };
     let later = match reason {
         StepReason::Missed(first) if id.is_of_job && spec.missed == Missed::Skip => later_times(spec, first, handled),
         _ => None,
     };
-    ScheduleStep { id: id.clone(), from, to: SchedulePosition { handled, next, failed_at }, reason, later }
+    ScheduleStep {
+        id: id.clone(),
+        from,
+        to: SchedulePosition {
+            handled,
+            next,
+            failed_at,
+        },
+        reason,
+        later,
+    }
 }
 
 /// The times of a schedule after `first` and up to `end`, if there are any.

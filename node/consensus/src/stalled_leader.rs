@@ -34,7 +34,11 @@ pub async fn watch(control: Control, disk: Disk, peers: Peers, troubles: Trouble
             continue;
         }
         if let Some(successor) = Box::pin(successor(&control, &disk, &peers)).await {
-            let why = if is_full { "its disk is full" } else { "only the other voters can commit" };
+            let why = if is_full {
+                "its disk is full"
+            } else {
+                "only the other voters can commit"
+            };
             tracing::warn!(%successor, "this node hands over leadership, because {why}");
             // A node whose disk hangs never learns the result. If it still leads, the next check tries again.
             _ = control.transfer(Some(successor), Urgency::of(&troubles)).await;
@@ -77,13 +81,22 @@ async fn working_voters<'v>(peers: &Peers, candidate: &MemberRow, voters: &'v [M
         questions.push(timeout(ANSWER_LIMIT, can_write(peers, candidate, &voter.name)));
     }
     let answers = join_all(questions).await;
-    voters.iter().zip(answers).filter(|(_, answer)| matches!(answer, Ok(Ok(true)))).map(|(voter, _)| voter).collect()
+    voters
+        .iter()
+        .zip(answers)
+        .filter(|(_, answer)| matches!(answer, Ok(Ok(true))))
+        .map(|(voter, _)| voter)
+        .collect()
 }
 
 /// Asks `voter` through `via`, which may be that voter itself.
 async fn can_write(peers: &Peers, via: &MemberRow, voter: &NodeName) -> io::Result<bool> {
     let (mut writer, mut reader) = match via.name == *voter {
-        true => peers.open(Lane::Session, Channel::Peer, voter, &via.address, ANSWER_LIMIT).await?,
+        true => {
+            peers
+                .open(Lane::Session, Channel::Peer, voter, &via.address, ANSWER_LIMIT)
+                .await?
+        }
         false => detour::open(peers, (&via.name, &via.address), voter, Channel::Peer, ANSWER_LIMIT).await?,
     };
     writer.send(&PeerCall::CanWrite).await?;

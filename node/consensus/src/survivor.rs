@@ -37,10 +37,14 @@ impl SurvivingState {
         // Read the log from the last applied entry on, or from the oldest entry if that one is purged. The applied
         // entry is not applied again. It is read for its timestamp, because the warning for the operator says when the
         // log was last written, and there may be no later entry.
-        let mut next =
-            applied.map_or(0, |applied| applied.index).max(log.extent().await?.purged.map_or(0, |index| index + 1));
+        let mut next = applied
+            .map_or(0, |applied| applied.index)
+            .max(log.extent().await?.purged.map_or(0, |index| index + 1));
         while next < end {
-            let entries = log.limited_get_log_entries(next, end).await.context("cannot read the log")?;
+            let entries = log
+                .limited_get_log_entries(next, end)
+                .await
+                .context("cannot read the log")?;
             ensure!(!entries.is_empty(), CHANGED);
             for entry in entries {
                 let is_new = last.is_none_or(|last| entry.log_id.index > last.index);
@@ -49,8 +53,15 @@ impl SurvivingState {
                     ensure!(entry.log_id.index == last.map_or(0, |last| last.index + 1), CHANGED);
                     last = Some(entry.log_id);
                 }
-                let EntryPayload::Normal(sealed) = entry.payload else { continue };
-                let unreadable = || format!("cannot understand entry {} of the log: use a newer pando-node", next - 1);
+                let EntryPayload::Normal(sealed) = entry.payload else {
+                    continue;
+                };
+                let unreadable = || {
+                    format!(
+                        "cannot understand entry {} of the log: use a newer pando-node",
+                        next - 1
+                    )
+                };
                 written = sealed.decode().with_context(unreadable)?.stamp.wall;
                 if is_new {
                     replay(RULES, &mut cluster, &sealed).with_context(unreadable)?;

@@ -222,7 +222,12 @@ mod tests {
         there.set(TroubleKind::TcpBlocked, [(name("n3"), "seen there".into())]);
         there.set(TroubleKind::SlowDisk, [(name("n2"), "slow".into())]);
         here.take_report(name("n2"), there.own());
-        let messages = || here.all().into_iter().map(|trouble| trouble.message).collect::<Vec<_>>();
+        let messages = || {
+            here.all()
+                .into_iter()
+                .map(|trouble| trouble.message)
+                .collect::<Vec<_>>()
+        };
         assert_eq!(messages(), ["slow", "seen here"]);
         here.set(TroubleKind::TcpBlocked, []);
         assert_eq!(messages(), ["slow", "seen there"]);

@@ -43,7 +43,10 @@ pub async fn follow(control: Control, traces: Traces, cluster: String) {
         let events = match received {
             Ok(events) => events,
             Err(RecvError::Lagged(batches)) => {
-                tracing::warn!(batches, "too much happened at once to be traced: traces that were open are left out");
+                tracing::warn!(
+                    batches,
+                    "too much happened at once to be traced: traces that were open are left out"
+                );
                 applies.forget();
                 letters = TracedDeadLetters::of(&control.published.borrow().cluster);
                 continue;
@@ -63,7 +66,10 @@ pub async fn follow(control: Control, traces: Traces, cluster: String) {
                 EventKind::MessageDead | EventKind::LettersRedriven | EventKind::MailPurged | EventKind::MailboxClosed
             )
         };
-        let changed = events.iter().filter(|event| is_of_letters(event.kind)).filter_map(|event| event.path.as_ref());
+        let changed = events
+            .iter()
+            .filter(|event| is_of_letters(event.kind))
+            .filter_map(|event| event.path.as_ref());
         for mailbox in changed.collect::<BTreeSet<_>>() {
             ended.extend(letters.new_spans(mailbox, &state));
         }

@@ -75,14 +75,19 @@ impl HttpPorts {
             let tls =
                 HttpsAcceptor::new(https, identity, cluster).context("cannot use --https-cert and --https-key")?;
             let advice = || format!("cannot serve the HTTP API on {}: choose another --https", https.address);
-            ports.push((TcpListener::bind(https.address).await.with_context(advice)?, Some(Arc::new(tls))));
+            ports.push((
+                TcpListener::bind(https.address).await.with_context(advice)?,
+                Some(Arc::new(tls)),
+            ));
         }
         Ok((!ports.is_empty()).then_some(Self { ports, rate }))
     }
 
     /// Checks that [`Self::open`] could read the certificate for HTTPS.
     pub fn check(https: &HttpsConfig, identity: &Path, cluster: &str) -> Result<()> {
-        HttpsAcceptor::new(https, identity, cluster).map(drop).context("cannot use --https-cert and --https-key")
+        HttpsAcceptor::new(https, identity, cluster)
+            .map(drop)
+            .context("cannot use --https-cert and --https-key")
     }
 
     /// Serves until `stop`.
@@ -107,10 +112,16 @@ impl HttpPorts {
         let rate = Arc::new(RequestRate::new(self.rate));
         let private = private_routes(&api, dashboard).layer(from_fn_with_state(rate.clone(), rate::limit));
         let ports = self.ports.into_iter().map(|(port, tls)| {
-            let is_loopback = port.local_addr().is_ok_and(|address| address.ip().to_canonical().is_loopback());
+            let is_loopback = port
+                .local_addr()
+                .is_ok_and(|address| address.ip().to_canonical().is_loopback());
             let takes_credentials = tls.is_some() || is_loopback;
             let further = if takes_credentials { private.clone() } else { refusals() };
-            let check = ViewerCheck { api: api.clone(), rate: rate.clone(), takes_credentials };
+            let check = ViewerCheck {
+                api: api.clone(),
+                rate: rate.clone(),
+                takes_credentials,
+            };
             let routes = health.clone().layer(Extension(check)).merge(further).fallback(no_route);
             listener::accept(port, tls, routes, stop.clone())
         });
@@ -130,5 +141,8 @@ async fn no_route() -> HttpProblem {
 
 fn refusals() -> Router {
     let why = "without TLS the API is served only if --http is a loopback address: start the node with --https, and use that port";
-    Router::new().route("/v1/{*rest}", any(move || async move { ProblemKind::TlsRequired.because(why) }))
+    Router::new().route(
+        "/v1/{*rest}",
+        any(move || async move { ProblemKind::TlsRequired.because(why) }),
+    )
 }

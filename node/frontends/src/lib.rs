@@ -8,7 +8,14 @@
 //! | [`metrics`] | the metrics for Prometheus |
 //! | [`event_traces`] | the traces of applied specs and dead letters |
 
-#![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test keeps no lease"))]
+#![cfg_attr(
+    test,
+    allow(
+        clippy::disallowed_methods,
+        clippy::disallowed_types,
+        reason = "a test keeps no lease"
+    )
+)]
 
 pub mod event_traces;
 pub mod http;

@@ -122,7 +122,10 @@ pub fn metrics(state: Option<(&Control, &FreshnessView)>, here: &Here) -> String
 const FAULTS: [CauseClass; 3] = [CauseClass::Crash, CauseClass::Unhealthy, CauseClass::StartFailed];
 
 fn of_members(registry: &mut Registry, cluster: &Cluster) {
-    let (restarts, endings) = (Family::<OfCause, Counter>::default(), Family::<OfCause, Counter>::default());
+    let (restarts, endings) = (
+        Family::<OfCause, Counter>::default(),
+        Family::<OfCause, Counter>::default(),
+    );
     let (alive, configured) = (Family::<OfPath, Gauge>::default(), Family::<OfPath, Gauge>::default());
     let failed = Family::<OfTree, Gauge>::default();
     let unreachable = Family::<OfTree, Gauge>::default();
@@ -145,8 +148,16 @@ fn of_members(registry: &mut Registry, cluster: &Cluster) {
     );
     let exits = Family::<OfCause, Counter>::default();
     registry.register("exits", "Runs that ended, by child and detailed cause", exits.clone());
-    registry.register("children_alive", "Ready children at and below a supervisor", alive.clone());
-    registry.register("children_configured", "Children at and below a supervisor that should run", configured.clone());
+    registry.register(
+        "children_alive",
+        "Ready children at and below a supervisor",
+        alive.clone(),
+    );
+    registry.register(
+        "children_configured",
+        "Children at and below a supervisor that should run",
+        configured.clone(),
+    );
     registry.register(
         "tree_failed",
         "1 for a tree that has failed and waits for an operator: alert on it",
@@ -170,7 +181,9 @@ fn of_members(registry: &mut Registry, cluster: &Cluster) {
         unhealthy.clone(),
     );
     for row in report::tree(cluster, None) {
-        let of_tree = || OfTree { tree: row.path.tree().to_string() };
+        let of_tree = || OfTree {
+            tree: row.path.tree().to_string(),
+        };
         unreachable
             .get_or_create(&of_tree())
             .inc_by(i64::from(row.kind == Kind::Process && row.state == State::Unreachable));
@@ -179,23 +192,41 @@ fn of_members(registry: &mut Registry, cluster: &Cluster) {
             .inc_by(i64::from(row.kind == Kind::Process && row.verdict == Verdict::Looping));
         let is_failing = row.pid.is_some()
             && row.alive == 0
-            && cluster.run(&row.path).is_some_and(pando_supervision::cluster::Run::fails_a_check);
+            && cluster
+                .run(&row.path)
+                .is_some_and(pando_supervision::cluster::Run::fails_a_check);
         unhealthy.get_or_create(&of_tree()).inc_by(i64::from(is_failing));
         let path = row.path.to_string();
         if row.kind == Kind::Supervisor {
-            alive.get_or_create(&OfPath { path: path.clone() }).set(i64::from(row.alive));
-            configured.get_or_create(&OfPath { path: path.clone() }).set(i64::from(row.configured));
+            alive
+                .get_or_create(&OfPath { path: path.clone() })
+                .set(i64::from(row.alive));
+            configured
+                .get_or_create(&OfPath { path: path.clone() })
+                .set(i64::from(row.configured));
         }
         if row.path.depth() == 1 {
-            failed.get_or_create(&of_tree()).set(i64::from(row.state == State::Failed));
+            failed
+                .get_or_create(&of_tree())
+                .set(i64::from(row.state == State::Failed));
         }
-        let Some(member) = cluster.member(&row.path) else { continue };
-        let of = |class: CauseClass| OfCause { path: path.clone(), cause: class.as_str().to_owned() };
-        let of_exit = |kind: ExitKind| OfCause { path: path.clone(), cause: kind.as_str().to_owned() };
+        let Some(member) = cluster.member(&row.path) else {
+            continue;
+        };
+        let of = |class: CauseClass| OfCause {
+            path: path.clone(),
+            cause: class.as_str().to_owned(),
+        };
+        let of_exit = |kind: ExitKind| OfCause {
+            path: path.clone(),
+            cause: kind.as_str().to_owned(),
+        };
         // The series that alerts use start at 0, because Prometheus sees no increase if a series first appears with 1.
         match row.kind {
             Kind::Process => {
-                FAULTS.into_iter().for_each(|class| _ = restarts.get_or_create(&of(class)));
+                FAULTS
+                    .into_iter()
+                    .for_each(|class| _ = restarts.get_or_create(&of(class)));
                 _ = all_restarts.get_or_create(&of(CauseClass::Crash));
                 _ = endings.get_or_create(&of(CauseClass::Crash));
                 _ = exits.get_or_create(&of_exit(ExitKind::OutOfMemory));
@@ -226,11 +257,20 @@ fn of_cluster(registry: &mut Registry, cluster: &Cluster) {
         losses.clone(),
     );
     for row in report::nodes(cluster) {
-        losses.get_or_create(&OfNode { node: row.name.to_string() }).inc_by(row.losses);
+        losses
+            .get_or_create(&OfNode {
+                node: row.name.to_string(),
+            })
+            .inc_by(row.losses);
     }
     let time: Gauge = Gauge::default();
     time.set(i64::try_from(cluster.head.now.as_secs()).unwrap_or(i64::MAX));
-    registry.register_with_unit("cluster_time", "Total time that the cluster has been running", Unit::Seconds, time);
+    registry.register_with_unit(
+        "cluster_time",
+        "Total time that the cluster has been running",
+        Unit::Seconds,
+        time,
+    );
 }
 
 fn of_voter(registry: &mut Registry, panics: u64, leads: bool, view: &FreshnessView) {
@@ -255,7 +295,16 @@ fn of_voter(registry: &mut Registry, panics: u64, leads: bool, view: &FreshnessV
     );
 }
 
-fn of_node(registry: &mut Registry, Here { presence, lease, disk_space, certificate_end, .. }: &Here) {
+fn of_node(
+    registry: &mut Registry,
+    Here {
+        presence,
+        lease,
+        disk_space,
+        certificate_end,
+        ..
+    }: &Here,
+) {
     let expires: Gauge = Gauge::default();
     let end = certificate_end.duration_since(UNIX_EPOCH).unwrap_or_default();
     expires.set(i64::try_from(end.as_secs()).unwrap_or(i64::MAX));
@@ -265,10 +314,24 @@ fn of_node(registry: &mut Registry, Here { presence, lease, disk_space, certific
         Unit::Seconds,
         expires,
     );
-    if let Some(DiskSpace { free, size, free_inodes, inodes }) = disk_space {
+    if let Some(DiskSpace {
+        free,
+        size,
+        free_inodes,
+        inodes,
+    }) = disk_space
+    {
         for (name, help, count) in [
-            ("disk_free_inodes", "Free inodes on the disk that holds this node's data folder", free_inodes),
-            ("disk_inodes", "All inodes of that disk; 0 if its file system has no such limit", inodes),
+            (
+                "disk_free_inodes",
+                "Free inodes on the disk that holds this node's data folder",
+                free_inodes,
+            ),
+            (
+                "disk_inodes",
+                "All inodes of that disk; 0 if its file system has no such limit",
+                inodes,
+            ),
         ] {
             let gauge: Gauge = Gauge::default();
             gauge.set(i64::try_from(*count).unwrap_or(i64::MAX));
@@ -310,7 +373,11 @@ fn of_node(registry: &mut Registry, Here { presence, lease, disk_space, certific
     let (held, running): (Gauge, Gauge) = (Gauge::default(), Gauge::default());
     held.set(i64::from(presence.session.is_some()));
     running.set(i64::try_from(presence.children).unwrap_or(i64::MAX));
-    registry.register("session_held", "1 while this node holds a session; without one nothing runs here", held);
+    registry.register(
+        "session_held",
+        "1 while this node holds a session; without one nothing runs here",
+        held,
+    );
     registry.register("node_children", "Children that have a process on this node", running);
 }
 
@@ -325,7 +392,10 @@ pub struct Unreadiness {
 
 impl From<String> for Unreadiness {
     fn from(status: String) -> Self {
-        Self { status, cause: String::new() }
+        Self {
+            status,
+            cause: String::new(),
+        }
     }
 }
 
@@ -333,9 +403,10 @@ impl From<String> for Unreadiness {
 pub fn failed_trees(control: &Control) -> Vec<Unreadiness> {
     let cluster = control.cluster();
     let failure = |tree: &TreeName| match &cluster.supervisor(&Path::root(tree))?.phase {
-        SupervisorPhase::Failed(cause) => {
-            Some(Unreadiness { status: format!("tree {tree} has failed"), cause: format!(": {cause}") })
-        }
+        SupervisorPhase::Failed(cause) => Some(Unreadiness {
+            status: format!("tree {tree} has failed"),
+            cause: format!(": {cause}"),
+        }),
         SupervisorPhase::Down(_)
         | SupervisorPhase::Delayed { .. }
         | SupervisorPhase::Up { .. }
@@ -351,7 +422,10 @@ pub fn tree_ready(control: &Control, tree: &str) -> Result<(), Unreadiness> {
     let path = format!("/{tree}").parse().map_err(|error| format!("{error}"))?;
     let cluster = control.cluster();
     if let Some(SupervisorPhase::Failed(cause)) = cluster.supervisor(&path).map(|root| &root.phase) {
-        return Err(Unreadiness { status: "failed".into(), cause: format!(": {cause}") });
+        return Err(Unreadiness {
+            status: "failed".into(),
+            cause: format!(": {cause}"),
+        });
     }
     match report::settled(&cluster, &path) {
         None => Err(format!("there is no tree {tree}").into()),
@@ -396,12 +470,29 @@ mod tests {
 
     /// `/t`, with the child `a`.
     fn tree() -> TreeSpec {
-        let work = Work::Process(ProcessSpec::new(Program { program: "true".into(), args: vec![] }).into());
+        let work = Work::Process(
+            ProcessSpec::new(Program {
+                program: "true".into(),
+                args: vec![],
+            })
+            .into(),
+        );
         let (id, restart, backoff) = ("a".parse().unwrap(), Restart::Permanent, Backoff::default());
-        let children = vec![ChildSpec { id, restart, backoff, significant: false, work }];
+        let children = vec![ChildSpec {
+            id,
+            restart,
+            backoff,
+            significant: false,
+            work,
+        }];
         let (strategy, intensity) = (Strategy::OneForOne, Intensity::default());
-        let root =
-            SupervisorSpec { strategy, intensity, auto_shutdown: AutoShutdown::Never, colocate: false, children };
+        let root = SupervisorSpec {
+            strategy,
+            intensity,
+            auto_shutdown: AutoShutdown::Never,
+            colocate: false,
+            children,
+        };
         TreeSpec::new("t".parse().unwrap(), root)
     }
 
@@ -419,7 +510,11 @@ mod tests {
             plane.control.propose(Command::Write(write)).await.unwrap().unwrap();
             let rendered = |leader: Option<&str>| {
                 let leader = leader.map(|name| name.parse().unwrap());
-                let view = FreshnessView { has_caught_up: true, leader, confirmed_at: Instant::now() };
+                let view = FreshnessView {
+                    has_caught_up: true,
+                    leader,
+                    confirmed_at: Instant::now(),
+                };
                 metrics(Some((&plane.control, &view)), &here())
             };
             let confirmed = rendered(Some("n1"));
@@ -427,17 +522,29 @@ mod tests {
                 let series = format!("\npando_restarts_total{{path=\"/t/a\",cause=\"{cause}\"}} 0\n");
                 assert!(confirmed.contains(&series), "{confirmed}");
             }
-            assert!(confirmed.contains("\npando_endings_total{path=\"/t\",cause=\"escalated\"} 0\n"), "{confirmed}");
+            assert!(
+                confirmed.contains("\npando_endings_total{path=\"/t\",cause=\"escalated\"} 0\n"),
+                "{confirmed}"
+            );
             let alone = rendered(None);
-            assert!(!alone.contains("/t") && alone.contains("\npando_view_age_seconds "), "{alone}");
+            assert!(
+                !alone.contains("/t") && alone.contains("\npando_view_age_seconds "),
+                "{alone}"
+            );
         });
     }
 
     #[test]
     fn a_node_without_state_tells_when_its_certificate_expires() {
         let certificate_end = UNIX_EPOCH + Duration::from_secs(1_900_000_000);
-        let here = Here { certificate_end, ..here() };
+        let here = Here {
+            certificate_end,
+            ..here()
+        };
         let text = metrics(None, &here);
-        assert!(text.contains("\npando_certificate_expires_seconds 1900000000\n"), "{text}");
+        assert!(
+            text.contains("\npando_certificate_expires_seconds 1900000000\n"),
+            "{text}"
+        );
     }
 }

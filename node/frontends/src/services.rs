@@ -78,12 +78,30 @@ impl Forwarder {
 
     fn report_troubles(&self) {
         let figures = self.counts.read();
-        let full: Vec<_> = figures.iter().filter(|one| one.queued > 0).map(|one| one.path.as_str()).collect();
+        let full: Vec<_> = figures
+            .iter()
+            .filter(|one| one.queued > 0)
+            .map(|one| one.path.as_str())
+            .collect();
         let own = &self.own;
-        let message = format!("{own} has reached its limit of connections, so new clients of {} wait", full.join(", "));
-        self.troubles.set(TroubleKind::ServiceFull, (!full.is_empty()).then(|| (own.clone(), message)));
-        let taken = Vec::from_iter(self.unserved.borrow().values().map(|address| format!("{own} {address}")));
-        self.troubles.set(TroubleKind::AddressTaken, (!taken.is_empty()).then(|| (own.clone(), taken.join("; "))));
+        let message = format!(
+            "{own} has reached its limit of connections, so new clients of {} wait",
+            full.join(", ")
+        );
+        self.troubles.set(
+            TroubleKind::ServiceFull,
+            (!full.is_empty()).then(|| (own.clone(), message)),
+        );
+        let taken = Vec::from_iter(
+            self.unserved
+                .borrow()
+                .values()
+                .map(|address| format!("{own} {address}")),
+        );
+        self.troubles.set(
+            TroubleKind::AddressTaken,
+            (!taken.is_empty()).then(|| (own.clone(), taken.join("; "))),
+        );
     }
 }
 
@@ -155,7 +173,11 @@ pub fn serve(
         stop.run_until_cancelled(serving).await;
         forwarder.clients.close();
         // A handover has waited for the connections already.
-        _ = forwarder.handover.begun.run_until_cancelled(timeout(LAST_CONNECTIONS, forwarder.clients.wait())).await;
+        _ = forwarder
+            .handover
+            .begun
+            .run_until_cancelled(timeout(LAST_CONNECTIONS, forwarder.clients.wait()))
+            .await;
     }
 }
 
@@ -167,8 +189,15 @@ async fn follow_routes(forwarder: &Arc<Forwarder>) {
     let mut sweeps = interval(SPARE_FOR);
     sweeps.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        let wanted: Vec<_> = routes.borrow_and_update().services.iter().map(|service| service.address).collect();
-        let gone: Vec<_> = listening.extract_if(.., |address, _| !wanted.contains(address)).collect();
+        let wanted: Vec<_> = routes
+            .borrow_and_update()
+            .services
+            .iter()
+            .map(|service| service.address)
+            .collect();
+        let gone: Vec<_> = listening
+            .extract_if(.., |address, _| !wanted.contains(address))
+            .collect();
         for (address, task) in gone {
             // The same port may be needed again at once, with another IP address.
             task.abort();

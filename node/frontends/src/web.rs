@@ -63,27 +63,49 @@ impl Dashboard {
         if let Some(asset) = assets::find(request) {
             return asset;
         }
-        self.page(caller, request).await.unwrap_or_else(|refusal| self.notice(Some(caller), pages::refusal(&refusal)))
+        self.page(caller, request)
+            .await
+            .unwrap_or_else(|refusal| self.notice(Some(caller), pages::refusal(&refusal)))
     }
 
     async fn page(&self, caller: &Caller, request: &PageRequest) -> Result<PageResponse, Rejection> {
         let address = PageAddress::parse(&request.page, request.form.as_ref().unwrap_or(&request.query));
         let is_action = address.page() == "action";
-        let freshness = if is_action { Freshness::Linearizable } else { Freshness::Stale };
+        let freshness = if is_action {
+            Freshness::Linearizable
+        } else {
+            Freshness::Stale
+        };
         let inspection = self.api.inspect(caller, freshness).await?;
         ensure_within(&address, caller)?;
         let is_poll = request.version.is_some();
-        let survey = self.surveys.current(&inspection, &self.api.trends, caller.within.as_ref(), is_poll);
+        let survey = self
+            .surveys
+            .current(&inspection, &self.api.trends, caller.within.as_ref(), is_poll);
         let (tail, remote) = tokio::join!(
-            async { Some(self.tails.follow(&self.api, caller, pages::followed_log(&address, &survey.cluster)?).await) },
-            async { self.remote.newest(&self.api, caller, pages::remote_query(&address, &survey)?).await },
+            async {
+                Some(
+                    self.tails
+                        .follow(&self.api, caller, pages::followed_log(&address, &survey.cluster)?)
+                        .await,
+                )
+            },
+            async {
+                self.remote
+                    .newest(&self.api, caller, pages::remote_query(&address, &survey)?)
+                    .await
+            },
         );
         let (remote_version, remote) = remote.unzip();
         let view = inspection.view.clone();
         let version = format!(
             "{:x}-{}-{}-{}",
             survey.id,
-            if pages::has_plots(&address) { self.api.trends.read().last_slot() } else { 0 },
+            if pages::has_plots(&address) {
+                self.api.trends.read().last_slot()
+            } else {
+                0
+            },
             remote_version.unwrap_or_default(),
             tail.as_ref().map_or(0, |tail| tail.version)
         );
@@ -94,15 +116,29 @@ impl Dashboard {
             "stored-log" => Some(Arc::new(stored_log::search(&self.api, caller, &address).await?)),
             _ => None,
         };
-        let mut visit = PageVisit { survey, address, caller: caller.clone(), tail, stored, remote, error_banner: None };
+        let mut visit = PageVisit {
+            survey,
+            address,
+            caller: caller.clone(),
+            tail,
+            stored,
+            remote,
+            error_banner: None,
+        };
         if is_action && request.form.is_some() {
             match action::submit(&self.api, &inspection, &visit).await? {
                 Submitted::Done(next) => return Ok(PageResponse::redirect(&next.to_string())),
                 Submitted::Again(error_banner) => visit.error_banner = Some(error_banner),
             }
         }
-        let frame = PageFrame { view: Some(view.clone()), version, ..self.frame(Some(caller)) };
-        let mut response = inspection.report(move || frame.around(pages::render(&visit), Some(&visit))).await?;
+        let frame = PageFrame {
+            view: Some(view.clone()),
+            version,
+            ..self.frame(Some(caller))
+        };
+        let mut response = inspection
+            .report(move || frame.around(pages::render(&visit), Some(&visit)))
+            .await?;
         if is_poll {
             // The subject of an open page may disappear. That is news to show, and not a failed request.
             response.status = 200;
@@ -136,7 +172,10 @@ fn ensure_within(address: &PageAddress, caller: &Caller) -> Result<(), Rejection
         _ if !address.text("path").is_empty() => Query::Explain(address.path()?),
         _ => return Ok(()),
     };
-    caller.may(&Call::Read { query, freshness: Freshness::Stale })
+    caller.may(&Call::Read {
+        query,
+        freshness: Freshness::Stale,
+    })
 }
 
 fn with_age(response: PageResponse, view: &ViewAge) -> PageResponse {

@@ -43,11 +43,21 @@ impl Cgroups {
         let runs = delegation::delegated_cgroup().and_then(|top| {
             take_over(&top, mark).map_err(|error| format!("its cgroup {} cannot be set up: {error}", top.display()))
         });
-        let has = |name| runs.as_ref().is_ok_and(|runs| lists(&runs.join("cgroup.subtree_control"), name));
+        let has = |name| {
+            runs.as_ref()
+                .is_ok_and(|runs| lists(&runs.join("cgroup.subtree_control"), name))
+        };
         let [memory, cpu, processes] = CONTROLLERS.map(has);
-        let open_files = getrlimit(Resource::Nofile).maximum.and_then(|most| most.try_into().ok()).unwrap_or(u32::MAX);
+        let open_files = getrlimit(Resource::Nofile)
+            .maximum
+            .and_then(|most| most.try_into().ok())
+            .unwrap_or(u32::MAX);
         let user = geteuid().is_root();
-        let missing = CONTROLLERS.into_iter().filter(|name| !has(name)).collect::<Vec<_>>().join(" and ");
+        let missing = CONTROLLERS
+            .into_iter()
+            .filter(|name| !has(name))
+            .collect::<Vec<_>>()
+            .join(" and ");
         let lacks =
             (!missing.is_empty()).then(|| format!("its cgroup has no controller for {missing}: delegate all of them"));
         let cgroup_problem = runs.clone().err().or(lacks);
@@ -64,8 +74,21 @@ impl Cgroups {
             why = cgroup_problem,
             "the limits that this node can enforce"
         );
-        let abilities = NodeAbilities { memory, cpu, processes, open_files, user, images };
-        Self { runs: runs.ok(), enforcement: Arc::new(Enforcement { abilities, cgroup_problem }) }
+        let abilities = NodeAbilities {
+            memory,
+            cpu,
+            processes,
+            open_files,
+            user,
+            images,
+        };
+        Self {
+            runs: runs.ok(),
+            enforcement: Arc::new(Enforcement {
+                abilities,
+                cgroup_problem,
+            }),
+        }
     }
 
     /// The path of the cgroup for a run, if this node has cgroups. The run's reaper creates the cgroup.
@@ -77,7 +100,9 @@ impl Cgroups {
 /// The parent cgroup of the runs that an earlier node process has left, if that cgroup still exists. `mark` is the
 /// random id of the node's data folder.
 pub fn left_over(mark: &str) -> Option<RunCgroup> {
-    Some(runs_folder(&delegation::own_cgroup()?, mark)).filter(|runs| runs.exists()).map(RunCgroup)
+    Some(runs_folder(&delegation::own_cgroup()?, mark))
+        .filter(|runs| runs.exists())
+        .map(RunCgroup)
 }
 
 fn take_over(top: &Path, mark: &str) -> io::Result<PathBuf> {
@@ -102,7 +127,9 @@ fn take_over(top: &Path, mark: &str) -> io::Result<PathBuf> {
 }
 
 fn pass_controllers_down(cgroup: &Path) -> io::Result<()> {
-    let mut available = CONTROLLERS.into_iter().filter(|name| lists(&cgroup.join("cgroup.controllers"), name));
+    let mut available = CONTROLLERS
+        .into_iter()
+        .filter(|name| lists(&cgroup.join("cgroup.controllers"), name));
     available.try_for_each(|name| write(&cgroup.join("cgroup.subtree_control"), format!("+{name}")))
 }
 
@@ -113,7 +140,11 @@ fn runs_folder(top: &Path, mark: &str) -> PathBuf {
 }
 
 fn members(cgroup: &Path) -> Vec<Pid> {
-    fs::read_to_string(cgroup.join("cgroup.procs")).unwrap_or_default().lines().filter_map(procfs::parse_pid).collect()
+    fs::read_to_string(cgroup.join("cgroup.procs"))
+        .unwrap_or_default()
+        .lines()
+        .filter_map(procfs::parse_pid)
+        .collect()
 }
 
 fn lists(file: &Path, name: &str) -> bool {
@@ -122,7 +153,10 @@ fn lists(file: &Path, name: &str) -> bool {
 
 /// Writes a value to a cgroup file. The kernel needs the whole value in one system call.
 fn write(file: &Path, value: impl ToString) -> io::Result<()> {
-    File::options().write(true).open(file)?.write_all(value.to_string().as_bytes())
+    File::options()
+        .write(true)
+        .open(file)?
+        .write_all(value.to_string().as_bytes())
 }
 
 const LEAF: &str = "pando-node";

@@ -2,7 +2,10 @@
 //!
 //! The reaper prepares these settings. A user database or a disk that hangs therefore delays only this run, and no
 //! secret passes through the node.
-#![expect(clippy::disallowed_methods, reason = "in a reaper or its child, which hold up only their run")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "in a reaper or its child, which hold up only their run"
+)]
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -48,8 +51,19 @@ impl PreparedConfinement {
     /// Looks up the user, reads the secrets and creates the cgroup. Adds the variables from files, and those that
     /// describe the user, to `environment`.
     pub fn prepare(order: &StartOrder, output: &[OwnedFd], environment: &mut Vec<Vec<u8>>) -> Result<Self, String> {
-        let Confinement { run_as, umask, env_files, limits, cgroup, .. } = order.confinement.as_ref();
-        let mut prepared = Self { umask: *umask, open_files: limits.open_files, ..Self::default() };
+        let Confinement {
+            run_as,
+            umask,
+            env_files,
+            limits,
+            cgroup,
+            ..
+        } = order.confinement.as_ref();
+        let mut prepared = Self {
+            umask: *umask,
+            open_files: limits.open_files,
+            ..Self::default()
+        };
         for (name, file) in env_files {
             let value = open_secret(file)
                 .and_then(read_secret)
@@ -58,7 +72,9 @@ impl PreparedConfinement {
         }
         let warnings = add_variable_files(&order.confinement, environment)?;
         if let Some(stderr) = output.get(1).filter(|_| order.run.probe == 0) {
-            warnings.iter().for_each(|line| _ = rustix::io::write(stderr, line.as_bytes()));
+            warnings
+                .iter()
+                .for_each(|line| _ = rustix::io::write(stderr, line.as_bytes()));
         }
         if let Some(run_as) = run_as {
             let account = RunAccount::look_up(run_as, environment)?;
@@ -81,7 +97,13 @@ impl PreparedConfinement {
             rustix::io::write(entrance, b"0")?;
         }
         if let Some(most) = self.open_files.map(u64::from) {
-            rustix::process::setrlimit(Resource::Nofile, Rlimit { current: Some(most), maximum: Some(most) })?;
+            rustix::process::setrlimit(
+                Resource::Nofile,
+                Rlimit {
+                    current: Some(most),
+                    maximum: Some(most),
+                },
+            )?;
         }
         Ok(())
     }
@@ -106,7 +128,10 @@ impl PreparedConfinement {
     /// The path by which the process reaches `folder` after [`Self::become_user`]. If the user changes, a path inside
     /// the child's own folder becomes relative, because the new user may not be allowed to traverse the folders above.
     pub fn path_to(&self, folder: &Path) -> PathBuf {
-        let below = self.own_folder.as_ref().and_then(|(_, own)| folder.strip_prefix(own).ok());
+        let below = self
+            .own_folder
+            .as_ref()
+            .and_then(|(_, own)| folder.strip_prefix(own).ok());
         below.map_or_else(|| folder.to_owned(), |below| Path::new(".").join(below))
     }
 
@@ -123,19 +148,31 @@ impl RunAccount {
     fn look_up(RunAs { user, group }: &RunAs, environment: &mut Vec<Vec<u8>>) -> Result<Self, String> {
         let unknown =
             |kind, name: &str| format!("there is no {kind} {name:?} on this node: create it, or use a number");
-        let name = user.clone().unwrap_or_else(|| rustix::process::geteuid().as_raw().to_string());
+        let name = user
+            .clone()
+            .unwrap_or_else(|| rustix::process::geteuid().as_raw().to_string());
         let entry = accounts::user(&name);
-        let uid = entry.as_ref().map(|entry| entry.uid).or(name.parse().ok()).ok_or_else(|| unknown("user", &name))?;
+        let uid = entry
+            .as_ref()
+            .map(|entry| entry.uid)
+            .or(name.parse().ok())
+            .ok_or_else(|| unknown("user", &name))?;
         let gid = match group {
-            Some(group) => {
-                group.parse().ok().or_else(|| accounts::group(group)).ok_or_else(|| unknown("group", group))?
-            }
+            Some(group) => group
+                .parse()
+                .ok()
+                .or_else(|| accounts::group(group))
+                .ok_or_else(|| unknown("group", group))?,
             None => entry.as_ref().map_or(uid, |entry| entry.gid),
         };
         let login = entry.as_ref().map_or(name.as_bytes(), |entry| entry.name.as_bytes());
         set_default(environment, "USER", login);
         set_default(environment, "LOGNAME", login);
-        set_default(environment, "HOME", entry.as_ref().map_or(b"/", |entry| entry.home.as_bytes()));
+        set_default(
+            environment,
+            "HOME",
+            entry.as_ref().map_or(b"/", |entry| entry.home.as_bytes()),
+        );
         let groups = entry.map_or(vec![gid], |entry| accounts::groups_of(&entry.name, gid));
         Ok(Self {
             uid: Uid::from_raw(uid),
@@ -146,7 +183,12 @@ impl RunAccount {
 
     /// Makes this user the owner of the run's folder, pipes and worker socket. Returns the child's folder.
     fn take_over(&self, order: &StartOrder, output: &[OwnedFd]) -> io::Result<(OwnedFd, PathBuf)> {
-        let Confinement { work, own_folder, worker_socket, .. } = order.confinement.as_ref();
+        let Confinement {
+            work,
+            own_folder,
+            worker_socket,
+            ..
+        } = order.confinement.as_ref();
         let work = Path::new(OsStr::from_bytes(work));
         let uid = Some(self.uid.as_raw());
         // Give the output pipes to the child's user, because only their owner can reopen them as `/dev/stdout`. Errors
@@ -156,7 +198,9 @@ impl RunAccount {
         if order.run.probe == 0 {
             ownership::hide_all_but(work)?;
             ownership::give(&folder, self.uid, self.gid)?;
-            worker_socket.iter().try_for_each(|socket| lchown(OsStr::from_bytes(socket), uid, None))?;
+            worker_socket
+                .iter()
+                .try_for_each(|socket| lchown(OsStr::from_bytes(socket), uid, None))?;
         }
         Ok((folder, work.join(own_folder)))
     }
@@ -165,17 +209,31 @@ impl RunAccount {
 /// Adds the variables from the files of the spec key `env_file`. They override values that are only inherited from the
 /// node's environment, but no others. Returns the warnings for the run's log.
 fn add_variable_files(confinement: &Confinement, environment: &mut Vec<Vec<u8>>) -> Result<Vec<String>, String> {
-    let Confinement { variable_files, inherited, work, own_folder, .. } = confinement;
+    let Confinement {
+        variable_files,
+        inherited,
+        work,
+        own_folder,
+        ..
+    } = confinement;
     let mut variables = BTreeMap::new();
     let mut warnings = Vec::new();
     for path in variable_files {
         let work = Path::new(OsStr::from_bytes(work));
-        let file = if path.starts_with('/') { open_secret(path) } else { open_below(work, own_folder, path) };
+        let file = if path.starts_with('/') {
+            open_secret(path)
+        } else {
+            open_below(work, own_folder, path)
+        };
         let content = file.and_then(read_limited).map_err(|error| error.to_string());
         let read = content.and_then(|content| VariableFile::parse(&content));
         let file = read.map_err(|why| format!("cannot read its env_file {path:?}: {why}"))?;
         variables.extend(file.variables);
-        warnings.extend(file.warnings.iter().map(|what| format!("pando: warning: env_file {path:?}: {what}\n")));
+        warnings.extend(
+            file.warnings
+                .iter()
+                .map(|what| format!("pando: warning: env_file {path:?}: {what}\n")),
+        );
     }
     for (name, value) in variables {
         if inherited.contains(&name) {
@@ -196,11 +254,18 @@ fn open_secret(path: &str) -> io::Result<File> {
 /// Opens a file in the child's own folder without following symbolic links. The reaper may run as root, so a link that
 /// the child has planted could otherwise expose any file of the machine.
 pub(crate) fn open_below(work: &Path, own_folder: &str, path: &str) -> io::Result<File> {
-    let mut parts = own_folder.split('/').chain(path.split('/')).filter(|part| !part.is_empty());
+    let mut parts = own_folder
+        .split('/')
+        .chain(path.split('/'))
+        .filter(|part| !part.is_empty());
     parts.try_fold(File::open(work)?, |above, part| {
         match rustix::fs::openat(above, part, WITHOUT_WAITING | OFlags::NOFOLLOW, Mode::empty()) {
-            Err(Errno::NOENT) => Err(io::Error::other("the child's own folder has no such file: send it with files")),
-            Err(Errno::LOOP) => Err(io::Error::other("its path has a symbolic link: name the target instead")),
+            Err(Errno::NOENT) => Err(io::Error::other(
+                "the child's own folder has no such file: send it with files",
+            )),
+            Err(Errno::LOOP) => Err(io::Error::other(
+                "its path has a symbolic link: name the target instead",
+            )),
             opened => Ok(opened?.into()),
         }
     })
@@ -213,9 +278,15 @@ fn read_secret(file: File) -> io::Result<Vec<u8>> {
         return Err(io::Error::other("it is larger than 64 KiB, so pass its path instead"));
     }
     if value.contains(&0) {
-        return Err(io::Error::other("a variable cannot hold its NUL bytes, so pass its path instead"));
+        return Err(io::Error::other(
+            "a variable cannot hold its NUL bytes, so pass its path instead",
+        ));
     }
-    Ok(value.strip_suffix(b"\r\n").or(value.strip_suffix(b"\n")).unwrap_or(&value).to_vec())
+    Ok(value
+        .strip_suffix(b"\r\n")
+        .or(value.strip_suffix(b"\n"))
+        .unwrap_or(&value)
+        .to_vec())
 }
 
 /// Reads at most one byte more than an environment can hold.

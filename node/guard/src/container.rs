@@ -6,7 +6,10 @@
 //! ```
 //!
 //! There is no container daemon, so the reaper and the guard end a container like any other process tree.
-#![expect(clippy::disallowed_methods, reason = "in the process of a run, which holds up only that run")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "in the process of a run, which holds up only that run"
+)]
 
 mod accounts;
 mod config;
@@ -113,7 +116,12 @@ impl ContainerPlan {
         let subcommand = if is_probe { "exec" } else { "run" };
         // The reaper executes this command line. So `/proc/self/exe` is the build of the guard, even after an upgrade
         // has replaced the program's file.
-        let own = ["/proc/self/exe", "container", subcommand, &serde_json::to_string(self).unwrap_or_default()];
+        let own = [
+            "/proc/self/exe",
+            "container",
+            subcommand,
+            &serde_json::to_string(self).unwrap_or_default(),
+        ];
         own.into_iter().map(String::from).chain(command).collect()
     }
 }
@@ -127,7 +135,9 @@ pub fn changes_folder(run: u64) -> String {
 /// Runs a container and exits with its code, or reports why it cannot start. `arguments` are those after `container`.
 pub fn main(arguments: impl Iterator<Item = OsString>) -> ! {
     let reaper = sys::take_passed_descriptor();
-    let why = match start(&Vec::from_iter(arguments.map(|argument| argument.to_string_lossy().into_owned()))) {
+    let why = match start(&Vec::from_iter(
+        arguments.map(|argument| argument.to_string_lossy().into_owned()),
+    )) {
         Ok((container, _lock)) => std::process::exit(container.attend(reaper)),
         Err(why) => why,
     };
@@ -141,14 +151,23 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ! {
 /// programs that start the container. `PANDO_MARK` is also kept without the prefix, because Pando searches for that
 /// variable to find and kill leftover processes.
 pub(crate) fn wrap_variables(environment: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
-    let mark = environment.iter().find(|entry| entry.starts_with(format!("{MARK_VARIABLE}=").as_bytes())).cloned();
-    environment.into_iter().map(|entry| [INSIDE.as_bytes(), &entry].concat()).chain(mark).collect()
+    let mark = environment
+        .iter()
+        .find(|entry| entry.starts_with(format!("{MARK_VARIABLE}=").as_bytes()))
+        .cloned();
+    environment
+        .into_iter()
+        .map(|entry| [INSIDE.as_bytes(), &entry].concat())
+        .chain(mark)
+        .collect()
 }
 
 /// Starts a container, and returns it with the lock of its image. For a health check, this process becomes runc instead.
 fn start(arguments: &[String]) -> Result<(StartedContainer, File), String> {
     const INTERNAL: &str = "this command is internal: give a child the key image";
-    let [subcommand, plan, command @ ..] = arguments else { return Err(INTERNAL.into()) };
+    let [subcommand, plan, command @ ..] = arguments else {
+        return Err(INTERNAL.into());
+    };
     let (plan, runc): (ContainerPlan, _) = (serde_json::from_str(plan).map_err(|_| INTERNAL)?, Runc::find()?);
     let lock = File::open(plan.image.join(SETTINGS_FILE)).map_err(cannot("open its image"))?;
     let settings: ImageSettings =
@@ -161,19 +180,36 @@ fn start(arguments: &[String]) -> Result<(StartedContainer, File), String> {
     }
     flock(&lock, FlockOperation::LockShared).map_err(cannot("lock its image"))?;
     runc.forget_ended(&plan);
-    let cgroup =
-        plan.cgroup.as_ref().map(RunCgroup::split_for_container).transpose().map_err(cannot("divide its cgroup"))?;
+    let cgroup = plan
+        .cgroup
+        .as_ref()
+        .map(RunCgroup::split_for_container)
+        .transpose()
+        .map_err(cannot("divide its cgroup"))?;
     let folder = plan.work.join(changes_folder(plan.run));
     mount_root(&folder, &plan.image.join(CONTENT_FOLDER)).map_err(cannot("mount its image with overlayfs"))?;
     let mounts = own_mounts::resolve(&plan, &settings, &folder.join("bundle"))?;
     if !plan.is_guest {
         hand_over(&plan, &account).map_err(cannot("give its folder to its user"))?;
     }
-    let first = plan.is_guest.then(program::start_first_process).transpose().map_err(cannot("make its process 1"))?;
+    let first = plan
+        .is_guest
+        .then(program::start_first_process)
+        .transpose()
+        .map_err(cannot("make its process 1"))?;
     let config = config::container(&plan, process, mounts, &folder.join("root"), cgroup.as_deref(), first)?;
     fs::write("bundle/config.json", config.to_string()).map_err(cannot("write its settings"))?;
-    let stop_signal = settings.stop_signal.filter(|_| plan.uses_signal_of_image).unwrap_or(Signal::TERM);
-    Ok((StartedContainer { program: runc.start(&plan)?, stop_signal }, lock))
+    let stop_signal = settings
+        .stop_signal
+        .filter(|_| plan.uses_signal_of_image)
+        .unwrap_or(Signal::TERM);
+    Ok((
+        StartedContainer {
+            program: runc.start(&plan)?,
+            stop_signal,
+        },
+        lock,
+    ))
 }
 
 fn cannot<E: std::fmt::Display>(what: &str) -> impl Fn(E) -> String {
@@ -184,9 +220,15 @@ fn cannot<E: std::fmt::Display>(what: &str) -> impl Fn(E) -> String {
 fn hand_over(plan: &ContainerPlan, account: &Account) -> io::Result<()> {
     let own_folder = ownership::open_own_folder(&plan.work, &plan.own_folder)?;
     // Root can use all files anyway, and an entry script may have given some to the user that it changes to.
-    let give = if account.uid == 0 { ownership::give_without_content } else { ownership::give };
+    let give = if account.uid == 0 {
+        ownership::give_without_content
+    } else {
+        ownership::give
+    };
     give(&own_folder, Uid::from_raw(account.uid), Gid::from_raw(account.gid))?;
-    plan.worker_socket.iter().try_for_each(|socket| lchown(socket, Some(account.uid), None))
+    plan.worker_socket
+        .iter()
+        .try_for_each(|socket| lchown(socket, Some(account.uid), None))
 }
 
 /// Enters `folder`, and mounts a writable view of the image at `root` and a file system in memory at `bundle`.
@@ -207,5 +249,11 @@ fn mount_root(folder: &Path, image: &Path) -> io::Result<()> {
     // synced. The option needs Linux 5.10, so try again without it if the mount fails.
     overlay(c"lowerdir=image,upperdir=changes,workdir=scratch,volatile")
         .or_else(|_| overlay(c"lowerdir=image,upperdir=changes,workdir=scratch"))?;
-    Ok(mount("tmpfs", "bundle", "tmpfs", MountFlags::empty(), Some(c"mode=700"))?)
+    Ok(mount(
+        "tmpfs",
+        "bundle",
+        "tmpfs",
+        MountFlags::empty(),
+        Some(c"mode=700"),
+    )?)
 }

@@ -30,7 +30,10 @@ pub fn kill_descendants(roots: &[Pid], spared: &HashSet<Pid>) -> io::Result<()> 
 /// The living descendants of `roots`, each after its parent.
 fn descendants(roots: &[Pid], spared: &HashSet<Pid>) -> io::Result<Vec<Stat>> {
     let mut by_parent: HashMap<Option<Pid>, Vec<Stat>> = HashMap::new();
-    for process in procfs::living()?.into_iter().filter(|process| !spared.contains(&process.pid)) {
+    for process in procfs::living()?
+        .into_iter()
+        .filter(|process| !spared.contains(&process.pid))
+    {
         by_parent.entry(process.parent).or_default().push(process);
     }
     let mut found = Vec::from_iter(roots.iter().filter_map(|root| by_parent.remove(&Some(*root))).flatten());

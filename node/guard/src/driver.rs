@@ -29,8 +29,14 @@ use crate::cgroups::RunCgroup;
 const MESSAGES_PER_ROUND: usize = 32;
 /// The pauses between two checks whether the killed processes of a dead reaper are gone. `LATER_PAUSE` applies after
 /// `SHORT_ROUNDS` checks, so that the guard does not spin if the kernel is slow to end them.
-const FIRST_PAUSE: Timespec = Timespec { tv_sec: 0, tv_nsec: 500_000 };
-const LATER_PAUSE: Timespec = Timespec { tv_sec: 0, tv_nsec: 20_000_000 };
+const FIRST_PAUSE: Timespec = Timespec {
+    tv_sec: 0,
+    tv_nsec: 500_000,
+};
+const LATER_PAUSE: Timespec = Timespec {
+    tv_sec: 0,
+    tv_nsec: 20_000_000,
+};
 const SHORT_ROUNDS: u32 = 100;
 const NO_PAUSE: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
 /// The guard's nice value. With a high priority, the guard kills the children on time when the lease runs out, even on
@@ -157,10 +163,20 @@ impl Driver {
         let mut watched =
             Vec::from([&self.sockets, &self.signals, &self.timer].map(|fd| PollFd::new(fd, PollFlags::IN)));
         if let Some(node) = &self.node {
-            let interest = if self.outgoing.is_empty() { PollFlags::IN } else { PollFlags::IN | PollFlags::OUT };
+            let interest = if self.outgoing.is_empty() {
+                PollFlags::IN
+            } else {
+                PollFlags::IN | PollFlags::OUT
+            };
             watched.push(PollFd::new(node, interest));
         }
-        let pause = self.orphans.map(|rounds| if rounds < SHORT_ROUNDS { &FIRST_PAUSE } else { &LATER_PAUSE });
+        let pause = self.orphans.map(|rounds| {
+            if rounds < SHORT_ROUNDS {
+                &FIRST_PAUSE
+            } else {
+                &LATER_PAUSE
+            }
+        });
         let pause = if self.starts.is_empty() { pause } else { Some(&NO_PAUSE) };
         // Errors are ignored. If `poll` is interrupted, the main loop just runs once more.
         let _ = poll(&mut watched, pause);
@@ -169,13 +185,22 @@ impl Driver {
         }
         let mut readable: Vec<epoll::Event> = Vec::with_capacity(self.watched.len().max(1));
         let _ = epoll::wait(&self.sockets, spare_capacity(&mut readable), Some(&Timespec::default()));
-        readable.into_iter().filter_map(|event| self.watched.get(&event.data.u64()).copied()).collect()
+        readable
+            .into_iter()
+            .filter_map(|event| self.watched.get(&event.data.u64()).copied())
+            .collect()
     }
 
     fn set_timer(&self) {
         let nothing = Timespec { tv_sec: 0, tv_nsec: 0 };
-        let deadline = self.rules.next_deadline().map(|at| Timespec::try_from(at.since_boot()).unwrap_or(nothing));
-        let setting = Itimerspec { it_interval: nothing, it_value: deadline.unwrap_or(nothing) };
+        let deadline = self
+            .rules
+            .next_deadline()
+            .map(|at| Timespec::try_from(at.since_boot()).unwrap_or(nothing));
+        let setting = Itimerspec {
+            it_interval: nothing,
+            it_value: deadline.unwrap_or(nothing),
+        };
         // An absolute time in the past fires at once. Zero disarms the timer.
         let _ = timerfd_settime(&self.timer, TimerfdTimerFlags::ABSTIME, &setting);
     }
@@ -201,7 +226,9 @@ impl Driver {
     fn read_from_reapers(&mut self, readable: &[RunId]) {
         let mut messages = Vec::new();
         for run in readable {
-            let Some(reaper) = self.reapers.get_mut(run) else { continue };
+            let Some(reaper) = self.reapers.get_mut(run) else {
+                continue;
+            };
             while let Some(socket) = &reaper.socket {
                 match socket::receive::<FromReaper>(socket, &mut self.buffer) {
                     Ok(Some((message, mut descriptors))) => {
@@ -223,7 +250,11 @@ impl Driver {
             self.step(GuardInput::Reaper(run, message));
         }
         for run in readable.iter().copied() {
-            if !self.reapers.get(&run).is_some_and(|reaper| reaper.reaped && reaper.socket.is_none()) {
+            if !self
+                .reapers
+                .get(&run)
+                .is_some_and(|reaper| reaper.reaped && reaper.socket.is_none())
+            {
                 continue;
             }
             let cgroup = self.reapers.remove(&run).and_then(|reaper| reaper.cgroup);
@@ -353,11 +384,15 @@ impl Driver {
         }
         match self.try_fork(order, &output) {
             Ok(reaper) => {
-                self.watched.extend(reaper.socket.iter().map(|socket| (key_of(socket), order.run)));
+                self.watched
+                    .extend(reaper.socket.iter().map(|socket| (key_of(socket), order.run)));
                 self.unreaped.insert(reaper.pid.as_raw_nonzero().get(), order.run);
                 self.reapers.insert(order.run, reaper);
             }
-            Err(error) => self.step(GuardInput::NoReaper(order.run, format!("cannot make its reaper: {error}"))),
+            Err(error) => self.step(GuardInput::NoReaper(
+                order.run,
+                format!("cannot make its reaper: {error}"),
+            )),
         }
     }
 
@@ -365,8 +400,16 @@ impl Driver {
         let (ours, theirs) = socket::pair()?;
         // Refuse to fork a reaper until the node has sent the lock of the data folder. Every reaper must inherit that
         // lock, because the next node process takes a free lock as proof that no reaper is left.
-        let lock = self.lock.as_ref().ok_or_else(|| io::Error::other("the guard has no lock"))?;
-        epoll::add(&self.sockets, &ours, epoll::EventData::new_u64(key_of(&ours)), epoll::EventFlags::IN)?;
+        let lock = self
+            .lock
+            .as_ref()
+            .ok_or_else(|| io::Error::other("the guard has no lock"))?;
+        epoll::add(
+            &self.sockets,
+            &ours,
+            epoll::EventData::new_u64(key_of(&ours)),
+            epoll::EventFlags::IN,
+        )?;
         match sys::fork()? {
             Fork::Parent(pid) => Ok(ReaperHandle {
                 pid,
@@ -390,8 +433,12 @@ impl Driver {
     }
 
     fn order(&mut self, run: RunId, order: &ToReaper) {
-        let Some(socket) = self.reapers.get(&run).and_then(|reaper| reaper.socket.as_ref()) else { return };
-        let sent = Parcel::new(order).map_err(io::Error::other).and_then(|parcel| socket::send(socket, &parcel));
+        let Some(socket) = self.reapers.get(&run).and_then(|reaper| reaper.socket.as_ref()) else {
+            return;
+        };
+        let sent = Parcel::new(order)
+            .map_err(io::Error::other)
+            .and_then(|parcel| socket::send(socket, &parcel));
         // A full socket means that the reaper does not read its orders, so kill it. Any other error means that the
         // reaper is dead, which the guard notices when it next reads from that socket.
         if sent.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
@@ -409,8 +456,15 @@ impl Driver {
     fn queue_for_node(&mut self, message: FromGuard) {
         let message = match message {
             FromGuard::Started { run, pid, .. } => {
-                let reaper = self.reapers.get(&run).map_or(0, |reaper| reaper.pid.as_raw_nonzero().get());
-                FromGuard::Started { run, pid, reaper: reaper.unsigned_abs() }
+                let reaper = self
+                    .reapers
+                    .get(&run)
+                    .map_or(0, |reaper| reaper.pid.as_raw_nonzero().get());
+                FromGuard::Started {
+                    run,
+                    pid,
+                    reaper: reaper.unsigned_abs(),
+                }
             }
             message => message,
         };
@@ -440,15 +494,24 @@ impl Driver {
         // reports the death of the old one.
         self.lock = None;
         super::sentinel::dismiss(io::stdout());
-        let Some(configuration) = &self.configuration else { return Ok(()) };
+        let Some(configuration) = &self.configuration else {
+            return Ok(());
+        };
         // If the dead node was the only voter, nobody can receive a report.
-        if configuration.voters.iter().all(|voter| voter.name == configuration.node) {
+        if configuration
+            .voters
+            .iter()
+            .all(|voter| voter.name == configuration.node)
+        {
             return Ok(());
         }
         for session in over {
             match deliver(configuration, *session, "its process died", report) {
                 Ok(pando_protocol::session::ObituaryReply::Refused) => {
-                    return Err(format!("the cluster refused the obituary of {} under {session}", configuration.node));
+                    return Err(format!(
+                        "the cluster refused the obituary of {} under {session}",
+                        configuration.node
+                    ));
                 }
                 Ok(_) => {}
                 // No voter has accepted the report that the node died under this session. Skip its older sessions,
@@ -474,6 +537,11 @@ fn key_of(socket: &OwnedFd) -> u64 {
 /// for the children.
 fn raise_open_files() -> Option<Rlimit> {
     let limit = rustix::process::getrlimit(Resource::Nofile);
-    let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
-    rustix::process::setrlimit(Resource::Nofile, raised).is_ok().then_some(limit)
+    let raised = Rlimit {
+        current: limit.maximum,
+        maximum: limit.maximum,
+    };
+    rustix::process::setrlimit(Resource::Nofile, raised)
+        .is_ok()
+        .then_some(limit)
 }

@@ -1,5 +1,8 @@
 //! Turns a start order into a running program. This covers the steps between fork and exec, and their error messages.
-#![expect(clippy::disallowed_methods, reason = "in a reaper or its child, which hold up only their run")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "in a reaper or its child, which hold up only their run"
+)]
 
 use std::ffi::{CString, OsStr};
 use std::io::{self, IsTerminal};
@@ -83,14 +86,22 @@ impl PreparedProgram {
     /// Prepares a start order for exec. The error is a message for the operator. It says that the command is invalid,
     /// or that the child's user, resource limits or secrets cannot be set up.
     pub fn prepare(order: &StartOrder, output: &[OwnedFd]) -> Result<Self, String> {
-        let name = order.command.first().filter(|name| !name.is_empty()).ok_or("the command is empty")?;
+        let name = order
+            .command
+            .first()
+            .filter(|name| !name.is_empty())
+            .ok_or("the command is empty")?;
         let mut environment = order.environment.clone();
         let confinement = PreparedConfinement::prepare(order, output, &mut environment)?;
         if order.confinement.is_container {
             environment = container::wrap_variables(environment);
         }
         let command = match order.confinement.expands_command {
-            true => order.command.iter().map(|word| expand(word, &environment)).collect::<Result<_, _>>()?,
+            true => order
+                .command
+                .iter()
+                .map(|word| expand(word, &environment))
+                .collect::<Result<_, _>>()?,
             false => order.command.clone(),
         };
         let program = &command[0];
@@ -205,14 +216,20 @@ impl PreparedProgram {
     pub fn failure(&self, report: &[u8]) -> Option<String> {
         let (step, errno) = report.split_first()?;
         if *step == container::FAILURE_TAG {
-            return Some(format!("the container cannot start: {}", String::from_utf8_lossy(errno)));
+            return Some(format!(
+                "the container cannot start: {}",
+                String::from_utf8_lossy(errno)
+            ));
         }
         let errno = i32::from_ne_bytes(errno.get(..4)?.try_into().ok()?);
         let error = io::Error::from_raw_os_error(errno);
         let name = quoted_if_needed(&self.name);
         let hint = shell_hint(&self.name);
         Some(if *step == ExecStep::Folder as u8 {
-            format!("cannot enter the working folder {}: {error}", quoted_if_needed(&self.folder.to_string_lossy()))
+            format!(
+                "cannot enter the working folder {}: {error}",
+                quoted_if_needed(&self.folder.to_string_lossy())
+            )
         } else if *step == ExecStep::Isolation as u8 {
             format!("cannot prepare the process of {name}: {error}")
         } else if *step == ExecStep::Limits as u8 {
@@ -238,7 +255,11 @@ impl PreparedProgram {
 
 /// Quotes and escapes a path if it contains spaces or characters that a terminal would not show as they are.
 fn quoted_if_needed(path: &str) -> String {
-    if path.bytes().all(|byte| byte.is_ascii_graphic()) { path.to_owned() } else { format!("{path:?}") }
+    if path.bytes().all(|byte| byte.is_ascii_graphic()) {
+        path.to_owned()
+    } else {
+        format!("{path:?}")
+    }
 }
 
 /// Advice for a missing program whose name only a shell would understand. Empty for other names.
@@ -264,7 +285,11 @@ fn shell_hint(name: &str) -> String {
 /// into absolute ones, and their own error would not say why those fail.
 fn warn_if_unreachable() {
     let Ok(folder) = std::env::current_dir() else { return };
-    if let Some(closed) = folder.ancestors().find(|above| above.exists()).filter(|above| *above != folder) {
+    if let Some(closed) = folder
+        .ancestors()
+        .find(|above| above.exists())
+        .filter(|above| *above != folder)
+    {
         let warning =
             format!("pando: this user may not enter {closed:?}, so only relative paths reach the working folder\n");
         let _ = rustix::io::write(rustix::stdio::stderr(), warning.as_bytes());
@@ -314,13 +339,18 @@ fn isolate(setup: &ExecSetup<'_>) -> io::Result<()> {
 
 /// The value of a variable, or nothing if it is not set. `prefix` is its name followed by `=`.
 pub(crate) fn variable<'e>(environment: &'e [Vec<u8>], prefix: &[u8]) -> &'e [u8] {
-    environment.iter().find_map(|entry| entry.strip_prefix(prefix)).unwrap_or_default()
+    environment
+        .iter()
+        .find_map(|entry| entry.strip_prefix(prefix))
+        .unwrap_or_default()
 }
 
 /// Replaces the variables in one word of a command. A value that is not UTF-8 counts as missing.
 fn expand(word: &str, environment: &[Vec<u8>]) -> Result<String, String> {
     expand_variables(word, |name| {
-        environment.iter().find_map(|entry| str::from_utf8(entry).ok()?.strip_prefix(name)?.strip_prefix('='))
+        environment
+            .iter()
+            .find_map(|entry| str::from_utf8(entry).ok()?.strip_prefix(name)?.strip_prefix('='))
     })
 }
 
@@ -328,7 +358,9 @@ fn candidates(path: &[u8], name: &str) -> Result<Vec<CString>, String> {
     // Skip empty entries of PATH. They stand for the working folder, where the child's own files could be mistaken for
     // the program.
     let folders = path.split(|byte| *byte == b':').filter(|folder| !folder.is_empty());
-    folders.map(|folder| text(Path::new(OsStr::from_bytes(folder)).join(name).as_os_str().as_bytes())).collect()
+    folders
+        .map(|folder| text(Path::new(OsStr::from_bytes(folder)).join(name).as_os_str().as_bytes()))
+        .collect()
 }
 
 fn texts<'b>(all: impl Iterator<Item = &'b [u8]>) -> Result<Strings, String> {

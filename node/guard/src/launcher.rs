@@ -29,7 +29,14 @@ const NOT_FOUND: u8 = 127;
 const CANNOT_RUN: u8 = 126;
 const USAGE: u8 = 2;
 
-const PASSED_ON: [i32; 6] = [libc::SIGTERM, libc::SIGINT, libc::SIGHUP, libc::SIGQUIT, libc::SIGUSR1, libc::SIGUSR2];
+const PASSED_ON: [i32; 6] = [
+    libc::SIGTERM,
+    libc::SIGINT,
+    libc::SIGHUP,
+    libc::SIGQUIT,
+    libc::SIGUSR1,
+    libc::SIGUSR2,
+];
 
 /// Runs a program and exits with its exit code, or with 70 if a signal ended it. `arguments` are those after `launch`.
 /// Call this before any thread, runtime or logger exists.
@@ -49,7 +56,10 @@ fn launch(command: &[OsString]) -> u8 {
     match Launcher::start(command) {
         Ok(launcher) => launcher.run(),
         Err(error) => {
-            write_stderr(&format!("pando-node launch: cannot run {}: {error}\n", program.to_string_lossy()));
+            write_stderr(&format!(
+                "pando-node launch: cannot run {}: {error}\n",
+                program.to_string_lossy()
+            ));
             CANNOT_RUN
         }
     }
@@ -70,7 +80,11 @@ impl Launcher {
         // Block the signals before the fork, so that an early signal is forwarded too.
         let signals = sys::signal_descriptor(&awaited)?;
         match sys::fork()? {
-            Fork::Parent(main) => Ok(Self { signals, main, ended: None }),
+            Fork::Parent(main) => Ok(Self {
+                signals,
+                main,
+                ended: None,
+            }),
             Fork::Child => exec_or_exit(command),
         }
     }
@@ -94,7 +108,9 @@ impl Launcher {
             tree::kill_children(&BTreeSet::new());
             write_stderr("pando-node launch: the guard did not end in time; killing the remaining processes\n");
         }
-        self.ended.and_then(WaitStatus::exit_status).map_or(KILLED, |code| u8::try_from(code).unwrap_or(KILLED))
+        self.ended
+            .and_then(WaitStatus::exit_status)
+            .map_or(KILLED, |code| u8::try_from(code).unwrap_or(KILLED))
     }
 
     /// Waits until all children have ended, for at most `limit`. Returns whether any is left.
@@ -135,23 +151,43 @@ impl Launcher {
 /// Whether the guard has killed all children, and only has to report the node's death to a voter. The launcher then
 /// waits longer, because that report may have to wait for several elections.
 fn only_the_guard_is_left() -> bool {
-    let (Ok(living), children) = (procfs::living(), tree::children().pids) else { return false };
-    let is_below =
-        |process: &&procfs::Stat| children.iter().any(|pid| process.pid == *pid || process.parent == Some(*pid));
-    living.iter().filter(is_below).all(|process| process.name.as_bytes() == PROCESS_NAME.to_bytes())
+    let (Ok(living), children) = (procfs::living(), tree::children().pids) else {
+        return false;
+    };
+    let is_below = |process: &&procfs::Stat| {
+        children
+            .iter()
+            .any(|pid| process.pid == *pid || process.parent == Some(*pid))
+    };
+    living
+        .iter()
+        .filter(is_below)
+        .all(|process| process.name.as_bytes() == PROCESS_NAME.to_bytes())
 }
 
 fn exec_or_exit(command: &[OsString]) -> ! {
     sys::reset_signals();
     let error = try_exec(command);
-    let program = command.first().map(|program| program.to_string_lossy()).unwrap_or_default();
+    let program = command
+        .first()
+        .map(|program| program.to_string_lossy())
+        .unwrap_or_default();
     write_stderr(&format!("pando-node launch: cannot run {program}: {error}\n"));
-    sys::exit_now(if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { CANNOT_RUN })
+    sys::exit_now(if error.kind() == io::ErrorKind::NotFound {
+        NOT_FOUND
+    } else {
+        CANNOT_RUN
+    })
 }
 
 fn try_exec(command: &[OsString]) -> io::Error {
-    let strings =
-        |items: Vec<Vec<u8>>| items.into_iter().map(CString::new).collect::<Result<Vec<_>, _>>().map(Strings::new);
+    let strings = |items: Vec<Vec<u8>>| {
+        items
+            .into_iter()
+            .map(CString::new)
+            .collect::<Result<Vec<_>, _>>()
+            .map(Strings::new)
+    };
     let arguments = strings(command.iter().map(|item| item.as_bytes().to_vec()).collect());
     let environment = strings(
         std::env::vars_os()
@@ -181,7 +217,9 @@ fn candidates(program: &OsStr) -> Vec<CString> {
         vec![program.as_bytes().to_vec()]
     } else {
         let search = std::env::var_os("PATH").unwrap_or_default();
-        std::env::split_paths(&search).map(|folder| folder.join(program).into_os_string().into_vec()).collect()
+        std::env::split_paths(&search)
+            .map(|folder| folder.join(program).into_os_string().into_vec())
+            .collect()
     };
     paths.into_iter().filter_map(|path| CString::new(path).ok()).collect()
 }

@@ -21,7 +21,14 @@
 //! An *obituary* is the report that a node and all its children are dead. The guard has no network code, so the caller
 //! of [`main`] supplies a function that sends it.
 
-#![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test keeps no lease"))]
+#![cfg_attr(
+    test,
+    allow(
+        clippy::disallowed_methods,
+        clippy::disallowed_types,
+        reason = "a test keeps no lease"
+    )
+)]
 #![expect(clippy::disallowed_types, reason = "the guard has no runtime")]
 
 use std::io::{self, IsTerminal, Write};

@@ -69,9 +69,17 @@ impl GuardLock {
     /// [`LockError::Held`] if another process holds the lock for all that time.
     pub fn acquire(data: &Path, wait: Duration) -> Result<Self, LockError> {
         let path = data.join(LOCK_FILE);
-        let io = |source| LockError::Io { path: path.clone(), source };
+        let io = |source| LockError::Io {
+            path: path.clone(),
+            source,
+        };
         fs::create_dir_all(data).map_err(io)?;
-        let file = OpenOptions::new().create(true).truncate(false).write(true).open(&path).map_err(io)?;
+        let file = OpenOptions::new()
+            .create(true)
+            .truncate(false)
+            .write(true)
+            .open(&path)
+            .map_err(io)?;
         Self::lock(file, data, wait)
     }
 
@@ -95,8 +103,18 @@ impl GuardLock {
                 Err(rustix::io::Errno::WOULDBLOCK | rustix::io::Errno::INTR) if began.elapsed() < wait => {
                     std::thread::sleep(RETRY);
                 }
-                Err(rustix::io::Errno::WOULDBLOCK) => return Err(LockError::Held { data: data.into(), waited: wait }),
-                Err(error) => return Err(LockError::Io { path: data.join(LOCK_FILE), source: error.into() }),
+                Err(rustix::io::Errno::WOULDBLOCK) => {
+                    return Err(LockError::Held {
+                        data: data.into(),
+                        waited: wait,
+                    });
+                }
+                Err(error) => {
+                    return Err(LockError::Io {
+                        path: data.join(LOCK_FILE),
+                        source: error.into(),
+                    });
+                }
             }
         }
     }

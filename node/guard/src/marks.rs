@@ -48,5 +48,11 @@ pub(crate) fn limit_of(mark: &[u8]) -> u64 {
 pub(super) fn mark_this_process(limit: u64) {
     // Ignore an error, which occurs only if an administrator has set a hard limit for `RLIMIT_LOCKS`. A search for
     // leftover processes then still finds this one by its environment variable `PANDO_MARK`.
-    let _ = rustix::process::setrlimit(Resource::Locks, Rlimit { current: Some(limit), maximum: None });
+    let _ = rustix::process::setrlimit(
+        Resource::Locks,
+        Rlimit {
+            current: Some(limit),
+            maximum: None,
+        },
+    );
 }

@@ -56,13 +56,20 @@ pub struct Renewal {
 impl Renewal {
     /// A single renewal that lets runs continue for `time` from `sent`.
     pub fn lasting(sent: BootTime, time: Duration) -> Self {
-        Self { sent, beat: Duration::ZERO, kill_at: sent.plus(time) }
+        Self {
+            sent,
+            beat: Duration::ZERO,
+            kill_at: sent.plus(time),
+        }
     }
 
     /// When a run with this `stop_after` must stop. It gets at least two beats, because a shorter time could run out
     /// between two regular renewals. Those never reach beyond the lease, for which the cluster waits in any case.
     pub fn stop_at(self, stop_after: Duration) -> BootTime {
-        let earliest = self.sent.plus(self.beat * 2).min(self.kill_at.plus(crate::FENCE_MARGIN));
+        let earliest = self
+            .sent
+            .plus(self.beat * 2)
+            .min(self.kill_at.plus(crate::FENCE_MARGIN));
         self.sent.plus(stop_after).max(earliest)
     }
 }

@@ -51,7 +51,11 @@ pub fn deliver(
     how: &str,
     report: &mut SendObituary<'_>,
 ) -> Result<ObituaryReply, String> {
-    let obituary = Obituary { node: configuration.node.clone(), session, how: how.to_owned() };
+    let obituary = Obituary {
+        node: configuration.node.clone(),
+        session,
+        how: how.to_owned(),
+    };
     let identity = Path::new(OsStr::from_bytes(&configuration.identity));
     let began = Instant::now();
     let mut last = "no voter is configured".to_owned();
@@ -65,7 +69,12 @@ pub fn deliver(
                 return Err(last);
             }
             let limit = left.min(VOTER_LIMIT);
-            match report(&ObituaryContext { identity, voter, obituary: &obituary, limit }) {
+            match report(&ObituaryContext {
+                identity,
+                voter,
+                obituary: &obituary,
+                limit,
+            }) {
                 Ok(reply @ (ObituaryReply::Recorded | ObituaryReply::Refused)) => return Ok(reply),
                 Ok(ObituaryReply::NotLeader) => last = format!("{} knows no leader", voter.name),
                 Err(error) => last = format!("{} at {}: {error}", voter.name, voter.address),
@@ -80,8 +89,11 @@ mod tests {
     use super::*;
 
     fn configuration(limit: Duration) -> Configuration {
-        let voter =
-            |name: &str| VoterAddress { name: name.parse().unwrap(), address: format!("{name}:7400"), cluster: None };
+        let voter = |name: &str| VoterAddress {
+            name: name.parse().unwrap(),
+            address: format!("{name}:7400"),
+            cluster: None,
+        };
         Configuration {
             node: "n1".parse().unwrap(),
             identity: b"/identity".to_vec(),
@@ -93,15 +105,23 @@ mod tests {
     #[test]
     fn voters_are_tried_in_turn_until_one_records_the_obituary() {
         let mut asked = Vec::new();
-        let reply = deliver(&configuration(OBITUARY_LIMIT), SessionId(7), "its process died", &mut |context| {
-            assert_eq!((context.obituary.session, context.identity), (SessionId(7), Path::new("/identity")));
-            asked.push(context.voter.name.to_string());
-            match asked.len() {
-                1 => Err(io::ErrorKind::ConnectionRefused.into()),
-                2 => Ok(ObituaryReply::NotLeader),
-                _ => Ok(ObituaryReply::Recorded),
-            }
-        });
+        let reply = deliver(
+            &configuration(OBITUARY_LIMIT),
+            SessionId(7),
+            "its process died",
+            &mut |context| {
+                assert_eq!(
+                    (context.obituary.session, context.identity),
+                    (SessionId(7), Path::new("/identity"))
+                );
+                asked.push(context.voter.name.to_string());
+                match asked.len() {
+                    1 => Err(io::ErrorKind::ConnectionRefused.into()),
+                    2 => Ok(ObituaryReply::NotLeader),
+                    _ => Ok(ObituaryReply::Recorded),
+                }
+            },
+        );
         assert_eq!(reply, Ok(ObituaryReply::Recorded));
         assert_eq!(asked, ["n2", "n3", "n2"]);
     }
@@ -109,8 +129,9 @@ mod tests {
     #[test]
     fn the_limit_ends_it_and_the_last_reason_is_kept() {
         let limit = Duration::from_millis(50);
-        let failed =
-            deliver(&configuration(limit), SessionId(7), "its process died", &mut |_| Ok(ObituaryReply::NotLeader));
+        let failed = deliver(&configuration(limit), SessionId(7), "its process died", &mut |_| {
+            Ok(ObituaryReply::NotLeader)
+        });
         assert!(failed.unwrap_err().contains("knows no leader"));
     }
 }

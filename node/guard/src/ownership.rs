@@ -1,7 +1,10 @@
 //! Makes a child's user the owner of the child's folder, and hides the rest of the data folder from that user.
 //!
 //! This code runs as root in folders that the user may change at any time, so it never follows a link there.
-#![expect(clippy::disallowed_methods, reason = "in a reaper or its child, which hold up only their run")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "in a reaper or its child, which hold up only their run"
+)]
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -87,7 +90,12 @@ pub fn hide_all_but(work: &Path) -> io::Result<()> {
             found => fs::set_permissions(&path, Permissions::from_mode(found.mode() & !closed)),
         };
         match hide() {
-            Err(error) if !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ReadOnlyFilesystem) => {
+            Err(error)
+                if !matches!(
+                    error.kind(),
+                    io::ErrorKind::NotFound | io::ErrorKind::ReadOnlyFilesystem
+                ) =>
+            {
                 return Err(error);
             }
             _ => {}
@@ -118,20 +126,34 @@ fn give_content(folder: &OwnedFd, uid: Uid, gid: Gid, depth_left: u32) -> io::Re
         if [c".", c".."].contains(&entry.file_name()) {
             continue;
         }
-        let pinned =
-            match openat(folder, entry.file_name(), OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty()) {
-                Err(Errno::NOENT) => continue,
-                pinned => pinned?,
-            };
+        let pinned = match openat(
+            folder,
+            entry.file_name(),
+            OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC,
+            Mode::empty(),
+        ) {
+            Err(Errno::NOENT) => continue,
+            pinned => pinned?,
+        };
         let found = fstat(&pinned)?;
         let is_folder = FileType::from_raw_mode(found.st_mode) == FileType::Directory;
         // Skip mount points and files with several hard links, because they may belong to another user.
-        let is_shared = if is_folder { found.st_dev != device } else { found.st_nlink != 1 };
+        let is_shared = if is_folder {
+            found.st_dev != device
+        } else {
+            found.st_nlink != 1
+        };
         if is_shared {
             continue;
         }
         if found.st_uid != uid.as_raw() {
-            chownat(&pinned, c"", Some(uid), Some(gid), AtFlags::EMPTY_PATH | AtFlags::SYMLINK_NOFOLLOW)?;
+            chownat(
+                &pinned,
+                c"",
+                Some(uid),
+                Some(gid),
+                AtFlags::EMPTY_PATH | AtFlags::SYMLINK_NOFOLLOW,
+            )?;
         }
         if is_folder && depth_left > 0 {
             give_content(&openat(&pinned, c".", FOLDER, Mode::empty())?, uid, gid, depth_left - 1)?;

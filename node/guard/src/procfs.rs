@@ -102,7 +102,14 @@ pub fn status(pid: Pid, key: &str) -> Option<String> {
 
 /// Whether a process has called exec since its fork. The kernel still knows that when the process is a zombie.
 pub(crate) fn has_executed(pid: Pid) -> Option<bool> {
-    let flags: i64 = read(pid, "stat").ok()??.rsplit_once(')')?.1.split_whitespace().nth(6)?.parse().ok()?;
+    let flags: i64 = read(pid, "stat")
+        .ok()??
+        .rsplit_once(')')?
+        .1
+        .split_whitespace()
+        .nth(6)?
+        .parse()
+        .ok()?;
     Some(flags & i64::from(libc::PF_FORKNOEXEC) == 0)
 }
 
@@ -117,7 +124,10 @@ mod tests {
 
     #[test]
     fn only_a_positive_number_is_a_process_id() {
-        assert_eq!(["1", "0", "-1", "4294967295"].map(parse_pid), [Some(Pid::INIT), None, None, None]);
+        assert_eq!(
+            ["1", "0", "-1", "4294967295"].map(parse_pid),
+            [Some(Pid::INIT), None, None, None]
+        );
     }
 
     #[test]

@@ -237,9 +237,17 @@ impl<'a> Reaper<'a> {
             return never_ran(why);
         }
         // The status is missing only if the kernel never reported how the main process ended.
-        let (how, ran) =
-            self.status.map_or((EndedHow::ReaperLost, self.began.elapsed()), |(status, ran)| (how(status), ran));
-        RunEnding { ran, left_behind, service_stops: self.service_stops(), ..RunEnding::without_details(how, killed) }
+        let (how, ran) = self
+            .status
+            .map_or((EndedHow::ReaperLost, self.began.elapsed()), |(status, ran)| {
+                (how(status), ran)
+            });
+        RunEnding {
+            ran,
+            left_behind,
+            service_stops: self.service_stops(),
+            ..RunEnding::without_details(how, killed)
+        }
     }
 
     /// Waits for the next event and handles it. Returns whether any process is left.
@@ -263,7 +271,10 @@ impl<'a> Reaper<'a> {
         if self.stop_signal.is_some() {
             return true;
         }
-        let died_of = |signal: &Signal| self.status.is_some_and(|(status, _)| how(status) == EndedHow::Signal(*signal));
+        let died_of = |signal: &Signal| {
+            self.status
+                .is_some_and(|(status, _)| how(status) == EndedHow::Signal(*signal))
+        };
         match self.operator_signal.filter(died_of) {
             // A signal from an operator has killed the main process. That may have been just a shell around the real
             // program, so send the signal to the remaining processes too. SIGTERM is left out, because the node will
@@ -293,7 +304,10 @@ impl<'a> Reaper<'a> {
     }
 
     fn poll_and_check_node_died(&self) -> bool {
-        let mut watched = vec![PollFd::new(self.socket, PollFlags::IN), PollFd::new(&self.signals, PollFlags::IN)];
+        let mut watched = vec![
+            PollFd::new(self.socket, PollFlags::IN),
+            PollFd::new(&self.signals, PollFlags::IN),
+        ];
         if let Some(failure) = &self.failure {
             watched.push(PollFd::new(failure, PollFlags::IN));
         }
@@ -312,7 +326,9 @@ impl<'a> Reaper<'a> {
     fn check_exec_result(&mut self) {
         let Some(failure) = &self.failure else { return };
         let mut report = [0; 1_024];
-        let Ok(length) = rustix::io::read(failure, &mut report) else { return };
+        let Ok(length) = rustix::io::read(failure, &mut report) else {
+            return;
+        };
         self.container = StartedContainer::from_report(&report[..length]);
         if self.container.is_some() || (length == 0 && !self.starts_container) {
             let pid = self.main.as_raw_nonzero().get().unsigned_abs();
@@ -374,10 +390,16 @@ impl<'a> Reaper<'a> {
 
     /// During a stop, sends the stop signal to each process group that has not received it yet.
     fn send_stop_signal(&mut self) {
-        let Some(signal) = self.stop_signal.filter(|_| self.failure.is_none()) else { return };
+        let Some(signal) = self.stop_signal.filter(|_| self.failure.is_none()) else {
+            return;
+        };
         if let Some(container) = self.container.filter(|_| self.status.is_none()) {
             if self.stopped_alone.insert(container.program) {
-                self.send_signal(if signal == Signal::TERM { container.stop_signal } else { signal });
+                self.send_signal(if signal == Signal::TERM {
+                    container.stop_signal
+                } else {
+                    signal
+                });
                 let _ = sys::signal_process(container.program, libc::SIGCONT);
                 let _ = sys::signal_group(self.main, libc::SIGCONT);
             }
@@ -388,7 +410,11 @@ impl<'a> Reaper<'a> {
             let _ = sys::signal_process(*pid, i32::from(signal.0));
             let _ = sys::signal_group(self.main, libc::SIGCONT);
         }
-        for group in self.groups().into_iter().filter(|group| tops.is_empty() || *group != self.main) {
+        for group in self
+            .groups()
+            .into_iter()
+            .filter(|group| tops.is_empty() || *group != self.main)
+        {
             if self.stopped_groups.insert(group) {
                 let _ = sys::signal_group(group, i32::from(signal.0));
                 // A suspended process must continue before it can act on the stop signal.
@@ -417,7 +443,11 @@ impl<'a> Reaper<'a> {
         if self.status.is_none() {
             return HashSet::from([self.main]);
         }
-        tree::children().pids.into_iter().filter_map(|pid| rustix::process::getpgid(Some(pid)).ok()).collect()
+        tree::children()
+            .pids
+            .into_iter()
+            .filter_map(|pid| rustix::process::getpgid(Some(pid)).ok())
+            .collect()
     }
 }
 

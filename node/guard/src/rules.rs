@@ -206,7 +206,10 @@ impl GuardRules {
         self.enforce_deadlines(now);
         self.forget_empty_sessions();
         self.end_if_done();
-        debug_assert!(self.next_deadline().is_none_or(|at| at > now), "a step must act on every deadline that is due");
+        debug_assert!(
+            self.next_deadline().is_none_or(|at| at > now),
+            "a step must act on every deadline that is due"
+        );
         if let Some(before) = before {
             self.assert_leases_advance(&before);
             self.assert_starts_are_allowed(now);
@@ -216,7 +219,11 @@ impl GuardRules {
 
     /// The next time at which [`Self::step`] must be called with [`GuardInput::Tick`], if no other event comes first.
     pub fn next_deadline(&self) -> Option<BootTime> {
-        let fences = self.sessions.values().filter(|session| !session.over).map(|session| session.renewal.kill_at);
+        let fences = self
+            .sessions
+            .values()
+            .filter(|session| !session.over)
+            .map(|session| session.renewal.kill_at);
         let runs = self.deadlines.first().copied().into_iter().chain(self.next_limit());
         fences.chain(runs.map(|(at, _)| at)).min()
     }
@@ -224,7 +231,10 @@ impl GuardRules {
     /// The time after which an accepted start order must no longer be carried out, if it needs a lease.
     pub fn latest_start(&self, order: &StartOrder) -> Option<BootTime> {
         let needs_lease = order.run.probe == 0 && order.outlives != Outlives::AndRestarts;
-        self.sessions.get(&order.session).filter(|_| needs_lease).map(|session| session.renewal.kill_at)
+        self.sessions
+            .get(&order.session)
+            .filter(|_| needs_lease)
+            .map(|session| session.renewal.kill_at)
     }
 
     fn handle_node_message(&mut self, now: BootTime, message: ToGuard) {
@@ -254,7 +264,16 @@ impl GuardRules {
             None => {
                 self.newest = Some((session, true));
                 let (runs, limited) = Default::default();
-                self.sessions.insert(session, GuardedSession { renewal, over: false, is_gone: false, runs, limited });
+                self.sessions.insert(
+                    session,
+                    GuardedSession {
+                        renewal,
+                        over: false,
+                        is_gone: false,
+                        runs,
+                        limited,
+                    },
+                );
             }
         }
         if let Some(current) = self.sessions.get(&session) {
@@ -265,8 +284,10 @@ impl GuardRules {
 
     fn start(&mut self, now: BootTime, order: StartOrder) {
         let is_newest = self.newest.is_some_and(|(newest, _)| newest == order.session);
-        let lives =
-            self.sessions.get(&order.session).is_some_and(|session| !session.over && now < session.renewal.kill_at);
+        let lives = self
+            .sessions
+            .get(&order.session)
+            .is_some_and(|session| !session.over && now < session.renewal.kill_at);
         let may_start = match order.outlives {
             Outlives::AndRestarts if order.run.probe == 0 => true,
             _ => is_newest && lives || self.is_probe_of_survivor(order.run),
@@ -305,7 +326,9 @@ impl GuardRules {
     }
 
     fn set_limit(&mut self, run: RunId, id: SessionId, limit: StopLimit) {
-        let Some((known, session)) = self.runs.get_mut(&run).zip(self.sessions.get_mut(&id)) else { return };
+        let Some((known, session)) = self.runs.get_mut(&run).zip(self.sessions.get_mut(&id)) else {
+            return;
+        };
         known.session = id;
         known.limit = Some(limit);
         session.limited.insert((limit.after, run));
@@ -315,10 +338,15 @@ impl GuardRules {
         let known = self.runs.get_mut(&run)?;
         let limit = known.limit.take()?;
         debug_assert!(
-            self.sessions.get(&known.session).is_some_and(|session| session.limited.contains(&(limit.after, run))),
+            self.sessions
+                .get(&known.session)
+                .is_some_and(|session| session.limited.contains(&(limit.after, run))),
             "the limit of {run} must stay scheduled under its session"
         );
-        self.sessions.get_mut(&known.session)?.limited.remove(&(limit.after, run));
+        self.sessions
+            .get_mut(&known.session)?
+            .limited
+            .remove(&(limit.after, run));
         Some(limit)
     }
 
@@ -334,7 +362,13 @@ impl GuardRules {
         {
             self.notify_node(FromGuard::Overdue { run });
             if !grace.is_zero() && self.runs.get(&run).is_some_and(|known| !known.is_stopping) {
-                self.order(run, ToReaper::Stop { signal, grace: Some(grace) });
+                self.order(
+                    run,
+                    ToReaper::Stop {
+                        signal,
+                        grace: Some(grace),
+                    },
+                );
             }
             self.change(run, |known| known.limit_kill_at = Some(at.plus(grace)));
         }
@@ -374,7 +408,11 @@ impl GuardRules {
         while let Some((_, run)) = self.deadlines.first().copied().filter(|(at, _)| *at <= now) {
             if self.works(run) {
                 // Kill the run's health check commands too. Usually the node ends them, but it may hang.
-                let last = if run.probe == 0 { RunId { probe: u32::MAX, ..run } } else { run };
+                let last = if run.probe == 0 {
+                    RunId { probe: u32::MAX, ..run }
+                } else {
+                    run
+                };
                 self.kill_all(now, self.runs.range(run..=last).map(|(id, _)| *id).collect());
             } else {
                 self.change(run, |known| known.reaper = ReaperState::Killed);
@@ -384,7 +422,9 @@ impl GuardRules {
     }
 
     fn works(&self, run: RunId) -> bool {
-        self.runs.get(&run).is_some_and(|known| known.reaper == ReaperState::Works)
+        self.runs
+            .get(&run)
+            .is_some_and(|known| known.reaper == ReaperState::Works)
     }
 
     fn order(&mut self, run: RunId, order: ToReaper) {
@@ -395,7 +435,9 @@ impl GuardRules {
 
     fn kill(&mut self, now: BootTime, run: RunId) {
         if self.works(run) {
-            self.change(run, |known| known.reaper = ReaperState::Kills(now.plus(REAPER_KILL_TIMEOUT)));
+            self.change(run, |known| {
+                known.reaper = ReaperState::Kills(now.plus(REAPER_KILL_TIMEOUT))
+            });
             self.actions.push(GuardAction::Order(run, ToReaper::Kill));
         }
     }
@@ -419,7 +461,12 @@ impl GuardRules {
         }
         self.kill_all(
             now,
-            self.sessions.get(&session).into_iter().flat_map(|session| &session.runs).copied().collect(),
+            self.sessions
+                .get(&session)
+                .into_iter()
+                .flat_map(|session| &session.runs)
+                .copied()
+                .collect(),
         );
         debug_assert!(
             self.sessions
@@ -452,7 +499,10 @@ impl GuardRules {
     }
 
     fn fence(&mut self, now: BootTime) {
-        let due = self.sessions.iter_mut().filter(|(_, session)| !session.over && session.renewal.kill_at <= now);
+        let due = self
+            .sessions
+            .iter_mut()
+            .filter(|(_, session)| !session.over && session.renewal.kill_at <= now);
         let due: Vec<SessionId> = due
             .map(|(id, session)| {
                 session.over = true;
@@ -489,7 +539,9 @@ impl GuardRules {
 
     fn reaper_gone(&mut self, run: RunId) {
         if self.runs.contains_key(&run) {
-            self.change(run, |known| known.reaper = ReaperState::Lost(known.reaper != ReaperState::Works));
+            self.change(run, |known| {
+                known.reaper = ReaperState::Lost(known.reaper != ReaperState::Works)
+            });
             self.lost.insert(run);
             self.actions.push(GuardAction::EndOrphans);
         }
@@ -499,8 +551,15 @@ impl GuardRules {
     /// killed, it reports SIGKILL as the cause.
     fn end_lost_runs(&mut self) {
         for run in mem::take(&mut self.lost) {
-            let killed = self.runs.get(&run).is_some_and(|known| known.reaper == ReaperState::Lost(true));
-            let how = if killed { EndedHow::Signal(Signal::KILL) } else { EndedHow::ReaperLost };
+            let killed = self
+                .runs
+                .get(&run)
+                .is_some_and(|known| known.reaper == ReaperState::Lost(true));
+            let how = if killed {
+                EndedHow::Signal(Signal::KILL)
+            } else {
+                EndedHow::ReaperLost
+            };
             self.ended(run, RunEnding::without_details(how, killed));
         }
     }
@@ -509,10 +568,13 @@ impl GuardRules {
         self.sessions.retain(|id, session| {
             if session.over && session.runs.is_empty() && !mem::replace(&mut session.is_gone, true) {
                 debug_assert!(
-                    self.runs.values().all(|run| run.session != *id || run.survives_disconnect),
+                    self.runs
+                        .values()
+                        .all(|run| run.session != *id || run.survives_disconnect),
                     "{id} is reported gone only after all runs that do not survive it have ended"
                 );
-                self.actions.push(GuardAction::NotifyNode(FromGuard::Gone { session: *id }));
+                self.actions
+                    .push(GuardAction::NotifyNode(FromGuard::Gone { session: *id }));
             }
             !session.is_gone || !session.limited.is_empty()
         });
@@ -528,7 +590,12 @@ impl GuardRules {
             "an obituary must wait until nothing is left"
         );
         let newest = self.newest.filter(|(_, named)| *named).map(|(session, _)| session);
-        let named = self.sessions_with_survivors.iter().copied().chain(newest).filter(|_| end == GuardEnd::NodeDied);
+        let named = self
+            .sessions_with_survivors
+            .iter()
+            .copied()
+            .chain(newest)
+            .filter(|_| end == GuardEnd::NodeDied);
         let named: BTreeSet<SessionId> = named.collect();
         self.end = Some(GuardEnd::Done);
         // If the node died, its death is reported once for each session under which the cluster may still list runs.
@@ -568,7 +635,9 @@ impl GuardRules {
     /// do children whose spec allows two copies at once.
     fn assert_starts_are_allowed(&self, now: BootTime) {
         for action in &self.actions {
-            if let GuardAction::Fork(StartOrder { run, session, outlives, .. }) = action
+            if let GuardAction::Fork(StartOrder {
+                run, session, outlives, ..
+            }) = action
                 && run.probe == 0
                 && *outlives != Outlives::AndRestarts
             {

@@ -68,7 +68,11 @@ impl Sentinel {
         runtime: &Handle,
     ) -> Self {
         let mut shell = Command::new("/bin/sh");
-        shell.args(["-c", SCRIPT, "sentinel"]).env_clear().env("PROGRAM", program).env("DATA", data);
+        shell
+            .args(["-c", SCRIPT, "sentinel"])
+            .env_clear()
+            .env("PROGRAM", program)
+            .env("DATA", data);
         shell.env(SENTINEL_MARK, mark).stdin(pipe).stdout(lock).process_group(0);
         let kill = CancellationToken::new();
         let (current, id) = watch::channel(running);
@@ -133,7 +137,9 @@ async fn keep_running(mut shell: Command, id: watch::Sender<Option<u32>>, kill: 
 /// Starts a new sentinel before it kills the previous one, so that one always watches. The previous one stays if no
 /// shell can start.
 async fn replace(mut previous: OwnChild, shell: &mut Command) -> OwnChild {
-    let Ok(next) = OwnChild::spawn(shell) else { return previous };
+    let Ok(next) = OwnChild::spawn(shell) else {
+        return previous;
+    };
     previous.kill();
     _ = previous.wait().await;
     next
@@ -151,7 +157,10 @@ pub(super) fn dismiss(pipe: impl AsFd) {
 pub fn main(data: &Path) -> ExitCode {
     let (text, code) = match sweep_folder(data) {
         Ok(0) => return ExitCode::SUCCESS,
-        Ok(killed) => (format!("the guard is gone; leftover processes killed: {killed}"), ExitCode::SUCCESS),
+        Ok(killed) => (
+            format!("the guard is gone; leftover processes killed: {killed}"),
+            ExitCode::SUCCESS,
+        ),
         Err(error) => (format!("{error:#}"), ExitCode::FAILURE),
     };
     write_stderr(&format!("pando-node sweep: {text}\n"));
@@ -163,7 +172,10 @@ fn sweep_folder(data: &Path) -> anyhow::Result<usize> {
     if let Ok(mark) = std::env::var(SENTINEL_MARK) {
         return Ok(sweep(&mark)?);
     }
-    anyhow::ensure!(data.join(MARK_FILE).exists(), "{data:?} is not the data folder of a node");
+    anyhow::ensure!(
+        data.join(MARK_FILE).exists(),
+        "{data:?} is not the data folder of a node"
+    );
     let _lock = match GuardLock::acquire_existing(data, LOCK_LIMIT) {
         // A node already holds the lock of the data folder. It kills leftover processes itself when it starts.
         Err(LockError::Held { .. }) => return Ok(0),

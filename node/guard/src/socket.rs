@@ -35,7 +35,10 @@ impl Parcel {
     /// Encodes a message with at most three descriptors. Fails if it exceeds [`MESSAGE_LIMIT`].
     pub fn with(message: &impl Serialize, descriptors: Vec<OwnedFd>) -> Result<Self, CodecError> {
         debug_assert!(descriptors.len() <= MAX_DESCRIPTORS);
-        Ok(Self { bytes: codec::encode::<MESSAGE_LIMIT>(message)?, descriptors })
+        Ok(Self {
+            bytes: codec::encode::<MESSAGE_LIMIT>(message)?,
+            descriptors,
+        })
     }
 }
 
@@ -127,7 +130,10 @@ mod tests {
         let message = "x".repeat(MESSAGE_LIMIT - 8);
         send(&here, &Parcel::new(&message).unwrap()).unwrap();
         let mut buffer = vec![0; MESSAGE_LIMIT];
-        assert_eq!(receive::<String>(&there, &mut buffer).unwrap().unwrap().0.len(), message.len());
+        assert_eq!(
+            receive::<String>(&there, &mut buffer).unwrap().unwrap().0.len(),
+            message.len()
+        );
         assert!(Parcel::new(&"x".repeat(MESSAGE_LIMIT)).is_err());
     }
 }

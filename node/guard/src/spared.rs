@@ -26,7 +26,13 @@ pub struct SparedProcesses {
 impl SparedProcesses {
     /// The processes of the run with this main process and this reaper.
     pub fn new(main: Pid, reaper: Pid, signal: Signal, stop_began: BootTime) -> Self {
-        Self { main, reaper, signal, stop_began, signalled: HashSet::from([main]) }
+        Self {
+            main,
+            reaper,
+            signal,
+            stop_began,
+            signalled: HashSet::from([main]),
+        }
     }
 
     /// Signals the topmost processes that have not got the signal. Returns whether there are others below them.

@@ -49,7 +49,10 @@ pub fn sweep(mark: &str) -> Result<usize, SweepError> {
     while empty_searches < 2 {
         // Also kill all processes in the cgroups of the runs. `search` recognizes a process by a tag in its environment
         // or its resource limits. A process can remove that tag, but it stays in its cgroup.
-        let inside = cgroup.iter().flat_map(RunCgroup::processes).filter_map(|pid| Stat::of(pid).ok().flatten());
+        let inside = cgroup
+            .iter()
+            .flat_map(RunCgroup::processes)
+            .filter_map(|pid| Stat::of(pid).ok().flatten());
         found.extend(inside.map(|process| (process.pid, process.started)));
         let left = search(mark, &found).map_err(SweepError::Proc)?;
         if left.is_empty() {
@@ -61,7 +64,9 @@ pub fn sweep(mark: &str) -> Result<usize, SweepError> {
         left.iter().for_each(|process| _ = send(process, Signal::KILL));
         cgroup.iter().for_each(RunCgroup::kill);
         if first_kill.get_or_insert_with(Instant::now).elapsed() > SWEEP_LIMIT {
-            return Err(SweepError::Left { pids: left.iter().map(|process| number(process.pid)).collect() });
+            return Err(SweepError::Left {
+                pids: left.iter().map(|process| number(process.pid)).collect(),
+            });
         }
         found.extend(left.iter().map(|process| (process.pid, process.started)));
         std::thread::sleep(PAUSE);
@@ -73,7 +78,10 @@ pub fn sweep(mark: &str) -> Result<usize, SweepError> {
 /// The processes that carry `mark`, the random id of a node's data folder, and their descendants. The calling process
 /// is left out.
 pub fn find_marked(mark: &str) -> io::Result<Vec<Pid>> {
-    Ok(search(mark, &HashSet::new())?.iter().map(|process| process.pid).collect())
+    Ok(search(mark, &HashSet::new())?
+        .iter()
+        .map(|process| process.pid)
+        .collect())
 }
 
 /// Finds the processes that carry `mark` or are in `known`, and their descendants. `known` holds the id and start time
@@ -84,7 +92,11 @@ fn search(mark: &str, known: &HashSet<(Pid, u64)>) -> io::Result<Vec<Stat>> {
     let mut others = Vec::new();
     for process in procfs::living()?.into_iter().filter(|process| process.pid != own) {
         let is_ours = known.contains(&(process.pid, process.started)) || is_marked(process.pid, mark)?;
-        if is_ours { found.push(process) } else { others.push(process) }
+        if is_ours {
+            found.push(process)
+        } else {
+            others.push(process)
+        }
     }
     let mut next = 0;
     while let Some(&Stat { pid, started, .. }) = found.get(next) {
@@ -96,12 +108,17 @@ fn search(mark: &str, known: &HashSet<(Pid, u64)>) -> io::Result<Vec<Stat>> {
 
 fn is_marked(pid: Pid, mark: &str) -> io::Result<bool> {
     let limits = procfs::read(pid, "limits")?.unwrap_or_default();
-    let soft = limits.lines().find_map(|line| line.strip_prefix("Max file locks")?.split_whitespace().next());
+    let soft = limits
+        .lines()
+        .find_map(|line| line.strip_prefix("Max file locks")?.split_whitespace().next());
     if soft.is_some_and(|soft| soft.parse() == Ok(limit_of(mark.as_bytes()))) {
         return Ok(true);
     }
     let entry = format!("{MARK_VARIABLE}={mark}");
-    Ok(procfs::read(pid, "environ")?.unwrap_or_default().split('\0').any(|found| found == entry))
+    Ok(procfs::read(pid, "environ")?
+        .unwrap_or_default()
+        .split('\0')
+        .any(|found| found == entry))
 }
 
 /// Sends a signal to a process. It opens a pidfd and then checks the start time again, so that the signal cannot hit a
@@ -139,7 +156,13 @@ mod tests {
     fn a_sweep_kills_what_has_the_mark_and_nothing_else() {
         let data = tempfile::tempdir().unwrap();
         let mark = mark(data.path()).unwrap();
-        let spawn = |mark: &str| Command::new("sleep").arg("60").env(MARK_VARIABLE, mark).spawn().unwrap();
+        let spawn = |mark: &str| {
+            Command::new("sleep")
+                .arg("60")
+                .env(MARK_VARIABLE, mark)
+                .spawn()
+                .unwrap()
+        };
         let mut ours = spawn(&mark);
         let mut other = spawn("another");
         // Wait until the spawned process shows `MARK_VARIABLE`. Until its exec, it has its parent's environment.

@@ -13,13 +13,21 @@ use rustix::process::Pid;
 /// Gives this process its own mount namespace. The mounts in it vanish when its last process has ended.
 pub(crate) fn unshare_mounts() -> io::Result<()> {
     // SAFETY: this flag changes no memory and no descriptor of the process.
-    if unsafe { libc::unshare(libc::CLONE_NEWNS) } == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    if unsafe { libc::unshare(libc::CLONE_NEWNS) } == 0 {
+        Ok(())
+    } else {
+        Err(io::Error::last_os_error())
+    }
 }
 
 /// Puts the future children of this process into a new PID namespace. The first of them becomes its process 1.
 pub(crate) fn unshare_pids() -> io::Result<()> {
     // SAFETY: this flag changes no memory and no descriptor of the process.
-    if unsafe { libc::unshare(libc::CLONE_NEWPID) } == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    if unsafe { libc::unshare(libc::CLONE_NEWPID) } == 0 {
+        Ok(())
+    } else {
+        Err(io::Error::last_os_error())
+    }
 }
 
 /// The descriptor that [`pass_through_exec`] passes to the next program.
@@ -33,7 +41,11 @@ pub(crate) fn pass_through_exec(descriptor: &OwnedFd) -> io::Result<()> {
         libc::dup2(descriptor.as_raw_fd(), PASSED_DESCRIPTOR) >= 0
             && libc::fcntl(PASSED_DESCRIPTOR, libc::F_SETFD, 0) == 0
     };
-    if is_done { Ok(()) } else { Err(io::Error::last_os_error()) }
+    if is_done {
+        Ok(())
+    } else {
+        Err(io::Error::last_os_error())
+    }
 }
 
 /// Takes the descriptor that [`pass_through_exec`] has passed, and lets the next exec close it. Call this once, before
@@ -68,7 +80,9 @@ pub fn fork() -> io::Result<Fork> {
     match unsafe { libc::fork() } {
         -1 => Err(io::Error::last_os_error()),
         0 => Ok(Fork::Child),
-        pid => Pid::from_raw(pid).map(Fork::Parent).ok_or_else(|| io::Error::other("fork returned no process")),
+        pid => Pid::from_raw(pid)
+            .map(Fork::Parent)
+            .ok_or_else(|| io::Error::other("fork returned no process")),
     }
 }
 
@@ -88,8 +102,16 @@ pub fn fork_for_exec<F: Fn()>(exec_or_exit: &F) -> io::Result<Pid> {
     }
     let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_STACK;
     // SAFETY: a new mapping touches no memory of this process.
-    let stack =
-        unsafe { libc::mmap(std::ptr::null_mut(), EXEC_STACK, libc::PROT_READ | libc::PROT_WRITE, flags, -1, 0) };
+    let stack = unsafe {
+        libc::mmap(
+            std::ptr::null_mut(),
+            EXEC_STACK,
+            libc::PROT_READ | libc::PROT_WRITE,
+            flags,
+            -1,
+            0,
+        )
+    };
     if stack == libc::MAP_FAILED {
         return Err(io::Error::last_os_error());
     }
@@ -98,7 +120,12 @@ pub fn fork_for_exec<F: Fn()>(exec_or_exit: &F) -> io::Result<Pid> {
     // CLONE_FILES and no CLONE_SIGHAND), and never returns from `begin`.
     let pid = unsafe {
         let flags = libc::CLONE_VM | libc::CLONE_VFORK | libc::SIGCHLD;
-        libc::clone(begin::<F>, stack.byte_add(EXEC_STACK), flags, std::ptr::from_ref(exec_or_exit).cast_mut().cast())
+        libc::clone(
+            begin::<F>,
+            stack.byte_add(EXEC_STACK),
+            flags,
+            std::ptr::from_ref(exec_or_exit).cast_mut().cast(),
+        )
     };
     let failure = io::Error::last_os_error();
     // SAFETY: this function created the mapping, and the child no longer uses it.
@@ -127,15 +154,28 @@ pub struct Strings {
 impl Strings {
     /// Builds the array.
     pub fn new(strings: Vec<CString>) -> Self {
-        let pointers = strings.iter().map(|string| string.as_ptr()).chain([std::ptr::null()]).collect();
-        Self { pointers, _strings: strings }
+        let pointers = strings
+            .iter()
+            .map(|string| string.as_ptr())
+            .chain([std::ptr::null()])
+            .collect();
+        Self {
+            pointers,
+            _strings: strings,
+        }
     }
 }
 
 /// Replaces this process with a program. It returns only if that fails.
 pub fn exec(program: &CStr, arguments: &Strings, environment: &Strings) -> io::Error {
     // SAFETY: both arrays end with a null pointer and point to C strings that outlive the call.
-    unsafe { libc::execve(program.as_ptr(), arguments.pointers.as_ptr(), environment.pointers.as_ptr()) };
+    unsafe {
+        libc::execve(
+            program.as_ptr(),
+            arguments.pointers.as_ptr(),
+            environment.pointers.as_ptr(),
+        )
+    };
     io::Error::last_os_error()
 }
 
@@ -296,7 +336,10 @@ fn close_range(first: RawFd, last: RawFd, flags: libc::c_uint) {
         return;
     }
     // Linux before 5.11 lacks `close_range` or its flag, so handle the descriptors one by one.
-    for descriptor in open_descriptors().into_iter().filter(|descriptor| (first..=last).contains(descriptor)) {
+    for descriptor in open_descriptors()
+        .into_iter()
+        .filter(|descriptor| (first..=last).contains(descriptor))
+    {
         if flags == 0 {
             // SAFETY: the caller no longer uses this descriptor.
             unsafe { libc::close(descriptor) };
@@ -309,8 +352,13 @@ fn close_range(first: RawFd, last: RawFd, flags: libc::c_uint) {
 
 #[expect(clippy::disallowed_methods, reason = "the kernel's own files are on no disk")]
 fn open_descriptors() -> Vec<RawFd> {
-    let Ok(entries) = std::fs::read_dir("/proc/self/fd") else { return Vec::new() };
-    entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
+    let Ok(entries) = std::fs::read_dir("/proc/self/fd") else {
+        return Vec::new();
+    };
+    entries
+        .flatten()
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+        .collect()
 }
 
 /// Limits the C library's allocator to one arena. It would otherwise reserve 64 MiB of address space for each thread,

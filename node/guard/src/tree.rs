@@ -30,7 +30,10 @@ pub struct ChildList {
 #[expect(clippy::disallowed_methods, reason = "the kernel's own files are on no disk")]
 pub fn children() -> ChildList {
     match fs::read_to_string("/proc/thread-self/children") {
-        Ok(list) => ChildList { pids: list.split_whitespace().filter_map(parse_pid).collect(), is_complete: true },
+        Ok(list) => ChildList {
+            pids: list.split_whitespace().filter_map(parse_pid).collect(),
+            is_complete: true,
+        },
         // The kernel was built without CONFIG_PROC_CHILDREN, or this process has no descriptors left.
         Err(_) => children_among(procfs::pids().unwrap_or_default()),
     }
@@ -50,7 +53,11 @@ pub fn is_child(pid: Pid) -> bool {
 }
 
 fn can_wait_for(id: WaitId<'_>) -> bool {
-    rustix::process::waitid(id, WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT).is_ok()
+    rustix::process::waitid(
+        id,
+        WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT,
+    )
+    .is_ok()
 }
 
 /// Sends SIGKILL to every child of this process that is not in `spared`. Returns false only if it is certain that there
@@ -87,7 +94,11 @@ pub fn end_all(mut ended: impl FnMut(Pid, WaitStatus)) {
         if !reap(&mut ended) {
             return;
         }
-        std::thread::sleep(if rounds < SHORT_ROUNDS { FIRST_PAUSE } else { LATER_PAUSE });
+        std::thread::sleep(if rounds < SHORT_ROUNDS {
+            FIRST_PAUSE
+        } else {
+            LATER_PAUSE
+        });
         rounds += 1;
     }
 }

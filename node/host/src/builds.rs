@@ -15,7 +15,10 @@ pub struct Builds(Arc<Mutex<BTreeMap<NodeName, Build>>>);
 impl Builds {
     /// Remembers the build of a node.
     pub fn note(&self, node: &NodeName, build: Build) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(node.clone(), build);
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(node.clone(), build);
     }
 
     /// The build of a node, if it has connected since this voter started.
@@ -27,13 +30,21 @@ impl Builds {
 /// The path from which this program was started, even if an upgrade has replaced the file since.
 pub fn own_path() -> io::Result<PathBuf> {
     let path = std::env::current_exe()?;
-    Ok(path.to_str().and_then(|path| path.strip_suffix(" (deleted)")).map(PathBuf::from).unwrap_or(path))
+    Ok(path
+        .to_str()
+        .and_then(|path| path.strip_suffix(" (deleted)"))
+        .map(PathBuf::from)
+        .unwrap_or(path))
 }
 
 /// Describes the build of this program, which knows the rules up to version `rules`. The field `enforces` stays empty,
 /// because only a running node knows which limits it can enforce.
 pub fn own(rules: u32) -> Build {
-    Build { name: name(), rules, enforces: None }
+    Build {
+        name: name(),
+        rules,
+        enforces: None,
+    }
 }
 
 /// The name of this program's build. This reads the first page of the running program.
@@ -45,11 +56,18 @@ pub fn name() -> String {
 /// Describes a node of protocol version 1, which cannot report its own build. Such a node knows version 3 of the rules
 /// if its connections state a purpose, and version 2 otherwise.
 pub fn of_protocol_1(states_purpose: bool) -> Build {
-    Build { name: "0.1.0".into(), rules: if states_purpose { 3 } else { 2 }, enforces: None }
+    Build {
+        name: "0.1.0".into(),
+        rules: if states_purpose { 3 } else { 2 },
+        enforces: None,
+    }
 }
 
 /// The beginning of the build id that the linker wrote into the first page of the executable.
-#[expect(clippy::disallowed_methods, reason = "at the start of a node, and on the thread that encodes a backup")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "at the start of a node, and on the thread that encodes a backup"
+)]
 fn executable_id() -> Option<u32> {
     const NT_GNU_BUILD_ID: u32 = 3;
     let note = [&NT_GNU_BUILD_ID.to_ne_bytes()[..], b"GNU\0"].concat();

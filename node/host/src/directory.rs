@@ -49,9 +49,19 @@ pub struct Directory {
 impl Directory {
     /// A directory that begins with the configured voters alone.
     pub fn new(configured: BTreeMap<NodeName, String>) -> Self {
-        let members = Members { index: 0, members: Vec::new() };
-        let (known, _) = watch::channel(KnownMembers { members, is_announced: false });
-        Self { configured: Arc::new(configured), known, routes: Default::default() }
+        let members = Members {
+            index: 0,
+            members: Vec::new(),
+        };
+        let (known, _) = watch::channel(KnownMembers {
+            members,
+            is_announced: false,
+        });
+        Self {
+            configured: Arc::new(configured),
+            known,
+            routes: Default::default(),
+        }
     }
 
     /// Works like [`Self::new`], but also loads the members that an earlier process saved in the data folder. An
@@ -59,7 +69,12 @@ impl Directory {
     pub fn open(folder: &Path, configured: BTreeMap<NodeName, String>) -> Self {
         let directory = Self::new(configured);
         match read(folder) {
-            Ok(Some(members)) => _ = directory.known.send_replace(KnownMembers { members, is_announced: false }),
+            Ok(Some(members)) => {
+                _ = directory.known.send_replace(KnownMembers {
+                    members,
+                    is_announced: false,
+                })
+            }
             Ok(None) => {}
             Err(error) => {
                 let file = folder.join(FILE);
@@ -78,7 +93,10 @@ impl Directory {
         self.known.send_if_modified(|known| {
             let is_newer = members.index > known.members.index || !known.is_announced;
             if members.index >= known.members.index && is_newer {
-                *known = KnownMembers { members, is_announced: true };
+                *known = KnownMembers {
+                    members,
+                    is_announced: true,
+                };
                 return true;
             }
             false
@@ -106,7 +124,11 @@ impl Directory {
     /// the configuration.
     pub fn voters(&self) -> BTreeMap<NodeName, String> {
         let known = self.known.borrow();
-        let mut voters = if known.is_announced { BTreeMap::new() } else { BTreeMap::clone(&self.configured) };
+        let mut voters = if known.is_announced {
+            BTreeMap::new()
+        } else {
+            BTreeMap::clone(&self.configured)
+        };
         let voting = known.members.members.iter().filter(|member| member.votes);
         voters.extend(voting.map(|member| (member.name.clone(), member.address.clone())));
         voters
@@ -116,7 +138,9 @@ impl Directory {
     pub fn members(&self) -> BTreeMap<NodeName, String> {
         let mut members = self.voters();
         for member in &self.known.borrow().members.members {
-            members.entry(member.name.clone()).or_insert_with(|| member.address.clone());
+            members
+                .entry(member.name.clone())
+                .or_insert_with(|| member.address.clone());
         }
         members
     }
@@ -137,7 +161,12 @@ impl Directory {
             }
             let file = disk.folder().join(FILE);
             let members = known.borrow_and_update().members.clone();
-            let voters: Vec<_> = members.members.iter().filter(|m| m.votes).map(|m| m.name.to_string()).collect();
+            let voters: Vec<_> = members
+                .members
+                .iter()
+                .filter(|m| m.votes)
+                .map(|m| m.name.to_string())
+                .collect();
             tracing::info!(index = members.index, ?voters, "the voters are known");
             let written = async { disk.replace(FILE, encode(&members)?).await }.await;
             if let Err(error) = written {
@@ -167,11 +196,15 @@ fn read(folder: &Path) -> io::Result<Option<Members>> {
         Err(error) => return Err(error),
     };
     // The checksum matters because a damaged index could make every list from the leader look outdated.
-    let Some((bytes, checksum)) = bytes.split_last_chunk() else { return Err(io::Error::other("it is cut short")) };
+    let Some((bytes, checksum)) = bytes.split_last_chunk() else {
+        return Err(io::Error::other("it is cut short"));
+    };
     if crc32c::crc32c(bytes).to_le_bytes() != *checksum {
         return Err(io::Error::other("it does not match its checksum"));
     }
-    codec::decode::<Members, FRAME_LIMIT>(bytes).map(Some).map_err(io::Error::other)
+    codec::decode::<Members, FRAME_LIMIT>(bytes)
+        .map(Some)
+        .map_err(io::Error::other)
 }
 
 /// The bytes of [`FILE`], with their checksum.
@@ -192,7 +225,10 @@ mod tests {
             address: format!("{name}:1"),
             votes: *votes,
         };
-        Members { index, members: names.iter().map(member).collect() }
+        Members {
+            index,
+            members: names.iter().map(member).collect(),
+        }
     }
 
     fn names(directory: &Directory) -> Vec<String> {
@@ -240,11 +276,17 @@ mod tests {
 
     #[test]
     fn a_newer_membership_without_an_id_denies_its_vote_and_an_older_one_says_nothing() {
-        let known = KnownMembers { members: members(9, &[("n1", 1, true), ("n2", 2, false)]), is_announced: true };
+        let known = KnownMembers {
+            members: members(9, &[("n1", 1, true), ("n2", 2, false)]),
+            is_announced: true,
+        };
         assert!(!known.denies(1, Some(5)));
         assert!(known.denies(2, Some(5)) && known.denies(3, Some(8)) && known.denies(3, None));
         assert!(!known.denies(3, Some(9)), "the log here is as new");
-        let nothing = KnownMembers { members: members(0, &[]), is_announced: false };
+        let nothing = KnownMembers {
+            members: members(0, &[]),
+            is_announced: false,
+        };
         assert!(!nothing.denies(3, None));
     }
 }

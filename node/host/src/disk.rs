@@ -59,7 +59,11 @@ struct Findings {
 impl Disk {
     /// The disk of this folder, with no measurements yet.
     pub fn new(folder: impl Into<PathBuf>) -> Self {
-        Self { folder: folder.into().into(), delays: Delays::default(), findings: Arc::default() }
+        Self {
+            folder: folder.into().into(),
+            delays: Delays::default(),
+            findings: Arc::default(),
+        }
     }
 
     /// The data folder.
@@ -183,7 +187,9 @@ impl Disk {
         if let Ok(space) = tokio::time::timeout(MEASURE_LIMIT, measure).await {
             self.note_space(space);
         }
-        let Some(since) = self.findings().full_since else { return };
+        let Some(since) = self.findings().full_since else {
+            return;
+        };
         tokio::time::sleep_until(since + FILLER_KNOWN_AFTER).await;
     }
 

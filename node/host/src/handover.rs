@@ -44,6 +44,8 @@ pub struct InheritedDescriptors(pub BTreeMap<RawFd, OwnedFd>);
 impl InheritedDescriptors {
     /// Takes one descriptor.
     pub fn take(&mut self, DescriptorNumber(number): DescriptorNumber) -> io::Result<OwnedFd> {
-        self.0.remove(&number).ok_or_else(|| io::Error::other(format!("descriptor {number} was not handed over")))
+        self.0
+            .remove(&number)
+            .ok_or_else(|| io::Error::other(format!("descriptor {number} was not handed over")))
     }
 }

@@ -6,7 +6,14 @@
 //! | [`transport`], [`directory`], [`peer`] | the connections to other nodes, their addresses, and the calls between nodes |
 //! | [`builds`], [`restart`] | which program runs, and whether it should start again after a failure |
 
-#![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test keeps no lease"))]
+#![cfg_attr(
+    test,
+    allow(
+        clippy::disallowed_methods,
+        clippy::disallowed_types,
+        reason = "a test keeps no lease"
+    )
+)]
 
 pub mod builds;
 pub mod deadline;

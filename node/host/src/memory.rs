@@ -54,7 +54,11 @@ impl Memory {
     /// Reads the memory limits of this process. `flag` is the value of `--memory-limit` in bytes.
     pub fn new(flag: Option<u64>) -> Self {
         let last = Mutex::new((Instant::now(), limits::read(flag)));
-        Self(Arc::new(MemoryState { flag, last, reserved: Default::default() }))
+        Self(Arc::new(MemoryState {
+            flag,
+            last,
+            reserved: Default::default(),
+        }))
     }
 
     /// A recent reading of the memory limit and the usage. Limits may change while the node runs.
@@ -79,7 +83,11 @@ impl Memory {
     /// keeps working.
     pub fn reserve(&self, share: Share, bytes: u64) -> Option<Reserved> {
         let before = self.0.reserved[share as usize].fetch_add(bytes, Ordering::Relaxed);
-        let reserved = Reserved { memory: self.clone(), share, bytes };
+        let reserved = Reserved {
+            memory: self.clone(),
+            share,
+            bytes,
+        };
         let fits =
             before == 0 || before + bytes <= (self.reading_within(LIMIT_MAX_AGE).usable / SHARES).max(LEAST_SHARE);
         fits.then_some(reserved)
@@ -111,7 +119,10 @@ mod tests {
         let first = memory.reserve(Share::Answers, 7 << 20).unwrap();
         let _second = memory.reserve(Share::Answers, 1 << 20).unwrap();
         assert!(memory.reserve(Share::Answers, 1).is_none());
-        assert!(memory.reserve(Share::LargeRequests, 9 << 20).is_some(), "one alone always fits");
+        assert!(
+            memory.reserve(Share::LargeRequests, 9 << 20).is_some(),
+            "one alone always fits"
+        );
         drop(first);
         assert!(memory.reserve(Share::Answers, 7 << 20).is_some());
     }

@@ -216,7 +216,10 @@ impl Peers {
             PeerCall::Capacity
                 | PeerCall::Clock
                 | PeerCall::Sample(_)
-                | PeerCall::Lead(Call::Read { query: Query::Cluster, .. })
+                | PeerCall::Lead(Call::Read {
+                    query: Query::Cluster,
+                    ..
+                })
         );
         let lane = match call {
             _ if is_routine => Lane::Session,

@@ -77,14 +77,24 @@ static POOLS: OnceLock<Pools> = OnceLock::new();
 pub fn start() -> io::Result<Runtime> {
     pando_node_guard::sys::use_one_c_heap();
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let work = runtime(Builder::new_multi_thread().worker_threads(cores.min(MOST_WORKERS)), "pando-work", WORK)?;
+    let work = runtime(
+        Builder::new_multi_thread().worker_threads(cores.min(MOST_WORKERS)),
+        "pando-work",
+        WORK,
+    )?;
     let read = runtime(Builder::new_multi_thread().worker_threads(1), "pando-read", READ)?;
     // The name and the priority apply only to the threads that this runtime starts for blocking calls.
     let urgent = || runtime(&mut Builder::new_current_thread(), "pando-work", WORK);
     let lease = on_own_thread(urgent()?, "pando-lease", 0)?;
     let rules = on_own_thread(Builder::new_current_thread().build()?, "pando-rules", RULES)?;
     let disk = |nice| threads(&mut Builder::new_current_thread(), "pando-disk", nice).build();
-    _ = POOLS.set(Pools { lease, rules, work, read, disk: [disk(WORK)?, disk(WORK)?, disk(READ)?] });
+    _ = POOLS.set(Pools {
+        lease,
+        rules,
+        work,
+        read,
+        disk: [disk(WORK)?, disk(WORK)?, disk(READ)?],
+    });
     urgent()
 }
 
@@ -103,10 +113,19 @@ pub fn forwarding() -> Handle {
     static FORWARD: OnceLock<io::Result<Runtime>> = OnceLock::new();
     let started = FORWARD.get_or_init(|| {
         // The other half of the cores is for the servers and their clients.
-        let threads = std::thread::available_parallelism().map_or(1, usize::from).div_ceil(2).min(MOST_WORKERS);
-        runtime(Builder::new_multi_thread().worker_threads(threads), "pando-forward", WORK)
+        let threads = std::thread::available_parallelism()
+            .map_or(1, usize::from)
+            .div_ceil(2)
+            .min(MOST_WORKERS);
+        runtime(
+            Builder::new_multi_thread().worker_threads(threads),
+            "pando-forward",
+            WORK,
+        )
     });
-    started.as_ref().map_or_else(|_| Pool::Work.handle(), |runtime| runtime.handle().clone())
+    started
+        .as_ref()
+        .map_or_else(|_| Pool::Work.handle(), |runtime| runtime.handle().clone())
 }
 
 fn runtime(builder: &mut Builder, name: &str, nice: i32) -> io::Result<Runtime> {
@@ -114,7 +133,10 @@ fn runtime(builder: &mut Builder, name: &str, nice: i32) -> io::Result<Runtime> 
 }
 
 fn threads<'b>(builder: &'b mut Builder, name: &str, nice: i32) -> &'b mut Builder {
-    builder.thread_name(name).on_thread_start(move || lower_priority(nice)).max_blocking_threads(MOST_BLOCKING)
+    builder
+        .thread_name(name)
+        .on_thread_start(move || lower_priority(nice))
+        .max_blocking_threads(MOST_BLOCKING)
 }
 
 impl Pool {
@@ -137,7 +159,11 @@ impl Pool {
     }
 
     async fn run_boxed(self, future: BoxFuture<'static, BoxedResult>) -> BoxedResult {
-        if POOLS.get().is_none() { future.await } else { joined(self.handle().spawn(future)).await }
+        if POOLS.get().is_none() {
+            future.await
+        } else {
+            joined(self.handle().spawn(future)).await
+        }
     }
 
     /// Does a step that takes long on a spare thread of this pool. It must not touch a disk. A panic is passed on.
@@ -164,9 +190,16 @@ impl DiskThreads {
 
     async fn run_boxed(self, step: BoxedStep) -> BoxedResult {
         if let Some(simulator) = simulated::simulator() {
-            return in_place(simulator, if self == Self::Read { Work::Read } else { Work::Write }, step).await;
+            return in_place(
+                simulator,
+                if self == Self::Read { Work::Read } else { Work::Write },
+                step,
+            )
+            .await;
         }
-        let runtime = POOLS.get().map_or_else(Handle::current, |pools| pools.disk[self as usize].handle().clone());
+        let runtime = POOLS
+            .get()
+            .map_or_else(Handle::current, |pools| pools.disk[self as usize].handle().clone());
         joined(runtime.spawn_blocking(step)).await
     }
 
@@ -246,7 +279,10 @@ async fn in_place(simulator: &dyn Simulator, work: Work, step: BoxedStep) -> Box
 }
 
 async fn joined(task: JoinHandle<BoxedResult>) -> BoxedResult {
-    match AbortOnDropHandle::new(task).await.map_err(tokio::task::JoinError::try_into_panic) {
+    match AbortOnDropHandle::new(task)
+        .await
+        .map_err(tokio::task::JoinError::try_into_panic)
+    {
         Ok(done) => done,
         Err(Ok(panic)) => resume_unwind(panic),
         // Only a runtime that shuts down cancels the task, and it drops the caller next.
@@ -258,7 +294,11 @@ async fn joined(task: JoinHandle<BoxedResult>) -> BoxedResult {
 /// microseconds. The step must not touch a disk.
 pub fn block_in_place<T>(step: impl FnOnce() -> T) -> T {
     let has_threads = Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
-    if has_threads { tokio::task::block_in_place(step) } else { step() }
+    if has_threads {
+        tokio::task::block_in_place(step)
+    } else {
+        step()
+    }
 }
 
 /// Lowers the priority of the calling thread to `by` nice levels below the main thread. A refusal by the system is
@@ -271,7 +311,12 @@ pub fn lower_priority(by: i32) {
 
 /// Runs a test on a runtime of its own, whose clock jumps ahead whenever all tasks wait.
 pub fn on_paused_time<T>(test: impl Future<Output = T>) -> T {
-    Builder::new_current_thread().enable_all().start_paused(true).build().expect("a runtime").block_on(test)
+    Builder::new_current_thread()
+        .enable_all()
+        .start_paused(true)
+        .build()
+        .expect("a runtime")
+        .block_on(test)
 }
 
 /// The nice value of [`Pool::Rules`], relative to the main thread.
@@ -297,7 +342,10 @@ mod tests {
 
     #[test]
     fn other_tasks_of_the_only_thread_go_on_during_a_long_step() {
-        let runtime = Builder::new_multi_thread().worker_threads(1).build().expect("a runtime");
+        let runtime = Builder::new_multi_thread()
+            .worker_threads(1)
+            .build()
+            .expect("a runtime");
         let (go_on, gone_on) = mpsc::channel();
         let step = runtime.spawn(async move {
             tokio::spawn(async move { go_on.send(()).expect("the step waits") });

@@ -187,7 +187,15 @@ impl ChildProcesses {
         let machine = options.machine.clone();
         let runs = driver::ChildDriver::launch(options, received_orders, received_renewals, events).await?;
         tokio::spawn(runs.run());
-        Ok((Self { orders, renewals, board, machine }, received_events))
+        Ok((
+            Self {
+                orders,
+                renewals,
+                board,
+                machine,
+            },
+            received_events,
+        ))
     }
 
     /// The status and the resource usage of the runs.
@@ -221,8 +229,11 @@ impl Processes for ChildProcesses {
     }
 
     fn order(&self, order: ChildOrder) {
-        let queue =
-            if matches!(order, ChildOrder::Renew(..) | ChildOrder::Fence(_)) { &self.renewals } else { &self.orders };
+        let queue = if matches!(order, ChildOrder::Renew(..) | ChildOrder::Fence(_)) {
+            &self.renewals
+        } else {
+            &self.orders
+        };
         // Ignore a failed send. It means that the guard has died and all children were killed, so the order has nothing
         // to act on.
         _ = queue.send(order);

@@ -109,14 +109,19 @@ impl NodeFiles {
 
     /// Lets the node `own` fetch the files that it lacks from the voters.
     pub fn connected(self, own: NodeName, peers: Peers, directory: Directory) -> Self {
-        Self { others: Some((own, peers, directory)), ..self }
+        Self {
+            others: Some((own, peers, directory)),
+            ..self
+        }
     }
 
     /// Creates an unnamed temporary file on the disk of the data folder.
     #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     pub async fn scratch_file(&self) -> std::io::Result<DropOnDiskThread<std::fs::File>> {
         let data = self.data.clone();
-        DiskThreads::Bulk.run(move || tempfile::tempfile_in(data).map(DropOnDiskThread::new)).await
+        DiskThreads::Bulk
+            .run(move || tempfile::tempfile_in(data).map(DropOnDiskThread::new))
+            .await
     }
 
     /// Answers a request to check, store, read or download files. It comes from another node or from this node's API.
@@ -124,13 +129,14 @@ impl NodeFiles {
     pub async fn answer(&self, call: PeerFileCall) -> PeerFileAnswer {
         let stored = self.stored.clone();
         let has = match call {
-            PeerFileCall::Has(asked) => {
-                Ok(DiskThreads::Bulk.run(move || asked.into_iter().filter(|file| stored.renew(*file)).collect()).await)
-            }
+            PeerFileCall::Has(asked) => Ok(DiskThreads::Bulk
+                .run(move || asked.into_iter().filter(|file| stored.renew(*file)).collect())
+                .await),
             PeerFileCall::Put(content) => {
                 let put = DiskThreads::Bulk.run(move || stored.put(&content)).await;
                 self.changed.notify_one();
-                put.map(|file| [file].into()).map_err(|error| format!("cannot store the file: {error}"))
+                put.map(|file| [file].into())
+                    .map_err(|error| format!("cannot store the file: {error}"))
             }
             PeerFileCall::Get(file) => match self.read_stored(file).await {
                 Some(content) => return PeerFileAnswer::Content(content),
@@ -168,7 +174,9 @@ impl NodeFiles {
         let shown = self.awaited.add(path, run);
         self.install_packages(&shown, child, &spec).await?;
         let known = spec.clone();
-        let missing = self.in_folder(child, StepLength::Short, move |folder| Ok(folder.missing(&known.files))).await?;
+        let missing = self
+            .in_folder(child, StepLength::Short, move |folder| Ok(folder.missing(&known.files)))
+            .await?;
         for file in missing {
             let source = || shown.during_download(&file.to, self.source(&file, &spec));
             // Try the copy twice. If the node's stored file is damaged, the first copy deletes it, and the second call
@@ -182,8 +190,13 @@ impl NodeFiles {
 
     async fn copy(&self, child: &str, file: &ChildFile, from: FileFolder) -> Result<(), String> {
         let file = file.clone();
-        let length = if file.url.is_some() { StepLength::Long } else { StepLength::Short };
-        self.in_folder(child, length, move |folder| folder.copy(&file, &from)).await
+        let length = if file.url.is_some() {
+            StepLength::Long
+        } else {
+            StepLength::Short
+        };
+        self.in_folder(child, length, move |folder| folder.copy(&file, &from))
+            .await
     }
 
     /// Brings a file onto this node, and returns the folder that has it.
@@ -216,7 +229,10 @@ impl NodeFiles {
         }
         let content = self.fetch(file).await?;
         let cache = self.cache.clone();
-        DiskThreads::Bulk.run(move || cache.put(&content).map(|_| cache)).await.map_err(|error| error.to_string())
+        DiskThreads::Bulk
+            .run(move || cache.put(&content).map(|_| cache))
+            .await
+            .map_err(|error| error.to_string())
     }
 
     async fn in_folder<T: Send + 'static>(
@@ -238,7 +254,9 @@ impl NodeFiles {
     async fn read_stored(&self, file: Checksum) -> Option<Bytes> {
         let stored = self.stored.clone();
         let mut content = Vec::new();
-        let read = DiskThreads::Read.run(move || stored.copy_to(file, &mut content).map(|()| content.into())).await;
+        let read = DiskThreads::Read
+            .run(move || stored.copy_to(file, &mut content).map(|()| content.into()))
+            .await;
         read.inspect_err(|_| self.changed.notify_one()).ok()
     }
 
@@ -267,7 +285,9 @@ impl NodeFiles {
 
 impl fmt::Debug for NodeFiles {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("NodeFiles").field("data", &self.data).finish_non_exhaustive()
+        f.debug_struct("NodeFiles")
+            .field("data", &self.data)
+            .finish_non_exhaustive()
     }
 }
 
@@ -276,9 +296,18 @@ async fn answer_early(
     spec: &ProcessSpec,
     work: impl Future<Output = Result<(), String>>,
 ) -> Result<BTreeSet<Checksum>, String> {
-    let Ok(done) = timeout(DOWNLOAD_POLL, work).await else { return Ok(BTreeSet::new()) };
+    let Ok(done) = timeout(DOWNLOAD_POLL, work).await else {
+        return Ok(BTreeSet::new());
+    };
     let pieces = spec.all_packages().flat_map(|one| one.pieces.iter().copied());
-    done.map(|()| spec.files.iter().map(|file| file.checksum).chain(pieces).take(1).collect())
+    done.map(|()| {
+        spec.files
+            .iter()
+            .map(|file| file.checksum)
+            .chain(pieces)
+            .take(1)
+            .collect()
+    })
 }
 
 /// Runs a blocking function on a new thread. It may take minutes, and so must not occupy one of the node's few shared
@@ -293,7 +322,8 @@ pub async fn on_own_thread<T: Send + 'static>(
         _ = send.send(step());
     });
     thread.map_err(|error| format!("cannot start a thread for its files: {error}"))?;
-    done.await.map_err(|_| "the thread for its files panicked, which is a bug")?
+    done.await
+        .map_err(|_| "the thread for its files panicked, which is a bug")?
 }
 
 /// The time limit for a node to answer which files it has.

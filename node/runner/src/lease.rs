@@ -90,7 +90,12 @@ impl Lease {
             reported: None,
             sent: VecDeque::new(),
             next: 1,
-            answered: Beat { number: 0, at: asked, length: lease, interval: beat },
+            answered: Beat {
+                number: 0,
+                at: asked,
+                length: lease,
+                interval: beat,
+            },
             end: asked.plus(lease),
             peak_age: (Duration::ZERO, asked),
         }
@@ -117,7 +122,10 @@ impl Lease {
     }
 
     fn wanted(&self) -> Duration {
-        self.configured.grown_to(self.advised).lease.max(self.extension.unwrap_or_default())
+        self.configured
+            .grown_to(self.advised)
+            .lease
+            .max(self.extension.unwrap_or_default())
     }
 
     /// The length to report now, if the stored one should change. Zero stands for the configured lease. Call
@@ -129,7 +137,11 @@ impl Lease {
         }
         let counts_on_more =
             self.end > self.answered.at.plus(wanted) || self.sent.iter().any(|beat| beat.length > wanted);
-        (!counts_on_more).then_some(if wanted == self.configured.lease { Duration::ZERO } else { wanted })
+        (!counts_on_more).then_some(if wanted == self.configured.lease {
+            Duration::ZERO
+        } else {
+            wanted
+        })
     }
 
     /// Notes the number under which [`Self::due_report`] was sent.
@@ -145,7 +157,9 @@ impl Lease {
 
     /// Notes that the reports up to this number are applied. Returns whether new beats get a longer lease.
     pub fn applied(&mut self, through: u64) -> bool {
-        let Some((_, length)) = self.reported.take_if(|(number, _)| *number <= through) else { return false };
+        let Some((_, length)) = self.reported.take_if(|(number, _)| *number <= through) else {
+            return false;
+        };
         std::mem::replace(&mut self.stored, length) < length
     }
 
@@ -161,7 +175,10 @@ impl Lease {
 
     /// Records that a request to renew the lease (a beat) is sent at `now`, and returns its content.
     pub fn beat(&mut self, now: BootTime) -> SentBeat {
-        debug_assert!(self.sent.back().is_none_or(|beat| beat.at <= now), "the boot clock went back");
+        debug_assert!(
+            self.sent.back().is_none_or(|beat| beat.at <= now),
+            "the boot clock went back"
+        );
         let number = self.next;
         self.next += 1;
         if self.sent.len() == MAX_UNANSWERED_BEATS {
@@ -178,7 +195,11 @@ impl Lease {
         if answered_age >= self.peak_age.0 || now.since(self.peak_age.1) >= PEAK_AGE_WINDOW {
             self.peak_age = (answered_age, now);
         }
-        SentBeat { number, answered, answered_age }
+        SentBeat {
+            number,
+            answered,
+            answered_age,
+        }
     }
 
     /// Handles the leader's answer to the renewal request with this number. Returns the end of the lease if the answer
@@ -204,8 +225,13 @@ impl Lease {
     /// interval, so a long gap shows that the node itself was paused.
     pub fn longest_pause(&self, now: BootTime) -> Duration {
         let beats = || self.sent.iter().map(|beat| beat.at);
-        let pauses = std::iter::once(self.answered.at).chain(beats()).zip(beats().chain([now]));
-        pauses.map(|(before, after)| after.since(before)).max().unwrap_or_default()
+        let pauses = std::iter::once(self.answered.at)
+            .chain(beats())
+            .zip(beats().chain([now]));
+        pauses
+            .map(|(before, after)| after.since(before))
+            .max()
+            .unwrap_or_default()
     }
 
     /// When the lease ends unless it is renewed.
@@ -225,7 +251,11 @@ impl Lease {
 
     /// What the guard must know about the newest renewal.
     pub fn renewal(&self) -> Renewal {
-        Renewal { sent: self.answered.at, beat: self.answered.interval, kill_at: self.kill_at() }
+        Renewal {
+            sent: self.answered.at,
+            beat: self.answered.interval,
+            kill_at: self.kill_at(),
+        }
     }
 
     /// When the guard kills the children of this session, unless the lease is renewed.
@@ -238,8 +268,11 @@ impl Lease {
 mod tests {
     use super::*;
 
-    const TIMES: LeaseTimes =
-        LeaseTimes { beat: Duration::from_millis(200), lease: Duration::from_secs(2), may_grow: true };
+    const TIMES: LeaseTimes = LeaseTimes {
+        beat: Duration::from_millis(200),
+        lease: Duration::from_secs(2),
+        may_grow: true,
+    };
     const LONG: Duration = Duration::from_secs(60);
 
     fn at(ms: u64) -> BootTime {
@@ -251,7 +284,10 @@ mod tests {
         let mut lease = Lease::granted(TIMES, Duration::ZERO, at(1_000));
         assert_eq!(lease.end(), at(3_000));
         let beat = lease.beat(at(1_200));
-        assert_eq!((beat.number, beat.answered, beat.answered_age), (1, 0, Duration::from_millis(200)));
+        assert_eq!(
+            (beat.number, beat.answered, beat.answered_age),
+            (1, 0, Duration::from_millis(200))
+        );
         assert_eq!(lease.answered(1), Some(at(3_200)), "whenever the answer came");
         assert!(!lease.is_over(at(3_199)) && lease.is_over(at(3_200)));
     }
@@ -276,7 +312,10 @@ mod tests {
             _ = lease.answered(beat.number);
             lease.recent_peak_age().as_millis()
         };
-        assert_eq!((beats(200), beats(400), beats(2_100), beats(2_300)), (200, 200, 1_700, 1_700));
+        assert_eq!(
+            (beats(200), beats(400), beats(2_100), beats(2_300)),
+            (200, 200, 1_700, 1_700)
+        );
         assert!((3..=62).all(|second| beats(second * 1_000) == 1_700));
         assert_eq!(beats(63_000), 1_000);
     }
@@ -300,16 +339,33 @@ mod tests {
         lease.extend(None);
         assert_eq!(lease.due_report(), None, "the answer to the long beat may still come");
         assert_eq!(lease.answered(long.number), Some(at(60_200)));
-        assert_eq!((renew(&mut lease, 58_000), lease.due_report()), (Some(at(60_200)), None));
-        assert_eq!((renew(&mut lease, 58_200), lease.due_report()), (Some(at(60_200)), Some(Duration::ZERO)));
+        assert_eq!(
+            (renew(&mut lease, 58_000), lease.due_report()),
+            (Some(at(60_200)), None)
+        );
+        assert_eq!(
+            (renew(&mut lease, 58_200), lease.due_report()),
+            (Some(at(60_200)), Some(Duration::ZERO))
+        );
         lease.reported(6);
         lease.extend(Some(LONG));
-        assert_eq!(renew(&mut lease, 58_400), Some(at(60_400)), "the leader may have shortened it already");
+        assert_eq!(
+            renew(&mut lease, 58_400),
+            Some(at(60_400)),
+            "the leader may have shortened it already"
+        );
     }
 
     #[test]
     fn a_lease_that_the_operator_has_set_is_reported_in_place_of_a_grown_one() {
-        let lease = Lease::granted(LeaseTimes { may_grow: false, ..TIMES }, LONG, at(0));
+        let lease = Lease::granted(
+            LeaseTimes {
+                may_grow: false,
+                ..TIMES
+            },
+            LONG,
+            at(0),
+        );
         assert_eq!((lease.end(), lease.due_report()), (at(2_000), Some(Duration::ZERO)));
     }
 }

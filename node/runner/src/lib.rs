@@ -21,7 +21,14 @@
 //! | `logs` | Stores and reads the output of children. |
 //! | `files`, `work_folders` | Install the files of specs, and clear and measure the folders of children. |
 
-#![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test keeps no lease"))]
+#![cfg_attr(
+    test,
+    allow(
+        clippy::disallowed_methods,
+        clippy::disallowed_types,
+        reason = "a test keeps no lease"
+    )
+)]
 
 pub mod children;
 mod error;

@@ -54,7 +54,12 @@ pub fn log_folder(data: &FilePath, path: &Path) -> PathBuf {
 #[expect(clippy::disallowed_methods, reason = "the lint checks its callers")]
 pub fn tail(data: &FilePath, node: &NodeName, path: &Path, lines: usize) -> io::Result<Vec<LogLine>> {
     let tail = lines.try_into().unwrap_or(u32::MAX);
-    let request = LogRequest { path: path.clone(), tail, follow: false, options: LogReadOptions::default() };
+    let request = LogRequest {
+        path: path.clone(),
+        tail,
+        follow: false,
+        options: LogReadOptions::default(),
+    };
     let mut reader = LogReader::open(data, node.clone(), request)?;
     let mut all = Vec::new();
     while let Some(block) = reader.next_block()? {

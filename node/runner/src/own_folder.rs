@@ -19,7 +19,11 @@ pub const OF_RUNS: &str = ".runs";
 
 /// The own folder of a run, relative to `work/`.
 pub fn name(child: &Path, run: Incarnation, spec: &ProcessSpec) -> String {
-    if spec.is_transitory() { format!("{OF_RUNS}/{}", run.0) } else { child.as_str()[1..].into() }
+    if spec.is_transitory() {
+        format!("{OF_RUNS}/{}", run.0)
+    } else {
+        child.as_str()[1..].into()
+    }
 }
 
 /// Deletes the temporary folders of runs. Clones share the list of deletions in progress.
@@ -34,7 +38,10 @@ pub struct RunFolders {
 impl RunFolders {
     /// Manages the temporary folders below this `work/`.
     pub fn new(work: PathBuf) -> Self {
-        Self { work, deleting: watch::Sender::default() }
+        Self {
+            work,
+            deleting: watch::Sender::default(),
+        }
     }
 
     /// Deletes the temporary folders of a run that has ended, if it has any. This does not wait, because a folder may
@@ -42,18 +49,28 @@ impl RunFolders {
     pub fn discard(&self, run: Incarnation, spec: &ProcessSpec) {
         let own = spec.is_transitory().then(|| format!("{OF_RUNS}/{}", run.0));
         let of_container = spec.image.as_ref().map(|_| container::changes_folder(run.0));
-        let folders: Vec<PathBuf> = own.into_iter().chain(of_container).map(|name| self.work.join(name)).collect();
+        let folders: Vec<PathBuf> = own
+            .into_iter()
+            .chain(of_container)
+            .map(|name| self.work.join(name))
+            .collect();
         if folders.is_empty() {
             return;
         }
         // Track the deletion only for a child with `on_disconnect = "continue"`. Only such a child can restart with the
         // same incarnation, and so with the same folder, and must then wait until the deletion is done.
         let deleting = (spec.on_disconnect == OnDisconnect::Continue).then(|| self.deleting.clone());
-        deleting.iter().for_each(|deleting| deleting.send_modify(|runs| runs.push(run)));
+        deleting
+            .iter()
+            .for_each(|deleting| deleting.send_modify(|runs| runs.push(run)));
         DiskThreads::Bulk.detach(move || {
             folders.iter().for_each(|folder| delete(folder));
-            let remove =
-                |runs: &mut Vec<_>| _ = runs.iter().position(|other| *other == run).map(|at| runs.swap_remove(at));
+            let remove = |runs: &mut Vec<_>| {
+                _ = runs
+                    .iter()
+                    .position(|other| *other == run)
+                    .map(|at| runs.swap_remove(at))
+            };
             deleting.iter().for_each(|deleting| deleting.send_modify(remove));
         });
     }

@@ -66,21 +66,37 @@ impl SessionRecord {
                 _ => (scope, false),
             };
             let former: ProcessScope = scope.parse().ok()?;
-            here.proves_over(&former).then_some((SessionId(session.parse().ok()?), is_stopped))
+            here.proves_over(&former)
+                .then_some((SessionId(session.parse().ok()?), is_stopped))
         };
         let sessions = text.lines().filter_map(proven).collect();
-        Ok(Self { disk: Disk::new(folder), here, sessions, is_changed: false, writing: None })
+        Ok(Self {
+            disk: Disk::new(folder),
+            here,
+            sessions,
+            is_changed: false,
+            writing: None,
+        })
     }
 
     /// Continues the record of the previous program of this process. Unlike with [`Self::open`], the sessions are not
     /// known to be over.
     pub fn resume(disk: Disk, saved: &SavedRecord) -> io::Result<Self> {
         let here = saved.scope.parse().map_err(|_| io::ErrorKind::InvalidData)?;
-        Ok(Self { disk, here, sessions: saved.sessions.clone(), is_changed: false, writing: None })
+        Ok(Self {
+            disk,
+            here,
+            sessions: saved.sessions.clone(),
+            is_changed: false,
+            writing: None,
+        })
     }
 
     pub(crate) fn for_handover(&self) -> SavedRecord {
-        SavedRecord { scope: self.here.encode(), sessions: self.sessions.clone() }
+        SavedRecord {
+            scope: self.here.encode(),
+            sessions: self.sessions.clone(),
+        }
     }
 
     /// Makes the writes of this record count in the latency measurements of `disk`.
@@ -101,7 +117,11 @@ impl SessionRecord {
 
     /// The sessions whose children were all stopped by a shutdown.
     pub fn stopped(&self) -> Vec<SessionId> {
-        self.sessions.iter().filter(|(_, is_stopped)| *is_stopped).map(|(session, _)| *session).collect()
+        self.sessions
+            .iter()
+            .filter(|(_, is_stopped)| *is_stopped)
+            .map(|(session, _)| *session)
+            .collect()
     }
 
     /// The path of the record.
@@ -121,7 +141,9 @@ impl SessionRecord {
     /// Records that an orderly shutdown has stopped all children of the session `held`. The next node process passes
     /// this on to the cluster, in case no leader heard of the shutdown, as when the whole cluster stops.
     pub fn stop(&mut self, held: SessionId) {
-        self.sessions.iter_mut().for_each(|(session, is_stopped)| *is_stopped |= *session == held);
+        self.sessions
+            .iter_mut()
+            .for_each(|(session, is_stopped)| *is_stopped |= *session == held);
         self.is_changed = true;
     }
 
@@ -136,7 +158,10 @@ impl SessionRecord {
             if let Some(writing) = &mut self.writing {
                 let written = writing.await;
                 self.writing = None;
-                written.map_err(io::Error::other).flatten().inspect_err(|_| self.is_changed = true)?;
+                written
+                    .map_err(io::Error::other)
+                    .flatten()
+                    .inspect_err(|_| self.is_changed = true)?;
             }
             if !std::mem::take(&mut self.is_changed) {
                 return Ok(());
@@ -161,7 +186,11 @@ impl SessionRecord {
     fn text(&self) -> String {
         let scope = self.here.encode();
         let line = |(session, is_stopped): &(SessionId, bool)| {
-            let stopped = if *is_stopped { format!(" {STOPPED}") } else { String::new() };
+            let stopped = if *is_stopped {
+                format!(" {STOPPED}")
+            } else {
+                String::new()
+            };
             format!("{} {scope}{stopped}\n", session.0)
         };
         self.sessions.iter().map(line).collect()
@@ -228,7 +257,10 @@ mod tests {
         assert_eq!(again().stopped(), [], "it was not held: it may have died");
         record.stop(SessionId(3));
         record.save().await.unwrap();
-        assert_eq!((again().sessions(), again().stopped()), (vec![SessionId(3)], vec![SessionId(3)]));
+        assert_eq!(
+            (again().sessions(), again().stopped()),
+            (vec![SessionId(3)], vec![SessionId(3)])
+        );
         next = again();
         next.begin(SessionId(4), &BTreeSet::from([SessionId(3)]));
         next.save().await.unwrap();
@@ -269,7 +301,10 @@ mod tests {
         record.begin(SessionId(5), &BTreeSet::new());
         record.save().await.unwrap();
         assert!(record.is_saved());
-        assert_eq!(SessionRecord::open(folder.path(), example_scope()).unwrap().sessions(), [SessionId(5)]);
+        assert_eq!(
+            SessionRecord::open(folder.path(), example_scope()).unwrap().sessions(),
+            [SessionId(5)]
+        );
     }
 
     #[test]

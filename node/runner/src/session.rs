@@ -268,7 +268,10 @@ impl<P: Processes> Runner<P> {
                 return Ok(self.into_frozen(children));
             }
             let wake = self.wake(beat_at);
-            let wake = self.handover.as_ref().map_or(wake, |handover| wake.min(handover.next_check));
+            let wake = self
+                .handover
+                .as_ref()
+                .map_or(wake, |handover| wake.min(handover.next_check));
             let input = tokio::select! {
                 biased;
                 () = feeds.stop.cancelled(), if self.leaves_since.is_none() => RunnerInput::StopRequested,
@@ -330,17 +333,30 @@ impl<P: Processes> Runner<P> {
     fn wake(&self, beat_at: Instant) -> Instant {
         let now = self.processes.now();
         let first_check = |runs: &SessionRuns, others: [Option<BootTime>; 2]| {
-            let overdue = runs.next_kill_time().map(|at| at.plus(self.guard.kill_report_timeout(now)));
+            let overdue = runs
+                .next_kill_time()
+                .map(|at| at.plus(self.guard.kill_report_timeout(now)));
             let checks = others.into_iter().chain([self.guard.next_check(), overdue]).flatten();
-            checks.map(|check| Instant::now() + check.since(now)).fold(beat_at, Instant::min)
+            checks
+                .map(|check| Instant::now() + check.since(now))
+                .fold(beat_at, Instant::min)
         };
         let SessionState::Held(session) = &self.state else {
-            let restarts = self.survivors.runs.next_start(false).filter(|_| self.leaves_since.is_none());
-            return restarts.into_iter().fold(first_check(&self.survivors.runs, [None, None]), Instant::min);
+            let restarts = self
+                .survivors
+                .runs
+                .next_start(false)
+                .filter(|_| self.leaves_since.is_none());
+            return restarts
+                .into_iter()
+                .fold(first_check(&self.survivors.runs, [None, None]), Instant::min);
         };
         let check = first_check(&session.runs, [session.outbox.held_until(), Some(session.lease.end())]);
         // A node that shuts down starts no more runs.
-        let starts = session.runs.next_start(session.is_known).filter(|_| session.leaving.is_none());
+        let starts = session
+            .runs
+            .next_start(session.is_known)
+            .filter(|_| session.leaving.is_none());
         let starts = starts.filter(|_| self.record.is_saved());
         starts.into_iter().fold(check, Instant::min)
     }
@@ -359,10 +375,18 @@ impl<P: Processes> Runner<P> {
     /// The assertion uses `checked_at` instead of the current time, because this process may have been paused since
     /// then. Such a pause does no harm, because the guard refuses to start a run after the lease has ended.
     fn assert_lease_is_valid(&self, checked_at: BootTime, before: Option<BootTime>) {
-        let SessionState::Held(session) = &self.state else { return };
+        let SessionState::Held(session) = &self.state else {
+            return;
+        };
         let end = session.lease.end();
-        debug_assert!(checked_at < end, "the runner must not act under a session whose lease has ended");
-        debug_assert!(before <= Some(end), "the end of a lease must never move back within a session");
+        debug_assert!(
+            checked_at < end,
+            "the runner must not act under a session whose lease has ended"
+        );
+        debug_assert!(
+            before <= Some(end),
+            "the end of a lease must never move back within a session"
+        );
         debug_assert!(
             end <= self.processes.now().plus(session.lease.length()),
             "a lease must count from a request or a beat that was already sent"

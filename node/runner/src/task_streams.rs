@@ -77,7 +77,10 @@ impl TaskBoard {
     /// the streams stay until no client has sent a request for `idle_timeout`.
     pub fn open(&self, path: &Path, run: Incarnation, idle_timeout: Duration) -> io::Result<(AttachedOutput, OwnedFd)> {
         let (stdin, pipe) = rustix::pipe::pipe_with(PipeFlags::CLOEXEC)?;
-        Ok((self.attach(path, run, idle_timeout, Sender::from_owned_fd(pipe)?, None), stdin))
+        Ok((
+            self.attach(path, run, idle_timeout, Sender::from_owned_fd(pipe)?, None),
+            stdin,
+        ))
     }
 
     /// Like [`Self::open`], but for an input that exists already, such as a terminal.
@@ -89,7 +92,11 @@ impl TaskBoard {
         input: Sender,
         window: Option<Window>,
     ) -> AttachedOutput {
-        let input = InputPipe { pipe: Some(input), taken: 0 }.into();
+        let input = InputPipe {
+            pipe: Some(input),
+            taken: 0,
+        }
+        .into();
         let streams = Arc::new(TaskStreams {
             path: path.clone(),
             output: Default::default(),
@@ -101,7 +108,11 @@ impl TaskBoard {
         let board = self.clone();
         let shared = streams.clone();
         tokio::spawn(async move {
-            _ = shared.output.subscribe().wait_for(|queue| queue.is_complete.is_some()).await;
+            _ = shared
+                .output
+                .subscribe()
+                .wait_for(|queue| queue.is_complete.is_some())
+                .await;
             shared.input.lock().await.pipe = None;
             while timeout(idle_timeout, shared.asked.notified()).await.is_ok() {}
             board.runs().remove(&run);
@@ -111,13 +122,24 @@ impl TaskBoard {
 
     /// Answers a request of a client.
     pub async fn answer(&self, call: TaskCall) -> TaskReply {
-        let streams = self.runs().get(&call.incarnation).filter(|streams| streams.path == call.path).cloned();
-        let Some(streams) = streams else { return TaskReply::Missing };
+        let streams = self
+            .runs()
+            .get(&call.incarnation)
+            .filter(|streams| streams.path == call.path)
+            .cloned();
+        let Some(streams) = streams else {
+            return TaskReply::Missing;
+        };
         streams.asked.notify_one();
         match call.step {
             StreamStep::Read(from) => streams.read(from).await,
             StreamStep::Write(at, bytes) => streams.write(at, &bytes).await,
-            StreamStep::Resize(size) if streams.window.as_ref().is_some_and(|window| window.resize(size).is_ok()) => {
+            StreamStep::Resize(size)
+                if streams
+                    .window
+                    .as_ref()
+                    .is_some_and(|window| window.resize(size).is_ok()) =>
+            {
                 TaskReply::Resized
             }
             StreamStep::Close => {
@@ -168,7 +190,9 @@ impl TaskStreams {
         let InputPipe { pipe, taken } = &mut *input;
         // A repeated request may begin with bytes that the task has already received, so skip those.
         while let Some(open) = pipe
-            && let Some(rest) = taken.checked_sub(at).and_then(|known| bytes.get(usize::try_from(known).ok()?..))
+            && let Some(rest) = taken
+                .checked_sub(at)
+                .and_then(|known| bytes.get(usize::try_from(known).ok()?..))
             && !rest.is_empty()
         {
             match timeout_at(end, open.write(rest)).await {
@@ -177,7 +201,11 @@ impl TaskStreams {
                 Err(_) => break,
             }
         }
-        if pipe.is_some() { TaskReply::InputTaken(*taken) } else { TaskReply::InputClosed }
+        if pipe.is_some() {
+            TaskReply::InputTaken(*taken)
+        } else {
+            TaskReply::InputClosed
+        }
     }
 }
 
@@ -211,7 +239,9 @@ impl AttachedOutput {
 
     /// Ends the output. `is_complete` says whether both pipes were read to their end.
     pub fn finish(&self, is_complete: bool) {
-        self.0.output.send_modify(|queue| _ = queue.is_complete.get_or_insert(is_complete));
+        self.0
+            .output
+            .send_modify(|queue| _ = queue.is_complete.get_or_insert(is_complete));
     }
 }
 
@@ -232,19 +262,32 @@ mod tests {
     #[tokio::test]
     async fn a_repeated_request_passes_no_byte_on_twice() {
         let board = TaskBoard::default();
-        let (output, stdin) = board.open(&"/t/a".parse().unwrap(), Incarnation(1), IDLE_TIMEOUT).unwrap();
+        let (output, stdin) = board
+            .open(&"/t/a".parse().unwrap(), Incarnation(1), IDLE_TIMEOUT)
+            .unwrap();
         let ask = async |step| board.answer(call("/t/a", step)).await;
         for (at, bytes, taken) in [(0, "ab", 2), (0, "ab", 2), (1, "bcd", 4), (9, "x", 4)] {
-            assert_eq!(ask(StreamStep::Write(at, bytes.into())).await, TaskReply::InputTaken(taken));
+            assert_eq!(
+                ask(StreamStep::Write(at, bytes.into())).await,
+                TaskReply::InputTaken(taken)
+            );
         }
         ask(StreamStep::Close).await;
         assert_eq!(io::read_to_string(std::fs::File::from(stdin)).unwrap(), "abcd");
 
         output.push(true, b"\xff").await;
         output.finish(true);
-        assert_eq!(board.answer(call("/other/a", StreamStep::Read(0))).await, TaskReply::Missing);
+        assert_eq!(
+            board.answer(call("/other/a", StreamStep::Read(0))).await,
+            TaskReply::Missing
+        );
         let first = TaskReply::Output(vec![OutputPiece::new(true, vec![255].into())]);
-        for (from, reply) in [(0, first.clone()), (0, first), (1, TaskReply::OutputEnded), (0, TaskReply::Missing)] {
+        for (from, reply) in [
+            (0, first.clone()),
+            (0, first),
+            (1, TaskReply::OutputEnded),
+            (0, TaskReply::Missing),
+        ] {
             assert_eq!(ask(StreamStep::Read(from)).await, reply);
         }
     }
@@ -252,7 +295,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_full_queue_holds_the_task_up_and_is_freed_if_nobody_asks() {
         let board = TaskBoard::default();
-        let (output, _stdin) = board.open(&"/t/a".parse().unwrap(), Incarnation(1), IDLE_TIMEOUT).unwrap();
+        let (output, _stdin) = board
+            .open(&"/t/a".parse().unwrap(), Incarnation(1), IDLE_TIMEOUT)
+            .unwrap();
         output.push(false, &vec![0; QUEUED_BYTES]).await;
         assert!(timeout(IDLE_TIMEOUT * 2, output.push(false, b"x")).await.is_err());
         output.note_end_of_run();
@@ -260,9 +305,15 @@ mod tests {
         output.finish(false);
         for _ in 0..4 {
             tokio::time::sleep(IDLE_TIMEOUT / 2).await;
-            assert!(matches!(board.answer(call("/t/a", StreamStep::Read(1))).await, TaskReply::Output(_)));
+            assert!(matches!(
+                board.answer(call("/t/a", StreamStep::Read(1))).await,
+                TaskReply::Output(_)
+            ));
         }
-        assert_eq!(board.answer(call("/t/a", StreamStep::Read(2))).await, TaskReply::Missing);
+        assert_eq!(
+            board.answer(call("/t/a", StreamStep::Read(2))).await,
+            TaskReply::Missing
+        );
         tokio::time::sleep(IDLE_TIMEOUT * 3).await;
         assert!(board.runs().is_empty());
     }

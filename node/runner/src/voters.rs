@@ -118,8 +118,17 @@ impl VoterSender {
         let (session, messages) = mpsc::channel(MESSAGES_WAITING);
         let (mail, held) = mpsc::channel(BEATS_WAITING);
         (
-            Self { lease, session, mail, unacknowledged: Arc::default() },
-            VoterQueues { lease: beats, session: messages, mail: held },
+            Self {
+                lease,
+                session,
+                mail,
+                unacknowledged: Arc::default(),
+            },
+            VoterQueues {
+                lease: beats,
+                session: messages,
+                mail: held,
+            },
         )
     }
 
@@ -171,7 +180,10 @@ impl Voters {
             mail: messages,
             unacknowledged: Arc::default(),
         };
-        let senders = senders.into_iter().map(|(voter, messages)| (voter, sender(messages))).collect();
+        let senders = senders
+            .into_iter()
+            .map(|(voter, messages)| (voter, sender(messages)))
+            .collect();
         Self {
             senders: watch::channel(senders).1,
             directory: None,
@@ -190,17 +202,24 @@ impl Voters {
     /// Limits the total bytes of the mailbox messages that this node has received but not finished. The node announces
     /// the limit to the leader, which pauses its deliveries when the limit is reached.
     pub fn with_window(self, bytes: u64) -> Self {
-        Self { window: Some(bytes), ..self }
+        Self {
+            window: Some(bytes),
+            ..self
+        }
     }
 
     /// Multiplies the timeouts and pauses of the connections by `factor`, because the lease has grown by it.
     pub fn stretch(&self, factor: u32) {
-        self.stretch.send_if_modified(|known| std::mem::replace(known, factor) != factor);
+        self.stretch
+            .send_if_modified(|known| std::mem::replace(known, factor) != factor);
     }
 
     /// Sends a message to every voter.
     pub fn broadcast(&self, message: &RunnerWord) {
-        self.senders.borrow().values().for_each(|sender| sender.send(message, self.window));
+        self.senders
+            .borrow()
+            .values()
+            .for_each(|sender| sender.send(message, self.window));
     }
 
     /// Sends a message to one voter.
@@ -213,7 +232,9 @@ impl Voters {
     /// The voters for which no report is waiting in the send queue. All earlier reports for them were sent or dropped.
     pub fn idle(&self) -> Vec<NodeName> {
         let senders = self.senders.borrow();
-        let idle = senders.iter().filter(|(_, sender)| sender.session.capacity() == sender.session.max_capacity());
+        let idle = senders
+            .iter()
+            .filter(|(_, sender)| sender.session.capacity() == sender.session.max_capacity());
         idle.map(|(voter, _)| voter.clone()).collect()
     }
 
@@ -226,7 +247,9 @@ impl Voters {
         };
         let all = voters.len();
         voters.retain(|voter| {
-            senders.get(voter).is_none_or(|sender| sender.unacknowledged.load(Ordering::Relaxed) >= UNREACHABLE_AFTER)
+            senders
+                .get(voter)
+                .is_none_or(|sender| sender.unacknowledged.load(Ordering::Relaxed) >= UNREACHABLE_AFTER)
         });
         (voters, all)
     }
@@ -404,9 +427,16 @@ impl VoterLink {
         let mut failures = 0u32;
         while !queued.session.is_closed() {
             let begun = tokio::time::Instant::now();
-            let mut opened = self.open(&Route::Direct, Channel::Lease).await.map(|lease| (Route::Direct, lease));
+            let mut opened = self
+                .open(&Route::Direct, Channel::Lease)
+                .await
+                .map(|lease| (Route::Direct, lease));
             if let Err(error) = opened {
-                let detour = if failures.is_multiple_of(DETOUR_EVERY) { self.find_detour().await } else { None };
+                let detour = if failures.is_multiple_of(DETOUR_EVERY) {
+                    self.find_detour().await
+                } else {
+                    None
+                };
                 opened = detour.ok_or(error);
             }
             failures = if opened.is_ok() { 0 } else { failures.wrapping_add(1) };

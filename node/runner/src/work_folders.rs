@@ -26,7 +26,9 @@ pub fn subfolders(data: &FilePath, parent: Option<&Path>) -> Vec<Path> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let folders = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
     let prefix = parent.map_or("", Path::as_str);
-    folders.filter_map(|entry| format!("{prefix}/{}", entry.file_name().to_str()?).parse().ok()).collect()
+    folders
+        .filter_map(|entry| format!("{prefix}/{}", entry.file_name().to_str()?).parse().ok())
+        .collect()
 }
 
 /// The bytes and the inodes that these files and folders take. Other file systems that are mounted in them do not count.
@@ -42,7 +44,11 @@ pub fn measure(paths: impl IntoIterator<Item = PathBuf>) -> (u64, u64) {
         let mut open = Vec::from_iter(top.is_dir().then_some(path));
         while let Some(folder) = open.pop() {
             for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
-                if let Some(found) = entry.metadata().ok().filter(|found| !found.is_dir() || found.dev() == top.dev()) {
+                if let Some(found) = entry
+                    .metadata()
+                    .ok()
+                    .filter(|found| !found.is_dir() || found.dev() == top.dev())
+                {
                     count(&found);
                     open.extend(found.is_dir().then(|| entry.path()));
                 }

@@ -78,7 +78,10 @@ impl WorkerHandle {
         let lines = Lines::of(MAX_LINE);
         let out = Vec::new();
         let is_handling = watch::Sender::new(false);
-        let handle = Self { orders, is_handling: is_handling.subscribe() };
+        let handle = Self {
+            orders,
+            is_handling: is_handling.subscribe(),
+        };
         let task = WorkerTask {
             incarnation,
             report,
@@ -91,7 +94,10 @@ impl WorkerHandle {
             out,
             written: 0,
         };
-        tokio::spawn(task.run(received).instrument(tracing::warn_span!("worker", %path, %incarnation)));
+        tokio::spawn(
+            task.run(received)
+                .instrument(tracing::warn_span!("worker", %path, %incarnation)),
+        );
         handle
     }
 
@@ -187,8 +193,12 @@ impl WorkerTask {
                 Wakeup::Order(Some(WorkerOrder::Begun)) => self.state.begun(Instant::now()),
                 Wakeup::Order(Some(WorkerOrder::Deliver(mut deliveries))) => {
                     let probes = deliveries.extract_if(.., |hand| hand.is_probe());
-                    let answers: Vec<_> =
-                        probes.map(|probe| Settlement { hand: probe.number, word: Word::Untouched }).collect();
+                    let answers: Vec<_> = probes
+                        .map(|probe| Settlement {
+                            hand: probe.number,
+                            word: Word::Untouched,
+                        })
+                        .collect();
                     if !answers.is_empty() {
                         self.report(RunReport::Settled(answers));
                     }
@@ -226,7 +236,9 @@ impl WorkerTask {
     fn read(&mut self) {
         let mut bytes = Vec::with_capacity(READ_BYTES);
         for _ in 0..READS_AT_ONCE {
-            let SocketState::Open(stream) = &self.connection else { return };
+            let SocketState::Open(stream) = &self.connection else {
+                return;
+            };
             bytes.clear();
             match stream.try_read_buf(&mut bytes) {
                 Ok(0) => return self.close(),
@@ -249,7 +261,9 @@ impl WorkerTask {
 
     /// Writes as many lines as the socket accepts, without blocking.
     fn write(&mut self) {
-        let SocketState::Open(stream) = &self.connection else { return };
+        let SocketState::Open(stream) = &self.connection else {
+            return;
+        };
         loop {
             if self.written == self.out.len() {
                 if let Some(begun) = self.state.written(Instant::now()) {
@@ -301,7 +315,12 @@ impl WorkerTask {
     }
 
     fn report_all(&mut self, outputs: Outputs) {
-        let Outputs { ready, begun, mut settlements, verdict } = outputs;
+        let Outputs {
+            ready,
+            begun,
+            mut settlements,
+            verdict,
+        } = outputs;
         self.handling.begun(&begun);
         self.handling.continue_in_follow_ups(&mut settlements);
         self.handling.settled(&settlements);
@@ -333,7 +352,9 @@ async fn accepted(connection: &SocketState) -> io::Result<UnixStream> {
 /// Waits until the socket is readable (if `wants_read`) or writable (if `wants_write`). Never returns if neither is
 /// wanted, or if the socket is not open.
 async fn ready(connection: &SocketState, wants_read: bool, wants_write: bool) {
-    let SocketState::Open(stream) = connection else { return std::future::pending().await };
+    let SocketState::Open(stream) = connection else {
+        return std::future::pending().await;
+    };
     let interest = match (wants_read, wants_write) {
         (true, true) => Interest::READABLE | Interest::WRITABLE,
         (true, false) => Interest::READABLE,

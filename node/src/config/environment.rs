@@ -12,7 +12,9 @@ pub fn parse<T: Parser>(args: &[OsString], warn: impl Fn(String)) -> T {
     let variables: Vec<_> = env::vars_os().collect();
     ignored_variables::<T>(&variables).into_iter().for_each(warn);
     let mut command = command_for::<T>(&variables);
-    let parsed = command.try_get_matches_from_mut(args).and_then(|matches| T::from_arg_matches(&matches));
+    let parsed = command
+        .try_get_matches_from_mut(args)
+        .and_then(|matches| T::from_arg_matches(&matches));
     parsed.unwrap_or_else(|error| exit(&with_variables(error, &command, args)))
 }
 
@@ -24,14 +26,22 @@ pub fn ignored_variables<T: Parser>(variables: &[(OsString, OsString)]) -> Vec<S
         .iter()
         .filter(|(name, value)| name.to_string_lossy().starts_with("PANDO_NODE_") && !is_blank(value) && !is_read(name))
         .map(|(name, _)| {
-            format!("{} is ignored: `pando-node run --help` lists the variables of a node", name.display())
+            format!(
+                "{} is ignored: `pando-node run --help` lists the variables of a node",
+                name.display()
+            )
         })
         .collect()
 }
 
 /// The flags of `T`, each with the variable that it reads in the environment `variables`.
 fn command_for<T: Parser>(variables: &[(OsString, OsString)]) -> Command {
-    let value_of = |name: &OsStr| variables.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_os_str());
+    let value_of = |name: &OsStr| {
+        variables
+            .iter()
+            .find(|(other, _)| other == name)
+            .map(|(_, value)| value.as_os_str())
+    };
     let has_value = |name: &OsStr| value_of(name).is_some_and(|value| !is_blank(value));
     T::command().mut_args(|flag| match flag.get_env() {
         // The flag is `--label`, so people also name the variable in the singular.
@@ -68,8 +78,12 @@ fn is_blank(value: &OsStr) -> bool {
 fn with_variables(mut error: clap::Error, command: &Command, args: &[OsString]) -> clap::Error {
     let name = |usage: &String| {
         let long = usage.split(' ').next().unwrap_or_default();
-        let is_given = args.iter().any(|arg| arg.to_string_lossy().split('=').next() == Some(long));
-        let flag = command.get_arguments().find(|flag| flag.get_long() == long.strip_prefix("--"));
+        let is_given = args
+            .iter()
+            .any(|arg| arg.to_string_lossy().split('=').next() == Some(long));
+        let flag = command
+            .get_arguments()
+            .find(|flag| flag.get_long() == long.strip_prefix("--"));
         match flag.and_then(Arg::get_env).filter(|_| !is_given) {
             Some(variable) => format!("{} or {usage}", variable.display()),
             None => usage.clone(),
@@ -86,12 +100,14 @@ fn with_variables(mut error: clap::Error, command: &Command, args: &[OsString]) 
 
 /// Adds the variable to each flag that `message` mentions, if that variable is set.
 pub fn name_variables<T: Parser>(message: String) -> String {
-    T::command().get_arguments().fold(message, |message, flag| match flag.get_long().zip(flag.get_env()) {
-        Some((long, variable)) if is_set(variable) => {
-            message.replacen(&format!("--{long} "), &format!("--{long} ({}) ", variable.display()), 1)
-        }
-        _ => message,
-    })
+    T::command()
+        .get_arguments()
+        .fold(message, |message, flag| match flag.get_long().zip(flag.get_env()) {
+            Some((long, variable)) if is_set(variable) => {
+                message.replacen(&format!("--{long} "), &format!("--{long} ({}) ", variable.display()), 1)
+            }
+            _ => message,
+        })
 }
 
 #[cfg(test)]
@@ -100,14 +116,20 @@ mod tests {
     use crate::config::Arguments;
 
     fn ignored(variables: &[(&str, &str)]) -> usize {
-        let variables: Vec<_> = variables.iter().map(|(name, value)| (name.into(), value.into())).collect();
+        let variables: Vec<_> = variables
+            .iter()
+            .map(|(name, value)| (name.into(), value.into()))
+            .collect();
         ignored_variables::<Arguments>(&variables).len()
     }
 
     #[test]
     fn a_variable_is_ignored_if_it_has_a_value_and_no_flag_reads_it() {
         assert_eq!(ignored(&[("PANDO_NODE_SLOT", "5")]), 1);
-        assert_eq!(ignored(&[("PANDO_NODE_SLOTS", "5"), ("PANDO_NODE_SLOT", " "), ("HOME", "/")]), 0);
+        assert_eq!(
+            ignored(&[("PANDO_NODE_SLOTS", "5"), ("PANDO_NODE_SLOT", " "), ("HOME", "/")]),
+            0
+        );
         assert_eq!(ignored(&[("PANDO_NODE_LABEL", "a=b"), ("PANDO_NODE_LABELS", "")]), 0);
         assert_eq!(ignored(&[("PANDO_NODE_LABEL", "a=b"), ("PANDO_NODE_LABELS", "c=d")]), 1);
     }

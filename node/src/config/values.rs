@@ -13,7 +13,11 @@ use pando_protocol::spec::Label;
 pub type CommaList<T> = Vec<T>;
 
 fn list<T>(text: &str, item: impl Fn(&str) -> Result<T, String>) -> Result<CommaList<T>, String> {
-    text.split(',').map(str::trim).filter(|text| !text.is_empty()).map(item).collect()
+    text.split(',')
+        .map(str::trim)
+        .filter(|text| !text.is_empty())
+        .map(item)
+        .collect()
 }
 
 pub fn name(text: &str) -> Result<NodeName, String> {
@@ -26,14 +30,18 @@ pub fn folder() -> impl TypedValueParser<Value = PathBuf> {
 
 pub fn voters(text: &str) -> Result<CommaList<(NodeName, String)>, String> {
     list(text, |text| {
-        let (voter, address) =
-            text.split_once('=').ok_or_else(|| format!("{text:?}: a voter looks like n1=10.0.0.1:7400"))?;
+        let (voter, address) = text
+            .split_once('=')
+            .ok_or_else(|| format!("{text:?}: a voter looks like n1=10.0.0.1:7400"))?;
         Ok((name(voter)?, input::address(address)?))
     })
 }
 
 pub fn labels(text: &str) -> Result<CommaList<Label>, String> {
-    list(text, |text| text.parse().map_err(|why| format!("{why}, and commas separate several labels")))
+    list(text, |text| {
+        text.parse()
+            .map_err(|why| format!("{why}, and commas separate several labels"))
+    })
 }
 
 /// An address to listen on. `:7400` means all IPv4 interfaces. A host name is resolved once, to IPv4 if possible.
@@ -45,7 +53,10 @@ pub fn listen(text: &str) -> Result<SocketAddr, String> {
     if let Some(Ok(port)) = text.strip_prefix(':').map(str::parse::<u16>) {
         return Ok(([0, 0, 0, 0], port).into());
     }
-    let found = input::address(text)?.to_socket_addrs().ok().and_then(|all| all.min_by_key(SocketAddr::is_ipv6));
+    let found = input::address(text)?
+        .to_socket_addrs()
+        .ok()
+        .and_then(|all| all.min_by_key(SocketAddr::is_ipv6));
     found.ok_or_else(|| format!("{text:?} cannot be resolved: write an address such as 127.0.0.1:7400 or :7400"))
 }
 
@@ -66,24 +77,30 @@ pub fn http(text: &str) -> Result<AddressOrOff, String> {
     if switch(text) == Ok(false) {
         return Ok(None);
     }
-    listen(text).map(Some).map_err(|why| format!("neither an address like 127.0.0.1:7480 nor \"off\": {why}"))
+    listen(text)
+        .map(Some)
+        .map_err(|why| format!("neither an address like 127.0.0.1:7480 nor \"off\": {why}"))
 }
 
 pub fn collector(text: &str) -> Result<String, String> {
     if !cfg!(feature = "traces") {
         return Err(
-            "this build of pando-node has no traces: leave --otlp out, or build it with --features traces".into()
+            "this build of pando-node has no traces: leave --otlp out, or build it with --features traces".into(),
         );
     }
     Ok(text.trim().to_owned())
 }
 
 pub fn milliseconds(text: &str) -> Result<u64, String> {
-    text.trim().parse().map_err(|_| "expected milliseconds, a whole number such as 200".to_owned())
+    text.trim()
+        .parse()
+        .map_err(|_| "expected milliseconds, a whole number such as 200".to_owned())
 }
 
 pub fn slots(text: &str) -> Result<u32, String> {
-    text.trim().parse().map_err(|_| "expected how many slots, a whole number such as 100".to_owned())
+    text.trim()
+        .parse()
+        .map_err(|_| "expected how many slots, a whole number such as 100".to_owned())
 }
 
 pub fn rate(text: &str) -> Result<u32, String> {
@@ -102,7 +119,9 @@ pub fn memory(text: &str) -> Result<u64, String> {
 }
 
 pub fn log_mebibytes(text: &str) -> Result<u64, String> {
-    let mebibytes = size(text).map(|bytes| bytes >> 20).filter(|mebibytes| (1..=1 << 20).contains(mebibytes));
+    let mebibytes = size(text)
+        .map(|bytes| bytes >> 20)
+        .filter(|mebibytes| (1..=1 << 20).contains(mebibytes));
     mebibytes.ok_or_else(|| "expected a size from 1MiB to 1024GiB, such as 64MiB".into())
 }
 
@@ -122,7 +141,12 @@ fn size(text: &str) -> Option<u64> {
 
 /// A version of the rules. The first release had version 2.
 pub fn rules(text: &str) -> Result<u32, String> {
-    let version = text.trim().trim_start_matches(['v', 'V']).parse().ok().filter(|version| *version >= 2);
+    let version = text
+        .trim()
+        .trim_start_matches(['v', 'V'])
+        .parse()
+        .ok()
+        .filter(|version| *version >= 2);
     version.ok_or_else(|| "expected the version of the rules that `pando cluster status` shows, such as 6".into())
 }
 

@@ -21,8 +21,15 @@ struct WaitingLines {
 
 impl Backlog {
     pub(super) const fn new() -> Self {
-        let lines = WaitingLines { bytes: Vec::new(), dropped: 0, is_writing: false };
-        Self { lines: Mutex::new(lines), changed: Condvar::new() }
+        let lines = WaitingLines {
+            bytes: Vec::new(),
+            dropped: 0,
+            is_writing: false,
+        };
+        Self {
+            lines: Mutex::new(lines),
+            changed: Condvar::new(),
+        }
     }
 
     /// Writes the lines as they come, for the life of the process. Lines that the output refuses are lost.
@@ -34,7 +41,9 @@ impl Backlog {
             lines.is_writing = true;
             drop(lines);
             // One write for each line keeps it whole if other processes share the output.
-            bytes.split_inclusive(|byte| *byte == b'\n').for_each(|line| _ = output.write_all(line));
+            bytes
+                .split_inclusive(|byte| *byte == b'\n')
+                .for_each(|line| _ = output.write_all(line));
             if dropped > 0 {
                 let note = format!("pando-node: {dropped} lines are missing here: standard error was too slow\n");
                 _ = output.write_all(note.as_bytes());
@@ -45,7 +54,10 @@ impl Backlog {
     }
 
     pub(super) fn wait_until_empty(&self, limit: Duration) {
-        drop(self.changed.wait_timeout_while(self.lock(), limit, |lines| lines.is_writing || !lines.bytes.is_empty()));
+        drop(
+            self.changed
+                .wait_timeout_while(self.lock(), limit, |lines| lines.is_writing || !lines.bytes.is_empty()),
+        );
     }
 
     fn lock(&self) -> MutexGuard<'_, WaitingLines> {

@@ -14,7 +14,16 @@ use crate::resources::Resources;
 
 /// Runs the checks of a node, and reports what they find, until the node stops. An agent has no `control`.
 pub fn watch(resources: &Resources, control: Option<Control>, runner: RunnerHandle) -> BoxFuture<'static, ()> {
-    let Resources { config, disk, troubles, peers, directory, tuning, stop, .. } = resources;
+    let Resources {
+        config,
+        disk,
+        troubles,
+        peers,
+        directory,
+        tuning,
+        stop,
+        ..
+    } = resources;
     let (own, routes) = (&config.name, directory.routes());
     let is_used = move |node: &NodeName| routes.borrow().node(node).is_some();
     let lease = check_lease(own.clone(), runner.clone(), config.times.lease, troubles.clone());
@@ -30,8 +39,22 @@ pub fn watch(resources: &Resources, control: Option<Control>, runner: RunnerHand
             peers.cluster_id_check().clone(),
             troubles.clone(),
         ),
-        clocks::compare(own.clone(), control.clone(), has_joined, troubles.clone(), peers.clone(), directory.clone()),
-        ports::check(own.clone(), control, is_used, troubles.clone(), peers.clone(), tuning.dial),
+        clocks::compare(
+            own.clone(),
+            control.clone(),
+            has_joined,
+            troubles.clone(),
+            peers.clone(),
+            directory.clone(),
+        ),
+        ports::check(
+            own.clone(),
+            control,
+            is_used,
+            troubles.clone(),
+            peers.clone(),
+            tuning.dial,
+        ),
         reporting::report(own.clone(), troubles.clone(), peers.clone(), directory.clone()),
     );
     until_stopped(stop, all)
@@ -43,9 +66,16 @@ async fn check_lease(own: NodeName, runner: RunnerHandle, lease: Duration, troub
         tokio::time::sleep(Duration::from_secs(1)).await;
         let presence = runner.presence();
         let lease = presence.lease.unwrap_or(lease);
-        let late = presence.lease_age.filter(|age| *age > lease * 7 / 10).map(human::duration);
-        let message =
-            |age| format!("{own} has waited {age} for the renewal of its lease of {}", human::duration(lease));
+        let late = presence
+            .lease_age
+            .filter(|age| *age > lease * 7 / 10)
+            .map(human::duration);
+        let message = |age| {
+            format!(
+                "{own} has waited {age} for the renewal of its lease of {}",
+                human::duration(lease)
+            )
+        };
         troubles.set(TroubleKind::LeaseLate, late.map(|age| (own.clone(), message(age))));
     }
 }

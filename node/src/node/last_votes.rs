@@ -16,7 +16,9 @@ use tokio::time::Instant;
 /// Other nodes that were stopped at the same moment have this long to announce their shutdown.
 const ANNOUNCE_LIMIT: Duration = Duration::from_secs(1);
 /// After this time, no other node can still need this voter to stop its children.
-const STAY_LIMIT: Duration = LEAVE_LIMIT.saturating_add(CONFIRMATION_LIMIT).saturating_add(ANNOUNCE_LIMIT);
+const STAY_LIMIT: Duration = LEAVE_LIMIT
+    .saturating_add(CONFIRMATION_LIMIT)
+    .saturating_add(ANNOUNCE_LIMIT);
 /// The condition is checked this often, and after each change of the state.
 const POLL_EVERY: Duration = Duration::from_millis(100);
 
@@ -44,7 +46,9 @@ async fn poll_until_not_needed(control: &Control, freshness: &FreshnessTracker, 
         let times = ShutdownTimes {
             since_request: requested.elapsed(),
             // Raft goes on naming the last leader on a voter that is left alone, so the age of the view counts too.
-            without_leader: without_since.map_or(Duration::ZERO, |since| since.elapsed()).max(freshness.seen().age()),
+            without_leader: without_since
+                .map_or(Duration::ZERO, |since| since.elapsed())
+                .max(freshness.seen().age()),
             lease: control.lease_in_use(lease),
         };
         if !times.is_vote_needed(&cluster, &control.own) {
@@ -112,20 +116,47 @@ mod tests {
                 proven_over: vec![],
                 stopped: vec![],
             };
-            apply(&mut cluster, Stamp { at: Duration::ZERO, wall: 0 }, Command::GrantSession(request));
+            apply(
+                &mut cluster,
+                Stamp {
+                    at: Duration::ZERO,
+                    wall: 0,
+                },
+                Command::GrantSession(request),
+            );
         }
         cluster
     }
 
     fn observe(cluster: &mut Cluster, node: &str, session: u64, number: u64, observation: Observation) {
-        let command = Command::Observe { node: name(node), session: SessionId(session), number, observation };
-        assert!(apply(cluster, Stamp { at: Duration::ZERO, wall: 0 }, command).outcome.is_ok());
+        let command = Command::Observe {
+            node: name(node),
+            session: SessionId(session),
+            number,
+            observation,
+        };
+        assert!(
+            apply(
+                cluster,
+                Stamp {
+                    at: Duration::ZERO,
+                    wall: 0
+                },
+                command
+            )
+            .outcome
+            .is_ok()
+        );
     }
 
     fn needed(cluster: &Cluster, since_request: u64, without_leader: u64) -> bool {
         let [since_request, without_leader] = [since_request, without_leader].map(Duration::from_millis);
-        ShutdownTimes { since_request, without_leader, lease: Duration::from_secs(2) }
-            .is_vote_needed(cluster, &name("n1"))
+        ShutdownTimes {
+            since_request,
+            without_leader,
+            lease: Duration::from_secs(2),
+        }
+        .is_vote_needed(cluster, &name("n1"))
     }
 
     #[test]
@@ -136,7 +167,10 @@ mod tests {
         observe(&mut cluster, "n2", 2, 1, Observation::Leaving);
         assert!(needed(&cluster, 29_000, 0));
         assert!(!needed(&cluster, 33_000, 0), "its children had their time");
-        assert!(needed(&cluster, 5_000, 1_999) && !needed(&cluster, 5_000, 2_000), "nothing runs without a leader");
+        assert!(
+            needed(&cluster, 5_000, 1_999) && !needed(&cluster, 5_000, 2_000),
+            "nothing runs without a leader"
+        );
         observe(&mut cluster, "n2", 2, 2, Observation::Left);
         assert!(!needed(&cluster, 5_000, 0));
     }

@@ -41,7 +41,9 @@ pub(super) async fn report_loss(
     cluster: Option<ClusterId>,
     error: &anyhow::Error,
 ) {
-    let Some(lost) = error.downcast_ref::<RunnerError>() else { return };
+    let Some(lost) = error.downcast_ref::<RunnerError>() else {
+        return;
+    };
     let configuration = Configuration {
         node: config.name.clone(),
         identity: config.identity.as_os_str().as_bytes().to_vec(),
@@ -64,5 +66,9 @@ pub(super) fn obituary_recipients(
     cluster: Option<ClusterId>,
 ) -> Vec<VoterAddress> {
     let (own, others): (Vec<_>, Vec<_>) = directory.voters().into_iter().partition(|(name, _)| name == own);
-    others.into_iter().chain(own).map(|(name, address)| VoterAddress { name, address, cluster }).collect()
+    others
+        .into_iter()
+        .chain(own)
+        .map(|(name, address)| VoterAddress { name, address, cluster })
+        .collect()
 }

@@ -36,11 +36,37 @@ pub enum NodeEnd {
 impl StartedNode {
     /// Runs children until the node is asked to shut down or cannot continue, and then ends all its parts.
     pub async fn run(self) -> Result<NodeEnd> {
-        let Self { resources, mut voter, freshness, runner, sockets, early_signals, mut tasks } = self;
-        let super::Resources { config, host, directory, peers, traces, upgrade, stop, .. } = resources;
-        let RunnerParts { runner, feeds, children, links, mark, .. } = runner;
+        let Self {
+            resources,
+            mut voter,
+            freshness,
+            runner,
+            sockets,
+            early_signals,
+            mut tasks,
+        } = self;
+        let super::Resources {
+            config,
+            host,
+            directory,
+            peers,
+            traces,
+            upgrade,
+            stop,
+            ..
+        } = resources;
+        let RunnerParts {
+            runner,
+            feeds,
+            children,
+            links,
+            mark,
+            ..
+        } = runner;
         let mut requests = StopRequests::listen(
-            early_signals.map_or_else(|| host.stop_signals(), Ok).context("cannot listen for signals")?,
+            early_signals
+                .map_or_else(|| host.stop_signals(), Ok)
+                .context("cannot listen for signals")?,
             config.exit_with_stdin,
             upgrade.clone(),
         );
@@ -89,7 +115,9 @@ impl StartedNode {
         _ = tokio::time::timeout(GUARD_LIMIT, async { while tasks.join_next().await.is_some() {} }).await;
         Pool::Work.blocking(move || traces.close()).await;
         systemd::pause_watchdog();
-        let Some(mut record) = record else { return outcome.map(|()| NodeEnd::ShutDown(upgrade.after_shutdown())) };
+        let Some(mut record) = record else {
+            return outcome.map(|()| NodeEnd::ShutDown(upgrade.after_shutdown()));
+        };
         // A request to restart with the installed program is no reason to exit.
         record.must_stop =
             (record.must_stop || requests.is_pending()) && upgrade.after_shutdown() == AfterShutdown::Exit;
@@ -159,8 +187,12 @@ async fn stay(
         (published.cluster.clone(), published.membership.clone())
     };
     let is_up = |name: &NodeName| cluster.nodes.get(name).is_some_and(|node| node.current.is_some());
-    let is_another_up = members_of(&stored)
-        .is_some_and(|members| members.members.iter().any(|m| m.votes && m.name != control.own && is_up(&m.name)));
+    let is_another_up = members_of(&stored).is_some_and(|members| {
+        members
+            .members
+            .iter()
+            .any(|m| m.votes && m.name != control.own && is_up(&m.name))
+    });
     if is_another_up {
         move_leadership(&control).await;
     }

@@ -44,7 +44,10 @@ impl StopRequests {
                 }
             }
         });
-        Self { requests, _listener: AbortOnDropHandle::new(listener) }
+        Self {
+            requests,
+            _listener: AbortOnDropHandle::new(listener),
+        }
     }
 
     /// Whether a request waits.
@@ -54,12 +57,17 @@ impl StopRequests {
 
     /// Waits for the next request, and says where it came from.
     pub async fn next(&mut self) -> &'static str {
-        self.requests.recv().await.unwrap_or("the listener for signals has ended")
+        self.requests
+            .recv()
+            .await
+            .unwrap_or("the listener for signals has ended")
     }
 }
 
 async fn closed(stdin: &mut Option<Stdin>) {
-    let Some(input) = stdin else { return std::future::pending().await };
+    let Some(input) = stdin else {
+        return std::future::pending().await;
+    };
     let mut ignored = [0; 64];
     while !matches!(input.read(&mut ignored).await, Ok(0) | Err(_)) {}
     *stdin = None;
@@ -73,7 +81,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn signals_in_quick_succession_are_one_request_and_a_later_one_is_another() {
-        let pauses = [(Duration::ZERO, "first"), (Duration::from_millis(20), "repeated"), (SAME_REQUEST, "later")];
+        let pauses = [
+            (Duration::ZERO, "first"),
+            (Duration::from_millis(20), "repeated"),
+            (SAME_REQUEST, "later"),
+        ];
         let signals = futures_util::stream::iter(pauses).then(|(pause, name)| async move {
             sleep(pause).await;
             name

@@ -29,26 +29,44 @@ pub(super) struct BackupArguments {
 
 impl BackupArguments {
     pub(super) async fn save(&self) -> Result<()> {
-        self.write().await.with_context(|| format!("cannot save {}", self.file.display()))
+        self.write()
+            .await
+            .with_context(|| format!("cannot save {}", self.file.display()))
     }
 
     async fn write(&self) -> Result<()> {
         let Self { data, file } = self;
-        ensure!(file != Path::new("-"), "a backup cannot go to standard output: name a file");
+        ensure!(
+            file != Path::new("-"),
+            "a backup cannot go to standard output: name a file"
+        );
         let folder = match StoppedFolder::open(data) {
             Err(DataFolderError::InUse(_)) => {
-                bail!("a node is running on {}: stop it, or use `pando cluster snapshot save --stale`", data.display())
+                bail!(
+                    "a node is running on {}: stop it, or use `pando cluster snapshot save --stale`",
+                    data.display()
+                )
             }
             Err(DataFolderError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
-                bail!("{} is not the data folder of a node: name the folder that holds node.id", data.display())
+                bail!(
+                    "{} is not the data folder of a node: name the folder that holds node.id",
+                    data.display()
+                )
             }
             opened => opened?,
         };
         let node = &folder.node;
-        ensure!(data.join("log").is_dir(), "{node} has no log: it is an agent, so use the data folder of a voter");
-        let target = std::path::absolute(file)?.parent().and_then(|parent| parent.canonicalize().ok());
         ensure!(
-            !target.as_ref().is_some_and(|target| data.canonicalize().is_ok_and(|data| target.starts_with(data))),
+            data.join("log").is_dir(),
+            "{node} has no log: it is an agent, so use the data folder of a voter"
+        );
+        let target = std::path::absolute(file)?
+            .parent()
+            .and_then(|parent| parent.canonicalize().ok());
+        ensure!(
+            !target
+                .as_ref()
+                .is_some_and(|target| data.canonicalize().is_ok_and(|data| target.starts_with(data))),
             "the file would be moved away with the data folder: choose a place outside {}",
             data.display()
         );
@@ -71,12 +89,18 @@ impl BackupArguments {
         writer.finish()?;
         super::warn(state.warning);
         let name = file.display();
-        _ = writeln!(io::stdout(), "saved {name}: `pando cluster snapshot inspect {name}` shows what it contains");
+        _ = writeln!(
+            io::stdout(),
+            "saved {name}: `pando cluster snapshot inspect {name}` shows what it contains"
+        );
         Ok(())
     }
 }
 
 fn read_file(data: &Path, file: Checksum) -> Option<Vec<u8>> {
     let read = |folder| fs::read(data.join("files").join(folder).join(file.to_string())).ok();
-    ["stored", "cache"].into_iter().filter_map(read).find(|content| Checksum::of(content) == file)
+    ["stored", "cache"]
+        .into_iter()
+        .filter_map(read)
+        .find(|content| Checksum::of(content) == file)
 }

@@ -35,7 +35,12 @@ pub struct Envelope {
 
 /// Becomes the installed program. If that cannot be started, the running program takes over from itself.
 pub fn hand_over(Handover { record, descriptors }: Handover, open_files: Rlimit) -> Result<Infallible> {
-    let mut envelope = Envelope { record, descriptors: Vec::new(), open_files: open_files.current, failure: None };
+    let mut envelope = Envelope {
+        record,
+        descriptors: Vec::new(),
+        open_files: open_files.current,
+        failure: None,
+    };
     for descriptor in descriptors.iter() {
         fcntl_setfd(descriptor, FdFlags::empty())?;
         envelope.descriptors.push(descriptor.as_raw_fd());
@@ -43,10 +48,16 @@ pub fn hand_over(Handover { record, descriptors }: Handover, open_files: Rlimit)
     tracing::info!("starting the installed program");
     let Err(error) = exec(&mut program_switch::installed("run"), &envelope);
     tracing::error!(%error, "the installed program cannot be started, so the running one continues");
-    envelope.failure =
-        Some(format!("it keeps its old program, because the new one cannot be started: {error}; install it again"));
+    envelope.failure = Some(format!(
+        "it keeps its old program, because the new one cannot be started: {error}; install it again"
+    ));
     let mut args = std::env::args_os();
-    exec(Command::new("/proc/self/exe").arg0(args.next().unwrap_or_default()).args(args), &envelope)
+    exec(
+        Command::new("/proc/self/exe")
+            .arg0(args.next().unwrap_or_default())
+            .args(args),
+        &envelope,
+    )
 }
 
 fn exec(command: &mut Command, envelope: &Envelope) -> Result<Infallible> {
@@ -54,7 +65,9 @@ fn exec(command: &mut Command, envelope: &Envelope) -> Result<Infallible> {
     file.write_all(&codec::encode::<ANSWER_LIMIT>(envelope)?)?;
     file.rewind()?;
     logging::flush();
-    let error = command.env(VARIABLE, format!("{HANDOVER_VERSION}:{}", file.as_raw_fd())).exec();
+    let error = command
+        .env(VARIABLE, format!("{HANDOVER_VERSION}:{}", file.as_raw_fd()))
+        .exec();
     // The attempt has restored the default action, which ends the process.
     sys::ignore_signals(&[rustix::process::Signal::PIPE.as_raw()]);
     Err(error.into())
@@ -62,8 +75,12 @@ fn exec(command: &mut Command, envelope: &Envelope) -> Result<Infallible> {
 
 /// Takes what the previous program has handed over, if anything. Call this before any other thread exists.
 pub fn inherit(open_files: &mut Rlimit) -> Result<Option<Inheritance>> {
-    let Some(value) = sys::take_variable(VARIABLE) else { return Ok(None) };
-    let (version, file) = value.split_once(':').with_context(|| format!("{VARIABLE} is internal: unset it"))?;
+    let Some(value) = sys::take_variable(VARIABLE) else {
+        return Ok(None);
+    };
+    let (version, file) = value
+        .split_once(':')
+        .with_context(|| format!("{VARIABLE} is internal: unset it"))?;
     ensure!(
         version.parse() == Ok(HANDOVER_VERSION),
         "the handover has version {version}, but this program knows version {HANDOVER_VERSION}"

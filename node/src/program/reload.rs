@@ -20,10 +20,22 @@ pub async fn run(arguments: Arguments) -> Result<()> {
     let config = arguments.check()?;
     let node = &config.name;
     // A machine may not reach the address that it advertises, so the voters can pass the request on.
-    let endpoints = std::iter::once(&config.advertise).chain(config.voters.values()).cloned().collect();
+    let endpoints = std::iter::once(&config.advertise)
+        .chain(config.voters.values())
+        .cloned()
+        .collect();
     let client = Client::new(crate::resources::own_identity(&config)?.1, endpoints)?;
     let ask = async |step| -> Result<Box<HandoverStatus>> {
-        match client.call(Call::Handover { node: node.clone(), step }, CALL_LIMIT).await? {
+        match client
+            .call(
+                Call::Handover {
+                    node: node.clone(),
+                    step,
+                },
+                CALL_LIMIT,
+            )
+            .await?
+        {
             Reply::Handover(status) => Ok(status),
             _ => bail!("the answer of {node} does not match the request"),
         }
@@ -44,13 +56,18 @@ pub async fn run(arguments: Arguments) -> Result<()> {
             }
         };
     }
-    ask(HandoverStep::Begin { force: false }).await.map_err(|error| match error.downcast_ref() {
-        Some(ClientError::Refused(Rejection::Unknown)) => {
-            error.context(format!("{node} may have begun its handover, so reload again to see the outcome"))
-        }
-        _ => error,
-    })?;
-    writeln!(io::stdout(), "{node} extends its lease to at least {HANDOVER_LEASE:?} for the handover")?;
+    ask(HandoverStep::Begin { force: false })
+        .await
+        .map_err(|error| match error.downcast_ref() {
+            Some(ClientError::Refused(Rejection::Unknown)) => error.context(format!(
+                "{node} may have begun its handover, so reload again to see the outcome"
+            )),
+            _ => error,
+        })?;
+    writeln!(
+        io::stdout(),
+        "{node} extends its lease to at least {HANDOVER_LEASE:?} for the handover"
+    )?;
     await_outcome(node, ask).await
 }
 

@@ -58,7 +58,9 @@ impl SetupArguments {
         let store = || -> io::Result<()> {
             fs::create_dir_all(&self.into)?;
             write_identity(&folder, &node)?;
-            FileReplacement::of(&settings_file).keeping_access(0o644).write(settings.as_bytes())
+            FileReplacement::of(&settings_file)
+                .keeping_access(0o644)
+                .write(settings.as_bytes())
         };
         store().with_context(|| format!("cannot write into {}; run this command with sudo", self.into.display()))?;
         name_kept_settings(&old, &new, &settings_file)?;
@@ -69,9 +71,17 @@ impl SetupArguments {
         };
         writeln!(io::stdout(), "node {name} of cluster {cluster} {outcome}")?;
         match fs::remove_file(&self.file) {
-            Ok(()) => writeln!(io::stdout(), "{} is deleted, because it holds the node's key", self.file.display())?,
+            Ok(()) => writeln!(
+                io::stdout(),
+                "{} is deleted, because it holds the node's key",
+                self.file.display()
+            )?,
             Err(error) => {
-                writeln!(io::stderr(), "delete {}, which holds the node's key: {error}", self.file.display())?;
+                writeln!(
+                    io::stderr(),
+                    "delete {}, which holds the node's key: {error}",
+                    self.file.display()
+                )?;
             }
         }
         Ok(())
@@ -79,10 +89,16 @@ impl SetupArguments {
 }
 
 fn read(file: &Path) -> Result<NodeFile> {
-    ensure!(fs::metadata(file)?.is_file(), "it is not a regular file: name the file that `pando setup` has written");
+    ensure!(
+        fs::metadata(file)?.is_file(),
+        "it is not a regular file: name the file that `pando setup` has written"
+    );
     let mut bytes = Vec::new();
     File::open(file)?.take(MAX_NODE_FILE + 1).read_to_end(&mut bytes)?;
-    ensure!(bytes.len() as u64 <= MAX_NODE_FILE, "it is too large for a file of `pando setup`");
+    ensure!(
+        bytes.len() as u64 <= MAX_NODE_FILE,
+        "it is too large for a file of `pando setup`"
+    );
     let text = String::from_utf8(bytes).map_err(|_| anyhow!("it is not text in UTF-8: copy it again"))?;
     NodeFile::parse(&text).map_err(anyhow::Error::msg)
 }
@@ -90,7 +106,9 @@ fn read(file: &Path) -> Result<NodeFile> {
 fn read_if_there(file: &Path) -> Result<Option<String>> {
     match fs::read_to_string(file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        read => read.map(Some).with_context(|| format!("cannot read {}; run this command with sudo", file.display())),
+        read => read
+            .map(Some)
+            .with_context(|| format!("cannot read {}; run this command with sudo", file.display())),
     }
 }
 
@@ -116,7 +134,10 @@ fn ensure_no_other_node(folder: &Path, node: &NodeFile, own: &PeerName) -> Resul
 
 /// If a variable has several lines, the last one counts.
 fn value_of<'a>(settings: &'a [(String, String)], name: &str) -> Option<&'a str> {
-    settings.iter().rfind(|(other, _)| other == name).map(|(_, value)| value.as_str())
+    settings
+        .iter()
+        .rfind(|(other, _)| other == name)
+        .map(|(_, value)| value.as_str())
 }
 
 /// A node that has listened on its advertised port follows a change of that port, unless the new settings name a
@@ -137,7 +158,10 @@ fn name_kept_settings(old: &[(String, String)], new: &[(String, String)], file: 
             && value_of(new, name).is_none()
         {
             let file = file.display();
-            writeln!(io::stdout(), "the node keeps {name}={value}; to change that, edit {file} and restart the node")?;
+            writeln!(
+                io::stdout(),
+                "the node keeps {name}={value}; to change that, edit {file} and restart the node"
+            )?;
         }
     }
     Ok(())
@@ -164,8 +188,11 @@ fn merged(old: &str, new: &[(String, String)]) -> String {
 /// variable, but the setup refuses it.
 fn check(node: &NodeFile, settings: &str) -> Result<()> {
     // If a variable has several lines, the last one counts.
-    let variables: BTreeMap<OsString, OsString> =
-        settings.lines().filter_map(setting).map(|(name, value)| (name.into(), value.into())).collect();
+    let variables: BTreeMap<OsString, OsString> = settings
+        .lines()
+        .filter_map(setting)
+        .map(|(name, value)| (name.into(), value.into()))
+        .collect();
     let variables = Vec::from_iter(variables);
     if let Some(warning) = environment::ignored_variables::<Arguments>(&variables).first() {
         bail!("{warning}");
@@ -174,10 +201,18 @@ fn check(node: &NodeFile, settings: &str) -> Result<()> {
     write_identity(&folder.path().join("identity"), node)?;
     let mut command = Command::new(std::env::current_exe()?);
     command.arg("check").env_clear().envs(variables);
-    let checked =
-        command.arg("--data").arg(folder.path()).arg("--identity").arg(folder.path().join("identity")).output()?;
+    let checked = command
+        .arg("--data")
+        .arg(folder.path())
+        .arg("--identity")
+        .arg(folder.path().join("identity"))
+        .output()?;
     let stderr = String::from_utf8_lossy(&checked.stderr);
-    let reason = stderr.lines().next().unwrap_or_default().trim_start_matches("pando-node: ");
+    let reason = stderr
+        .lines()
+        .next()
+        .unwrap_or_default()
+        .trim_start_matches("pando-node: ");
     ensure!(checked.status.success(), "{reason}");
     Ok(())
 }
@@ -186,8 +221,14 @@ fn check(node: &NodeFile, settings: &str) -> Result<()> {
 fn write_identity(folder: &Path, node: &NodeFile) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
     let owner = fs::metadata(folder)?;
-    for (name, pem) in [(CA_FILE, &node.authority), (KEY_FILE, &node.key), (CERTIFICATE_FILE, &node.certificate)] {
-        FileReplacement::of(&folder.join(name)).keeping_access(0o600).write(pem.as_bytes())?;
+    for (name, pem) in [
+        (CA_FILE, &node.authority),
+        (KEY_FILE, &node.key),
+        (CERTIFICATE_FILE, &node.certificate),
+    ] {
+        FileReplacement::of(&folder.join(name))
+            .keeping_access(0o600)
+            .write(pem.as_bytes())?;
         chown(folder.join(name), Some(owner.uid()), Some(owner.gid()))?;
     }
     Ok(())
@@ -196,7 +237,9 @@ fn write_identity(folder: &Path, node: &NodeFile) -> io::Result<()> {
 /// A running node loads a new certificate by itself, so it restarts only for new settings.
 fn start(has_new_settings: bool) -> Result<()> {
     for subcommand in ["enable", if has_new_settings { "restart" } else { "start" }] {
-        let status = Command::new("systemctl").args([subcommand, "--quiet", SERVICE]).status();
+        let status = Command::new("systemctl")
+            .args([subcommand, "--quiet", SERVICE])
+            .status();
         let status =
             status.context("the files are written, but systemctl cannot run; without systemd, add --no-start")?;
         ensure!(

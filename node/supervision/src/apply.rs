@@ -65,13 +65,18 @@ impl Transition<'_> {
             }
             Command::Write(write) => self.write_once(write),
             Command::GrantSession(request) => self.grant_session(request),
-            Command::GrantKnownSession { request, rules, enforces } => {
-                self.grant_known_session(request, rules, enforces)
-            }
+            Command::GrantKnownSession {
+                request,
+                rules,
+                enforces,
+            } => self.grant_known_session(request, rules, enforces),
             Command::EndSession { node, session, proof } => Ok(self.session_over(&node, session, proof)),
-            Command::Observe { node, session, number, observation } => {
-                self.observe(&node, session, number, observation)
-            }
+            Command::Observe {
+                node,
+                session,
+                number,
+                observation,
+            } => self.observe(&node, session, number, observation),
             Command::RestartCountdowns => {
                 self.restart_countdowns();
                 Ok(Done::Ticked)
@@ -118,18 +123,32 @@ impl Transition<'_> {
                 Ok(Done::Ticked)
             }
             Command::Stand(standing) => Ok(self.note_leadership(standing)),
-            Command::NodeKnows { node, session, rules, enforces } => self.node_knows(&node, session, rules, enforces),
+            Command::NodeKnows {
+                node,
+                session,
+                rules,
+                enforces,
+            } => self.node_knows(&node, session, rules, enforces),
         }
     }
 
     /// Applies a client's change at most once. A retry gets the stored reply of the first attempt.
     fn write_once(&mut self, write: Write) -> Outcome {
-        let Write { client, sequence, lowest_unanswered, change, by } = write;
+        let Write {
+            client,
+            sequence,
+            lowest_unanswered,
+            change,
+            by,
+        } = write;
         if let Some(reply) = earlier_reply(&self.cluster, client, sequence) {
             return reply;
         }
-        let outcome = self.request_by(change, by).map(|changed| Done::Changed(within_bounds(changed)));
-        self.cluster.remember_reply(client, sequence, lowest_unanswered, &outcome);
+        let outcome = self
+            .request_by(change, by)
+            .map(|changed| Done::Changed(within_bounds(changed)));
+        self.cluster
+            .remember_reply(client, sequence, lowest_unanswered, &outcome);
         outcome
     }
 
@@ -141,7 +160,10 @@ impl Transition<'_> {
             may_send_from(&self.cluster, node, child, &sending.to)?;
         }
         // Take the messages out of the request instead of cloning them, to save time and memory.
-        let messages = request.sending_mut().map(|(_, messages)| std::mem::take(messages)).unwrap_or_default();
+        let messages = request
+            .sending_mut()
+            .map(|(_, messages)| std::mem::take(messages))
+            .unwrap_or_default();
         let moved = |count| (Vec::new(), Some(MailChanged::Moved(count)));
         let (differences, mail) = match request.operation() {
             Operation::Apply(spec, leftover) => {
@@ -168,9 +190,15 @@ impl Transition<'_> {
             Operation::Restore(step) => (self.restore(step)?, None),
             Operation::Pause(path) => (self.mail().pause(path)?, None),
             Operation::Resume(path) => (self.mail().resume(path)?, None),
-            Operation::Send { to, asks, when, .. } => {
-                (Vec::new(), Some(MailChanged::Sent(self.mail().send(to, messages, asks.cloned(), when)?)))
-            }
+            Operation::Send { to, asks, when, .. } => (
+                Vec::new(),
+                Some(MailChanged::Sent(self.mail().send(
+                    to,
+                    messages,
+                    asks.cloned(),
+                    when,
+                )?)),
+            ),
             Operation::Redrive { from, letters, rate } => moved(self.mail().redrive(from, letters, rate)?),
             Operation::CancelScheduled { from, ids } => moved(self.mail().cancel_scheduled(from, ids)?),
             Operation::PurgeDead { from, letters } => moved(self.mail().purge_dead(from, letters)?),
@@ -187,7 +215,11 @@ impl Transition<'_> {
         if mail.is_none() {
             self.agenda.add(FollowUp::OfferFreeSlots);
         }
-        Ok(Changed { differences, event: self.cluster.last_event(), mail })
+        Ok(Changed {
+            differences,
+            event: self.cluster.last_event(),
+            mail,
+        })
     }
 }
 
@@ -195,12 +227,20 @@ impl Transition<'_> {
 /// limit.
 fn within_bounds(mut changed: Changed) -> Changed {
     let mut bytes = 0;
-    let fit = changed.differences.iter().take_while(|Difference { path, what: _, keys, waits_for, at_once }| {
-        bytes += at_once.map_or(0, |_| 12);
-        bytes += waits_for.as_ref().map_or(0, |path| path.as_str().len() + 8);
-        bytes += path.as_str().len() + keys.iter().map(|key| key.len() + 1).sum::<usize>() + 3;
-        bytes <= DIFFERENCE_BYTES
-    });
+    let fit = changed.differences.iter().take_while(
+        |Difference {
+             path,
+             what: _,
+             keys,
+             waits_for,
+             at_once,
+         }| {
+            bytes += at_once.map_or(0, |_| 12);
+            bytes += waits_for.as_ref().map_or(0, |path| path.as_str().len() + 8);
+            bytes += path.as_str().len() + keys.iter().map(|key| key.len() + 1).sum::<usize>() + 3;
+            bytes <= DIFFERENCE_BYTES
+        },
+    );
     let fit = fit.count();
     changed.differences.truncate(fit);
     changed

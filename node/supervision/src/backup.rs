@@ -24,11 +24,27 @@ pub fn portable(mut cluster: Cluster, wall: u64) -> Cluster {
     let mut change = Transition::new(&mut cluster, wall);
     // Delete all tasks, the one-off trees that a client waits for. After a restore their clients are gone, and they
     // must not run a second time.
-    change.cluster.tasks.of.clone().keys().for_each(|root| change.abandon_task(root));
+    change
+        .cluster
+        .tasks
+        .of
+        .clone()
+        .keys()
+        .for_each(|root| change.abandon_task(root));
     change.dismiss_all_nodes();
     change.work_off_agenda();
-    (cluster.events, cluster.clients, cluster.client_ages, cluster.answered, cluster.restore) = Default::default();
-    (cluster.head.reply_bytes, cluster.head.leadership, cluster.head.cluster_id) = Default::default();
+    (
+        cluster.events,
+        cluster.clients,
+        cluster.client_ages,
+        cluster.answered,
+        cluster.restore,
+    ) = Default::default();
+    (
+        cluster.head.reply_bytes,
+        cluster.head.leadership,
+        cluster.head.cluster_id,
+    ) = Default::default();
     cluster.head.was_restored = false;
     cluster.head.grown_lease = Default::default();
     cluster
@@ -49,9 +65,10 @@ pub fn pieces(cluster: &Cluster) -> impl Iterator<Item = Result<Payload, CodecEr
     let mut frames = parts(cluster).map(|part| codec::frame(&part)).peekable();
     std::iter::from_fn(move || {
         Some(frames.next()?.map(|mut piece| {
-            while let Some(Ok(frame)) =
-                frames.next_if(|next| next.as_ref().is_ok_and(|frame| piece.len() + frame.len() <= PIECE_BYTES))
-            {
+            while let Some(Ok(frame)) = frames.next_if(|next| {
+                next.as_ref()
+                    .is_ok_and(|frame| piece.len() + frame.len() <= PIECE_BYTES)
+            }) {
                 piece.extend(frame);
             }
             piece.into()

@@ -28,7 +28,9 @@ pub fn after_all_possible_moves(cluster: &Cluster) -> Cluster {
 
 /// Whether the nodes have room for all members of a group that waits to start.
 pub fn group_fits(cluster: &Cluster, group: &Path) -> bool {
-    Transition::new(&mut cluster.clone(), 0).reserve_for_group(group).is_ok()
+    Transition::new(&mut cluster.clone(), 0)
+        .reserve_for_group(group)
+        .is_ok()
 }
 
 /// A function that says what a member waits for.

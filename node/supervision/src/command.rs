@@ -157,7 +157,11 @@ impl EndProof {
     /// Builds the evidence that a session's children have stopped because its lease has expired. It includes `lease`,
     /// the length of the lease, unless version `rules` of the state machine is too old to read that.
     pub fn of_lease(lease: Duration, rules: u32) -> Self {
-        if rules >= added::TIMED_SILENCE.since { Self::Silence(lease) } else { Self::Lease }
+        if rules >= added::TIMED_SILENCE.since {
+            Self::Silence(lease)
+        } else {
+            Self::Lease
+        }
     }
 }
 

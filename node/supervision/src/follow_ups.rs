@@ -46,7 +46,10 @@ impl Transition<'_> {
         self.apply_deferred_charges(); // Only older rules have any, and these charge no budget.
         self.update_index();
         if cfg!(probes) {
-            assert!(self.is_cache_true(), "a colocated child has changed, and the cache was not told");
+            assert!(
+                self.is_cache_true(),
+                "a colocated child has changed, and the cache was not told"
+            );
         }
     }
 

@@ -57,7 +57,12 @@ pub enum Part {
     DeadLetter(Path, u64, Arc<DeadLetter>),
     /// The sender's id of a done or purged message, kept to detect duplicates. The pair holds the time at which the
     /// message ended and its number in the mailbox. The last value is the hash of its key.
-    EndedId(Path, (Duration, u64), Arc<str>, #[serde(default, with = "added::EndedKey")] Option<u64>),
+    EndedId(
+        Path,
+        (Duration, u64),
+        Arc<str>,
+        #[serde(default, with = "added::EndedKey")] Option<u64>,
+    ),
     /// The stored reply to a message, with the time at which the message ended and its number.
     Reply(Path, (Duration, u64), Arc<StoredReply>),
     /// An entry in the history of a member, which says how a run ended. The oldest entry comes first.
@@ -122,7 +127,15 @@ pub fn parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
     let staged = |restore: &UnfinishedRestore| {
         std::iter::once(Part::Restore(restore.progress)).chain(own_parts(&restore.staged))
     };
-    own_parts(cluster).chain(cluster.restore.as_deref().map(staged).map(Box::new).into_iter().flatten())
+    own_parts(cluster).chain(
+        cluster
+            .restore
+            .as_deref()
+            .map(staged)
+            .map(Box::new)
+            .into_iter()
+            .flatten(),
+    )
 }
 
 fn own_parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
@@ -152,19 +165,62 @@ fn own_parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
     } = cluster.clone();
     std::iter::once(Part::Head(head))
         .chain(trees.into_iter().map(|(name, spec)| Part::Tree(name, spec)))
-        .chain(members.into_iter().flat_map(|(path, member)| member_parts(path, &member)))
+        .chain(
+            members
+                .into_iter()
+                .flat_map(|(path, member)| member_parts(path, &member)),
+        )
         .chain(nodes.into_iter().flat_map(|(name, node)| node_parts(name, &node)))
-        .chain(placement.waiting().clone().into_iter().map(|(order, path)| Part::Pending(order, path)))
+        .chain(
+            placement
+                .waiting()
+                .clone()
+                .into_iter()
+                .map(|(order, path)| Part::Pending(order, path)),
+        )
         .chain(timers.into_iter().map(|(at, path)| Part::Timer(at, path)))
-        .chain(events.values().cloned().collect::<Vec<_>>().into_iter().map(Part::Event))
+        .chain(
+            events
+                .values()
+                .cloned()
+                .collect::<Vec<_>>()
+                .into_iter()
+                .map(Part::Event),
+        )
         .chain(clients.into_iter().map(|(id, record)| Part::Client(id, record)))
-        .chain(mail.into_iter().flat_map(|(path, mailbox)| mailbox_parts(path, &mailbox)))
-        .chain(timetable.schedules.into_iter().map(|(id, schedule)| Part::Schedule(id, schedule)))
+        .chain(
+            mail.into_iter()
+                .flat_map(|(path, mailbox)| mailbox_parts(path, &mailbox)),
+        )
+        .chain(
+            timetable
+                .schedules
+                .into_iter()
+                .map(|(id, schedule)| Part::Schedule(id, schedule)),
+        )
         .chain(tokens.into_iter().map(|(hash, token)| Part::Token(hash, token)))
         .chain(spec_history.into_iter().flat_map(|(_, all)| all).map(Part::KeptSpec))
-        .chain(rollouts.scopes().clone().into_iter().map(|(scope, rollout)| Part::Rollout(scope, rollout)))
-        .chain(rollouts.processes().clone().into_iter().map(|(path, replacement)| Part::Replacement(path, replacement)))
-        .chain(dependency_waits.by_dependency().clone().into_iter().map(|(at, wait)| Part::DependencyWait(at, wait)))
+        .chain(
+            rollouts
+                .scopes()
+                .clone()
+                .into_iter()
+                .map(|(scope, rollout)| Part::Rollout(scope, rollout)),
+        )
+        .chain(
+            rollouts
+                .processes()
+                .clone()
+                .into_iter()
+                .map(|(path, replacement)| Part::Replacement(path, replacement)),
+        )
+        .chain(
+            dependency_waits
+                .by_dependency()
+                .clone()
+                .into_iter()
+                .map(|(at, wait)| Part::DependencyWait(at, wait)),
+        )
         .chain(
             dependency_waits
                 .waiting()
@@ -172,7 +228,12 @@ fn own_parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
                 .into_iter()
                 .map(|(child, (not_before, wait))| Part::Dependent(child, not_before, wait)),
         )
-        .chain(spawned.of.into_iter().map(|(child, values)| Part::Spawned(child, values)))
+        .chain(
+            spawned
+                .of
+                .into_iter()
+                .map(|(child, values)| Part::Spawned(child, values)),
+        )
         .chain(tasks.of.into_iter().map(|(root, deadline)| Part::Task(root, deadline)))
         .chain(placement.apart().clone().into_iter().map(Part::Apart))
         .chain(placement.paused_until().map(Part::QueueResumes))
@@ -186,7 +247,10 @@ pub fn from_parts(parts: impl IntoIterator<Item = Part>) -> Result<Cluster, Stri
     let own = std::iter::from_fn(|| parts.next_if(|part| !matches!(part, Part::Restore(_))));
     let mut cluster = completed(begun_with(own)?)?;
     if let Some(Part::Restore(progress)) = parts.next() {
-        cluster.restore = Some(Arc::new(UnfinishedRestore { progress, staged: begun_with(parts)? }));
+        cluster.restore = Some(Arc::new(UnfinishedRestore {
+            progress,
+            staged: begun_with(parts)?,
+        }));
     }
     Ok(cluster)
 }
@@ -279,7 +343,11 @@ pub(crate) fn with_parts(mut cluster: Cluster, parts: impl Iterator<Item = Part>
             Part::Token(hash, token) => _ = cluster.tokens.insert(hash, token),
             Part::KeptSpec(mut kept) => {
                 share(Arc::make_mut(&mut kept.spec), &cluster);
-                cluster.spec_history.entry(kept.spec.name.clone()).or_default().push(kept);
+                cluster
+                    .spec_history
+                    .entry(kept.spec.name.clone())
+                    .or_default()
+                    .push(kept);
             }
             Part::Rollout(scope, rollout) => cluster.rollouts.set_scope(&scope, Some(rollout)),
             Part::Replacement(path, replacement) => cluster.rollouts.set_process(&path, replacement),
@@ -328,15 +396,27 @@ pub(crate) fn completed(mut cluster: Cluster) -> Result<Cluster, String> {
 fn give_workers_what_they_hold(cluster: &mut Cluster) -> Result<(), String> {
     let nodes = cluster.nodes.clone();
     let sessions = nodes.values().flat_map(|node| node.sessions.values());
-    for (number, Delivery { mailbox: at, message, worker, incarnation, .. }) in
-        sessions.flat_map(|known| &known.deliveries)
+    for (
+        number,
+        Delivery {
+            mailbox: at,
+            message,
+            worker,
+            incarnation,
+            ..
+        },
+    ) in sessions.flat_map(|known| &known.deliveries)
     {
         let workers = &mut mailbox(cluster, at)?.workers;
-        let known = workers.get_mut(worker).and_then(|known| Arc::make_mut(known).run.as_mut());
+        let known = workers
+            .get_mut(worker)
+            .and_then(|known| Arc::make_mut(known).run.as_mut());
         match known.filter(|run| run.incarnation == *incarnation) {
             Some(run) => _ = run.held.insert(*number, *message),
             None => {
-                return Err(format!("hand {number} is for run {incarnation} of {worker}, which {at} does not know"));
+                return Err(format!(
+                    "hand {number} is for run {incarnation} of {worker}, which {at} does not know"
+                ));
             }
         }
     }
@@ -350,8 +430,16 @@ fn member_parts(path: Path, member: &Member) -> impl Iterator<Item = Part> + use
     let Window { crashes } = std::mem::take(window(&mut rest));
     let [of_entry, of_crash] = [path.clone(), path.clone()];
     std::iter::once(Part::Member(path, Arc::new(rest)))
-        .chain(history.into_iter().map(move |entry| Part::Ended(of_entry.clone(), entry)))
-        .chain(crashes.into_iter().map(move |crash| Part::Crash(of_crash.clone(), crash)))
+        .chain(
+            history
+                .into_iter()
+                .map(move |entry| Part::Ended(of_entry.clone(), entry)),
+        )
+        .chain(
+            crashes
+                .into_iter()
+                .map(move |crash| Part::Crash(of_crash.clone(), crash)),
+        )
 }
 
 fn window(member: &mut Member) -> &mut Window {
@@ -364,25 +452,49 @@ fn window(member: &mut Member) -> &mut Window {
 /// Splits a node into parts.
 fn node_parts(name: NodeName, node: &Node) -> impl Iterator<Item = Part> + use<> {
     let mut rest = node.clone();
-    let sessions: Vec<_> = rest.sessions.iter_mut().map(|(id, session)| session_parts(&name, *id, session)).collect();
+    let sessions: Vec<_> = rest
+        .sessions
+        .iter_mut()
+        .map(|(id, session)| session_parts(&name, *id, session))
+        .collect();
     std::iter::once(Part::Node(name, Arc::new(rest))).chain(sessions.into_iter().flatten())
 }
 
 /// Takes the runs, reservations and deliveries out of a session, and returns one snapshot record for each.
 fn session_parts(node: &NodeName, id: SessionId, session: &mut Session) -> impl Iterator<Item = Part> + use<> {
-    let (assigned, kept) = (std::mem::take(&mut session.assigned), std::mem::take(&mut session.reserved));
+    let (assigned, kept) = (
+        std::mem::take(&mut session.assigned),
+        std::mem::take(&mut session.reserved),
+    );
     let deliveries = std::mem::take(&mut session.deliveries);
     let [of_run, of_reservation, of_hand] = [(); 3].map(|()| node.clone());
-    let assigned = assigned.into_iter().map(move |path| Part::Assigned(of_run.clone(), id, path));
+    let assigned = assigned
+        .into_iter()
+        .map(move |path| Part::Assigned(of_run.clone(), id, path));
     assigned
-        .chain(kept.into_iter().map(move |path| Part::Reserved(of_reservation.clone(), id, path)))
-        .chain(deliveries.into_iter().map(move |(number, held)| Part::Hand(of_hand.clone(), id, number, held)))
+        .chain(
+            kept.into_iter()
+                .map(move |path| Part::Reserved(of_reservation.clone(), id, path)),
+        )
+        .chain(
+            deliveries
+                .into_iter()
+                .map(move |(number, held)| Part::Hand(of_hand.clone(), id, number, held)),
+        )
 }
 
 /// Splits a mailbox into snapshot records. Fields that loading can derive from these records are left out.
 fn mailbox_parts(path: Path, mailbox: &Mailbox) -> impl Iterator<Item = Part> + use<> {
     let mut rest = mailbox.clone();
-    (rest.queues, rest.free, rest.ids, rest.streaks, rest.well, rest.replied, rest.failing) = Default::default();
+    (
+        rest.queues,
+        rest.free,
+        rest.ids,
+        rest.streaks,
+        rest.well,
+        rest.replied,
+        rest.failing,
+    ) = Default::default();
     (rest.watched, rest.worker_index) = Default::default();
     let workers = std::mem::take(&mut rest.workers);
     let accusations = std::mem::take(&mut rest.accusations);
@@ -397,17 +509,40 @@ fn mailbox_parts(path: Path, mailbox: &Mailbox) -> impl Iterator<Item = Part> + 
     let [of_message, of_letter, of_id, of_reply, of_state] = [(); 5].map(|()| path.clone());
     let [of_worker, of_accusation, of_risky, of_due] = [(); 4].map(|()| path.clone());
     std::iter::once(Part::Mailbox(path, Box::new(rest)))
-        .chain(workers.into_iter().map(move |(name, worker)| worker_part(of_worker.clone(), name, worker)))
-        .chain(accusations.into_iter().map(move |(key, one)| Part::Accusation(of_accusation.clone(), key, one)))
-        .chain(risky.into_iter().map(move |(number, node)| Part::Risky(of_risky.clone(), number, node)))
-        .chain(messages.into_each().map(move |(number, message)| Part::Message(of_message.clone(), number, message)))
-        .chain(dead.into_iter().map(move |(number, letter)| Part::DeadLetter(of_letter.clone(), number, letter)))
+        .chain(
+            workers
+                .into_iter()
+                .map(move |(name, worker)| worker_part(of_worker.clone(), name, worker)),
+        )
+        .chain(
+            accusations
+                .into_iter()
+                .map(move |(key, one)| Part::Accusation(of_accusation.clone(), key, one)),
+        )
+        .chain(
+            risky
+                .into_iter()
+                .map(move |(number, node)| Part::Risky(of_risky.clone(), number, node)),
+        )
+        .chain(
+            messages
+                .into_each()
+                .map(move |(number, message)| Part::Message(of_message.clone(), number, message)),
+        )
+        .chain(
+            dead.into_iter()
+                .map(move |(number, letter)| Part::DeadLetter(of_letter.clone(), number, letter)),
+        )
         .chain(
             ended_ids
                 .into_iter()
                 .map(move |(end, id)| Part::EndedId(of_id.clone(), end, id, ended_keys.get(&end.1).copied())),
         )
-        .chain(replies.into_iter().map(move |(key, reply)| Part::Reply(of_reply.clone(), key, reply)))
+        .chain(
+            replies
+                .into_iter()
+                .map(move |(key, reply)| Part::Reply(of_reply.clone(), key, reply)),
+        )
         .chain(scheduled.map(move |(number, (due, content))| Part::Scheduled(of_due.clone(), number, due, content)))
         .chain(states.map(move |(key, state)| Part::KeyState(of_state.clone(), key, state)))
 }
@@ -422,16 +557,26 @@ fn worker_part(mailbox: Path, name: Path, mut worker: Arc<Worker>) -> Part {
 }
 
 fn member<'c>(cluster: &'c mut Cluster, path: &Path) -> Result<&'c mut Member, String> {
-    let member = cluster.members.get_mut(path).ok_or_else(|| format!("an ending comes before its member {path}"))?;
+    let member = cluster
+        .members
+        .get_mut(path)
+        .ok_or_else(|| format!("an ending comes before its member {path}"))?;
     Ok(Arc::make_mut(member))
 }
 
 fn session<'c>(cluster: &'c mut Cluster, node: &NodeName, id: SessionId) -> Result<&'c mut Session, String> {
-    let known = cluster.nodes.get_mut(node).map(Arc::make_mut).and_then(|node| node.sessions.get_mut(&id));
+    let known = cluster
+        .nodes
+        .get_mut(node)
+        .map(Arc::make_mut)
+        .and_then(|node| node.sessions.get_mut(&id));
     known.ok_or_else(|| format!("what is under session {id} of {node} comes before it"))
 }
 
 fn mailbox<'c>(cluster: &'c mut Cluster, path: &Path) -> Result<&'c mut Mailbox, String> {
-    let mailbox = cluster.mail.get_mut(path).ok_or_else(|| format!("a message comes before its mailbox {path}"))?;
+    let mailbox = cluster
+        .mail
+        .get_mut(path)
+        .ok_or_else(|| format!("a message comes before its mailbox {path}"))?;
     Ok(Arc::make_mut(mailbox))
 }

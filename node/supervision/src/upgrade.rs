@@ -28,7 +28,12 @@ impl Transition<'_> {
                 self.review_everything();
             }
             self.reindex_drained();
-            self.event(EventKind::RulesRaised, None, None, format!("the rules of version {version} hold from here on"));
+            self.event(
+                EventKind::RulesRaised,
+                None,
+                None,
+                format!("the rules of version {version} hold from here on"),
+            );
         }
         Done::Rules(self.cluster.head.rules)
     }

@@ -40,7 +40,9 @@ impl Cluster {
 impl Node {
     /// Returns a feature of the spec that this node's version of Pando does not support, if there is one.
     pub fn too_old_for(&self, spec: &ProcessSpec) -> Option<Feature> {
-        (self.rules < crate::RULES).then(|| codec::newest_demand(spec))?.filter(|feature| feature.since > self.rules)
+        (self.rules < crate::RULES)
+            .then(|| codec::newest_demand(spec))?
+            .filter(|feature| feature.since > self.rules)
     }
 }
 
@@ -52,7 +54,10 @@ impl Command {
             return Ok(());
         }
         let kind = match self {
-            Self::EndSession { proof: EndProof::Silence(_), .. } => Some(added::TIMED_SILENCE),
+            Self::EndSession {
+                proof: EndProof::Silence(_),
+                ..
+            } => Some(added::TIMED_SILENCE),
             Self::Tick | Self::GrantSession(_) | Self::EndSession { .. } | Self::RaiseRules(_) | Self::Stand(_) => None,
             Self::NodeKnows { .. } => Some(added::NODE_KNOWS),
             Self::RestartCountdowns => Some(added::FRESH_COUNTDOWNS),
@@ -67,10 +72,16 @@ impl Command {
             Self::Write(write) => added::of_change(&write.change),
             Self::Observe { observation, .. } => added::of_observation(observation),
         };
-        match kind.max(codec::newest_demand(self)).filter(|feature| feature.since > current) {
-            Some(Feature { since, name }) => {
-                Err(Rejection::RulesTooOld { what: name.into(), needed: since, current, too_old: Vec::new() })
-            }
+        match kind
+            .max(codec::newest_demand(self))
+            .filter(|feature| feature.since > current)
+        {
+            Some(Feature { since, name }) => Err(Rejection::RulesTooOld {
+                what: name.into(),
+                needed: since,
+                current,
+                too_old: Vec::new(),
+            }),
             None => Ok(()),
         }
     }

@@ -5,7 +5,14 @@
 //! | [`traces`] | spans and their export |
 //! | [`trends`] | the samples of the last hour, for the plots of the dashboard |
 
-#![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test keeps no lease"))]
+#![cfg_attr(
+    test,
+    allow(
+        clippy::disallowed_methods,
+        clippy::disallowed_types,
+        reason = "a test keeps no lease"
+    )
+)]
 
 pub mod traces;
 pub mod trends;

@@ -81,12 +81,19 @@ struct Series {
 
 impl Series {
     fn get(&self, slot: u64) -> u32 {
-        self.last.checked_sub(slot).and_then(|age| self.values.get(age as usize)).copied().unwrap_or(0)
+        self.last
+            .checked_sub(slot)
+            .and_then(|age| self.values.get(age as usize))
+            .copied()
+            .unwrap_or(0)
     }
 
     fn set(&mut self, slot: u64, value: u32) {
         if slot.abs_diff(self.last) >= SLOTS as u64 {
-            *self = Self { last: slot, values: VecDeque::new() };
+            *self = Self {
+                last: slot,
+                values: VecDeque::new(),
+            };
         }
         for _ in self.last..slot {
             self.values.truncate(SLOTS - 1);
@@ -104,7 +111,9 @@ impl TrendRecord {
     pub fn begin(&mut self, slot: u64) {
         let is_near = |other: u64| other.abs_diff(slot) < SLOTS as u64;
         self.sampled.set(slot, 1);
-        self.series.values_mut().for_each(|all| all.retain(|_, series| is_near(series.last)));
+        self.series
+            .values_mut()
+            .for_each(|all| all.retain(|_, series| is_near(series.last)));
         self.marks.retain(|_, (wall, _)| is_near(*wall / SLOT_MS));
     }
 
@@ -126,7 +135,11 @@ impl TrendRecord {
 
     /// Notes the kinds and nodes of the present troubles, and forgets all others.
     pub fn note_troubles(&mut self, troubles: impl Iterator<Item = (String, NodeName)>, wall: u64) {
-        let since = |trouble| self.troubles.get(&trouble).map_or((trouble.clone(), wall), |since| (trouble, *since));
+        let since = |trouble| {
+            self.troubles
+                .get(&trouble)
+                .map_or((trouble.clone(), wall), |since| (trouble, *since))
+        };
         self.troubles = troubles.map(since).collect();
     }
 
@@ -142,10 +155,15 @@ impl TrendRecord {
         missing.iter().for_each(|slot| self.sampled.set(*slot, 1));
         for (metric, all) in other.series {
             for (name, series) in all {
-                missing.iter().for_each(|slot| self.set(*slot, metric, name.clone(), series.get(*slot)));
+                missing
+                    .iter()
+                    .for_each(|slot| self.set(*slot, metric, name.clone(), series.get(*slot)));
             }
         }
-        other.marks.into_iter().for_each(|(event, (wall, mark))| self.mark(event, wall, mark));
+        other
+            .marks
+            .into_iter()
+            .for_each(|(event, (wall, mark))| self.mark(event, wall, mark));
         self.troubles.extend(other.troubles);
     }
 
@@ -157,7 +175,9 @@ impl TrendRecord {
         is_chosen: impl Fn(Option<&Path>, Option<&NodeName>) -> bool,
     ) -> Vec<Option<u64>> {
         let all = self.series.get(&metric).into_iter().flatten();
-        let chosen: Vec<_> = all.filter(|((path, node), _)| is_chosen(path.as_ref(), node.as_ref())).collect();
+        let chosen: Vec<_> = all
+            .filter(|((path, node), _)| is_chosen(path.as_ref(), node.as_ref()))
+            .collect();
         let sum = |slot| chosen.iter().map(|(_, series)| u64::from(series.get(slot))).sum();
         (last.saturating_sub(SLOTS as u64 - 1)..=last)
             .map(|slot| (self.sampled.get(slot) > 0).then(|| sum(slot)))
@@ -218,7 +238,11 @@ mod tests {
     #[test]
     fn memory_is_bounded_in_time_and_in_series() {
         let mut record = record(NOW..NOW + 2_400, 1);
-        assert!(record.series[&Metric::Waiting].values().all(|series| series.values.len() == SLOTS));
+        assert!(
+            record.series[&Metric::Waiting]
+                .values()
+                .all(|series| series.values.len() == SLOTS)
+        );
         (0..MOST_SERIES * 10).for_each(|index| record.set(NOW + 2_400, Metric::Waiting, name(index), 1));
         assert!(record.is_full(Metric::Waiting) && record.series[&Metric::Waiting].len() == MOST_SERIES);
         record.begin(NOW + 2_400 + SLOTS as u64);
@@ -229,14 +253,24 @@ mod tests {
     fn a_restarted_voter_takes_only_the_slots_that_it_lacks() {
         let mut own = record(NOW..=NOW, 1);
         own.fill_from(record(NOW - 1_000..=NOW, 2));
-        assert_eq!(end(&own, NOW, SLOTS), [vec![Some(4); SLOTS - 1], vec![Some(2)]].concat());
+        assert_eq!(
+            end(&own, NOW, SLOTS),
+            [vec![Some(4); SLOTS - 1], vec![Some(2)]].concat()
+        );
         own.fill_from(record(NOW + 9_000..NOW + 9_002, 7));
-        assert_eq!(end(&own, NOW, 1), [Some(2)], "a voter with a wrong clock replaces nothing");
+        assert_eq!(
+            end(&own, NOW, 1),
+            [Some(2)],
+            "a voter with a wrong clock replaces nothing"
+        );
     }
 
     #[test]
     fn a_clock_that_jumps_back_begins_a_new_record() {
         let record = record([NOW, NOW - 5_000].into_iter(), 1);
-        assert_eq!((end(&record, NOW - 5_000, 2), end(&record, NOW, 1)), (vec![None, Some(2)], vec![None]));
+        assert_eq!(
+            (end(&record, NOW - 5_000, 2), end(&record, NOW, 1)),
+            (vec![None, Some(2)], vec![None])
+        );
     }
 }

@@ -47,7 +47,11 @@ mod tests {
         // The port says after how many milliseconds the attempt ends. Odd ports fail.
         let attempt = |address: SocketAddr| async move {
             sleep(Duration::from_millis(address.port().into())).await;
-            if address.port().is_multiple_of(2) { Ok(address.port()) } else { Err(address.port()) }
+            if address.port().is_multiple_of(2) {
+                Ok(address.port())
+            } else {
+                Err(address.port())
+            }
         };
         for (ports, answer, millis) in [
             (&[60_000, 2][..], Some(Ok(2)), 27),
@@ -57,7 +61,10 @@ mod tests {
             (&[], None, 0),
         ] {
             let (begun, addresses) = (Instant::now(), ports.iter().map(|port| ([127, 0, 0, 1], *port).into()));
-            assert_eq!((first_to_answer(addresses, attempt).await, begun.elapsed().as_millis()), (answer, millis));
+            assert_eq!(
+                (first_to_answer(addresses, attempt).await, begun.elapsed().as_millis()),
+                (answer, millis)
+            );
         }
     }
 }

@@ -76,8 +76,15 @@ struct SendPermit {
 
 impl Default for WriteBatcher {
     fn default() -> Self {
-        let queue = Mutex::new(Queue { waiting: VecDeque::new(), free: PERMITS, is_collecting: false });
-        Self(Arc::new(BatcherState { queue, is_batching_refused: AtomicBool::new(false) }))
+        let queue = Mutex::new(Queue {
+            waiting: VecDeque::new(),
+            free: PERMITS,
+            is_collecting: false,
+        });
+        Self(Arc::new(BatcherState {
+            queue,
+            is_batching_refused: AtomicBool::new(false),
+        }))
     }
 }
 
@@ -87,10 +94,16 @@ impl WriteBatcher {
     fn permit_or_wait(&self, write: &Write) -> Result<SendPermit, oneshot::Receiver<BatchNotice>> {
         let mut queue = lock(&self.0.queue);
         if queue.acquire_permit() {
-            return Ok(SendPermit { batcher: self.clone(), is_collecting: true });
+            return Ok(SendPermit {
+                batcher: self.clone(),
+                is_collecting: true,
+            });
         }
         let (reply, notice) = oneshot::channel();
-        queue.waiting.push_back(WaitingWrite { write: write.clone(), reply });
+        queue.waiting.push_back(WaitingWrite {
+            write: write.clone(),
+            reply,
+        });
         Err(notice)
     }
 
@@ -109,7 +122,10 @@ impl WriteBatcher {
         if let Some(next) = next {
             // Give the task that has waited longest the permit to send the next batch. If that task has just been
             // cancelled, `send` fails and drops the permit, whose `Drop` passes it to the next waiting task.
-            _ = next.reply.send(BatchNotice::Permit(SendPermit { batcher: self.clone(), is_collecting: true }));
+            _ = next.reply.send(BatchNotice::Permit(SendPermit {
+                batcher: self.clone(),
+                is_collecting: true,
+            }));
         }
     }
 }
@@ -154,7 +170,9 @@ impl Client {
     /// Makes one attempt to send a write to the cluster. If the write enqueues messages, it is batched with other such
     /// writes that are waiting.
     pub(super) async fn attempt_write(&self, call: &Call, deadlines: Deadlines) -> Result<Answer, AttemptFailure> {
-        let Some(write) = self.batchable_write(call) else { return self.attempt_call(call, deadlines).await };
+        let Some(write) = self.batchable_write(call) else {
+            return self.attempt_call(call, deadlines).await;
+        };
         let notice = match self.batcher.permit_or_wait(write) {
             Ok(permit) => return self.send_batch(permit, call, write, deadlines).await,
             Err(notice) => notice,
@@ -164,7 +182,9 @@ impl Client {
             Ok(Ok(BatchNotice::Permit(permit))) => self.send_batch(permit, call, write, deadlines).await,
             // The caller that was sending the batch was cancelled.
             Ok(Err(_)) => Err(self.batch_cancelled()),
-            Err(_) => Err(AttemptFailure::Late { endpoint: self.next_endpoint().to_owned() }),
+            Err(_) => Err(AttemptFailure::Late {
+                endpoint: self.next_endpoint().to_owned(),
+            }),
         }
     }
 
@@ -175,7 +195,9 @@ impl Client {
     }
 
     async fn attempt_call(&self, call: &Call, deadlines: Deadlines) -> Result<Answer, AttemptFailure> {
-        self.attempt(call, deadlines, &BTreeSet::new()).await.map(|(_, answer)| answer)
+        self.attempt(call, deadlines, &BTreeSet::new())
+            .await
+            .map(|(_, answer)| answer)
     }
 
     /// Sends this task's write `own` in one request with as many waiting writes as fit. Returns the answer to `own`,
@@ -212,11 +234,18 @@ impl Client {
             }
             Ok(Err(Rejection::BadRequest(why))) => {
                 self.batcher.0.is_batching_refused.store(true, Ordering::Relaxed);
-                Err(AttemptFailure::Lost { endpoint: self.next_endpoint().to_owned(), why, may_be_done: false })
+                Err(AttemptFailure::Lost {
+                    endpoint: self.next_endpoint().to_owned(),
+                    why,
+                    may_be_done: false,
+                })
             }
             Ok(Ok(other)) => {
                 let why = format!("writes were answered with something else: {other:?}");
-                Err(AttemptFailure::Protocol { endpoint: self.next_endpoint().to_owned(), why })
+                Err(AttemptFailure::Protocol {
+                    endpoint: self.next_endpoint().to_owned(),
+                    why,
+                })
             }
             refused_or_lost => refused_or_lost,
         };
@@ -228,7 +257,11 @@ impl Client {
 
     fn batch_cancelled(&self) -> AttemptFailure {
         let why = "the request was part of a batch whose sender gave up".to_owned();
-        AttemptFailure::Lost { endpoint: self.next_endpoint().to_owned(), why, may_be_done: true }
+        AttemptFailure::Lost {
+            endpoint: self.next_endpoint().to_owned(),
+            why,
+            may_be_done: true,
+        }
     }
 }
 
@@ -256,7 +289,9 @@ fn take_fitting(own: &Write, waiting: &mut VecDeque<WaitingWrite>) -> Vec<Waitin
 
 /// The number of messages in a write, and their bytes.
 fn size(write: &Write) -> (usize, u64) {
-    let Operation::Send { messages, .. } = write.change.operation() else { return (0, 0) };
+    let Operation::Send { messages, .. } = write.change.operation() else {
+        return (0, 0);
+    };
     (messages.len(), messages.iter().map(NewMessage::weight).sum())
 }
 
@@ -268,26 +303,54 @@ mod tests {
 
     #[test]
     fn a_permit_goes_to_the_longest_waiting_caller_and_nobody_else_is_woken() {
-        let change =
-            Change::Send { to: "/shop/orders".parse().unwrap(), messages: vec![NewMessage::of("x")], asks: None };
-        let write = Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change, by: None };
+        let change = Change::Send {
+            to: "/shop/orders".parse().unwrap(),
+            messages: vec![NewMessage::of("x")],
+            asks: None,
+        };
+        let write = Write {
+            client: ClientId(1),
+            sequence: 1,
+            lowest_unanswered: 1,
+            change,
+            by: None,
+        };
         let batcher = WriteBatcher::default();
-        let wait = || batcher.permit_or_wait(&write).expect_err("no turn is free, or somebody gathers");
+        let wait = || {
+            batcher
+                .permit_or_wait(&write)
+                .expect_err("no turn is free, or somebody gathers")
+        };
         let mut first = batcher.permit_or_wait(&write).unwrap();
         let mut carried = wait();
-        assert_eq!(first.take_batch(&write).len(), 1, "it came while the first one gathered");
-        assert!(matches!(carried.try_recv(), Err(oneshot::error::TryRecvError::Closed)), "its request was given up");
+        assert_eq!(
+            first.take_batch(&write).len(),
+            1,
+            "it came while the first one gathered"
+        );
+        assert!(
+            matches!(carried.try_recv(), Err(oneshot::error::TryRecvError::Closed)),
+            "its request was given up"
+        );
 
         let second = batcher.permit_or_wait(&write).expect("the second turn");
         let (gave_up, mut third, mut fourth) = (wait(), wait(), wait());
         drop(gave_up);
         drop(second);
-        let Ok(BatchNotice::Permit(permit)) = third.try_recv() else { panic!("it waited longest") };
+        let Ok(BatchNotice::Permit(permit)) = third.try_recv() else {
+            panic!("it waited longest")
+        };
         drop(first);
         assert!(fourth.try_recv().is_err(), "it goes along with the third");
         drop(permit);
-        assert!(matches!(fourth.try_recv(), Ok(BatchNotice::Permit(_))), "the third gave up before it took it along");
+        assert!(
+            matches!(fourth.try_recv(), Ok(BatchNotice::Permit(_))),
+            "the third gave up before it took it along"
+        );
         let queue = lock(&batcher.0.queue);
-        assert_eq!((queue.free, queue.is_collecting, queue.waiting.len()), (PERMITS, false, 0));
+        assert_eq!(
+            (queue.free, queue.is_collecting, queue.waiting.len()),
+            (PERMITS, false, 0)
+        );
     }
 }

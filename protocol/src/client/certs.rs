@@ -145,14 +145,23 @@ impl Authority {
         let key = folder.join(CA_KEY_FILE);
         match (certificate.exists(), key.exists()) {
             (true, true) => Self::load(&certificate, &key, cluster).map_err(|error| match error {
-                CertsError::Identity(IdentityError::NotPem { file, expected }) => {
-                    CertsError::DamagedAuthority { file, expected, certificate, key }
-                }
+                CertsError::Identity(IdentityError::NotPem { file, expected }) => CertsError::DamagedAuthority {
+                    file,
+                    expected,
+                    certificate,
+                    key,
+                },
                 other => other,
             }),
             (false, false) => Self::create(folder, cluster),
-            (true, false) => Err(CertsError::HalfAnAuthority { there: certificate, missing: key }),
-            (false, true) => Err(CertsError::HalfAnAuthority { there: key, missing: certificate }),
+            (true, false) => Err(CertsError::HalfAnAuthority {
+                there: certificate,
+                missing: key,
+            }),
+            (false, true) => Err(CertsError::HalfAnAuthority {
+                there: key,
+                missing: certificate,
+            }),
         }
     }
 
@@ -163,11 +172,25 @@ impl Authority {
         match (certificate.exists(), key.exists()) {
             (true, true) => {}
             (false, false) => return Err(CertsError::NoAuthority(folder.to_owned())),
-            (true, false) => return Err(CertsError::HalfAnAuthority { there: certificate, missing: key }),
-            (false, true) => return Err(CertsError::HalfAnAuthority { there: key, missing: certificate }),
+            (true, false) => {
+                return Err(CertsError::HalfAnAuthority {
+                    there: certificate,
+                    missing: key,
+                });
+            }
+            (false, true) => {
+                return Err(CertsError::HalfAnAuthority {
+                    there: key,
+                    missing: certificate,
+                });
+            }
         }
         let cluster = cluster_of(&identity::read_certificate(&certificate)?);
-        Self::load(&certificate, &key, &cluster.ok_or_else(|| CertsError::NoAuthority(folder.to_owned()))?)
+        Self::load(
+            &certificate,
+            &key,
+            &cluster.ok_or_else(|| CertsError::NoAuthority(folder.to_owned()))?,
+        )
     }
 
     /// Sets the validity of the certificates that are issued from now on. The default is [`CERTIFICATE_VALIDITY`].
@@ -186,7 +209,11 @@ impl Authority {
     /// certificate of another CA or holder is an error, and stays too.
     pub fn issue(&self, name: &NodeName, role: Role, folder: &Path) -> Result<Issued, CertsError> {
         check_label(name.as_str())?;
-        let holder = PeerName { name: name.clone(), role, cluster: self.cluster.clone() };
+        let holder = PeerName {
+            name: name.clone(),
+            role,
+            cluster: self.cluster.clone(),
+        };
         if self.has_valid_certificate(&holder, folder)? {
             return Ok(Issued::AlreadyThere);
         }
@@ -204,13 +231,18 @@ impl Authority {
         // Check that this CA signed the certificate. Otherwise anyone who can write to the folder could forge a
         // certificate with any name, and have it renewed.
         identity::verify(&self.certificate, &own, folder, identity::end_of(&own))?;
-        let names = || IdentityError::Nameless { file, names: identity::dns_names(&own) };
+        let names = || IdentityError::Nameless {
+            file,
+            names: identity::dns_names(&own),
+        };
         Ok(PeerName::from_certificates(std::slice::from_ref(&own)).map_err(|_| names())?)
     }
 
     /// When the certificate in a folder was made, in milliseconds since the Unix epoch. It may have expired.
     pub fn made_at(folder: &Path) -> Result<u64, CertsError> {
-        Ok(identity::made_at(&[identity::read_certificate(&folder.join(CERTIFICATE_FILE))?]))
+        Ok(identity::made_at(&[identity::read_certificate(
+            &folder.join(CERTIFICATE_FILE),
+        )?]))
     }
 
     /// Issues a new key and certificate for the holder of the certificate in a folder. This is safe to repeat, even
@@ -238,8 +270,15 @@ impl Authority {
         check_label(node.as_str())?;
         let key = new_key()?;
         let holder = self.node(node);
-        let certificate = certificate_params(&holder, self.validity)?.signed_by(&key, &self.issuer)?.pem();
-        Ok(NodeFile { settings, authority: self.pem.clone(), certificate, key: key.serialize_pem() })
+        let certificate = certificate_params(&holder, self.validity)?
+            .signed_by(&key, &self.issuer)?
+            .pem();
+        Ok(NodeFile {
+            settings,
+            authority: self.pem.clone(),
+            certificate,
+            key: key.serialize_pem(),
+        })
     }
 
     /// Issues a new certificate in PEM for the key in `shown`, which is the present certificate of `node` in DER. Fails
@@ -249,17 +288,30 @@ impl Authority {
         let origin = Path::new(node.as_str());
         let asked = self.node(node);
         identity::verify(&self.certificate, &shown, origin, identity::end_of(&shown))?;
-        let nameless = || IdentityError::Nameless { file: origin.into(), names: identity::dns_names(&shown) };
+        let nameless = || IdentityError::Nameless {
+            file: origin.into(),
+            names: identity::dns_names(&shown),
+        };
         let found = PeerName::from_certificates(std::slice::from_ref(&shown)).map_err(|_| nameless())?;
         if found != asked {
-            return Err(CertsError::OtherHolder { folder: origin.into(), found, asked });
+            return Err(CertsError::OtherHolder {
+                folder: origin.into(),
+                found,
+                asked,
+            });
         }
         let key = PublicKey::of(&shown).ok_or(rcgen::Error::UnsupportedSignatureAlgorithm)?;
-        Ok(certificate_params(&asked, self.validity)?.signed_by(&key, &self.issuer)?.pem())
+        Ok(certificate_params(&asked, self.validity)?
+            .signed_by(&key, &self.issuer)?
+            .pem())
     }
 
     fn node(&self, name: &NodeName) -> PeerName {
-        PeerName { name: name.clone(), role: Role::Node, cluster: self.cluster.clone() }
+        PeerName {
+            name: name.clone(),
+            role: Role::Node,
+            cluster: self.cluster.clone(),
+        }
     }
 
     fn make(&self, holder: &PeerName, folder: &Path, made: SystemTime) -> Result<(), CertsError> {
@@ -286,17 +338,30 @@ impl Authority {
         let pem = certificate.pem();
         let cluster = cluster.to_owned();
         let validity = CERTIFICATE_VALIDITY;
-        Ok(Self { cluster, certificate: der, pem, issuer: Issuer::new(params, key), validity })
+        Ok(Self {
+            cluster,
+            certificate: der,
+            pem,
+            issuer: Issuer::new(params, key),
+            validity,
+        })
     }
 
     fn load(file: &Path, key_file: &Path, cluster: &str) -> Result<Self, CertsError> {
         let certificate = identity::read_certificate(file)?;
-        let not_pem = |file: &Path, expected| IdentityError::NotPem { file: file.to_owned(), expected };
+        let not_pem = |file: &Path, expected| IdentityError::NotPem {
+            file: file.to_owned(),
+            expected,
+        };
         let text =
             |file: &Path, expected| String::from_utf8(identity::read(file)?).map_err(|_| not_pem(file, expected));
         let found = cluster_of(&certificate).unwrap_or_else(|| "(no CA of pando)".to_owned());
         if found != cluster {
-            return Err(CertsError::OtherCluster { file: file.to_owned(), found, asked: cluster.to_owned() });
+            return Err(CertsError::OtherCluster {
+                file: file.to_owned(),
+                found,
+                asked: cluster.to_owned(),
+            });
         }
         let key = KeyPair::from_pem(&text(key_file, "private key")?).map_err(|_| not_pem(key_file, "private key"))?;
         if !fits(&key, &certificate) {
@@ -309,7 +374,13 @@ impl Authority {
         let issuer = Issuer::new(authority_params(cluster)?, key);
         let cluster = cluster.to_owned();
         let validity = CERTIFICATE_VALIDITY;
-        Ok(Self { cluster, certificate, pem: text(file, "certificate")?, issuer, validity })
+        Ok(Self {
+            cluster,
+            certificate,
+            pem: text(file, "certificate")?,
+            issuer,
+            validity,
+        })
     }
 
     fn has_valid_certificate(&self, holder: &PeerName, folder: &Path) -> Result<bool, CertsError> {
@@ -324,7 +395,11 @@ impl Authority {
             && let Ok(found) = PeerName::from_certificates(&[own])
             && found != *holder
         {
-            return Err(CertsError::OtherHolder { folder: folder.to_owned(), found, asked: holder.clone() });
+            return Err(CertsError::OtherHolder {
+                folder: folder.to_owned(),
+                found,
+                asked: holder.clone(),
+            });
         }
         match Identity::load(folder) {
             Ok(identity) => Ok(*identity.authority() == self.certificate),
@@ -342,10 +417,12 @@ impl PublicKey {
     /// key is the last 65 or 97 bytes of the `SubjectPublicKeyInfo`.
     fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         let described = EndEntityCert::try_from(certificate).ok()?.subject_public_key_info();
-        [(65, &PKCS_ECDSA_P256_SHA256), (97, &PKCS_ECDSA_P384_SHA384)].into_iter().find_map(|(length, algorithm)| {
-            let key = Self(described[described.len().checked_sub(length)?..].to_vec(), algorithm);
-            (key.subject_public_key_info() == described.as_ref()).then_some(key)
-        })
+        [(65, &PKCS_ECDSA_P256_SHA256), (97, &PKCS_ECDSA_P384_SHA384)]
+            .into_iter()
+            .find_map(|(length, algorithm)| {
+                let key = Self(described[described.len().checked_sub(length)?..].to_vec(), algorithm);
+                (key.subject_public_key_info() == described.as_ref()).then_some(key)
+            })
     }
 }
 
@@ -398,9 +475,11 @@ fn authority_name(cluster: &str) -> String {
 }
 
 fn cluster_of(authority: &CertificateDer<'_>) -> Option<String> {
-    identity::dns_names(authority)
-        .iter()
-        .find_map(|name| name.strip_prefix("authority.")?.strip_suffix(".pando").map(str::to_owned))
+    identity::dns_names(authority).iter().find_map(|name| {
+        name.strip_prefix("authority.")?
+            .strip_suffix(".pando")
+            .map(str::to_owned)
+    })
 }
 
 fn fits(key: &KeyPair, certificate: &CertificateDer<'_>) -> bool {
@@ -410,7 +489,11 @@ fn fits(key: &KeyPair, certificate: &CertificateDer<'_>) -> bool {
 
 fn check_label(label: &str) -> Result<(), CertsError> {
     let fits_dns = ServerName::try_from(authority_name(label)).is_ok();
-    if fits_dns && label.parse::<NodeName>().is_ok() { Ok(()) } else { Err(CertsError::BadName(label.to_owned())) }
+    if fits_dns && label.parse::<NodeName>().is_ok() {
+        Ok(())
+    } else {
+        Err(CertsError::BadName(label.to_owned()))
+    }
 }
 
 /// Generates a P-256 key. The library's default curve is P-384, which makes each handshake several times slower.
@@ -419,14 +502,24 @@ fn new_key() -> Result<KeyPair, rcgen::Error> {
 }
 
 fn create_folder(folder: &Path) -> Result<(), CertsError> {
-    fs::create_dir_all(folder).map_err(|source| CertsError::Unwritable { file: folder.to_owned(), source })
+    fs::create_dir_all(folder).map_err(|source| CertsError::Unwritable {
+        file: folder.to_owned(),
+        source,
+    })
 }
 
 /// Replaces a file atomically, so that a reader or a crash never finds half of it. `mode` is for a new file. An
 /// existing file keeps its owner and permissions, so that the same users can still read it.
 fn write_atomically(file: &Path, text: &str, mode: u32) -> Result<(), CertsError> {
-    let replacement = FileReplacement::of(file).through(file.with_extension("new")).keeping_access(mode);
-    replacement.write(text.as_bytes()).map_err(|source| CertsError::Unwritable { file: file.to_owned(), source })
+    let replacement = FileReplacement::of(file)
+        .through(file.with_extension("new"))
+        .keeping_access(mode);
+    replacement
+        .write(text.as_bytes())
+        .map_err(|source| CertsError::Unwritable {
+            file: file.to_owned(),
+            source,
+        })
 }
 
 #[cfg(test)]

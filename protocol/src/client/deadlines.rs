@@ -51,6 +51,11 @@ impl Deadlines {
 
 /// Checks that the node is alive by sending it a cheap query. Any answer counts, even a refusal.
 async fn answers(connection: &Connection) -> bool {
-    let question = Call::Read { query: Query::Cluster, freshness: Freshness::Stale };
-    frames::call::<Answer>(connection, Channel::Client, &question, POLL_INTERVAL).await.is_ok()
+    let question = Call::Read {
+        query: Query::Cluster,
+        freshness: Freshness::Stale,
+    };
+    frames::call::<Answer>(connection, Channel::Client, &question, POLL_INTERVAL)
+        .await
+        .is_ok()
 }

@@ -57,5 +57,9 @@ fn advice(tried: &[(String, String)]) -> &'static str {
 }
 
 fn listed(tried: &[(String, String)]) -> String {
-    tried.iter().map(|(endpoint, why)| format!("{endpoint}: {why}")).collect::<Vec<_>>().join("; ")
+    tried
+        .iter()
+        .map(|(endpoint, why)| format!("{endpoint}: {why}"))
+        .collect::<Vec<_>>()
+        .join("; ")
 }

@@ -90,7 +90,9 @@ impl FrameBuffer {
     /// Takes the body of the next frame, or returns `None` if that is not complete yet. An oversized frame is refused
     /// as soon as its length has arrived.
     pub fn take(&mut self) -> Result<Option<Bytes>, CodecError> {
-        let Some(length) = self.bytes.first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
+        let Some(length) = self.bytes.first_chunk::<LENGTH_BYTES>() else {
+            return Ok(None);
+        };
         let length = codec::frame_length(*length)?;
         if self.bytes.len() < LENGTH_BYTES + length {
             return Ok(None);
@@ -120,13 +122,19 @@ pub struct FrameReader {
 impl FrameReader {
     /// A reader that begins at the current position of the stream.
     pub fn new(stream: RecvStream) -> Self {
-        Self { stream, buffer: FrameBuffer::default(), silence: None }
+        Self {
+            stream,
+            buffer: FrameBuffer::default(),
+            silence: None,
+        }
     }
 
     /// The next value, or `None` if the stream was finished between two frames. This waits as long as the connection
     /// lives, so put it under a deadline. After an error, the reader cannot be used again.
     pub async fn next<T: DeserializeOwned>(&mut self) -> Result<Option<T>, FrameError> {
-        let Some(body) = self.next_body().await? else { return Ok(None) };
+        let Some(body) = self.next_body().await? else {
+            return Ok(None);
+        };
         Ok(Some(codec::decode::<T, FRAME_LIMIT>(&body)?))
     }
 
@@ -142,7 +150,11 @@ impl FrameReader {
                 return Ok(Some(body));
             }
             if !self.fill().await? {
-                return if self.buffer.is_empty() { Ok(None) } else { Err(FrameError::Ended) };
+                return if self.buffer.is_empty() {
+                    Ok(None)
+                } else {
+                    Err(FrameError::Ended)
+                };
             }
         }
     }
@@ -186,16 +198,22 @@ impl FrameReader {
     }
 
     async fn fill(&mut self) -> Result<bool, FrameError> {
-        let Some(piece) = self.next_piece().await? else { return Ok(false) };
+        let Some(piece) = self.next_piece().await? else {
+            return Ok(false);
+        };
         self.buffer.push(&piece);
         Ok(true)
     }
 
     async fn next_piece(&mut self) -> Result<Option<Bytes>, FrameError> {
         let reading = self.stream.read_chunk(CHUNK, true);
-        let Some(silence) = self.silence else { return Ok(reading.await?.map(|chunk| chunk.bytes)) };
+        let Some(silence) = self.silence else {
+            return Ok(reading.await?.map(|chunk| chunk.bytes));
+        };
         let read = tokio::time::timeout_at(silence.until, reading).await;
-        let piece = read.map_err(|_| FrameError::Silent(silence.limit))??.map(|chunk| chunk.bytes);
+        let piece = read
+            .map_err(|_| FrameError::Silent(silence.limit))??
+            .map(|chunk| chunk.bytes);
         self.silence = silence.after(piece.as_ref().map_or(0, Bytes::len));
         Ok(piece)
     }
@@ -214,13 +232,21 @@ pub struct FrameWriter {
 impl FrameWriter {
     /// A writer that begins at the current position of the stream.
     pub fn new(stream: SendStream) -> Self {
-        Self { stream, is_for_version_1: false, connection: None }
+        Self {
+            stream,
+            is_for_version_1: false,
+            connection: None,
+        }
     }
 
     /// A writer for a stream of `connection`. If the other side runs an older protocol version, the writer leaves out
     /// the fields that this version does not know.
     pub fn on(connection: &quinn::Connection, stream: SendStream) -> Self {
-        Self { stream, is_for_version_1: speaks_previous_version(connection), connection: Some(connection.clone()) }
+        Self {
+            stream,
+            is_for_version_1: speaks_previous_version(connection),
+            connection: Some(connection.clone()),
+        }
     }
 
     /// Whether the other side speaks only the previous version of the protocol.
@@ -245,7 +271,11 @@ impl FrameWriter {
     /// Writes whole frames that are encoded already. For a peer with an older protocol version, newer fields are left
     /// out. If such a field is essential, this fails with [`CodecError::TooNew`] before it writes anything.
     pub async fn send_frames(&mut self, frames: &[u8]) -> Result<(), FrameError> {
-        let frames = if self.is_for_version_1 { Cow::Owned(to_version_1(frames)?) } else { Cow::Borrowed(frames) };
+        let frames = if self.is_for_version_1 {
+            Cow::Owned(to_version_1(frames)?)
+        } else {
+            Cow::Borrowed(frames)
+        };
         self.send_unchanged(&frames).await
     }
 
@@ -286,7 +316,11 @@ fn to_version_1(mut frames: &[u8]) -> Result<Vec<u8>, CodecError> {
         && let Some((body, rest)) = rest.split_at_checked(codec::frame_length(*length)?)
     {
         let is_extended = body.first() == Some(&EXTENDED_VERSION);
-        let body = if is_extended { Cow::Owned(codec::to_version_1(body)?) } else { Cow::Borrowed(body) };
+        let body = if is_extended {
+            Cow::Owned(codec::to_version_1(body)?)
+        } else {
+            Cow::Borrowed(body)
+        };
         older.extend((body.len() as u32).to_le_bytes()); // At most FRAME_LIMIT.
         older.extend_from_slice(&body);
         frames = rest;
@@ -298,7 +332,10 @@ fn to_version_1(mut frames: &[u8]) -> Result<Vec<u8>, CodecError> {
 /// Opens a QUIC stream, and sends the byte that names its purpose (`channel`). This waits for as long as the other side
 /// allows no more streams, so call it with a timeout.
 pub async fn open(connection: &quinn::Connection, channel: Channel) -> Result<(FrameWriter, FrameReader), FrameError> {
-    let (mut send, receive) = connection.open_bi().await.map_err(|lost| FrameError::Lost(describe(&lost)))?;
+    let (mut send, receive) = connection
+        .open_bi()
+        .await
+        .map_err(|lost| FrameError::Lost(describe(&lost)))?;
     send.write_all(&[channel as u8]).await?;
     let writer = FrameWriter::on(connection, send);
     writer.rank(channel);
@@ -313,13 +350,21 @@ pub async fn ask(
     channel: Channel,
     question: &impl Serialize,
 ) -> Result<FrameReader, FrameError> {
-    Ok(send_question(connection, channel, encode_question(connection, question)?).await?.1)
+    Ok(
+        send_question(connection, channel, encode_question(connection, question)?)
+            .await?
+            .1,
+    )
 }
 
 fn encode_question(connection: &quinn::Connection, question: &impl Serialize) -> Result<Vec<u8>, CodecError> {
     let question = codec::frame(question)?;
     let is_too_new = question[LENGTH_BYTES] == EXTENDED_VERSION && speaks_previous_version(connection);
-    if is_too_new { to_version_1(&question) } else { Ok(question) }
+    if is_too_new {
+        to_version_1(&question)
+    } else {
+        Ok(question)
+    }
 }
 
 async fn send_question(
@@ -327,10 +372,16 @@ async fn send_question(
     channel: Channel,
     question: Vec<u8>,
 ) -> Result<(FrameWriter, FrameReader), FrameError> {
-    let (send, receive) = connection.open_bi().await.map_err(|lost| FrameError::Lost(describe(&lost)))?;
+    let (send, receive) = connection
+        .open_bi()
+        .await
+        .map_err(|lost| FrameError::Lost(describe(&lost)))?;
     let mut writer = FrameWriter::new(send);
     writer.rank(channel);
-    writer.stream.write_all_chunks(&mut [vec![channel as u8].into(), question.into()]).await?;
+    writer
+        .stream
+        .write_all_chunks(&mut [vec![channel as u8].into(), question.into()])
+        .await?;
     writer.finish();
     Ok((writer, FrameReader::new(receive)))
 }

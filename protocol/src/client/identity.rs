@@ -55,7 +55,9 @@ pub enum NamelessPeer {
 impl PeerName {
     /// The peer of a connection, from the certificate that was verified when it was made.
     pub fn of(connection: &quinn::Connection) -> Result<Self, NamelessPeer> {
-        let shown = connection.peer_identity().and_then(|shown| shown.downcast::<Vec<CertificateDer<'static>>>().ok());
+        let shown = connection
+            .peer_identity()
+            .and_then(|shown| shown.downcast::<Vec<CertificateDer<'static>>>().ok());
         Self::from_certificates(shown.as_deref().map(Vec::as_slice).unwrap_or_default())
     }
 
@@ -63,7 +65,10 @@ impl PeerName {
     pub fn from_certificates(chain: &[CertificateDer<'_>]) -> Result<Self, NamelessPeer> {
         let own = chain.first().ok_or(NamelessPeer::NoCertificate)?;
         let names = dns_names(own);
-        names.iter().find_map(|name| Self::parse(name)).ok_or(NamelessPeer::NoName(names))
+        names
+            .iter()
+            .find_map(|name| Self::parse(name))
+            .ok_or(NamelessPeer::NoName(names))
     }
 
     /// The DNS name of the holder in certificates.
@@ -145,7 +150,10 @@ impl IdentityFiles {
 
     /// The same files with another certificate, in PEM.
     pub fn with_certificate(self, certificate: &str) -> Self {
-        Self { certificate: certificate.into(), ..self }
+        Self {
+            certificate: certificate.into(),
+            ..self
+        }
     }
 }
 
@@ -237,16 +245,30 @@ impl Identity {
         let key = PrivateKeyDer::from_pem_slice(&files.key).map_err(|e| not_pem(&file(KEY_FILE), "private key", &e))?;
         verify(&authority, &certificate, folder, SystemTime::now())?;
         let valid_until = end_of(&certificate);
-        let own = PeerName::from_certificates(std::slice::from_ref(&certificate))
-            .map_err(|_| IdentityError::Nameless { file: file(CERTIFICATE_FILE), names: dns_names(&certificate) })?;
+        let own =
+            PeerName::from_certificates(std::slice::from_ref(&certificate)).map_err(|_| IdentityError::Nameless {
+                file: file(CERTIFICATE_FILE),
+                names: dns_names(&certificate),
+            })?;
         let configurations = tls::configurations(&authority, &certificate, &key).map_err(|error| match error {
-            rustls::Error::InconsistentKeys(_) => {
-                IdentityError::KeyDoesNotFit { key: file(KEY_FILE), certificate: file(CERTIFICATE_FILE) }
-            }
-            other => IdentityError::Unusable { folder: folder.to_owned(), why: other.to_string() },
+            rustls::Error::InconsistentKeys(_) => IdentityError::KeyDoesNotFit {
+                key: file(KEY_FILE),
+                certificate: file(CERTIFICATE_FILE),
+            },
+            other => IdentityError::Unusable {
+                folder: folder.to_owned(),
+                why: other.to_string(),
+            },
         })?;
         let derivation = hmac::Key::new(hmac::HMAC_SHA256, key.secret_der());
-        Ok(Self(Arc::new(Parts { own, authority, certificate, valid_until, configurations, derivation })))
+        Ok(Self(Arc::new(Parts {
+            own,
+            authority,
+            certificate,
+            valid_until,
+            configurations,
+            derivation,
+        })))
     }
 
     /// The holder of the certificate.
@@ -286,7 +308,12 @@ impl Identity {
 
     /// The DNS name of the node `name` in the same cluster. Dialling with it verifies that this node answers.
     pub fn server_name(&self, name: &NodeName) -> String {
-        PeerName { name: name.clone(), role: Role::Node, cluster: self.cluster().to_owned() }.dns_name()
+        PeerName {
+            name: name.clone(),
+            role: Role::Node,
+            cluster: self.cluster().to_owned(),
+        }
+        .dns_name()
     }
 
     /// The certificate of the CA.
@@ -327,22 +354,30 @@ fn certificate(pem: &[u8], file: &Path) -> Result<CertificateDer<'static>, Ident
 }
 
 pub(super) fn read(file: &Path) -> Result<Vec<u8>, IdentityError> {
-    std::fs::read(file).map(|bytes| crate::types::input::without_bom(&bytes).to_vec()).map_err(|source| {
-        match source.kind() {
+    std::fs::read(file)
+        .map(|bytes| crate::types::input::without_bom(&bytes).to_vec())
+        .map_err(|source| match source.kind() {
             io::ErrorKind::NotFound => IdentityError::Missing(file.to_owned()),
-            _ => IdentityError::Unreadable { file: file.to_owned(), source },
-        }
-    })
+            _ => IdentityError::Unreadable {
+                file: file.to_owned(),
+                source,
+            },
+        })
 }
 
 // The parser's error is discarded, because it may quote bytes of a private key.
 fn not_pem(file: &Path, expected: &'static str, _: &pem::Error) -> IdentityError {
-    IdentityError::NotPem { file: file.to_owned(), expected }
+    IdentityError::NotPem {
+        file: file.to_owned(),
+        expected,
+    }
 }
 
 /// When a certificate expires. It is the Unix epoch if the certificate cannot be parsed.
 pub(super) fn end_of(certificate: &CertificateDer<'_>) -> SystemTime {
-    let Ok(parsed) = EndEntityCert::try_from(certificate) else { return UNIX_EPOCH };
+    let Ok(parsed) = EndEntityCert::try_from(certificate) else {
+        return UNIX_EPOCH;
+    };
     // webpki reveals the expiry date only in its error for an expired certificate. So verify the certificate at a time
     // in the far future. No CA is needed, because webpki checks the time first.
     let never = UnixTime::since_unix_epoch(Duration::from_secs(u64::MAX));
@@ -355,11 +390,21 @@ pub(super) fn end_of(certificate: &CertificateDer<'_>) -> SystemTime {
 
 /// When the first certificate of a chain was made, in milliseconds since the Unix epoch. It is 0 if that is unknown.
 pub fn made_at(chain: &[CertificateDer<'_>]) -> u64 {
-    let Some(Ok(parsed)) = chain.first().map(EndEntityCert::try_from) else { return 0 };
+    let Some(Ok(parsed)) = chain.first().map(EndEntityCert::try_from) else {
+        return 0;
+    };
     // webpki reveals the start of the validity only in its error for a certificate that is not valid yet. So verify the
     // certificate at the Unix epoch.
     let epoch = UnixTime::since_unix_epoch(Duration::ZERO);
-    match parsed.verify_for_usage(webpki::ALL_VERIFICATION_ALGS, &[], &[], epoch, KeyUsage::client_auth(), None, None) {
+    match parsed.verify_for_usage(
+        webpki::ALL_VERIFICATION_ALGS,
+        &[],
+        &[],
+        epoch,
+        KeyUsage::client_auth(),
+        None,
+        None,
+    ) {
         Err(webpki::Error::CertNotValidYet { not_before, .. }) => (not_before.as_secs() + BACKDATED.as_secs()) * 1000,
         Err(_) | Ok(_) => 0,
     }
@@ -368,7 +413,9 @@ pub fn made_at(chain: &[CertificateDer<'_>]) -> u64 {
 /// When the certificate of a connection's peer was made, in milliseconds since the Unix epoch. It is 0 if that is
 /// unknown.
 pub fn peer_made_at(connection: &quinn::Connection) -> u64 {
-    let shown = connection.peer_identity().and_then(|shown| shown.downcast::<Vec<CertificateDer<'static>>>().ok());
+    let shown = connection
+        .peer_identity()
+        .and_then(|shown| shown.downcast::<Vec<CertificateDer<'static>>>().ok());
     shown.map_or(0, |chain| made_at(&chain))
 }
 
@@ -380,7 +427,10 @@ pub(super) fn verify(
     folder: &Path,
     at: SystemTime,
 ) -> Result<(), IdentityError> {
-    let unusable = |file: &str, why: String| IdentityError::Unusable { folder: folder.join(file), why };
+    let unusable = |file: &str, why: String| IdentityError::Unusable {
+        folder: folder.join(file),
+        why,
+    };
     let anchor = webpki::anchor_from_trusted_cert(authority).map_err(|e| unusable(CA_FILE, e.to_string()))?;
     let parsed = EndEntityCert::try_from(certificate).map_err(|e| unusable(CERTIFICATE_FILE, e.to_string()))?;
     let at = at.duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -397,9 +447,10 @@ pub(super) fn verify(
     verified.map(drop).map_err(|error| match error {
         webpki::Error::CertExpired { .. } => IdentityError::Expired(file),
         webpki::Error::CertNotValidYet { .. } => IdentityError::NotYetValid(file),
-        webpki::Error::UnknownIssuer | webpki::Error::InvalidSignatureForPublicKey => {
-            IdentityError::OtherAuthority { certificate: file, authority: folder.join(CA_FILE) }
-        }
+        webpki::Error::UnknownIssuer | webpki::Error::InvalidSignatureForPublicKey => IdentityError::OtherAuthority {
+            certificate: file,
+            authority: folder.join(CA_FILE),
+        },
         other => unusable(CERTIFICATE_FILE, other.to_string()),
     })
 }
@@ -420,9 +471,18 @@ mod tests {
     #[test]
     fn a_name_has_exactly_four_labels_and_a_known_role() {
         let name = PeerName::parse("n1.node.grove.pando").unwrap();
-        assert_eq!((name.name.as_str(), name.role, name.cluster.as_str()), ("n1", Role::Node, "grove"));
+        assert_eq!(
+            (name.name.as_str(), name.role, name.cluster.as_str()),
+            ("n1", Role::Node, "grove")
+        );
         assert_eq!(name.dns_name(), "n1.node.grove.pando");
-        for bad in ["node.grove.pando", "n1.root.grove.pando", "n1.node.grove.pando.x", "n1.node.grove.com", ""] {
+        for bad in [
+            "node.grove.pando",
+            "n1.root.grove.pando",
+            "n1.node.grove.pando.x",
+            "n1.node.grove.com",
+            "",
+        ] {
             assert_eq!(PeerName::parse(bad), None, "{bad:?}");
         }
     }
@@ -431,7 +491,10 @@ mod tests {
     fn an_identity_knows_its_name_role_and_cluster() {
         let (_folder, own) = issued("n1");
         let identity = Identity::load(&own).unwrap();
-        assert_eq!((identity.name().as_str(), identity.role(), identity.cluster()), ("n1", Role::Node, "grove"));
+        assert_eq!(
+            (identity.name().as_str(), identity.role(), identity.cluster()),
+            ("n1", Role::Node, "grove")
+        );
     }
 
     #[test]
@@ -450,7 +513,10 @@ mod tests {
         assert!(matches!(Identity::load(&own), Err(IdentityError::NotPem { .. })));
         std::fs::remove_file(own.join(KEY_FILE)).unwrap();
         let missing = Identity::load(&own).unwrap_err().to_string();
-        assert!(missing.contains("key.pem") && missing.contains("pando certs"), "{missing}");
+        assert!(
+            missing.contains("key.pem") && missing.contains("pando certs"),
+            "{missing}"
+        );
         std::fs::create_dir(own.join(KEY_FILE)).unwrap();
         assert!(matches!(Identity::load(&own), Err(IdentityError::Unreadable { .. })));
         std::fs::remove_dir(own.join(KEY_FILE)).unwrap();
@@ -463,6 +529,9 @@ mod tests {
         let (_folder, own) = issued("n1");
         let (_other_folder, other) = issued("n1");
         std::fs::copy(other.join(CA_FILE), own.join(CA_FILE)).unwrap();
-        assert!(matches!(Identity::load(&own), Err(IdentityError::OtherAuthority { .. })));
+        assert!(matches!(
+            Identity::load(&own),
+            Err(IdentityError::OtherAuthority { .. })
+        ));
     }
 }

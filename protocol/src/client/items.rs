@@ -31,10 +31,13 @@ impl Items {
         match next {
             Ok(Some(Item::Failed(why))) => Err(why.into()),
             Ok(item) => Ok(item),
-            Err(FrameError::Codec(why)) => {
-                Err(ClientError::Protocol { endpoint: self.endpoint.clone(), why: why.to_string() })
-            }
-            Err(lost) => Err(ClientError::Unreachable { tried: vec![(self.endpoint.clone(), lost.to_string())] }),
+            Err(FrameError::Codec(why)) => Err(ClientError::Protocol {
+                endpoint: self.endpoint.clone(),
+                why: why.to_string(),
+            }),
+            Err(lost) => Err(ClientError::Unreachable {
+                tried: vec![(self.endpoint.clone(), lost.to_string())],
+            }),
         }
     }
 }

@@ -40,7 +40,10 @@ impl NodeFile {
                 None if line.is_empty() || line.starts_with('#') => {}
                 None => match setting(line) {
                     Some(new) if settings.iter().any(|(name, _)| *name == new.0) => {
-                        return Err(format!("line {number} sets {} a second time: keep one of the two", new.0));
+                        return Err(format!(
+                            "line {number} sets {} a second time: keep one of the two",
+                            new.0
+                        ));
                     }
                     Some(new) => settings.push(new),
                     None => return Err(format!("line {number} is not a setting such as PANDO_NODE_SLOTS=100")),
@@ -48,7 +51,12 @@ impl NodeFile {
             }
         }
         match <[String; 3]>::try_from(blocks) {
-            Ok([authority, certificate, key]) if !is_in_block => Ok(Self { settings, authority, certificate, key }),
+            Ok([authority, certificate, key]) if !is_in_block => Ok(Self {
+                settings,
+                authority,
+                certificate,
+                key,
+            }),
             _ => Err("it does not hold two certificates and a key: copy the file of `pando setup` again".into()),
         }
     }
@@ -59,7 +67,9 @@ pub fn setting(line: &str) -> Option<(String, String)> {
     let (name, value) = line.split_once('=')?;
     let name = name.trim().to_ascii_uppercase();
     let value = value.trim();
-    let unquoted = ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
+    let unquoted = ['"', '\'']
+        .into_iter()
+        .find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
     let is_name =
         name.starts_with("PANDO_NODE_") && name.bytes().all(|byte| byte.is_ascii_alphabetic() || byte == b'_');
     is_name.then(|| (name, unquoted.unwrap_or(value).to_owned()))
@@ -72,8 +82,12 @@ impl fmt::Display for NodeFile {
             f,
             "# Keep it secret, because it holds the node's key. You can add settings from `pando-node run --help`."
         )?;
-        self.settings.iter().try_for_each(|(name, value)| writeln!(f, "{name}={value}"))?;
-        [&self.authority, &self.certificate, &self.key].iter().try_for_each(|block| write!(f, "\n{}\n", block.trim()))
+        self.settings
+            .iter()
+            .try_for_each(|(name, value)| writeln!(f, "{name}={value}"))?;
+        [&self.authority, &self.certificate, &self.key]
+            .iter()
+            .try_for_each(|block| write!(f, "\n{}\n", block.trim()))
     }
 }
 
@@ -84,7 +98,12 @@ mod tests {
     fn file() -> NodeFile {
         let block = |name| format!("-----BEGIN X-----\n{name}==\n-----END X-----\n");
         let settings = vec![("PANDO_NODE_LABELS".into(), "zone=a".into())];
-        NodeFile { settings, authority: block("ca"), certificate: block("cert"), key: block("key") }
+        NodeFile {
+            settings,
+            authority: block("ca"),
+            certificate: block("cert"),
+            key: block("key"),
+        }
     }
 
     #[test]

@@ -61,7 +61,13 @@ impl Numbering {
     pub(super) fn new(id: ClientId) -> Self {
         let status = IdStatus::New;
         let unanswered = BTreeSet::new();
-        Self(Mutex::new(Numbers { id, status, last: 0, unanswered, used: Instant::now() }))
+        Self(Mutex::new(Numbers {
+            id,
+            status,
+            last: 0,
+            unanswered,
+            used: Instant::now(),
+        }))
     }
 
     /// Assigns the next sequence number. This waits while the client's first change, which registers its id, is in
@@ -103,7 +109,14 @@ impl Numbering {
         let sequence = numbers.last;
         numbers.unanswered.insert(sequence);
         let lowest_unanswered = numbers.unanswered.first().copied().unwrap_or(sequence);
-        Ok(Numbered { numbering: self, client, sequence, lowest_unanswered, first, is_known: false })
+        Ok(Numbered {
+            numbering: self,
+            client,
+            sequence,
+            lowest_unanswered,
+            first,
+            is_known: false,
+        })
     }
 
     fn lock(&self) -> MutexGuard<'_, Numbers> {
@@ -114,8 +127,19 @@ impl Numbering {
 impl Numbered<'_> {
     /// The change with its number.
     pub(super) fn write(&self, change: Change) -> Write {
-        let Self { client, sequence, lowest_unanswered, .. } = self;
-        Write { client: *client, sequence: *sequence, lowest_unanswered: *lowest_unanswered, change, by: None }
+        let Self {
+            client,
+            sequence,
+            lowest_unanswered,
+            ..
+        } = self;
+        Write {
+            client: *client,
+            sequence: *sequence,
+            lowest_unanswered: *lowest_unanswered,
+            change,
+            by: None,
+        }
     }
 
     /// Records that the change was applied, so the cluster knows the client.
@@ -152,7 +176,12 @@ mod tests {
     use super::*;
 
     fn numbers(numbered: &Numbered<'_>) -> (u128, u64, u64) {
-        let Write { client, sequence, lowest_unanswered, .. } = numbered.write(Change::Delete("t".parse().unwrap()));
+        let Write {
+            client,
+            sequence,
+            lowest_unanswered,
+            ..
+        } = numbered.write(Change::Delete("t".parse().unwrap()));
         (client.0, sequence, lowest_unanswered)
     }
 

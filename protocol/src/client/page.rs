@@ -64,10 +64,18 @@ impl PageRequest {
         let page = match path.strip_prefix("/ui/") {
             Some(page) if !page.contains('/') => page,
             None if matches!(path, "/" | "/ui") => return Err(PageResponse::redirect("ui/")),
-            _ => return Err(PageResponse::text(404, "There is no such page. The dashboard is at /ui/.")),
+            _ => {
+                return Err(PageResponse::text(
+                    404,
+                    "There is no such page. The dashboard is at /ui/.",
+                ));
+            }
         };
         let Some(body) = body.filter(|_| path.len() + query.len() <= MAX_FORM) else {
-            return Err(PageResponse::text(413, &format!("An address or a form may have at most {MAX_FORM} bytes.")));
+            return Err(PageResponse::text(
+                413,
+                &format!("An address or a form may have at most {MAX_FORM} bytes."),
+            ));
         };
         let form = match head.method {
             Method::GET | Method::HEAD => None,
@@ -83,14 +91,24 @@ impl PageRequest {
             _ => return Err(PageResponse::text(405, "Use GET or POST.").with("allow", "GET, HEAD, POST")),
         };
         let version = header(&head.headers, VERSION_HEADER).map(str::to_owned);
-        Ok(Self { page: page.into(), query: query.into(), form, version })
+        Ok(Self {
+            page: page.into(),
+            query: query.into(),
+            form,
+            version,
+        })
     }
 }
 
 impl PageResponse {
     /// A response with a body of this media type.
     pub fn new(status: u16, media_type: &str, body: String) -> Self {
-        Self { status, headers: Vec::new(), body }.with("content-type", format!("{media_type}; charset=utf-8"))
+        Self {
+            status,
+            headers: Vec::new(),
+            body,
+        }
+        .with("content-type", format!("{media_type}; charset=utf-8"))
     }
 
     /// A response of plain text.
@@ -100,7 +118,11 @@ impl PageResponse {
 
     /// A response without a body.
     pub fn empty(status: u16) -> Self {
-        Self { status, headers: Vec::new(), body: String::new() }
+        Self {
+            status,
+            headers: Vec::new(),
+            body: String::new(),
+        }
     }
 
     /// Sends the browser to a relative address.
@@ -119,7 +141,10 @@ impl PageResponse {
     pub fn with_cookie(self, name: &str, secret: &str, is_tls: bool) -> Self {
         let secure = if is_tls { "; Secure" } else { "" };
         let end = if secret.is_empty() { "; Max-Age=0" } else { "" };
-        self.with("set-cookie", format!("{name}={secret}; HttpOnly; SameSite=Lax{secure}{end}"))
+        self.with(
+            "set-cookie",
+            format!("{name}={secret}; HttpOnly; SameSite=Lax{secure}{end}"),
+        )
     }
 
     /// The HTTP response, with the content security policy.
@@ -147,7 +172,10 @@ impl PageResponse {
 
 /// The value of the cookie with this name.
 pub fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
-    let mut pairs = headers.get_all(COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    let mut pairs = headers
+        .get_all(COOKIE)
+        .iter()
+        .flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
     pairs.find_map(|pair| str::from_utf8(pair).ok()?.trim().strip_prefix(name)?.strip_prefix('='))
 }
 
@@ -158,7 +186,11 @@ pub fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 /// cannot set headers. If neither matches, the error explains how to configure a proxy.
 fn ensure_same_origin(headers: &HeaderMap) -> Result<(), String> {
     if let Some(site) = header(headers, "sec-fetch-site") {
-        return if site == "same-origin" { Ok(()) } else { Err(String::new()) };
+        return if site == "same-origin" {
+            Ok(())
+        } else {
+            Err(String::new())
+        };
     }
     let origin = header(headers, ORIGIN.as_str()).and_then(|origin| origin.split_once("://"));
     let (_, origin) = origin.ok_or_else(String::new)?;

@@ -30,8 +30,12 @@ impl Client {
         }
         // Fetch a small file first, to find a node that is alive. The form cannot be retried, and the node that served
         // the previous page may have died since.
-        let (connection, _) =
-            self.read_page(&PageRequest { page: "icon.svg".into(), ..PageRequest::default() }).await?;
+        let (connection, _) = self
+            .read_page(&PageRequest {
+                page: "icon.svg".into(),
+                ..PageRequest::default()
+            })
+            .await?;
         let submit = async {
             match begin(&connection, request).await.map_err(|_| Rejection::Unknown)? {
                 (PageReceipt::Refused(why), _) => Ok(PageResponse::text(503, &format!("Nothing was changed: {why}"))),
@@ -56,7 +60,10 @@ impl Client {
             let read = read(&connection, request).await;
             // Make the client switch to another node if this one failed or has no leader. `is_in_use` is false if a
             // concurrent request has already switched away from this node, and then no second switch is needed.
-            let is_in_use = lock(&self.current).connection.as_ref().is_some_and(|(current, _)| *current == index);
+            let is_in_use = lock(&self.current)
+                .connection
+                .as_ref()
+                .is_some_and(|(current, _)| *current == index);
             if is_in_use && !matches!(read, Ok((PageReceipt::Current, _))) {
                 self.switch_endpoint();
             }
@@ -76,7 +83,10 @@ async fn read(connection: &quinn::Connection, request: &PageRequest) -> Result<(
         Ok((PageReceipt::Refused(why), _)) => Err(why),
         Ok((receipt, mut reader)) => {
             reader.limit_silence(Some(PAGE_LIMIT));
-            Ok((receipt, reader.expect_answer().await.map_err(|error| error.to_string())?))
+            Ok((
+                receipt,
+                reader.expect_answer().await.map_err(|error| error.to_string())?,
+            ))
         }
         // The stream failed, but the connection is open. An older node does this if it does not know page requests.
         Err(_) if connection.close_reason().is_none() => Err("it runs an older pando that has no web page".into()),

@@ -113,7 +113,10 @@ async fn send(client: &Client, to: &Path, limit: Duration, batch: Vec<Waiting>) 
     let (messages, replies): (Vec<_>, Vec<_>) = batch.into_iter().map(|one| (one.message, one.reply)).unzip();
     let change = Change::send(to.clone(), messages, None);
     match client.change(change, limit).await {
-        Ok(Reply::Changed(Changed { mail: Some(MailChanged::Sent(sent)), .. })) => {
+        Ok(Reply::Changed(Changed {
+            mail: Some(MailChanged::Sent(sent)),
+            ..
+        })) => {
             for (reply, receipt) in replies.into_iter().zip(receipts(sent)) {
                 // The caller may have dropped its `Pending`.
                 _ = reply.send(Ok(receipt));
@@ -136,14 +139,25 @@ fn fail(replies: Vec<oneshot::Sender<Result<Receipt, Arc<ClientError>>>>, error:
 
 /// The receipts of a request, in its order.
 fn receipts(sent: Sent) -> impl Iterator<Item = Receipt> {
-    let Sent { first, accepted: _, known, .. } = sent;
+    let Sent {
+        first,
+        accepted: _,
+        known,
+        ..
+    } = sent;
     let mut next = first;
     let mut known = known.into_iter().peekable();
     (0u32..).map(move |index| match known.next_if(|known| known.index == index) {
-        Some(known) => Receipt { number: known.number, known: true },
+        Some(known) => Receipt {
+            number: known.number,
+            known: true,
+        },
         None => {
             next += 1;
-            Receipt { number: next - 1, known: false }
+            Receipt {
+                number: next - 1,
+                known: false,
+            }
         }
     })
 }
@@ -156,23 +170,43 @@ mod tests {
     #[test]
     fn new_messages_are_numbered_in_order_around_those_that_were_known() {
         let known = vec![Known { index: 1, number: 3 }, Known { index: 3, number: 11 }];
-        let numbers: Vec<_> =
-            receipts(Sent { first: 10, accepted: 2, known, duplicates: Default::default(), due: None })
-                .take(4)
-                .collect();
+        let numbers: Vec<_> = receipts(Sent {
+            first: 10,
+            accepted: 2,
+            known,
+            duplicates: Default::default(),
+            due: None,
+        })
+        .take(4)
+        .collect();
         let receipt = |number, known| Receipt { number, known };
-        assert_eq!(numbers, [receipt(10, false), receipt(3, true), receipt(11, false), receipt(11, true)]);
+        assert_eq!(
+            numbers,
+            [
+                receipt(10, false),
+                receipt(3, true),
+                receipt(11, false),
+                receipt(11, true)
+            ]
+        );
     }
 
     #[test]
     fn a_request_takes_what_fits_and_at_least_one() {
         let waiting = |bytes: &[usize]| -> Vec<Waiting> {
-            let one = |bytes: &usize| Waiting { message: NewMessage::of(vec![0; *bytes]), reply: oneshot::channel().0 };
+            let one = |bytes: &usize| Waiting {
+                message: NewMessage::of(vec![0; *bytes]),
+                reply: oneshot::channel().0,
+            };
             bytes.iter().map(one).collect()
         };
         assert_eq!(fits(&waiting(&[])), 0);
         assert_eq!(fits(&waiting(&[1, 2, 3])), 3);
-        assert_eq!(fits(&waiting(&[MAX_BATCH_BYTES + 1, 1])), 1, "the cluster says what is wrong with it");
+        assert_eq!(
+            fits(&waiting(&[MAX_BATCH_BYTES + 1, 1])),
+            1,
+            "the cluster says what is wrong with it"
+        );
         assert_eq!(fits(&waiting(&[MAX_BATCH_BYTES - 1_000, 1, 1])), 3);
         assert_eq!(fits(&waiting(&[MAX_BATCH_BYTES - 300, 1, 1])), 2);
     }

@@ -156,7 +156,11 @@ fn bind_with(
     let receive_buffer = socket.recv_buffer_size()?;
     let mut endpoint = Endpoint::new(config, server, socket.into(), Arc::new(socket::Runtime))?;
     dial_as(&mut endpoint, identity, tuning);
-    Ok(Bound { endpoint, send_buffer, receive_buffer })
+    Ok(Bound {
+        endpoint,
+        send_buffer,
+        receive_buffer,
+    })
 }
 
 /// Makes the endpoint present the certificate of `identity` to new incoming connections. Existing connections keep the
@@ -174,13 +178,24 @@ pub fn dial_as(endpoint: &mut Endpoint, identity: &Identity, tuning: &Tuning) {
 /// Makes `endpoint` present this identity when it dials from now on. Each new connection tells the dialled node its
 /// `purpose`, such as carrying heartbeats.
 pub fn dial_for(purpose: Purpose, endpoint: &mut Endpoint, identity: &Identity, tuning: &Tuning) {
-    let search = if purpose == Purpose::Session { PacketSearch::Brief } else { PacketSearch::Full };
+    let search = if purpose == Purpose::Session {
+        PacketSearch::Brief
+    } else {
+        PacketSearch::Full
+    };
     dial_with(purpose, search, endpoint, identity, tuning);
 }
 
 fn dial_with(purpose: Purpose, search: PacketSearch, endpoint: &mut Endpoint, identity: &Identity, tuning: &Tuning) {
     let mut client = quinn::ClientConfig::new(identity.configurations().quic_client.clone());
-    let mut transport = tuning.transport(search, if purpose == Purpose::Bulk { BULK_WINDOW } else { STREAM_WINDOW });
+    let mut transport = tuning.transport(
+        search,
+        if purpose == Purpose::Bulk {
+            BULK_WINDOW
+        } else {
+            STREAM_WINDOW
+        },
+    );
     if purpose == Purpose::Session {
         // Allow no incoming streams, because a voter opens none on a session connection. Quinn would otherwise allocate
         // state for each allowed stream on every attempt to dial.
@@ -276,7 +291,10 @@ pub async fn dial(
     limit: Duration,
 ) -> Result<Connection, DialError> {
     let end = Instant::now() + limit;
-    let unresolved = |why: String| DialError::Unresolved { address: address.to_owned(), why };
+    let unresolved = |why: String| DialError::Unresolved {
+        address: address.to_owned(),
+        why,
+    };
     let found = tokio::time::timeout_at(end, tokio::net::lookup_host(address)).await;
     let addresses: Vec<SocketAddr> = found
         .map_err(|_| unresolved(format!("no answer within {limit:.1?}")))?
@@ -289,14 +307,19 @@ pub async fn dial(
         let refusal = &refusal;
         async move {
             let connecting = endpoint.connect(peer, server_name).map_err(|e| e.to_string())?;
-            connecting.await.map_err(|lost| refusal.get_or_init(|| describe(&lost)).clone())
+            connecting
+                .await
+                .map_err(|lost| refusal.get_or_init(|| describe(&lost)).clone())
         }
     };
     match tokio::time::timeout_at(end, first_to_answer(addresses, attempt)).await {
         Ok(Some(Ok(connection))) => Ok(connection),
         Ok(Some(Err(why))) => Err(DialError::Failed(refusal.get().cloned().unwrap_or(why))),
         Ok(None) => Err(unresolved("the name has no address".to_owned())),
-        Err(_) => Err(refusal.get().cloned().map_or(DialError::Silent(limit), DialError::Failed)),
+        Err(_) => Err(refusal
+            .get()
+            .cloned()
+            .map_or(DialError::Silent(limit), DialError::Failed)),
     }
 }
 

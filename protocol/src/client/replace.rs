@@ -18,7 +18,12 @@ impl FileReplacement {
     /// Prepares to replace `path`, with `.new` appended to its name as the temporary file. Two replacements must not
     /// use the same temporary file at once.
     pub fn of(path: &Path) -> Self {
-        Self { path: path.to_owned(), temporary: path.with_added_extension("new"), mode: 0o666, owner: None }
+        Self {
+            path: path.to_owned(),
+            temporary: path.with_added_extension("new"),
+            mode: 0o666,
+            owner: None,
+        }
     }
 
     /// Uses another temporary file, which must be in the same folder.
@@ -29,7 +34,11 @@ impl FileReplacement {
     /// Keeps the owner and the permissions of the old file. If there is no old file, the new one gets `mode`.
     pub fn keeping_access(self, mode: u32) -> Self {
         match fs::metadata(&self.path) {
-            Ok(old) => Self { mode: old.mode() & 0o777, owner: Some((old.uid(), old.gid())), ..self },
+            Ok(old) => Self {
+                mode: old.mode() & 0o777,
+                owner: Some((old.uid(), old.gid())),
+                ..self
+            },
             Err(_) => Self { mode, ..self },
         }
     }
@@ -60,7 +69,11 @@ impl FileReplacement {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(self.mode).open(&self.temporary)?;
+        let mut file = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(self.mode)
+            .open(&self.temporary)?;
         if let Some((user, group)) = self.owner {
             let made = file.metadata()?;
             if (made.uid(), made.gid()) != (user, group) {
@@ -96,8 +109,14 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("key.pem");
         fs::write(folder.path().join("key.pem.new"), "left by a crash").unwrap();
-        FileReplacement::of(&file).keeping_access(0o600).write(b"first").unwrap();
-        FileReplacement::of(&file).keeping_access(0o644).write(b"second").unwrap();
+        FileReplacement::of(&file)
+            .keeping_access(0o600)
+            .write(b"first")
+            .unwrap();
+        FileReplacement::of(&file)
+            .keeping_access(0o644)
+            .write(b"second")
+            .unwrap();
         assert_eq!(fs::metadata(&file).unwrap().mode() & 0o777, 0o600);
     }
 }

@@ -22,22 +22,33 @@ const LIMIT: Duration = Duration::from_secs(10);
 
 fn identity(folder: &Path, name: &str, role: Role) -> Identity {
     let own = folder.join(format!("{name}-{role}"));
-    Authority::create_or_load(folder, "grove").unwrap().issue(&name.parse().unwrap(), role, &own).unwrap();
+    Authority::create_or_load(folder, "grove")
+        .unwrap()
+        .issue(&name.parse().unwrap(), role, &own)
+        .unwrap();
     Identity::load(&own).unwrap()
 }
 
 fn leader(name: &str) -> Answer {
-    Ok(Reply::Transferred { leader: name.parse().unwrap() })
+    Ok(Reply::Transferred {
+        leader: name.parse().unwrap(),
+    })
 }
 
 fn read() -> Call {
-    Call::Read { query: Query::Nodes, freshness: Freshness::Stale }
+    Call::Read {
+        query: Query::Nodes,
+        freshness: Freshness::Stale,
+    }
 }
 
 #[test]
 fn a_handshake_takes_one_round_trip_and_the_fast_key_exchange() {
     let folder = TempDir::new().unwrap();
-    let (node, admin) = (identity(folder.path(), "n1", Role::Node), identity(folder.path(), "me", Role::Admin));
+    let (node, admin) = (
+        identity(folder.path(), "n1", Role::Node),
+        identity(folder.path(), "me", Role::Admin),
+    );
     let name = any_node("grove").try_into().unwrap();
     let mut client = rustls::ClientConnection::new(tls::client(&admin), name).unwrap();
     let mut server = rustls::ServerConnection::new(tls::server(&node)).unwrap();
@@ -47,7 +58,9 @@ fn a_handshake_takes_one_round_trip_and_the_fast_key_exchange() {
     server.process_new_packets().unwrap();
     assert_eq!(server.handshake_kind(), Some(rustls::HandshakeKind::Full));
     assert_eq!(
-        server.negotiated_key_exchange_group().map(rustls::crypto::SupportedKxGroup::name),
+        server
+            .negotiated_key_exchange_group()
+            .map(rustls::crypto::SupportedKxGroup::name),
         Some(rustls::NamedGroup::X25519)
     );
 }
@@ -87,7 +100,9 @@ impl Drop for FakeNode {
 
 fn bound(folder: &Path, name: &str) -> Endpoint {
     let identity = identity(folder, name, Role::Node);
-    quic::bind(&identity, "127.0.0.1:0".parse().unwrap(), &Tuning::lan()).unwrap().endpoint
+    quic::bind(&identity, "127.0.0.1:0".parse().unwrap(), &Tuning::lan())
+        .unwrap()
+        .endpoint
 }
 
 async fn serve(incoming: quinn::Incoming, rule: Arc<Rule>) {
@@ -135,7 +150,9 @@ async fn when_nobody_answers_each_endpoint_is_named_with_its_reason() {
     let (_held, dead) = silent();
     let client = client(folder.path(), &[&dead, "no-such-host.invalid:1"]).with_dial_limit(Duration::from_millis(400));
     let error = client.call(read(), LIMIT).await.unwrap_err();
-    let ClientError::Unreachable { tried } = &error else { panic!("{error}") };
+    let ClientError::Unreachable { tried } = &error else {
+        panic!("{error}")
+    };
     assert_eq!(tried.len(), 2);
     let text = error.to_string();
     assert!(
@@ -159,46 +176,91 @@ async fn a_lost_reply_repeats_the_same_write_elsewhere() {
     });
     let second = FakeNode::start(bound(folder.path(), "n2"), move |call| {
         note(&at_second, call);
-        let no_leader = Rejection::NoLeader { waited: Duration::ZERO, why: "election".into() };
-        let answer = if lock(&at_second).len() < 4 { Err(no_leader) } else { leader("n2") };
+        let no_leader = Rejection::NoLeader {
+            waited: Duration::ZERO,
+            why: "election".into(),
+        };
+        let answer = if lock(&at_second).len() < 4 {
+            Err(no_leader)
+        } else {
+            leader("n2")
+        };
         Some(vec![codec::frame(&answer).unwrap()])
     });
     let client = client(folder.path(), &[&first.address, &second.address]);
     let change = Change::Stop("/shop".parse().unwrap());
     assert_eq!(client.change(change, LIMIT).await.unwrap(), leader("n2").unwrap());
     let writes = lock(&seen).clone();
-    assert!(writes.len() >= 4 && writes.iter().all(|write| *write == writes[0]), "{writes:?}");
+    assert!(
+        writes.len() >= 4 && writes.iter().all(|write| *write == writes[0]),
+        "{writes:?}"
+    );
     assert_eq!((writes[0].sequence, writes[0].lowest_unanswered), (1, 1));
     client.close().await;
 }
 
 fn found(node: &str, confirmed: bool, age_ms: u64) -> Answer {
     let answered_by: NodeName = node.parse().unwrap();
-    let view = ViewAge { leader: confirmed.then(|| answered_by.clone()), answered_by, confirmed, age_ms };
-    Ok(Reply::Found { found: Found::Nodes(vec![]), view })
+    let view = ViewAge {
+        leader: confirmed.then(|| answered_by.clone()),
+        answered_by,
+        confirmed,
+        age_ms,
+    };
+    Ok(Reply::Found {
+        found: Found::Nodes(vec![]),
+        view,
+    })
 }
 
 fn no_leader() -> Answer {
-    Err(Rejection::NoLeader { waited: Duration::ZERO, why: "it is cut off".into() })
+    Err(Rejection::NoLeader {
+        waited: Duration::ZERO,
+        why: "it is cut off".into(),
+    })
 }
 
 #[tokio::test]
 async fn a_node_that_finds_no_leader_does_not_have_the_last_word() {
     let folder = TempDir::new().unwrap();
-    let confirmed = Call::Read { query: Query::Nodes, freshness: Freshness::Linearizable };
-    let signal = Call::Kill { path: "/t/a".parse().unwrap(), signal: crate::types::signal::Signal::TERM };
+    let confirmed = Call::Read {
+        query: Query::Nodes,
+        freshness: Freshness::Linearizable,
+    };
+    let signal = Call::Kill {
+        path: "/t/a".parse().unwrap(),
+        signal: crate::types::signal::Signal::TERM,
+    };
     let cases = [
-        (&confirmed, vec![found("n1", false, 9), no_leader(), found("n3", true, 0)], found("n3", true, 0)),
-        (&confirmed, vec![no_leader(), found("n2", false, 9), found("n3", false, 5)], found("n3", false, 5)),
-        (&confirmed, vec![found("n1", false, 9), no_leader()], found("n1", false, 9)),
-        (&read(), vec![found("n1", false, 9), found("n2", true, 0)], found("n1", false, 9)),
+        (
+            &confirmed,
+            vec![found("n1", false, 9), no_leader(), found("n3", true, 0)],
+            found("n3", true, 0),
+        ),
+        (
+            &confirmed,
+            vec![no_leader(), found("n2", false, 9), found("n3", false, 5)],
+            found("n3", false, 5),
+        ),
+        (
+            &confirmed,
+            vec![found("n1", false, 9), no_leader()],
+            found("n1", false, 9),
+        ),
+        (
+            &read(),
+            vec![found("n1", false, 9), found("n2", true, 0)],
+            found("n1", false, 9),
+        ),
         (&signal, vec![no_leader(), leader("n2")], leader("n2")),
         (&signal, vec![no_leader(), no_leader()], no_leader()),
     ];
     let (_held, dead) = silent();
     for (call, answers, expected) in cases {
-        let nodes: Vec<_> =
-            answers.into_iter().map(|answer| FakeNode::answering(folder.path(), "n1", answer)).collect();
+        let nodes: Vec<_> = answers
+            .into_iter()
+            .map(|answer| FakeNode::answering(folder.path(), "n1", answer))
+            .collect();
         let mut endpoints: Vec<&str> = nodes.iter().map(|node| node.address.as_str()).collect();
         endpoints.push(&dead);
         let client = client(folder.path(), &endpoints);
@@ -220,9 +282,14 @@ async fn a_change_without_a_leader_ends_within_its_limit_and_states_all_the_time
     let client = client(folder.path(), &[&node.address, &dead]);
     let limit = Duration::from_millis(1_500);
     let begun = Instant::now();
-    let error = client.change(Change::Stop("/shop".parse().unwrap()), limit).await.unwrap_err();
+    let error = client
+        .change(Change::Stop("/shop".parse().unwrap()), limit)
+        .await
+        .unwrap_err();
     let took = begun.elapsed();
-    let ClientError::Refused(Rejection::NoLeader { waited, .. }) = error else { panic!("{error}") };
+    let ClientError::Refused(Rejection::NoLeader { waited, .. }) = error else {
+        panic!("{error}")
+    };
     assert!(waited <= took && waited >= limit / 2, "{waited:?} of {took:?}");
     assert!(took < limit + Duration::from_secs(1), "{took:?}");
 }
@@ -264,13 +331,20 @@ async fn items_come_until_the_stream_ends_or_fails() {
         Some(frames)
     });
     let client = client(folder.path(), &[&node.address]);
-    let follow = Call::Events { after: 0, last: None, follow: false };
+    let follow = Call::Events {
+        after: 0,
+        last: None,
+        follow: false,
+    };
     let mut whole = client.stream(follow.clone()).await.unwrap();
     assert_eq!(whole.next().await.unwrap(), Some(Item::Note("one".into())));
     assert_eq!(whole.next().await.unwrap(), None);
     let mut failed = client.stream(follow).await.unwrap();
     assert!(failed.next().await.unwrap().is_some());
-    assert!(matches!(failed.next().await, Err(ClientError::Refused(Rejection::Unknown))));
+    assert!(matches!(
+        failed.next().await,
+        Err(ClientError::Refused(Rejection::Unknown))
+    ));
     assert_eq!(failed.next().await.unwrap(), None);
 }
 
@@ -280,9 +354,18 @@ async fn a_foreign_ca_is_refused_by_both_sides_with_what_to_do() {
     let node = FakeNode::answering(folder.path(), "n1", leader("n1"));
     let client = client(foreign.path(), &[&node.address]);
     let text = client.call(read(), LIMIT).await.unwrap_err().to_string();
-    assert!(text.contains("its certificate was made by another CA than ours"), "{text}");
-    assert!(text.contains("check --identity") && !text.contains("check that it runs"), "{text}");
-    assert!(!text.contains("BadSignature") && !text.contains("UnknownIssuer"), "{text}");
+    assert!(
+        text.contains("its certificate was made by another CA than ours"),
+        "{text}"
+    );
+    assert!(
+        text.contains("check --identity") && !text.contains("check that it runs"),
+        "{text}"
+    );
+    assert!(
+        !text.contains("BadSignature") && !text.contains("UnknownIssuer"),
+        "{text}"
+    );
 }
 
 #[tokio::test]
@@ -295,8 +378,15 @@ async fn another_version_of_the_protocol_is_refused_in_words() {
     endpoint.set_server_config(Some(quinn::ServerConfig::with_crypto(crypto)));
     let address = endpoint.local_addr().unwrap().to_string();
     let accepting = tokio::spawn(async move { endpoint.accept().await.unwrap().await.map(drop) });
-    let text = client(folder.path(), &[&address]).call(read(), LIMIT).await.unwrap_err().to_string();
-    assert!(text.contains("another version of the protocol than pando/2 or pando/1: run the same version"), "{text}");
+    let text = client(folder.path(), &[&address])
+        .call(read(), LIMIT)
+        .await
+        .unwrap_err()
+        .to_string();
+    assert!(
+        text.contains("another version of the protocol than pando/2 or pando/1: run the same version"),
+        "{text}"
+    );
     let theirs = describe_error(accepting.await.unwrap().unwrap_err());
     assert!(theirs.contains("another version of the protocol"), "{theirs}");
 }
@@ -312,7 +402,11 @@ async fn a_node_that_answers_other_versions_in_words_is_quoted_to_whoever_asked(
         quic::close(&connection, CloseCode::Unwelcome, &tls::versions_meet("pando/7"));
         endpoint.wait_idle().await;
     });
-    let text = client(folder.path(), &[&address]).call(read(), LIMIT).await.unwrap_err().to_string();
+    let text = client(folder.path(), &[&address])
+        .call(read(), LIMIT)
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(
         text.contains(
             "the connecting side speaks pando/7, the accepting side speaks pando/2 or pando/1; run the same version"
@@ -338,10 +432,16 @@ fn describe_error(lost: quinn::ConnectionError) -> String {
 async fn an_admin_cannot_stand_in_for_a_node() {
     let folder = TempDir::new().unwrap();
     let impostor = identity(folder.path(), "bob", Role::Admin);
-    let endpoint = quic::bind(&impostor, "127.0.0.1:0".parse().unwrap(), &Tuning::lan()).unwrap().endpoint;
+    let endpoint = quic::bind(&impostor, "127.0.0.1:0".parse().unwrap(), &Tuning::lan())
+        .unwrap()
+        .endpoint;
     let address = endpoint.local_addr().unwrap().to_string();
     let accepting = tokio::spawn(async move { endpoint.accept().await.unwrap().await.map(drop) });
-    let text = client(folder.path(), &[&address]).call(read(), LIMIT).await.unwrap_err().to_string();
+    let text = client(folder.path(), &[&address])
+        .call(read(), LIMIT)
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(text.contains("not valid"), "{text}");
     accepting.abort();
 }
@@ -350,14 +450,21 @@ async fn an_admin_cannot_stand_in_for_a_node() {
 /// that keep the stream open.
 async fn stream_pair(
     folder: &Path,
-) -> (FrameWriter, FrameReader, PeerName, (Endpoint, Endpoint, Connection, Connection)) {
+) -> (
+    FrameWriter,
+    FrameReader,
+    PeerName,
+    (Endpoint, Endpoint, Connection, Connection),
+) {
     let (near, far) = (bound(folder, "n1"), bound(folder, "n2"));
     let accepting = tokio::spawn({
         let far = far.clone();
         async move { far.accept().await.unwrap().await.unwrap() }
     });
     let server_name = identity(folder, "n1", Role::Node).server_name(&"n2".parse::<NodeName>().unwrap());
-    let ours = quic::dial(&near, &far.local_addr().unwrap().to_string(), &server_name, LIMIT).await.unwrap();
+    let ours = quic::dial(&near, &far.local_addr().unwrap().to_string(), &server_name, LIMIT)
+        .await
+        .unwrap();
     let theirs = accepting.await.unwrap();
     let (writer, _) = frames::open(&ours, Channel::Peer).await.unwrap();
     let (_, receive) = theirs.accept_bi().await.unwrap();
@@ -375,12 +482,22 @@ async fn a_reader_that_was_given_up_goes_on_where_it_was() {
     let frame = codec::frame(&"whole".to_owned()).unwrap();
     let (half, rest) = frame.split_at(6);
     writer.send_frames(half).await.unwrap();
-    assert!(timeout(Duration::from_millis(50), reader.next::<String>()).await.is_err());
+    assert!(
+        timeout(Duration::from_millis(50), reader.next::<String>())
+            .await
+            .is_err()
+    );
     writer.send_frames(rest).await.unwrap();
-    assert_eq!(timeout(LIMIT, reader.next::<String>()).await.unwrap().unwrap().unwrap(), "whole");
+    assert_eq!(
+        timeout(LIMIT, reader.next::<String>()).await.unwrap().unwrap().unwrap(),
+        "whole"
+    );
     writer.send_frames(half).await.unwrap();
     writer.finish();
-    assert!(matches!(timeout(LIMIT, reader.next::<String>()).await.unwrap(), Err(FrameError::Ended)));
+    assert!(matches!(
+        timeout(LIMIT, reader.next::<String>()).await.unwrap(),
+        Err(FrameError::Ended)
+    ));
 }
 
 #[tokio::test]
@@ -389,7 +506,10 @@ async fn a_burst_on_a_fresh_connection_waits_for_no_answer() {
     let (_writer, _reader, _, (_near, _far, ours, theirs)) = stream_pair(folder.path()).await;
     for end in [ours, theirs] {
         let path = end.stats().path;
-        assert!(path.cwnd >= 10 * u64::from(path.current_mtu), "less than ten packets may be under way: {path:?}");
+        assert!(
+            path.cwnd >= 10 * u64::from(path.current_mtu),
+            "less than ten packets may be under way: {path:?}"
+        );
     }
 }
 
@@ -404,14 +524,20 @@ async fn a_client_needs_one_probe_to_find_the_largest_packet() {
     };
     timeout(LIMIT, grown).await.unwrap();
     let path = ours.stats().path;
-    assert_eq!((path.current_mtu, path.sent_plpmtud_probes - path.lost_plpmtud_probes), (6_500, 1));
+    assert_eq!(
+        (path.current_mtu, path.sent_plpmtud_probes - path.lost_plpmtud_probes),
+        (6_500, 1)
+    );
 }
 
 #[tokio::test]
 async fn an_oversized_frame_is_refused_by_its_length() {
     let folder = TempDir::new().unwrap();
     let (mut writer, mut reader, _, _open) = stream_pair(folder.path()).await;
-    writer.send_frames(&u32::try_from(FRAME_LIMIT + 1).unwrap().to_le_bytes()).await.unwrap();
+    writer
+        .send_frames(&u32::try_from(FRAME_LIMIT + 1).unwrap().to_le_bytes())
+        .await
+        .unwrap();
     let refused = timeout(LIMIT, reader.next::<String>()).await.unwrap();
     assert!(matches!(refused, Err(FrameError::Codec(CodecError::TooLarge { .. }))));
 }
@@ -421,22 +547,38 @@ async fn endpoints_without_a_port_are_refused() {
     let folder = TempDir::new().unwrap();
     let identity = identity(folder.path(), "ann", Role::Admin);
     for bad in [vec![], vec!["n1".to_owned()], vec![":7070".to_owned()]] {
-        assert!(matches!(Client::new(identity.clone(), bad), Err(ClientError::Unusable(_))));
+        assert!(matches!(
+            Client::new(identity.clone(), bad),
+            Err(ClientError::Unusable(_))
+        ));
     }
 }
 
 /// A request that sends one message. Its payload is `number`, which the fake node returns as the message's number.
 fn message(number: u64) -> Change {
     let payload = Payload::from(number.to_string().into_bytes());
-    let messages = vec![NewMessage { id: None, headers: Default::default(), payload }];
-    Change::Send { to: "/shop/orders".parse().unwrap(), messages, asks: None }
+    let messages = vec![NewMessage {
+        id: None,
+        headers: Default::default(),
+        payload,
+    }];
+    Change::Send {
+        to: "/shop/orders".parse().unwrap(),
+        messages,
+        asks: None,
+    }
 }
 
 fn taken_in(write: &Write) -> Result<Changed, Rejection> {
-    let Change::Send { messages, .. } = &write.change else { panic!("{write:?}") };
+    let Change::Send { messages, .. } = &write.change else {
+        panic!("{write:?}")
+    };
     let first = str::from_utf8(messages[0].payload.bytes()).unwrap().parse().unwrap();
     if first == REFUSED {
-        return Err(Rejection::TooMany { what: "messages".into(), limit: 7 });
+        return Err(Rejection::TooMany {
+            what: "messages".into(),
+            limit: 7,
+        });
     }
     let mail = Some(MailChanged::Sent(Sent {
         first,
@@ -445,7 +587,11 @@ fn taken_in(write: &Write) -> Result<Changed, Rejection> {
         duplicates: Default::default(),
         due: None,
     }));
-    Ok(Changed { differences: Vec::new(), event: 0, mail })
+    Ok(Changed {
+        differences: Vec::new(),
+        event: 0,
+        mail,
+    })
 }
 
 /// The number of a message that the mailbox refuses.
@@ -481,7 +627,10 @@ async fn ten_at_once(takes_several: bool) -> Vec<usize> {
     }
     for (number, answer) in sending.join_all().await {
         match answer {
-            Ok(Reply::Changed(Changed { mail: Some(MailChanged::Sent(sent)), .. })) => assert_eq!(sent.first, number),
+            Ok(Reply::Changed(Changed {
+                mail: Some(MailChanged::Sent(sent)),
+                ..
+            })) => assert_eq!(sent.first, number),
             Err(ClientError::Refused(Rejection::TooMany { .. })) => assert_eq!(number, REFUSED),
             other => panic!("{number}: {other:?}"),
         }
@@ -506,7 +655,10 @@ async fn a_change_of_members_whose_replies_are_all_lost_has_an_unknown_outcome()
     let folder = TempDir::new().unwrap();
     let node = FakeNode::start(bound(folder.path(), "n1"), |_| None);
     let call = Call::Members(crate::types::message::MemberChange::Remove("n3".parse().unwrap()));
-    let error = client(folder.path(), &[&node.address]).call(call, LIMIT).await.unwrap_err();
+    let error = client(folder.path(), &[&node.address])
+        .call(call, LIMIT)
+        .await
+        .unwrap_err();
     assert!(matches!(error, ClientError::Refused(Rejection::Unknown)), "{error}");
 }
 
@@ -518,13 +670,21 @@ async fn the_previous_protocol_carries_no_details_and_new_requests_go_to_a_newer
     tls.alpn_protocols = vec![crate::types::message::PREVIOUS_ALPN.to_vec()];
     let crypto = Arc::new(QuicServerConfig::try_from(tls).unwrap());
     endpoint.set_server_config(Some(quinn::ServerConfig::with_crypto(crypto)));
-    let refusal = |too_old| Rejection::RulesTooOld { what: "it".into(), needed: 2, current: 1, too_old };
+    let refusal = |too_old| Rejection::RulesTooOld {
+        what: "it".into(),
+        needed: 2,
+        current: 1,
+        too_old,
+    };
     let detailed = codec::frame(&Answer::Err(refusal(vec!["n3".parse().unwrap()]))).unwrap();
     let old = FakeNode::start(endpoint, move |_| Some(vec![detailed.clone()]));
     let alone = client(folder.path(), &[&old.address]);
     assert!(matches!(alone.call(read(), LIMIT).await, Err(ClientError::Refused(got)) if got == refusal(vec![])));
 
-    let change = Change::PurgeMessages { from: "/shop".parse().unwrap(), ids: vec![] };
+    let change = Change::PurgeMessages {
+        from: "/shop".parse().unwrap(),
+        ids: vec![],
+    };
     let error = alone.change(change.clone(), LIMIT).await.unwrap_err().to_string();
     assert!(error.contains("node n1 is too old"), "{error}");
     let new = FakeNode::answering(folder.path(), "n2", leader("n2"));
@@ -533,7 +693,10 @@ async fn the_previous_protocol_carries_no_details_and_new_requests_go_to_a_newer
 }
 
 fn busy(name: &str) -> Rejection {
-    Rejection::Busy { node: name.parse().unwrap(), why: "too many large reads are waiting".into() }
+    Rejection::Busy {
+        node: name.parse().unwrap(),
+        why: "too many large reads are waiting".into(),
+    }
 }
 
 #[tokio::test]
@@ -541,14 +704,22 @@ async fn a_read_leaves_a_busy_node_and_is_refused_if_all_are_busy() {
     let folder = TempDir::new().unwrap();
     let busy_nodes = ["n1", "n2"].map(|name| FakeNode::answering(folder.path(), name, Err(busy(name))));
     let free = FakeNode::answering(folder.path(), "n3", leader("n3"));
-    let refusal = client(folder.path(), &[&busy_nodes[0].address, &busy_nodes[1].address]).call(read(), LIMIT).await;
-    assert!(matches!(refusal, Err(ClientError::Refused(Rejection::Busy { .. }))), "{refusal:?}");
+    let refusal = client(folder.path(), &[&busy_nodes[0].address, &busy_nodes[1].address])
+        .call(read(), LIMIT)
+        .await;
+    assert!(
+        matches!(refusal, Err(ClientError::Refused(Rejection::Busy { .. }))),
+        "{refusal:?}"
+    );
 
     // This client knows a busy node and then a free one, and must get its answer from the free one. On a slow machine,
     // the "busy" answer can take over 100 ms. The first call then fails, and only the second call goes to the free
     // node. So the test makes two calls, and accepts a success of either.
     let client = client(folder.path(), &[&busy_nodes[0].address, &free.address]);
-    let answers = [client.call(read(), LIMIT).await.ok(), client.call(read(), LIMIT).await.ok()];
+    let answers = [
+        client.call(read(), LIMIT).await.ok(),
+        client.call(read(), LIMIT).await.ok(),
+    ];
     assert!(answers.contains(&leader("n3").ok()), "{answers:?}");
 }
 
@@ -557,10 +728,16 @@ async fn a_change_is_repeated_until_its_node_is_no_longer_busy() {
     let folder = TempDir::new().unwrap();
     let asked = AtomicUsize::new(0);
     let node = FakeNode::start(bound(folder.path(), "n1"), move |_| {
-        let answer = if asked.fetch_add(1, Ordering::SeqCst) < 3 { Err(busy("n1")) } else { leader("n1") };
+        let answer = if asked.fetch_add(1, Ordering::SeqCst) < 3 {
+            Err(busy("n1"))
+        } else {
+            leader("n1")
+        };
         Some(vec![codec::frame(&answer).unwrap()])
     });
-    let changed = client(folder.path(), &[&node.address]).change(Change::Stop("/shop".parse().unwrap()), LIMIT).await;
+    let changed = client(folder.path(), &[&node.address])
+        .change(Change::Stop("/shop".parse().unwrap()), LIMIT)
+        .await;
     assert_eq!(changed.unwrap(), leader("n1").unwrap());
 }
 
@@ -599,7 +776,10 @@ async fn a_reader_waits_for_a_frame_that_keeps_coming_but_not_for_one_that_stops
         writer.send_unchanged(&frame[..100]).await.unwrap();
     };
     assert_eq!(tokio::join!(reader.expect::<String>(), sending).0.unwrap(), text);
-    assert!(matches!(timeout(LIMIT, reader.expect::<String>()).await.unwrap(), Err(FrameError::Silent(_))));
+    assert!(matches!(
+        timeout(LIMIT, reader.expect::<String>()).await.unwrap(),
+        Err(FrameError::Silent(_))
+    ));
 }
 
 /// Starts a fake node that answers each write after the delay `takes`. If `hangs` is set, it delays all other requests
@@ -632,14 +812,22 @@ async fn a_patient_change_outlasts_its_limit_only_while_its_node_is_alive_and_ne
         let client = client(path, &[&node.address]);
         async move {
             let _node = node;
-            client.change_patiently(Change::Stop("/shop".parse().unwrap()), limit, at_most).await
+            client
+                .change_patiently(Change::Stop("/shop".parse().unwrap()), limit, at_most)
+                .await
         }
     };
-    let (alive, hung, cut_short) =
-        tokio::join!(change(false, takes * 9), change(true, takes * 9), change(false, limit * 2));
+    let (alive, hung, cut_short) = tokio::join!(
+        change(false, takes * 9),
+        change(true, takes * 9),
+        change(false, limit * 2)
+    );
     assert_eq!(alive.unwrap(), leader("n1").unwrap());
     for failed in [hung, cut_short] {
-        assert!(matches!(failed, Err(ClientError::Refused(Rejection::Unknown))), "{failed:?}");
+        assert!(
+            matches!(failed, Err(ClientError::Refused(Rejection::Unknown))),
+            "{failed:?}"
+        );
     }
 }
 
@@ -648,7 +836,10 @@ async fn a_page_may_take_long_while_it_makes_progress() {
     use crate::client::page::{PageReceipt, PageRequest, PageResponse};
 
     let folder = TempDir::new().unwrap();
-    let (endpoint, page) = (bound(folder.path(), "n1"), PageResponse::text(200, &"x".repeat(100_000)));
+    let (endpoint, page) = (
+        bound(folder.path(), "n1"),
+        PageResponse::text(200, &"x".repeat(100_000)),
+    );
     let client = client(folder.path(), &[&endpoint.local_addr().unwrap().to_string()]);
     let serving = async {
         let connection = endpoint.accept().await.unwrap().await.unwrap();

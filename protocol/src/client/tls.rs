@@ -63,9 +63,13 @@ pub fn another_version() -> String {
 
 /// Replaces the error of a TCP handshake with [`another_version`] if the protocol versions did not match.
 pub fn in_words(error: io::Error) -> io::Error {
-    let tls = error.get_ref().and_then(|source| source.downcast_ref::<rustls::Error>());
-    let about_versions =
-        [rustls::Error::NoApplicationProtocol, rustls::Error::AlertReceived(AlertDescription::NoApplicationProtocol)];
+    let tls = error
+        .get_ref()
+        .and_then(|source| source.downcast_ref::<rustls::Error>());
+    let about_versions = [
+        rustls::Error::NoApplicationProtocol,
+        rustls::Error::AlertReceived(AlertDescription::NoApplicationProtocol),
+    ];
     if tls.is_some_and(|tls| about_versions.contains(tls)) {
         return io::Error::new(io::ErrorKind::PermissionDenied, another_version());
     }
@@ -73,7 +77,10 @@ pub fn in_words(error: io::Error) -> io::Error {
 }
 
 /// The cryptography of all connections.
-#[expect(deprecated, reason = "ring has no post-quantum key exchange, but it is what released nodes use")]
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, but it is what released nodes use"
+)]
 pub fn provider() -> CryptoProvider {
     rustls::crypto::ring::default_provider()
 }
@@ -83,7 +90,9 @@ pub fn provider() -> CryptoProvider {
 fn cluster_provider() -> CryptoProvider {
     let mut provider = provider();
     provider.kx_groups.retain(|group| group.name() != NamedGroup::secp384r1);
-    provider.kx_groups.sort_by_key(|group| group.name() != NamedGroup::X25519);
+    provider
+        .kx_groups
+        .sort_by_key(|group| group.name() != NamedGroup::X25519);
     provider
 }
 

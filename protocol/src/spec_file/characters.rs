@@ -16,11 +16,18 @@ pub(super) fn explain(text: &str, mut findings: Vec<RawMistake>) -> Vec<RawMista
         return vec![RawMistake::new(at..at + 1, what)];
     }
     if text.starts_with("```") {
-        return vec![RawMistake::new(0..3, "this is a Markdown code fence: remove the lines that begin with ```")];
+        return vec![RawMistake::new(
+            0..3,
+            "this is a Markdown code fence: remove the lines that begin with ```",
+        )];
     }
     for finding in findings.iter_mut().take(EXAMINED) {
-        let start = text[..text.floor_char_boundary(finding.span.start)].rfind('\n').map_or(0, |end| end + 1);
-        let Some((at, c)) = first_pasted_character(&text[start..]) else { continue };
+        let start = text[..text.floor_char_boundary(finding.span.start)]
+            .rfind('\n')
+            .map_or(0, |end| end + 1);
+        let Some((at, c)) = first_pasted_character(&text[start..]) else {
+            continue;
+        };
         let what = if is_invisible(c) {
             format!("found {}: delete it, or replace it with a plain space", describe(c))
         } else {

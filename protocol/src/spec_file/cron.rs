@@ -41,7 +41,10 @@ impl CronTimes {
     pub fn new(expression: &str, zone: &str) -> Result<Self, BadCron> {
         let unreadable = |_| BadCron::Expression(mistake_in(expression));
         let cron = parser_for(expression).parse(expression).map_err(unreadable)?;
-        let zone = tz::db().get(zone).or_else(|_| TimeZoneDatabase::bundled().get(zone)).map_err(|_| BadCron::Zone)?;
+        let zone = tz::db()
+            .get(zone)
+            .or_else(|_| TimeZoneDatabase::bundled().get(zone))
+            .map_err(|_| BadCron::Zone)?;
         let times = Self { cron, zone };
         times.after(LATE_START).map(|_| times)
     }
@@ -50,8 +53,12 @@ impl CronTimes {
     /// epoch.
     pub fn after(&self, at: u64) -> Result<u64, BadCron> {
         let start = Timestamp::from_second((at / 1000).cast_signed()).map_err(|_| BadCron::Never)?;
-        let next = self.cron.find_next_occurrence(&start.to_zoned_datetime(self.zone.clone()), false);
-        let next = next.ok().and_then(|next| u64::try_from(next.timestamp().as_millisecond()).ok());
+        let next = self
+            .cron
+            .find_next_occurrence(&start.to_zoned_datetime(self.zone.clone()), false);
+        let next = next
+            .ok()
+            .and_then(|next| u64::try_from(next.timestamp().as_millisecond()).ok());
         next.filter(|next| *next > at).ok_or(BadCron::Never)
     }
 }
@@ -64,7 +71,10 @@ fn mistake_in(expression: &str) -> String {
             1 if expression.trim().starts_with('@') => {
                 "the short forms are @hourly, @daily, @weekly, @monthly and @yearly".into()
             }
-            count => format!("it has {}, but needs 5, or 6 with the second first", human::count(count as u64, "field")),
+            count => format!(
+                "it has {}, but needs 5, or 6 with the second first",
+                human::count(count as u64, "field")
+            ),
         };
     };
     let refused = fields.iter().enumerate().find(|(at, (text, _))| {
@@ -73,7 +83,10 @@ fn mistake_in(expression: &str) -> String {
         let alone = alone.join(" ");
         parser_for(&alone).parse(&alone).is_err()
     });
-    refused.map_or_else(|| "its fields do not go together".into(), |(_, (text, field))| field.mistake(text))
+    refused.map_or_else(
+        || "its fields do not go together".into(),
+        |(_, (text, field))| field.mistake(text),
+    )
 }
 
 /// Returns a parser that follows two rules of Vixie cron for this expression.
@@ -85,8 +98,17 @@ fn mistake_in(expression: &str) -> String {
 /// one of them.
 fn parser_for(expression: &str) -> CronParser {
     let builder = CronParser::builder().year(Year::Disallowed).sloppy_ranges(true);
-    let stars: Vec<bool> = expression.split_whitespace().map(|field| field.starts_with('*')).collect();
-    let [.., minute, hour, day, _, weekday] = stars[..] else { return builder.build() };
-    let rule = if minute || hour { FixedTimeRule::SingleValue } else { FixedTimeRule::All };
+    let stars: Vec<bool> = expression
+        .split_whitespace()
+        .map(|field| field.starts_with('*'))
+        .collect();
+    let [.., minute, hour, day, _, weekday] = stars[..] else {
+        return builder.build();
+    };
+    let rule = if minute || hour {
+        FixedTimeRule::SingleValue
+    } else {
+        FixedTimeRule::All
+    };
     builder.fixed_time_rule(rule).dom_and_dow(day || weekday).build()
 }

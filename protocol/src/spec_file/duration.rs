@@ -21,7 +21,9 @@ pub(super) fn parse(text: &str) -> Result<Duration, BadDuration> {
     let shown = || super::document::shortened(text);
     let nanos = parse_nanos(text).ok_or_else(|| BadDuration::Form(shown()))?;
     let duration = u64::try_from(nanos).map(Duration::from_nanos).ok();
-    duration.filter(|duration| *duration <= MAX_TIME).ok_or_else(|| BadDuration::TooLong(shown()))
+    duration
+        .filter(|duration| *duration <= MAX_TIME)
+        .ok_or_else(|| BadDuration::TooLong(shown()))
 }
 
 #[cfg(test)]
@@ -55,7 +57,9 @@ mod tests {
 
     #[test]
     fn nothing_else_is_a_duration() {
-        for text in ["", "5", "s", "5M", "1 2s", "+5s", "-5s", ".s", "1.5.5s", "1e3s", "5us", "1m30", "1m.5s"] {
+        for text in [
+            "", "5", "s", "5M", "1 2s", "+5s", "-5s", ".s", "1.5.5s", "1e3s", "5us", "1m30", "1m.5s",
+        ] {
             assert!(matches!(parse(text), Err(BadDuration::Form(_))), "{text:?}");
         }
         for text in ["٣s", "5ſ", "infinity", "５s"] {
@@ -65,8 +69,17 @@ mod tests {
 
     #[test]
     fn a_duration_of_more_than_a_year_is_refused_whatever_its_size() {
-        for text in ["8761h", "8760.1h", "99999999999999999999h", &format!("{}ms", "9".repeat(100_000))] {
-            assert!(matches!(parse(text), Err(BadDuration::TooLong(_))), "{}", &text[..text.len().min(30)]);
+        for text in [
+            "8761h",
+            "8760.1h",
+            "99999999999999999999h",
+            &format!("{}ms", "9".repeat(100_000)),
+        ] {
+            assert!(
+                matches!(parse(text), Err(BadDuration::TooLong(_))),
+                "{}",
+                &text[..text.len().min(30)]
+            );
         }
     }
 }

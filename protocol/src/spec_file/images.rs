@@ -34,14 +34,19 @@ impl TreeSpec {
     /// Whether a child replaces the stop signal of its image with SIGTERM.
     pub fn stops_image_with_sigterm(&self) -> bool {
         let children = self.children_with_files();
-        children.iter().any(|(_, process)| process.image.as_ref().is_some_and(|image| image.stops_with_sigterm))
+        children
+            .iter()
+            .any(|(_, process)| process.image.as_ref().is_some_and(|image| image.stops_with_sigterm))
     }
 
     /// Treats an explicit SIGTERM like the default, so that an older cluster accepts the spec.
     pub fn leave_out_explicit_sigterm(&mut self) {
         self.edit_work(&mut |_, work| {
             if let Work::Process(process) | Work::Pool(Pool { process, .. }) = work {
-                Arc::make_mut(process).image.iter_mut().for_each(|image| image.stops_with_sigterm = false);
+                Arc::make_mut(process)
+                    .image
+                    .iter_mut()
+                    .for_each(|image| image.stops_with_sigterm = false);
             }
         });
     }
@@ -51,15 +56,23 @@ fn volume_in(archive: &FilePath) -> Option<String> {
     let file = File::open(archive).ok()?;
     match File::open(archive).and_then(ArchiveFormat::of).ok()? {
         ArchiveFormat::Tar => volume_among(tar::Archive::new(file).entries_with_seek().ok()?),
-        ArchiveFormat::Gzip => volume_among(tar::Archive::new(flate2::read::MultiGzDecoder::new(file)).entries().ok()?),
+        ArchiveFormat::Gzip => volume_among(
+            tar::Archive::new(flate2::read::MultiGzDecoder::new(file))
+                .entries()
+                .ok()?,
+        ),
         _ => None,
     }
 }
 
 fn volume_among(entries: tar::Entries<'_, impl Read>) -> Option<String> {
     // The names do not matter here. Without `raw`, the library would read a name of any length into memory.
-    entries.raw(true).map_while(Result::ok).filter(|entry| entry.size() <= MAX_CONFIGURATION).find_map(|entry| {
-        let file: Value = serde_json::from_reader(BufReader::new(entry)).ok()?;
-        file["config"]["Volumes"].as_object()?.keys().next().cloned()
-    })
+    entries
+        .raw(true)
+        .map_while(Result::ok)
+        .filter(|entry| entry.size() <= MAX_CONFIGURATION)
+        .find_map(|entry| {
+            let file: Value = serde_json::from_reader(BufReader::new(entry)).ok()?;
+            file["config"]["Volumes"].as_object()?.keys().next().cloned()
+        })
 }

@@ -29,5 +29,13 @@ pub(super) fn describe(c: char) -> String {
 
 /// Replaces each invisible character with its escape sequence.
 pub(super) fn escaped(text: &str) -> String {
-    text.chars().map(|c| if is_invisible(c) { c.escape_unicode().to_string() } else { c.to_string() }).collect()
+    text.chars()
+        .map(|c| {
+            if is_invisible(c) {
+                c.escape_unicode().to_string()
+            } else {
+                c.to_string()
+            }
+        })
+        .collect()
 }

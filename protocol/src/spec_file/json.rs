@@ -16,11 +16,18 @@ pub(super) fn parse(text: &str) -> Result<Element, Vec<RawMistake>> {
     let parsed = parse_to_ast(text, &CollectOptions::default(), &strict())
         .map_err(|error| vec![syntax::finding(text, &error)])?;
     let Some(value) = parsed.value else {
-        return Err(vec![RawMistake::new(text.len()..text.len(), "there is nothing here: expected an object")]);
+        return Err(vec![RawMistake::new(
+            text.len()..text.len(),
+            "there is nothing here: expected an object",
+        )]);
     };
     let mut findings = Vec::new();
     let element = convert(value, 0, &mut findings);
-    if findings.is_empty() { Ok(element) } else { Err(findings) }
+    if findings.is_empty() {
+        Ok(element)
+    } else {
+        Err(findings)
+    }
 }
 
 /// Parser options that allow only the JSON of RFC 8259. By default, this parser accepts extensions such as comments,
@@ -44,7 +51,10 @@ fn convert(json: Json<'_>, depth: usize, findings: &mut Vec<RawMistake>) -> Elem
     let span = span(&json);
     let value = match json {
         Json::Array(_) | Json::Object(_) if depth >= MAX_NESTING => {
-            findings.push(RawMistake::new(span.clone(), format!("nested more than {MAX_NESTING} levels deep")));
+            findings.push(RawMistake::new(
+                span.clone(),
+                format!("nested more than {MAX_NESTING} levels deep"),
+            ));
             ElementValue::Null
         }
         Json::StringLit(text) => ElementValue::Text(text.value.into_owned()),
@@ -52,7 +62,11 @@ fn convert(json: Json<'_>, depth: usize, findings: &mut Vec<RawMistake>) -> Elem
         Json::BooleanLit(boolean) => ElementValue::Boolean(boolean.value),
         Json::NullKeyword(_) => ElementValue::Null,
         Json::Array(array) => ElementValue::Array(
-            array.elements.into_iter().map(|element| convert(element, depth + 1, findings)).collect(),
+            array
+                .elements
+                .into_iter()
+                .map(|element| convert(element, depth + 1, findings))
+                .collect(),
         ),
         Json::Object(object) => ElementValue::Table(entries(object, depth, findings)),
     };
@@ -69,9 +83,16 @@ fn entries(object: Object<'_>, depth: usize, findings: &mut Vec<RawMistake>) -> 
             ObjectPropName::Word(word) => word.value.to_owned(),
         };
         if !keys.insert(key.clone()) {
-            findings.push(RawMistake::new(key_span.clone(), format!("duplicate key {key:?}: give it once")));
+            findings.push(RawMistake::new(
+                key_span.clone(),
+                format!("duplicate key {key:?}: give it once"),
+            ));
         }
-        entries.push(KeyValue { key, key_span, element: convert(property.value, depth + 1, findings) });
+        entries.push(KeyValue {
+            key,
+            key_span,
+            element: convert(property.value, depth + 1, findings),
+        });
     }
     entries
 }
@@ -81,7 +102,10 @@ fn number_value(text: &str) -> ElementValue {
     if !digits.bytes().all(|b| b.is_ascii_digit()) {
         return ElementValue::Decimal;
     }
-    ElementValue::Integer(text.parse().unwrap_or(if text.starts_with('-') { i128::MIN } else { i128::MAX }))
+    ElementValue::Integer(
+        text.parse()
+            .unwrap_or(if text.starts_with('-') { i128::MIN } else { i128::MAX }),
+    )
 }
 
 fn span(ranged: &impl Ranged) -> TextSpan {
@@ -98,12 +122,24 @@ mod tests {
 
     #[test]
     fn only_strict_json_is_read() {
-        assert!(what("{\"a\": 1, // one\n}").contains("comment"), "{}", what("{\"a\": 1, // one\n}"));
+        assert!(
+            what("{\"a\": 1, // one\n}").contains("comment"),
+            "{}",
+            what("{\"a\": 1, // one\n}")
+        );
         assert!(what("{\"a\": 1,}").contains("trailing comma"));
         assert!(what("{\"a\": 1, \"b\": 2, \"a\": 3}").contains("duplicate key \"a\""));
-        for text in
-            ["", "{", "{a: 1}", "{'a': 1}", "{\"a\": 0x10}", "{\"a\": +1}", "{\"a\": .5}", "{\"a\": NaN}", "{} {}"]
-        {
+        for text in [
+            "",
+            "{",
+            "{a: 1}",
+            "{'a': 1}",
+            "{\"a\": 0x10}",
+            "{\"a\": +1}",
+            "{\"a\": .5}",
+            "{\"a\": NaN}",
+            "{} {}",
+        ] {
             assert!(!what(text).is_empty(), "{text:?}");
         }
         assert!(parse("{\"a\": [1, -2, 3.5, true, null, \"\\u00e4\"]}").is_ok());
@@ -111,8 +147,11 @@ mod tests {
 
     #[test]
     fn nesting_without_end_is_refused_and_overflows_no_stack() {
-        for text in ["[".repeat(500_000), "{\"a\":".repeat(200_000), format!("{}{}", "[".repeat(300), "]".repeat(300))]
-        {
+        for text in [
+            "[".repeat(500_000),
+            "{\"a\":".repeat(200_000),
+            format!("{}{}", "[".repeat(300), "]".repeat(300)),
+        ] {
             assert!(!parse(&text).unwrap_err().is_empty());
         }
     }

@@ -69,22 +69,42 @@ macro_rules! key {
 pub(super) const MEMBER: &[(&[MemberKind], SpecKey<MemberKeys>)] = &[
     (ROOT, part_of_path("name")),
     // The edition is read before all other keys, because it decides their defaults.
-    (ROOT, SpecKey { name: "edition", read: |_, _, _| (), shape: shape!(integer()) }),
+    (
+        ROOT,
+        SpecKey {
+            name: "edition",
+            read: |_, _, _| (),
+            shape: shape!(integer()),
+        },
+    ),
     // There is nothing to read here, because variables are substituted before any key is read.
-    (ROOT, SpecKey { name: "variables", read: |_, _, _| (), shape: shape!(variables()) }),
+    (
+        ROOT,
+        SpecKey {
+            name: "variables",
+            read: |_, _, _| (),
+            shape: shape!(variables()),
+        },
+    ),
     (CHILDREN, part_of_path("id")),
     (PROCESSES, key!("command" => process.command = command())),
     (SUPERVISORS, key!("strategy" => strategy = choice(STRATEGIES))),
     (CHILDREN, key!("restart" => restart = choice(RESTARTS))),
     (CHILDREN, key!("backoff" => backoff = backoff())),
     (ALL, key!("intensity" => intensity = intensity())),
-    (SUPERVISORS, key!("auto_shutdown" => auto_shutdown = choice(AUTO_SHUTDOWNS))),
+    (
+        SUPERVISORS,
+        key!("auto_shutdown" => auto_shutdown = choice(AUTO_SHUTDOWNS)),
+    ),
     (SUPERVISORS, key!("colocate" => colocate = boolean())),
     (PROCESSES, key!("shutdown" => process.shutdown = shutdown())),
     (PROCESSES, key!("stop_signal" => process.stop_signal = signal())),
     (CHILDREN, key!("significant" => significant = boolean())),
     (PROCESSES, key!("normal_exit" => process.normal_exit = codes())),
-    (PROCESSES, key!("on_disconnect" => process.on_disconnect = on_disconnect())),
+    (
+        PROCESSES,
+        key!("on_disconnect" => process.on_disconnect = on_disconnect()),
+    ),
     (ALL, key!("env" => environment = environment())),
     (ALL, key!("env_file" => process.variable_files = variable_files())),
     (ALL, key!("cwd" => process.cwd = working_folder())),
@@ -107,7 +127,10 @@ pub(super) const MEMBER: &[(&[MemberKind], SpecKey<MemberKeys>)] = &[
     (PROCESSES, key!("mounts" => mounts = mounts())),
     (PROCESSES, key!("args" => args = arguments())),
     (PROCESSES, key!("expand_env" => process.expand_env = boolean())),
-    (PROCESSES, key!("max_node_losses" => process.max_node_losses = node_losses())),
+    (
+        PROCESSES,
+        key!("max_node_losses" => process.max_node_losses = node_losses()),
+    ),
     (PROCESSES, key!("slots" => process.slots = integer(1..=u32::MAX))),
     (
         PROCESSES,
@@ -140,13 +163,19 @@ pub(super) const MEMBER: &[(&[MemberKind], SpecKey<MemberKeys>)] = &[
     (PROCESSES, key!("memory" => limits.memory = memory())),
     (PROCESSES, key!("cpu" => limits.millicores = millicores())),
     (PROCESSES, key!("processes" => limits.processes = integer(1..=u32::MAX))),
-    (PROCESSES, key!("open_files" => limits.open_files = integer(1..=u32::MAX))),
+    (
+        PROCESSES,
+        key!("open_files" => limits.open_files = integer(1..=u32::MAX)),
+    ),
     (ALL, key!("user" => run_as.user = account())),
     (ALL, key!("group" => run_as.group = account())),
     (PROCESSES, key!("umask" => process.umask = umask())),
     (PROCESSES, key!("place" => process.place = place())),
     (PROCESSES, key!("on_exit" => process.on_exit = exit_rules())),
-    (PROCESSES, key!("max_children" => max_children = integer(1..=MAX_SPAWNED))),
+    (
+        PROCESSES,
+        key!("max_children" => max_children = integer(1..=MAX_SPAWNED)),
+    ),
     (PROCESSES, key!("parameters" => process.on_demand = parameters())),
     (
         PROCESSES,
@@ -158,14 +187,26 @@ pub(super) const MEMBER: &[(&[MemberKind], SpecKey<MemberKeys>)] = &[
     ),
     (PROCESSES, key!("mailbox" => process.mailbox = mailbox())),
     (PROCESSES, key!("sends_to" => process.sends_to = dependencies())),
-    (PROCESSES, key!("redirect_stderr" => process.redirect_stderr = boolean())),
+    (
+        PROCESSES,
+        key!("redirect_stderr" => process.redirect_stderr = boolean()),
+    ),
     (PROCESSES, key!("log_size" => process.log_size = memory())),
     (PROCESSES, key!("reads_problems" => process.reads_problems = boolean())),
     (PROCESSES, key!("job" => job.job = boolean())),
-    (PROCESSES, key!("cron" => job.schedule.cron = string("a text such as \"0 3 * * *\""))),
-    (ALL, key!("zone" => job.schedule.zone = string("a text such as \"Europe/Berlin\""))),
+    (
+        PROCESSES,
+        key!("cron" => job.schedule.cron = string("a text such as \"0 3 * * *\"")),
+    ),
+    (
+        ALL,
+        key!("zone" => job.schedule.zone = string("a text such as \"Europe/Berlin\"")),
+    ),
     (PROCESSES, key!("missed" => job.schedule.missed = choice(MISSED))),
-    (PROCESSES, key!("missed_after" => job.schedule.missed_after = duration("1m"))),
+    (
+        PROCESSES,
+        key!("missed_after" => job.schedule.missed_after = duration("1m")),
+    ),
     (PROCESSES, key!("timeout" => job.timeout = duration("6h"))),
     (PROCESSES, key!("retries" => job.retries = integer(0..=MAX_RETRIES))),
     (ALL, key!("update" => update = update())),
@@ -174,8 +215,10 @@ pub(super) const MEMBER: &[(&[MemberKind], SpecKey<MemberKeys>)] = &[
     (SUPERVISORS, key!("children" => children = children())),
 ];
 
-pub(super) const INTENSITY: &[SpecKey<IntensityKeys>] =
-    &[key!("max_restarts" => max_restarts = integer(0..=MAX_MAX_RESTARTS)), key!("within" => within = duration("10s"))];
+pub(super) const INTENSITY: &[SpecKey<IntensityKeys>] = &[
+    key!("max_restarts" => max_restarts = integer(0..=MAX_MAX_RESTARTS)),
+    key!("within" => within = duration("10s")),
+];
 
 pub(super) const BACKOFF: &[SpecKey<Backoff>] = &[
     key!("base" => base = duration("50ms")),
@@ -309,8 +352,11 @@ const AUTO_SHUTDOWNS: &[(&str, AutoShutdown)] = &[
     ("any_significant", AutoShutdown::AnySignificant),
     ("all_significant", AutoShutdown::AllSignificant),
 ];
-const RESTARTS: &[(&str, Restart)] =
-    &[("permanent", Restart::Permanent), ("transient", Restart::Transient), ("temporary", Restart::Temporary)];
+const RESTARTS: &[(&str, Restart)] = &[
+    ("permanent", Restart::Permanent),
+    ("transient", Restart::Transient),
+    ("temporary", Restart::Temporary),
+];
 const MISSED: &[(&str, Missed)] = &[("once", Missed::Once), ("skip", Missed::Skip)];
 const OTHERWISE: &[(&str, Otherwise)] = &[("halt", Otherwise::Halt), ("revert", Otherwise::Revert)];
 const WHEN_SPENT: &[(&str, WhenSpent)] = &[("escalate", WhenSpent::Escalate), ("hold", WhenSpent::Hold)];
@@ -357,7 +403,11 @@ pub(super) fn is_member_key(name: &str) -> bool {
 /// Declares `name` (of a tree) or `id` (of a child) as an allowed key whose read function does nothing. The parser
 /// reads these two before all other keys, because it needs the member's path to record where the other keys are.
 const fn part_of_path(name: &'static str) -> SpecKey<MemberKeys> {
-    SpecKey { name, read: |_, _, _| (), shape: shape!(string()) }
+    SpecKey {
+        name,
+        read: |_, _, _| (),
+        shape: shape!(string()),
+    }
 }
 
 /// The values of [`MEMBER`].
@@ -516,5 +566,8 @@ pub(super) struct FileKeys {
 
 /// A placeholder for a command that is missing or invalid. It never runs, because such a spec is refused.
 fn unread_command() -> Command {
-    Command { program: "unread".into(), args: Vec::new() }
+    Command {
+        program: "unread".into(),
+        args: Vec::new(),
+    }
 }

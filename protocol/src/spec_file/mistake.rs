@@ -45,7 +45,12 @@ pub(super) struct RawMistake {
 
 impl RawMistake {
     pub fn new(span: TextSpan, what: impl Into<String>) -> Self {
-        Self { span, what: what.into(), nearest: None, expected: None }
+        Self {
+            span,
+            what: what.into(),
+            nearest: None,
+            expected: None,
+        }
     }
 }
 
@@ -58,13 +63,27 @@ pub(super) fn located(text: &str, mut findings: Vec<RawMistake>) -> Vec<Mistake>
     findings.sort_by(|a, b| (a.span.start, &a.what).cmp(&(b.span.start, &b.what)));
     findings.dedup_by(|a, b| a.span == b.span && a.what == b.what);
     findings.truncate(MAX_MISTAKES);
-    let line_starts: Vec<usize> =
-        std::iter::once(0).chain(text.bytes().enumerate().filter(|(_, b)| *b == b'\n').map(|(at, _)| at + 1)).collect();
-    findings.into_iter().map(|finding| locate(text, &line_starts, finding)).collect()
+    let line_starts: Vec<usize> = std::iter::once(0)
+        .chain(
+            text.bytes()
+                .enumerate()
+                .filter(|(_, b)| *b == b'\n')
+                .map(|(at, _)| at + 1),
+        )
+        .collect();
+    findings
+        .into_iter()
+        .map(|finding| locate(text, &line_starts, finding))
+        .collect()
 }
 
 fn locate(text: &str, line_starts: &[usize], finding: RawMistake) -> Mistake {
-    let RawMistake { span, what, nearest, expected } = finding;
+    let RawMistake {
+        span,
+        what,
+        nearest,
+        expected,
+    } = finding;
     let start = floor(text, span.start);
     let line = line_starts.partition_point(|at| *at <= start);
     let line_start = line_starts.get(line - 1).copied().unwrap_or_default();
@@ -86,7 +105,10 @@ fn locate(text: &str, line_starts: &[usize], finding: RawMistake) -> Mistake {
 
 /// The nearest boundary of a character at or before `at`.
 fn floor(text: &str, at: usize) -> usize {
-    (0..=at.min(text.len())).rev().find(|at| text.is_char_boundary(*at)).unwrap_or_default()
+    (0..=at.min(text.len()))
+        .rev()
+        .find(|at| text.is_char_boundary(*at))
+        .unwrap_or_default()
 }
 
 impl Excerpt {
@@ -113,13 +135,25 @@ impl Excerpt {
             shown.insert(0, '…');
             before_caret += 1;
         }
-        Self { shown, before_caret, carets }
+        Self {
+            shown,
+            before_caret,
+            carets,
+        }
     }
 }
 
 impl fmt::Display for Mistake {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { line, column, word: _, what, nearest, expected, excerpt } = self;
+        let Self {
+            line,
+            column,
+            word: _,
+            what,
+            nearest,
+            expected,
+            excerpt,
+        } = self;
         write!(f, "{line}:{column}: {what}")?;
         if let Some(nearest) = nearest {
             write!(f, "; did you mean {nearest:?}?")?;
@@ -127,8 +161,17 @@ impl fmt::Display for Mistake {
         if let Some(expected) = expected {
             write!(f, "{} expected {expected}", if nearest.is_some() { "" } else { ";" })?;
         }
-        let Excerpt { shown, before_caret, carets } = excerpt;
-        write!(f, "\n{line:>5} | {shown}\n      | {:before_caret$}{}", "", "^".repeat(*carets))
+        let Excerpt {
+            shown,
+            before_caret,
+            carets,
+        } = excerpt;
+        write!(
+            f,
+            "\n{line:>5} | {shown}\n      | {:before_caret$}{}",
+            "",
+            "^".repeat(*carets)
+        )
     }
 }
 
@@ -146,7 +189,10 @@ mod tests {
         let start = text.find("\"bee").unwrap();
         let mistake = only(text, start..start + 5);
         assert_eq!((mistake.line, mistake.column, mistake.word.as_str()), (2, 6, "bee"));
-        assert_eq!(mistake.to_string(), "2:6: wrong\n    2 |  ä = \"bee\"\n      |      ^^^^^");
+        assert_eq!(
+            mistake.to_string(),
+            "2:6: wrong\n    2 |  ä = \"bee\"\n      |      ^^^^^"
+        );
     }
 
     #[test]
@@ -156,9 +202,18 @@ mod tests {
             expected: Some("a or b".into()),
             ..RawMistake::new(0..1, "unknown key \"c\"")
         };
-        let first_line =
-            |nearest| located("c", vec![finding(nearest)])[0].to_string().lines().next().unwrap().to_owned();
-        assert_eq!(first_line(Some("a")), "1:1: unknown key \"c\"; did you mean \"a\"? expected a or b");
+        let first_line = |nearest| {
+            located("c", vec![finding(nearest)])[0]
+                .to_string()
+                .lines()
+                .next()
+                .unwrap()
+                .to_owned()
+        };
+        assert_eq!(
+            first_line(Some("a")),
+            "1:1: unknown key \"c\"; did you mean \"a\"? expected a or b"
+        );
         assert_eq!(first_line(None), "1:1: unknown key \"c\"; expected a or b");
     }
 

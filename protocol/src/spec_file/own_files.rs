@@ -14,15 +14,29 @@ impl SpecSources {
     pub fn check_own_files(&self) -> Result<Vec<SpecMistake>, SpecMistake> {
         let mut warnings = Vec::new();
         for (at, child) in self.bundle.spec.children() {
-            let (Work::Process(process) | Work::Pool(Pool { process, .. })) = &child.work else { continue };
-            let mounts = process.image.iter().flat_map(|image| &image.mounts).map(|mount| ("mounts", &mount.from));
-            let paths = process.variable_files.iter().map(|path| ("env_file", path)).chain(mounts);
+            let (Work::Process(process) | Work::Pool(Pool { process, .. })) = &child.work else {
+                continue;
+            };
+            let mounts = process
+                .image
+                .iter()
+                .flat_map(|image| &image.mounts)
+                .map(|mount| ("mounts", &mount.from));
+            let paths = process
+                .variable_files
+                .iter()
+                .map(|path| ("env_file", path))
+                .chain(mounts);
             for (key, path) in paths.filter(|(_, path)| !path.starts_with('/') && *path != ".") {
-                let about =
-                    |what: &str| SpecMistake { at: at.clone(), key: key.into(), what: format!("{path:?}: {what}") };
+                let about = |what: &str| SpecMistake {
+                    at: at.clone(),
+                    key: key.into(),
+                    what: format!("{path:?}: {what}"),
+                };
                 match self.sent_as(process, Path::new(path.trim_start_matches("./"))) {
-                    Sent::Nothing if path.starts_with('-') => warnings
-                        .push(about("a leading - does not make a file optional, but is part of its name: remove it")),
+                    Sent::Nothing if path.starts_with('-') => warnings.push(about(
+                        "a leading - does not make a file optional, but is part of its name: remove it",
+                    )),
                     Sent::Nothing => warnings.push(about(
                         "a relative path begins in the child's own folder, but nothing is sent there: add it to files",
                     )),
@@ -39,12 +53,18 @@ impl SpecSources {
 
     /// The source of a package, if it lies on this machine.
     pub(super) fn source_of(&self, package: &Package) -> Option<&LocalPackage> {
-        self.packages.iter().find(|local| local.pieces.iter().map(|(piece, _)| piece).eq(&package.pieces))
+        self.packages
+            .iter()
+            .find(|local| local.pieces.iter().map(|(piece, _)| piece).eq(&package.pieces))
     }
 
     fn sent_as(&self, process: &ProcessSpec, path: &Path) -> Sent {
         if let Some(file) = process.files.iter().find(|file| Path::new(&file.to).starts_with(path)) {
-            let content = self.bundle.contents.get(&file.checksum).filter(|_| Path::new(&file.to) == path);
+            let content = self
+                .bundle
+                .contents
+                .get(&file.checksum)
+                .filter(|_| Path::new(&file.to) == path);
             return content.map_or(Sent::Unknown, |content| Sent::Content(content.to_vec()));
         }
         // A later package overwrites an earlier one.
@@ -52,7 +72,9 @@ impl SpecSources {
             if Path::new(&package.to).starts_with(path) {
                 return Sent::Unknown;
             }
-            let Ok(name) = path.strip_prefix(&package.to) else { continue };
+            let Ok(name) = path.strip_prefix(&package.to) else {
+                continue;
+            };
             let Some(entries) = self.source_of(package).and_then(|local| local.entries.as_ref()) else {
                 return Sent::Unknown;
             };

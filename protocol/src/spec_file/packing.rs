@@ -39,7 +39,11 @@ pub struct LocalPackage {
 impl LocalPackage {
     /// Reads the files once, to learn the checksums.
     pub(super) fn new(path: PathBuf, entries: Option<Vec<Entry>>) -> Result<Self, String> {
-        let mut package = Self { path, pieces: Vec::new(), entries };
+        let mut package = Self {
+            path,
+            pieces: Vec::new(),
+            entries,
+        };
         let mut pieces = Vec::new();
         package.cut(&mut |piece| {
             pieces.push((Checksum::of(&piece), piece.len()));
@@ -60,21 +64,33 @@ impl LocalPackage {
                 return Err(io::Error::other(CHANGED));
             }
             is_stopped = !take(checksum, piece.into());
-            if is_stopped { Err(io::ErrorKind::BrokenPipe.into()) } else { Ok(()) }
+            if is_stopped {
+                Err(io::ErrorKind::BrokenPipe.into())
+            } else {
+                Ok(())
+            }
         });
         if is_stopped { Ok(()) } else { read }
     }
 
     pub(super) fn has_only_folders(&self) -> bool {
-        self.entries.as_ref().is_some_and(|all| all.iter().all(|one| matches!(one.kind, EntryKind::Folder { .. })))
+        self.entries
+            .as_ref()
+            .is_some_and(|all| all.iter().all(|one| matches!(one.kind, EntryKind::Folder { .. })))
     }
 
     fn cut(&self, take: &mut dyn FnMut(Vec<u8>) -> io::Result<()>) -> Result<(), String> {
-        let mut cutter = Cutter { piece: Vec::new(), take, has_failed: false };
+        let mut cutter = Cutter {
+            piece: Vec::new(),
+            take,
+            has_failed: false,
+        };
         let whole = |error| unreadable(&self.path, &error);
         match &self.entries {
             None => {
-                File::open(&self.path).and_then(|mut file| io::copy(&mut file, &mut cutter)).map_err(whole)?;
+                File::open(&self.path)
+                    .and_then(|mut file| io::copy(&mut file, &mut cutter))
+                    .map_err(whole)?;
             }
             Some(entries) => {
                 let mut archive = Builder::new(&mut cutter);
@@ -147,7 +163,11 @@ struct Cutter<'t> {
 
 impl Cutter<'_> {
     fn may_end_piece(&mut self) -> io::Result<()> {
-        if self.piece.len() >= SHORTEST_PIECE { self.end_piece() } else { Ok(()) }
+        if self.piece.len() >= SHORTEST_PIECE {
+            self.end_piece()
+        } else {
+            Ok(())
+        }
     }
 
     fn end_piece(&mut self) -> io::Result<()> {

@@ -34,13 +34,22 @@ impl Places {
     /// Records where a key of the member `at` is in the file. A nested key has dots, as in `backoff.base`.
     pub fn key(&mut self, at: &Path, key: String, entry: &KeyValue) {
         let span = entry.key_span.start..entry.element.span.end.max(entry.key_span.end);
-        self.keys.insert((at.clone(), key), KeySpans { entry: span, value: entry.element.span.clone() });
+        self.keys.insert(
+            (at.clone(), key),
+            KeySpans {
+                entry: span,
+                value: entry.element.span.clone(),
+            },
+        );
     }
 
     /// Records where an environment variable is in the file. Errors about it will point to its name, not its value.
     pub fn variable(&mut self, at: &Path, entry: &KeyValue) {
         let span = entry.key_span.start..entry.element.span.end.max(entry.key_span.end);
-        let place = KeySpans { entry: span, value: entry.key_span.clone() };
+        let place = KeySpans {
+            entry: span,
+            value: entry.key_span.clone(),
+        };
         self.keys.insert((at.clone(), format!("env.{}", entry.key)), place);
     }
 
@@ -84,20 +93,27 @@ impl Places {
     }
 
     fn written(&self, at: &Path, key: &str) -> Option<TextSpan> {
-        self.keys.get(&(at.clone(), key.to_owned())).map(|place| place.value.clone())
+        self.keys
+            .get(&(at.clone(), key.to_owned()))
+            .map(|place| place.value.clone())
     }
 
     /// The position of `backoff.base`, if the error is about `backoff.cap`. If the file leaves the cap at its default,
     /// there is no cap to point to, so the error points to the base that conflicts with it.
     fn conflict_with_default(&self, mistake: &SpecMistake) -> Option<TextSpan> {
-        self.written(&mistake.at, "backoff.base").filter(|_| mistake.key == "backoff.cap")
+        self.written(&mistake.at, "backoff.base")
+            .filter(|_| mistake.key == "backoff.cap")
     }
 
     /// The text of a validation error. If the backoff's cap is below its base and the file omits one of the two, the
     /// text says that this one is a default.
     fn message_of(&self, mistake: &SpecMistake) -> String {
         let SpecMistake { at, key, what } = mistake;
-        match self.backoffs.get(at).filter(|backoff| key == "backoff.cap" && backoff.cap < backoff.base) {
+        match self
+            .backoffs
+            .get(at)
+            .filter(|backoff| key == "backoff.cap" && backoff.cap < backoff.base)
+        {
             Some(backoff) if !self.is_written(at, "backoff.cap") => backoff.cap_below_base("the default cap", "base"),
             Some(backoff) if !self.is_written(at, "backoff.base") => backoff.cap_below_base("cap", "the default base"),
             _ => what.clone(),
@@ -114,9 +130,16 @@ impl Places {
             .partition(|((_, key), _)| key.contains('.'));
         let below = Layer::of(below);
         let top = Layer::of(top);
-        let mut keys: BTreeSet<(Path, String)> =
-            findings.iter().filter_map(|finding| below.around(finding).or(top.around(finding))).cloned().collect();
-        keys.extend(self.unread_children.iter().map(|at| (at.clone(), "children".to_owned())));
+        let mut keys: BTreeSet<(Path, String)> = findings
+            .iter()
+            .filter_map(|finding| below.around(finding).or(top.around(finding)))
+            .cloned()
+            .collect();
+        keys.extend(
+            self.unread_children
+                .iter()
+                .map(|at| (at.clone(), "children".to_owned())),
+        );
         UnreadableKeys { keys }
     }
 }
@@ -154,7 +177,9 @@ impl UnreadableKeys {
             "intensity" => self.keys.iter().any(|(path, _)| path.is_within(at)),
             "significant" => {
                 is_unreadable(at, "restart")
-                    || at.parent().is_some_and(|parent| is_unreadable(&parent, "auto_shutdown"))
+                    || at
+                        .parent()
+                        .is_some_and(|parent| is_unreadable(&parent, "auto_shutdown"))
             }
             "ready.http" | "ready.tcp" | "alive.http" | "alive.tcp" | "service" | "service.to" => {
                 is_unreadable(at, "port") || is_unreadable(at, "ports")

@@ -42,15 +42,28 @@ impl Exclusion {
         let trimmed = text.trim_end_matches('/');
         let from_top = trimmed.trim_start_matches("./").trim_start_matches('/');
         if from_top.is_empty() || text.starts_with('!') {
-            return Err(format!("{text:?} is not a pattern: write one such as \".env\", \"*.log\" or \"tmp/cache\""));
+            return Err(format!(
+                "{text:?} is not a pattern: write one such as \".env\", \"*.log\" or \"tmp/cache\""
+            ));
         }
         let pattern = Pattern::new(from_top).map_err(|error| format!("{text:?} is not a pattern: {}", error.msg))?;
-        Ok(Self { pattern, is_anchored: trimmed.contains('/'), only_folders: text.ends_with('/') })
+        Ok(Self {
+            pattern,
+            is_anchored: trimmed.contains('/'),
+            only_folders: text.ends_with('/'),
+        })
     }
 
     fn matches(&self, name: &str, path: &Path) -> bool {
-        let options = MatchOptions { require_literal_separator: true, ..MatchOptions::new() };
-        let subject = if self.is_anchored { name } else { name.rsplit('/').next().unwrap_or(name) };
+        let options = MatchOptions {
+            require_literal_separator: true,
+            ..MatchOptions::new()
+        };
+        let subject = if self.is_anchored {
+            name
+        } else {
+            name.rsplit('/').next().unwrap_or(name)
+        };
         self.pattern.matches_with(subject, options) && (!self.only_folders || path.is_dir())
     }
 }
@@ -65,30 +78,52 @@ pub(super) fn scan(top: &Path, exclude: &[Exclusion], keep_links: bool) -> Resul
     let too_many =
         || format!("{top:?} has more than {MAX_PACKAGE_FILES} files or folders: leave some out with exclude");
     while let Some((path, name)) = waiting.pop() {
-        let metadata = if keep_links && !name.is_empty() { fs::symlink_metadata(&path) } else { fs::metadata(&path) };
+        let metadata = if keep_links && !name.is_empty() {
+            fs::symlink_metadata(&path)
+        } else {
+            fs::metadata(&path)
+        };
         let metadata = metadata.map_err(|error| match path.is_symlink() {
-            true => format!("{}; it is a link, which keep_links = true would send as it is", unreadable(&path, &error)),
+            true => format!(
+                "{}; it is a link, which keep_links = true would send as it is",
+                unreadable(&path, &error)
+            ),
             false => unreadable(&path, &error),
         })?;
         let kind = if metadata.is_dir() {
             let names = names_in(&path).map_err(|error| unreadable(&path, &error))?;
-            let prefix = if name.is_empty() { String::new() } else { format!("{name}/") };
+            let prefix = if name.is_empty() {
+                String::new()
+            } else {
+                format!("{name}/")
+            };
             let is_empty = names.is_empty();
             let below = names.into_iter().rev().filter(|name| !SKIPPED.contains(&name.as_str()));
             let below = below.map(|name| (path.join(&name), format!("{prefix}{name}")));
             let before = waiting.len();
             waiting.extend(below.filter(|(path, name)| !exclude.iter().any(|one| one.matches(name, path))));
-            EntryKind::Folder { is_empty: is_empty || (!exclude.is_empty() && waiting.len() == before) }
+            EntryKind::Folder {
+                is_empty: is_empty || (!exclude.is_empty() && waiting.len() == before),
+            }
         } else if metadata.is_file() {
             EntryKind::File { bytes: metadata.len() }
         } else if metadata.is_symlink() {
-            EntryKind::Link { target: path.read_link().map_err(|error| unreadable(&path, &error))? }
+            EntryKind::Link {
+                target: path.read_link().map_err(|error| unreadable(&path, &error))?,
+            }
         } else {
-            return Err(format!("{path:?} is a pipe, socket or device: only files and folders can be sent"));
+            return Err(format!(
+                "{path:?} is a pipe, socket or device: only files and folders can be sent"
+            ));
         };
         files += usize::from(!metadata.is_dir());
         bytes += if metadata.is_file() { metadata.len() } else { 0 };
-        entries.push(Entry { path, name, mode: metadata.permissions().mode() & 0o777, kind });
+        entries.push(Entry {
+            path,
+            name,
+            mode: metadata.permissions().mode() & 0o777,
+            kind,
+        });
         // Refuse too many files, and also too many entries in total, folders included. Without the second limit, a loop
         // of symbolic links that contains only folders would be scanned without end.
         if files > MAX_PACKAGE_FILES || entries.len() + waiting.len() > 2 * MAX_PACKAGE_FILES {

@@ -15,10 +15,17 @@ pub fn json_schemas() -> BTreeMap<String, Value> {
     let mut all = SpecSchemas::default();
     all.table("Spec", MemberKind::Root.keys());
     all.table("SpecChild", MemberKind::Undecided.keys());
-    all.table("SpecTask", MemberKind::Process.keys().filter(|key| !REFUSED.contains(&key.name)));
+    all.table(
+        "SpecTask",
+        MemberKind::Process.keys().filter(|key| !REFUSED.contains(&key.name)),
+    );
     for (name, required, text) in [
         ("Spec", "name", "A tree. It has the same keys as a spec file."),
-        ("SpecChild", "id", "A process if it has `command` or `image`, or a supervisor if it has `children`."),
+        (
+            "SpecChild",
+            "id",
+            "A process if it has `command` or `image`, or a supervisor if it has `children`.",
+        ),
         ("SpecTask", "command", "A process that runs once."),
     ] {
         let schema = all.0.entry(name.into()).or_default();
@@ -33,8 +40,12 @@ struct SpecSchemas(BTreeMap<String, Value>);
 impl SpecSchemas {
     /// Adds the schema of a table, and returns a reference to it.
     fn table<T: 'static>(&mut self, name: &str, keys: impl IntoIterator<Item = &'static SpecKey<T>>) -> Value {
-        let properties: Map<_, _> = keys.into_iter().map(|key| (key.name.into(), self.value((key.shape)()))).collect();
-        self.0.insert(name.into(), json!({ "type": "object", "properties": properties }));
+        let properties: Map<_, _> = keys
+            .into_iter()
+            .map(|key| (key.name.into(), self.value((key.shape)())))
+            .collect();
+        self.0
+            .insert(name.into(), json!({ "type": "object", "properties": properties }));
         reference(name)
     }
 
@@ -62,14 +73,22 @@ impl SpecSchemas {
             "count" => either([integer, words(&["every_node"])]),
             "extra" => either([integer, boolean]),
             "pieces" => list(text),
-            "variables" => map(either([text, json!({ "type": "number" }), boolean, map(json!({ "type": "boolean" }))])),
+            "variables" => map(either([
+                text,
+                json!({ "type": "number" }),
+                boolean,
+                map(json!({ "type": "boolean" })),
+            ])),
             "image" => either([text, self.table("SpecImage", keys::IMAGE)]),
             "mounts" => list(either([text, self.table("SpecMount", keys::MOUNT)])),
             "dependencies" | "variable_files" | "patterns" => either([list(text.clone()), text]),
             "children" => list(reference("SpecChild")),
-            "environment" => {
-                map(either([text, json!({ "type": "number" }), boolean, self.table("SpecVariable", keys::VARIABLE)]))
-            }
+            "environment" => map(either([
+                text,
+                json!({ "type": "number" }),
+                boolean,
+                self.table("SpecVariable", keys::VARIABLE),
+            ])),
             "headers" => map(text),
             "networks" => either([list(text.clone()), text]),
             "proxy_protocol" => either([words(&["v1", "v2"]), boolean]),
@@ -77,9 +96,10 @@ impl SpecSchemas {
             "files" => list(either([text, self.table("SpecFile", keys::FILES)])),
             "exit_rules" => list(self.table("SpecExitRule", keys::ON_EXIT)),
             "intensity" => either([self.table("SpecIntensity", keys::INTENSITY), words(&["unlimited"])]),
-            "on_disconnect" => {
-                either([self.table("SpecStopAfter", keys::ON_DISCONNECT), words(&["stop", "keep", "continue"])])
-            }
+            "on_disconnect" => either([
+                self.table("SpecStopAfter", keys::ON_DISCONNECT),
+                words(&["stop", "keep", "continue"]),
+            ]),
             "service" => either([self.table("SpecService", keys::SERVICE), integer]),
             "collect_schedules" => {
                 let one = self.table("SpecSchedule", keys::SCHEDULE);
@@ -129,7 +149,11 @@ mod tests {
     fn every_key_has_a_type() {
         for (table, schema) in json_schemas() {
             for (key, value) in schema["properties"].as_object().unwrap() {
-                assert_ne!(*value, json!({}), "{table}.{key} has no type: add its method to `SpecSchemas::value`");
+                assert_ne!(
+                    *value,
+                    json!({}),
+                    "{table}.{key} has no type: add its method to `SpecSchemas::value`"
+                );
             }
         }
     }

@@ -46,7 +46,10 @@ pub(super) struct ResolvedEntry {
 
 impl From<Package> for ResolvedEntry {
     fn from(package: Package) -> Self {
-        Self { files: Vec::new(), package: Some(package) }
+        Self {
+            files: Vec::new(),
+            package: Some(package),
+        }
     }
 }
 
@@ -63,7 +66,9 @@ impl FileSources {
             if files.is_empty() && entries.iter().all(|entry| entry.name.is_empty()) {
                 return Err(format!("the folder {from:?} has no files"));
             }
-            let pieces = (!entries.is_empty()).then(|| self.pack(from, Some(entries))).transpose()?;
+            let pieces = (!entries.is_empty())
+                .then(|| self.pack(from, Some(entries)))
+                .transpose()?;
             let package = pieces.map(|pieces| Package::new(to.into(), PackageKind::Files, pieces));
             return Ok(ResolvedEntry { files, package });
         }
@@ -71,13 +76,21 @@ impl FileSources {
             ensure_checksum(from, expected)?;
         }
         let is_file = |entry: &&mut Entry| matches!(entry.kind, EntryKind::File { .. });
-        entries.iter_mut().filter(is_file).for_each(|file| file.mode = keys.mode.unwrap_or(file.mode));
+        entries
+            .iter_mut()
+            .filter(is_file)
+            .for_each(|file| file.mode = keys.mode.unwrap_or(file.mode));
         let to = if from.is_dir() {
             entries.remove(0);
             to
         } else {
             let (folder, name) = to.rsplit_once('/').filter(|_| !to.starts_with('/')).unwrap_or(("", to));
-            let file = ChildFile { to: to.into(), checksum: Checksum([0; 32]), mode: entries[0].mode, url: None };
+            let file = ChildFile {
+                to: to.into(),
+                checksum: Checksum([0; 32]),
+                mode: entries[0].mode,
+                url: None,
+            };
             file.mistake().map_or(Ok(()), Err)?;
             entries[0].name = name.into();
             folder
@@ -95,7 +108,9 @@ impl FileSources {
         }
         // The scan only serves to refuse pipes, devices and files above 1 GiB.
         scan(from, &[], false)?;
-        File::open(from).and_then(ArchiveFormat::of).map_err(|error| unreadable(from, &error))?;
+        File::open(from)
+            .and_then(ArchiveFormat::of)
+            .map_err(|error| unreadable(from, &error))?;
         sha256.map_or(Ok(()), |expected| ensure_checksum(from, expected))?;
         self.pack(from, None)
     }
@@ -103,11 +118,18 @@ impl FileSources {
     /// Cuts local content into pieces for upload, and returns their checksums. If an earlier child named the same
     /// content, its pieces are reused and the files are not read again.
     fn pack(&mut self, from: &Path, entries: Option<Vec<Entry>>) -> Result<Box<[Checksum]>, String> {
-        let known = self.packages.iter().position(|known| known.path == from && known.entries == entries);
+        let known = self
+            .packages
+            .iter()
+            .position(|known| known.path == from && known.entries == entries);
         if known.is_none() {
             self.packages.push(LocalPackage::new(from.into(), entries)?);
         }
-        Ok(self.packages[known.unwrap_or(self.packages.len() - 1)].pieces.iter().map(|(piece, _)| *piece).collect())
+        Ok(self.packages[known.unwrap_or(self.packages.len() - 1)]
+            .pieces
+            .iter()
+            .map(|(piece, _)| *piece)
+            .collect())
     }
 
     /// Whether these entries are few and small enough to be uploaded as single files, instead of as one archive.
@@ -118,7 +140,11 @@ impl FileSources {
             match entry.kind {
                 EntryKind::File { bytes } if bytes <= MAX_SENT_FILE as u64 => {
                     files += 1;
-                    new_bytes += if self.checksums.contains_key(&entry.path) { 0 } else { bytes as usize };
+                    new_bytes += if self.checksums.contains_key(&entry.path) {
+                        0
+                    } else {
+                        bytes as usize
+                    };
                 }
                 EntryKind::Folder { .. } => {}
                 EntryKind::File { .. } | EntryKind::Link { .. } => return false,
@@ -138,14 +164,27 @@ impl FileSources {
                 EntryKind::File { .. } => self.files += 1,
             }
             if self.files > 2 * MAX_TREE_FILES {
-                return Err(format!("a tree may have at most {MAX_TREE_FILES} files: pack them into an archive"));
+                return Err(format!(
+                    "a tree may have at most {MAX_TREE_FILES} files: pack them into an archive"
+                ));
             }
-            let to = [to, name].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("/");
+            let to = [to, name]
+                .into_iter()
+                .filter(|part| !part.is_empty())
+                .collect::<Vec<_>>()
+                .join("/");
             let checksum = self.checksum(path)?;
             if keys.sha256.is_some_and(|expected| expected != checksum) {
-                return Err(format!("{to:?} has the checksum {checksum}: correct sha256, or remove it"));
+                return Err(format!(
+                    "{to:?} has the checksum {checksum}: correct sha256, or remove it"
+                ));
             }
-            files.push(ChildFile { to, checksum, mode: keys.mode.unwrap_or(mode & MODE_MASK), url: None });
+            files.push(ChildFile {
+                to,
+                checksum,
+                mode: keys.mode.unwrap_or(mode & MODE_MASK),
+                url: None,
+            });
         }
         Ok(files)
     }
@@ -163,7 +202,10 @@ impl FileSources {
             return Err(format!("{path:?} is larger than {} MiB: {ADVICE}", MAX_SENT_FILE >> 20));
         }
         if self.bytes + content.len() > MAX_SENT_BYTES {
-            return Err(format!("with {path:?}, the files of this spec exceed {} MiB: {ADVICE}", MAX_SENT_BYTES >> 20));
+            return Err(format!(
+                "with {path:?}, the files of this spec exceed {} MiB: {ADVICE}",
+                MAX_SENT_BYTES >> 20
+            ));
         }
         self.bytes += content.len();
         let checksum = Checksum::of(&content);
@@ -185,12 +227,18 @@ impl SpecSources {
     pub fn leave_out_empty_folders(&mut self) {
         let dropped = Vec::from_iter(self.packages.extract_if(.., |package| package.has_only_folders()));
         let is_dropped = |package: &Package| {
-            dropped.iter().any(|local| local.pieces.iter().map(|(piece, _)| piece).eq(&package.pieces))
+            dropped
+                .iter()
+                .any(|local| local.pieces.iter().map(|(piece, _)| piece).eq(&package.pieces))
         };
         self.bundle.spec.edit_work(&mut |_, work| {
             if let Work::Process(process) | Work::Pool(Pool { process, .. }) = work {
-                Arc::make_mut(process).packages =
-                    process.packages.iter().filter(|one| !is_dropped(one)).cloned().collect();
+                Arc::make_mut(process).packages = process
+                    .packages
+                    .iter()
+                    .filter(|one| !is_dropped(one))
+                    .cloned()
+                    .collect();
             }
         });
     }
@@ -200,12 +248,19 @@ fn ensure_checksum(path: &Path, expected: Checksum) -> Result<(), String> {
     let mut digest = ring::digest::Context::new(&ring::digest::SHA256);
     let mut block = Vec::new();
     let mut file = File::open(path).map_err(|error| unreadable(path, &error))?;
-    while (&mut file).take(1 << 20).read_to_end(&mut block).map_err(|error| unreadable(path, &error))? > 0 {
+    while (&mut file)
+        .take(1 << 20)
+        .read_to_end(&mut block)
+        .map_err(|error| unreadable(path, &error))?
+        > 0
+    {
         digest.update(&block);
         block.clear();
     }
     match Checksum::from(digest.finish()) {
         found if found == expected => Ok(()),
-        found => Err(format!("{path:?} has the checksum {found}: correct sha256, or remove it")),
+        found => Err(format!(
+            "{path:?} has the checksum {found}: correct sha256, or remove it"
+        )),
     }
 }

@@ -39,7 +39,10 @@ impl SpecReader<'_> {
     ) -> Option<(T, TableEntries<'n>)> {
         let fields = self.table(element, expected)?;
         let mut values = T::default();
-        let is_inline = !self.text.get(element.span.clone()).is_some_and(|source| source.starts_with('['));
+        let is_inline = !self
+            .text
+            .get(element.span.clone())
+            .is_some_and(|source| source.starts_with('['));
         for entry in fields.entries() {
             match keys.iter().find(|key| key.name == entry.key) {
                 Some(key) => {
@@ -57,18 +60,28 @@ impl SpecReader<'_> {
 
     /// Reports a key that belongs to the member itself, but was written inside its nested table `name`.
     pub fn misplaced(&mut self, entry: &KeyValue, name: &str, table: &Element) {
-        let advice = match self.text.get(table.span.clone()).filter(|source| source.starts_with('[')) {
+        let advice = match self
+            .text
+            .get(table.span.clone())
+            .filter(|source| source.starts_with('['))
+        {
             Some(header) => format!("it stands below {}, so move it above that line", shortened(header)),
             None => format!("move it out of {name}"),
         };
-        self.refuse(&entry.key_span, format!("{:?} does not belong to {name}: {advice}", entry.key));
+        self.refuse(
+            &entry.key_span,
+            format!("{:?} does not belong to {name}: {advice}", entry.key),
+        );
     }
 }
 
 /// Whether one of a child's keys is a misspelling of `missing`.
 pub(super) fn is_misspelled(fields: TableEntries<'_>, missing: &str) -> bool {
     let names = MemberKind::Undecided.keys().map(|key| key.name);
-    fields.entries().iter().any(|entry| nearest(&entry.key, names.clone()).as_deref() == Some(missing))
+    fields
+        .entries()
+        .iter()
+        .any(|entry| nearest(&entry.key, names.clone()).as_deref() == Some(missing))
 }
 
 fn not_a_key_of(kind: MemberKind, entry: &KeyValue) -> RawMistake {
@@ -78,15 +91,26 @@ fn not_a_key_of(kind: MemberKind, entry: &KeyValue) -> RawMistake {
         return RawMistake::new(entry.key_span.clone(), what);
     }
     let finding = unknown(entry, kind.keys().map(|key| key.name));
-    let Some((owners, key)) = MEMBER.iter().find(|(_, key)| key.name == entry.key) else { return finding };
+    let Some((owners, key)) = MEMBER.iter().find(|(_, key)| key.name == entry.key) else {
+        return finding;
+    };
     let owners: Vec<&str> = owners.iter().copied().map(describe).collect();
-    let what = format!("{:?} is not a key of {}: only of {}", key.name, describe(kind), owners.join(" and "));
+    let what = format!(
+        "{:?} is not a key of {}: only of {}",
+        key.name,
+        describe(kind),
+        owners.join(" and ")
+    );
     let nearest = match key.name {
         "id" => Some("name".into()),
         "name" => Some("id".into()),
         _ => None,
     };
-    RawMistake { what, nearest, ..finding }
+    RawMistake {
+        what,
+        nearest,
+        ..finding
+    }
 }
 
 fn unknown(entry: &KeyValue, allowed: impl Iterator<Item = &'static str> + Clone) -> RawMistake {
@@ -96,7 +120,10 @@ fn unknown(entry: &KeyValue, allowed: impl Iterator<Item = &'static str> + Clone
     RawMistake {
         nearest: our_word_for(&entry.key, allowed.clone()).or_else(|| nearest(&entry.key, allowed.clone())),
         expected: Some(format!("one of {}", allowed.collect::<Vec<_>>().join(", "))),
-        ..RawMistake::new(entry.key_span.clone(), format!("unknown key {:?}", shortened(&entry.key)))
+        ..RawMistake::new(
+            entry.key_span.clone(),
+            format!("unknown key {:?}", shortened(&entry.key)),
+        )
     }
 }
 

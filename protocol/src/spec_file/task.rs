@@ -53,7 +53,15 @@ pub fn read_task_sources(
     abandon_after: Duration,
     folder: &std::path::Path,
 ) -> Result<SpecSources, String> {
-    read(tree, keys, abandon_after, Surroundings { folder: Some(folder), options: Some(&ReadOptions::default()) })
+    read(
+        tree,
+        keys,
+        abandon_after,
+        Surroundings {
+            folder: Some(folder),
+            options: Some(&ReadOptions::default()),
+        },
+    )
 }
 
 fn read(
@@ -63,7 +71,9 @@ fn read(
     around: Surroundings<'_>,
 ) -> Result<SpecSources, String> {
     if let Some(key) = REFUSED.iter().find(|key| keys.contains_key(**key)) {
-        return Err(format!("a task cannot have the key {key}: remove it, or apply a tree instead"));
+        return Err(format!(
+            "a task cannot have the key {key}: remove it, or apply a tree instead"
+        ));
     }
     keys.extend([("id".into(), CHILD.into()), ("restart".into(), "temporary".into())]);
     let text = json!({ "name": tree, "children": [keys] }).to_string();
@@ -82,5 +92,7 @@ fn read(
 }
 
 fn sentence(Mistake { what, expected, .. }: &Mistake) -> String {
-    expected.as_ref().map_or_else(|| what.clone(), |expected| format!("{what}: expected {expected}"))
+    expected
+        .as_ref()
+        .map_or_else(|| what.clone(), |expected| format!("{what}: expected {expected}"))
 }

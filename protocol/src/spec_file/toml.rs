@@ -18,14 +18,21 @@ pub(super) fn parse(text: &str) -> Result<Element, Vec<RawMistake>> {
     let document = Spanned::new(span, DeValue::Table(table.into_inner()));
     let mut findings = Vec::new();
     let element = convert(document, 0, &mut findings);
-    if findings.is_empty() { Ok(element) } else { Err(findings) }
+    if findings.is_empty() {
+        Ok(element)
+    } else {
+        Err(findings)
+    }
 }
 
 fn convert(value: Spanned<DeValue<'_>>, depth: usize, findings: &mut Vec<RawMistake>) -> Element {
     let span = value.span();
     let value = match value.into_inner() {
         DeValue::Array(_) | DeValue::Table(_) if depth >= MAX_NESTING => {
-            findings.push(RawMistake::new(span.clone(), format!("nested more than {MAX_NESTING} levels deep")));
+            findings.push(RawMistake::new(
+                span.clone(),
+                format!("nested more than {MAX_NESTING} levels deep"),
+            ));
             ElementValue::Null
         }
         DeValue::String(text) => ElementValue::Text(text.into_owned()),
@@ -33,9 +40,12 @@ fn convert(value: Spanned<DeValue<'_>>, depth: usize, findings: &mut Vec<RawMist
         DeValue::Float(_) => ElementValue::Decimal,
         DeValue::Boolean(value) => ElementValue::Boolean(value),
         DeValue::Datetime(_) => ElementValue::Date,
-        DeValue::Array(items) => {
-            ElementValue::Array(items.into_iter().map(|item| convert(item, depth + 1, findings)).collect())
-        }
+        DeValue::Array(items) => ElementValue::Array(
+            items
+                .into_iter()
+                .map(|item| convert(item, depth + 1, findings))
+                .collect(),
+        ),
         DeValue::Table(table) => ElementValue::Table(entries(table, depth, findings)),
     };
     Element { span, value }
@@ -46,7 +56,11 @@ fn entries(table: DeTable<'_>, depth: usize, findings: &mut Vec<RawMistake>) -> 
         .into_iter()
         .map(|(key, value)| {
             let key_span = key.span();
-            KeyValue { key: key.into_inner().into_owned(), key_span, element: convert(value, depth + 1, findings) }
+            KeyValue {
+                key: key.into_inner().into_owned(),
+                key_span,
+                element: convert(value, depth + 1, findings),
+            }
         })
         .collect();
     entries.sort_by_key(|entry| entry.key_span.start);

@@ -112,7 +112,11 @@ impl<'t> SpecReader<'t> {
     }
 
     pub fn boolean(&mut self, element: &Element) -> Option<bool> {
-        let value = if let ElementValue::Boolean(value) = element.value { Some(value) } else { self.variable(element) };
+        let value = if let ElementValue::Boolean(value) = element.value {
+            Some(value)
+        } else {
+            self.variable(element)
+        };
         if value.is_none() {
             self.wrong(element, "true or false");
         }
@@ -121,14 +125,22 @@ impl<'t> SpecReader<'t> {
 
     /// The value if it is an integer. This records no mistake.
     pub fn number(&self, element: &Element) -> Option<i128> {
-        if let ElementValue::Integer(value) = element.value { Some(value) } else { self.variable(element) }
+        if let ElementValue::Integer(value) = element.value {
+            Some(value)
+        } else {
+            self.variable(element)
+        }
     }
 
     /// Parses a string such as `"${var.workers}"` as a number or boolean, after substitution. Returns `None` for a
     /// string that had no variable.
     fn variable<T: std::str::FromStr>(&self, element: &Element) -> Option<T> {
-        let ElementValue::Text(text) = &element.value else { return None };
-        self.filled.contains(&element.span.start).then(|| text.trim().to_ascii_lowercase().parse().ok())?
+        let ElementValue::Text(text) = &element.value else {
+            return None;
+        };
+        self.filled
+            .contains(&element.span.start)
+            .then(|| text.trim().to_ascii_lowercase().parse().ok())?
     }
 
     /// An integer within `range`.
@@ -137,10 +149,15 @@ impl<'t> SpecReader<'t> {
         element: &Element,
         range: RangeInclusive<T>,
     ) -> Option<T> {
-        let value =
-            self.number(element).and_then(|value| T::try_from(value).ok()).filter(|value| range.contains(value));
+        let value = self
+            .number(element)
+            .and_then(|value| T::try_from(value).ok())
+            .filter(|value| range.contains(value));
         if value.is_none() {
-            self.wrong(element, &format!("an integer from {} to {}", range.start(), range.end()));
+            self.wrong(
+                element,
+                &format!("an integer from {} to {}", range.start(), range.end()),
+            );
         }
         value
     }

@@ -21,15 +21,28 @@ pub(super) fn substitute(
     given: &BTreeMap<String, String>,
 ) -> Result<BTreeSet<usize>, Vec<RawMistake>> {
     let start = document.span.start..document.span.start;
-    let ElementValue::Table(entries) = &mut document.value else { return Ok(BTreeSet::new()) };
-    let mut filler = Filler { values: BTreeMap::new(), findings: Vec::new(), filled: BTreeSet::new(), bytes: 0 };
+    let ElementValue::Table(entries) = &mut document.value else {
+        return Ok(BTreeSet::new());
+    };
+    let mut filler = Filler {
+        values: BTreeMap::new(),
+        findings: Vec::new(),
+        filled: BTreeSet::new(),
+        bytes: 0,
+    };
     let declared = entries.iter().find(|entry| entry.key == "variables");
     let place = declared.map_or(start, |entry| entry.key_span.clone());
     match declared.map(|entry| &entry.element) {
-        Some(Element { value: ElementValue::Table(all), .. }) => {
+        Some(Element {
+            value: ElementValue::Table(all),
+            ..
+        }) => {
             all.iter().for_each(|entry| filler.declare(text, entry, given));
         }
-        Some(other) => filler.refuse(&other.span, "expected a table such as { version = \"1.4\", workers = 2 }".into()),
+        Some(other) => filler.refuse(
+            &other.span,
+            "expected a table such as { version = \"1.4\", workers = 2 }".into(),
+        ),
         None if given.is_empty() => return Ok(BTreeSet::new()),
         None => {}
     }
@@ -37,9 +50,16 @@ pub(super) fn substitute(
         filler.unknown(&place, name, "--var sets");
     }
     if filler.findings.is_empty() {
-        entries.iter_mut().filter(|entry| entry.key != "variables").for_each(|entry| filler.fill(&mut entry.element));
+        entries
+            .iter_mut()
+            .filter(|entry| entry.key != "variables")
+            .for_each(|entry| filler.fill(&mut entry.element));
     }
-    if filler.findings.is_empty() { Ok(filler.filled) } else { Err(filler.findings) }
+    if filler.findings.is_empty() {
+        Ok(filler.filled)
+    } else {
+        Err(filler.findings)
+    }
 }
 
 struct Filler {
@@ -60,7 +80,10 @@ impl Filler {
         if key.is_empty() || !key.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c)) {
             self.refuse(
                 key_span,
-                format!("{:?} is not the name of a variable: use letters, digits, _ and -", shortened(key)),
+                format!(
+                    "{:?} is not the name of a variable: use letters, digits, _ and -",
+                    shortened(key)
+                ),
             );
         }
         let is_required =
@@ -72,7 +95,10 @@ impl Filler {
             }
             ElementValue::Table(entries) if entries.iter().all(is_required) => None,
             _ => {
-                self.refuse(&element.span, "expected a text, a number, true, false, or { required = true }".into());
+                self.refuse(
+                    &element.span,
+                    "expected a text, a number, true, false, or { required = true }".into(),
+                );
                 Some(String::new())
             }
         };
@@ -107,7 +133,10 @@ impl Filler {
                 continue;
             }
             let Some((name, after)) = after.split_once('}') else {
-                self.refuse(span, "a reference has no end: write ${var.NAME}, or $${var. for these characters".into());
+                self.refuse(
+                    span,
+                    "a reference has no end: write ${var.NAME}, or $${var. for these characters".into(),
+                );
                 return filled;
             };
             let Some(value) = self.values.get(name) else {
@@ -118,7 +147,8 @@ impl Filler {
             self.bytes += value.len() as u64;
             if self.bytes > MAX_FILE {
                 let what = format!("the variables add more than {MAX_FILE} bytes to the spec: send a file instead");
-                self.findings.extend(was_within_limit.then(|| RawMistake::new(span.clone(), what)));
+                self.findings
+                    .extend(was_within_limit.then(|| RawMistake::new(span.clone(), what)));
                 return filled;
             }
             filled.extend([before, value]);
@@ -128,11 +158,20 @@ impl Filler {
     }
 
     fn unknown(&mut self, span: &TextSpan, name: &str, subject: &str) {
-        let what =
-            format!("{subject} the variable {:?}, but the spec does not declare it under variables", shortened(name));
+        let what = format!(
+            "{subject} the variable {:?}, but the spec does not declare it under variables",
+            shortened(name)
+        );
         // Searching for a similar name is slow. Compare at most 200 names, and only for the first 20 mistakes.
-        let known = self.values.keys().map(String::as_str).take(if self.findings.len() < 20 { 200 } else { 0 });
-        self.findings.push(RawMistake { nearest: nearest(name, known), ..RawMistake::new(span.clone(), what) });
+        let known = self
+            .values
+            .keys()
+            .map(String::as_str)
+            .take(if self.findings.len() < 20 { 200 } else { 0 });
+        self.findings.push(RawMistake {
+            nearest: nearest(name, known),
+            ..RawMistake::new(span.clone(), what)
+        });
     }
 
     fn refuse(&mut self, span: &TextSpan, what: String) {

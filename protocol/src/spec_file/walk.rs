@@ -46,18 +46,31 @@ pub(super) fn tree(
     };
     let start = document.span.start..document.span.start;
     let needs_name = options.name.is_none() || fields.get("name").is_some();
-    let mut name = needs_name.then(|| reader.tree_name(fields, &start)).flatten().unwrap_or_else(|| placeholder(0));
+    let mut name = needs_name
+        .then(|| reader.tree_name(fields, &start))
+        .flatten()
+        .unwrap_or_else(|| placeholder(0));
     reader.written_name = options.name.map(|chosen| std::mem::replace(&mut name, chosen));
     reader.at = Path::root(&name);
-    reader.places.member(&reader.at, fields.get("name").map_or(start.clone(), |element| element.span.clone()));
+    reader.places.member(
+        &reader.at,
+        fields.get("name").map_or(start.clone(), |element| element.span.clone()),
+    );
     if fields.get("children").is_none() {
-        reader.refuse(&start, "no children: a tree needs at least one, each with an id and a command");
+        reader.refuse(
+            &start,
+            "no children: a tree needs at least one, each with an id and a command",
+        );
         reader.places.unread_children(&reader.at);
     }
     reader.read_edition(fields);
     let root = reader.member(fields, MemberKind::Root).with_whole_process();
     let root = supervisor(root, &mut reader.inherited_bytes);
-    let mut spec = TreeSpec { name, root, policies: reader.policies };
+    let mut spec = TreeSpec {
+        name,
+        root,
+        policies: reader.policies,
+    };
     let mut findings = reader.findings;
     let mut mistakes = spec.check().err().unwrap_or_default();
     // Validation reports a restart budget that can never be exhausted because the backoff delays are too long. If the
@@ -73,10 +86,17 @@ pub(super) fn tree(
     if findings.is_empty() {
         findings.extend(defaults::too_large(&spec, reader.inherited_bytes).map(|what| RawMistake::new(start, what)));
     }
-    let bundle = SpecBundle { spec, contents: reader.sources.contents };
+    let bundle = SpecBundle {
+        spec,
+        contents: reader.sources.contents,
+    };
     let packages = reader.sources.packages;
     if findings.is_empty() {
-        Ok(SpecSources { bundle, packages, has_old_defaults: reader.has_old_defaults })
+        Ok(SpecSources {
+            bundle,
+            packages,
+            has_old_defaults: reader.has_old_defaults,
+        })
     } else {
         Err(findings)
     }
@@ -104,7 +124,9 @@ impl SpecReader<'_> {
             return None;
         };
         let text = self.text(element, "a text such as \"shop\"")?;
-        text.parse().map_err(|error: crate::types::ids::BadName| self.refuse(&element.span, error.to_string())).ok()
+        text.parse()
+            .map_err(|error: crate::types::ids::BadName| self.refuse(&element.span, error.to_string()))
+            .ok()
     }
 
     pub fn children(&mut self, element: &Element) -> Option<Vec<ChildSpec>> {
@@ -120,7 +142,9 @@ impl SpecReader<'_> {
                 self.places.unread_children(&self.at);
                 continue;
             };
-            let id = self.child_id(fields, &element.span, &mut names).unwrap_or_else(|| placeholder(index));
+            let id = self
+                .child_id(fields, &element.span, &mut names)
+                .unwrap_or_else(|| placeholder(index));
             children.push(self.child(id, fields, &element.span));
         }
         Some(children)
@@ -129,7 +153,10 @@ impl SpecReader<'_> {
     fn child(&mut self, id: ChildId, fields: TableEntries<'_>, span: &TextSpan) -> ChildSpec {
         let parent = self.at.clone();
         self.at = parent.child(&id);
-        self.places.member(&self.at, fields.get("id").map_or(span.clone(), |element| element.span.clone()));
+        self.places.member(
+            &self.at,
+            fields.get("id").map_or(span.clone(), |element| element.span.clone()),
+        );
         let kind = self.kind(fields, span);
         let earlier = self.findings.len();
         let mut member = self.member(fields, kind).with_whole_process();
@@ -139,14 +166,25 @@ impl SpecReader<'_> {
             self.complete_job(fields, &mut member, self.findings.len() == earlier);
         }
         self.at = parent;
-        let MemberKeys { restart, backoff, significant, .. } = member;
+        let MemberKeys {
+            restart,
+            backoff,
+            significant,
+            ..
+        } = member;
         let supervises = kind == MemberKind::Supervisor || fields.get("children").is_some();
         let work = if supervises {
             Work::Supervisor(supervisor(member, &mut self.inherited_bytes))
         } else {
             process_or_pool(member)
         };
-        ChildSpec { id, restart, backoff, significant, work }
+        ChildSpec {
+            id,
+            restart,
+            backoff,
+            significant,
+            work,
+        }
     }
 
     /// Reads the `id` of a child. Records a mistake and returns `None` if the id is missing, invalid, or already used
@@ -177,11 +215,18 @@ impl SpecReader<'_> {
     }
 
     fn kind(&mut self, fields: TableEntries<'_>, span: &TextSpan) -> MemberKind {
-        match (fields.entry("command").or(fields.entry("image")), fields.entry("children")) {
+        match (
+            fields.entry("command").or(fields.entry("image")),
+            fields.entry("children"),
+        ) {
             (Some(_), None) => MemberKind::Process,
             (None, Some(_)) => MemberKind::Supervisor,
             (Some(command), Some(children)) => {
-                let later = if command.key_span.start > children.key_span.start { command } else { children };
+                let later = if command.key_span.start > children.key_span.start {
+                    command
+                } else {
+                    children
+                };
                 let what =
                     "both command and children: a child is a process with a command, or a supervisor with children";
                 self.refuse(&later.key_span, what);
@@ -209,7 +254,9 @@ impl SpecReader<'_> {
             return Some(Intensity::Unlimited);
         }
         let (given, _) = self.subtable(element, "intensity", keys::INTENSITY, EXPECTED)?;
-        let Intensity::Limited { max_restarts, within } = Intensity::default() else { return None };
+        let Intensity::Limited { max_restarts, within } = Intensity::default() else {
+            return None;
+        };
         Some(Intensity::Limited {
             max_restarts: given.max_restarts.unwrap_or(max_restarts),
             within: given.within.unwrap_or(within),
@@ -228,15 +275,40 @@ impl SpecReader<'_> {
 }
 
 fn supervisor(member: MemberKeys, inherited_bytes: &mut usize) -> SupervisorSpec {
-    let MemberKeys { strategy, intensity, auto_shutdown, colocate, mut children, process, .. } = member;
+    let MemberKeys {
+        strategy,
+        intensity,
+        auto_shutdown,
+        colocate,
+        mut children,
+        process,
+        ..
+    } = member;
     defaults::inherit(&mut children, &process, inherited_bytes);
     let colocate = colocate.unwrap_or(strategy.is_group());
-    SupervisorSpec { strategy, intensity: intensity.unwrap_or_default(), auto_shutdown, colocate, children }
+    SupervisorSpec {
+        strategy,
+        intensity: intensity.unwrap_or_default(),
+        auto_shutdown,
+        colocate,
+        children,
+    }
 }
 
-fn process_or_pool(MemberKeys { process, count, intensity, .. }: MemberKeys) -> Work {
+fn process_or_pool(
+    MemberKeys {
+        process,
+        count,
+        intensity,
+        ..
+    }: MemberKeys,
+) -> Work {
     match count {
-        Some(count) => Work::Pool(Pool { count, intensity: intensity.unwrap_or_default(), process: Arc::new(process) }),
+        Some(count) => Work::Pool(Pool {
+            count,
+            intensity: intensity.unwrap_or_default(),
+            process: Arc::new(process),
+        }),
         None => Work::Process(Arc::new(ProcessSpec { intensity, ..process })),
     }
 }

@@ -20,7 +20,11 @@ impl SpecBundle {
         for (at, process) in self.spec.children_with_files() {
             warnings.extend(process.files.iter().find_map(|file| {
                 let what = script_warning(&file.to, self.contents.get(&file.checksum)?)?;
-                Some(SpecMistake { at: at.clone(), key: "files".into(), what })
+                Some(SpecMistake {
+                    at: at.clone(),
+                    key: "files".into(),
+                    what,
+                })
             }));
         }
         warnings

@@ -52,7 +52,11 @@ pub fn to_json(spec: &TreeSpec) -> Value {
     let mut root = Value::Null;
     for (path, keys) in keys_of_all(spec).into_iter().rev() {
         let mut member: Map<_, _> = keys.into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
-        member.extend(children.remove(&path).map(|below| ("children".into(), below.into_iter().rev().collect())));
+        member.extend(
+            children
+                .remove(&path)
+                .map(|below| ("children".into(), below.into_iter().rev().collect())),
+        );
         match path.parent() {
             Some(parent) => children.entry(parent).or_default().push(member.into()),
             None => root = member.into(),
@@ -67,10 +71,16 @@ pub fn changed_values(old: &TreeSpec, new: &TreeSpec) -> BTreeMap<Path, Vec<Chan
     let mut before: BTreeMap<Path, Keys> = keys_of_all(old).into_iter().collect();
     let mut changed = BTreeMap::new();
     for (path, keys) in keys_of_all(new) {
-        let Some(known) = before.remove(&path).filter(|known| *known != keys) else { continue };
+        let Some(known) = before.remove(&path).filter(|known| *known != keys) else {
+            continue;
+        };
         let [mut old, mut new] = [known, keys].map(single_values);
         let names: BTreeSet<String> = old.keys().chain(new.keys()).cloned().collect();
-        let values = names.into_iter().map(|key| ChangedValue { old: old.remove(&key), new: new.remove(&key), key });
+        let values = names.into_iter().map(|key| ChangedValue {
+            old: old.remove(&key),
+            new: new.remove(&key),
+            key,
+        });
         changed.insert(path, values.filter(|value| value.old != value.new).collect());
     }
     changed
@@ -84,14 +94,21 @@ fn single_values(keys: Keys) -> BTreeMap<String, String> {
         match value {
             Value::Array(files) if key == "files" => {
                 for mut file in files {
-                    let to = file.as_object_mut().and_then(|file| file.remove("to")).unwrap_or_default();
+                    let to = file
+                        .as_object_mut()
+                        .and_then(|file| file.remove("to"))
+                        .unwrap_or_default();
                     let name = format!("{key}.{}", to.as_str().unwrap_or_default());
                     values.entry(name).or_insert_with(String::new).push_str(&summary(file));
                 }
             }
             image if key == "image" => _ = values.insert(key.into(), summary(image)),
             Value::Object(table) if !table.is_empty() => {
-                values.extend(table.iter().map(|(name, value)| (format!("{key}.{name}"), inline(value))));
+                values.extend(
+                    table
+                        .iter()
+                        .map(|(name, value)| (format!("{key}.{name}"), inline(value))),
+                );
             }
             value => _ = values.insert(key.into(), inline(&value)),
         }
@@ -105,7 +122,10 @@ fn summary(mut entry: Value) -> String {
         let of_pieces = table
             .remove("pieces")
             .map(|all| crate::types::checksum::Checksum::of(all.to_string().as_bytes()).to_string());
-        let checksum = table.remove("sha256").and_then(|text| text.as_str().map(String::from)).or(of_pieces);
+        let checksum = table
+            .remove("sha256")
+            .and_then(|text| text.as_str().map(String::from))
+            .or(of_pieces);
         table.extend(checksum.map(|text| ("content".into(), text[..12].into())));
     }
     inline(&entry)
@@ -120,7 +140,11 @@ fn inline(value: &Value) -> String {
             let is_bare =
                 |key: &str| !key.is_empty() && key.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
             let entry = |(key, value): (&String, _)| {
-                format!("{} = {}", if is_bare(key) { key.clone() } else { quoted(key) }, inline(value))
+                format!(
+                    "{} = {}",
+                    if is_bare(key) { key.clone() } else { quoted(key) },
+                    inline(value)
+                )
             };
             format!("{{ {} }}", Vec::from_iter(table.iter().map(entry)).join(", "))
         }

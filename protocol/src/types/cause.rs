@@ -137,7 +137,10 @@ pub enum CauseClass {
 impl CauseClass {
     /// Whether the member has failed by itself. A stop, a normal exit and the loss of its node are no such failure.
     pub fn is_failure(self) -> bool {
-        matches!(self, Self::Crash | Self::Unhealthy | Self::StartFailed | Self::ReaperLost | Self::Escalated)
+        matches!(
+            self,
+            Self::Crash | Self::Unhealthy | Self::StartFailed | Self::ReaperLost | Self::Escalated
+        )
     }
 
     /// The name of the class in text output and JSON.

@@ -29,10 +29,14 @@ impl FromStr for Checksum {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let digits = text.trim().trim_start_matches("sha256:").chars();
-        let digits: Option<Vec<u8>> = digits.map(|digit| digit.to_digit(16).map(|value| value as u8)).collect();
+        let digits: Option<Vec<u8>> = digits
+            .map(|digit| digit.to_digit(16).map(|value| value as u8))
+            .collect();
         let digits = digits.filter(|digits| digits.len() == 64);
         let digits = digits.ok_or("expected 64 hexadecimal digits, as `sha256sum FILE` prints them")?;
-        Ok(Self(std::array::from_fn(|index| digits[2 * index] << 4 | digits[2 * index + 1])))
+        Ok(Self(std::array::from_fn(|index| {
+            digits[2 * index] << 4 | digits[2 * index + 1]
+        })))
     }
 }
 

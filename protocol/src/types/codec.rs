@@ -115,7 +115,11 @@ pub fn encode_under<const LIMIT: usize>(
         return Err(CodecError::TooNew(feature));
     }
     let length = bytes.len() - before;
-    if length > LIMIT { Err(CodecError::TooLarge { limit: LIMIT }) } else { Ok(length) }
+    if length > LIMIT {
+        Err(CodecError::TooLarge { limit: LIMIT })
+    } else {
+        Ok(length)
+    }
 }
 
 /// The number of bytes that [`encode`] would produce for `value` if it had no size limit.
@@ -150,7 +154,11 @@ pub fn decode<T: DeserializeOwned, const LIMIT: usize>(body: &[u8]) -> Result<T,
     }
     let memory = LIMIT.saturating_mul(MEMORY_FACTOR);
     let (value, used) = reader::read(bytes, appendix, config(), memory).map_err(CodecError::malformed)?;
-    if used == bytes.len() { Ok(value) } else { Err(CodecError::Trailing(bytes.len() - used)) }
+    if used == bytes.len() {
+        Ok(value)
+    } else {
+        Err(CodecError::Trailing(bytes.len() - used))
+    }
 }
 
 /// Encodes `value` as a whole frame, with length and body. The body may have at most [`FRAME_LIMIT`] bytes.
@@ -187,7 +195,11 @@ pub(crate) fn append_frame(frames: &mut Vec<u8>, value: &impl Serialize, rest: &
 /// Reads the length prefix of a frame. A length above [`FRAME_LIMIT`] is refused before the caller allocates anything.
 pub fn frame_length(bytes: [u8; LENGTH_BYTES]) -> Result<usize, CodecError> {
     let length = u32::from_le_bytes(bytes) as usize;
-    if length > FRAME_LIMIT { Err(CodecError::TooLarge { limit: FRAME_LIMIT }) } else { Ok(length) }
+    if length > FRAME_LIMIT {
+        Err(CodecError::TooLarge { limit: FRAME_LIMIT })
+    } else {
+        Ok(length)
+    }
 }
 
 /// The configuration of bincode, with its size limit turned off. That limit counts a one-byte number as its full size
@@ -209,13 +221,22 @@ mod tests {
         let mut body = encode::<1024>(&(7u32, "seven")).unwrap();
         assert_eq!(decode::<(u32, String), 1024>(&body).unwrap(), (7, "seven".into()));
         body.push(0);
-        assert!(matches!(decode::<(u32, String), 1024>(&body), Err(CodecError::Trailing(1))));
+        assert!(matches!(
+            decode::<(u32, String), 1024>(&body),
+            Err(CodecError::Trailing(1))
+        ));
     }
 
     #[test]
     fn another_version_and_no_bytes_are_named() {
-        assert!(matches!(decode::<u8, 64>(&[]), Err(CodecError::Version { found: None })));
-        assert!(matches!(decode::<u8, 64>(&[9, 1]), Err(CodecError::Version { found: Some(9) })));
+        assert!(matches!(
+            decode::<u8, 64>(&[]),
+            Err(CodecError::Version { found: None })
+        ));
+        assert!(matches!(
+            decode::<u8, 64>(&[9, 1]),
+            Err(CodecError::Version { found: Some(9) })
+        ));
     }
 
     #[test]
@@ -228,7 +249,10 @@ mod tests {
     #[test]
     fn a_container_cannot_claim_more_elements_than_there_are_bytes() {
         let error = decode::<Vec<u8>, 1024>(&[VERSION, 3, 1, 2]).unwrap_err().to_string();
-        assert!(error.contains("3 elements are claimed, but only 2 bytes are left"), "{error}");
+        assert!(
+            error.contains("3 elements are claimed, but only 2 bytes are left"),
+            "{error}"
+        );
         assert!(decode::<BTreeMap<u8, u8>, 1024>(&[VERSION, 3, 1, 2]).is_err());
     }
 
@@ -260,7 +284,11 @@ mod tests {
             Unit,
             Newtype(Box<Shape>),
             Tuple(i8, i16, i32, i64, i128),
-            Struct { one: Option<Arc<str>>, two: BTreeMap<char, (u16, u128)>, three: [bool; 3] },
+            Struct {
+                one: Option<Arc<str>>,
+                two: BTreeMap<char, (u16, u128)>,
+                three: [bool; 3],
+            },
         }
         #[derive(Debug, PartialEq, Serialize, serde::Deserialize)]
         struct Empty;
@@ -269,7 +297,11 @@ mod tests {
             vec![
                 Shape::Unit,
                 Shape::Newtype(Box::new(Shape::Tuple(-1, i16::MIN, 3, i64::MAX, i128::MIN))),
-                Shape::Struct { one: Some("text".into()), two: map, three: [true, false, true] },
+                Shape::Struct {
+                    one: Some("text".into()),
+                    two: map,
+                    three: [true, false, true],
+                },
             ],
             Empty,
             (),

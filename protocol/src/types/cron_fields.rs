@@ -9,12 +9,36 @@ pub(crate) struct CronField {
 
 /// The first field is optional.
 static FIELDS: [CronField; 6] = [
-    CronField { name: "second", low: 0, high: 59 },
-    CronField { name: "minute", low: 0, high: 59 },
-    CronField { name: "hour", low: 0, high: 23 },
-    CronField { name: "day", low: 1, high: 31 },
-    CronField { name: "month", low: 1, high: 12 },
-    CronField { name: "weekday", low: 0, high: 6 },
+    CronField {
+        name: "second",
+        low: 0,
+        high: 59,
+    },
+    CronField {
+        name: "minute",
+        low: 0,
+        high: 59,
+    },
+    CronField {
+        name: "hour",
+        low: 0,
+        high: 23,
+    },
+    CronField {
+        name: "day",
+        low: 1,
+        high: 31,
+    },
+    CronField {
+        name: "month",
+        low: 1,
+        high: 12,
+    },
+    CronField {
+        name: "weekday",
+        low: 0,
+        high: 6,
+    },
 ];
 
 /// Splits a cron expression, and pairs each word with its field, such as the minute. Returns `None` unless there are

@@ -109,7 +109,15 @@ impl Deployment {
     /// The other fields are zero or empty.
     pub fn new(settled: Settled) -> Self {
         let allowance = Duration::ZERO;
-        Self { settled, spec: 0, fingerprint: 0, failure: None, crashes: 0, turns_left: 0, allowance }
+        Self {
+            settled,
+            spec: 0,
+            fingerprint: 0,
+            failure: None,
+            crashes: 0,
+            turns_left: 0,
+            allowance,
+        }
     }
 }
 
@@ -128,13 +136,17 @@ impl TreeSpec {
         });
         // This is FNV-1a, which every build computes alike.
         let bytes = codec::encode::<FRAME_LIMIT>(&spec).unwrap_or_default();
-        bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3))
+        bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+            (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3)
+        })
     }
 
     /// Gives each pool the size that it has in `current`.
     pub fn keep_sizes_of(&mut self, current: &Self) {
         let mut sizes = std::collections::BTreeMap::new();
-        current.clone().edit_work(&mut |path, work| sizes.extend(pool_of(work).map(|pool| (path, pool.count))));
+        current
+            .clone()
+            .edit_work(&mut |path, work| sizes.extend(pool_of(work).map(|pool| (path, pool.count))));
         self.edit_work(&mut |path, work| {
             if let Some((pool, count)) = pool_of(work).zip(sizes.get(&path)) {
                 pool.count = *count;
@@ -168,14 +180,36 @@ impl TreeSpec {
 /// Returns the pool if `work` is a pool of fixed size. A template, from which children are started on demand, is also
 /// stored as a pool. It gives `None`, because its `count` is a maximum and not a size.
 fn pool_of(work: &mut Work) -> Option<&mut Pool> {
-    if let Work::Pool(pool) = work { Some(pool).filter(|pool| pool.process.parameters().is_none()) } else { None }
+    if let Work::Pool(pool) = work {
+        Some(pool).filter(|pool| pool.process.parameters().is_none())
+    } else {
+        None
+    }
 }
 
 fn hide_secrets(process: &mut ProcessSpec) {
-    let ProcessSpec { env, check_options, download_headers, files, packages, image, .. } = process;
-    let checks = check_options.iter_mut().flat_map(|checks| [&mut checks.ready.headers, &mut checks.alive_headers]);
-    let values = checks.chain(download_headers.values_mut()).chain([env]).flat_map(|map| map.values_mut());
-    let packages = packages.iter_mut().chain(image.iter_mut().map(|image| &mut image.archive));
-    let urls = files.iter_mut().map(|file| &mut file.url).chain(packages.map(|package| &mut package.url));
+    let ProcessSpec {
+        env,
+        check_options,
+        download_headers,
+        files,
+        packages,
+        image,
+        ..
+    } = process;
+    let checks = check_options
+        .iter_mut()
+        .flat_map(|checks| [&mut checks.ready.headers, &mut checks.alive_headers]);
+    let values = checks
+        .chain(download_headers.values_mut())
+        .chain([env])
+        .flat_map(|map| map.values_mut());
+    let packages = packages
+        .iter_mut()
+        .chain(image.iter_mut().map(|image| &mut image.archive));
+    let urls = files
+        .iter_mut()
+        .map(|file| &mut file.url)
+        .chain(packages.map(|package| &mut package.url));
     values.chain(urls.flatten()).for_each(|value| *value = HIDDEN.into());
 }

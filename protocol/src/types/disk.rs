@@ -52,7 +52,12 @@ pub struct FolderUsage {
 impl FolderUsage {
     /// Describes a folder.
     pub fn new(path: Path, bytes: u64, inodes: u64, is_gone: bool) -> Self {
-        Self { path, bytes, inodes, is_gone }
+        Self {
+            path,
+            bytes,
+            inodes,
+            is_gone,
+        }
     }
 }
 

@@ -67,14 +67,29 @@ impl FileCall {
     /// early. Each request comes with a description for the user, such as the file name.
     pub fn ahead_of(child: &Path, process: &ProcessSpec) -> Vec<(String, Self)> {
         if process.must_be_prepared() {
-            let call = Self::Prepare { child: child.clone(), spec: Arc::new(process.clone()) };
+            let call = Self::Prepare {
+                child: child.clone(),
+                spec: Arc::new(process.clone()),
+            };
             return vec![(format!("the program of {child}"), call)];
         }
         let download = |file: &ChildFile| {
             let child = child.clone();
             let require = process.place.require.clone();
-            (format!("{:?}", file.to), Self::Download { child, require, file: file.clone() })
+            (
+                format!("{:?}", file.to),
+                Self::Download {
+                    child,
+                    require,
+                    file: file.clone(),
+                },
+            )
         };
-        process.files.iter().filter(|file| file.url.is_some()).map(download).collect()
+        process
+            .files
+            .iter()
+            .filter(|file| file.url.is_some())
+            .map(download)
+            .collect()
     }
 }

@@ -62,7 +62,13 @@ impl Golden {
         let names = BTreeSet::new();
         let survey = Survey::default();
         let faults = Vec::new();
-        Self { root: root.to_owned(), mode, names, survey, faults }
+        Self {
+            root: root.to_owned(),
+            mode,
+            names,
+            survey,
+            faults,
+        }
     }
 
     /// Compares samples with the golden file `name`. The file must hold exactly their encodings, and each line must
@@ -78,7 +84,9 @@ impl Golden {
             // The bytes are decoded a second time by `self.survey`, which records the enum variants and fields that the
             // samples cover. It can read only version 1 of the encoding, so skip it for other versions.
             let is_positional = body[0] == VERSION;
-            let surveyed = is_positional.then(|| self.survey.read::<T>(name, &body[1..])).transpose();
+            let surveyed = is_positional
+                .then(|| self.survey.read::<T>(name, &body[1..]))
+                .transpose();
             let fault = match (read, surveyed) {
                 (Err(why), _) => format!("cannot be read any more: {why}"),
                 (_, Err(why)) => format!("is not in the format that is described: {why}"),
@@ -97,22 +105,38 @@ impl Golden {
     pub fn bytes(&mut self, name: &str, written: &[(String, Vec<u8>)]) -> Vec<Vec<u8>> {
         self.names.insert(format!("{name}.hex"));
         let path = self.folder().join(format!("{name}.hex"));
-        let mut lines = if self.mode == Mode::Rewrite { Vec::new() } else { lines(&path) };
+        let mut lines = if self.mode == Mode::Rewrite {
+            Vec::new()
+        } else {
+            lines(&path)
+        };
         let missing = |lines: &[(String, Vec<u8>)]| {
-            let new = written.iter().filter(|(_, bytes)| !lines.iter().any(|(_, line)| line == bytes));
+            let new = written
+                .iter()
+                .filter(|(_, bytes)| !lines.iter().any(|(_, line)| line == bytes));
             new.cloned().collect::<Vec<_>>()
         };
         if self.mode != Mode::Compare {
             let mut met = BTreeSet::new();
-            lines.extend(missing(&lines).into_iter().filter(|(_, bytes)| met.insert(bytes.clone())));
+            lines.extend(
+                missing(&lines)
+                    .into_iter()
+                    .filter(|(_, bytes)| met.insert(bytes.clone())),
+            );
             write(&path, &lines);
         }
         for (what, bytes) in missing(&lines) {
-            self.faults.push(format!("{name}: these bytes are not in its golden file: {} of {what}", hex(&bytes)));
+            self.faults.push(format!(
+                "{name}: these bytes are not in its golden file: {} of {what}",
+                hex(&bytes)
+            ));
         }
         for (what, line) in &lines {
             if !written.iter().any(|(_, bytes)| bytes == line) {
-                self.faults.push(format!("{name}: nothing writes this golden line any more: {} of {what}", hex(line)));
+                self.faults.push(format!(
+                    "{name}: nothing writes this golden line any more: {} of {what}",
+                    hex(line)
+                ));
             }
         }
         lines.into_iter().map(|(_, bytes)| bytes).collect()
@@ -127,11 +151,15 @@ impl Golden {
     pub fn finish(mut self) {
         self.faults.extend(self.survey.gaps());
         for name in entries(&self.folder()).difference(&self.names) {
-            self.faults.push(format!("{}: no test compares this file", self.folder().join(name).display()));
+            self.faults.push(format!(
+                "{}: no test compares this file",
+                self.folder().join(name).display()
+            ));
         }
         let known: BTreeSet<String> = (1..=VERSION).map(|version| format!("v{version}")).collect();
         for name in entries(&self.root).difference(&known) {
-            self.faults.push(format!("{}: no version of the codec", self.root.join(name).display()));
+            self.faults
+                .push(format!("{}: no version of the codec", self.root.join(name).display()));
         }
         assert!(
             self.faults.is_empty(),
@@ -160,7 +188,10 @@ fn lines(path: &Path) -> Vec<(String, Vec<u8>)> {
 }
 
 fn write(path: &Path, lines: &[(String, Vec<u8>)]) {
-    let text: String = lines.iter().map(|(what, bytes)| format!("{} {what}\n", hex(bytes))).collect();
+    let text: String = lines
+        .iter()
+        .map(|(what, bytes)| format!("{} {what}\n", hex(bytes)))
+        .collect();
     if let Some(folder) = path.parent() {
         fs::create_dir_all(folder).unwrap_or_else(|error| panic!("cannot create {}: {error}", folder.display()));
     }
@@ -169,7 +200,9 @@ fn write(path: &Path, lines: &[(String, Vec<u8>)]) {
 
 fn entries(folder: &Path) -> BTreeSet<String> {
     let found = fs::read_dir(folder).into_iter().flatten().flatten();
-    found.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
+    found
+        .map(|entry| entry.file_name().to_string_lossy().into_owned())
+        .collect()
 }
 
 /// The beginning of a sample's debug text, which is enough to recognize its line in the file.
@@ -187,7 +220,10 @@ fn hex(bytes: &[u8]) -> String {
 fn unhex(text: &str) -> Option<Vec<u8>> {
     let digits: Option<Vec<u32>> = text.chars().map(|digit| digit.to_digit(16)).collect();
     let pairs = digits.filter(|digits| digits.len().is_multiple_of(2))?;
-    pairs.chunks(2).map(|pair| u8::try_from(pair[0] * 16 + pair[1]).ok()).collect()
+    pairs
+        .chunks(2)
+        .map(|pair| u8::try_from(pair[0] * 16 + pair[1]).ok())
+        .collect()
 }
 
 /// The number of characters of a sample's debug text that follow its bytes in the file.
@@ -225,7 +261,13 @@ mod tests {
     }
 
     fn whole() -> Vec<Word> {
-        vec![Word::One(70_000), Word::Two { text: Some("x".into()), numbers: vec![-1, i64::MIN, 300] }]
+        vec![
+            Word::One(70_000),
+            Word::Two {
+                text: Some("x".into()),
+                numbers: vec![-1, i64::MIN, 300],
+            },
+        ]
     }
 
     fn compare<T: Serialize + DeserializeOwned + PartialEq + Debug>(
@@ -245,22 +287,39 @@ mod tests {
         assert_eq!(compare(root.path(), Mode::Append, &whole()), [""; 0]);
         assert_eq!(compare(root.path(), Mode::Compare, &whole()), [""; 0]);
         let lost = compare(root.path(), Mode::Compare, &whole()[1..]);
-        assert!(lost.iter().any(|fault| fault.contains("nothing writes this golden line")), "{lost:?}");
+        assert!(
+            lost.iter()
+                .any(|fault| fault.contains("nothing writes this golden line")),
+            "{lost:?}"
+        );
         let more = [whole(), vec![Word::One(1)]].concat();
         let new = compare(root.path(), Mode::Compare, &more);
-        assert!(matches!(&new[..], [fault] if fault.contains("not in its golden file: 010001 of One(1)")), "{new:?}");
+        assert!(
+            matches!(&new[..], [fault] if fault.contains("not in its golden file: 010001 of One(1)")),
+            "{new:?}"
+        );
         assert_eq!(compare(root.path(), Mode::Append, &more), [""; 0]);
         assert_eq!(compare(root.path(), Mode::Compare, &more), [""; 0]);
         // Simulate an incompatible change of a type: read the golden file of the enum `Word` as tuples. The comparison
         // must report the lines that no longer decode.
         let other = compare(root.path(), Mode::Compare, &[(0u32, 70_000u32)]);
-        assert!(other.iter().any(|fault| fault.contains("cannot be read any more")), "{other:?}");
+        assert!(
+            other.iter().any(|fault| fault.contains("cannot be read any more")),
+            "{other:?}"
+        );
     }
 
     #[test]
     fn a_variant_an_option_and_a_container_without_a_sample_are_told() {
         let root = tempfile::tempdir().unwrap();
-        let gaps = compare(root.path(), Mode::Rewrite, &[Word::Two { text: None, numbers: vec![] }]);
+        let gaps = compare(
+            root.path(),
+            Mode::Rewrite,
+            &[Word::Two {
+                text: None,
+                numbers: vec![],
+            }],
+        );
         let told = [
             "no sample holds the variant Word::One",
             "Word::Two.numbers is empty in every sample",
@@ -268,12 +327,17 @@ mod tests {
         ];
         assert_eq!(gaps, told);
         compare(root.path(), Mode::Rewrite, &whole());
-        let [one, two] = &whole()[..] else { unreachable!("two samples") };
+        let [one, two] = &whole()[..] else {
+            unreachable!("two samples")
+        };
         let (Word::One(number), Word::Two { text, numbers }) = (one.clone(), two.clone()) else {
             unreachable!("these")
         };
         let samples = [later::Word::One(number), later::Word::Two { text, numbers }];
-        assert_eq!(compare(root.path(), Mode::Compare, &samples), ["no sample holds the variant Word::Three"]);
+        assert_eq!(
+            compare(root.path(), Mode::Compare, &samples),
+            ["no sample holds the variant Word::Three"]
+        );
         assert_ne!(format!("{:?}", later::Word::Three), "", "it can be made");
     }
 }

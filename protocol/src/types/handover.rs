@@ -59,7 +59,9 @@ impl HandoverStage {
     /// `None` while the handover is under way.
     pub fn outcome(&self) -> Option<Result<u64, &str>> {
         match self {
-            Self::Idle => Some(Err("its process ended meanwhile, and so did its children: read the node's log")),
+            Self::Idle => Some(Err(
+                "its process ended meanwhile, and so did its children: read the node's log",
+            )),
             Self::Busy(_) => None,
             Self::Done { kept } => Some(Ok(*kept)),
             Self::Failed(why) => Some(Err(why)),

@@ -32,13 +32,19 @@ pub fn ago(at: u64, now: u64) -> String {
 
 /// Milliseconds since the Unix epoch by this machine's clock.
 pub fn now() -> u64 {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+    let since = std::time::SystemTime::now()
+        .duration_since(std::time::UNIX_EPOCH)
+        .unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// A number with its noun, such as `1 node` or `3 nodes`.
 pub fn count(count: u64, thing: &str) -> String {
-    if count == 1 { format!("1 {thing}") } else { format!("{count} {thing}s") }
+    if count == 1 {
+        format!("1 {thing}")
+    } else {
+        format!("{count} {thing}s")
+    }
 }
 
 /// A size such as `3.4 KiB` or `64 MiB`. Rounded down.
@@ -53,14 +59,22 @@ pub fn bytes(bytes: u64) -> String {
 
 /// A number of children, such as `1 child` or `3 children`.
 pub fn children(count: usize) -> String {
-    if count == 1 { "1 child".into() } else { format!("{count} children") }
+    if count == 1 {
+        "1 child".into()
+    } else {
+        format!("{count} children")
+    }
 }
 
 /// Reads a duration: `500ms`, `1.5s`, `2m`, `1h30m`, `5 d`, or seconds without a unit.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let expected = || format!("{text:?} is not a duration: expected something like 500ms, 1.5s, 2m, 1h30m or 7d");
-    let nanos = nanos_of(text.trim(), "s").or_else(|| parse_nanos(text)).ok_or_else(expected)?;
-    u64::try_from(nanos.saturating_add(500_000) / 1_000_000).map(Duration::from_millis).map_err(|_| expected())
+    let nanos = nanos_of(text.trim(), "s")
+        .or_else(|| parse_nanos(text))
+        .ok_or_else(expected)?;
+    u64::try_from(nanos.saturating_add(500_000) / 1_000_000)
+        .map(Duration::from_millis)
+        .map_err(|_| expected())
 }
 
 /// Reads one or more pairs of a number and a unit, as nanoseconds. Specs and flags both use this.
@@ -68,7 +82,10 @@ pub(crate) fn parse_nanos(text: &str) -> Option<u128> {
     let mut rest = text.trim();
     let mut nanos = 0_u128;
     loop {
-        let (number, after) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len()));
+        let (number, after) = rest.split_at(
+            rest.find(|c: char| !c.is_ascii_digit() && c != '.')
+                .unwrap_or(rest.len()),
+        );
         let (unit, after) = after.split_at(after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len()));
         nanos = nanos.saturating_add(nanos_of(number, unit.trim())?);
         rest = after;
@@ -109,8 +126,10 @@ mod tests {
 
     #[test]
     fn durations_are_short_enough_for_a_column() {
-        let shown: Vec<String> =
-            [12, 999, 3_450, 42_900, 125_000, 7_300_000, 200_000_000].into_iter().map(millis).collect();
+        let shown: Vec<String> = [12, 999, 3_450, 42_900, 125_000, 7_300_000, 200_000_000]
+            .into_iter()
+            .map(millis)
+            .collect();
         assert_eq!(shown, ["12 ms", "999 ms", "3.4 s", "42 s", "2 m", "2 h", "2 d"]);
         assert_eq!(ago(5_000, 4_000), "now");
         assert_eq!(ago(5_000, 6_500), "1.5 s ago");
@@ -121,7 +140,12 @@ mod tests {
         assert_eq!(parse_duration("500ms"), Ok(Duration::from_millis(500)));
         assert_eq!(parse_duration("30"), Ok(Duration::from_secs(30)));
         assert_eq!(parse_duration("2m"), Ok(Duration::from_secs(120)));
-        for (text, millis) in [("1.5s", 1_500), ("5 d", 432_000_000), ("1h30m", 5_400_000), ("0.1", 100)] {
+        for (text, millis) in [
+            ("1.5s", 1_500),
+            ("5 d", 432_000_000),
+            ("1h30m", 5_400_000),
+            ("0.1", 100),
+        ] {
             assert_eq!(parse_duration(text), Ok(Duration::from_millis(millis)), "{text}");
         }
         for bad in ["", "s", "1,5s", "-3s", "1h30", "1 2s", "3w", "99999999999999999999h"] {

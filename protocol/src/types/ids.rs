@@ -30,18 +30,28 @@ pub enum BadName {
 
 fn is_name(text: &[u8]) -> bool {
     let fits = (1..=MAX_NAME).contains(&text.len());
-    fits && text.iter().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || *b == b'-')
+    fits && text
+        .iter()
+        .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || *b == b'-')
 }
 
 fn check_name(text: &str) -> Result<(), BadName> {
-    if is_name(text.as_bytes()) { Ok(()) } else { Err(BadName::Name(text.chars().take(80).collect())) }
+    if is_name(text.as_bytes()) {
+        Ok(())
+    } else {
+        Err(BadName::Name(text.chars().take(80).collect()))
+    }
 }
 
 /// Orders two names or paths exactly as `str` does.
 #[inline]
 pub fn compare_texts(one: &str, other: &str) -> Ordering {
     // Use our own comparison only in optimized builds. In a debug build, the standard library's is faster.
-    if cfg!(debug_assertions) { one.cmp(other) } else { compare_by_words(one, other) }
+    if cfg!(debug_assertions) {
+        one.cmp(other)
+    } else {
+        compare_by_words(one, other)
+    }
 }
 
 /// Compares two strings, eight bytes at a time. For strings as short as paths, this is faster than a call of `memcmp`.
@@ -142,7 +152,10 @@ macro_rules! name {
     };
 }
 
-name!(NodeName, "The configured name of a node: `n1`. It stands in the node's certificate.");
+name!(
+    NodeName,
+    "The configured name of a node: `n1`. It stands in the node's certificate."
+);
 name!(TreeName, "The name of a tree: `shop`. Its root supervisor is `/shop`.");
 name!(TokenName, "The name of a token: `ci`.");
 name!(ChildId, "The name of a child under its supervisor: `web`.");
@@ -188,7 +201,10 @@ impl Path {
     /// The paths of the supervisors above, the nearest first.
     #[inline]
     pub fn ancestors(&self) -> impl Iterator<Item = &str> {
-        (1..self.0.len()).rev().filter(|at| self.0.as_bytes()[*at] == b'/').map(|cut| &self.0[..cut])
+        (1..self.0.len())
+            .rev()
+            .filter(|at| self.0.as_bytes()[*at] == b'/')
+            .map(|cut| &self.0[..cut])
     }
 
     /// The tree to which the path belongs.
@@ -213,7 +229,9 @@ impl Path {
     /// Whether this is `ancestor` or lies below it.
     #[inline]
     pub fn is_within(&self, ancestor: &Path) -> bool {
-        self.0.strip_prefix(&*ancestor.0).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        self.0
+            .strip_prefix(&*ancestor.0)
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     }
 
     /// The path as text.
@@ -262,8 +280,16 @@ macro_rules! number {
     };
 }
 
-number!(Incarnation, "", "One run of a child, from one counter of the whole cluster: later runs have higher numbers.");
-number!(SessionId, "s", "A runner's standing with the cluster, from one counter of the whole cluster.");
+number!(
+    Incarnation,
+    "",
+    "One run of a child, from one counter of the whole cluster: later runs have higher numbers."
+);
+number!(
+    SessionId,
+    "s",
+    "A runner's standing with the cluster, from one counter of the whole cluster."
+);
 
 /// Tells clusters of the same name apart. It is random, and is written as 16 hexadecimal digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -280,7 +306,9 @@ impl FromStr for ClusterId {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let number = u64::from_str_radix(text, 16).ok().filter(|_| text.len() == 16);
-        number.map(Self).ok_or_else(|| "a cluster id has 16 hexadecimal digits".to_owned())
+        number
+            .map(Self)
+            .ok_or_else(|| "a cluster id has 16 hexadecimal digits".to_owned())
     }
 }
 
@@ -297,7 +325,10 @@ mod tests {
     fn paths_know_their_parent_tree_and_depth() {
         let path: Path = "/shop/ingest/connection".parse().unwrap();
         assert_eq!(path.parent().unwrap().as_str(), "/shop/ingest");
-        assert_eq!((path.tree().as_str(), path.name(), path.depth()), ("shop", "connection", 3));
+        assert_eq!(
+            (path.tree().as_str(), path.name(), path.depth()),
+            ("shop", "connection", 3)
+        );
         assert_eq!("/shop".parse::<Path>().unwrap().parent(), None);
     }
 
@@ -310,9 +341,18 @@ mod tests {
 
     #[test]
     fn bad_names_and_paths_are_refused() {
-        for bad in
-            ["", "shop", "/", "//", "/a//b", "/A", "/a/", "/ä", &"/a".repeat(17), &format!("/{}", "x".repeat(64))]
-        {
+        for bad in [
+            "",
+            "shop",
+            "/",
+            "//",
+            "/a//b",
+            "/A",
+            "/a/",
+            "/ä",
+            &"/a".repeat(17),
+            &format!("/{}", "x".repeat(64)),
+        ] {
             assert!(bad.parse::<Path>().is_err(), "{bad:?}");
         }
     }

@@ -13,13 +13,20 @@ pub fn address(text: &str) -> Result<String, String> {
     let text = text.trim();
     let refuse = |why: &str| Err(format!("{text:?} {why}"));
     if let Some((scheme, _)) = text.split_once("://") {
-        return refuse(&format!("is a URL: write only host:port, without {}://", scheme.escape_debug()));
+        return refuse(&format!(
+            "is a URL: write only host:port, without {}://",
+            scheme.escape_debug()
+        ));
     }
     if text.contains(|c: char| c.is_whitespace() || c == ';') {
         return refuse("contains a blank or a semicolon: write host:port, and separate several addresses with commas");
     }
     if let Ok(ip) = text.trim_matches(['[', ']']).parse::<IpAddr>() {
-        let brackets = if ip.is_ipv6() { " (an IPv6 address stands in brackets, and the port follows)" } else { "" };
+        let brackets = if ip.is_ipv6() {
+            " (an IPv6 address stands in brackets, and the port follows)"
+        } else {
+            ""
+        };
         return refuse(&format!("has no port: write {}{brackets}", SocketAddr::new(ip, 7400)));
     }
     let Some((host, port)) = text.rsplit_once(':') else {
@@ -48,8 +55,15 @@ fn is_host_name(host: &str) -> bool {
 
 /// Reads a path. The leading slash may be left out.
 pub fn path(text: &str) -> Result<Path, String> {
-    let slashed = if text.starts_with('/') { text.to_owned() } else { format!("/{text}") };
-    let trimmed = slashed.strip_suffix('/').filter(|rest| !rest.is_empty()).unwrap_or(&slashed);
+    let slashed = if text.starts_with('/') {
+        text.to_owned()
+    } else {
+        format!("/{text}")
+    };
+    let trimmed = slashed
+        .strip_suffix('/')
+        .filter(|rest| !rest.is_empty())
+        .unwrap_or(&slashed);
     trimmed.parse().map_err(|error: BadName| error.to_string())
 }
 
@@ -57,7 +71,10 @@ pub fn path(text: &str) -> Result<Path, String> {
 pub fn signal(text: &str) -> Result<Signal, String> {
     Signal::named(text).ok_or_else(|| {
         let names: Vec<&str> = Signal::names().collect();
-        format!("{text:?} is not a signal: expected a number from 1 to 64 or one of {}", names.join(", "))
+        format!(
+            "{text:?} is not a signal: expected a number from 1 to 64 or one of {}",
+            names.join(", ")
+        )
     })
 }
 
@@ -81,7 +98,10 @@ pub fn misleading_path(path: &str) -> Option<&'static str> {
 /// Why a path is [misleading](misleading_path).
 pub(crate) struct PathMistake {
     /// The description of the problem without any advice, for error messages that add their own.
-    #[cfg_attr(not(feature = "spec-files"), expect(dead_code, reason = "only the reader of spec files needs it"))]
+    #[cfg_attr(
+        not(feature = "spec-files"),
+        expect(dead_code, reason = "only the reader of spec files needs it")
+    )]
     pub problem: &'static str,
     /// The problem, followed by the usual advice.
     pub message: &'static str,
@@ -91,7 +111,10 @@ impl PathMistake {
     pub(crate) fn of(path: &str) -> Option<Self> {
         macro_rules! mistake {
             ($problem:literal, $advice:literal) => {
-                Some(Self { problem: $problem, message: concat!($problem, ": ", $advice) })
+                Some(Self {
+                    problem: $problem,
+                    message: concat!($problem, ": ", $advice),
+                })
             };
         }
         let begins_name = |rest: &str| rest.starts_with(|c: char| c.is_ascii_alphabetic() || "_{(".contains(c));
@@ -99,10 +122,19 @@ impl PathMistake {
             mistake!("~ and $NAME are not expanded", "write the whole path, from /")
         } else if path.strip_prefix('%').is_some_and(begins_name) || path.contains("%(") || path.contains("{{") {
             mistake!("placeholders are not expanded", "write the whole path, from /")
-        } else if matches!(path.as_bytes(), [_, b':', b'/' | b'\\', ..] | [b'\\', ..] | [b'.', b'\\', ..]) {
-            mistake!("this is a Windows path, and nodes run on Linux", "write the whole path, from /")
+        } else if matches!(
+            path.as_bytes(),
+            [_, b':', b'/' | b'\\', ..] | [b'\\', ..] | [b'.', b'\\', ..]
+        ) {
+            mistake!(
+                "this is a Windows path, and nodes run on Linux",
+                "write the whole path, from /"
+            )
         } else if path.trim() != path || path.starts_with(['"', '\'']) {
-            mistake!("the blanks, line ends or quotes around this path would become part of its name", "remove them")
+            mistake!(
+                "the blanks, line ends or quotes around this path would become part of its name",
+                "remove them"
+            )
         } else {
             None
         }

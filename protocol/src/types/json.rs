@@ -30,7 +30,10 @@ pub struct StatusJson {
 /// current counts as less fresh than any confirmed one. Among the rest, the oldest is picked.
 pub fn weakest([first, second, third]: [ViewAge; 3]) -> ViewAge {
     let trust = |view: &ViewAge| (view.confirmed, std::cmp::Reverse(view.age_ms));
-    [second, third].into_iter().fold(first, |weakest, view| if trust(&view) < trust(&weakest) { view } else { weakest })
+    [second, third].into_iter().fold(
+        first,
+        |weakest, view| if trust(&view) < trust(&weakest) { view } else { weakest },
+    )
 }
 
 /// The voters and the leader, and how old this information is.
@@ -87,7 +90,10 @@ impl ClusterJson {
     /// Adds the id of the cluster.
     #[must_use]
     pub fn with_id(self, id: Option<crate::types::ids::ClusterId>) -> Self {
-        Self { id: id.map(|id| id.to_string()), ..self }
+        Self {
+            id: id.map(|id| id.to_string()),
+            ..self
+        }
     }
 }
 
@@ -103,9 +109,27 @@ struct VoterJson {
 
 impl From<ClusterRow> for ClusterJson {
     fn from(row: ClusterRow) -> Self {
-        let ClusterRow { cluster, leader, term, applied, cluster_time_ms, voters, rules, builds } = row;
-        let voter =
-            |VoterRow { name, raft_id, address, lag }| VoterJson { name, raft_id: raft_id.to_string(), address, lag };
+        let ClusterRow {
+            cluster,
+            leader,
+            term,
+            applied,
+            cluster_time_ms,
+            voters,
+            rules,
+            builds,
+        } = row;
+        let voter = |VoterRow {
+                         name,
+                         raft_id,
+                         address,
+                         lag,
+                     }| VoterJson {
+            name,
+            raft_id: raft_id.to_string(),
+            address,
+            lag,
+        };
         let voters = voters.into_iter().map(voter).collect();
         Self {
             cluster,
@@ -135,7 +159,10 @@ pub struct MemberJson {
 
 impl From<MemberRow> for MemberJson {
     fn from(row: MemberRow) -> Self {
-        Self { raft_id_text: row.raft_id.to_string(), row }
+        Self {
+            raft_id_text: row.raft_id.to_string(),
+            row,
+        }
     }
 }
 
@@ -156,8 +183,22 @@ pub struct DifferenceJson {
 }
 
 impl From<Difference> for DifferenceJson {
-    fn from(Difference { path, what, keys, waits_for, at_once }: Difference) -> Self {
-        Self { at_once, keys, path, waits_for, what }
+    fn from(
+        Difference {
+            path,
+            what,
+            keys,
+            waits_for,
+            at_once,
+        }: Difference,
+    ) -> Self {
+        Self {
+            at_once,
+            keys,
+            path,
+            waits_for,
+            what,
+        }
     }
 }
 
@@ -180,8 +221,28 @@ pub struct EventJson {
 }
 
 impl From<EventRow> for EventJson {
-    fn from(EventRow { number, cluster_time_ms, at, kind, path, node, text, by }: EventRow) -> Self {
-        Self { number, cluster_time_ms, at, kind, path, node, text, by }
+    fn from(
+        EventRow {
+            number,
+            cluster_time_ms,
+            at,
+            kind,
+            path,
+            node,
+            text,
+            by,
+        }: EventRow,
+    ) -> Self {
+        Self {
+            number,
+            cluster_time_ms,
+            at,
+            kind,
+            path,
+            node,
+            text,
+            by,
+        }
     }
 }
 
@@ -203,11 +264,28 @@ pub struct LogJson {
 impl LogJson {
     /// A line from the logs at and below `asked`.
     pub fn new(line: LogLine, asked: &Path) -> Self {
-        let LogLine { node, incarnation, at, is_stderr, line, path, continues, position: _ } = line;
+        let LogLine {
+            node,
+            incarnation,
+            at,
+            is_stderr,
+            line,
+            path,
+            continues,
+            position: _,
+        } = line;
         let stream = if is_stderr { "stderr" } else { "stdout" };
         let path = path.unwrap_or_else(|| asked.clone());
         let at = u64::try_from(at.as_millis()).unwrap_or(u64::MAX);
-        Self { node, incarnation, at, stream, line, path, continues }
+        Self {
+            node,
+            incarnation,
+            at,
+            stream,
+            line,
+            path,
+            continues,
+        }
     }
 }
 
@@ -310,7 +388,13 @@ impl From<DeadLetterRow> for DeadLetterJson {
             Some(Shown::Base64(encoded)) => (None, Some(encoded)),
             None => (None, None),
         };
-        Self { row, key, state, state_base64, expires }
+        Self {
+            row,
+            key,
+            state,
+            state_base64,
+            expires,
+        }
     }
 }
 

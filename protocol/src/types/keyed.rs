@@ -18,7 +18,10 @@ pub fn check_key(key: &str) -> Result<(), String> {
         return Err("its key is empty: give it a key, or leave the key out".into());
     }
     if key.len() > MAX_KEY {
-        return Err(format!("its key has {} bytes, and at most {MAX_KEY} are allowed", key.len()));
+        return Err(format!(
+            "its key has {} bytes, and at most {MAX_KEY} are allowed",
+            key.len()
+        ));
     }
     if key.contains(char::is_control) {
         return Err(format!("its key {key:?} has a control character in it"));
@@ -57,7 +60,13 @@ pub struct Sending {
 impl Sending {
     /// Sends the messages at once, without asking for a reply.
     pub fn new(to: Path, messages: Vec<NewMessage>) -> Self {
-        Self { to, messages, asks: None, when: None, child: None }
+        Self {
+            to,
+            messages,
+            asks: None,
+            when: None,
+            child: None,
+        }
     }
 }
 
@@ -74,7 +83,8 @@ impl NewMessage {
     /// Makes the message a dead letter if it still waits for a worker this long after it was enqueued.
     #[must_use]
     pub fn expiring_after(mut self, time: Duration) -> Self {
-        self.headers.insert(EXPIRES_AFTER.into(), time.as_nanos().div_ceil(1_000_000).to_string());
+        self.headers
+            .insert(EXPIRES_AFTER.into(), time.as_nanos().div_ceil(1_000_000).to_string());
         self
     }
 
@@ -95,11 +105,17 @@ impl NewMessage {
             return Ok((None, None));
         }
         let key = self.headers.remove(KEY);
-        let millis = self.headers.remove(EXPIRES_AFTER).map(|millis| millis.parse().unwrap_or(u64::MAX));
+        let millis = self
+            .headers
+            .remove(EXPIRES_AFTER)
+            .map(|millis| millis.parse().unwrap_or(u64::MAX));
         let expiry = millis.map(Duration::from_millis);
         key.as_deref().map_or(Ok(()), check_key)?;
         expiry.map_or(Ok(()), check_expiry)?;
-        match [REDELIVERED, STATE, STATE_BASE64, EXPIRES].iter().find(|name| self.headers.contains_key(**name)) {
+        match [REDELIVERED, STATE, STATE_BASE64, EXPIRES]
+            .iter()
+            .find(|name| self.headers.contains_key(**name))
+        {
             Some(name) => Err(format!("Pando itself uses the header {name:?}: choose another name")),
             None => Ok((key, expiry)),
         }
@@ -143,9 +159,15 @@ impl Marks {
     /// Removes the reserved headers for key, state and expiry, and returns their values. The sender's headers remain.
     pub fn take_from(headers: &mut Headers) -> Self {
         let text = headers.remove(STATE).map(|text| text.into_bytes().into());
-        let binary = headers.remove(STATE_BASE64).and_then(|text| Payload::from_base64(&text).ok());
+        let binary = headers
+            .remove(STATE_BASE64)
+            .and_then(|text| Payload::from_base64(&text).ok());
         let expires = headers.remove(EXPIRES).and_then(|time| time.parse().ok());
-        Self { key: headers.remove(KEY), state: text.or(binary), expires }
+        Self {
+            key: headers.remove(KEY),
+            state: text.or(binary),
+            expires,
+        }
     }
 }
 

@@ -26,8 +26,15 @@ pub struct LiveRun {
 impl LiveRun {
     /// The child's own status for people, such as `reloading: 3 of 8 files read`.
     pub fn status_text(&self) -> String {
-        let activity = self.stopping.then_some("stopping").or(self.reloading.then_some("reloading"));
-        activity.into_iter().chain(self.status.as_deref()).collect::<Vec<_>>().join(": ")
+        let activity = self
+            .stopping
+            .then_some("stopping")
+            .or(self.reloading.then_some("reloading"));
+        activity
+            .into_iter()
+            .chain(self.status.as_deref())
+            .collect::<Vec<_>>()
+            .join(": ")
     }
 }
 

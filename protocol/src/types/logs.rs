@@ -33,13 +33,34 @@ impl LogRequest {
     /// too.
     pub fn below(path: Path, tail: Option<u32>, follow: bool, since: Option<Duration>) -> Self {
         let tail = tail.unwrap_or(if since.is_some() { u32::MAX } else { 100 });
-        Self { path, tail, follow, options: LogReadOptions { since, recursive: true, ..LogReadOptions::default() } }
+        Self {
+            path,
+            tail,
+            follow,
+            options: LogReadOptions {
+                since,
+                recursive: true,
+                ..LogReadOptions::default()
+            },
+        }
     }
 }
 
 impl From<LogRequest> for Call {
-    fn from(LogRequest { path, tail, follow, options }: LogRequest) -> Self {
-        Self::Logs { path, tail, follow, options: Some(options) }
+    fn from(
+        LogRequest {
+            path,
+            tail,
+            follow,
+            options,
+        }: LogRequest,
+    ) -> Self {
+        Self::Logs {
+            path,
+            tail,
+            follow,
+            options: Some(options),
+        }
     }
 }
 
@@ -69,9 +90,19 @@ struct LastLine {
 impl LogProgress {
     /// Starts to track a stream of log lines. `began` is the stream's start time, since the Unix epoch.
     pub fn new(request: LogRequest, began: Duration) -> Self {
-        let first = LogResume { positions: BTreeMap::new(), began, tail: request.tail };
+        let first = LogResume {
+            positions: BTreeMap::new(),
+            began,
+            tail: request.tail,
+        };
         let resume = request.options.resume.clone().unwrap_or(first);
-        Self { request, resume, has_resumed: false, last: BTreeMap::new(), repeated: BTreeMap::new() }
+        Self {
+            request,
+            resume,
+            has_resumed: false,
+            last: BTreeMap::new(),
+            repeated: BTreeMap::new(),
+        }
     }
 
     /// The request that opens the log stream. Set `again` after a broken connection, to ask for the lines that have not
@@ -136,10 +167,15 @@ impl LogProgress {
     }
 
     fn is_repeated(&mut self, line: &LogLine, notes: &mut Vec<Item>) -> bool {
-        let Some(last) = self.repeated.get_mut(&line.node) else { return false };
+        let Some(last) = self.repeated.get_mut(&line.node) else {
+            return false;
+        };
         let order = (line.incarnation, line.at).cmp(&last.written);
         if !std::mem::replace(&mut last.overlaps, true) && order.is_ge() {
-            notes.push(Item::Note(format!("lines of {} may be missing here: the connection was lost", line.node)));
+            notes.push(Item::Note(format!(
+                "lines of {} may be missing here: the connection was lost",
+                line.node
+            )));
         }
         match order {
             Ordering::Less => {}
@@ -155,8 +191,12 @@ mod tests {
     use super::*;
 
     fn progress() -> LogProgress {
-        let request =
-            LogRequest { path: "/t/a".parse().unwrap(), tail: 9, follow: true, options: LogReadOptions::default() };
+        let request = LogRequest {
+            path: "/t/a".parse().unwrap(),
+            tail: 9,
+            follow: true,
+            options: LogReadOptions::default(),
+        };
         LogProgress::new(request, Duration::ZERO)
     }
 
@@ -182,10 +222,23 @@ mod tests {
     #[test]
     fn a_stream_resumes_by_position_even_if_the_clock_went_back() {
         let (mut progress, node) = (progress(), "n1".parse::<NodeName>().unwrap());
-        let start = |positions| Item::LogStart { node: node.clone(), positions };
+        let start = |positions| Item::LogStart {
+            node: node.clone(),
+            positions,
+        };
         receive(&mut progress, &[start(LogPositions::new()), line(50, Some(10))]);
-        let positions = progress.request(true).options.resume.unwrap().positions.remove(&node).unwrap();
-        assert_eq!(positions.values().map(|position| position.offset).collect::<Vec<_>>(), [10]);
+        let positions = progress
+            .request(true)
+            .options
+            .resume
+            .unwrap()
+            .positions
+            .remove(&node)
+            .unwrap();
+        assert_eq!(
+            positions.values().map(|position| position.offset).collect::<Vec<_>>(),
+            [10]
+        );
         let items = [start(positions), line(50, Some(20)), line(3, Some(30))];
         assert_eq!(receive(&mut progress, &items), items);
     }
@@ -198,6 +251,9 @@ mod tests {
         progress.request(true);
         assert_eq!(receive(&mut progress, &lines(&[4, 5, 5, 5, 1])), lines(&[5, 1]));
         progress.request(true);
-        assert!(matches!(receive(&mut progress, &lines(&[9]))[..], [Item::Note(_), Item::Log(_)]));
+        assert!(matches!(
+            receive(&mut progress, &lines(&[9]))[..],
+            [Item::Note(_), Item::Log(_)]
+        ));
     }
 }

@@ -84,7 +84,10 @@ impl Payload {
 
     /// Decodes a base64 text (RFC 4648, with padding).
     pub fn from_base64(text: &str) -> Result<Self, String> {
-        STANDARD.decode(text).map(Into::into).map_err(|error| format!("this is not base64: {error}"))
+        STANDARD
+            .decode(text)
+            .map(Into::into)
+            .map_err(|error| format!("this is not base64: {error}"))
     }
 
     /// Whether the payload has no bytes.
@@ -165,7 +168,11 @@ pub struct NewMessage {
 impl NewMessage {
     /// A message without id and headers.
     pub fn of(payload: impl Into<Payload>) -> Self {
-        Self { id: None, headers: Headers::new(), payload: payload.into() }
+        Self {
+            id: None,
+            headers: Headers::new(),
+            payload: payload.into(),
+        }
     }
 
     /// The bytes that the message counts against size limits.
@@ -212,7 +219,16 @@ pub struct Duplicates {
 }
 
 impl std::ops::AddAssign for Duplicates {
-    fn add_assign(&mut self, Self { waiting, in_flight, done, dead, scheduled }: Self) {
+    fn add_assign(
+        &mut self,
+        Self {
+            waiting,
+            in_flight,
+            done,
+            dead,
+            scheduled,
+        }: Self,
+    ) {
         self.scheduled += scheduled;
         self.waiting += waiting;
         self.in_flight += in_flight;
@@ -270,7 +286,13 @@ impl DeathKind {
     /// and break programs, so prefer [`Self::KNOWN`].
     pub const ALL: [Self; 4] = [Self::Attempts, Self::NodeLosses, Self::Rejected, Self::Closed];
     /// Every kind that this build knows, in order.
-    pub const KNOWN: &[Self] = &[Self::Attempts, Self::NodeLosses, Self::Rejected, Self::Closed, Self::Expired];
+    pub const KNOWN: &[Self] = &[
+        Self::Attempts,
+        Self::NodeLosses,
+        Self::Rejected,
+        Self::Closed,
+        Self::Expired,
+    ];
 
     /// The stable name of the kind.
     pub fn as_str(self) -> &'static str {
@@ -330,7 +352,12 @@ impl Hand {
     /// Turns this delivery into an empty one that only tests whether the node is alive. The node returns it at once,
     /// without passing it to the worker.
     pub fn into_probe(self) -> Self {
-        Self { attempt: 0, headers: Headers::new(), payload: Payload::default(), ..self }
+        Self {
+            attempt: 0,
+            headers: Headers::new(),
+            payload: Payload::default(),
+            ..self
+        }
     }
 
     /// Whether this is an empty delivery that only tests whether the node is alive. The node must return it as

@@ -40,7 +40,11 @@ pub const SPOKEN: [&[u8]; 2] = [ALPN, PREVIOUS_ALPN];
 /// sides. A version that is not listed fails in the handshake.
 pub fn versions_to_answer() -> Vec<Vec<u8>> {
     let others = (1..=VERSIONS_TO_ANSWER).map(|version| format!("pando/{version}").into_bytes());
-    SPOKEN.into_iter().map(Vec::from).chain(others.filter(|other| !SPOKEN.contains(&other.as_slice()))).collect()
+    SPOKEN
+        .into_iter()
+        .map(Vec::from)
+        .chain(others.filter(|other| !SPOKEN.contains(&other.as_slice())))
+        .collect()
 }
 
 /// The highest version `pando/N` for which a node completes the handshake, so that it can explain a version mismatch.
@@ -249,7 +253,10 @@ impl Call {
 
     /// Whether the call is answered with [`Item`]s.
     pub fn is_stream(&self) -> bool {
-        matches!(self, Self::Events { .. } | Self::Logs { .. } | Self::Backup | Self::StaleBackup)
+        matches!(
+            self,
+            Self::Events { .. } | Self::Logs { .. } | Self::Backup | Self::StaleBackup
+        )
     }
 
     /// Whether the call may change something in the cluster. If the answer to such a call is lost, the client cannot
@@ -264,7 +271,13 @@ impl Call {
     pub fn may_be_answered_better(&self, answer: &Answer) -> bool {
         match (self, answer) {
             (_, Err(Rejection::NoLeader { .. })) => true,
-            (Self::Read { freshness: Freshness::Linearizable, .. }, Ok(Reply::Found { view, .. })) => !view.confirmed,
+            (
+                Self::Read {
+                    freshness: Freshness::Linearizable,
+                    ..
+                },
+                Ok(Reply::Found { view, .. }),
+            ) => !view.confirmed,
             _ => false,
         }
     }

@@ -44,7 +44,9 @@ impl OnDemandChange {
 pub fn assignments(words: &[String]) -> Result<BTreeMap<String, String>, String> {
     let mut values = BTreeMap::new();
     for word in words {
-        let (name, value) = word.split_once('=').ok_or_else(|| format!("{word:?} has no value: write NAME=VALUE"))?;
+        let (name, value) = word
+            .split_once('=')
+            .ok_or_else(|| format!("{word:?} has no value: write NAME=VALUE"))?;
         if values.insert(name.to_owned(), value.to_owned()).is_some() {
             return Err(format!("{name:?} is set twice: give it one value"));
         }

@@ -22,55 +22,106 @@ use crate::types::token::TokenChange;
 pub enum Operation<'a> {
     Apply(&'a TreeSpec, Leftover),
     Delete(&'a TreeName, Leftover),
-    Revert { tree: &'a TreeName, to: Option<u64>, leftover: Leftover },
+    Revert {
+        tree: &'a TreeName,
+        to: Option<u64>,
+        leftover: Leftover,
+    },
     Start(&'a Path),
     Stop(&'a Path),
     Restart(&'a Path),
     Quarantine(&'a Path),
-    Scale { pool: &'a Path, count: u32 },
+    Scale {
+        pool: &'a Path,
+        count: u32,
+    },
     OnDemand(&'a OnDemandChange),
     Drain(&'a NodeName),
     Undrain(&'a NodeName),
     Restore(&'a RestoreStep),
-    RemoveNode { node: &'a NodeName, is_dead: bool },
-    Send { to: &'a Path, messages: &'a [NewMessage], asks: Option<&'a NodeName>, when: Option<SendTime> },
-    CancelScheduled { from: &'a Path, ids: Option<&'a [String]> },
+    RemoveNode {
+        node: &'a NodeName,
+        is_dead: bool,
+    },
+    Send {
+        to: &'a Path,
+        messages: &'a [NewMessage],
+        asks: Option<&'a NodeName>,
+        when: Option<SendTime>,
+    },
+    CancelScheduled {
+        from: &'a Path,
+        ids: Option<&'a [String]>,
+    },
     Token(&'a TokenChange),
     Pause(&'a Path),
     Resume(&'a Path),
-    Redrive { from: &'a Path, letters: &'a Letters, rate: Option<u32> },
-    PurgeDead { from: &'a Path, letters: &'a Letters },
+    Redrive {
+        from: &'a Path,
+        letters: &'a Letters,
+        rate: Option<u32>,
+    },
+    PurgeDead {
+        from: &'a Path,
+        letters: &'a Letters,
+    },
     PurgeWaiting(&'a Path),
-    PurgeMessages { from: &'a Path, ids: &'a [String] },
+    PurgeMessages {
+        from: &'a Path,
+        ids: &'a [String],
+    },
     Job(&'a Path, JobAction),
-    DeleteStates { from: &'a Path, keys: Option<&'a [String]> },
+    DeleteStates {
+        from: &'a Path,
+        keys: Option<&'a [String]>,
+    },
     Planned(&'a PlannedChange),
-    SetStates { of: &'a Path, states: &'a [(String, Payload)] },
-    TreatWaiting { of: &'a Path, numbers: &'a [u64], treatment: Treatment },
+    SetStates {
+        of: &'a Path,
+        states: &'a [(String, Payload)],
+    },
+    TreatWaiting {
+        of: &'a Path,
+        numbers: &'a [u64],
+        treatment: Treatment,
+    },
 }
 
 impl Change {
     /// The change that applies a spec. It uses the oldest variant that can express the request, so that older nodes
     /// understand it.
     pub fn apply(spec: TreeSpec, leftover: Leftover) -> Self {
-        if leftover == Leftover::Refuse { Self::Apply(spec) } else { Self::ApplyLeaving(spec, leftover) }
+        if leftover == Leftover::Refuse {
+            Self::Apply(spec)
+        } else {
+            Self::ApplyLeaving(spec, leftover)
+        }
     }
 
     /// The change that deletes a tree. It uses the oldest variant that can express the request, so that older nodes
     /// understand it.
     pub fn delete(tree: TreeName, leftover: Leftover) -> Self {
-        if leftover == Leftover::Refuse { Self::Delete(tree) } else { Self::DeleteLeaving(tree, leftover) }
+        if leftover == Leftover::Refuse {
+            Self::Delete(tree)
+        } else {
+            Self::DeleteLeaving(tree, leftover)
+        }
     }
 
     /// The change that sends messages now or later, without asking for a reply. It uses the oldest variant that can
     /// express the request, so that older nodes understand it.
     pub fn send(to: Path, messages: Vec<NewMessage>, when: Option<SendTime>) -> Self {
         match when {
-            _ if messages.iter().any(NewMessage::has_key_or_expiry) => {
-                Self::SendWith(Box::new(Sending { when, ..Sending::new(to, messages) }))
-            }
+            _ if messages.iter().any(NewMessage::has_key_or_expiry) => Self::SendWith(Box::new(Sending {
+                when,
+                ..Sending::new(to, messages)
+            })),
             Some(when) => Self::SendLater { to, messages, when },
-            None => Self::Send { to, messages, asks: None },
+            None => Self::Send {
+                to,
+                messages,
+                asks: None,
+            },
         }
     }
 
@@ -78,14 +129,25 @@ impl Change {
     /// express the request, so that older nodes understand it.
     pub fn ask(to: Path, message: NewMessage, by: NodeName) -> Self {
         if message.has_key_or_expiry() {
-            return Self::SendWith(Box::new(Sending { asks: Some(by), ..Sending::new(to, vec![message]) }));
+            return Self::SendWith(Box::new(Sending {
+                asks: Some(by),
+                ..Sending::new(to, vec![message])
+            }));
         }
-        Self::Send { to, messages: vec![message], asks: Some(by) }
+        Self::Send {
+            to,
+            messages: vec![message],
+            asks: Some(by),
+        }
     }
 
     /// Forgets a node. With `is_dead` the operator confirms that its machine is gone.
     pub fn remove_node(node: NodeName, is_dead: bool) -> Self {
-        if is_dead { Self::RemoveDeadNode(node) } else { Self::RemoveNode(node) }
+        if is_dead {
+            Self::RemoveDeadNode(node)
+        } else {
+            Self::RemoveNode(node)
+        }
     }
 
     /// The target mailbox and the messages, if this change sends messages.
@@ -106,7 +168,11 @@ impl Change {
             Self::DeleteLeaving(tree, leftover) => Operation::Delete(tree, *leftover),
             Self::RemoveNode(node) => Operation::RemoveNode { node, is_dead: false },
             Self::RemoveDeadNode(node) => Operation::RemoveNode { node, is_dead: true },
-            Self::Revert { tree, to, leftover } => Operation::Revert { tree, to: *to, leftover: *leftover },
+            Self::Revert { tree, to, leftover } => Operation::Revert {
+                tree,
+                to: *to,
+                leftover: *leftover,
+            },
             Self::Start(path) => Operation::Start(path),
             Self::Stop(path) => Operation::Stop(path),
             Self::Restart(path) => Operation::Restart(path),
@@ -116,24 +182,57 @@ impl Change {
             Self::Job(path, action) => Operation::Job(path, *action),
             Self::Drain(node) => Operation::Drain(node),
             Self::Undrain(node) => Operation::Undrain(node),
-            Self::Send { to, messages, asks } => Operation::Send { to, messages, asks: asks.as_ref(), when: None },
-            Self::SendLater { to, messages, when } => Operation::Send { to, messages, asks: None, when: Some(*when) },
+            Self::Send { to, messages, asks } => Operation::Send {
+                to,
+                messages,
+                asks: asks.as_ref(),
+                when: None,
+            },
+            Self::SendLater { to, messages, when } => Operation::Send {
+                to,
+                messages,
+                asks: None,
+                when: Some(*when),
+            },
             Self::SendWith(sending) => {
-                let Sending { to, messages, asks, when, child: _ } = sending.as_ref();
-                Operation::Send { to, messages, asks: asks.as_ref(), when: *when }
+                let Sending {
+                    to,
+                    messages,
+                    asks,
+                    when,
+                    child: _,
+                } = sending.as_ref();
+                Operation::Send {
+                    to,
+                    messages,
+                    asks: asks.as_ref(),
+                    when: *when,
+                }
             }
-            Self::DeleteStates { from, keys } => Operation::DeleteStates { from, keys: keys.as_deref() },
-            Self::CancelScheduled { from, ids } => Operation::CancelScheduled { from, ids: ids.as_deref() },
+            Self::DeleteStates { from, keys } => Operation::DeleteStates {
+                from,
+                keys: keys.as_deref(),
+            },
+            Self::CancelScheduled { from, ids } => Operation::CancelScheduled {
+                from,
+                ids: ids.as_deref(),
+            },
             Self::SetStates { of, states } => Operation::SetStates { of, states },
-            Self::TreatWaiting { of, numbers, treatment } => {
-                Operation::TreatWaiting { of, numbers, treatment: *treatment }
-            }
+            Self::TreatWaiting { of, numbers, treatment } => Operation::TreatWaiting {
+                of,
+                numbers,
+                treatment: *treatment,
+            },
             Self::Planned(change) => Operation::Planned(change),
             Self::Token(change) => Operation::Token(change),
             Self::Restore(step) => Operation::Restore(step),
             Self::Pause(path) => Operation::Pause(path),
             Self::Resume(path) => Operation::Resume(path),
-            Self::Redrive { from, letters, rate } => Operation::Redrive { from, letters, rate: *rate },
+            Self::Redrive { from, letters, rate } => Operation::Redrive {
+                from,
+                letters,
+                rate: *rate,
+            },
             Self::PurgeDead { from, letters } => Operation::PurgeDead { from, letters },
             Self::PurgeWaiting(from) => Operation::PurgeWaiting(from),
             Self::PurgeMessages { from, ids } => Operation::PurgeMessages { from, ids },

@@ -42,7 +42,12 @@ pub struct Package {
 impl Package {
     /// A package whose pieces the voters store.
     pub fn new(to: String, kind: PackageKind, pieces: Box<[Checksum]>) -> Self {
-        Self { to, kind, pieces, url: None }
+        Self {
+            to,
+            kind,
+            pieces,
+            url: None,
+        }
     }
 }
 
@@ -96,7 +101,13 @@ fn is_tar_header(block: &[u8]) -> bool {
     if block.len() != 512 {
         return false;
     }
-    let sum: u32 = block[..148].iter().chain(&[b' '; 8]).chain(&block[156..]).copied().map(u32::from).sum();
+    let sum: u32 = block[..148]
+        .iter()
+        .chain(&[b' '; 8])
+        .chain(&block[156..])
+        .copied()
+        .map(u32::from)
+        .sum();
     u32::from_str_radix(String::from_utf8_lossy(&block[148..156]).trim_matches([' ', '\0']), 8) == Ok(sum)
 }
 
@@ -119,7 +130,12 @@ pub struct Image {
 impl Image {
     /// An image without mounts.
     pub fn new(archive: Package) -> Self {
-        Self { archive, mounts: Vec::new(), args: None, stops_with_sigterm: false }
+        Self {
+            archive,
+            mounts: Vec::new(),
+            args: None,
+            stops_with_sigterm: false,
+        }
     }
 }
 

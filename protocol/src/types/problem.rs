@@ -84,25 +84,37 @@ impl Problem {
     /// Gives the problem the id that all kinds of this family have for its subject.
     #[must_use]
     pub fn in_family(self, family: &str) -> Self {
-        Self { id: format!("{family}:{}", self.subject), ..self }
+        Self {
+            id: format!("{family}:{}", self.subject),
+            ..self
+        }
     }
 
     /// Sets the cause.
     #[must_use]
     pub fn because(self, cause: impl Into<String>) -> Self {
-        Self { cause: cause.into(), ..self }
+        Self {
+            cause: cause.into(),
+            ..self
+        }
     }
 
     /// Sets the action.
     #[must_use]
     pub fn advising(self, action: impl Into<String>) -> Self {
-        Self { action: action.into(), ..self }
+        Self {
+            action: action.into(),
+            ..self
+        }
     }
 
     /// Sets the beginning, if it is known.
     #[must_use]
     pub fn began(self, since: Option<u64>) -> Self {
-        Self { since: since.unwrap_or(self.since), ..self }
+        Self {
+            since: since.unwrap_or(self.since),
+            ..self
+        }
     }
 
     /// The subject, if it is a member.
@@ -113,6 +125,10 @@ impl Problem {
     /// The title and the cause as one line, which is safe for a terminal.
     pub fn summary(&self) -> String {
         let Self { title, cause, .. } = self;
-        if title == cause { one_line(title).into_owned() } else { format!("{}: {}", one_line(title), one_line(cause)) }
+        if title == cause {
+            one_line(title).into_owned()
+        } else {
+            format!("{}: {}", one_line(title), one_line(cause))
+        }
     }
 }

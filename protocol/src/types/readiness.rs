@@ -33,7 +33,11 @@ pub enum ReadinessVerdict {
 impl ReadinessWatch {
     /// Begins a wait that lasts at most `limit`.
     pub fn new(path: Path, limit: Duration) -> Self {
-        Self { path, hold: HOLD.min(limit / 2), whole_since: None }
+        Self {
+            path,
+            hold: HOLD.min(limit / 2),
+            whole_since: None,
+        }
     }
 
     /// The words that follow "waiting for".
@@ -80,14 +84,29 @@ impl DeployWatch {
     ///
     /// All children must stay ready for `healthy_for`, or for half of `limit` if that is less.
     pub fn new(root: Path, limit: Duration, fingerprint: Option<u64>, healthy_for: Duration) -> Self {
-        let readiness = ReadinessWatch { path: root, hold: HOLD.max(healthy_for).min(limit / 2), whole_since: None };
-        Self { readiness, fingerprint, crashes: None }
+        let readiness = ReadinessWatch {
+            path: root,
+            hold: HOLD.max(healthy_for).min(limit / 2),
+            whole_since: None,
+        };
+        Self {
+            readiness,
+            fingerprint,
+            crashes: None,
+        }
     }
 
     /// Decides whether the deployment is over, given the result of one poll. `at` is the time from the start of the
     /// wait to that poll.
     pub fn judge(&mut self, at: Duration, deployment: &Deployment) -> ReadinessVerdict {
-        let Deployment { settled, spec, fingerprint, failure, crashes, .. } = deployment;
+        let Deployment {
+            settled,
+            spec,
+            fingerprint,
+            failure,
+            crashes,
+            ..
+        } = deployment;
         let root = self.readiness.path.clone();
         // An older cluster names no spec.
         let is_replaced = *spec > 0 && *self.fingerprint.get_or_insert(*fingerprint) != *fingerprint;
@@ -96,12 +115,19 @@ impl DeployWatch {
                 "somebody has replaced this spec, and {root} has its spec {spec} now: `pando events` says who"
             ));
         }
-        if let Some(failure) = failure.as_ref().filter(|_| settled.reverted.is_none() && settled.failed.is_none()) {
+        if let Some(failure) = failure
+            .as_ref()
+            .filter(|_| settled.reverted.is_none() && settled.failed.is_none())
+        {
             return ReadinessVerdict::Hopeless(failure.clone());
         }
         // A child can crash and be ready again between two polls. So if the number of crashes has changed, the time for
         // which the tree must stay whole starts again.
-        if self.crashes.replace(*crashes).is_some_and(|earlier| earlier != *crashes) {
+        if self
+            .crashes
+            .replace(*crashes)
+            .is_some_and(|earlier| earlier != *crashes)
+        {
             self.readiness.whole_since = None;
         }
         match (self.readiness.judge(at, settled), &settled.reverted) {

@@ -208,7 +208,10 @@ const FORBIDDEN_SEND: &str = "may not send to";
 impl Rejection {
     /// The refusal of a child that is not allowed to send to the mailbox `to`.
     pub fn forbidden_send(child: Path, to: &Path, why: &str) -> Self {
-        Self::WrongState { path: child, why: format!("{FORBIDDEN_SEND} {to}: {why}") }
+        Self::WrongState {
+            path: child,
+            why: format!("{FORBIDDEN_SEND} {to}: {why}"),
+        }
     }
 
     /// Whether this refusal says that a child is not allowed to send to a mailbox. It recognizes the result of
@@ -219,18 +222,28 @@ impl Rejection {
 }
 
 fn did_you_mean(path: &Option<Path>) -> String {
-    path.as_ref().map(|path| format!(" (did you mean {path}?)")).unwrap_or_default()
+    path.as_ref()
+        .map(|path| format!(" (did you mean {path}?)"))
+        .unwrap_or_default()
 }
 
 fn upgrade(nodes: &[NodeName]) -> String {
-    match nodes.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ").as_str() {
+    match nodes
+        .iter()
+        .map(NodeName::as_str)
+        .collect::<Vec<_>>()
+        .join(", ")
+        .as_str()
+    {
         "" => "it switches by itself once every voter is up, runs a newer pando and has no --hold-rules".into(),
         nodes => format!("start a newer pando on {nodes}, and the cluster switches by itself"),
     }
 }
 
 fn permission(role: &str) -> String {
-    Role::from_word(role).map(|role| format!(", which may {}", role.permission())).unwrap_or_default()
+    Role::from_word(role)
+        .map(|role| format!(", which may {}", role.permission()))
+        .unwrap_or_default()
 }
 
 fn list(mistakes: &[SpecMistake]) -> String {
@@ -248,9 +261,15 @@ mod tests {
     #[test]
     fn a_forbidden_send_keeps_its_released_form() {
         let child: Path = "/shop/web".parse().unwrap();
-        let wrong_state = |why: &str| Rejection::WrongState { path: child.clone(), why: why.into() };
+        let wrong_state = |why: &str| Rejection::WrongState {
+            path: child.clone(),
+            why: why.into(),
+        };
         let released = wrong_state("may not send to /bank/mail: no");
-        assert_eq!(Rejection::forbidden_send(child.clone(), &"/bank/mail".parse().unwrap(), "no"), released);
+        assert_eq!(
+            Rejection::forbidden_send(child.clone(), &"/bank/mail".parse().unwrap(), "no"),
+            released
+        );
         assert!(released.is_forbidden_send());
         assert!(!wrong_state("is stopped").is_forbidden_send());
     }

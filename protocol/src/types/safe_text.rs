@@ -31,7 +31,11 @@ pub fn line(text: &str, colour: bool) -> Cow<'_, str> {
             }
             rest = &rest[sequence.len()..];
         } else {
-            safe.push_str(if matches!(found, '\r' | '\n') { " ⏎ " } else { "\u{fffd}" });
+            safe.push_str(if matches!(found, '\r' | '\n') {
+                " ⏎ "
+            } else {
+                "\u{fffd}"
+            });
             rest = rest.strip_prefix("\r\n").unwrap_or(&rest[found.len_utf8()..]);
         }
     }
@@ -44,7 +48,11 @@ pub fn lines(text: &str, colour: bool) -> Cow<'_, str> {
     if is_plain(text, b'\n') {
         return text.into();
     }
-    text.split('\n').map(|each| line(each, colour)).collect::<Vec<_>>().join("\n").into()
+    text.split('\n')
+        .map(|each| line(each, colour))
+        .collect::<Vec<_>>()
+        .join("\n")
+        .into()
 }
 
 /// Whether the text is free of characters that a terminal would obey instead of showing, apart from `allowed`.
@@ -59,7 +67,9 @@ fn is_plain(text: &str, allowed: u8) -> bool {
     let bytes = text.as_bytes();
     let Some(&last) = bytes.last() else { return true };
     let pairs = bytes.iter().zip(&bytes[1..]);
-    let has_suspect = pairs.fold(is_suspect(last, 0), |found, (&first, &second)| found | is_suspect(first, second));
+    let has_suspect = pairs.fold(is_suspect(last, 0), |found, (&first, &second)| {
+        found | is_suspect(first, second)
+    });
     !has_suspect || !text.contains(|c| c != char::from(allowed) && is_unsafe(c))
 }
 
@@ -77,14 +87,18 @@ pub fn is_unsafe(c: char) -> bool {
 /// Returns the ANSI escape sequence at the start of `text`, if it sets a style (`m`) or erases the line (`K`).
 /// Compilers emit the latter after each colour.
 fn style_sequence(text: &str) -> Option<&str> {
-    let after = text.strip_prefix("\x1b[")?.trim_start_matches(|c| matches!(c, '0'..='9' | ';' | ':'));
+    let after = text
+        .strip_prefix("\x1b[")?
+        .trim_start_matches(|c| matches!(c, '0'..='9' | ';' | ':'));
     Some(&text[..text.len() - after.strip_prefix(['m', 'K'])?.len()])
 }
 
 /// Whether an ANSI escape sequence only sets colours and emphasis, and so is safe to keep. Other sequences can hide
 /// text, make it blink or switch the font.
 fn is_readable(sequence: &str) -> bool {
-    let Some(codes) = sequence[2..].strip_suffix('m') else { return false };
+    let Some(codes) = sequence[2..].strip_suffix('m') else {
+        return false;
+    };
     let mut codes = codes.split(';');
     while let Some(code) = codes.next() {
         match code.parse::<u8>() {

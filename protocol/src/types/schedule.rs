@@ -72,7 +72,9 @@ pub struct ScheduleRow {
 impl ScheduleRow {
     /// The next time and the problem, for people.
     pub fn outlook(&self, now: u64) -> String {
-        let next = self.next.map_or_else(|| "not planned".into(), |next| describe_due(next, now));
+        let next = self
+            .next
+            .map_or_else(|| "not planned".into(), |next| describe_due(next, now));
         match &self.problem {
             Some(problem) => format!("{next}: {problem}"),
             None => next,
@@ -82,13 +84,20 @@ impl ScheduleRow {
 
 /// A due time for people: `2027-01-01T08:00:00.000Z (in 6 d)`.
 pub fn describe_due(due: u64, now: u64) -> String {
-    let distance = if due > now { format!("in {}", rounded(due - now)) } else { human::ago(due, now) };
+    let distance = if due > now {
+        format!("in {}", rounded(due - now))
+    } else {
+        human::ago(due, now)
+    };
     format!("{} ({distance})", timestamp::full(due))
 }
 
 /// Formats a duration, rounded to the nearest day, hour or minute. With truncation, a message that was just delayed by
 /// two hours would be shown as due "in 1 h".
 fn rounded(millis: u64) -> String {
-    let unit = [86_400_000, 3_600_000, 60_000].into_iter().find(|unit| millis >= *unit).unwrap_or(0);
+    let unit = [86_400_000, 3_600_000, 60_000]
+        .into_iter()
+        .find(|unit| millis >= *unit)
+        .unwrap_or(0);
     human::millis(millis.saturating_add(unit / 2))
 }

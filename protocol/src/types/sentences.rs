@@ -14,7 +14,11 @@ pub const REPLY_FORGOTTEN: &str = "the mailbox no longer knows the message, or i
 
 /// Describes a view that no leader has confirmed.
 pub fn unconfirmed(view: &ViewAge) -> String {
-    format!("no leader; view of {}, {} old", view.answered_by, human::millis(view.age_ms))
+    format!(
+        "no leader; view of {}, {} old",
+        view.answered_by,
+        human::millis(view.age_ms)
+    )
 }
 
 /// Describes something in a spec that is allowed, but may surprise.
@@ -24,7 +28,10 @@ pub fn warning(SpecMistake { at, key, what }: &SpecMistake) -> String {
 
 /// Says that a wait has reached its limit.
 pub fn gave_up(goal: &str, limit: Duration, last_seen: &str) -> String {
-    format!("gave up waiting for {goal} after {}; last seen: {last_seen}", human::duration(limit))
+    format!(
+        "gave up waiting for {goal} after {}; last seen: {last_seen}",
+        human::duration(limit)
+    )
 }
 
 /// Says that a message got no reply.
@@ -34,7 +41,10 @@ pub fn no_reply(id: &str, mailbox: &Path, why: &str) -> String {
 
 /// Explains that the sender's wait for a reply has timed out after `limit`. The result is a reason for [`no_reply`].
 pub fn reply_is_late(limit: Duration, attempts: &str) -> String {
-    format!("none came within {}, and the message stays in the mailbox; {attempts}", human::duration(limit))
+    format!(
+        "none came within {}, and the message stays in the mailbox; {attempts}",
+        human::duration(limit)
+    )
 }
 
 /// Describes the attempts at a message that have ended.
@@ -51,8 +61,14 @@ pub fn attempts(count: u32, last: Option<&str>) -> String {
 ///
 /// A cluster with a single voter is never refused, because it cannot be upgraded without an outage anyway.
 pub fn no_majority_without(node: &NodeName, members: &[MemberRow]) -> Option<String> {
-    let voters: Vec<_> = members.iter().filter(|member| member.role == MemberRole::Voter).collect();
-    let left = voters.iter().filter(|voter| voter.name != *node && voter.answers != Some(false)).count();
+    let voters: Vec<_> = members
+        .iter()
+        .filter(|member| member.role == MemberRole::Voter)
+        .collect();
+    let left = voters
+        .iter()
+        .filter(|voter| voter.name != *node && voter.answers != Some(false))
+        .count();
     (voters.len() > 1 && left <= voters.len() / 2).then(|| {
         format!(
             "was not restarted: only {left} of {} voters would be left, and all children stop without a majority; \

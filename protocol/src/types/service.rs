@@ -26,12 +26,18 @@ pub struct ServiceRoutes {
 impl ServiceRoutes {
     /// The service with this port.
     pub fn service(&self, port: u16) -> Option<&ServiceRoute> {
-        self.services.binary_search_by_key(&port, |service| service.address.port()).ok().map(|at| &self.services[at])
+        self.services
+            .binary_search_by_key(&port, |service| service.address.port())
+            .ok()
+            .map(|at| &self.services[at])
     }
 
     /// The node with this name.
     pub fn node(&self, name: &NodeName) -> Option<&RouteNode> {
-        self.nodes.binary_search_by_key(&name, |node| &node.name).ok().map(|at| &self.nodes[at])
+        self.nodes
+            .binary_search_by_key(&name, |node| &node.name)
+            .ok()
+            .map(|at| &self.nodes[at])
     }
 }
 
@@ -48,16 +54,22 @@ pub struct RoutingTable {
 impl RoutingTable {
     /// Routes whose services all have the default terms.
     pub fn new(routes: ServiceRoutes) -> Self {
-        Self { routes, terms: BTreeMap::new() }
+        Self {
+            routes,
+            terms: BTreeMap::new(),
+        }
     }
 
     /// The routes for an older node that does not know [`ServiceTerms`]. Services that restrict their clients or need
     /// the PROXY protocol are left out, because that node would ignore these options.
     pub fn without_terms(&self) -> ServiceRoutes {
         let mut routes = self.routes.clone();
-        routes
-            .services
-            .retain(|service| !self.terms.get(&service.address.port()).is_some_and(ServiceTerms::is_binding));
+        routes.services.retain(|service| {
+            !self
+                .terms
+                .get(&service.address.port())
+                .is_some_and(ServiceTerms::is_binding)
+        });
         routes
     }
 }

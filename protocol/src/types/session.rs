@@ -268,7 +268,16 @@ pub struct LocalRestart {
 impl LocalRestart {
     /// Describes a single restart at the time `at`, which was not caused by a failed liveness check.
     pub fn new(path: Path, incarnation: Incarnation, exit: Exit, delay: Duration, at: u64) -> Self {
-        Self { path, incarnation, exit, failure: None, delay, count: 1, first: at, last: at }
+        Self {
+            path,
+            incarnation,
+            exit,
+            failure: None,
+            delay,
+            count: 1,
+            first: at,
+            last: at,
+        }
     }
 }
 
@@ -388,13 +397,23 @@ impl LeaderWord {
         else {
             return None;
         };
-        let Desired { session, index, run, end } = whole;
+        let Desired {
+            session,
+            index,
+            run,
+            end,
+        } = whole;
         if run.len() + end.len() < 2 {
             return None;
         }
         let run = run.drain(..run.len() / 2).collect();
         let end = end.drain(..end.len().div_ceil(2)).collect();
-        let first = Desired { session: *session, index: *index, run, end };
+        let first = Desired {
+            session: *session,
+            index: *index,
+            run,
+            end,
+        };
         Some([Self::Part(first), self])
     }
 }
@@ -443,7 +462,10 @@ impl Desired {
     pub fn after(mut self, parts: Vec<Self>) -> Self {
         let mut run = Vec::new();
         let mut end = Vec::new();
-        for part in parts.into_iter().filter(|part| (part.session, part.index) == (self.session, self.index)) {
+        for part in parts
+            .into_iter()
+            .filter(|part| (part.session, part.index) == (self.session, self.index))
+        {
             run.extend(part.run);
             end.extend(part.end);
         }

@@ -70,12 +70,28 @@ impl Signal {
             return Self::try_from(number).ok();
         }
         let upper = text.to_ascii_uppercase();
-        let full = if upper.starts_with("SIG") { upper } else { format!("SIG{upper}") };
-        let offset = |base| full.strip_prefix(base)?.parse::<u8>().ok().filter(|offset| *offset <= RTMAX - RTMIN);
-        if let Some(number) = offset("SIGRTMIN+").map(|n| RTMIN + n).or(offset("SIGRTMAX-").map(|n| RTMAX - n)) {
+        let full = if upper.starts_with("SIG") {
+            upper
+        } else {
+            format!("SIG{upper}")
+        };
+        let offset = |base| {
+            full.strip_prefix(base)?
+                .parse::<u8>()
+                .ok()
+                .filter(|offset| *offset <= RTMAX - RTMIN)
+        };
+        if let Some(number) = offset("SIGRTMIN+")
+            .map(|n| RTMIN + n)
+            .or(offset("SIGRTMAX-").map(|n| RTMAX - n))
+        {
             return Some(Self(number));
         }
-        SIGNALS.iter().chain(&OTHER_NAMES).find(|(name, _)| *name == full).map(|(_, number)| Self(*number))
+        SIGNALS
+            .iter()
+            .chain(&OTHER_NAMES)
+            .find(|(name, _)| *name == full)
+            .map(|(_, number)| Self(*number))
     }
 
     /// The names that [`Signal::named`] knows.

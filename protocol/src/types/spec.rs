@@ -103,7 +103,11 @@ pub struct TreeSpec {
 impl TreeSpec {
     /// A tree without policies.
     pub fn new(name: TreeName, root: SupervisorSpec) -> Self {
-        Self { name, root, policies: TreePolicies::default() }
+        Self {
+            name,
+            root,
+            policies: TreePolicies::default(),
+        }
     }
 
     /// All children at any depth, in tree order. A pool counts as one child.
@@ -521,7 +525,10 @@ impl fmt::Display for Command {
 
 impl Default for Intensity {
     fn default() -> Self {
-        Self::Limited { max_restarts: 5, within: Duration::from_secs(10) }
+        Self::Limited {
+            max_restarts: 5,
+            within: Duration::from_secs(10),
+        }
     }
 }
 
@@ -625,7 +632,14 @@ impl ChildSpec {
     /// Expands a pool into a supervisor with one worker for each of `names`. Returns `None` if this child is not a
     /// pool.
     pub fn with_workers(&self, names: impl IntoIterator<Item = ChildId>) -> Option<SupervisorSpec> {
-        let Work::Pool(Pool { count: _, intensity, process }) = &self.work else { return None };
+        let Work::Pool(Pool {
+            count: _,
+            intensity,
+            process,
+        }) = &self.work
+        else {
+            return None;
+        };
         let worker = |id| ChildSpec {
             id,
             restart: self.restart,

@@ -21,7 +21,11 @@ pub(crate) fn is_one_typo_from(word: &str, known: &str) -> bool {
 /// with words of two or three letters.
 fn likeness(word: &str, candidate: &str) -> f64 {
     let likeness = strsim::jaro_winkler(word, candidate);
-    if is_one_typo_from(word, candidate) { likeness.max(ALIKE) } else { likeness }
+    if is_one_typo_from(word, candidate) {
+        likeness.max(ALIKE)
+    } else {
+        likeness
+    }
 }
 
 /// The least similarity at which a word is suggested.

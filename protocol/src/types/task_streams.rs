@@ -30,7 +30,12 @@ pub struct TaskCall {
 impl TaskCall {
     /// A request about this run.
     pub fn new(path: Path, node: NodeName, incarnation: Incarnation, step: StreamStep) -> Self {
-        Self { path, node, incarnation, step }
+        Self {
+            path,
+            node,
+            incarnation,
+            step,
+        }
     }
 }
 

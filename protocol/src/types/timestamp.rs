@@ -30,7 +30,11 @@ pub fn to_second(at: u64) -> String {
 /// Formats `at` as a time of day if it lies on the same date as `now`, and with its date otherwise. This is for screens
 /// that are redrawn.
 pub fn short(at: u64, now: u64) -> String {
-    if at / DAY == now / DAY { time_of_day(at) } else { full(at) }
+    if at / DAY == now / DAY {
+        time_of_day(at)
+    } else {
+        full(at)
+    }
 }
 
 /// Reads a date, a time of day, or both. The zone is UTC unless the text names another one. A time without a date is
@@ -65,9 +69,14 @@ pub fn of_run(text: &str) -> Result<u64, String> {
 /// Reads an age such as `10m` or a point in time, and returns that time since the Unix epoch.
 pub fn since(text: &str) -> Result<Duration, String> {
     let now = human::now();
-    let by_age = human::parse_duration(text).ok().map(|age| Duration::from_millis(now).saturating_sub(age));
+    let by_age = human::parse_duration(text)
+        .ok()
+        .map(|age| Duration::from_millis(now).saturating_sub(age));
     let expected = "expected an age such as 10m or 2h, or a time such as 14:30, 2026-12-24 or 2026-12-24T14:30:00Z";
-    parse(text, now).map(Duration::from_millis).or(by_age).ok_or_else(|| expected.into())
+    parse(text, now)
+        .map(Duration::from_millis)
+        .or(by_age)
+        .ok_or_else(|| expected.into())
 }
 
 /// Checks that a span of time is not empty, and that it has no end if it is followed.
@@ -78,7 +87,9 @@ pub fn check_span(since: Option<Duration>, until: Option<Duration>, follow: bool
         }
         (Some(since), Some(until)) if until <= since => {
             let [since, until] = [since, until].map(|time| to_second(time.as_millis() as u64));
-            Err(format!("`until` is {until}, which is not after {since}: choose a later `until` or an earlier `since`"))
+            Err(format!(
+                "`until` is {until}, which is not after {since}: choose a later `until` or an earlier `since`"
+            ))
         }
         _ => Ok(()),
     }
@@ -86,7 +97,9 @@ pub fn check_span(since: Option<Duration>, until: Option<Duration>, follow: bool
 
 /// Days since the epoch.
 fn parse_date(text: &str) -> Option<u64> {
-    let [year @ 1970..=9999, month @ 1..=12, day @ 1..=31] = numbers(text, '-')?[..] else { return None };
+    let [year @ 1970..=9999, month @ 1..=12, day @ 1..=31] = numbers(text, '-')?[..] else {
+        return None;
+    };
     let date = Date::new(year as i16, month as i8, day as i8).ok()?;
     Some(date.duration_since(EPOCH).as_hours().unsigned_abs() / 24)
 }
@@ -100,12 +113,17 @@ fn parse_time(text: &str) -> Option<i64> {
         _ => return None,
     };
     let millis: i64 = format!("{fraction:0<3.3}").parse().ok()?;
-    fraction.bytes().all(|byte| byte.is_ascii_digit()).then_some(seconds as i64 * 1000 + millis)
+    fraction
+        .bytes()
+        .all(|byte| byte.is_ascii_digit())
+        .then_some(seconds as i64 * 1000 + millis)
 }
 
 /// Milliseconds ahead of UTC, from `+02:00`, `+0200` or `+02`.
 fn parse_zone(text: &str) -> Option<i64> {
-    let Some((sign, digits)) = text.split_at_checked(1) else { return Some(0) };
+    let Some((sign, digits)) = text.split_at_checked(1) else {
+        return Some(0);
+    };
     let (hours, minutes) = digits.split_once(':').or(digits.split_at_checked(2))?;
     parse_time(&format!("{hours}:0{minutes}")).map(|offset| if sign == "-" { -offset } else { offset })
 }
@@ -116,7 +134,13 @@ fn numbers(text: &str, separator: char) -> Option<Vec<u64>> {
 
 fn time_of_day(at: u64) -> String {
     let seconds = at % DAY / 1000;
-    format!("{:02}:{:02}:{:02}.{:03}Z", seconds / 3_600, seconds / 60 % 60, seconds % 60, at % 1000)
+    format!(
+        "{:02}:{:02}:{:02}.{:03}Z",
+        seconds / 3_600,
+        seconds / 60 % 60,
+        seconds % 60,
+        at % 1000
+    )
 }
 
 #[cfg(test)]
@@ -139,7 +163,17 @@ mod tests {
         ] {
             assert_eq!(parse(text, NOW).map(full).as_deref(), Some(meant), "{text}");
         }
-        for bad in ["", "soon", "2026-02-29", "2026-13-01", "24:00", "12:00+", "12:00 CET", "-5m", "12:00:00.123x"] {
+        for bad in [
+            "",
+            "soon",
+            "2026-02-29",
+            "2026-13-01",
+            "24:00",
+            "12:00+",
+            "12:00 CET",
+            "-5m",
+            "12:00:00.123x",
+        ] {
             assert_eq!(parse(bad, NOW), None, "{bad}");
         }
     }

@@ -98,8 +98,21 @@ pub struct ListedToken {
 impl ListedToken {
     /// A token with its creator, if that is known.
     pub fn new(token: TokenRow, created_by: Option<String>) -> Self {
-        let TokenRow { name, role, path, created, expires } = token;
-        Self { name, role, path, created, expires, created_by }
+        let TokenRow {
+            name,
+            role,
+            path,
+            created,
+            expires,
+        } = token;
+        Self {
+            name,
+            role,
+            path,
+            created,
+            expires,
+            created_by,
+        }
     }
 }
 
@@ -147,7 +160,9 @@ impl TokenHash {
 #[cfg(feature = "client")]
 pub fn new_secret() -> std::io::Result<String> {
     let random = ring::rand::generate::<[u8; 32]>(&ring::rand::SystemRandom::new());
-    let bytes = random.map_err(|_| std::io::Error::other("the system gives no random numbers"))?.expose();
+    let bytes = random
+        .map_err(|_| std::io::Error::other("the system gives no random numbers"))?
+        .expose();
     Ok(format!("pando_{}", bytes.map(|byte| format!("{byte:02x}")).concat()))
 }
 

@@ -29,6 +29,12 @@ pub struct Trouble {
 impl Trouble {
     /// A trouble of this kind on `node`.
     pub fn new(kind: &str, node: NodeName, message: String, advice: &str) -> Self {
-        Self { kind: kind.into(), node, message, advice: advice.into(), path: None }
+        Self {
+            kind: kind.into(),
+            node,
+            message,
+            advice: advice.into(),
+            path: None,
+        }
     }
 }

@@ -25,11 +25,17 @@ impl VariableFile {
             return Err("it has NUL bytes, as UTF-16 does: save it as UTF-8".into());
         }
         let is_utf8 = str::from_utf8(content).is_ok();
-        let text = String::from_utf8_lossy(content).trim_start_matches('\u{feff}').replace("\r\n", "\n");
+        let text = String::from_utf8_lossy(content)
+            .trim_start_matches('\u{feff}')
+            .replace("\r\n", "\n");
         let (mut file, mut rest, mut seen) = (Self::default(), text.trim_start(), Vec::new());
         while !rest.is_empty() {
-            let at_line =
-                |what| format!("line {} {what}", text[..text.len() - rest.len()].matches(LINE_ENDS).count() + 1);
+            let at_line = |what| {
+                format!(
+                    "line {} {what}",
+                    text[..text.len() - rest.len()].matches(LINE_ENDS).count() + 1
+                )
+            };
             let (variable, after) =
                 entry(rest).map_err(|why| [&[at_line(why)], &file.warnings[..]].concat().join("; "))?;
             if let Some((_, value)) = &variable {
@@ -78,8 +84,9 @@ fn entry(text: &str) -> Result<(Option<Variable>, &str), &'static str> {
         return Ok((None, after_line));
     }
     let (before, plain) = line.split_once('=').ok_or("has no =: write NAME=VALUE")?;
-    let exported =
-        before.strip_prefix("export").filter(|name| name.starts_with([' ', '\t']) && !name.trim().is_empty());
+    let exported = before
+        .strip_prefix("export")
+        .filter(|name| name.starts_with([' ', '\t']) && !name.trim().is_empty());
     let name = exported.unwrap_or(before).trim();
     if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c)) {
         return Err("has no valid name: use letters, digits and _");
@@ -151,7 +158,11 @@ mod tests {
             file.variables,
             [("A", "1"), ("B", "x\ry"), ("C", "3")].map(|(name, value)| (name.into(), value.into()))
         );
-        assert!(VariableFile::parse(b"A=1\rB=\xe9").unwrap_err().starts_with("line 2 is not UTF-8"));
+        assert!(
+            VariableFile::parse(b"A=1\rB=\xe9")
+                .unwrap_err()
+                .starts_with("line 2 is not UTF-8")
+        );
         assert!(VariableFile::parse(b"\xff\xfeA\0=\0").unwrap_err().contains("UTF-16"));
     }
 
@@ -162,19 +173,31 @@ mod tests {
             Vec::from_iter(file.variables.iter().map(|(_, value)| value)),
             ["${X}", "-Xmx1g \\", "prod", "${A}", "${A}"]
         );
-        assert_eq!(Vec::from_iter(file.warnings.iter().map(|warning| &warning[..10])), ["line 2 end", "line 4 has"]);
+        assert_eq!(
+            Vec::from_iter(file.warnings.iter().map(|warning| &warning[..10])),
+            ["line 2 end", "line 4 has"]
+        );
     }
 
     #[test]
     fn double_quotes_get_a_warning_for_a_continued_line_but_none_for_an_escape() {
         let file = VariableFile::parse(b"A=\"\\${X} \\\\\n\"\nB=\"-Xmx1g \\\n-Dmode=prod\"").unwrap();
         assert_eq!(file.variables[1].1, "-Xmx1g \\\n-Dmode=prod");
-        assert_eq!(Vec::from_iter(file.warnings.iter().map(|warning| &warning[..10])), ["line 3 end"]);
+        assert_eq!(
+            Vec::from_iter(file.warnings.iter().map(|warning| &warning[..10])),
+            ["line 3 end"]
+        );
     }
 
     #[test]
     fn a_mistake_names_its_line_and_no_value() {
-        for bad in ["secret", "A B=secret", "A=\"secret", "A='secret' more", "PANDO_A=secret"] {
+        for bad in [
+            "secret",
+            "A B=secret",
+            "A=\"secret",
+            "A='secret' more",
+            "PANDO_A=secret",
+        ] {
             let why = VariableFile::parse(format!("A=1\n\n{bad}\n").as_bytes()).unwrap_err();
             assert!(why.starts_with("line 3 ") && !why.contains("secret"), "{why}");
         }

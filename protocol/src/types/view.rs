@@ -195,7 +195,16 @@ pub struct CauseRow {
 
 impl From<&Cause> for CauseRow {
     fn from(cause: &Cause) -> Self {
-        let Cause { path, class, message, code, signal, incarnation: _, node: _, stderr } = cause;
+        let Cause {
+            path,
+            class,
+            message,
+            code,
+            signal,
+            incarnation: _,
+            node: _,
+            stderr,
+        } = cause;
         Self {
             path: path.clone(),
             class: *class,
@@ -270,7 +279,11 @@ pub struct AvoidedNode {
 impl AvoidedNode {
     /// Describes a node that is avoided.
     pub fn new(node: NodeName, why: String, avoided_for_ms: u64) -> Self {
-        Self { node, why, avoided_for_ms }
+        Self {
+            node,
+            why,
+            avoided_for_ms,
+        }
     }
 }
 
@@ -436,6 +449,8 @@ pub struct EventRow {
 impl EventRow {
     /// The text, followed by the author if there is one.
     pub fn sentence(&self) -> String {
-        self.by.as_ref().map_or_else(|| self.text.clone(), |by| format!("{} (by {by})", self.text))
+        self.by
+            .as_ref()
+            .map_or_else(|| self.text.clone(), |by| format!("{} (by {by})", self.text))
     }
 }

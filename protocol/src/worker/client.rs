@@ -121,14 +121,19 @@ pub struct Worker {
 impl Worker {
     /// Connects to the node that runs this process. Fails if the process is not a worker.
     pub async fn connect() -> Result<Self, WorkerError> {
-        let path = env::var_os(SOCKET_VARIABLE).filter(|path| !path.is_empty()).ok_or(WorkerError::NoSocket)?;
+        let path = env::var_os(SOCKET_VARIABLE)
+            .filter(|path| !path.is_empty())
+            .ok_or(WorkerError::NoSocket)?;
         Self::connect_to(Path::new(&path)).await
     }
 
     /// Connects to the socket at `path` instead of the one in [`SOCKET_VARIABLE`].
     pub async fn connect_to(path: &Path) -> Result<Self, WorkerError> {
         let connected = UnixStream::connect(path).await;
-        let stream = connected.map_err(|source| WorkerError::Connect { path: path.to_owned(), source })?;
+        let stream = connected.map_err(|source| WorkerError::Connect {
+            path: path.to_owned(),
+            source,
+        })?;
         Ok(Self {
             stream,
             lines: Lines::of(MAX_LINE_TO_WORKER),
@@ -216,7 +221,8 @@ impl Worker {
         F: Future<Output = Result<R, Failure>>,
         R: Into<Reply>,
     {
-        self.run_deliveries(move |delivery| handle(delivery.message, delivery.details)).await
+        self.run_deliveries(move |delivery| handle(delivery.message, delivery.details))
+            .await
     }
 
     /// Handles messages until the worker is stopped, as [`Self::run`] does. The handler also gets the message's key,
@@ -228,8 +234,10 @@ impl Worker {
         R: Into<Reply>,
     {
         self.starts |= self.concurrency > 1 && !self.is_ready;
-        let mut terminated =
-            signal(SignalKind::terminate()).map_err(|source| WorkerError::Io { what: "hear from", source })?;
+        let mut terminated = signal(SignalKind::terminate()).map_err(|source| WorkerError::Io {
+            what: "hear from",
+            source,
+        })?;
         let mut working = FuturesUnordered::new();
         self.send_ready(u32::try_from(self.concurrency).ok());
         loop {
@@ -248,7 +256,11 @@ impl Worker {
                 let id = delivery.message.id.clone();
                 let own_key = delivery.key.clone().and_then(|key| Some((self.own_path.clone()?, key)));
                 let handling = catch_unwind(AssertUnwindSafe(|| handle(delivery))).map_err(Failure::of_panic);
-                working.push(OWN_KEY.scope(own_key, outcome_of(handling)).map(|outcome| (id, outcome)));
+                working.push(
+                    OWN_KEY
+                        .scope(own_key, outcome_of(handling))
+                        .map(|outcome| (id, outcome)),
+                );
             }
             if self.is_over && working.is_empty() {
                 return Ok(());
@@ -298,7 +310,10 @@ impl Worker {
     pub fn done(&mut self, id: &str, reply: impl Into<Reply>) {
         let Reply(mut effects) = reply.into();
         let done = if is_plain(&effects) {
-            FromWorker::Done { ids: vec![id.to_owned()], reply: effects.reply }
+            FromWorker::Done {
+                ids: vec![id.to_owned()],
+                reply: effects.reply,
+            }
         } else {
             // Check the size of the state and follow-up messages without the reply. The node drops a reply that no
             // sender waits for, so only the node knows whether the reply counts towards the size limit.
@@ -306,7 +321,10 @@ impl Worker {
             if let Err(failure) = self.check(&effects) {
                 return self.failed(id, &failure);
             }
-            FromWorker::DoneWith { id: id.to_owned(), effects: Box::new(Effects { reply, ..effects }) }
+            FromWorker::DoneWith {
+                id: id.to_owned(),
+                effects: Box::new(Effects { reply, ..effects }),
+            }
         };
         self.end_progress(id);
         self.send(&done);
@@ -315,7 +333,9 @@ impl Worker {
     /// Fails if the node is too old for state and follow-up messages, or if they are too large to send to it.
     fn check(&self, effects: &Effects) -> Result<(), Failure> {
         if self.is_node_too_old {
-            return Err(Failure::retry("this node is too old for state and follow-ups: upgrade it"));
+            return Err(Failure::retry(
+                "this node is too old for state and follow-ups: upgrade it",
+            ));
         }
         effects.check_size().map_err(Failure::reject)
     }
@@ -333,14 +353,20 @@ impl Worker {
         let error = error[..error.floor_char_boundary(MAX_FAILURE)].to_owned();
         self.send(&match *consequence {
             Consequence::RetryAfter(after) => FromWorker::RetryAfter { id, error, after },
-            other => FromWorker::Failed { id, error, retry: other == Consequence::Retry },
+            other => FromWorker::Failed {
+                id,
+                error,
+                retry: other == Consequence::Retry,
+            },
         });
     }
 
     /// Returns a message that the worker has not worked on. Another worker gets it.
     pub fn returned(&mut self, id: &str) {
         self.end_progress(id);
-        self.send(&FromWorker::Returned { ids: vec![id.to_owned()] });
+        self.send(&FromWorker::Returned {
+            ids: vec![id.to_owned()],
+        });
     }
 
     /// Writes all buffered lines to the node. [`Self::next`] does so before it waits.
@@ -350,7 +376,12 @@ impl Worker {
             match self.try_write().await {
                 Ok(count) => self.written += count,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(source) => return Err(WorkerError::Io { what: "speak to", source }),
+                Err(source) => {
+                    return Err(WorkerError::Io {
+                        what: "speak to",
+                        source,
+                    });
+                }
             }
         }
         self.output.clear();
@@ -365,8 +396,15 @@ impl Worker {
 
     fn send_ready(&mut self, concurrency: Option<u32>) {
         if !std::mem::replace(&mut self.is_ready, true) {
-            let ready = FromWorker::Ready { starts: self.starts, prefetch: self.prefetch, concurrency };
-            let extensions = Extensions { cancels: self.cancellations.is_some(), timeouts: self.timeouts };
+            let ready = FromWorker::Ready {
+                starts: self.starts,
+                prefetch: self.prefetch,
+                concurrency,
+            };
+            let extensions = Extensions {
+                cancels: self.cancellations.is_some(),
+                timeouts: self.timeouts,
+            };
             super::wire::write(&ReadyLine { ready, extensions }, &mut self.output);
         }
     }
@@ -430,7 +468,11 @@ impl Worker {
     }
 
     fn handle_read(&mut self, read: io::Result<usize>) -> Result<(), WorkerError> {
-        if read.map_err(|source| WorkerError::Io { what: "hear from", source })? == 0 {
+        if read.map_err(|source| WorkerError::Io {
+            what: "hear from",
+            source,
+        })? == 0
+        {
             self.is_over = true;
             self.waiting.clear();
             return Ok(());

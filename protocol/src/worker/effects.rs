@@ -51,7 +51,11 @@ impl EffectFields {
             (None, false) => StateChange::Keep,
         };
         let send: Vec<FollowUpFields> = field("send", self.send)?.unwrap_or_default();
-        Ok(Effects { reply: None, state, follow_ups: follow_ups(send.into_iter().map(Ok))? })
+        Ok(Effects {
+            reply: None,
+            state,
+            follow_ups: follow_ups(send.into_iter().map(Ok))?,
+        })
     }
 }
 
@@ -67,11 +71,15 @@ pub(super) fn names_a_target(send: &RawField) -> bool {
     let is_follow_up = |entry: Entry| {
         let has_payload = entry.payload.is_some() || entry.payload_base64.is_some();
         // A URL has slashes too, but no path has a colon.
-        entry.to.is_some_and(|to| has_payload || (to.get().contains('/') && !to.get().contains(':')))
+        entry
+            .to
+            .is_some_and(|to| has_payload || (to.get().contains('/') && !to.get().contains(':')))
     };
     let has_target =
         |entry: &RawValue| entry.get().starts_with('{') && from_json(entry.get().as_bytes()).is_ok_and(is_follow_up);
-    let entries = send.as_ref().and_then(|raw| from_json::<Vec<Box<RawValue>>>(raw.get().as_bytes()).ok());
+    let entries = send
+        .as_ref()
+        .and_then(|raw| from_json::<Vec<Box<RawValue>>>(raw.get().as_bytes()).ok());
     entries.is_some_and(|entries| entries.iter().any(|entry| has_target(entry)))
 }
 
@@ -90,7 +98,10 @@ pub(super) fn write<M: SerializeMap>(line: &mut M, effects: &Effects) -> Result<
     if effects.follow_ups.is_empty() {
         return Ok(());
     }
-    line.serialize_entry("send", &effects.follow_ups.iter().map(FollowUpObject).collect::<Vec<_>>())
+    line.serialize_entry(
+        "send",
+        &effects.follow_ups.iter().map(FollowUpObject).collect::<Vec<_>>(),
+    )
 }
 
 pub(super) fn field<T: DeserializeOwned>(name: &str, raw: RawField) -> Result<Option<T>, String> {
@@ -99,7 +110,12 @@ pub(super) fn field<T: DeserializeOwned>(name: &str, raw: RawField) -> Result<Op
 }
 
 pub(super) fn state(text: RawField, base64: RawField) -> Result<Option<Payload>, String> {
-    bytes("state", field("state", text)?, field("state_base64", base64)?, usize::MAX)
+    bytes(
+        "state",
+        field("state", text)?,
+        field("state_base64", base64)?,
+        usize::MAX,
+    )
 }
 
 /// Reads a number of milliseconds. A fraction is rounded up.
@@ -117,7 +133,8 @@ pub(super) fn millis(time: Duration) -> u64 {
 
 fn follow_ups(all: impl Iterator<Item = Result<FollowUpFields, String>>) -> Result<Vec<FollowUp>, String> {
     let read = all.map(|fields| fields.and_then(FollowUpFields::read)).enumerate();
-    read.map(|(index, one)| one.map_err(|why| format!("follow-up {}: {why}", index + 1))).collect()
+    read.map(|(index, one)| one.map_err(|why| format!("follow-up {}: {why}", index + 1)))
+        .collect()
 }
 
 /// The JSON form of a follow-up message. Unknown fields are refused, because ignoring a misspelled `key` or `delay_ms`
@@ -152,7 +169,11 @@ impl FollowUpFields {
         if has_reserved_header {
             return Err("Pando itself uses one of its headers: use the fields \"key\" and \"expires_ms\"".into());
         }
-        Ok(FollowUp { to: path(&self.to)?, message, delay: duration("delay_ms", self.delay_ms.unwrap_or_default())? })
+        Ok(FollowUp {
+            to: path(&self.to)?,
+            message,
+            delay: duration("delay_ms", self.delay_ms.unwrap_or_default())?,
+        })
     }
 }
 
@@ -208,14 +229,29 @@ mod tests {
             "\n"
         );
         let headers = Headers::from([("h".into(), "v".into())]);
-        let message = NewMessage { id: Some("x".into()), headers, payload: "hi".into() };
+        let message = NewMessage {
+            id: Some("x".into()),
+            headers,
+            payload: "hi".into(),
+        };
         let message = message.with_key("k").expiring_after(Duration::from_millis(9));
         let follow_ups = vec![
-            FollowUp { to: path("t/m").unwrap(), message, delay: Duration::from_millis(5) },
+            FollowUp {
+                to: path("t/m").unwrap(),
+                message,
+                delay: Duration::from_millis(5),
+            },
             FollowUp::new(path("t/n").unwrap(), NewMessage::of(vec![0xff])),
         ];
-        let effects = Effects { reply: Some("ok".into()), state: StateChange::Replace("7".into()), follow_ups };
-        let done = FromWorker::DoneWith { id: "a".into(), effects: effects.into() };
+        let effects = Effects {
+            reply: Some("ok".into()),
+            state: StateChange::Replace("7".into()),
+            follow_ups,
+        };
+        let done = FromWorker::DoneWith {
+            id: "a".into(),
+            effects: effects.into(),
+        };
         let mut written = Vec::new();
         done.write(&mut written);
         assert_eq!(String::from_utf8(written).unwrap(), line);
@@ -224,9 +260,18 @@ mod tests {
 
     #[test]
     fn fields_without_an_effect_leave_a_line_plain() {
-        let plain = FromWorker::Done { ids: vec!["a".into()], reply: None };
-        assert_eq!(read(r#""type":"done","state":null,"delete_state":false,"send":[],"key":5"#), Ok(plain));
-        assert_eq!(read(r#""type":"progress","state":{"step":1}"#), Ok(FromWorker::Progress { id: "a".into() }));
+        let plain = FromWorker::Done {
+            ids: vec!["a".into()],
+            reply: None,
+        };
+        assert_eq!(
+            read(r#""type":"done","state":null,"delete_state":false,"send":[],"key":5"#),
+            Ok(plain)
+        );
+        assert_eq!(
+            read(r#""type":"progress","state":{"step":1}"#),
+            Ok(FromWorker::Progress { id: "a".into() })
+        );
     }
 
     #[test]
@@ -253,8 +298,15 @@ mod tests {
 
     #[test]
     fn a_failure_may_choose_its_delay() {
-        let later = FromWorker::RetryAfter { id: "a".into(), error: "busy".into(), after: Duration::from_millis(2) };
-        assert_eq!(read(r#""type":"failed","error":"busy","retry_after_ms":1.5"#), Ok(later));
+        let later = FromWorker::RetryAfter {
+            id: "a".into(),
+            error: "busy".into(),
+            after: Duration::from_millis(2),
+        };
+        assert_eq!(
+            read(r#""type":"failed","error":"busy","retry_after_ms":1.5"#),
+            Ok(later)
+        );
         let bad = read(r#""type":"failed","error":"busy","retry_after_ms":"soon""#);
         assert!(matches!(bad, Ok(FromWorker::Failed { error, retry: true, .. }) if error.contains("retry_after_ms")));
     }

@@ -32,7 +32,13 @@ pub enum Line<'l> {
 impl Lines {
     /// Lines of at most `limit` bytes.
     pub fn of(limit: usize) -> Self {
-        Self { limit, bytes: Vec::new(), from: 0, scanned: 0, skipped: None }
+        Self {
+            limit,
+            bytes: Vec::new(),
+            from: 0,
+            scanned: 0,
+            skipped: None,
+        }
     }
 
     /// Appends bytes from the stream.
@@ -125,7 +131,10 @@ mod tests {
             }
             assert!(lines.bytes.capacity() <= 4_000);
         }
-        assert!((90..=100).contains(&reports), "{reports} times for a hundred times the limit");
+        assert!(
+            (90..=100).contains(&reports),
+            "{reports} times for a hundred times the limit"
+        );
         lines.push(b"\nback\n");
         assert_eq!(lines.next_line(), Some(Line::Whole(b"back")));
     }

@@ -32,18 +32,27 @@ pub(super) enum Consequence {
 impl Failure {
     /// A failure that may be temporary. An attempt is charged, and the message is retried if it has attempts left.
     pub fn retry(error: impl fmt::Display) -> Self {
-        Self { error: error.to_string(), consequence: Consequence::Retry }
+        Self {
+            error: error.to_string(),
+            consequence: Consequence::Retry,
+        }
     }
 
     /// A failure that may be temporary, with its own retry delay. An attempt is charged. If the message has attempts
     /// left, it is retried after `delay` instead of the mailbox's `retry_delay`.
     pub fn retry_after(delay: Duration, error: impl fmt::Display) -> Self {
-        Self { error: error.to_string(), consequence: Consequence::RetryAfter(delay) }
+        Self {
+            error: error.to_string(),
+            consequence: Consequence::RetryAfter(delay),
+        }
     }
 
     /// A permanent failure. The message becomes a dead letter at once.
     pub fn reject(error: impl fmt::Display) -> Self {
-        Self { error: error.to_string(), consequence: Consequence::Reject }
+        Self {
+            error: error.to_string(),
+            consequence: Consequence::Reject,
+        }
     }
 
     /// A failure of the worker itself, and not of the message. The message returns to the mailbox without being charged
@@ -52,14 +61,20 @@ impl Failure {
     /// The worker takes no further messages, so [`Worker::run`](super::Worker::run) finishes those in progress and
     /// returns. The program should then exit with an error.
     pub fn quit() -> Self {
-        Self { error: String::new(), consequence: Consequence::Quit }
+        Self {
+            error: String::new(),
+            consequence: Consequence::Quit,
+        }
     }
 
     /// A failure that stops the worker and may be the fault of the message. The worker takes no further messages, and
     /// unlike with [`Self::quit`], it does not return this one to the mailbox. The program must exit afterwards, and
     /// Pando then treats that exit as a crash on this message.
     pub fn crash() -> Self {
-        Self { error: String::new(), consequence: Consequence::Crash }
+        Self {
+            error: String::new(),
+            consequence: Consequence::Crash,
+        }
     }
 
     /// The text that Pando records for the attempt.
@@ -73,8 +88,14 @@ impl Failure {
     }
 
     pub(super) fn of_panic(panic: Box<dyn Any + Send>) -> Self {
-        let text = panic.downcast_ref::<&str>().copied().or(panic.downcast_ref::<String>().map(String::as_str));
-        Self::retry(format!("the handler panicked: {}", text.unwrap_or("no reason was given")))
+        let text = panic
+            .downcast_ref::<&str>()
+            .copied()
+            .or(panic.downcast_ref::<String>().map(String::as_str));
+        Self::retry(format!(
+            "the handler panicked: {}",
+            text.unwrap_or("no reason was given")
+        ))
     }
 }
 
@@ -92,7 +113,10 @@ impl<'e, E: Into<Box<dyn Error + 'e>>> From<E> for Failure {
             }
             cause = next.source();
         }
-        Self { error: text, consequence: Consequence::Retry }
+        Self {
+            error: text,
+            consequence: Consequence::Retry,
+        }
     }
 }
 
@@ -134,7 +158,10 @@ impl From<Option<Vec<u8>>> for Reply {
 
 impl From<Payload> for Reply {
     fn from(payload: Payload) -> Self {
-        Self(Effects { reply: Some(payload), ..Effects::default() })
+        Self(Effects {
+            reply: Some(payload),
+            ..Effects::default()
+        })
     }
 }
 
@@ -145,6 +172,9 @@ mod tests {
     #[test]
     fn an_error_of_anyhow_is_a_failure_with_its_causes() {
         let error = anyhow::anyhow!("no route").context("cannot reach the database");
-        assert_eq!(Failure::from(error), Failure::retry("cannot reach the database: no route"));
+        assert_eq!(
+            Failure::from(error),
+            Failure::retry("cannot reach the database: no route")
+        );
     }
 }

@@ -10,7 +10,9 @@ tokio::task_local! {
 }
 
 pub(super) fn refuse_own_key(to: &Path, message: &NewMessage) -> Result<(), SendError> {
-    let Ok(Some((worker, key))) = OWN_KEY.try_with(Clone::clone) else { return Ok(()) };
+    let Ok(Some((worker, key))) = OWN_KEY.try_with(Clone::clone) else {
+        return Ok(());
+    };
     let is_own_mailbox = worker == *to || (worker.index().is_some() && worker.parent().as_ref() == Some(to));
     if is_own_mailbox && message.key() == Some(key.as_str()) {
         return Err(ErrorKind::Refused.because(format!(
@@ -38,7 +40,9 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let socket = folder.path().join("socket");
         let listener = UnixListener::bind(&socket).unwrap();
-        let client = NodeClient::connect_to(socket.to_str().unwrap(), "secret").await.unwrap();
+        let client = NodeClient::connect_to(socket.to_str().unwrap(), "secret")
+            .await
+            .unwrap();
         // An ask that is let through finds its connection closed.
         drop(listener.accept().await.unwrap());
         let mut worker = Worker::connect_to(&socket).await.unwrap();
@@ -46,7 +50,9 @@ mod tests {
         let errors = RefCell::new(Vec::new());
         let serving = worker.run(async |_| {
             for (to, key) in [("/t/pool", "k"), ("/t/pool", "other"), ("/t/other", "k")] {
-                let asked = client.ask(to, NewMessage::of("").with_key(key), Duration::from_secs(1)).await;
+                let asked = client
+                    .ask(to, NewMessage::of("").with_key(key), Duration::from_secs(1))
+                    .await;
                 errors.borrow_mut().push(asked.unwrap_err().kind);
             }
             Ok(())
@@ -59,6 +65,9 @@ mod tests {
             while !lines.next_line().await.unwrap().unwrap().contains(r#""id":"a""#) {}
         };
         tokio::join!(serving, node).0.unwrap();
-        assert_eq!(errors.take(), [ErrorKind::Refused, ErrorKind::Unavailable, ErrorKind::Unavailable]);
+        assert_eq!(
+            errors.take(),
+            [ErrorKind::Refused, ErrorKind::Unavailable, ErrorKind::Unavailable]
+        );
     }
 }

@@ -44,7 +44,13 @@ impl TestMessage {
     /// A message without a key, in its first attempt. Panics if the body cannot be written as JSON.
     pub fn new(body: impl Serialize) -> Self {
         let payload = json("the body", &body);
-        Self(Delivery::new(Message { id: "#1".into(), attempt: 1, life: 1, payload, headers: Headers::new() }))
+        Self(Delivery::new(Message {
+            id: "#1".into(),
+            attempt: 1,
+            life: 1,
+            payload,
+            headers: Headers::new(),
+        }))
     }
 
     /// Gives the message a key.
@@ -97,12 +103,18 @@ impl TestMessage {
             StateChange::Delete => None,
         };
         let state = after.map(|state| read_state(Some(&state))).transpose()?;
-        Ok(TestOutcome { reply, state, follow_ups: effects.follow_ups })
+        Ok(TestOutcome {
+            reply,
+            state,
+            follow_ups: effects.follow_ups,
+        })
     }
 }
 
 fn json(what: &str, value: &impl Serialize) -> Payload {
-    to_json(what, value).unwrap_or_else(|failure| panic!("{}", failure.error())).into()
+    to_json(what, value)
+        .unwrap_or_else(|failure| panic!("{}", failure.error()))
+        .into()
 }
 
 #[cfg(test)]
@@ -121,7 +133,10 @@ mod tests {
             "later" => return Err(Failure::retry_after(MINUTE, "busy")),
             note => {
                 message.state.push(note.to_owned());
-                message.send("t/copies", &message.body)?.key(&message.body).delay(MINUTE);
+                message
+                    .send("t/copies", &message.body)?
+                    .key(&message.body)
+                    .delay(MINUTE);
             }
         }
         Ok(message.state.len())
@@ -130,14 +145,31 @@ mod tests {
     #[tokio::test]
     async fn state_is_saved_only_if_the_handler_changes_it() {
         let added = TestMessage::new("b").key("k").state(["a"]).run(notes).await.unwrap();
-        assert_eq!((added.reply, added.state), (2, Some(vec!["a".to_owned(), "b".to_owned()])));
-        let [FollowUp { to, message, delay }] = &added.follow_ups[..] else { panic!("not one follow-up") };
+        assert_eq!(
+            (added.reply, added.state),
+            (2, Some(vec!["a".to_owned(), "b".to_owned()]))
+        );
+        let [FollowUp { to, message, delay }] = &added.follow_ups[..] else {
+            panic!("not one follow-up")
+        };
         assert_eq!((to.as_str(), message.key(), *delay), ("/t/copies", Some("b"), MINUTE));
         assert_eq!(message.payload, "\"b\"".into());
 
         assert_eq!(TestMessage::new("count").key("k").run(notes).await.unwrap().state, None);
-        assert_eq!(TestMessage::new("clear").key("k").state(["a"]).run(notes).await.unwrap().state, None);
-        let stateless = TestMessage::new(1).key("k").state(["a"]).run(async |_: &mut Incoming<u8>| Ok(()));
+        assert_eq!(
+            TestMessage::new("clear")
+                .key("k")
+                .state(["a"])
+                .run(notes)
+                .await
+                .unwrap()
+                .state,
+            None
+        );
+        let stateless = TestMessage::new(1)
+            .key("k")
+            .state(["a"])
+            .run(async |_: &mut Incoming<u8>| Ok(()));
         assert!(stateless.await.is_ok());
     }
 
@@ -147,12 +179,19 @@ mod tests {
             (TestMessage::new(5), "the payload is not", true),
             (TestMessage::new("a"), "has no key", true),
             (TestMessage::new("").key("k"), "its key is empty", true),
-            (TestMessage::new("x".repeat(MAX_STATE)).key("k"), "the new state has", true),
+            (
+                TestMessage::new("x".repeat(MAX_STATE)).key("k"),
+                "the new state has",
+                true,
+            ),
             (TestMessage::new("a").key("k").state(5), "the state is not", false),
             (TestMessage::new("later"), "busy", false),
         ] {
             let failure = message.run(notes).await.unwrap_err();
-            assert!(failure.error().contains(expected) && failure.is_rejection() == is_rejection, "{failure:?}");
+            assert!(
+                failure.error().contains(expected) && failure.is_rejection() == is_rejection,
+                "{failure:?}"
+            );
         }
     }
 }

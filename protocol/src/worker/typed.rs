@@ -66,7 +66,9 @@ impl Worker {
         let handler = &handler;
         let progress = &self.progress();
         let handle_one = move |delivery: Delivery| async move {
-            handle(handler, delivery, Some(progress.clone())).await.map(|(_, effects)| effects)
+            handle(handler, delivery, Some(progress.clone()))
+                .await
+                .map(|(_, effects)| effects)
         };
         self.starts(true).run_deliveries(handle_one).await
     }
@@ -107,7 +109,10 @@ impl<B, S> Incoming<B, S> {
         let message = NewMessage::of(to_json("a follow-up", &body)?);
         let mut follow_ups = self.follow_ups.borrow_mut();
         follow_ups.push(FollowUp::new(to, message));
-        Ok(Outgoing { follow_ups: &self.follow_ups, index: follow_ups.len() - 1 })
+        Ok(Outgoing {
+            follow_ups: &self.follow_ups,
+            index: follow_ups.len() - 1,
+        })
     }
 
     /// Reports progress on this message, which restarts the mailbox's `handling_timeout`. The library never reports
@@ -179,7 +184,20 @@ where
     S: Default + Serialize + DeserializeOwned,
     R: Serialize,
 {
-    let Delivery { message: Message { id, attempt, life: _, payload, headers }, details, key, state, .. } = delivery;
+    let Delivery {
+        message:
+            Message {
+                id,
+                attempt,
+                life: _,
+                payload,
+                headers,
+            },
+        details,
+        key,
+        state,
+        ..
+    } = delivery;
     let body = serde_json::from_slice(if payload.is_empty() { b"null" } else { payload.bytes() })
         .map_err(|error| Failure::reject(format!("the payload is not the JSON that this worker expects: {error}")))?;
     let state: S = read_state(state.as_ref())?;
@@ -188,8 +206,18 @@ where
     let before = to_json("the state", &state)?;
     let redelivered = details.redelivered;
     let follow_ups = RefCell::default();
-    let mut message =
-        Incoming { body, state, key, id, attempt, redelivered, headers, follow_ups, is_state_deleted: false, progress };
+    let mut message = Incoming {
+        body,
+        state,
+        key,
+        id,
+        attempt,
+        redelivered,
+        headers,
+        follow_ups,
+        is_state_deleted: false,
+        progress,
+    };
 
     let result = handler(&mut message).await?;
 
@@ -201,20 +229,37 @@ where
         // valid float. Such a state would fail every later message of the key.
         _ => match serde_json::from_slice::<S>(&after) {
             Ok(_) => StateChange::Replace(after.into()),
-            Err(error) => return Err(Failure::retry(format!("the new state could not be read again: {error}"))),
+            Err(error) => {
+                return Err(Failure::retry(format!(
+                    "the new state could not be read again: {error}"
+                )));
+            }
         },
     };
     if message.key.is_none() && state != StateChange::Keep {
-        return Err(Failure::reject("the handler changed the state, but the message has no key: send it with a key"));
+        return Err(Failure::reject(
+            "the handler changed the state, but the message has no key: send it with a key",
+        ));
     }
-    let reply = Some(to_json("the reply", &result)?).filter(|reply| reply != b"null").map(Payload::from);
-    Ok((result, Effects { reply, state, follow_ups: message.follow_ups.into_inner() }))
+    let reply = Some(to_json("the reply", &result)?)
+        .filter(|reply| reply != b"null")
+        .map(Payload::from);
+    Ok((
+        result,
+        Effects {
+            reply,
+            state,
+            follow_ups: message.follow_ups.into_inner(),
+        },
+    ))
 }
 
 /// Parses the stored state of a key, or returns the default if there is none. A state that cannot be parsed is not the
 /// fault of the message, so the failure lets the message be retried.
 pub(super) fn read_state<S: Default + DeserializeOwned>(state: Option<&Payload>) -> Result<S, Failure> {
-    let Some(state) = state.filter(|_| size_of::<S>() > 0) else { return Ok(S::default()) };
+    let Some(state) = state.filter(|_| size_of::<S>() > 0) else {
+        return Ok(S::default());
+    };
     serde_json::from_slice(state.bytes())
         .map_err(|error| Failure::retry(format!("the state is not the JSON that this worker expects: {error}")))
 }
@@ -278,6 +323,9 @@ mod tests {
             expect(r#"{"type":"done","id":"a","reply":"6","state":"6"}"#).await;
         };
         let both = async { tokio::join!(serving, node).0 };
-        tokio::time::timeout(Duration::from_secs(60), both).await.expect("all lines").unwrap();
+        tokio::time::timeout(Duration::from_secs(60), both)
+            .await
+            .expect("all lines")
+            .unwrap();
     }
 }

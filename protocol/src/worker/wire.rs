@@ -42,7 +42,13 @@ pub struct MessageDetails {
 impl MessageDetails {
     /// Appends the message with these details to `to`, as one line of JSON including the newline.
     pub fn write(self, message: &Message, to: &mut Vec<u8>) {
-        write(&MessageLine { details: self, ..MessageLine::of(message) }, to);
+        write(
+            &MessageLine {
+                details: self,
+                ..MessageLine::of(message)
+            },
+            to,
+        );
     }
 }
 
@@ -67,23 +73,49 @@ impl Delivery {
     /// state and the redelivery flag in reserved headers. This moves them from the headers into fields of their own.
     pub fn new(mut message: Message) -> Self {
         let Marks { key, state, .. } = Marks::take_from(&mut message.headers);
-        let details = MessageDetails { asked: false, redelivered: message.headers.remove(REDELIVERED).is_some() };
-        Self { message, details, key, state, handling_timeout: None }
+        let details = MessageDetails {
+            asked: false,
+            redelivered: message.headers.remove(REDELIVERED).is_some(),
+        };
+        Self {
+            message,
+            details,
+            key,
+            state,
+            handling_timeout: None,
+        }
     }
 
     /// Appends the line, with its end.
     pub fn write(&self, to: &mut Vec<u8>) {
-        let Self { message, details, key, state, handling_timeout } = self;
+        let Self {
+            message,
+            details,
+            key,
+            state,
+            handling_timeout,
+        } = self;
         let (key, state) = (key.as_deref(), state.as_ref());
-        write(&MessageLine { message, details: *details, key, state, handling_timeout: *handling_timeout }, to);
+        write(
+            &MessageLine {
+                message,
+                details: *details,
+                key,
+                state,
+                handling_timeout: *handling_timeout,
+            },
+            to,
+        );
     }
 
     /// Parses a line of JSON from the node. The outer error means that the line is invalid. The inner error holds a
     /// valid line that is not a message, such as `stop`.
     pub(super) fn parse(line: &[u8]) -> Result<Result<Self, ToWorker>, String> {
         let mut fields = LineFields::parse(line)?;
-        let details =
-            MessageDetails { asked: fields.asked == Some(true), redelivered: fields.redelivered == Some(true) };
+        let details = MessageDetails {
+            asked: fields.asked == Some(true),
+            redelivered: fields.redelivered == Some(true),
+        };
         let key = fields.key.take();
         let handling_timeout = fields.handling_timeout_ms.take();
         let text = fields.state.take();
@@ -195,7 +227,17 @@ impl ToWorker {
     }
 
     fn of(fields: LineFields) -> Result<Self, String> {
-        let LineFields { kind, id, error, attempt, life, payload, payload_base64, headers, .. } = fields;
+        let LineFields {
+            kind,
+            id,
+            error,
+            attempt,
+            life,
+            payload,
+            payload_base64,
+            headers,
+            ..
+        } = fields;
         match kind.as_deref() {
             Some("message") => {
                 let payload = bytes("payload", payload, payload_base64, MAX_LINE_TO_WORKER)?;
@@ -204,11 +246,21 @@ impl ToWorker {
                 let id = id.ok_or(missing("id"))?;
                 let payload = payload.unwrap_or_default();
                 let headers = headers.unwrap_or_default();
-                Ok(Self::Message(Message { id, attempt, life, payload, headers }))
+                Ok(Self::Message(Message {
+                    id,
+                    attempt,
+                    life,
+                    payload,
+                    headers,
+                }))
             }
-            Some("cancel") => Ok(Self::Cancel { id: id.ok_or(missing("id"))? }),
+            Some("cancel") => Ok(Self::Cancel {
+                id: id.ok_or(missing("id"))?,
+            }),
             Some("stop") => Ok(Self::Stop),
-            Some("error") => Ok(Self::Error { error: error.unwrap_or_default() }),
+            Some("error") => Ok(Self::Error {
+                error: error.unwrap_or_default(),
+            }),
             other => Err(unknown(other)),
         }
     }
@@ -235,7 +287,16 @@ impl FromWorker {
     /// ignored.
     pub fn parse_for(line: &[u8], has_key: impl Fn(&str) -> bool) -> Result<(Self, bool), String> {
         let mut fields = LineFields::parse(line)?;
-        let LineFields { kind, id, ids, state, state_base64, delete_state, send, .. } = &mut fields;
+        let LineFields {
+            kind,
+            id,
+            ids,
+            state,
+            state_base64,
+            delete_state,
+            send,
+            ..
+        } = &mut fields;
         let is_left_out = kind.as_deref() == Some("done")
             && (state.is_some() || state_base64.is_some() || delete_state.is_some() || has_entries(send))
             && !id.iter().chain(ids.iter().flatten()).any(|id| has_key(id))
@@ -268,23 +329,48 @@ impl FromWorker {
         } = fields;
         match kind.as_deref() {
             Some("ready") if prefetch == Some(0) => Err("a prefetch of 0: expected at least 1".into()),
-            Some("ready") => Ok(Self::Ready { starts: starts.unwrap_or_default(), prefetch, concurrency }),
-            Some("started") => Ok(Self::Started { id: id.ok_or(missing("id"))? }),
-            Some("progress") => Ok(Self::Progress { id: id.ok_or(missing("id"))? }),
+            Some("ready") => Ok(Self::Ready {
+                starts: starts.unwrap_or_default(),
+                prefetch,
+                concurrency,
+            }),
+            Some("started") => Ok(Self::Started {
+                id: id.ok_or(missing("id"))?,
+            }),
+            Some("progress") => Ok(Self::Progress {
+                id: id.ok_or(missing("id"))?,
+            }),
             Some("done") => {
-                let most = if drop_large_reply == Some(true) { usize::MAX } else { MAX_PAYLOAD };
+                let most = if drop_large_reply == Some(true) {
+                    usize::MAX
+                } else {
+                    MAX_PAYLOAD
+                };
                 let ids = some(id, ids)?;
                 let reply = bytes("reply", reply, reply_base64, most)?.map(cut);
                 if reply.is_some() && ids.len() > 1 {
                     return Err("a reply for several messages: expected one id".into());
                 }
-                Self::done(ids, reply, EffectFields { state, state_base64, delete_state, send })
+                Self::done(
+                    ids,
+                    reply,
+                    EffectFields {
+                        state,
+                        state_base64,
+                        delete_state,
+                        send,
+                    },
+                )
             }
             Some("failed") => {
                 let id = id.ok_or(missing("id"))?;
                 let error = error.unwrap_or_default();
                 Ok(match retry {
-                    Some(false) => Self::Failed { id, error, retry: false },
+                    Some(false) => Self::Failed {
+                        id,
+                        error,
+                        retry: false,
+                    },
                     Some(true) | None => Self::retry(id, error, retry_after_ms),
                 })
             }
@@ -300,10 +386,17 @@ impl FromWorker {
         match fields.read() {
             Ok(read) if effects::is_plain(&read) => Ok(Self::Done { ids, reply }),
             _ if ids.len() > 1 => Err("state or follow-ups for several messages: expected one id".into()),
-            Ok(read) => Ok(Self::DoneWith { id: ids.remove(0), effects: Box::new(Effects { reply, ..read }) }),
+            Ok(read) => Ok(Self::DoneWith {
+                id: ids.remove(0),
+                effects: Box::new(Effects { reply, ..read }),
+            }),
             Err(why) => {
                 let error = format!("the worker's \"done\" cannot be used: {why}");
-                Ok(Self::Failed { id: ids.remove(0), error, retry: false })
+                Ok(Self::Failed {
+                    id: ids.remove(0),
+                    error,
+                    retry: false,
+                })
             }
         }
     }
@@ -314,9 +407,11 @@ impl FromWorker {
         match after.and_then(|millis| millis.map(|millis| effects::duration(NAME, millis)).transpose()) {
             Ok(None) => Self::Failed { id, error, retry: true },
             Ok(Some(after)) => Self::RetryAfter { id, error, after },
-            Err(why) => {
-                Self::Failed { id, error: format!("the usual delay applies, because {why}; {error}"), retry: true }
-            }
+            Err(why) => Self::Failed {
+                id,
+                error: format!("the usual delay applies, because {why}; {error}"),
+                retry: true,
+            },
         }
     }
 }
@@ -419,7 +514,11 @@ pub(super) fn bytes(
 /// Truncates an oversized reply to `MAX_PAYLOAD + 1` bytes. The cluster drops any reply above `MAX_PAYLOAD` and gives
 /// the waiting sender an error. One excess byte is enough to cause that, so the rest need not be transferred.
 fn cut(reply: Payload) -> Payload {
-    if reply.len() > MAX_PAYLOAD { reply.bytes()[..=MAX_PAYLOAD].to_vec().into() } else { reply }
+    if reply.len() > MAX_PAYLOAD {
+        reply.bytes()[..=MAX_PAYLOAD].to_vec().into()
+    } else {
+        reply
+    }
 }
 
 pub(super) fn write(line: &impl Serialize, to: &mut Vec<u8>) {
@@ -438,12 +537,24 @@ struct MessageLine<'m> {
 
 impl<'m> MessageLine<'m> {
     fn of(message: &'m Message) -> Self {
-        Self { message, details: MessageDetails::default(), key: None, state: None, handling_timeout: None }
+        Self {
+            message,
+            details: MessageDetails::default(),
+            key: None,
+            state: None,
+            handling_timeout: None,
+        }
     }
 
     /// Writes the JSON fields of the message. `redelivered` and `asked` are left out if they are false.
     fn write_fields<M: SerializeMap>(&self, line: &mut M) -> Result<(), M::Error> {
-        let Message { id, attempt, life, payload, headers } = self.message;
+        let Message {
+            id,
+            attempt,
+            life,
+            payload,
+            headers,
+        } = self.message;
         let MessageDetails { asked, redelivered } = &self.details;
         line.serialize_entry("type", "message")?;
         line.serialize_entry("id", id)?;
@@ -501,7 +612,11 @@ impl Serialize for FromWorker {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut line = serializer.serialize_map(None)?;
         match self {
-            Self::Ready { starts, prefetch, concurrency } => {
+            Self::Ready {
+                starts,
+                prefetch,
+                concurrency,
+            } => {
                 line.serialize_entry("type", "ready")?;
                 line.serialize_entry("starts", starts)?;
                 if let Some(prefetch) = prefetch {
@@ -597,7 +712,13 @@ mod tests {
 
     fn message(payload: Payload) -> Message {
         let headers = Headers::from([("k".into(), "v".into())]);
-        Message { id: "m\"1".into(), attempt: 2, life: 1, payload, headers }
+        Message {
+            id: "m\"1".into(),
+            attempt: 2,
+            life: 1,
+            payload,
+            headers,
+        }
     }
 
     fn written(write: impl FnOnce(&mut Vec<u8>)) -> String {
@@ -610,16 +731,43 @@ mod tests {
     fn every_line_is_read_as_it_was_written() {
         let id = || "a".to_owned();
         for value in [
-            FromWorker::Ready { starts: true, prefetch: Some(7), concurrency: Some(2) },
-            FromWorker::Ready { starts: false, prefetch: None, concurrency: None },
+            FromWorker::Ready {
+                starts: true,
+                prefetch: Some(7),
+                concurrency: Some(2),
+            },
+            FromWorker::Ready {
+                starts: false,
+                prefetch: None,
+                concurrency: None,
+            },
             FromWorker::Started { id: id() },
             FromWorker::Progress { id: id() },
-            FromWorker::Done { ids: vec![id()], reply: Some("yes".into()) },
-            FromWorker::Done { ids: vec![id()], reply: Some(vec![0xff, 0].into()) },
-            FromWorker::Done { ids: vec![id(), "b".into()], reply: None },
-            FromWorker::Failed { id: id(), error: "no".into(), retry: false },
-            FromWorker::Returned { ids: vec![id(), "b".into()] },
-            FromWorker::RetryAfter { id: id(), error: "busy".into(), after: Duration::from_secs(30) },
+            FromWorker::Done {
+                ids: vec![id()],
+                reply: Some("yes".into()),
+            },
+            FromWorker::Done {
+                ids: vec![id()],
+                reply: Some(vec![0xff, 0].into()),
+            },
+            FromWorker::Done {
+                ids: vec![id(), "b".into()],
+                reply: None,
+            },
+            FromWorker::Failed {
+                id: id(),
+                error: "no".into(),
+                retry: false,
+            },
+            FromWorker::Returned {
+                ids: vec![id(), "b".into()],
+            },
+            FromWorker::RetryAfter {
+                id: id(),
+                error: "busy".into(),
+                after: Duration::from_secs(30),
+            },
         ] {
             let line = written(|to| value.write(to));
             assert_eq!(FromWorker::parse(line.trim_end().as_bytes()), Ok(value), "{line}");
@@ -640,7 +788,10 @@ mod tests {
     #[test]
     fn the_largest_reply_fits_into_a_line_whatever_is_in_it() {
         for byte in [b'x', b'\\', 1, 0xff] {
-            let value = FromWorker::Done { ids: vec!["a".repeat(256)], reply: Some(vec![byte; MAX_PAYLOAD].into()) };
+            let value = FromWorker::Done {
+                ids: vec!["a".repeat(256)],
+                reply: Some(vec![byte; MAX_PAYLOAD].into()),
+            };
             let mut line = Vec::new();
             value.write(&mut line);
             assert!(line.len() <= crate::worker::MAX_LINE, "{byte}: {}", line.len());
@@ -654,22 +805,45 @@ mod tests {
         let expected = r#"{"type":"message","id":"m\"1","attempt":2,"life":1,"payload":"hello","headers":{"k":"v"}}"#;
         assert_eq!(line.trim_end(), expected);
         let line = written(|to| ToWorker::Message(message(vec![0xff, 0xfe].into())).write(to));
-        assert!(line.contains(r#""payload_base64":"//4=""#) && !line.contains(r#""payload":"#), "{line}");
+        assert!(
+            line.contains(r#""payload_base64":"//4=""#) && !line.contains(r#""payload":"#),
+            "{line}"
+        );
     }
 
     #[test]
     fn what_is_left_out_has_its_default_and_what_is_unknown_is_ignored() {
         let read = |line: &str| FromWorker::parse(line.as_bytes()).unwrap();
-        assert_eq!(read(r#"{"type":"ready"}"#), FromWorker::Ready { starts: false, prefetch: None, concurrency: None });
-        let failed = FromWorker::Failed { id: "a".into(), error: String::new(), retry: true };
-        assert_eq!(read(r#"{"id":"a","mood":[{"x":1}],"type":"failed","retry":null}"#), failed);
-        let done = FromWorker::Done { ids: vec!["a".into()], reply: None };
+        assert_eq!(
+            read(r#"{"type":"ready"}"#),
+            FromWorker::Ready {
+                starts: false,
+                prefetch: None,
+                concurrency: None
+            }
+        );
+        let failed = FromWorker::Failed {
+            id: "a".into(),
+            error: String::new(),
+            retry: true,
+        };
+        assert_eq!(
+            read(r#"{"id":"a","mood":[{"x":1}],"type":"failed","retry":null}"#),
+            failed
+        );
+        let done = FromWorker::Done {
+            ids: vec!["a".into()],
+            reply: None,
+        };
         assert_eq!(read(r#" {"type":"done","id":"a","reply":null}"#), done);
     }
 
     #[test]
     fn nonsense_is_refused_with_a_reason() {
-        let long = format!(r#"{{"type":"done","id":"a","reply":"{}"}}"#, "x".repeat(MAX_PAYLOAD + 1));
+        let long = format!(
+            r#"{{"type":"done","id":"a","reply":"{}"}}"#,
+            "x".repeat(MAX_PAYLOAD + 1)
+        );
         for (line, expected) in [
             ("hello", "no JSON object"),
             ("[\"ready\"]", "no JSON object"),
@@ -682,7 +856,10 @@ mod tests {
             (r#"{"type":"done","ids":[]}"#, "no \"id\""),
             (r#"{"type":"done","id":"a","ids":["b"]}"#, "both \"id\" and \"ids\""),
             (r#"{"type":"done","ids":["a","b"],"reply":"x"}"#, "expected one id"),
-            (r#"{"type":"done","id":"a","reply":"x","reply_base64":"eA=="}"#, "both \"reply\""),
+            (
+                r#"{"type":"done","id":"a","reply":"x","reply_base64":"eA=="}"#,
+                "both \"reply\"",
+            ),
             (r#"{"type":"done","id":"a","reply_base64":"?"}"#, "not base64"),
             (&long, "at most 1048576"),
             (r#"{"type":"stop"}"#, "unknown type"),

@@ -22,10 +22,19 @@ const REQUEST_EVERY: Duration = Duration::from_millis(5);
 pub async fn throughput() -> Measured {
     let load = match WebLoad::new() {
         Ok(load) => load,
-        Err(why) => return Measured { notes: vec![why], ..Measured::default() },
+        Err(why) => {
+            return Measured {
+                notes: vec![why],
+                ..Measured::default()
+            };
+        }
     };
     let (cluster, address) = (labelled_cluster().await, free_socket());
-    let keys = format!("command = {:?}\nport = {}\nready = {{ tcp = true }}", load.nginx, load.backend.port());
+    let keys = format!(
+        "command = {:?}\nport = {}\nready = {{ tcp = true }}",
+        load.nginx,
+        load.backend.port()
+    );
     serve(&cluster, address, &keys, "require", "n1").await;
     if cluster.service_entry().await == "n1" {
         serve(&cluster, address, &keys, "require", "n2").await;
@@ -39,7 +48,11 @@ pub async fn waits() -> Measured {
     for row in [Row::ServiceWaitChild, Row::ServiceWaitNode, Row::ServiceWaitLeader] {
         let (mut cluster, address) = (labelled_cluster().await, free_socket());
         let leader = cluster.leader().await;
-        let home = if row == Row::ServiceWaitLeader { leader } else { cluster.others(&leader).remove(0) };
+        let home = if row == Row::ServiceWaitLeader {
+            leader
+        } else {
+            cluster.others(&leader).remove(0)
+        };
         let keys =
             "command = ['shop-web', '--bind', '127.0.0.1']\nports = { http = 'auto' }\nready = { notify = true }";
         serve(&cluster, address, keys, "prefer", &home).await;
@@ -58,16 +71,26 @@ pub async fn waits() -> Measured {
         }
         let (waits, failed): (Vec<_>, Vec<_>) = requests.join_all().await.into_iter().partition(Result::is_ok);
         if let Some(Err(error)) = failed.first() {
-            measured.faults.push(format!("{}: {} requests failed: {error}", row.name(), failed.len()));
+            measured
+                .faults
+                .push(format!("{}: {} requests failed: {error}", row.name(), failed.len()));
         }
-        measured.put(row, waits.into_iter().flatten().max().unwrap_or_default().as_secs_f64() * 1e3);
+        measured.put(
+            row,
+            waits.into_iter().flatten().max().unwrap_or_default().as_secs_f64() * 1e3,
+        );
     }
     measured
 }
 
 async fn labelled_cluster() -> Cluster {
     let own_flags = |node: &str| vec![format!("--label=name={node}")];
-    let cluster = Cluster::with(Options { logs: super::SHIPPED_LOGS, own_flags, ..Options::shipped_timers() }).await;
+    let cluster = Cluster::with(Options {
+        logs: super::SHIPPED_LOGS,
+        own_flags,
+        ..Options::shipped_timers()
+    })
+    .await;
     // Until a node has reported its limits, placement takes it for an old one and passes it over.
     wait_until(
         "the builds",
@@ -88,6 +111,15 @@ async fn serve(cluster: &Cluster, address: SocketAddr, keys: &str, place: &str, 
         ))
         .await;
     let home = async || cluster.row("/bench/web").await.node;
-    wait_until("the server's node", SOON, home, |home| home.as_ref().is_some_and(|home| home.as_str() == node)).await;
-    _ = wait_until("an answer", SOON, async || get(&address.to_string(), "/").await, Result::is_ok).await;
+    wait_until("the server's node", SOON, home, |home| {
+        home.as_ref().is_some_and(|home| home.as_str() == node)
+    })
+    .await;
+    _ = wait_until(
+        "an answer",
+        SOON,
+        async || get(&address.to_string(), "/").await,
+        Result::is_ok,
+    )
+    .await;
 }

@@ -56,9 +56,19 @@ impl Agents {
     /// Starts the agents with these numbers, and waits until each has a session.
     pub async fn start(cluster: &mut Cluster, numbers: Range<u32>) -> Self {
         let maximum = getrlimit(Resource::Nofile).maximum;
-        setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("the soft limit can be raised");
+        setrlimit(
+            Resource::Nofile,
+            Rlimit {
+                current: maximum,
+                maximum,
+            },
+        )
+        .expect("the soft limit can be raised");
         let all: Vec<Agent> = numbers.map(|number| Agent::prepare(cluster, number)).collect();
-        let (tallies, stop) = (all.iter().map(|agent| agent.tally.clone()).collect(), CancellationToken::new());
+        let (tallies, stop) = (
+            all.iter().map(|agent| agent.tally.clone()).collect(),
+            CancellationToken::new(),
+        );
         let limit = SOON + START_EVERY * 2 * all.len() as u32;
         let (freezes, mut ordered) = mpsc::unbounded_channel();
         let running = stop.clone().run_until_cancelled_owned(async move {
@@ -71,9 +81,18 @@ impl Agents {
             }
         });
         let thread = std::thread::spawn(|| {
-            tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(running);
+            tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()
+                .expect("a runtime")
+                .block_on(running);
         });
-        let agents = Self { tallies, freezes, stop, thread: Some(thread) };
+        let agents = Self {
+            tallies,
+            freezes,
+            stop,
+            thread: Some(thread),
+        };
         let without = async || agents.sum(|tally| tally.session.is_none().into());
         wait_until("a session for each agent", limit, without, |without| *without == 0).await;
         agents
@@ -86,7 +105,10 @@ impl Agents {
 
     /// For each agent, when its session began, if it has one.
     pub fn grants(&self) -> impl Iterator<Item = Option<Instant>> {
-        self.tallies.iter().map(SharedTally::lock).map(|tally| tally.session.and(tally.granted))
+        self.tallies
+            .iter()
+            .map(SharedTally::lock)
+            .map(|tally| tally.session.and(tally.granted))
     }
 
     /// The children that run on these agents.
@@ -101,7 +123,11 @@ impl Agents {
 
     /// The least time that was left until a guard would have killed children, since the last call.
     pub fn take_least_reserve(&self) -> Duration {
-        self.tallies.iter().filter_map(|tally| tally.lock().least_reserve.take()).min().unwrap_or_default()
+        self.tallies
+            .iter()
+            .filter_map(|tally| tally.lock().least_reserve.take())
+            .min()
+            .unwrap_or_default()
     }
 
     fn sum(&self, count: impl Fn(&Tally) -> usize) -> usize {
@@ -157,14 +183,24 @@ impl Agent {
             ip: Ipv4Addr::from_bits(Ipv4Addr::new(127, 1, 0, 1).to_bits() + number),
             identity: cluster.issue(node.as_str(), Role::Node),
             record: SessionRecord::open(&data, scope).expect("the record of a new folder"),
-            voters: cluster.nodes().map(|node| (node.name().clone(), node.address().to_owned())).collect(),
+            voters: cluster
+                .nodes()
+                .map(|node| (node.name().clone(), node.address().to_owned()))
+                .collect(),
             tally: SharedTally::default(),
             node,
         }
     }
 
     async fn run(self) {
-        let Self { node, ip, identity, record, voters, tally } = self;
+        let Self {
+            node,
+            ip,
+            identity,
+            record,
+            voters,
+            tally,
+        } = self;
         let files = IdentityFiles::read(&identity).expect("an identity");
         let own = Identity::from_files(&files).expect("an identity");
         // Below the range from which the kernel chooses, so that no other socket of this machine has it by chance.
@@ -173,22 +209,61 @@ impl Agent {
         let tcp = TcpListener::bind(address).await.expect("a TCP port");
         tokio::spawn(async move { while tcp.accept().await.is_ok() {} });
         let (credentials, _renewal) = Credentials::renewable(identity, (files, own), endpoint.clone(), tuning.clone());
-        tokio::spawn(server::serve(endpoint.clone(), credentials.clone(), tuning.clone(), EmptyAnswers, stop.clone()));
+        tokio::spawn(server::serve(
+            endpoint.clone(),
+            credentials.clone(),
+            tuning.clone(),
+            EmptyAnswers,
+            stop.clone(),
+        ));
         let (peers, directory) = (Peers::new(endpoint, credentials, &tuning), Directory::new(voters));
         tokio::spawn(send_samples(peers.clone(), directory.clone(), tally.clone()));
         let build = pando_node_host::builds::own(pando_supervision::RULES);
-        let (voters, voter_events, _links) =
-            connect(None, &build, &peers, &directory, &Default::default(), tuning.dial, &stop);
+        let (voters, voter_events, _links) = connect(
+            None,
+            &build,
+            &peers,
+            &directory,
+            &Default::default(),
+            tuning.dial,
+            &stop,
+        );
         let (events, children) = mpsc::channel(4 * SLOTS as usize);
         let (address, labels) = (address.to_string(), vec!["starts=nothing".parse().expect("a label")]);
-        let facts = Facts { node, address, role: NodeRole::Agent, labels, slots: SLOTS, pid: std::process::id() };
+        let facts = Facts {
+            node,
+            address,
+            role: NodeRole::Agent,
+            labels,
+            slots: SLOTS,
+            pid: std::process::id(),
+        };
         let Times { beat, lease, .. } = Times::of(NetworkProfile::Lan);
-        let processes = PlayedProcesses { events, tally: tally.clone() };
-        let (runner, _handle) =
-            Runner::new(facts, LeaseTimes { beat, lease, may_grow: true }, voters, processes, record, || {
-                rand::rng().next_u64()
-            });
-        if let Err(error) = runner.run(Feeds { voter_events, children, stop_requested: stop.clone(), stop }).await {
+        let processes = PlayedProcesses {
+            events,
+            tally: tally.clone(),
+        };
+        let (runner, _handle) = Runner::new(
+            facts,
+            LeaseTimes {
+                beat,
+                lease,
+                may_grow: true,
+            },
+            voters,
+            processes,
+            record,
+            || rand::rng().next_u64(),
+        );
+        if let Err(error) = runner
+            .run(Feeds {
+                voter_events,
+                children,
+                stop_requested: stop.clone(),
+                stop,
+            })
+            .await
+        {
             eprintln!("  an agent has ended: {error}");
             tally.lock().lost_leases += 1;
         }
@@ -201,8 +276,16 @@ async fn send_samples(peers: Peers, directory: Directory, tally: SharedTally) {
     loop {
         timer.next().await;
         let of_child = |path: &Path| [Metric::Memory, Metric::Cpu].map(|metric| (metric, Some(path.clone()), 1_000));
-        let call = PeerCall::Sample(NodeSample(tally.lock().children.iter().take(200).flat_map(of_child).collect()));
-        join_all(directory.voters().iter().map(|(voter, address)| peers.ask(voter, address, &call, SOON))).await;
+        let call = PeerCall::Sample(NodeSample(
+            tally.lock().children.iter().take(200).flat_map(of_child).collect(),
+        ));
+        join_all(
+            directory
+                .voters()
+                .iter()
+                .map(|(voter, address)| peers.ask(voter, address, &call, SOON)),
+        )
+        .await;
     }
 }
 
@@ -240,13 +323,21 @@ impl Processes for PlayedProcesses {
         match order {
             ChildOrder::Start(RunStart { path, incarnation, .. }) => {
                 tally.children.push(path.clone());
-                self.report(ChildEvent::Observed(Observation::Started { path, incarnation, pid: 1, is_ready: true }));
+                self.report(ChildEvent::Observed(Observation::Started {
+                    path,
+                    incarnation,
+                    pid: 1,
+                    is_ready: true,
+                }));
             }
             ChildOrder::Renew(session, Renewal { kill_at, .. }) => {
                 if tally.session.is_none() {
                     tally.granted = Some(Instant::now());
                 }
-                let reserve = tally.session.replace((session, kill_at)).map(|(_, at)| at.since(BootTime::now()));
+                let reserve = tally
+                    .session
+                    .replace((session, kill_at))
+                    .map(|(_, at)| at.since(BootTime::now()));
                 tally.least_reserve = tally.least_reserve.into_iter().chain(reserve).min();
                 self.report(ChildEvent::Guard(FromGuard::Renewed { session, kill_at }));
             }
@@ -268,6 +359,8 @@ impl PlayedProcesses {
     }
 
     fn report(&self, event: ChildEvent) {
-        self.events.try_send(event).expect("the queue has room for the events of all slots");
+        self.events
+            .try_send(event)
+            .expect("the queue has room for the events of all slots");
     }
 }

@@ -38,10 +38,15 @@ pub async fn run() -> Measured {
         measured.put(Row::FailingCpu, failing - before);
         idle.push(before);
         let stop = Change::Stop(path(&format!("/t{round}")));
-        cluster.change(stop).await.unwrap_or_else(|error| panic!("stop: {error}"));
+        cluster
+            .change(stop)
+            .await
+            .unwrap_or_else(|error| panic!("stop: {error}"));
         tokio::time::sleep(SETTLES).await;
     }
-    measured.notes.push(format!("idle {:.0} ms in as long", median(&idle).unwrap_or_default()));
+    measured
+        .notes
+        .push(format!("idle {:.0} ms in as long", median(&idle).unwrap_or_default()));
     measured
 }
 
@@ -68,7 +73,15 @@ async fn watch(cluster: &mut Cluster) -> Duration {
 /// Starts after the first one, within three seconds of it.
 fn restarts(file: &Path) -> f64 {
     let stamps = super::restart::stamps(&fs::read_to_string(file).unwrap_or_default());
-    let starts: Vec<u64> = stamps.iter().filter(|stamp| stamp.is_start).map(|stamp| stamp.at).collect();
+    let starts: Vec<u64> = stamps
+        .iter()
+        .filter(|stamp| stamp.is_start)
+        .map(|stamp| stamp.at)
+        .collect();
     let Some(first) = starts.first() else { return 0.0 };
-    starts.iter().skip(1).filter(|at| *at - first < WATCHED.as_nanos() as u64).count() as f64
+    starts
+        .iter()
+        .skip(1)
+        .filter(|at| *at - first < WATCHED.as_nanos() as u64)
+        .count() as f64
 }

@@ -21,8 +21,10 @@ pub const RESULT_VARIABLE: &str = "BENCH_ASK_RESULT";
 /// Measures the asks, and then the row `command` on the same cluster.
 pub async fn run() -> Measured {
     let load = Load::start("", &[]).await;
-    let (own, result) =
-        (std::env::current_exe().expect("the path of this program"), load.cluster.folder().join("asks"));
+    let (own, result) = (
+        std::env::current_exe().expect("the path of this program"),
+        load.cluster.folder().join("asks"),
+    );
     let spec = format!(
         "name = 'asker'\n[[children]]\nid = 'ask'\ncommand = [{own:?}]\nsends_to = ['{MAILBOX}']\n\
          env = {{ {RESULT_VARIABLE} = {result:?} }}\nrestart = 'temporary'"
@@ -31,11 +33,23 @@ pub async fn run() -> Measured {
     load.cluster.whole("/asker").await;
     let mut measured = Measured::default();
     for (who, child) in [("client", "/asker/ask"), ("worker", MAILBOX)] {
-        let place = if load.cluster.home(child).await == load.leader { "the leader" } else { "a follower" };
+        let place = if load.cluster.home(child).await == load.leader {
+            "the leader"
+        } else {
+            "a follower"
+        };
         measured.notes.push(format!("the {who} ran on {place}"));
     }
-    let look = async || fs::read_to_string(&result).ok()?.strip_suffix('\n')?.parse::<f64>().ok();
-    let ask = wait_until("the result of the asks", LIMIT, look, Option::is_some).await.unwrap_or_default();
+    let look = async || {
+        fs::read_to_string(&result)
+            .ok()?
+            .strip_suffix('\n')?
+            .parse::<f64>()
+            .ok()
+    };
+    let ask = wait_until("the result of the asks", LIMIT, look, Option::is_some)
+        .await
+        .unwrap_or_default();
 
     load.pause().await;
     let command = median(&commands::waits(&load, 1, 1).await).unwrap_or_default();
@@ -48,7 +62,10 @@ pub async fn run() -> Measured {
 /// The child that asks.
 pub fn main(result: &Path) -> ExitCode {
     let runtime = Builder::new_current_thread().enable_all().build();
-    match runtime.context("no runtime").and_then(|runtime| runtime.block_on(ask(result))) {
+    match runtime
+        .context("no runtime")
+        .and_then(|runtime| runtime.block_on(ask(result)))
+    {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("bench, as a client: {error:#}");
@@ -62,7 +79,10 @@ async fn ask(result: &Path) -> anyhow::Result<()> {
     let (begin, mut waits) = (Instant::now() + WARM_UP, Vec::new());
     for number in (0..u32::MAX).take_while(|_| Instant::now() < begin + COUNTED) {
         let (message, asked) = (message("order", number).with_key("one"), Instant::now());
-        ensure!(node.ask(MAILBOX, message, LIMIT).await?.is_some(), "ask {number} got no reply");
+        ensure!(
+            node.ask(MAILBOX, message, LIMIT).await?.is_some(),
+            "ask {number} got no reply"
+        );
         if asked >= begin {
             waits.push(asked.elapsed().as_secs_f64() * 1e3);
         }

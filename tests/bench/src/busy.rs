@@ -30,7 +30,9 @@ pub async fn run(time: Duration) -> Measured {
     let lost = self::losses(&cluster.node_rows().await) - losses;
     measured.put(Row::BusyLosses, lost as f64);
     measured.put(Row::BusyElections, (cluster.status().await.term - term) as f64);
-    measured.notes.push(format!("the slowest answer took {:.0} ms", slowest.as_secs_f64() * 1e3));
+    measured
+        .notes
+        .push(format!("the slowest answer took {:.0} ms", slowest.as_secs_f64() * 1e3));
     measured
 }
 

@@ -30,7 +30,10 @@ const STYLE: &str = "text{font:13px system-ui,sans-serif;fill:#1f2328}.title{fon
 
 /// The chart of the rows that were measured.
 pub fn chart(results: &Results) -> String {
-    let panels: Vec<Panel> = PANELS.iter().filter_map(|(row, title)| Panel::of(results, *row, title)).collect();
+    let panels: Vec<Panel> = PANELS
+        .iter()
+        .filter_map(|(row, title)| Panel::of(results, *row, title))
+        .collect();
     let (mut body, mut y) = (String::new(), MARGIN + LINE / 2);
     for pair in panels.chunks(2) {
         for (column, panel) in pair.iter().enumerate() {
@@ -67,11 +70,23 @@ impl Panel {
     fn of(results: &Results, row: Row, title: &'static str) -> Option<Self> {
         let bar = |who| {
             let series = results.series(row, who)?;
-            Some(Bar { who, least: *series.values.first()?, median: series.median()?, most: *series.values.last()? })
+            Some(Bar {
+                who,
+                least: *series.values.first()?,
+                median: series.median()?,
+                most: *series.values.last()?,
+            })
         };
         let peers = row.subject().peers().iter().filter(|peer| **peer != Peer::Floor);
-        let bars = [bar(None)?].into_iter().chain(peers.filter_map(|peer| bar(Some(*peer)))).collect();
-        Some(Self { title, unit: row.facts().unit, bars })
+        let bars = [bar(None)?]
+            .into_iter()
+            .chain(peers.filter_map(|peer| bar(Some(*peer))))
+            .collect();
+        Some(Self {
+            title,
+            unit: row.facts().unit,
+            bars,
+        })
     }
 
     fn draw(&self) -> String {
@@ -110,7 +125,10 @@ mod tests {
         }
         results.add(Row::Publish.subject(), Some(Peer::Rabbit), &Err("not installed".into()));
         let svg = chart(&results);
-        assert!(svg.contains("width='230.0' height='15' class='pando'") && svg.contains(">2,000/s<"), "{svg}");
+        assert!(
+            svg.contains("width='230.0' height='15' class='pando'") && svg.contains(">2,000/s<"),
+            "{svg}"
+        );
         assert!(svg.contains("width='57.5' height='15' class='peer'"), "{svg}");
         assert!(!svg.contains("RabbitMQ") && !svg.contains("command"), "{svg}");
     }

@@ -27,8 +27,11 @@ pub const COUNTED: Duration = Duration::from_secs(5);
 const BLOCK: usize = 4 << 10;
 
 /// Clients, and the connections that they share.
-pub const CLIENTS: [(Row, usize, usize); 3] =
-    [(Row::Command, 1, 1), (Row::Commands64, 64, 8), (Row::Commands1000, 1_000, 8)];
+pub const CLIENTS: [(Row, usize, usize); 3] = [
+    (Row::Command, 1, 1),
+    (Row::Commands64, 64, 8),
+    (Row::Commands1000, 1_000, 8),
+];
 
 /// With one client, with 64, and with 1,000.
 pub async fn run() -> Measured {
@@ -40,14 +43,18 @@ pub async fn run() -> Measured {
         let rate = waits.len() as f64 / COUNTED.as_secs_f64();
         let median = median(&waits).unwrap_or_default();
         measured.put(row, if row == Row::Command { median } else { rate });
-        measured.notes.push(format!("{clients} clients: {rate:.0}/s, each waits {median:.2} ms"));
+        measured
+            .notes
+            .push(format!("{clients} clients: {rate:.0}/s, each waits {median:.2} ms"));
     }
     measured
 }
 
 /// What each counted command waited, in milliseconds.
 pub async fn waits(load: &Load, clients: usize, connections: usize) -> Vec<f64> {
-    let connections: Vec<_> = (0..connections).map(|_| Arc::new(load.cluster.client_of(&load.leader))).collect();
+    let connections: Vec<_> = (0..connections)
+        .map(|_| Arc::new(load.cluster.client_of(&load.leader)))
+        .collect();
     let begin = Instant::now() + WARM_UP;
     let end = begin + COUNTED;
     let mut sending = JoinSet::new();
@@ -61,8 +68,15 @@ pub async fn waits(load: &Load, clients: usize, connections: usize) -> Vec<f64> 
                     return waits;
                 }
                 let messages = vec![message("order", number as u32)];
-                let change = Change::Send { to: path(MAILBOX), messages, asks: None };
-                client.change(change, LIMIT).await.unwrap_or_else(|error| panic!("a command: {error}"));
+                let change = Change::Send {
+                    to: path(MAILBOX),
+                    messages,
+                    asks: None,
+                };
+                client
+                    .change(change, LIMIT)
+                    .await
+                    .unwrap_or_else(|error| panic!("a command: {error}"));
                 if sent >= begin && Instant::now() < end {
                     waits.push(sent.elapsed().as_secs_f64() * 1e3);
                 }
@@ -84,11 +98,15 @@ pub fn floor() -> Result<Measured, String> {
     let mut waits = Vec::new();
     while Instant::now() < end {
         let began = Instant::now();
-        file.write_all(&[b'x'; BLOCK]).and_then(|()| file.sync_data()).map_err(said)?;
+        file.write_all(&[b'x'; BLOCK])
+            .and_then(|()| file.sync_data())
+            .map_err(said)?;
         waits.push(began.elapsed().as_secs_f64() * 1e3);
     }
     let mut measured = Measured::default();
     measured.put(Row::Command, median(&waits).unwrap_or_default());
-    measured.notes.push("4 KiB appended to a growing file, and fdatasync".into());
+    measured
+        .notes
+        .push("4 KiB appended to a growing file, and fdatasync".into());
     Ok(measured)
 }

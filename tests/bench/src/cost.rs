@@ -17,10 +17,19 @@ impl Cpu {
         let (mut leads, mut follow) = (0, 0);
         for node in cluster.nodes() {
             let micros = cpu_micros(node.pid());
-            if node.name().as_str() == leader { leads += micros } else { follow += micros }
+            if node.name().as_str() == leader {
+                leads += micros
+            } else {
+                follow += micros
+            }
         }
         let client = cpu_micros(std::process::id());
-        Self(vec![("leader", leads), ("followers together", follow), ("worker", workers), ("client", client)])
+        Self(vec![
+            ("leader", leads),
+            ("followers together", follow),
+            ("worker", workers),
+            ("client", client),
+        ])
     }
 
     /// What was taken since `before`, for each of so many messages.
@@ -51,7 +60,11 @@ pub fn scheduled(pid: u32) -> Duration {
     let is_read = unsafe {
         libc::clock_getcpuclockid(pid.cast_signed(), &mut clock) == 0 && libc::clock_gettime(clock, &mut time) == 0
     };
-    if is_read { Duration::new(time.tv_sec as u64, time.tv_nsec as u32) } else { Duration::ZERO }
+    if is_read {
+        Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+    } else {
+        Duration::ZERO
+    }
 }
 
 /// The CPU time that every process of Pando took, also that of reapers which end meanwhile: it has to be looked at often.
@@ -62,11 +75,19 @@ impl Scheduled {
     /// Looks at all nodes, their guards and their reapers. A reaper counts from its start on.
     pub fn look(&mut self, cluster: &mut Cluster) {
         let is_first = self.0.is_empty();
-        let nodes: Vec<(u32, u32, Vec<u32>)> =
-            cluster.nodes().map(|node| (node.pid(), node.guard(), node.reapers())).collect();
-        for pid in nodes.into_iter().flat_map(|(node, guard, reapers)| [node, guard].into_iter().chain(reapers)) {
+        let nodes: Vec<(u32, u32, Vec<u32>)> = cluster
+            .nodes()
+            .map(|node| (node.pid(), node.guard(), node.reapers()))
+            .collect();
+        for pid in nodes
+            .into_iter()
+            .flat_map(|(node, guard, reapers)| [node, guard].into_iter().chain(reapers))
+        {
             let now = scheduled(pid);
-            let (_, last) = self.0.entry(pid).or_insert((if is_first { now } else { Duration::ZERO }, now));
+            let (_, last) = self
+                .0
+                .entry(pid)
+                .or_insert((if is_first { now } else { Duration::ZERO }, now));
             *last = now.max(*last);
         }
     }

@@ -32,15 +32,22 @@ pub async fn run() -> Measured {
         let began = Instant::now();
         let response = client.page(&request(number)).await.expect("a page");
         measured.put(Row::PageTime, began.elapsed().as_secs_f64() * 1e3);
-        assert!(response.status == 200 && response.body.contains(" of 9,998"), "{response:?}");
+        assert!(
+            response.status == 200 && response.body.contains(" of 9,998"),
+            "{response:?}"
+        );
         measured.put(Row::PageSize, response.body.len() as f64 / 1e3);
     }
     let node = cluster.node("n1").pid();
     let idle = share_of_a_core(node, tokio::time::sleep(IDLE)).await;
-    let pages: JoinSet<()> = (1..=OPEN_PAGES).map(|number| keep_open(number, client.clone())).collect();
+    let pages: JoinSet<()> = (1..=OPEN_PAGES)
+        .map(|number| keep_open(number, client.clone()))
+        .collect();
     let total = share_of_a_core(node, pages.join_all()).await;
     measured.put(Row::PagesCpu, total - idle);
-    measured.notes.push(format!("the node used {idle:.1} % of a core without open pages, and {total:.1} % with them"));
+    measured.notes.push(format!(
+        "the node used {idle:.1} % of a core without open pages, and {total:.1} % with them"
+    ));
     measured
 }
 
@@ -52,16 +59,26 @@ async fn share_of_a_core(node: u32, meanwhile: impl Future) -> f64 {
 
 /// Each number stands for another part of the tree.
 fn request(number: u32) -> PageRequest {
-    PageRequest { page: "tree".into(), query: format!("path=/large/pool&page={number}"), ..PageRequest::default() }
+    PageRequest {
+        page: "tree".into(),
+        query: format!("path=/large/pool&page={number}"),
+        ..PageRequest::default()
+    }
 }
 
 async fn keep_open(number: u32, client: Arc<Client>) {
-    let (mut request, mut polls) = (request(number), interval_at(Instant::now() + POLL * number / OPEN_PAGES, POLL));
+    let (mut request, mut polls) = (
+        request(number),
+        interval_at(Instant::now() + POLL * number / OPEN_PAGES, POLL),
+    );
     for _ in 0..POLLS {
         polls.tick().await;
         let response = client.page(&request).await.expect("a page");
         if response.status != 204 {
-            let (_, rest) = response.body.split_once("data-version=\"").expect("the version of the page");
+            let (_, rest) = response
+                .body
+                .split_once("data-version=\"")
+                .expect("the version of the page");
             request.version = rest.split('"').next().map(str::to_owned);
         }
     }

@@ -27,7 +27,9 @@ pub async fn run() -> Measured {
         for _ in 0..DEATHS {
             measured.put(row, scene.death(row).await);
         }
-        measured.faults.extend(overlap(&lives(&scene.beats)).map(|two| format!("two copies: {two}")));
+        measured
+            .faults
+            .extend(overlap(&lives(&scene.beats)).map(|two| format!("two copies: {two}")));
     }
     measured
 }
@@ -43,7 +45,12 @@ impl Scene {
         let beats = cluster.folder().join("beats");
         let witness = programs::own("witness");
         let mut spec = String::from("name = \"t\"\n[[children]]\nid = \"a\"\n");
-        _ = writeln!(spec, "command = [{:?}, {:?}]", witness.display().to_string(), beats.display().to_string());
+        _ = writeln!(
+            spec,
+            "command = [{:?}, {:?}]",
+            witness.display().to_string(),
+            beats.display().to_string()
+        );
         cluster.bring_up(&spec).await;
         Self { cluster, beats }
     }
@@ -86,6 +93,12 @@ impl Scene {
             (true, true) | (false, false) => return,
         };
         self.cluster.make_leader(&to).await;
-        wait_until("the leader that is wanted", SOON, async || self.cluster.leader().await, |now| *now == to).await;
+        wait_until(
+            "the leader that is wanted",
+            SOON,
+            async || self.cluster.leader().await,
+            |now| *now == to,
+        )
+        .await;
     }
 }

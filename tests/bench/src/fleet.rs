@@ -31,7 +31,11 @@ const WATCHED: Duration = Duration::from_secs(30);
 /// Starts the children, watches the idle cluster, loses a tenth of the agents, changes the leader in three ways, and
 /// ends all leases in two ways.
 pub async fn run(agents: u32) -> Measured {
-    let options = Options { logs: super::SHIPPED_LOGS, own_sessions: false, ..Options::shipped_timers() };
+    let options = Options {
+        logs: super::SHIPPED_LOGS,
+        own_sessions: false,
+        ..Options::shipped_timers()
+    };
     let mut load = Load::on(Cluster::with(options).await, "", &[]).await;
     put_beats_first(&mut load.cluster);
     load.pause().await;
@@ -42,13 +46,21 @@ pub async fn run(agents: u32) -> Measured {
     let second = Agents::start(&mut load.cluster, middle..agents).await;
     let lease = lease_in_use(&load.cluster).await;
     eprintln!("  the lease is {lease:?}");
-    let mut fleet =
-        Fleet { groups: vec![first, second, doomed], agents, lease, lost_earlier: 0, measured: Measured::default() };
+    let mut fleet = Fleet {
+        groups: vec![first, second, doomed],
+        agents,
+        lease,
+        lost_earlier: 0,
+        measured: Measured::default(),
+    };
     fleet.after("the joins").await;
     fleet.start_children(&load.cluster).await;
     load.leader = load.cluster.leader().await;
     fleet.watch_idle(&mut load).await;
-    fleet.measured.put(Row::FleetCommand, median(&commands::waits(&load, 1, 1).await).unwrap_or_default());
+    fleet.measured.put(
+        Row::FleetCommand,
+        median(&commands::waits(&load, 1, 1).await).unwrap_or_default(),
+    );
     fleet.read(&load.cluster).await;
     fleet.replace_agents(&mut load.cluster).await;
     fleet.measured.put(Row::FleetLoad, fleet.lost_leases() as f64);
@@ -70,8 +82,21 @@ pub fn count_recovery(nodes: u32) -> Measured {
 async fn lease_in_use(cluster: &Cluster) -> Duration {
     // The leader needs a moment to count the last agents.
     sleep(Duration::from_secs(1)).await;
-    match cluster.client().call(Call::Read { query: Query::Lease, freshness: Freshness::Stale }, SOON).await {
-        Ok(Reply::Found { found: Found::Lease(lease), .. }) => lease,
+    match cluster
+        .client()
+        .call(
+            Call::Read {
+                query: Query::Lease,
+                freshness: Freshness::Stale,
+            },
+            SOON,
+        )
+        .await
+    {
+        Ok(Reply::Found {
+            found: Found::Lease(lease),
+            ..
+        }) => lease,
         other => panic!("the lease is not shown: {other:?}"),
     }
 }
@@ -79,11 +104,18 @@ async fn lease_in_use(cluster: &Cluster) -> Duration {
 /// On real machines, the rules of one voter cannot take the processor from the agents or from another voter. Here all
 /// share a few cores, so the voters' background threads get a low priority.
 fn put_beats_first(cluster: &mut Cluster) {
-    let folders = cluster.nodes().filter_map(|node| std::fs::read_dir(format!("/proc/{}/task", node.pid())).ok());
+    let folders = cluster
+        .nodes()
+        .filter_map(|node| std::fs::read_dir(format!("/proc/{}/task", node.pid())).ok());
     for thread in folders.flatten().flatten() {
         let name = std::fs::read_to_string(thread.path().join("comm")).unwrap_or_default();
         if ["pando-rules", "pando-work", "pando-read"].contains(&name.trim())
-            && let Some(id) = thread.file_name().to_string_lossy().parse().ok().and_then(Pid::from_raw)
+            && let Some(id) = thread
+                .file_name()
+                .to_string_lossy()
+                .parse()
+                .ok()
+                .and_then(Pid::from_raw)
         {
             _ = setpriority_process(Some(id), 12);
         }
@@ -111,7 +143,11 @@ impl Fleet {
                 _ => String::new(),
             };
             let pool = format!("id = \"pool\"\ncommand = [\"/bin/worker\"]\ncount = {}", self.agents);
-            cluster.apply(&format!("name = \"t{number}\"\n[[children]]\n{pool}\n{PLACE}\n{service}")).await;
+            cluster
+                .apply(&format!(
+                    "name = \"t{number}\"\n[[children]]\n{pool}\n{PLACE}\n{service}"
+                ))
+                .await;
             cluster.whole(&format!("/t{number}")).await;
         }
         self.measured.put(Row::FleetStarts, began.elapsed().as_secs_f64());
@@ -120,7 +156,11 @@ impl Fleet {
 
     async fn watch_idle(&mut self, load: &mut Load) {
         let follower = load.cluster.others(&load.leader).remove(0);
-        let pids = [load.cluster.node(&load.leader).pid(), load.cluster.node(&follower).pid(), std::process::id()];
+        let pids = [
+            load.cluster.node(&load.leader).pid(),
+            load.cluster.node(&follower).pid(),
+            std::process::id(),
+        ];
         let before = pids.map(|pid| (pid, scheduled(pid)));
         sleep(WATCHED).await;
         let [leader, follower, agents] =
@@ -159,11 +199,14 @@ impl Fleet {
 
         let leader = cluster.leader().await;
         if cluster.status().await.term == term {
-            self.measured.faults.push("the hang of the leader caused no election".into());
+            self.measured
+                .faults
+                .push("the hang of the leader caused no election".into());
         }
         cluster.node(&leader).kill();
         self.after("the death of the leader").await;
-        self.measured.put(Row::FleetLeases, (self.lost_leases() - before) as f64);
+        self.measured
+            .put(Row::FleetLeases, (self.lost_leases() - before) as f64);
         leader
     }
 
@@ -175,7 +218,8 @@ impl Fleet {
         put_beats_first(cluster);
         sleep(self.lease + AFTERMATH).await;
         self.after("its restart").await;
-        self.measured.put(Row::FleetReturn, (self.lost_leases() - before) as f64);
+        self.measured
+            .put(Row::FleetReturn, (self.lost_leases() - before) as f64);
     }
 
     /// Loses a tenth of the agents at once. New ones join after the failover.
@@ -183,10 +227,14 @@ impl Fleet {
         let began = Instant::now();
         self.lost_earlier = self.groups.pop().map_or(0, |doomed| doomed.lost_leases());
         let running = async || self.groups.iter().map(Agents::children).sum::<usize>();
-        wait_until("all children to run again", SOON, running, |now| *now >= (self.agents * POOLS) as usize).await;
+        wait_until("all children to run again", SOON, running, |now| {
+            *now >= (self.agents * POOLS) as usize
+        })
+        .await;
         self.measured.put(Row::FleetLoss, began.elapsed().as_secs_f64());
         self.after("the loss of agents").await;
-        self.groups.push(Agents::start(cluster, self.agents..self.agents + self.agents / 10).await);
+        self.groups
+            .push(Agents::start(cluster, self.agents..self.agents + self.agents / 10).await);
         self.after("their replacement").await;
     }
 
@@ -203,7 +251,8 @@ impl Fleet {
         cluster.nodes().for_each(|voter| voter.signal(Signal::CONT));
         let second = self.recover(began, "an outage of the voters").await;
         self.measured.put(Row::FleetGrants, first.0.max(second.0).as_secs_f64());
-        self.measured.put(Row::FleetRecovery, first.1.max(second.1).as_secs_f64());
+        self.measured
+            .put(Row::FleetRecovery, first.1.max(second.1).as_secs_f64());
     }
 
     /// Returns the time until the last agent has a session from after `began`, and from then until all children run.
@@ -215,10 +264,16 @@ impl Fleet {
             let running = self.groups.iter().map(Agents::children).sum();
             (sessions, ((self.agents * POOLS) as usize).saturating_sub(running))
         };
-        wait_until("no session and no child to be missing", SOON * 3, missing, |missing| *missing == (0, 0)).await;
+        wait_until("no session and no child to be missing", SOON * 3, missing, |missing| {
+            *missing == (0, 0)
+        })
+        .await;
         let last = grants().flatten().max().unwrap_or(returned);
         let times = (last.saturating_duration_since(returned), last.elapsed());
-        eprintln!("  after {event}: the grants take {:.2?}, and the children another {:.2?}", times.0, times.1);
+        eprintln!(
+            "  after {event}: the grants take {:.2?}, and the children another {:.2?}",
+            times.0, times.1
+        );
         self.after(event).await;
         times
     }
@@ -234,7 +289,12 @@ impl Fleet {
 
     fn report(&self, event: &str) {
         let lost = self.lost_leases();
-        let reserve = self.groups.iter().map(Agents::take_least_reserve).min().unwrap_or_default();
+        let reserve = self
+            .groups
+            .iter()
+            .map(Agents::take_least_reserve)
+            .min()
+            .unwrap_or_default();
         eprintln!("  after {event}: {lost} leases are lost so far, and the latest renewal had {reserve:.2?} to spare");
     }
 }

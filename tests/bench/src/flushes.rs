@@ -20,20 +20,30 @@ const FLUSH_COUNTER: usize = 15;
 
 /// Sends one command after the other.
 pub async fn run() -> Measured {
-    let cluster = Cluster::with(Options { voters: 1, logs: SHIPPED_LOGS, ..Options::default() }).await;
+    let cluster = Cluster::with(Options {
+        voters: 1,
+        logs: SHIPPED_LOGS,
+        ..Options::default()
+    })
+    .await;
     let load = Load::on(cluster, "", &[]).await;
     load.pause().await;
     let first_entry = load.cluster.status().await.applied;
     let before = flushes(load.cluster.folder());
     for number in 0..COMMANDS {
         let change = Change::send(path(MAILBOX), vec![message("order", number)], None);
-        load.client.change(change, LIMIT).await.unwrap_or_else(|error| panic!("a command: {error}"));
+        load.client
+            .change(change, LIMIT)
+            .await
+            .unwrap_or_else(|error| panic!("a command: {error}"));
     }
     let after = flushes(load.cluster.folder());
     let entries = load.cluster.status().await.applied - first_entry;
     let mut measured = Measured::default();
     match before.zip(after).map(|(before, after)| after - before) {
-        None | Some(0) => measured.notes.push("the disk of TMPDIR reports no flushes: choose another one".into()),
+        None | Some(0) => measured
+            .notes
+            .push("the disk of TMPDIR reports no flushes: choose another one".into()),
         Some(count) => {
             measured.put(Row::Flushes, count as f64 / entries as f64);
             measured.notes.push(format!("{count} flushes for {entries} entries"));
@@ -45,10 +55,18 @@ pub async fn run() -> Measured {
 /// The flushes that the disk of this folder has completed, if the kernel counts them.
 fn flushes(folder: &Path) -> Option<u64> {
     let number = fs::metadata(folder).ok()?.dev();
-    let mut device =
-        PathBuf::from(format!("/sys/dev/block/{}:{}", rustix::fs::major(number), rustix::fs::minor(number)));
+    let mut device = PathBuf::from(format!(
+        "/sys/dev/block/{}:{}",
+        rustix::fs::major(number),
+        rustix::fs::minor(number)
+    ));
     if device.join("partition").exists() {
         device.push("..");
     }
-    fs::read_to_string(device.join("stat")).ok()?.split_whitespace().nth(FLUSH_COUNTER)?.parse().ok()
+    fs::read_to_string(device.join("stat"))
+        .ok()?
+        .split_whitespace()
+        .nth(FLUSH_COUNTER)?
+        .parse()
+        .ok()
 }

@@ -59,8 +59,11 @@ pub async fn run() -> Measured {
         wait_until("writes again", SOON, count, |now| *now > before + WRITES).await;
         writers.shutdown().await;
         let (begin, end) = longest_gap(acknowledged(&done), happened);
-        let (gap, late) =
-            if hangs { (Row::WriteGapHung, Row::LateClientHung) } else { (Row::WriteGap, Row::LateClient) };
+        let (gap, late) = if hangs {
+            (Row::WriteGapHung, Row::LateClientHung)
+        } else {
+            (Row::WriteGap, Row::LateClient)
+        };
         measured.put(gap, millis(begin, end));
         for (_, served) in newcomers.into_iter().filter(|(connected, _)| *connected < end) {
             measured.put(late, millis(end, served));
@@ -101,7 +104,10 @@ fn acknowledged(done: &Acknowledged) -> Vec<Instant> {
 /// The longest time between two of them that ends after `from`.
 fn longest_gap(mut times: Vec<Instant>, from: Instant) -> (Instant, Instant) {
     times.sort_unstable();
-    let pairs = times.windows(2).map(|pair| (pair[0], pair[1])).filter(|(_, end)| *end > from);
+    let pairs = times
+        .windows(2)
+        .map(|pair| (pair[0], pair[1]))
+        .filter(|(_, end)| *end > from);
     pairs.max_by_key(|(begin, end)| *end - *begin).expect("writes after it")
 }
 

@@ -40,7 +40,10 @@ async fn times(factor: u32) -> Vec<(Row, Duration)> {
 
     let lines = 100_000 * factor;
     cluster.bring_up(&format!("name = 'log'\n{}", talker(lines))).await;
-    times.push((Row::GrowthLogs, timed(&cluster, &["logs", "/log/talker", "--tail", &lines.to_string()])));
+    times.push((
+        Row::GrowthLogs,
+        timed(&cluster, &["logs", "/log/talker", "--tail", &lines.to_string()]),
+    ));
 
     let children = 60 * factor;
     let env = format!("count = {children}\nenv = {{ LARGE = '{}' }}\n", "x".repeat(60_000));
@@ -53,7 +56,9 @@ async fn times(factor: u32) -> Vec<(Row, Duration)> {
 
     let members: String = (1..=children).map(|number| sleeper(&format!("c{number}"))).collect();
     let began = Instant::now();
-    cluster.apply(&format!("name = 'group'\nstrategy = 'one_for_all'\n{members}")).await;
+    cluster
+        .apply(&format!("name = 'group'\nstrategy = 'one_for_all'\n{members}"))
+        .await;
     cluster.whole(&format!("/group/c{children}")).await;
     times.push((Row::GrowthGroup, began.elapsed()));
     times
@@ -63,7 +68,9 @@ async fn dead_letters(cluster: &Cluster, count: u32) -> Vec<(Row, Duration)> {
     let worker = std::env::current_exe().expect("the path of this program");
     let mailbox = "{ max_attempts = 1, prefetch = 100, max_messages = 1000000, max_bytes = '512MiB' }";
     cluster
-        .apply(&format!("name = 'dead'\n[[children]]\nid = 'w'\ncommand = [{worker:?}]\nmailbox = {mailbox}\n"))
+        .apply(&format!(
+            "name = 'dead'\n[[children]]\nid = 'w'\ncommand = [{worker:?}]\nmailbox = {mailbox}\n"
+        ))
         .await;
     // Failures would make the worker sick, and it would then get one message a minute.
     std::fs::write(cluster.folder().join("lines"), "reject\n".repeat(count as usize)).expect("a file");
@@ -85,7 +92,11 @@ async fn dead_letters(cluster: &Cluster, count: u32) -> Vec<(Row, Duration)> {
     cluster.done(&["mailbox", "resume", "/dead/w"]);
     all_dead().await;
     let purge = timed(cluster, &["dead-letters", "purge", "/dead/w", "--yes"]);
-    vec![(Row::GrowthList, list), (Row::GrowthRedrive, redrive), (Row::GrowthPurge, purge)]
+    vec![
+        (Row::GrowthList, list),
+        (Row::GrowthRedrive, redrive),
+        (Row::GrowthPurge, purge),
+    ]
 }
 
 /// The time to start a cluster on its log, divided by the time in which the log was written.
@@ -107,7 +118,16 @@ async fn replay() -> f64 {
 /// How long a command of the command line takes. It must succeed.
 pub fn timed(cluster: &Cluster, words: &[&str]) -> Duration {
     let began = Instant::now();
-    let output = cluster.cli_command(words).stdout(Stdio::null()).output().expect("pando runs");
-    assert!(output.status.success(), "pando {}: {}", words.join(" "), String::from_utf8_lossy(&output.stderr));
+    let output = cluster
+        .cli_command(words)
+        .stdout(Stdio::null())
+        .output()
+        .expect("pando runs");
+    assert!(
+        output.status.success(),
+        "pando {}: {}",
+        words.join(" "),
+        String::from_utf8_lossy(&output.stderr)
+    );
     began.elapsed()
 }

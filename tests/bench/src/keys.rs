@@ -27,7 +27,9 @@ pub async fn share() -> Measured {
     let mut measured = checked(&load, FEW_KEYS).await;
     measured.put(Row::Keyed, f64::from(MESSAGES) / keyed);
     measured.put(Row::KeyedShare, plain / keyed);
-    measured.notes.push(format!("plain messages: {:.0}/s", f64::from(MESSAGES) / plain));
+    measured
+        .notes
+        .push(format!("plain messages: {:.0}/s", f64::from(MESSAGES) / plain));
     measured
 }
 
@@ -44,7 +46,9 @@ pub async fn million() -> Measured {
     let mut measured = checked(&load, MANY_KEYS).await;
     measured.put(Row::MillionKeys, many / few);
     let [few, many] = [few, many].map(|took| f64::from(MESSAGES) / took);
-    measured.notes.push(format!("{few:.0}/s with 10,000 keys, {many:.0}/s with a million"));
+    measured
+        .notes
+        .push(format!("{few:.0}/s with 10,000 keys, {many:.0}/s with a million"));
     measured
 }
 
@@ -63,8 +67,15 @@ async fn seconds(load: &Load, first: u32, count: u32, keys: Option<u32>) -> f64 
 
 /// A result without numbers. It has a fault unless every message is done and every key has a state.
 async fn checked(load: &Load, keys: u32) -> Measured {
-    let first_key = Query::Keys { of: path(MAILBOX), after: String::new(), limit: 1, whole: false };
-    let Found::Keys { summary, .. } = load.cluster.ask(first_key).await else { panic!("the answer has no keys") };
+    let first_key = Query::Keys {
+        of: path(MAILBOX),
+        after: String::new(),
+        limit: 1,
+        whole: false,
+    };
+    let Found::Keys { summary, .. } = load.cluster.ask(first_key).await else {
+        panic!("the answer has no keys")
+    };
     let row = load.row().await;
     if (summary.states, row.done, row.charged) == (u64::from(keys), row.enqueued, 0) {
         return Measured::default();

@@ -47,7 +47,10 @@ pub async fn run() -> Measured {
             load.cluster.node(&leader).kill();
         }
         let word = if fails(number) { "fail" } else { "order" };
-        let message = NewMessage { id: Some(number.to_string().into()), ..message(word, number) };
+        let message = NewMessage {
+            id: Some(number.to_string().into()),
+            ..message(word, number)
+        };
         let pending = producer.submit(message).await;
         confirmations.spawn(async move {
             durable(pending).await;
@@ -61,18 +64,25 @@ pub async fn run() -> Measured {
     let mut measured = Measured::default();
     let handled = Handled::read(&fs::read_to_string(&file).unwrap_or_default());
     measured.put(Row::LeaderConfirms, longest_gap(confirmed, killed));
-    measured.put(Row::LeaderHandles, longest_gap(handled.iter().map(|one| one.at).collect(), killed));
+    measured.put(
+        Row::LeaderHandles,
+        longest_gap(handled.iter().map(|one| one.at).collect(), killed),
+    );
     let expected = (all, all - failing, failing, failing * ATTEMPTS);
     if (row.enqueued, row.done, row.dead, row.charged) != expected {
         let (enqueued, done, dead, charged) = (row.enqueued, row.done, row.dead, row.charged);
-        measured.faults.push(format!("{enqueued} taken in, {done} done, {dead} dead, {charged} charged"));
+        measured.faults.push(format!(
+            "{enqueued} taken in, {done} done, {dead} dead, {charged} charged"
+        ));
     }
     let distinct: BTreeSet<&str> = handled.iter().map(|one| one.id.as_str()).collect();
     let lost = (all - failing).saturating_sub(distinct.len() as u64);
     if lost > 0 {
         measured.faults.push(format!("{lost} were confirmed and never handled"));
     }
-    measured.notes.push(format!("{} handled again", handled.len() - distinct.len()));
+    measured
+        .notes
+        .push(format!("{} handled again", handled.len() - distinct.len()));
     measured
 }
 
@@ -83,6 +93,9 @@ fn fails(number: u32) -> bool {
 /// The longest time in milliseconds between two of them that ends after `from`.
 fn longest_gap(mut times: Vec<u64>, from: u64) -> f64 {
     times.sort_unstable();
-    let gaps = times.windows(2).filter(|pair| pair[1] > from).map(|pair| pair[1] - pair[0]);
+    let gaps = times
+        .windows(2)
+        .filter(|pair| pair[1] > from)
+        .map(|pair| pair[1] - pair[0]);
     gaps.max().unwrap_or_default() as f64 / 1e3
 }

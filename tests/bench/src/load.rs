@@ -57,7 +57,11 @@ impl Load {
         cluster.apply(&spec).await;
         cluster.whole("/bench").await;
         let (client, leader) = (Arc::new(cluster.client_of_all()), cluster.leader().await);
-        Self { cluster, client, leader }
+        Self {
+            cluster,
+            client,
+            leader,
+        }
     }
 
     /// A producer for the mailbox.
@@ -84,7 +88,10 @@ impl Load {
     }
 
     async fn change(&self, change: Change) {
-        self.cluster.change(change).await.unwrap_or_else(|error| panic!("{error}"));
+        self.cluster
+            .change(change)
+            .await
+            .unwrap_or_else(|error| panic!("{error}"));
     }
 
     /// Waits until so many are done or dead and no others are left.
@@ -144,7 +151,10 @@ pub fn check_disk() -> anyhow::Result<()> {
     let folder = std::env::temp_dir();
     let disk = rustix::fs::statfs(&folder).with_context(|| format!("cannot look at {}", folder.display()))?;
     if u64::try_from(disk.f_type) == Ok(TMPFS) {
-        bail!("{} lies in memory, and nothing there is durable: set TMPDIR to a folder on a disk", folder.display());
+        bail!(
+            "{} lies in memory, and nothing there is durable: set TMPDIR to a folder on a disk",
+            folder.display()
+        );
     }
     Ok(())
 }

@@ -75,7 +75,11 @@ use pando_tests::programs;
 
 /// Three nodes as they are outside of tests, which log more: that takes time of what is measured.
 async fn cluster() -> Cluster {
-    Cluster::with(Options { logs: SHIPPED_LOGS, ..Options::shipped_timers() }).await
+    Cluster::with(Options {
+        logs: SHIPPED_LOGS,
+        ..Options::shipped_timers()
+    })
+    .await
 }
 
 /// Measures what the command line names, or works where a node started this program.
@@ -92,8 +96,19 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     match measure(&arguments) {
         Ok(results) => {
-            print!("{}", if arguments.json { table::json(&results) } else { table::text(&results) });
-            if results.are_right() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+            print!(
+                "{}",
+                if arguments.json {
+                    table::json(&results)
+                } else {
+                    table::text(&results)
+                }
+            );
+            if results.are_right() {
+                ExitCode::SUCCESS
+            } else {
+                ExitCode::FAILURE
+            }
         }
         Err(error) => {
             eprintln!("bench: {error:#}");
@@ -105,7 +120,11 @@ fn main() -> ExitCode {
 fn measure(arguments: &Arguments) -> anyhow::Result<Results> {
     load::check_disk()?;
     let runtime = Runtime::new().context("no runtime")?;
-    let rows = if arguments.rows.is_empty() { Row::all().to_vec() } else { arguments.rows.clone() };
+    let rows = if arguments.rows.is_empty() {
+        Row::all().to_vec()
+    } else {
+        arguments.rows.clone()
+    };
     let mut results = Results::new(rows, arguments.runs);
     write_files(arguments, &results)?;
     for subject in Subject::ALL {
@@ -119,7 +138,11 @@ fn measure(arguments: &Arguments) -> anyhow::Result<Results> {
             let ours = ours.unwrap_or_else(|why| Measured::fault(format!("run {run} broke off: {why}")));
             results.add(subject, None, &Ok(ours));
             if let Some(baseline) = &arguments.baseline {
-                programs::use_other(Some(baseline.canonicalize().context("cannot find the folder of --baseline")?));
+                programs::use_other(Some(
+                    baseline
+                        .canonicalize()
+                        .context("cannot find the folder of --baseline")?,
+                ));
                 results.add(subject, Some(Peer::Baseline), &unless_it_panics(once));
                 programs::use_other(None);
             }
@@ -136,7 +159,10 @@ fn measure(arguments: &Arguments) -> anyhow::Result<Results> {
 }
 
 fn write_files(arguments: &Arguments, results: &Results) -> anyhow::Result<()> {
-    for (file, text) in [(&arguments.markdown, page::page(results)), (&arguments.chart, chart::chart(results))] {
+    for (file, text) in [
+        (&arguments.markdown, page::page(results)),
+        (&arguments.chart, chart::chart(results)),
+    ] {
         if let Some(file) = file {
             std::fs::write(file, text).with_context(|| format!("cannot write {}", file.display()))?;
         }
@@ -181,8 +207,13 @@ async fn measure_once(subject: Subject, arguments: &Arguments) -> Measured {
 /// What `run` gives, or the first line of what it panicked with: the rest stands on standard error.
 fn unless_it_panics<T>(run: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(run)).map_err(|panic| {
-        let said = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
-        said.and_then(|said| said.lines().next()).unwrap_or("a panic without words").to_owned()
+        let said = panic
+            .downcast_ref::<String>()
+            .map(String::as_str)
+            .or(panic.downcast_ref::<&str>().copied());
+        said.and_then(|said| said.lines().next())
+            .unwrap_or("a panic without words")
+            .to_owned()
     })
 }
 

@@ -34,9 +34,15 @@ pub async fn run() -> Measured {
         cluster.whole(&format!("/t{number}")).await;
     }
     let took = began.elapsed();
-    let each = memory(&mut cluster).into_iter().zip(before).map(|(now, then)| now.saturating_sub(then));
+    let each = memory(&mut cluster)
+        .into_iter()
+        .zip(before)
+        .map(|(now, then)| now.saturating_sub(then));
     let mut measured = Measured::default();
-    measured.put(Row::TreeMemory, each.max().unwrap_or_default() as f64 / 1e3 / CHILDREN as f64);
+    measured.put(
+        Row::TreeMemory,
+        each.max().unwrap_or_default() as f64 / 1e3 / CHILDREN as f64,
+    );
     measured.put(Row::TreeStarts, CHILDREN as f64 / took.as_secs_f64());
     for _ in 0..READS {
         let asked = Instant::now();
@@ -47,7 +53,9 @@ pub async fn run() -> Measured {
         }
     }
     // What is done for so many children at once must not hold up heartbeats.
-    measured.notes.push(format!("{} elections", cluster.status().await.term - term));
+    measured
+        .notes
+        .push(format!("{} elections", cluster.status().await.term - term));
     measured
 }
 
@@ -57,7 +65,10 @@ fn tree(number: usize) -> String {
     for group in 0..CHILDREN / TREES / EACH {
         _ = writeln!(text, "[[children]]\nid = \"g{group}\"\n");
         for child in 0..EACH {
-            _ = writeln!(text, "[[children.children]]\nid = \"c{child}\"\ncommand = [\"/bin/worker\"]\n{PLACE}");
+            _ = writeln!(
+                text,
+                "[[children.children]]\nid = \"c{child}\"\ncommand = [\"/bin/worker\"]\n{PLACE}"
+            );
         }
     }
     text

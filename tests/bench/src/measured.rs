@@ -50,7 +50,10 @@ pub struct Series {
 impl Measured {
     /// A run that gave nothing but this.
     pub fn fault(said: String) -> Self {
-        Self { faults: vec![said], ..Self::default() }
+        Self {
+            faults: vec![said],
+            ..Self::default()
+        }
     }
 
     /// A number of a row.
@@ -75,7 +78,11 @@ impl Results {
     pub fn new(mut rows: Vec<Row>, runs: u32) -> Self {
         rows.sort_unstable();
         rows.dedup();
-        Self { rows, runs, series: BTreeMap::new() }
+        Self {
+            rows,
+            runs,
+            series: BTreeMap::new(),
+        }
     }
 
     /// The rows that are asked for.
@@ -86,7 +93,11 @@ impl Results {
     /// Adds what a run of a subject gave, or why there was none. `None` is Pando. A peer stands beside some rows only.
     pub fn add(&mut self, subject: Subject, who: Option<Peer>, run: &Result<Measured, String>) {
         let takes_part = |row: &Row| who.is_none_or(|peer| row.has_beside(peer));
-        for row in self.rows.iter().filter(|row| row.subject() == subject && takes_part(row)) {
+        for row in self
+            .rows
+            .iter()
+            .filter(|row| row.subject() == subject && takes_part(row))
+        {
             let series = self.series.entry((*row, who)).or_default();
             match run {
                 Err(why) => series.skipped = Some(why.clone()),
@@ -102,7 +113,9 @@ impl Results {
 
     /// Whether no run of Pando had a fault.
     pub fn are_right(&self) -> bool {
-        self.series.iter().all(|((_, who), series)| who.is_some() || series.faults.is_empty())
+        self.series
+            .iter()
+            .all(|((_, who), series)| who.is_some() || series.faults.is_empty())
     }
 
     /// Whether a row reaches its goal; `None` where it has none.
@@ -113,10 +126,14 @@ impl Results {
             return Some(Verdict::Missed(fault.clone()));
         }
         let median_of = |peer: Peer| self.series(row, Some(peer)).and_then(Series::median);
-        let Some(reached) = ours.median() else { return Some(Verdict::Unknown("nothing was measured".into())) };
+        let Some(reached) = ours.median() else {
+            return Some(Verdict::Unknown("nothing was measured".into()));
+        };
         let of_it = |most: f64| format!("{:.2} of it", reached / most);
-        let (least, most) =
-            (ours.values.first().copied().unwrap_or(reached), ours.values.last().copied().unwrap_or(reached));
+        let (least, most) = (
+            ours.values.first().copied().unwrap_or(reached),
+            ours.values.last().copied().unwrap_or(reached),
+        );
         Some(match goal {
             Goal::AtMost(most) => judged(reached <= most, of_it(most)),
             Goal::AtLeast(least) => judged(reached >= least, of_it(least)),
@@ -127,7 +144,10 @@ impl Results {
             Goal::EachAtMost(limit) => judged(most <= limit, format!("the largest {}", amount(most, row.facts().unit))),
             Goal::Between(low, high) => judged(low <= least && most <= high, format!("{least:.0} to {most:.0}")),
             Goal::AtMostTimes(peer, times) => match median_of(peer) {
-                Some(theirs) => judged(reached <= times * theirs, format!("{:.2} × {}", reached / theirs, peer.name())),
+                Some(theirs) => judged(
+                    reached <= times * theirs,
+                    format!("{:.2} × {}", reached / theirs, peer.name()),
+                ),
                 None => Verdict::Unknown(format!("{} was not measured", peer.name())),
             },
             Goal::Times(parts) => {
@@ -145,14 +165,22 @@ impl Results {
                     }
                 }
                 let said = said.join(", ");
-                if is_met && !is_known { Verdict::Unknown(said) } else { judged(is_met, said) }
+                if is_met && !is_known {
+                    Verdict::Unknown(said)
+                } else {
+                    judged(is_met, said)
+                }
             }
         })
     }
 }
 
 fn judged(is_met: bool, said: String) -> Verdict {
-    if is_met { Verdict::Met(said) } else { Verdict::Missed(said) }
+    if is_met {
+        Verdict::Met(said)
+    } else {
+        Verdict::Missed(said)
+    }
 }
 
 impl Series {
@@ -215,7 +243,11 @@ mod tests {
     fn a_peer_that_is_missing_is_named_where_it_would_stand() {
         let mut results = Results::new(vec![Row::TreeMemory, Row::TreeStarts], 1);
         results.add(Subject::ManyChildren, Some(Peer::Otp), &Err("not installed".into()));
-        assert!(results.series(Row::TreeMemory, Some(Peer::Otp)).is_some_and(|otp| otp.skipped.is_some()));
+        assert!(
+            results
+                .series(Row::TreeMemory, Some(Peer::Otp))
+                .is_some_and(|otp| otp.skipped.is_some())
+        );
         assert!(results.series(Row::TreeStarts, Some(Peer::Otp)).is_none());
     }
 
@@ -223,10 +255,16 @@ mod tests {
     fn a_fault_is_a_goal_missed_whatever_the_number() {
         let mut results = Results::new(vec![Row::Aborting], 1);
         let faults = vec!["3 innocents charged".to_owned()];
-        let mut measured = Measured { faults, ..Measured::default() };
+        let mut measured = Measured {
+            faults,
+            ..Measured::default()
+        };
         measured.put(Row::Aborting, 0.1);
         results.add(Subject::Aborting, None, &Ok(measured));
-        assert_eq!(results.verdict(Row::Aborting), Some(Verdict::Missed("3 innocents charged".into())));
+        assert_eq!(
+            results.verdict(Row::Aborting),
+            Some(Verdict::Missed("3 innocents charged".into()))
+        );
         assert!(!results.are_right());
     }
 
@@ -234,7 +272,10 @@ mod tests {
     fn the_largest_of_all_is_judged_too_where_the_goal_says_so() {
         let verdict = |row: Row, values: &[f64]| {
             let mut results = Results::new(vec![row], 1);
-            let measured = Measured { values: BTreeMap::from([(row, values.to_vec())]), ..Measured::default() };
+            let measured = Measured {
+                values: BTreeMap::from([(row, values.to_vec())]),
+                ..Measured::default()
+            };
             results.add(row.subject(), None, &Ok(measured));
             results.verdict(row)
         };
@@ -245,7 +286,13 @@ mod tests {
         assert!(is_met(Row::FailingRestarts, &[6.0, 10.0]));
         assert!(!is_met(Row::FailingRestarts, &[5.0, 8.0, 8.0]), "each of them");
         assert!(is_met(Row::BusyLosses, &[0.0, 0.0]) && is_met(Row::NodeHung, &[2_050.0, 2_300.0]));
-        assert!(!is_met(Row::BusyLosses, &[0.0, 0.0, 0.0, 1.0, 1.0]), "none, however many were without");
-        assert!(!is_met(Row::NodeHung, &[2_050.0, 2_060.0, 2_301.0]), "none, however many were in time");
+        assert!(
+            !is_met(Row::BusyLosses, &[0.0, 0.0, 0.0, 1.0, 1.0]),
+            "none, however many were without"
+        );
+        assert!(
+            !is_met(Row::NodeHung, &[2_050.0, 2_060.0, 2_301.0]),
+            "none, however many were in time"
+        );
     }
 }

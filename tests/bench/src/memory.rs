@@ -47,7 +47,10 @@ pub async fn run() -> Measured {
     load.cluster.apply(&filler_tree()).await;
     let to = path("/filler/work");
     load.pause().await;
-    load.cluster.change(Change::Pause(to.clone())).await.unwrap_or_else(|error| panic!("pause: {error}"));
+    load.cluster
+        .change(Change::Pause(to.clone()))
+        .await
+        .unwrap_or_else(|error| panic!("pause: {error}"));
     let mut peak = 0;
     let producer = load.producer();
     for part in 0..PARTS {
@@ -70,7 +73,9 @@ pub async fn run() -> Measured {
             let longest = waits.iter().copied().fold(0.0, f64::max);
             measured.put(Row::SnapshotStall, longest);
             let usual = median(waits).unwrap_or_default();
-            measured.notes.push(format!("{} small writes during it, median {usual:.1} ms", waits.len()));
+            measured
+                .notes
+                .push(format!("{} small writes during it, median {usual:.1} ms", waits.len()));
         }
     }
     measured
@@ -79,7 +84,11 @@ pub async fn run() -> Measured {
 impl Load {
     /// The largest voter, in bytes.
     fn largest(&mut self) -> u64 {
-        self.cluster.nodes().map(|node| pss_bytes(node.pid())).max().unwrap_or_default()
+        self.cluster
+            .nodes()
+            .map(|node| pss_bytes(node.pid()))
+            .max()
+            .unwrap_or_default()
     }
 
     fn snapshots(&mut self) -> Vec<Snapshots> {
@@ -101,7 +110,10 @@ impl Load {
             if now.iter().zip(&before).all(is_new) && !now.iter().any(|one| one.is_written) {
                 return waits;
             }
-            assert!(Instant::now() < end && sent < MOST_FILLER, "after {sent} MiB no snapshot of all: {now:?}");
+            assert!(
+                Instant::now() < end && sent < MOST_FILLER,
+                "after {sent} MiB no snapshot of all: {now:?}"
+            );
             // Another voter begins a moment later, unless it had just written one.
             let is_soon = written_last.is_some_and(|at: Instant| at.elapsed() < SOON_AFTER);
             if now.iter().any(|one| one.is_written) {
@@ -122,12 +134,22 @@ impl Load {
     /// One that changes nothing goes through the log like any other.
     async fn small_write(&self) {
         let change = Change::Start(path(super::load::MAILBOX));
-        self.cluster.change(change).await.unwrap_or_else(|error| panic!("a small write: {error}"));
+        self.cluster
+            .change(change)
+            .await
+            .unwrap_or_else(|error| panic!("a small write: {error}"));
     }
 
     async fn fill(&self, to: &MemberPath, number: u32) {
         let messages = vec![NewMessage::of(vec![b'x'; FILLER])];
-        let sent = self.cluster.change(Change::Send { to: to.clone(), messages, asks: None }).await;
+        let sent = self
+            .cluster
+            .change(Change::Send {
+                to: to.clone(),
+                messages,
+                asks: None,
+            })
+            .await;
         sent.unwrap_or_else(|error| panic!("filler: {error}"));
         if number % PURGE_EACH == PURGE_EACH - 1 {
             let purged = self.cluster.change(Change::PurgeWaiting(to.clone())).await;
@@ -139,7 +161,11 @@ impl Load {
 impl Snapshots {
     fn of(folder: &Path) -> Self {
         let current = std::fs::metadata(folder.join("snapshot")).map_or(0, |file| file.ino());
-        let names = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.file_name());
+        let names = std::fs::read_dir(folder)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.file_name());
         let is_written = names
             .filter_map(|name| name.into_string().ok())
             .any(|name| name.starts_with("snapshot-") && name.ends_with(".tmp"));

@@ -14,25 +14,49 @@ use pando_tests::overload::{Outcome, Overload, Timed};
 const SLOWEST_NAMED: usize = 12;
 
 pub async fn run(time: Duration) -> Measured {
-    let Outcome { losses, elections, mut commands, messages, snapshots, starts } = Overload::full(time).run().await;
+    let Outcome {
+        losses,
+        elections,
+        mut commands,
+        messages,
+        snapshots,
+        starts,
+    } = Overload::full(time).run().await;
     commands.sort_by_key(|command| command.took);
 
     let mut measured = Measured::default();
     measured.put(Row::OverloadLosses, losses as f64);
     measured.put(Row::OverloadElections, elections as f64);
-    measured.faults.extend(commands.iter().filter_map(|command| command.answered.clone().err()).take(3));
-    measured.notes.push(format!("{starts} starts, {messages} messages handled, {snapshots} snapshots"));
+    measured.faults.extend(
+        commands
+            .iter()
+            .filter_map(|command| command.answered.clone().err())
+            .take(3),
+    );
+    measured.notes.push(format!(
+        "{starts} starts, {messages} messages handled, {snapshots} snapshots"
+    ));
     for words in commands.iter().map(|command| command.words).collect::<BTreeSet<_>>() {
         let runs: Vec<_> = commands.iter().filter(|command| command.words == words).collect();
         let busy = runs.iter().filter(|run| run.answered == Ok(false)).count();
-        let (all, median, longest) =
-            (runs.len(), runs[runs.len() / 2].took.as_millis(), runs[runs.len() - 1].took.as_millis());
-        measured
-            .notes
-            .push(format!("{}: {all} calls, {busy} busy; median {median} ms, longest {longest} ms", words.join(" ")));
+        let (all, median, longest) = (
+            runs.len(),
+            runs[runs.len() / 2].took.as_millis(),
+            runs[runs.len() - 1].took.as_millis(),
+        );
+        measured.notes.push(format!(
+            "{}: {all} calls, {busy} busy; median {median} ms, longest {longest} ms",
+            words.join(" ")
+        ));
     }
     let first = commands.iter().map(|command| command.began).min().expect("a command");
-    measured.notes.extend(commands.iter().rev().take(SLOWEST_NAMED).map(|command| describe(command, first)));
+    measured.notes.extend(
+        commands
+            .iter()
+            .rev()
+            .take(SLOWEST_NAMED)
+            .map(|command| describe(command, first)),
+    );
     measured
 }
 
@@ -41,7 +65,11 @@ fn describe(command: &Timed, first: Instant) -> String {
         "{} at {:.1} s: {} after {} ms, net {} ms",
         command.words.join(" "),
         (command.began - first).as_secs_f64(),
-        if command.answered == Ok(true) { "answered" } else { "refused" },
+        if command.answered == Ok(true) {
+            "answered"
+        } else {
+            "refused"
+        },
         command.took.as_millis(),
         command.net().as_millis()
     )

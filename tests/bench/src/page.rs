@@ -9,7 +9,11 @@ use super::table::{amount, goal_in_words, number, verdict_in_words};
 
 /// When and where it was measured, and a line for each row that was.
 pub fn page(results: &Results) -> String {
-    let runs = if results.runs == 1 { "one run".into() } else { format!("{} runs", results.runs) };
+    let runs = if results.runs == 1 {
+        "one run".into()
+    } else {
+        format!("{} runs", results.runs)
+    };
     let begin = format!(
         "Measured on {} on a machine with {}, all daemons, clients and children on it; of {runs} the median, and in brackets the\n\
          least and the largest number:\n\n\
@@ -23,10 +27,16 @@ pub fn page(results: &Results) -> String {
 fn table(results: &Results) -> String {
     let mut table = String::new();
     for row in results.rows() {
-        let Some(ours) = results.series(*row, None) else { continue };
+        let Some(ours) = results.series(*row, None) else {
+            continue;
+        };
         let beside = row.subject().compared().filter_map(|peer| beside(results, *row, *peer));
         let goal = row.facts().goal.map(|goal| {
-            format!("{}: {}", goal_in_words(goal, row.facts().unit), verdict_in_words(results.verdict(*row)))
+            format!(
+                "{}: {}",
+                goal_in_words(goal, row.facts().unit),
+                verdict_in_words(results.verdict(*row))
+            )
         });
         let cells = [
             format!("`{}`", row.name()),
@@ -43,14 +53,23 @@ fn table(results: &Results) -> String {
 /// What a peer gave, and what was wrong with it; `None` where it is not measured in this row.
 fn beside(results: &Results, row: Row, peer: Peer) -> Option<String> {
     let theirs = results.series(row, Some(peer))?;
-    let fault = theirs.faults.first().map(|fault| format!(", but {fault}")).unwrap_or_default();
+    let fault = theirs
+        .faults
+        .first()
+        .map(|fault| format!(", but {fault}"))
+        .unwrap_or_default();
     Some(format!("{} {}{fault}", peer.name(), numbers(theirs, row.facts().unit)))
 }
 
 fn numbers(series: &Series, unit: &str) -> String {
     match (series.values.as_slice(), series.median()) {
         ([least, .., largest], Some(median)) => {
-            format!("{} ({} to {})", amount(median, unit), number(*least, unit), number(*largest, unit))
+            format!(
+                "{} ({} to {})",
+                amount(median, unit),
+                number(*least, unit),
+                number(*largest, unit)
+            )
         }
         ([one], _) => amount(*one, unit),
         _ if series.skipped.is_some() => "skipped".into(),
@@ -59,15 +78,24 @@ fn numbers(series: &Series, unit: &str) -> String {
 }
 
 fn today() -> String {
-    let said = Command::new("date").arg("+%F").output().map(|said| said.stdout).unwrap_or_default();
+    let said = Command::new("date")
+        .arg("+%F")
+        .output()
+        .map(|said| said.stdout)
+        .unwrap_or_default();
     String::from_utf8_lossy(&said).trim().to_owned()
 }
 
 fn machine() -> String {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let text = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let model = text.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));
-    format!("{cores} cores ({})", model.map_or("of an unknown kind", |(_, model)| model))
+    let model = text
+        .lines()
+        .find_map(|line| line.strip_prefix("model name")?.split_once(": "));
+    format!(
+        "{cores} cores ({})",
+        model.map_or("of an unknown kind", |(_, model)| model)
+    )
 }
 
 #[cfg(test)]
@@ -86,7 +114,11 @@ mod tests {
                 results.add(Subject::Throughput, who, &Ok(measured));
             }
         }
-        results.add(Subject::Busy, None, &Ok(Measured::fault("run 1 broke off: a | b".into())));
+        results.add(
+            Subject::Busy,
+            None,
+            &Ok(Measured::fault("run 1 broke off: a | b".into())),
+        );
         let expected = "| `busy-losses` | both cores busy for 10 minutes: losses of nodes | no number |  \
                         | none above 0: missed, run 1 broke off: a \\| b |\n\
                         | `both` | both at once | 17,312/s (16,020 to 30,000) \

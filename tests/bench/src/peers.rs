@@ -70,7 +70,10 @@ fn gaps(peer: Peer) -> Result<Measured, String> {
     let mut measured = Measured::default();
     for (row, signal, seconds) in [(Row::WriteGap, "kill", killed), (Row::WriteGapHung, "stop", stopped)] {
         for _ in 0..leaders {
-            measured.put(row, Daemons::start(peer)?.leader_gets(signal, seconds)?["confirm_gap_ms"]);
+            measured.put(
+                row,
+                Daemons::start(peer)?.leader_gets(signal, seconds)?["confirm_gap_ms"],
+            );
         }
     }
     Ok(measured)
@@ -79,9 +82,20 @@ fn gaps(peer: Peer) -> Result<Measured, String> {
 fn throughput(peer: Peer) -> Result<Measured, String> {
     let daemons = Daemons::start(peer)?;
     let (messages, prefetch) = (MESSAGES.to_string(), UNACKNOWLEDGED.to_string());
-    let said = daemons.client(&["throughput", "--messages", &messages, "--prefetch", &prefetch, &daemons.urls[0]])?;
+    let said = daemons.client(&[
+        "throughput",
+        "--messages",
+        &messages,
+        "--prefetch",
+        &prefetch,
+        &daemons.urls[0],
+    ])?;
     let mut measured = Measured::default();
-    for (row, field) in [(Row::Publish, "publish_per_s"), (Row::Consume, "consume_per_s"), (Row::Both, "both_per_s")] {
+    for (row, field) in [
+        (Row::Publish, "publish_per_s"),
+        (Row::Consume, "consume_per_s"),
+        (Row::Both, "both_per_s"),
+    ] {
         measured.put(row, said[field]);
     }
     Ok(measured)
@@ -93,8 +107,15 @@ fn aborting(peer: Peer) -> Result<Measured, String> {
     let mut measured = poison(&daemons, Row::Aborting, PREFETCH)?;
     // What it charges is what was delivered: it is right only where one message is delivered at a time.
     let right = poison(&daemons, Row::Aborting, 1)?;
-    let faults = if right.faults.is_empty() { "all right".to_owned() } else { right.faults.join(", ") };
-    measured.notes.push(format!("with prefetch 1: {:.2} s, {faults}", right.values[&Row::Aborting][0]));
+    let faults = if right.faults.is_empty() {
+        "all right".to_owned()
+    } else {
+        right.faults.join(", ")
+    };
+    measured.notes.push(format!(
+        "with prefetch 1: {:.2} s, {faults}",
+        right.values[&Row::Aborting][0]
+    ));
     Ok(measured)
 }
 
@@ -109,7 +130,9 @@ fn poison(daemons: &Daemons, row: Row, prefetch: u32) -> Result<Measured, String
     measured.put(row, said["s"]);
     let (processed, dead) = (said["processed"], said["dead"]);
     if (processed, dead) != (9_990.0, 10.0) {
-        measured.faults.push(format!("{processed} of 9990 innocents were processed, {dead} are dead"));
+        measured
+            .faults
+            .push(format!("{processed} of 9990 innocents were processed, {dead} are dead"));
     }
     Ok(measured)
 }
@@ -120,7 +143,9 @@ fn leader(peer: Peer) -> Result<Measured, String> {
     measured.put(Row::LeaderConfirms, said["confirm_gap_ms"]);
     measured.put(Row::LeaderHandles, said["deliver_gap_ms"]);
     if said["lost"] > 0.0 {
-        measured.faults.push(format!("{} were confirmed and never delivered", said["lost"]));
+        measured
+            .faults
+            .push(format!("{} were confirmed and never delivered", said["lost"]));
     }
     Ok(measured)
 }

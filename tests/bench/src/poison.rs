@@ -46,18 +46,34 @@ async fn run(poison: &str, row: Row) -> Measured {
     let dead = u64::from(MESSAGES / EACH);
     let expected = (u64::from(MESSAGES) - dead, dead, dead * ATTEMPTS);
     if (settled.done, settled.dead, settled.charged) != expected {
-        let said = format!("{} done, {} dead, {} charged", settled.done, settled.dead, settled.charged);
+        let said = format!(
+            "{} done, {} dead, {} charged",
+            settled.done, settled.dead, settled.charged
+        );
         measured.faults.push(said);
     }
-    let of = Query::DeadLetters { of: path(MAILBOX), letters: Letters::default(), after: 0, limit: 100, whole: true };
-    let Found::DeadLetters { letters, .. } = load.cluster.ask(of).await else { panic!("no dead letters") };
-    let innocents = letters.iter().filter(|letter| !letter.payload.starts_with(poison)).count();
+    let of = Query::DeadLetters {
+        of: path(MAILBOX),
+        letters: Letters::default(),
+        after: 0,
+        limit: 100,
+        whole: true,
+    };
+    let Found::DeadLetters { letters, .. } = load.cluster.ask(of).await else {
+        panic!("no dead letters")
+    };
+    let innocents = letters
+        .iter()
+        .filter(|letter| !letter.payload.starts_with(poison))
+        .count();
     if innocents > 0 {
         measured.faults.push(format!("{innocents} innocents are dead letters"));
     }
     let miscounted = letters.iter().filter(|letter| charged(letter) != ATTEMPTS).count();
     if miscounted > 0 {
-        measured.faults.push(format!("{miscounted} dead letters were not charged {ATTEMPTS} times"));
+        measured
+            .faults
+            .push(format!("{miscounted} dead letters were not charged {ATTEMPTS} times"));
     }
     measured
 }

@@ -35,7 +35,9 @@ pub async fn run() -> Measured {
     cluster.apply(&format!("{sender}\nrestart = 'temporary'")).await;
 
     let look = async || fs::read_to_string(folder.join("rates")).ok();
-    let rates = wait_until("the rates of the sender", LIMIT, look, Option::is_some).await.unwrap_or_default();
+    let rates = wait_until("the rates of the sender", LIMIT, look, Option::is_some)
+        .await
+        .unwrap_or_default();
     let mut measured = Measured::default();
     for (row, rate) in [Row::Python, Row::PythonBatches].into_iter().zip(rates.split(' ')) {
         measured.put(row, rate.parse().expect("a rate"));
@@ -44,9 +46,15 @@ pub async fn run() -> Measured {
         Found::Mailboxes(mut rows) => rows.remove(0),
         other => panic!("{other:?}"),
     };
-    let row = wait_until("the last results", SOON, look, |row: &MailboxRow| row.waiting + row.in_flight == 0).await;
+    let row = wait_until("the last results", SOON, look, |row: &MailboxRow| {
+        row.waiting + row.in_flight == 0
+    })
+    .await;
     if row.done != row.enqueued || row.done < 2 * MESSAGES || row.redelivered > 0 {
-        measured.faults.push(format!("{} accepted, {} done, {} redelivered", row.enqueued, row.done, row.redelivered));
+        measured.faults.push(format!(
+            "{} accepted, {} done, {} redelivered",
+            row.enqueued, row.done, row.redelivered
+        ));
     }
     measured
 }

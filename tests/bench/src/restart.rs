@@ -40,7 +40,10 @@ pub struct Stamp {
 pub fn stamps(text: &str) -> Vec<Stamp> {
     let stamp = |line: &str| {
         let (what, at) = line.split_once(' ')?;
-        Some(Stamp { is_start: what == "start", at: at.parse().ok()? })
+        Some(Stamp {
+            is_start: what == "start",
+            at: at.parse().ok()?,
+        })
     };
     text.lines().filter_map(stamp).collect()
 }
@@ -49,7 +52,9 @@ pub fn stamps(text: &str) -> Vec<Stamp> {
 fn gaps(file: &Path) -> Vec<f64> {
     let stamps = stamps(&fs::read_to_string(file).unwrap_or_default());
     let pairs = stamps.windows(2).filter(|pair| !pair[0].is_start && pair[1].is_start);
-    pairs.map(|pair| pair[1].at.saturating_sub(pair[0].at) as f64 / 1e6).collect()
+    pairs
+        .map(|pair| pair[1].at.saturating_sub(pair[0].at) as f64 / 1e6)
+        .collect()
 }
 
 /// A cluster with one child.
@@ -80,7 +85,12 @@ pub fn floor() -> Result<Measured, String> {
     let file = folder.path().join("stamps");
     for _ in 0..=RESTARTS {
         let mut command = Command::new(programs::own("stamp"));
-        command.arg(&file).arg(LIVES.to_string()).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        command
+            .arg(&file)
+            .arg(LIVES.to_string())
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
         command.status().map_err(|error| format!("the child: {error}"))?;
     }
     let mut measured = Measured::default();
@@ -99,9 +109,17 @@ pub fn runsv() -> Result<Measured, String> {
     let (file, service) = (folder.path().join("stamps"), folder.path().join("service"));
     fs::create_dir(&service).map_err(said)?;
     let stamp = programs::own("stamp");
-    let script = format!("#!/bin/sh\nexec {} {} {LIVES_FOR_RUNSV}\n", stamp.display(), file.display());
+    let script = format!(
+        "#!/bin/sh\nexec {} {} {LIVES_FOR_RUNSV}\n",
+        stamp.display(),
+        file.display()
+    );
     executable(&service.join("run"), &script).map_err(said)?;
-    let runsv = Command::new("runsv").arg(&service).stdin(Stdio::null()).stdout(Stdio::null()).spawn();
+    let runsv = Command::new("runsv")
+        .arg(&service)
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .spawn();
     let mut runsv = runsv.map_err(|_| "runsv is not installed: apt-get install runit".to_owned())?;
     let end = Instant::now() + Duration::from_millis(LIVES_FOR_RUNSV * (OF_RUNSV as u64 + 2) * 2);
     while gaps(&file).len() < OF_RUNSV && Instant::now() < end {
@@ -109,10 +127,19 @@ pub fn runsv() -> Result<Measured, String> {
     }
     // It tells its child to end, and goes.
     send(runsv.id(), Signal::TERM);
-    wait_until_blocking("the end of runsv", LIMIT, || runsv.try_wait().ok().flatten(), Option::is_some);
+    wait_until_blocking(
+        "the end of runsv",
+        LIMIT,
+        || runsv.try_wait().ok().flatten(),
+        Option::is_some,
+    );
     let mut measured = Measured::default();
     gaps(&file).into_iter().for_each(|gap| measured.put(Row::Restart, gap));
-    if measured.values.is_empty() { Err("runsv did not restart the child".into()) } else { Ok(measured) }
+    if measured.values.is_empty() {
+        Err("runsv did not restart the child".into())
+    } else {
+        Ok(measured)
+    }
 }
 
 fn executable(file: &PathBuf, text: &str) -> std::io::Result<()> {

@@ -290,20 +290,40 @@ impl Row {
 
     /// Its name on the command line.
     pub fn name(self) -> String {
-        self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+        self.to_possible_value()
+            .map(|value| value.get_name().to_owned())
+            .unwrap_or_default()
     }
 
     /// What it is.
     pub fn facts(self) -> Facts {
         use Goal::{AtLeast, AtMost, AtMostTimes, Between, EachAtMost, Times, Within};
-        let row = |subject, what, unit, goal| Facts { subject, what, unit, goal: Some(goal) };
+        let row = |subject, what, unit, goal| Facts {
+            subject,
+            what,
+            unit,
+            goal: Some(goal),
+        };
         let forwarded = |what, unit| row(Subject::Forwarding, what, unit, Times(&[(Peer::Haproxy, 0.8)]));
-        let waited = |what| Facts { subject: Subject::ServiceWaits, what, unit: "ms", goal: None };
-        let told = |subject, what, unit| Facts { subject, what, unit, goal: None };
+        let waited = |what| Facts {
+            subject: Subject::ServiceWaits,
+            what,
+            unit: "ms",
+            goal: None,
+        };
+        let told = |subject, what, unit| Facts {
+            subject,
+            what,
+            unit,
+            goal: None,
+        };
         match self {
-            Self::Command => {
-                row(Subject::Commands, "a durable command, one client", "ms", AtMostTimes(Peer::Etcd, 0.7))
-            }
+            Self::Command => row(
+                Subject::Commands,
+                "a durable command, one client",
+                "ms",
+                AtMostTimes(Peer::Etcd, 0.7),
+            ),
             Self::Commands64 => told(Subject::Commands, "durable commands, 64 clients", "/s"),
             Self::Commands1000 => told(Subject::Commands, "the same, 1,000 clients", "/s"),
             Self::Flushes => told(Subject::Flushes, "flushes of the disk for a commit of one voter", ""),
@@ -316,8 +336,18 @@ impl Row {
                 row(Subject::Failover, what, "ms", AtMost(30.0))
             }
             Self::LeadingNodeKilled => row(Subject::Failover, "the same of the leader's node", "ms", AtMost(150.0)),
-            Self::NodeGone => row(Subject::Failover, "node process and guard `kill -9`: the same", "ms", GONE_WITHIN),
-            Self::NodeHung => row(Subject::Failover, "node process stopped with SIGSTOP: the same", "ms", GONE_WITHIN),
+            Self::NodeGone => row(
+                Subject::Failover,
+                "node process and guard `kill -9`: the same",
+                "ms",
+                GONE_WITHIN,
+            ),
+            Self::NodeHung => row(
+                Subject::Failover,
+                "node process stopped with SIGSTOP: the same",
+                "ms",
+                GONE_WITHIN,
+            ),
             Self::ServiceSmall => forwarded("small requests to a service on another node, 50 connections", "/s"),
             Self::ServiceConnect => forwarded("the same with a new connection for each request", "/s"),
             Self::ServiceLarge => forwarded("the same with answers of 10 MB, 4 connections", "MB/s"),
@@ -326,16 +356,32 @@ impl Row {
             Self::ServiceWaitLeader => waited("the same if that node is the leader"),
             Self::WriteGap => {
                 let what = "leader `kill -9`, eight clients: longest gap of acknowledged writes";
-                row(Subject::Gaps, what, "ms", Within { median: 60.0, most: 200.0 })
+                row(
+                    Subject::Gaps,
+                    what,
+                    "ms",
+                    Within {
+                        median: 60.0,
+                        most: 200.0,
+                    },
+                )
             }
-            Self::WriteGapHung => row(Subject::Gaps, "leader stopped with SIGSTOP: the same", "ms", AtMost(800.0)),
+            Self::WriteGapHung => row(
+                Subject::Gaps,
+                "leader stopped with SIGSTOP: the same",
+                "ms",
+                AtMost(800.0),
+            ),
             Self::LateClient => {
                 let what = "clients that connect within the gap of `write-gap`: served later than its end by";
                 row(Subject::Gaps, what, "ms", EachAtMost(100.0))
             }
-            Self::LateClientHung => {
-                row(Subject::Gaps, "the same within the gap of `write-gap-hung`", "ms", EachAtMost(100.0))
-            }
+            Self::LateClientHung => row(
+                Subject::Gaps,
+                "the same within the gap of `write-gap-hung`",
+                "ms",
+                EachAtMost(100.0),
+            ),
             Self::FailingRestarts => {
                 let what = "a child that always fails (50 ms to 1 s): restarts in its first 3 s";
                 row(Subject::AlwaysFailing, what, "", Between(6.0, 10.0))
@@ -349,64 +395,137 @@ impl Row {
                 row(Subject::Idle, what, "%", AtMost(3.0))
             }
             Self::IdleMemory => row(Subject::Idle, "the same: their memory", "MB", AtMost(60.0)),
-            Self::TreeMemory => told(Subject::ManyChildren, "10,000 children: what a voter takes for each", "KB"),
-            Self::TreeStarts => row(Subject::ManyChildren, "the same: committed starts", "/s", AtLeast(10_000.0)),
+            Self::TreeMemory => told(
+                Subject::ManyChildren,
+                "10,000 children: what a voter takes for each",
+                "KB",
+            ),
+            Self::TreeStarts => row(
+                Subject::ManyChildren,
+                "the same: committed starts",
+                "/s",
+                AtLeast(10_000.0),
+            ),
             Self::TreeAnswer => row(Subject::ManyChildren, "the same: all of `tree`", "ms", AtMost(200.0)),
-            Self::FleetCpu => row(Subject::Fleet, "many agents: share of a core on the idle leader", "%", AtMost(15.0)),
+            Self::FleetCpu => row(
+                Subject::Fleet,
+                "many agents: share of a core on the idle leader",
+                "%",
+                AtMost(15.0),
+            ),
             Self::FleetMemory => told(Subject::Fleet, "the same: its memory", "MB"),
             Self::FleetStarts => told(Subject::Fleet, "the same: starting all children", "s"),
             Self::FleetCommand => told(Subject::Fleet, "the same: a durable command, one client", "ms"),
-            Self::FleetRead => {
-                told(Subject::Fleet, "the same: slowest of `status`, `node ls`, `tree` and `where`", "s")
-            }
+            Self::FleetRead => told(
+                Subject::Fleet,
+                "the same: slowest of `status`, `node ls`, `tree` and `where`",
+                "s",
+            ),
             Self::FleetLoss => told(Subject::Fleet, "the same: failover of a tenth of the agents", "s"),
             Self::FleetLoad => row(Subject::Fleet, "the same: leases lost in all this", "", EachAtMost(0.0)),
-            Self::FleetLeases => row(Subject::Fleet, "the same: leases lost in changes of leader", "", EachAtMost(0.0)),
-            Self::FleetReturn => row(Subject::Fleet, "the same: leases lost if a voter returns", "", EachAtMost(0.0)),
-            Self::FleetGrants => told(Subject::Fleet, "the same, all leases have ended: granting new sessions", "s"),
-            Self::FleetRecovery => {
-                row(Subject::Fleet, "the same: from the last grant until all children run", "s", EachAtMost(10.0))
-            }
-            Self::Recovery => {
-                row(Subject::Recovery, "cluster time to recover after all leases have ended", "s", EachAtMost(15.0))
-            }
-            Self::PageTime => row(Subject::Dashboard, "web page of a tree with 10,000 members", "ms", AtMost(100.0)),
+            Self::FleetLeases => row(
+                Subject::Fleet,
+                "the same: leases lost in changes of leader",
+                "",
+                EachAtMost(0.0),
+            ),
+            Self::FleetReturn => row(
+                Subject::Fleet,
+                "the same: leases lost if a voter returns",
+                "",
+                EachAtMost(0.0),
+            ),
+            Self::FleetGrants => told(
+                Subject::Fleet,
+                "the same, all leases have ended: granting new sessions",
+                "s",
+            ),
+            Self::FleetRecovery => row(
+                Subject::Fleet,
+                "the same: from the last grant until all children run",
+                "s",
+                EachAtMost(10.0),
+            ),
+            Self::Recovery => row(
+                Subject::Recovery,
+                "cluster time to recover after all leases have ended",
+                "s",
+                EachAtMost(15.0),
+            ),
+            Self::PageTime => row(
+                Subject::Dashboard,
+                "web page of a tree with 10,000 members",
+                "ms",
+                AtMost(100.0),
+            ),
             Self::PageSize => row(Subject::Dashboard, "the same: its size", "KB", EachAtMost(300.0)),
-            Self::PagesCpu => told(Subject::Dashboard, "the same, 100 open pages: share of a core above idle", "%"),
-            Self::BusyLosses => {
-                row(Subject::Busy, "both cores busy for 10 minutes: losses of nodes", "", EachAtMost(0.0))
-            }
+            Self::PagesCpu => told(
+                Subject::Dashboard,
+                "the same, 100 open pages: share of a core above idle",
+                "%",
+            ),
+            Self::BusyLosses => row(
+                Subject::Busy,
+                "both cores busy for 10 minutes: losses of nodes",
+                "",
+                EachAtMost(0.0),
+            ),
             Self::BusyElections => row(Subject::Busy, "the same: elections", "", EachAtMost(0.0)),
             Self::Publish => {
                 let what = "100,000 messages of 100 B in, 1,000 in flight";
-                row(Subject::Throughput, what, "/s", Times(&[(Peer::Nats, 1.8), (Peer::Rabbit, 7.0)]))
+                row(
+                    Subject::Throughput,
+                    what,
+                    "/s",
+                    Times(&[(Peer::Nats, 1.8), (Peer::Rabbit, 7.0)]),
+                )
             }
             Self::Consume => {
                 let what = "the same out, with up to 1,100 unacknowledged";
                 told(Subject::Throughput, what, "/s")
             }
             Self::Both => row(Subject::Throughput, "both at once", "/s", Times(&[(Peer::Nats, 1.5)])),
-            Self::PerEntry => {
-                row(Subject::SlowCommits, "messages handled per log entry, with syncs of 50 ms", "", AtLeast(500.0))
-            }
+            Self::PerEntry => row(
+                Subject::SlowCommits,
+                "messages handled per log entry, with syncs of 50 ms",
+                "",
+                AtLeast(500.0),
+            ),
             Self::HttpLines => Facts {
                 subject: Subject::OverHttp,
                 what: "send 100 B over HTTP, 10,000 in each request",
                 unit: "/s",
                 goal: None,
             },
-            Self::HttpShare => {
-                row(Subject::OverHttp, "that rate, compared with `pando send --lines`", "×", AtLeast(0.5))
-            }
+            Self::HttpShare => row(
+                Subject::OverHttp,
+                "that rate, compared with `pando send --lines`",
+                "×",
+                AtLeast(0.5),
+            ),
             Self::Python => {
                 let what = "Python library: 10,000 single messages of 100 B, sent and handled";
-                row(Subject::Python, what, "/s", Times(&[(Peer::Arq, 3.0), (Peer::Dramatiq, 3.0), (Peer::Celery, 3.0)]))
+                row(
+                    Subject::Python,
+                    what,
+                    "/s",
+                    Times(&[(Peer::Arq, 3.0), (Peer::Dramatiq, 3.0), (Peer::Celery, 3.0)]),
+                )
             }
             Self::PythonBatches => told(Subject::Python, "the same, sent with `send_many`", "/s"),
-            Self::Keyed => told(Subject::Keys, "messages with 10,000 keys and 100 B of state, sent and handled", "/s"),
+            Self::Keyed => told(
+                Subject::Keys,
+                "messages with 10,000 keys and 100 B of state, sent and handled",
+                "/s",
+            ),
             Self::KeyedShare => told(Subject::Keys, "that rate, compared with plain messages", "×"),
             Self::Ask => told(Subject::Asking, "`ask` of one key, one client", "ms"),
-            Self::AskRatio => row(Subject::Asking, "that time, compared with a durable command", "×", AtMost(3.0)),
+            Self::AskRatio => row(
+                Subject::Asking,
+                "that time, compared with a durable command",
+                "×",
+                AtMost(3.0),
+            ),
             Self::MillionKeys => {
                 let what = "time for a message among 1,000,000 keys, compared with 10,000";
                 told(Subject::MillionKeys, what, "×")
@@ -415,19 +534,36 @@ impl Row {
                 let what = "10,000 of which 10 cannot be handled, by the worker's word";
                 row(Subject::Failing, what, "s", AtMostTimes(Peer::Nats, 1.0))
             }
-            Self::Aborting => row(Subject::Aborting, "the same, and the worker dies of them", "s", AtMost(0.5)),
+            Self::Aborting => row(
+                Subject::Aborting,
+                "the same, and the worker dies of them",
+                "s",
+                AtMost(0.5),
+            ),
             Self::LeaderConfirms => {
                 let what = "leader `kill -9` during 500 messages a second: longest time in which none was confirmed";
                 row(Subject::Leader, what, "ms", AtMost(100.0))
             }
             Self::LeaderHandles => {
                 let what = "the same: longest time in which none was handled";
-                Facts { subject: Subject::Leader, what, unit: "ms", goal: None }
+                Facts {
+                    subject: Subject::Leader,
+                    what,
+                    unit: "ms",
+                    goal: None,
+                }
             }
-            Self::Memory => {
-                row(Subject::Memory, "1,000,000 messages wait: the largest voter after a snapshot", "MB", AtMost(300.0))
-            }
-            Self::MemoryPeak => told(Subject::Memory, "the same: the largest that a voter was until then", "MB"),
+            Self::Memory => row(
+                Subject::Memory,
+                "1,000,000 messages wait: the largest voter after a snapshot",
+                "MB",
+                AtMost(300.0),
+            ),
+            Self::MemoryPeak => told(
+                Subject::Memory,
+                "the same: the largest that a voter was until then",
+                "MB",
+            ),
             Self::SnapshotStall => {
                 let what = "the same: what a small write waits longest while a snapshot is written";
                 told(Subject::Memory, what, "ms")

@@ -16,7 +16,11 @@ const MOST_ENTRIES: u64 = 300;
 
 /// Counts from the first delivery on, so the entries in which the worker's buffer grows are included.
 pub async fn run() -> Measured {
-    let options = Options { logs: SHIPPED_LOGS, prefix: |_| slow_disk::preload(SYNC), ..Options::default() };
+    let options = Options {
+        logs: SHIPPED_LOGS,
+        prefix: |_| slow_disk::preload(SYNC),
+        ..Options::default()
+    };
     let load = Load::on(Cluster::with(options).await, "", &[]).await;
     load.pause().await;
     publish(&load.producer(), (0..MESSAGES).map(|number| message("order", number))).await;

@@ -14,7 +14,9 @@ pub fn text(results: &Results) -> String {
     let mut text = format!("{runs:<14} {:>10} {:>10} {:>10}\n", "min", "median", "max");
     for row in results.rows() {
         let unit = row.facts().unit;
-        let Some(ours) = results.series(*row, None) else { continue };
+        let Some(ours) = results.series(*row, None) else {
+            continue;
+        };
         _ = writeln!(text, "\n{}: {}, {unit}", row.name(), row.facts().what);
         line(&mut text, "Pando", *row, ours);
         for peer in row.subject().compared() {
@@ -23,7 +25,12 @@ pub fn text(results: &Results) -> String {
             }
         }
         if let Some(goal) = row.facts().goal {
-            _ = writeln!(text, "    goal: {}: {}", goal_in_words(goal, unit), verdict_in_words(results.verdict(*row)));
+            _ = writeln!(
+                text,
+                "    goal: {}: {}",
+                goal_in_words(goal, unit),
+                verdict_in_words(results.verdict(*row))
+            );
         }
         if !ours.costs.is_empty() {
             let costs: Vec<String> = costs(ours).map(|(who, micros)| format!("{who} {micros:.1}")).collect();
@@ -46,7 +53,13 @@ fn line(text: &mut String, who: &str, row: Row, series: &Series) {
         [] => _ = writeln!(text, "  {who:<12} {:>10}", "no number"),
         [first, .., last] | [first @ last] => {
             let median = series.median().unwrap_or(*first);
-            _ = writeln!(text, "  {who:<12} {:>10} {:>10} {:>10}", shown(*first), shown(median), shown(*last));
+            _ = writeln!(
+                text,
+                "  {who:<12} {:>10} {:>10} {:>10}",
+                shown(*first),
+                shown(median),
+                shown(*last)
+            );
         }
     }
     if let Some(why) = &series.skipped {
@@ -66,13 +79,20 @@ pub fn goal_in_words(goal: Goal, unit: &str) -> String {
         Goal::AtMost(most) => format!("at most {}", amount(most, unit)),
         Goal::AtLeast(least) => format!("at least {}", amount(least, unit)),
         Goal::Within { median, most } => {
-            format!("at most {}, and none above {}", amount(median, unit), number(most, unit))
+            format!(
+                "at most {}, and none above {}",
+                amount(median, unit),
+                number(most, unit)
+            )
         }
         Goal::EachAtMost(most) => format!("none above {}", amount(most, unit)),
         Goal::Between(low, high) => format!("from {} to {}", number(low, unit), amount(high, unit)),
         Goal::AtMostTimes(peer, times) => format!("at most {times} × {}", peer.name()),
         Goal::Times(parts) => {
-            let parts: Vec<String> = parts.iter().map(|(peer, times)| format!("{times} × {}", peer.name())).collect();
+            let parts: Vec<String> = parts
+                .iter()
+                .map(|(peer, times)| format!("{times} × {}", peer.name()))
+                .collect();
             format!("at least {}", parts.join(" and "))
         }
     }
@@ -95,7 +115,11 @@ pub fn number(value: f64, unit: &str) -> String {
 }
 
 fn grouped(number: u64) -> String {
-    if number < 1_000 { number.to_string() } else { format!("{},{:03}", grouped(number / 1_000), number % 1_000) }
+    if number < 1_000 {
+        number.to_string()
+    } else {
+        format!("{},{:03}", grouped(number / 1_000), number % 1_000)
+    }
 }
 
 /// Whether it is.
@@ -109,7 +133,10 @@ pub fn verdict_in_words(verdict: Option<Verdict>) -> String {
 }
 
 fn costs(series: &Series) -> impl Iterator<Item = (&'static str, f64)> {
-    series.costs.iter().filter_map(|(who, micros)| Some((*who, median(micros)?)))
+    series
+        .costs
+        .iter()
+        .filter_map(|(who, micros)| Some((*who, median(micros)?)))
 }
 
 /// The same for programs: an array of rows, each with `pando` and `peers` as objects of `min`, `median`, `max` and `values`. `met`
@@ -146,7 +173,9 @@ fn row_as_json(results: &Results, row: Row) -> Value {
 
 fn series_as_json(results: &Results, row: Row, who: Option<Peer>) -> Value {
     let name = who.map_or("Pando", Peer::name);
-    let Some(series) = results.series(row, who) else { return json!({ "name": name }) };
+    let Some(series) = results.series(row, who) else {
+        return json!({ "name": name });
+    };
     json!({
         "name": name,
         "min": series.values.first(),

@@ -32,7 +32,10 @@ pub async fn run() -> Measured {
     std::fs::write(folder.path().join("t.toml"), tree).expect("a file");
     let pando = |words: &[&str]| {
         let mut command = Command::new(programs::folder().join("pando"));
-        command.args(words).current_dir(folder.path()).env("PANDO_HOME", folder.path().join("home"));
+        command
+            .args(words)
+            .current_dir(folder.path())
+            .env("PANDO_HOME", folder.path().join("home"));
         command
     };
     for _ in 0..STOPS {
@@ -49,7 +52,10 @@ pub async fn run() -> Measured {
         send(dev.id(), Signal::INT);
         _ = dev.wait();
         measured.put(Row::DevStop, began.elapsed().as_secs_f64());
-        assert!(is_up && applied.as_ref().is_ok_and(|applied| applied.status.success()), "no tree ran: {applied:?}");
+        assert!(
+            is_up && applied.as_ref().is_ok_and(|applied| applied.status.success()),
+            "no tree ran: {applied:?}"
+        );
     }
     measured
 }

@@ -33,10 +33,17 @@ pub async fn run() -> Measured {
     begin.end(Row::Both, &mut load, &mut measured).await;
 
     if (row.enqueued, row.done, row.charged) != (2 * all, 2 * all, 0) {
-        measured.faults.push(format!("{} taken in, {} done, {} charged", row.enqueued, row.done, row.charged));
+        measured.faults.push(format!(
+            "{} taken in, {} done, {} charged",
+            row.enqueued, row.done, row.charged
+        ));
     }
     let home = load.cluster.home(super::load::MAILBOX).await;
-    let place = if home == load.leader { "the leader" } else { "a follower" };
+    let place = if home == load.leader {
+        "the leader"
+    } else {
+        "a follower"
+    };
     measured.notes.push(format!("the worker ran on {place}"));
     measured
 }
@@ -55,7 +62,11 @@ struct Begin {
 impl Begin {
     async fn now(load: &mut Load) -> Self {
         let entries = load.cluster.status().await.applied;
-        Self { cpu: Cpu::now(&mut load.cluster, &load.leader), entries, at: Instant::now() }
+        Self {
+            cpu: Cpu::now(&mut load.cluster, &load.leader),
+            entries,
+            at: Instant::now(),
+        }
     }
 
     async fn end(self, row: Row, load: &mut Load, measured: &mut Measured) {

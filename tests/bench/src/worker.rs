@@ -24,7 +24,10 @@ use super::load::PREFETCH;
 /// Works until the node says stop.
 pub fn main() -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    match runtime.context("no runtime").and_then(|runtime| runtime.block_on(work())) {
+    match runtime
+        .context("no runtime")
+        .and_then(|runtime| runtime.block_on(work()))
+    {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("bench, as a worker: {error:#}");
@@ -36,15 +39,24 @@ pub fn main() -> ExitCode {
 async fn work() -> anyhow::Result<()> {
     let file = std::env::args_os().nth(1);
     let open = |path: &Path| OpenOptions::new().create(true).append(true).open(path);
-    let file = file.map(|path| open(path.as_ref())).transpose().context("the file of handled messages")?;
+    let file = file
+        .map(|path| open(path.as_ref()))
+        .transpose()
+        .context("the file of handled messages")?;
     let worker = Worker::connect().await?.starts(true).prefetch(PREFETCH);
-    let handle = async |Delivery { message, details, key, .. }: Delivery| match message.payload.bytes() {
+    let handle = async |Delivery {
+                            message, details, key, ..
+                        }: Delivery| match message.payload.bytes() {
         [b'a', b'b', b'o', b'r', b't', ..] => std::process::abort(),
         [b'f', b'a', b'i', b'l', ..] => Err(Failure::retry("it does not work out")),
         [b'r', b'e', b'j', b'e', b'c', b't', ..] => Err(Failure::reject("it cannot be handled")),
         _ => {
             if let Some(file) = &file {
-                Handled { at: now(), id: message.id }.write(file)?;
+                Handled {
+                    at: now(),
+                    id: message.id,
+                }
+                .write(file)?;
             }
             let mut effects = Effects::default();
             if key.is_some() {
@@ -77,7 +89,10 @@ impl Handled {
     pub fn read(text: &str) -> Vec<Self> {
         let line = |line: &str| {
             let (at, id) = line.split_once(' ')?;
-            Some(Self { at: at.parse().ok()?, id: id.to_owned() })
+            Some(Self {
+                at: at.parse().ok()?,
+                id: id.to_owned(),
+            })
         };
         text.lines().filter_map(line).collect()
     }

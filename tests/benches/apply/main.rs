@@ -48,7 +48,11 @@ fn main() {
     for (what, bed, command) in cases() {
         let name = kind(&command);
         kinds.insert(name.clone());
-        let name = if what.is_empty() { name } else { format!("{name} {what}") };
+        let name = if what.is_empty() {
+            name
+        } else {
+            format!("{name} {what}")
+        };
         bed.proves(&name, &command);
         named.push((name, bed, command));
     }
@@ -107,29 +111,54 @@ fn of_members(bed: &Bed) -> Vec<(&'static str, Bed, Command)> {
     let cron = written("name = 'j'", &[("a", "cron = '@daily'")]);
     let with_job = bed.after(bed.write(Change::Apply(cron)));
     vec![
-        ("", with_job.clone(), with_job.write(Change::Job(path("/j/a"), pando_protocol::job::JobAction::Run))),
+        (
+            "",
+            with_job.clone(),
+            with_job.write(Change::Job(path("/j/a"), pando_protocol::job::JobAction::Run)),
+        ),
         ("nothing is due", bed.clone(), Command::Tick),
         ("same", bed.clone(), bed.write(Change::Apply(thousand()))),
         ("1,000 changed", bed.clone(), bed.write(Change::Apply(changed))),
-        ("1,000 new", bed.clone(), bed.write(Change::Apply(tree("u", |_| {}, supervisors("new"))))),
+        (
+            "1,000 new",
+            bed.clone(),
+            bed.write(Change::Apply(tree("u", |_| {}, supervisors("new")))),
+        ),
         (
             "",
             bed.clone(),
-            bed.write(Change::ApplyLeaving(tree("w", |_| {}, vec![permanent("a")]), Leftover::DeadLetter)),
+            bed.write(Change::ApplyLeaving(
+                tree("w", |_| {}, vec![permanent("a")]),
+                Leftover::DeadLetter,
+            )),
         ),
         ("1,000", bed.clone(), bed.write(Change::Delete(name("t")))),
-        ("", bed.clone(), bed.write(Change::DeleteLeaving(name("w"), Leftover::DeadLetter))),
+        (
+            "",
+            bed.clone(),
+            bed.write(Change::DeleteLeaving(name("w"), Leftover::DeadLetter)),
+        ),
         ("", stopped.clone(), stopped.write(Change::Start(one.clone()))),
         ("", bed.clone(), bed.write(Change::Stop(one.clone()))),
         ("", bed.clone(), bed.write(Change::Restart(one.clone()))),
         ("1,000", bed.clone(), bed.write(Change::Restart(path("/t")))),
         ("", bed.clone(), bed.write(Change::Quarantine(one))),
-        ("", bed.clone(), bed.write(Change::Scale { pool, count: 2 * WORKERS })),
+        (
+            "",
+            bed.clone(),
+            bed.write(Change::Scale {
+                pool,
+                count: 2 * WORKERS,
+            }),
+        ),
         ("", bed.clone(), Command::RaiseRules(pando_supervision::RULES + 1)),
         (
             "",
             bed.clone(),
-            Command::Stand(ReportedLeadership { leader: "n1".parse().ok(), ..ReportedLeadership::default() }),
+            Command::Stand(ReportedLeadership {
+                leader: "n1".parse().ok(),
+                ..ReportedLeadership::default()
+            }),
         ),
     ]
 }
@@ -139,14 +168,31 @@ fn of_nodes(bed: &Bed) -> Vec<(&'static str, Bed, Command)> {
     let drained = bed.after(bed.write(Change::Drain(first.clone())));
     let lost = bed.after(bed.end("idle"));
     let silent = bed.after(bed.end("keeper"));
-    let kept = Ending { path: path("/k/kept"), incarnation: bed.run("/k/kept").incarnation, stop: None };
+    let kept = Ending {
+        path: path("/k/kept"),
+        incarnation: bed.run("/k/kept").incarnation,
+        stop: None,
+    };
     let back = silent.after(silent.request("keeper"));
-    let kept = Observation::Kept { sessions: vec![bed.session(&name("keeper"))], runs: vec![kept] };
+    let kept = Observation::Kept {
+        sessions: vec![bed.session(&name("keeper"))],
+        runs: vec![kept],
+    };
     let leaving = bed.after(bed.observe("idle", Observation::Leaving));
     let going = bed.after(bed.observe("n1", Observation::Leaving));
-    let runs_there =
-        |path: &&Path| going.cluster.run(path).is_some_and(|run| run.node == first && run.stopping.is_none());
-    let path = going.cluster.members.keys().find(runs_there).expect("a child on n1").clone();
+    let runs_there = |path: &&Path| {
+        going
+            .cluster
+            .run(path)
+            .is_some_and(|run| run.node == first && run.stopping.is_none())
+    };
+    let path = going
+        .cluster
+        .members
+        .keys()
+        .find(runs_there)
+        .expect("a child on n1")
+        .clone();
     let incarnation = going.run(path.as_str()).incarnation;
     let stopping = Observation::Stopping { path, incarnation };
     vec![
@@ -156,7 +202,11 @@ fn of_nodes(bed: &Bed) -> Vec<(&'static str, Bed, Command)> {
         ("", leaving.clone(), leaving.observe("idle", Observation::Left)),
         ("", going.clone(), going.observe("n1", stopping)),
         ("", back.clone(), back.observe("keeper", kept)),
-        ("a third of 1,000 moves", bed.clone(), bed.write(Change::Drain(first.clone()))),
+        (
+            "a third of 1,000 moves",
+            bed.clone(),
+            bed.write(Change::Drain(first.clone())),
+        ),
         ("", drained.clone(), drained.write(Change::Undrain(first))),
         ("", lost.clone(), lost.write(Change::RemoveNode(idle))),
         ("", silent.clone(), silent.write(Change::RemoveDeadNode(name("keeper")))),
@@ -168,7 +218,10 @@ fn of_runs(bed: &Bed) -> Vec<(&'static str, Bed, Command)> {
     let started = crashed.after(crashed.started("/t/s5/c50"));
     let unwanted = crashed.after(crashed.write(Change::Stop(path("/t/s5/c50"))));
     let run = unwanted.run("/t/s5/c50");
-    let never = Observation::NeverStarted { path: path("/t/s5/c50"), incarnation: run.incarnation };
+    let never = Observation::NeverStarted {
+        path: path("/t/s5/c50"),
+        incarnation: run.incarnation,
+    };
     vec![
         ("", crashed.clone(), crashed.started("/t/s5/c50")),
         ("", started.clone(), started.ready("/t/s5/c50")),
@@ -181,15 +234,20 @@ fn of_runs(bed: &Bed) -> Vec<(&'static str, Bed, Command)> {
 
 fn of_mail(bed: &Bed) -> Vec<(&'static str, Bed, Command)> {
     let at = path("/w/p");
-    let send =
-        |count| Change::Send { to: at.clone(), messages: vec![NewMessage::of(vec![b'x'; 100]); count], asks: None };
+    let send = |count| Change::Send {
+        to: at.clone(),
+        messages: vec![NewMessage::of(vec![b'x'; 100]); count],
+        asks: None,
+    };
     let paused = bed.after(bed.write(Change::Pause(at.clone())));
     let again = bed.after(bed.exit("/w/p/5"));
     let again = again.after(again.started("/w/p/5"));
     let again = again.after(again.ready("/w/p/5"));
     let (from, letters) = (at.clone(), Letters::default());
     let done = Word::Done { reply: None };
-    let failed = Word::Failed { error: "it cannot be handled".into() };
+    let failed = Word::Failed {
+        error: "it cannot be handled".into(),
+    };
     vec![
         ("1", bed.clone(), bed.write(send(1))),
         ("100", bed.clone(), bed.write(send(BATCH))),
@@ -198,7 +256,15 @@ fn of_mail(bed: &Bed) -> Vec<(&'static str, Bed, Command)> {
         ("100 failed", bed.clone(), bed.settle("/w/p/5", &failed)),
         ("", bed.clone(), bed.write(Change::Pause(at.clone()))),
         ("", paused.clone(), paused.write(Change::Resume(at.clone()))),
-        ("", bed.clone(), bed.write(Change::Redrive { from: from.clone(), letters: letters.clone(), rate: None })),
+        (
+            "",
+            bed.clone(),
+            bed.write(Change::Redrive {
+                from: from.clone(),
+                letters: letters.clone(),
+                rate: None,
+            }),
+        ),
         ("", bed.clone(), bed.write(Change::PurgeDead { from, letters })),
         ("", bed.clone(), bed.write(Change::PurgeWaiting(at))),
     ]
@@ -219,7 +285,12 @@ impl Bed {
         for node in NODES {
             bed = bed.after(bed.request(node));
             let (node, session) = (name(node), bed.session(&name(node)));
-            bed = bed.after(Command::NodeKnows { node, session, enforces: None, rules: pando_supervision::RULES });
+            bed = bed.after(Command::NodeKnows {
+                node,
+                session,
+                enforces: None,
+                rules: pando_supervision::RULES,
+            });
         }
         for spec in [thousand(), group(), workers()] {
             bed = bed.after(bed.write(Change::Apply(spec)));
@@ -236,14 +307,20 @@ impl Bed {
     }
 
     fn stamp(&self) -> Stamp {
-        Stamp { at: self.cluster.head.now, wall: 1_700_000_000_000 }
+        Stamp {
+            at: self.cluster.head.now,
+            wall: 1_700_000_000_000,
+        }
     }
 
     fn proves(&self, name: &str, command: &Command) {
         let mut after = self.cluster.clone();
         let outcome = apply(&mut after, self.stamp(), command.clone()).outcome;
         assert!(outcome.is_ok(), "{name}: {outcome:?}");
-        assert!(after != self.cluster || matches!(command, Command::Tick), "{name} makes no difference");
+        assert!(
+            after != self.cluster || matches!(command, Command::Tick),
+            "{name} makes no difference"
+        );
     }
 
     fn after(&self, command: Command) -> Self {
@@ -258,7 +335,13 @@ impl Bed {
     fn all_ready(mut self) -> Self {
         // A group starts one member after the other.
         let is_new = |bed: &Self, path: &&Path| bed.cluster.run(path).is_some_and(|run| run.stage == Stage::Assigned);
-        while let Some(path) = self.cluster.members.keys().find(|path| is_new(&self, path)).map(ToString::to_string) {
+        while let Some(path) = self
+            .cluster
+            .members
+            .keys()
+            .find(|path| is_new(&self, path))
+            .map(ToString::to_string)
+        {
             self = self.after(self.started(&path));
             self = self.after(self.ready(&path));
             if path.starts_with("/w/") {
@@ -272,21 +355,35 @@ impl Bed {
         while count > 0 {
             let messages = vec![NewMessage::of(vec![b'x'; 100]); BATCH.min(count)];
             count -= messages.len();
-            self = self.after(self.write(Change::Send { to: path("/w/p"), messages, asks: None }));
+            self = self.after(self.write(Change::Send {
+                to: path("/w/p"),
+                messages,
+                asks: None,
+            }));
         }
         self
     }
 
     fn run(&self, text: &str) -> &Run {
-        self.cluster.run(&path(text)).unwrap_or_else(|| panic!("{text} has no run"))
+        self.cluster
+            .run(&path(text))
+            .unwrap_or_else(|| panic!("{text} has no run"))
     }
 
     fn session(&self, node: &NodeName) -> SessionId {
-        self.cluster.nodes[node].current.unwrap_or_else(|| panic!("{node} has no session"))
+        self.cluster.nodes[node]
+            .current
+            .unwrap_or_else(|| panic!("{node} has no session"))
     }
 
     fn write(&self, change: Change) -> Command {
-        Command::Write(Write { client: ClientId(self.commands), sequence: 1, lowest_unanswered: 1, change, by: None })
+        Command::Write(Write {
+            client: ClientId(self.commands),
+            sequence: 1,
+            lowest_unanswered: 1,
+            change,
+            by: None,
+        })
     }
 
     fn request(&self, node: &str) -> Command {
@@ -295,7 +392,11 @@ impl Bed {
             nonce: u64::try_from(self.commands).expect("few commands"),
             address: format!("{node}:4600"),
             role: NodeRole::Voter,
-            labels: if node == "keeper" { vec!["keeps=it".parse().expect("a label")] } else { Vec::new() },
+            labels: if node == "keeper" {
+                vec!["keeps=it".parse().expect("a label")]
+            } else {
+                Vec::new()
+            },
             slots: if node == "idle" { 0 } else { 5_000 },
             pid: 1,
             proven_over: Vec::new(),
@@ -305,7 +406,11 @@ impl Bed {
 
     fn end(&self, node: &str) -> Command {
         let node = name(node);
-        Command::EndSession { session: self.session(&node), node, proof: EndProof::Lease }
+        Command::EndSession {
+            session: self.session(&node),
+            node,
+            proof: EndProof::Lease,
+        }
     }
 
     fn observe(&self, node: &str, observation: Observation) -> Command {
@@ -313,8 +418,17 @@ impl Bed {
         // One that leaves has no current session, and says that it has left under its former one.
         let newest = self.cluster.nodes[&node].sessions.keys().next_back().copied();
         let session = newest.unwrap_or_else(|| panic!("{node} has no session"));
-        let number = self.cluster.session(&node, session).map_or(0, |session| session.observed) + 1;
-        Command::Observe { node, session, number, observation }
+        let number = self
+            .cluster
+            .session(&node, session)
+            .map_or(0, |session| session.observed)
+            + 1;
+        Command::Observe {
+            node,
+            session,
+            number,
+            observation,
+        }
     }
 
     fn observe_of(&self, text: &str, of: impl FnOnce(Path, Incarnation) -> Observation) -> Command {
@@ -323,7 +437,12 @@ impl Bed {
     }
 
     fn started(&self, text: &str) -> Command {
-        self.observe_of(text, |path, incarnation| Observation::Started { path, incarnation, pid: 7, is_ready: false })
+        self.observe_of(text, |path, incarnation| Observation::Started {
+            path,
+            incarnation,
+            pid: 7,
+            is_ready: false,
+        })
     }
 
     fn ready(&self, text: &str) -> Command {
@@ -331,8 +450,15 @@ impl Bed {
     }
 
     fn worker_ready(&self, text: &str) -> Command {
-        let readiness = Readiness { starts: true, prefetch: PREFETCH };
-        self.observe_of(text, |path, incarnation| Observation::WorkerReady { path, incarnation, readiness })
+        let readiness = Readiness {
+            starts: true,
+            prefetch: PREFETCH,
+        };
+        self.observe_of(text, |path, incarnation| Observation::WorkerReady {
+            path,
+            incarnation,
+            readiness,
+        })
     }
 
     /// It crashes; a worker on the first of what it holds.
@@ -352,19 +478,36 @@ impl Bed {
             unstarted: Vec::new(),
             stderr,
         };
-        self.observe_of(text, |path, incarnation| Observation::Exited { path, incarnation, exit, started })
+        self.observe_of(text, |path, incarnation| Observation::Exited {
+            path,
+            incarnation,
+            exit,
+            started,
+        })
     }
 
     fn holds(&self, text: &str) -> Vec<u64> {
-        let worker = self.cluster.mailbox(&path("/w/p")).and_then(|mailbox| mailbox.workers.get(&path(text)));
-        worker.and_then(|worker| worker.run.as_ref()).map(|run| run.held.keys().copied().collect()).unwrap_or_default()
+        let worker = self
+            .cluster
+            .mailbox(&path("/w/p"))
+            .and_then(|mailbox| mailbox.workers.get(&path(text)));
+        worker
+            .and_then(|worker| worker.run.as_ref())
+            .map(|run| run.held.keys().copied().collect())
+            .unwrap_or_default()
     }
 
     /// A worker says this of [`BATCH`] messages that it holds.
     fn settle(&self, text: &str, word: &Word) -> Command {
         let hands: Vec<u64> = self.holds(text).into_iter().take(BATCH).collect();
         assert_eq!(hands.len(), BATCH, "{text} holds fewer");
-        let settled = hands.into_iter().map(|hand| Settlement { hand, word: word.clone() }).collect();
+        let settled = hands
+            .into_iter()
+            .map(|hand| Settlement {
+                hand,
+                word: word.clone(),
+            })
+            .collect();
         self.observe(self.run(text).node.as_str(), Observation::Settled(settled))
     }
 }
@@ -375,9 +518,15 @@ fn thousand() -> TreeSpec {
 
 /// Supervisors whose children have this as an argument.
 fn supervisors(argument: &str) -> Vec<ChildSpec> {
-    let child = |n| process(&format!("c{n}"), |_, process| process.command.args = vec![argument.into()]);
+    let child = |n| {
+        process(&format!("c{n}"), |_, process| {
+            process.command.args = vec![argument.into()]
+        })
+    };
     let children = || (0..CHILDREN).map(child).collect();
-    (0..SUPERVISORS).map(|n| nested(&format!("s{n}"), |_, _| {}, children())).collect()
+    (0..SUPERVISORS)
+        .map(|n| nested(&format!("s{n}"), |_, _| {}, children()))
+        .collect()
 }
 
 fn group() -> TreeSpec {
@@ -395,11 +544,27 @@ fn kept() -> TreeSpec {
 }
 
 fn workers() -> TreeSpec {
-    let mut process = ProcessSpec::new(Program { program: "work".into(), args: Vec::new() });
-    process.mailbox = Some(MailboxSpec { prefetch: PREFETCH, ..MailboxSpec::default() });
-    let pool = Pool { count: WORKERS, intensity: Intensity::default(), process: Arc::new(process) };
+    let mut process = ProcessSpec::new(Program {
+        program: "work".into(),
+        args: Vec::new(),
+    });
+    process.mailbox = Some(MailboxSpec {
+        prefetch: PREFETCH,
+        ..MailboxSpec::default()
+    });
+    let pool = Pool {
+        count: WORKERS,
+        intensity: Intensity::default(),
+        process: Arc::new(process),
+    };
     let (restart, backoff) = (Restart::Permanent, Backoff::default());
-    let pool = ChildSpec { id: name("p"), restart, backoff, significant: false, work: Work::Pool(pool) };
+    let pool = ChildSpec {
+        id: name("p"),
+        restart,
+        backoff,
+        significant: false,
+        work: Work::Pool(pool),
+    };
     tree("w", |_| {}, vec![pool])
 }
 

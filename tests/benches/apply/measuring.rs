@@ -17,7 +17,9 @@ pub fn measure(cases: &[(String, Bed, Command)]) {
     for (name, bed, command) in cases {
         let setup = || (bed.cluster.clone(), command.clone());
         let routine = |(mut cluster, command)| (apply(&mut cluster, bed.stamp(), command), cluster);
-        criterion.bench_function(name, |bencher| bencher.iter_batched(setup, routine, BatchSize::SmallInput));
+        criterion.bench_function(name, |bencher| {
+            bencher.iter_batched(setup, routine, BatchSize::SmallInput)
+        });
     }
     at_two_sizes(&mut criterion);
     in_a_fleet(&mut criterion);
@@ -45,7 +47,11 @@ fn in_a_fleet(criterion: &mut Criterion) {
     let fleet = LazyCell::new(|| {
         let mut load = Load::new(&[10_000; 1_000]);
         for number in 0..20 {
-            load.apply(tree(&format!("t{number}"), |_| {}, vec![pool("pool", 1_000, |_, _| {})]));
+            load.apply(tree(
+                &format!("t{number}"),
+                |_| {},
+                vec![pool("pool", 1_000, |_, _| {})],
+            ));
             load.advance(Duration::from_secs(1));
         }
         for child in load.running().map(ToString::to_string).collect::<Vec<_>>() {
@@ -59,7 +65,10 @@ fn in_a_fleet(criterion: &mut Criterion) {
         assert_eq!(load.running().count(), 20_000, "all children are assigned again");
         load
     };
-    criterion.benchmark_group("fleet").sample_size(10).bench_function("loss of 100 nodes", |bencher| {
-        bencher.iter_batched(|| (*fleet).clone(), routine, BatchSize::PerIteration);
-    });
+    criterion
+        .benchmark_group("fleet")
+        .sample_size(10)
+        .bench_function("loss of 100 nodes", |bencher| {
+            bencher.iter_batched(|| (*fleet).clone(), routine, BatchSize::PerIteration);
+        });
 }

@@ -18,18 +18,30 @@ pub fn routes(cluster: &Cluster, curl: &Curl) {
     )
     .ok();
     for (key, reply) in [("a%26b", "1234!"), ("c", "x!"), ("d", "!")] {
-        assert_eq!(curl.send(&format!("POST /v1/ask/k/actor?key={key}"), "!").ok()["reply"], reply);
+        assert_eq!(
+            curl.send(&format!("POST /v1/ask/k/actor?key={key}"), "!").ok()["reply"],
+            reply
+        );
     }
-    curl.send("POST /v1/messages/k/actor?expires=soon", "lost").problem("bad-request");
-    for wrong in
-        [json!({ "payload": "lost", "key": "" }), json!({ "payload": "lost", "headers": { "pando=key": "c" } })]
-    {
-        curl.send("POST /v1/batches/k/actor", json!([wrong]).to_string()).problem("bad-message");
+    curl.send("POST /v1/messages/k/actor?expires=soon", "lost")
+        .problem("bad-request");
+    for wrong in [
+        json!({ "payload": "lost", "key": "" }),
+        json!({ "payload": "lost", "headers": { "pando=key": "c" } }),
+    ] {
+        curl.send("POST /v1/batches/k/actor", json!([wrong]).to_string())
+            .problem("bad-message");
     }
 
     let pages = curl.pages("/v1/states/k/actor?limit=1");
-    assert_eq!((pages.len(), json!(pages.concat())), (3, printed(cluster, "state ls k/actor")));
-    assert_eq!(curl.ok("GET /v1/state/k/actor?key=c"), printed(cluster, "state show k/actor c"));
+    assert_eq!(
+        (pages.len(), json!(pages.concat())),
+        (3, printed(cluster, "state ls k/actor"))
+    );
+    assert_eq!(
+        curl.ok("GET /v1/state/k/actor?key=c"),
+        printed(cluster, "state show k/actor c")
+    );
     curl.send("POST /v1/ask/k/actor?key=d", "reject").problem("no-reply");
     let letters = curl.ok("GET /v1/dead-letters/k/actor");
     assert_eq!([&letters[0]["key"], &letters[0]["state"]], ["d", "!"]);
@@ -37,7 +49,8 @@ pub fn routes(cluster: &Cluster, curl: &Curl) {
 
     assert_eq!(curl.ok("DELETE /v1/state/k/actor?key=c")["count"], 1);
     for method in ["GET", "DELETE"] {
-        curl.call(&format!("{method} /v1/state/k/actor?key=c")).problem("not-found");
+        curl.call(&format!("{method} /v1/state/k/actor?key=c"))
+            .problem("not-found");
     }
     curl.call("DELETE /v1/states/k/actor").problem("bad-request");
     assert_eq!(curl.ok("DELETE /v1/states/k/actor?all=true")["count"], 2);
@@ -45,10 +58,13 @@ pub fn routes(cluster: &Cluster, curl: &Curl) {
 
 #[tokio::test]
 async fn the_dashboard_shows_state_as_text_and_deletes_it() {
-    let Some((cluster, curl)) = start(one_voter()).await else { return };
+    let Some((cluster, curl)) = start(one_voter()).await else {
+        return;
+    };
     start_actors(&cluster);
     curl.send("POST /v1/ask/k/actor?key=%3Ci%3E", "<b>").ok();
-    curl.send("POST /v1/ask/k/actor?key=%3Ci%3E", "reject").problem("no-reply");
+    curl.send("POST /v1/ask/k/actor?key=%3Ci%3E", "reject")
+        .problem("no-reply");
     let cookie = format!("pando-token-test={}", curl.flags[1]);
     let browser = curl.with(&["--cookie", &cookie, "-H", "Sec-Fetch-Site: same-origin"]);
     let subject = "path=/k/actor&key=%3Ci%3E";
@@ -66,6 +82,19 @@ async fn the_dashboard_shows_state_as_text_and_deletes_it() {
     assert!(browser.call("GET /ui/").text.contains("has 1 held key"));
     let question = browser.call(&format!("GET /ui/action?do=delete-state&{subject}")).text;
     assert!(question.contains(r#"name="key" value="&lt;i&gt;""#), "{question}");
-    assert_eq!(browser.send("POST /ui/action", format!("do=delete-state&{subject}&affected=1&until=0")).status, 303);
-    assert!(browser.call(&format!("GET /ui/key?{subject}")).text.contains("This key has no state."));
+    assert_eq!(
+        browser
+            .send(
+                "POST /ui/action",
+                format!("do=delete-state&{subject}&affected=1&until=0")
+            )
+            .status,
+        303
+    );
+    assert!(
+        browser
+            .call(&format!("GET /ui/key?{subject}"))
+            .text
+            .contains("This key has no state.")
+    );
 }

@@ -11,11 +11,20 @@ use super::{Curl, one_voter, spec, start};
 
 #[tokio::test]
 async fn malformed_and_oversized_requests_are_refused() {
-    let Some((_cluster, curl)) = start(one_voter()).await else { return };
+    let Some((_cluster, curl)) = start(one_voter()).await else {
+        return;
+    };
     let slow = begin(&curl, "POST /v1/messages/t/w", 10);
     curl.call("GET /v1/nothing").problem("no-route");
     curl.call("GET /v1/stop/t").problem("wrong-method");
-    for url in ["tree/T", "tree/%ff", "tree?limit=0", "tree?stale=perhaps", "events?after=x", "wait/t?timeout=1h"] {
+    for url in [
+        "tree/T",
+        "tree/%ff",
+        "tree?limit=0",
+        "tree?stale=perhaps",
+        "events?after=x",
+        "wait/t?timeout=1h",
+    ] {
         curl.call(&format!("GET /v1/{url}")).problem("bad-request");
     }
     for deep in ["{\"a\":".repeat(100_000), format!("a = {}", "[".repeat(100_000))] {
@@ -23,14 +32,23 @@ async fn malformed_and_oversized_requests_are_refused() {
     }
     curl.ok("POST /v1/pause/t/w");
     for curl in [curl.clone(), curl.with(&["-H", "Transfer-Encoding: chunked"])] {
-        curl.send("POST /v1/messages/t/w", vec![0; MAX_PAYLOAD + 1]).problem("too-large");
+        curl.send("POST /v1/messages/t/w", vec![0; MAX_PAYLOAD + 1])
+            .problem("too-large");
     }
-    curl.send("POST /v1/lines/t/w", "x\n".repeat(MAX_BATCH + 1)).problem("too-large");
-    curl.send(&format!("POST /v1/lines/t/w?header=a={}", "b".repeat(1_000)), "x\n".repeat(MAX_BATCH))
+    curl.send("POST /v1/lines/t/w", "x\n".repeat(MAX_BATCH + 1))
         .problem("too-large");
+    curl.send(
+        &format!("POST /v1/lines/t/w?header=a={}", "b".repeat(1_000)),
+        "x\n".repeat(MAX_BATCH),
+    )
+    .problem("too-large");
     curl.send("POST /v1/messages/t/w", vec![0; MAX_PAYLOAD]).ok();
     curl.send("POST /v1/lines/t/w", "x\n".repeat(MAX_BATCH)).ok();
-    curl.send("PUT /v1/specs/t", spec().replace("retry_delay", "max_messages = 10001, retry_delay")).ok();
+    curl.send(
+        "PUT /v1/specs/t",
+        spec().replace("retry_delay", "max_messages = 10001, retry_delay"),
+    )
+    .ok();
     curl.send("POST /v1/messages/t/w", "x").problem("mailbox-full");
     curl.ok("DELETE /v1/specs/t?dead_letter=true");
     let count = || curl.ok("DELETE /v1/dead-letters/t/w?dry_run=true");
@@ -55,21 +73,41 @@ async fn malformed_and_oversized_requests_are_refused() {
 
 #[tokio::test]
 async fn the_rate_limit_spares_health_checks() {
-    let Some((_cluster, curl)) = start(Options { flags: vec!["--http-rate=1".into()], ..one_voter() }).await else {
+    let Some((_cluster, curl)) = start(Options {
+        flags: vec!["--http-rate=1".into()],
+        ..one_voter()
+    })
+    .await
+    else {
         return;
     };
-    let refused = wait_until_blocking("the limit", SOON, || curl.call("GET /v1/nodes"), |answer| answer.status != 200);
+    let refused = wait_until_blocking(
+        "the limit",
+        SOON,
+        || curl.call("GET /v1/nodes"),
+        |answer| answer.status != 200,
+    );
     refused.problem("rate-limited");
-    assert_eq!((refused.header("retry-after"), curl.call("GET /healthz").status), (Some("1"), 200));
+    assert_eq!(
+        (refused.header("retry-after"), curl.call("GET /healthz").status),
+        (Some("1"), 200)
+    );
 }
 
 #[tokio::test]
 async fn idle_connections_fill_a_port_only_until_they_are_closed() {
-    let Some((_cluster, curl)) = start(one_voter()).await else { return };
-    let idle: Vec<_> = (0..512).map(|_| TcpStream::connect(curl.base.trim_start_matches("http://")).unwrap()).collect();
+    let Some((_cluster, curl)) = start(one_voter()).await else {
+        return;
+    };
+    let idle: Vec<_> = (0..512)
+        .map(|_| TcpStream::connect(curl.base.trim_start_matches("http://")).unwrap())
+        .collect();
     assert_eq!(curl.call("GET /healthz").status, 200);
     let is_closed = |mut one: &TcpStream| one.set_nonblocking(true).and_then(|()| one.read(&mut [0])).is_ok();
-    assert!(idle.iter().any(is_closed), "the request did not wait for a free connection");
+    assert!(
+        idle.iter().any(is_closed),
+        "the request did not wait for a free connection"
+    );
 }
 
 /// Sends only the head of a request.

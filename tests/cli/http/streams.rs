@@ -13,7 +13,9 @@ use super::{one_voter, start};
 
 #[tokio::test]
 async fn a_wait_ends_only_for_its_path_and_lost_events_are_reported() {
-    let Some((mut cluster, curl)) = start(one_voter()).await else { return };
+    let Some((mut cluster, curl)) = start(one_voter()).await else {
+        return;
+    };
     let now = curl.call("GET /v1/events?path=/t/a&after=latest");
     assert_eq!(now.ok(), json!([]));
     let mut waiting = curl.stream(&(now.next().unwrap() + "&wait=1m&limit=1"));
@@ -25,8 +27,18 @@ async fn a_wait_ends_only_for_its_path_and_lost_events_are_reported() {
     assert_ne!(logs.line_with("hello"), first_line);
 
     let write = |sequence: u64| {
-        let change = if sequence.is_multiple_of(2) { Change::Pause } else { Change::Resume }(path("/t/w"));
-        Write { client: ClientId(1), sequence, lowest_unanswered: 1, change, by: None }
+        let change = if sequence.is_multiple_of(2) {
+            Change::Pause
+        } else {
+            Change::Resume
+        }(path("/t/w"));
+        Write {
+            client: ClientId(1),
+            sequence,
+            lowest_unanswered: 1,
+            change,
+            by: None,
+        }
     };
     let client = cluster.client_of("n1");
     for writes in (1..=EVENTS_KEPT as u64).map(write).collect::<Vec<_>>().chunks(256) {
@@ -34,39 +46,77 @@ async fn a_wait_ends_only_for_its_path_and_lost_events_are_reported() {
     }
     curl.call(&now.next().unwrap()).problem("too-old");
     for id in ["Last-Event-ID: 1", "Last-Event-ID: 999999"] {
-        curl.with(&["-H", id]).call("GET /v1/events/stream?after=latest").problem("too-old");
+        curl.with(&["-H", id])
+            .call("GET /v1/events/stream?after=latest")
+            .problem("too-old");
     }
 
     // Some older events are left, and the links lead across the gaps between them.
     let all = curl.ok("GET /v1/events?limit=10000").as_array().unwrap().clone();
     let older = &all[..all.len() - EVENTS_KEPT];
     assert!(older.iter().any(|event| event["kind"] == "node_up"), "{older:?}");
-    assert!(older.iter().any(|event| event["kind"] == "member_restarted" && event["by"] == "token root"), "{older:?}");
-    let pages = std::iter::successors(Some(curl.call("GET /v1/events?limit=1")), |page| Some(curl.call(&page.next()?)));
-    assert!(pages.map(|page| page.ok()[0].clone()).take(older.len() + 2).eq(all[..older.len() + 2].iter().cloned()));
-    assert!(crate::pando(&cluster, "events").with_code(0).stdout.contains("(by token root)"));
+    assert!(
+        older
+            .iter()
+            .any(|event| event["kind"] == "member_restarted" && event["by"] == "token root"),
+        "{older:?}"
+    );
+    let pages = std::iter::successors(Some(curl.call("GET /v1/events?limit=1")), |page| {
+        Some(curl.call(&page.next()?))
+    });
+    assert!(
+        pages
+            .map(|page| page.ok()[0].clone())
+            .take(older.len() + 2)
+            .eq(all[..older.len() + 2].iter().cloned())
+    );
+    assert!(
+        crate::pando(&cluster, "events")
+            .with_code(0)
+            .stdout
+            .contains("(by token root)")
+    );
     let log = std::fs::read_to_string(cluster.node("n1").log()).unwrap();
-    assert!(log.lines().any(|line| line.contains("by=token root") && line.contains("member_restarted")));
+    assert!(
+        log.lines()
+            .any(|line| line.contains("by=token root") && line.contains("member_restarted"))
+    );
 }
 
 #[tokio::test]
 async fn a_stream_of_logs_passes_proxies_and_resumes_exactly() {
-    let Some((mut cluster, curl)) = start(Options::default()).await else { return };
+    let Some((mut cluster, curl)) = start(Options::default()).await else {
+        return;
+    };
     let spec = "name = 'n'\n[[children]]\nid = 'a'\ncount = 2\ncommand = ['sh', '-c', 'seq 3; exec sleep 999']";
     curl.send("PUT /v1/specs/n", spec).ok();
     let events = curl.with(&["-H", "Accept: text/event-stream"]);
     let lines = |text: &str| -> Vec<(String, String)> {
-        let events = text.split("\n\n").filter_map(|event| event.strip_prefix("id: ")?.split_once("\ndata: "));
+        let events = text
+            .split("\n\n")
+            .filter_map(|event| event.strip_prefix("id: ")?.split_once("\ndata: "));
         events.map(|(id, data)| (id.into(), data.into())).collect()
     };
-    let all =
-        wait_until_blocking("the lines", SOON, || lines(&events.call("GET /v1/logs/n").text), |all| all.len() == 6);
+    let all = wait_until_blocking(
+        "the lines",
+        SOON,
+        || lines(&events.call("GET /v1/logs/n").text),
+        |all| all.len() == 6,
+    );
     for (index, (id, _)) in all.iter().enumerate() {
-        let resumed = events.at(&mut cluster, "n2").with(&["-H", &format!("Last-Event-ID: {id}")]);
+        let resumed = events
+            .at(&mut cluster, "n2")
+            .with(&["-H", &format!("Last-Event-ID: {id}")]);
         let data = |lines: &[(String, String)]| lines.iter().map(|(_, data)| data.clone()).collect::<BTreeSet<_>>();
-        assert_eq!(data(&lines(&resumed.call("GET /v1/logs/n").text)), data(&all[index + 1..]));
+        assert_eq!(
+            data(&lines(&resumed.call("GET /v1/logs/n").text)),
+            data(&all[index + 1..])
+        );
     }
-    events.with(&["-H", "Last-Event-ID: 17"]).call("GET /v1/logs/n").problem("bad-request");
+    events
+        .with(&["-H", "Last-Event-ID: 17"])
+        .call("GET /v1/logs/n")
+        .problem("bad-request");
     for line in ["GET /v1/logs/n", "GET /v1/backup"] {
         assert_eq!(curl.call(line).header("x-accel-buffering"), Some("no"));
     }
@@ -92,7 +142,9 @@ async fn a_stream_of_logs_passes_proxies_and_resumes_exactly() {
 
 #[tokio::test]
 async fn a_client_continues_on_another_node_and_reads_stale_data_without_a_majority() {
-    let Some((mut cluster, curl)) = start(Options::default()).await else { return };
+    let Some((mut cluster, curl)) = start(Options::default()).await else {
+        return;
+    };
     let leader = cluster.leader().await;
     let others = cluster.others(&leader);
     let (first, second) = (curl.at(&mut cluster, &leader), curl.at(&mut cluster, &others[0]));
@@ -106,14 +158,20 @@ async fn a_client_continues_on_another_node_and_reads_stale_data_without_a_major
 
     cluster.node(&leader).kill();
     assert_eq!(second.with(&key).send("POST /v1/messages/t/w", "x").ok()["known"], 1);
-    let mut resumed =
-        second.with(&["-H", &format!("Last-Event-ID: {seen}")]).stream("GET /v1/events/stream?after=latest");
+    let mut resumed = second
+        .with(&["-H", &format!("Last-Event-ID: {seen}")])
+        .stream("GET /v1/events/stream?after=latest");
     assert_eq!(resumed.line_with("data: "), event);
     resumed.line_with("leader_elected");
 
     cluster.node(&others[1]).kill();
-    wait_until_blocking("a refusal", SOON, || second.call("GET /v1/tree"), |answer| answer.status != 200)
-        .problem("no-leader");
+    wait_until_blocking(
+        "a refusal",
+        SOON,
+        || second.call("GET /v1/tree"),
+        |answer| answer.status != 200,
+    )
+    .problem("no-leader");
     let stale = second.call("GET /v1/mailboxes?stale=true");
     assert_eq!(stale.ok()[0]["waiting"], 1);
     assert_ne!(stale.header("pando-view-age-ms").unwrap(), "0");

@@ -23,7 +23,10 @@ impl Answers for Cluster {
 
 impl Answers for Client {
     async fn ask(&self, query: Query) -> Value {
-        let call = Call::Read { query, freshness: Freshness::Linearizable };
+        let call = Call::Read {
+            query,
+            freshness: Freshness::Linearizable,
+        };
         let read = async || self.call(call.clone(), SOON).await;
         let is_confirmed = |reply: &Result<_, _>| matches!(reply, Ok(Reply::Found { view, .. }) if view.confirmed);
         let Ok(Reply::Found { found, .. }) = wait_until("a confirmed answer", SOON, read, is_confirmed).await else {

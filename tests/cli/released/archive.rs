@@ -30,7 +30,10 @@ pub fn unpacked(release: &str) -> TempDir {
 /// The JSON values in a file of `said/`.
 pub fn shown(folder: &TempDir, name: &str) -> Vec<Value> {
     let text = fs::read_to_string(folder.path().join("said").join(name)).unwrap();
-    serde_json::Deserializer::from_str(&text).into_iter().map(Result::unwrap).collect()
+    serde_json::Deserializer::from_str(&text)
+        .into_iter()
+        .map(Result::unwrap)
+        .collect()
 }
 
 /// The rows in a file of `said/` that holds one list.
@@ -40,7 +43,10 @@ pub fn shown_rows(folder: &TempDir, name: &str) -> Vec<Value> {
 
 /// The row of a member in the tree that the release showed.
 pub fn shown_row(folder: &TempDir, member: &str) -> Value {
-    shown_rows(folder, "tree.json").into_iter().find(|row| row["path"] == member).unwrap()
+    shown_rows(folder, "tree.json")
+        .into_iter()
+        .find(|row| row["path"] == member)
+        .unwrap()
 }
 
 /// Whether a shown row is that of a job on every node. Its history and counters end with a stop or a restore.
@@ -56,7 +62,9 @@ pub async fn states_from(folder: &TempDir, node: &str, event: u64) -> Vec<Cluste
     let mut log = LogStore::open(&data.join("log"), &LogOptions::default()).unwrap();
     let entries = RaftLogReader::<Types>::try_get_log_entries(&mut log, header.applied.unwrap().index + 1..);
     for entry in entries.await.unwrap() {
-        let EntryPayload::Normal(sealed) = entry.payload else { continue };
+        let EntryPayload::Normal(sealed) = entry.payload else {
+            continue;
+        };
         let batch = sealed.open().unwrap();
         for command in batch.commands {
             apply(&mut state, batch.stamp, command);

@@ -41,7 +41,12 @@ async fn the_folder_of_the_fourth_release_gives_a_working_cluster() {
     let grove = Grove::open(&folder);
     assert_eq!(grove.client.ask(Query::ClusterId).await, shown_id(&folder));
     for set in SETS {
-        assert!(grove.pando(&format!("logs /cron-{set}/report")).stdout.contains("2024-02-28T21:00:00Z"));
+        assert!(
+            grove
+                .pando(&format!("logs /cron-{set}/report"))
+                .stdout
+                .contains("2024-02-28T21:00:00Z")
+        );
     }
     assert_works(&grove).await;
     agents::assert_lost_ones_are_avoided(&grove).await;

@@ -72,7 +72,9 @@ impl<'f> Grove<'f> {
             fs::copy(folder.path().join("data/ca").join(file), authority.join(file)).unwrap();
         }
         let grove = Self::start(folder, "new");
-        let summary = grove.pando("cluster snapshot inspect said/backup.pando --output json").json();
+        let summary = grove
+            .pando("cluster snapshot inspect said/backup.pando --output json")
+            .json();
         assert_holds("backup", &summary, &shown(folder, "backup.json")[0]);
         grove.pando("cluster snapshot restore said/backup.pando");
         grove
@@ -86,7 +88,13 @@ impl<'f> Grove<'f> {
         let nodes = nodes_of(&data);
         let endpoints = nodes.iter().map(|node| format!("127.0.0.1:{}", node["port"])).collect();
         let client = Client::new(Identity::load(&data.join("identities/admin")).unwrap(), endpoints).unwrap();
-        Self { folder, data, client, http: format!("127.0.0.1:{}", nodes[0]["http"]), dev }
+        Self {
+            folder,
+            data,
+            client,
+            http: format!("127.0.0.1:{}", nodes[0]["http"]),
+            dev,
+        }
     }
 
     /// Runs `pando`, which must succeed.
@@ -142,7 +150,10 @@ impl<'f> Grove<'f> {
 /// Sends an HTTP request with these further header lines, and returns the whole answer.
 pub fn get(mut stream: TcpStream, target: &str, headers: &str) -> io::Result<String> {
     stream.set_read_timeout(Some(SOON))?;
-    let request = format!("GET {target} HTTP/1.0\r\nHost: {}\r\n{headers}\r\n", stream.peer_addr()?);
+    let request = format!(
+        "GET {target} HTTP/1.0\r\nHost: {}\r\n{headers}\r\n",
+        stream.peer_addr()?
+    );
     stream.write_all(request.as_bytes())?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;
@@ -152,12 +163,17 @@ pub fn get(mut stream: TcpStream, target: &str, headers: &str) -> io::Result<Str
 /// The path, the state and the restarts of each row of a tree.
 fn states(tree: &Value) -> Vec<String> {
     let rows = tree.as_array().unwrap().iter();
-    rows.map(|row| format!("{} {} {}", text_of(row, "path"), text_of(row, "state"), row["restarts"])).collect()
+    rows.map(|row| format!("{} {} {}", text_of(row, "path"), text_of(row, "state"), row["restarts"]))
+        .collect()
 }
 
 /// Leaves out the children of the pools on every node. They are listed in the order in which their nodes came up.
 fn with_fixed_order(states: &[String]) -> impl Iterator<Item = &String> {
-    states.iter().filter(|state| !["/exporter/", "/sweep/", "/resting/"].iter().any(|pool| state.contains(pool)))
+    states.iter().filter(|state| {
+        !["/exporter/", "/sweep/", "/resting/"]
+            .iter()
+            .any(|pool| state.contains(pool))
+    })
 }
 
 fn nodes_of(data: &Path) -> Vec<Value> {

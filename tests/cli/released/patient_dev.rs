@@ -22,23 +22,43 @@ impl PatientDev {
         let file = File::create(&log).unwrap();
         let mut command = Command::new(programs::folder().join("pando"));
         command.args(["dev", "--data", data]).current_dir(folder);
-        command.stdin(Stdio::null()).stdout(file.try_clone().unwrap()).stderr(file);
-        command.env_remove("PANDO_ENDPOINTS").env_remove("PANDO_IDENTITY").env_remove("PANDO_CONTEXT");
-        command.env("PANDO_HOME", folder.join("home")).env("XDG_STATE_HOME", folder.join("state"));
+        command
+            .stdin(Stdio::null())
+            .stdout(file.try_clone().unwrap())
+            .stderr(file);
+        command
+            .env_remove("PANDO_ENDPOINTS")
+            .env_remove("PANDO_IDENTITY")
+            .env_remove("PANDO_CONTEXT");
+        command
+            .env("PANDO_HOME", folder.join("home"))
+            .env("XDG_STATE_HOME", folder.join("state"));
         for flag in Timers::PATIENT.flags() {
             let (name, value) = flag.trim_start_matches('-').split_once('=').unwrap();
             command.env(format!("PANDO_NODE_{}", name.to_uppercase().replace('-', "_")), value);
         }
-        let dev = Self { process: command.spawn().unwrap(), log };
-        wait_until_blocking("the cluster", SOON, || dev.said(), |text| text.contains("Ctrl-C here stops everything."));
+        let dev = Self {
+            process: command.spawn().unwrap(),
+            log,
+        };
+        wait_until_blocking(
+            "the cluster",
+            SOON,
+            || dev.said(),
+            |text| text.contains("Ctrl-C here stops everything."),
+        );
         dev
     }
 
     /// Stops the cluster as Ctrl-C does, and waits for its end.
     pub fn interrupt(&mut self) {
         send(self.process.id(), Signal::INT);
-        let status =
-            wait_until_blocking("pando dev to end", SOON, || self.process.try_wait().unwrap(), Option::is_some);
+        let status = wait_until_blocking(
+            "pando dev to end",
+            SOON,
+            || self.process.try_wait().unwrap(),
+            Option::is_some,
+        );
         assert!(status.is_some_and(|status| status.success()), "{}", self.said());
     }
 

@@ -27,7 +27,12 @@ async fn the_folder_and_the_backup_of_the_second_release_give_working_clusters()
     }
     let folder = unpacked("32b8368");
     let grove = Grove::open(&folder);
-    assert!(grove.pando("logs /site-early/shipped").stdout.contains("first of early"));
+    assert!(
+        grove
+            .pando("logs /site-early/shipped")
+            .stdout
+            .contains("first of early")
+    );
     assert_works(&grove).await;
     grove.stop();
 

@@ -19,7 +19,10 @@ pub async fn checked_voter(folder: &TempDir, node: &str) -> Cluster {
     let tree = without(&shown(folder, "tree.json")[0], &["restart_rate", "verdict"]);
     assert_holds("tree", &state.ask(Query::Tree(None)).await, &tree);
     for member in shown(folder, "history.jsonl") {
-        assert_eq!(state.ask(Query::History(path_of(&member, "path"))).await, member["history"]);
+        assert_eq!(
+            state.ask(Query::History(path_of(&member, "path"))).await,
+            member["history"]
+        );
     }
     for service in shown(folder, "where.jsonl") {
         let rows = state.ask(Query::Where(Some(path_of(&service, "path")))).await;
@@ -31,21 +34,31 @@ pub async fn checked_voter(folder: &TempDir, node: &str) -> Cluster {
 /// Checks everything that does not change by itself: messages, dead letters, schedules, tokens and kept specs.
 pub async fn assert_content(folder: &TempDir, cluster: &impl Answers) {
     for letter in shown_rows(folder, "dead-letters.json") {
-        let query = Query::DeadLetter { of: path_of(&letter, "mailbox"), id: text_of(&letter, "id").into() };
+        let query = Query::DeadLetter {
+            of: path_of(&letter, "mailbox"),
+            id: text_of(&letter, "id").into(),
+        };
         assert_holds("letter", &cluster.ask(query).await[0], &letter);
     }
     assert_messages(folder, cluster, "messages.json").await;
     assert_timetable(folder, cluster).await;
     assert_tokens(folder, cluster).await;
     for tree in shown(folder, "specs.jsonl") {
-        assert_holds("specs", &cluster.ask(Query::Specs(path_of(&tree, "path").tree())).await, &tree["specs"]);
+        assert_holds(
+            "specs",
+            &cluster.ask(Query::Specs(path_of(&tree, "path").tree())).await,
+            &tree["specs"],
+        );
     }
 }
 
 /// Checks the messages that a file of `said/` lists.
 pub async fn assert_messages(folder: &TempDir, cluster: &impl Answers, file: &str) {
     for message in shown_rows(folder, file) {
-        let query = Query::Message { of: path_of(&message, "mailbox"), id: text_of(&message, "id").into() };
+        let query = Query::Message {
+            of: path_of(&message, "mailbox"),
+            id: text_of(&message, "id").into(),
+        };
         assert_holds("message", &cluster.ask(query).await[0], &message);
     }
 }
@@ -74,7 +87,12 @@ async fn assert_timetable(folder: &TempDir, cluster: &impl Answers) {
             let rows = timetable[key].as_array().unwrap().iter();
             rows.filter(|row| row["mailbox"] == mailbox["path"]).cloned().collect()
         };
-        let query = Query::Scheduled { of: path_of(mailbox, "path"), after: (0, 0), limit: 100, whole: true };
+        let query = Query::Scheduled {
+            of: path_of(mailbox, "path"),
+            after: (0, 0),
+            limit: 100,
+            whole: true,
+        };
         assert_holds("scheduled", &cluster.ask(query).await, &part("messages"));
         // The command line has sorted the schedules by their next times.
         let sorted = |schedules: &Value| {
@@ -95,10 +113,19 @@ async fn assert_tokens(folder: &TempDir, cluster: &impl Answers) {
     for token in tokens.iter_mut().filter(|token| token["role"] == "operator") {
         token["role"] = json!("admin");
     }
-    assert_holds("tokens for older clients", &cluster.ask(Query::Tokens(None)).await, &json!(tokens));
+    assert_holds(
+        "tokens for older clients",
+        &cluster.ask(Query::Tokens(None)).await,
+        &json!(tokens),
+    );
     for token in shown(folder, "token-secrets.jsonl") {
-        let found = cluster.ask(Query::Tokens(Some(TokenHash::of(text_of(&token, "token"))))).await;
+        let found = cluster
+            .ask(Query::Tokens(Some(TokenHash::of(text_of(&token, "token")))))
+            .await;
         let is_revoked = text_of(&token, "name").starts_with("revoked");
-        assert_eq!(found[0]["name"], if is_revoked { Value::Null } else { token["name"].clone() });
+        assert_eq!(
+            found[0]["name"],
+            if is_revoked { Value::Null } else { token["name"].clone() }
+        );
     }
 }

@@ -35,9 +35,17 @@ async fn the_folder_of_the_third_release_gives_a_working_cluster() {
     }
     let folder = unpacked("941eb369");
     let grove = Grove::open(&folder);
-    assert_eq!(grove.pando("cluster status --output json").json()["id"], shown_id(&folder));
+    assert_eq!(
+        grove.pando("cluster status --output json").json()["id"],
+        shown_id(&folder)
+    );
     for set in SETS {
-        assert!(grove.pando(&format!("logs /jobs-{set}/migrate")).stdout.contains("migrated"));
+        assert!(
+            grove
+                .pando(&format!("logs /jobs-{set}/migrate"))
+                .stdout
+                .contains("migrated")
+        );
     }
     working::assert_works(&grove).await;
     grove.stop();
@@ -69,10 +77,18 @@ pub async fn checked_voter(folder: &TempDir, node: &str) -> Cluster {
     let tree = state.ask(Query::Tree(None)).await;
     assert_eq!(content::changed_verdicts(folder, &tree), [""; 0]);
     // No time passes for a stopped voter, so it also has its old workers and the old times of its schedules.
-    let mailboxes = without(&shown(folder, "mailbox.json")[0], &["enqueued_per_minute", "done_per_minute", "bytes"]);
+    let mailboxes = without(
+        &shown(folder, "mailbox.json")[0],
+        &["enqueued_per_minute", "done_per_minute", "bytes"],
+    );
     assert_holds("mailboxes", &state.ask(Query::Mailboxes(None)).await, &mailboxes);
     let jobs = state.ask(Query::Jobs(None)).await;
-    for (now, then) in jobs.as_array().unwrap().iter().zip(shown(folder, "jobs.json")[0].as_array().unwrap()) {
+    for (now, then) in jobs
+        .as_array()
+        .unwrap()
+        .iter()
+        .zip(shown(folder, "jobs.json")[0].as_array().unwrap())
+    {
         // The next time of a paused job moves on each second.
         if then["paused"] == false {
             assert_holds("job", now, then);

@@ -10,7 +10,9 @@ const VOTERS: [&str; 3] = ["n1", "n2", "n3"];
 
 /// Gives stopped nodes new addresses, and corrects the flags of those and of `others`.
 fn move_nodes(cluster: &mut Cluster, moved: &[&str], others: &[&str], voters: &[&str]) {
-    moved.iter().for_each(|node| set_flags(cluster, node, &free_address("127.0.0.1"), ""));
+    moved
+        .iter()
+        .for_each(|node| set_flags(cluster, node, &free_address("127.0.0.1"), ""));
     for node in moved.iter().chain(others) {
         let (address, voters) = (cluster.address(node).to_owned(), cluster.named(voters));
         set_flags(cluster, node, &address, &voters);
@@ -83,9 +85,21 @@ async fn four_voters_may_be_listed_once_the_cluster_exists() {
 fn two_voters_create_no_cluster() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let _within = runtime.enter();
-    let mut cluster = Cluster::prepare(&Options { voters: 2, ..Options::default() });
-    let has_ended = || cluster.nodes().find(|node| !node.is_running()).map(|node| node.name().to_string());
+    let mut cluster = Cluster::prepare(&Options {
+        voters: 2,
+        ..Options::default()
+    });
+    let has_ended = || {
+        cluster
+            .nodes()
+            .find(|node| !node.is_running())
+            .map(|node| node.name().to_string())
+    };
     let ended = pando_tests::wait::wait_until_blocking("a voter to exit", SOON, has_ended, Option::is_some).unwrap();
     assert_eq!(cluster.node(&ended).ended(SOON).code(), Some(2));
-    wait_for_log(&mut cluster, &ended, "--voters names 2 nodes: a new cluster has 1, 3, 5 or 7 voters");
+    wait_for_log(
+        &mut cluster,
+        &ended,
+        "--voters names 2 nodes: a new cluster has 1, 3, 5 or 7 voters",
+    );
 }

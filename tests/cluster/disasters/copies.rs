@@ -13,7 +13,14 @@ use super::{cluster_of, kill, move_away, pando, set_flags, start, wait_for_json,
 const VOTERS: [&str; 3] = ["n1", "n2", "n3"];
 
 fn copy(from: &Path, to: &Path) {
-    assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
+    assert!(
+        Command::new("cp")
+            .arg("-a")
+            .args([from, to])
+            .status()
+            .unwrap()
+            .success()
+    );
 }
 
 fn skip_numbers(data: &Path) -> (Option<i32>, String) {
@@ -38,7 +45,10 @@ async fn incarnations_keep_growing_if_the_numbers_are_skipped_after_a_restore_of
     move_away(&mut cluster, "n1");
     fs::rename(saved, &data).unwrap();
     let (code, text) = skip_numbers(&data);
-    assert!(code == Some(0) && text.contains("n1 will skip to incarnation 1000"), "{text}");
+    assert!(
+        code == Some(0) && text.contains("n1 will skip to incarnation 1000"),
+        "{text}"
+    );
     start(&mut cluster, &["n1"]);
     wait_until_up(&mut cluster, &["n1"]);
     assert!(cluster.runs_anew("/t/a", &before).await.incarnation > before.incarnation);
@@ -58,7 +68,12 @@ async fn a_recovered_cluster_does_not_yield_to_the_one_that_it_has_replaced() {
     wait_until_up(&mut cluster, &["n1"]);
     pando(&cluster, "cluster snapshot restore pando.backup");
     let marker = cluster.node("n1").data().join("restored");
-    wait_until_blocking("the voter to note the restore", SOON, || marker.exists(), |exists| *exists);
+    wait_until_blocking(
+        "the voter to note the restore",
+        SOON,
+        || marker.exists(),
+        |exists| *exists,
+    );
 
     start(&mut cluster, &["n2", "n3"]);
     // The old cluster has a leader once it has given sessions to its nodes, and then keeps dialing n1.
@@ -66,7 +81,9 @@ async fn a_recovered_cluster_does_not_yield_to_the_one_that_it_has_replaced() {
         let status = format!("status --endpoints {}", cluster.address(seen_from));
         wait_for_json(&cluster, &status, |status| {
             let troubles = status["troubles"].as_array().cloned().unwrap_or_default();
-            let is_foreign = troubles.iter().any(|one| one["kind"] == "foreign_node" && one["node"] == old);
+            let is_foreign = troubles
+                .iter()
+                .any(|one| one["kind"] == "foreign_node" && one["node"] == old);
             is_foreign && status["leader"].is_string()
         });
     }

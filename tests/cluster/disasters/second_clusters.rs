@@ -24,12 +24,20 @@ async fn a_wiped_founder_stops_its_second_cluster_when_the_first_one_returns() {
 #[ignore = "takes much processor time; `.ci/long` runs it"]
 async fn the_second_cluster_stops_although_its_clock_makes_it_look_older() {
     let folders = fs::read_dir("/usr/lib").unwrap().flatten().map(|folder| folder.path());
-    let Some(library) = folders.map(|folder| folder.join("faketime/libfaketimeMT.so.1")).find(|file| file.exists())
+    let Some(library) = folders
+        .map(|folder| folder.join("faketime/libfaketimeMT.so.1"))
+        .find(|file| file.exists())
     else {
         return needs::skip("libfaketime is not installed (Debian: faketime)");
     };
     let preload = format!("LD_PRELOAD={}", library.display());
-    let prefix = ["env", &preload, "FAKETIME=-10m", "FAKETIME_DONT_FAKE_MONOTONIC=1", "FAKETIME_FORCE_MONOTONIC_FIX=0"];
+    let prefix = [
+        "env",
+        &preload,
+        "FAKETIME=-10m",
+        "FAKETIME_DONT_FAKE_MONOTONIC=1",
+        "FAKETIME_FORCE_MONOTONIC_FIX=0",
+    ];
     the_second_cluster_stops(prefix.map(str::to_owned).to_vec()).await;
 }
 
@@ -60,7 +68,11 @@ async fn the_second_cluster_stops(prefix: Vec<String>) {
     start(&mut cluster, &["n3"]);
     assert_eq!(cluster.node("n1").ended(SOON).code(), Some(2));
     cluster.node("n1").wait_for_guard();
-    wait_for_log(&mut cluster, "n1", &format!("has the cluster id {first}, has a leader, and lists n1"));
+    wait_for_log(
+        &mut cluster,
+        "n1",
+        &format!("has the cluster id {first}, has a leader, and lists n1"),
+    );
     wait_until_up(&mut cluster, &["n2", "n3"]);
     assert_eq!(wait_for_ids(&mut cluster), first);
 
@@ -127,8 +139,13 @@ async fn an_old_folder_is_refused(mut cluster: Cluster) {
     start(&mut cluster, &["n3"]);
     wait_for_log(&mut cluster, "n3", REFUSED);
     let (code, text) = said(&cluster.cli(&["stop", "/t", "--endpoints", cluster.address("n3")]));
-    assert!(code == Some(3) && text.contains("belongs to another cluster"), "{code:?}: {text}");
-    wait_for_json(&cluster, "node ls", |rows| rows[2]["session"].is_null() && rows[1]["session"].is_number());
+    assert!(
+        code == Some(3) && text.contains("belongs to another cluster"),
+        "{code:?}: {text}"
+    );
+    wait_for_json(&cluster, "node ls", |rows| {
+        rows[2]["session"].is_null() && rows[1]["session"].is_number()
+    });
     assert!(cluster.nodes().all(|node| node.is_running()));
 }
 
@@ -151,7 +168,12 @@ async fn a_cluster_gets_its_id_when_its_last_voter_is_upgraded() {
 /// Three voters whose rules are too old for a cluster id. `PANDO_OLDER_NODE` can name the `pando-node` of a release.
 async fn older_cluster(agents: usize) -> Cluster {
     let program = std::env::var_os("PANDO_OLDER_NODE").unwrap_or_else(|| env!("CARGO_BIN_EXE_older-node").into());
-    Cluster::with(Options { program: Some(program.into()), agents, ..Options::default() }).await
+    Cluster::with(Options {
+        program: Some(program.into()),
+        agents,
+        ..Options::default()
+    })
+    .await
 }
 
 fn current_program() -> PathBuf {

@@ -46,8 +46,14 @@ fn backup_of_folder(data: &Path, file: &Path) -> (Option<i32>, String) {
 /// The content of the files that a backup reads.
 fn contents(data: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let folders = [data.to_owned(), data.join("log"), data.join("files/stored")];
-    let files = folders.into_iter().flat_map(|folder| fs::read_dir(folder).unwrap()).map(|file| file.unwrap().path());
-    files.filter(|file| file.is_file()).map(|file| (file.clone(), fs::read(file).unwrap())).collect()
+    let files = folders
+        .into_iter()
+        .flat_map(|folder| fs::read_dir(folder).unwrap())
+        .map(|file| file.unwrap().path());
+    files
+        .filter(|file| file.is_file())
+        .map(|file| (file.clone(), fs::read(file).unwrap()))
+        .collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -66,11 +72,22 @@ async fn a_stopped_survivor_becomes_a_working_cluster_with_a_new_id() {
     let (code, text) = backup_of_folder(&cluster.node("n4").data(), &file);
     assert!(code == Some(1) && text.contains("it is an agent"), "{text}");
     // A crash can leave zeros at the end of the log, which a start would cut off.
-    let newest = contents(&data).into_keys().rfind(|file| file.extension().is_some_and(|end| end == "wal")).unwrap();
-    fs::OpenOptions::new().append(true).open(newest).unwrap().write_all(&[0; 100]).unwrap();
+    let newest = contents(&data)
+        .into_keys()
+        .rfind(|file| file.extension().is_some_and(|end| end == "wal"))
+        .unwrap();
+    fs::OpenOptions::new()
+        .append(true)
+        .open(newest)
+        .unwrap()
+        .write_all(&[0; 100])
+        .unwrap();
     let untouched = contents(&data);
     let (code, text) = backup_of_folder(&data, &file);
-    assert!(code == Some(0) && text.contains(WARNING) && !text.contains("lacks"), "{text}");
+    assert!(
+        code == Some(0) && text.contains(WARNING) && !text.contains("lacks"),
+        "{text}"
+    );
     assert!(contents(&data) == untouched);
 
     all.iter().for_each(|node| _ = move_away(&mut cluster, node));
@@ -79,7 +96,10 @@ async fn a_stopped_survivor_becomes_a_working_cluster_with_a_new_id() {
     let new_id = wait_for_ids(&mut cluster);
     assert_ne!(new_id, id);
     let restored = pando(&cluster, "cluster snapshot restore pando.backup");
-    assert!(restored.contains("1 tree, 1 child, 1 mailbox, 3 messages, 0 dead letters, 1 file"), "{restored}");
+    assert!(
+        restored.contains("1 tree, 1 child, 1 mailbox, 3 messages, 0 dead letters, 1 file"),
+        "{restored}"
+    );
     pando(&cluster, "mailbox resume /jobs/pool");
     assert!(pando(&cluster, "ask /jobs/pool hello").contains("handled"));
     assert!(cluster.row("/jobs/pool/0").await.incarnation.unwrap().0 > before.incarnation.unwrap().0 + 1_000_000_000);
@@ -97,17 +117,31 @@ async fn a_running_survivor_saves_its_whole_log_without_a_leader() {
     wait_for_voters(&cluster, &["n1", "n2"]);
     cluster.node("n2").signal(Signal::STOP);
     // This message enters the log of n1, and is never committed.
-    let send = Change::Send { to: path("/jobs/pool"), messages: vec![NewMessage::of(vec![1])], asks: None };
+    let send = Change::Send {
+        to: path("/jobs/pool"),
+        messages: vec![NewMessage::of(vec![1])],
+        asks: None,
+    };
     let sending = tokio::spawn(async move { client.change(send, SOON).await });
-    let save = || pando(&cluster, &format!("cluster snapshot save --stale pando.backup --endpoints {n1}"));
-    let saved = wait_until_blocking("the last message in a backup", SOON, save, |text| text.contains("4 messages"));
+    let save = || {
+        pando(
+            &cluster,
+            &format!("cluster snapshot save --stale pando.backup --endpoints {n1}"),
+        )
+    };
+    let saved = wait_until_blocking("the last message in a backup", SOON, save, |text| {
+        text.contains("4 messages")
+    });
     assert!(saved.contains(WARNING) && saved.contains("1 file"), "{saved}");
     sending.abort();
 
     kill(&mut cluster, &["n1", "n2"]);
     fs::remove_dir_all(cluster.node("n1").data().join("files")).unwrap();
     let (code, text) = backup_of_folder(&cluster.node("n1").data(), &cluster.folder().join("stopped.backup"));
-    assert!(code == Some(0) && text.contains("the backup lacks a file, so a child"), "{text}");
+    assert!(
+        code == Some(0) && text.contains("the backup lacks a file, so a child"),
+        "{text}"
+    );
     assert!(pando(&cluster, "cluster snapshot inspect stopped.backup").contains("4 messages"));
 
     move_away(&mut cluster, "n1");
@@ -121,8 +155,18 @@ async fn a_running_survivor_saves_its_whole_log_without_a_leader() {
 async fn a_folder_of_the_first_release_gives_a_backup() {
     let cluster = cluster_of(1, 0).await;
     let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/released/d9f8942.tar.gz");
-    assert!(Command::new("tar").args(["-xzf", archive]).current_dir(cluster.folder()).status().unwrap().success());
-    let (code, text) = backup_of_folder(&cluster.folder().join("data/n2/data"), &cluster.folder().join("old.backup"));
+    assert!(
+        Command::new("tar")
+            .args(["-xzf", archive])
+            .current_dir(cluster.folder())
+            .status()
+            .unwrap()
+            .success()
+    );
+    let (code, text) = backup_of_folder(
+        &cluster.folder().join("data/n2/data"),
+        &cluster.folder().join("old.backup"),
+    );
     assert_eq!(code, Some(0), "{text}");
     assert!(pando(&cluster, "cluster snapshot inspect old.backup").contains("6 trees"));
 }

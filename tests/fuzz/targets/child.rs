@@ -5,9 +5,21 @@ use pando_protocol::child::{Request, Response, hello_line, parse_hello};
 use super::Parser;
 
 pub const PARSERS: &[Parser] = &[
-    Parser { name: "hello", read: hello, seeds: |_, _| vec![hello_line("word")] },
-    Parser { name: "request", read: request, seeds: |_, _| REQUESTS.map(Vec::from).into() },
-    Parser { name: "response", read: response, seeds: |_, _| RESPONSES.map(Vec::from).into() },
+    Parser {
+        name: "hello",
+        read: hello,
+        seeds: |_, _| vec![hello_line("word")],
+    },
+    Parser {
+        name: "request",
+        read: request,
+        seeds: |_, _| REQUESTS.map(Vec::from).into(),
+    },
+    Parser {
+        name: "response",
+        read: response,
+        seeds: |_, _| RESPONSES.map(Vec::from).into(),
+    },
 ];
 
 const REQUESTS: [&str; 4] = [
@@ -33,15 +45,21 @@ fn hello(line: &[u8]) -> bool {
 
 /// What was read means the same if it is written again.
 fn request(line: &[u8]) -> bool {
-    let Ok((reference, request)) = Request::parse(line) else { return false };
+    let Ok((reference, request)) = Request::parse(line) else {
+        return false;
+    };
     // The writer refuses reserved headers, which the node checks only later.
-    let Ok(written) = request.clone().into_line(reference) else { return false };
+    let Ok(written) = request.clone().into_line(reference) else {
+        return false;
+    };
     assert_eq!(Request::parse(&written), Ok((reference, request)));
     true
 }
 
 fn response(line: &[u8]) -> bool {
-    let Ok((reference, response)) = Response::parse(line) else { return false };
+    let Ok((reference, response)) = Response::parse(line) else {
+        return false;
+    };
     let mut written = Vec::new();
     response.clone().write(reference, &mut written);
     assert_eq!(Response::parse(&written), Ok((reference, response)));

@@ -20,9 +20,21 @@ use super::raft::wire;
 use super::samples::golden;
 
 pub const PARSERS: &[Parser] = &[
-    Parser { name: "frames", read: frames, seeds: streams },
-    Parser { name: "TreeSpec", read: tree, seeds: golden },
-    Parser { name: "RaftEntry", read: entry, seeds: golden },
+    Parser {
+        name: "frames",
+        read: frames,
+        seeds: streams,
+    },
+    Parser {
+        name: "TreeSpec",
+        read: tree,
+        seeds: golden,
+    },
+    Parser {
+        name: "RaftEntry",
+        read: entry,
+        seeds: golden,
+    },
     body::<Call>("Call"),
     body::<Answer>("Answer"),
     body::<Item>("Item"),
@@ -50,14 +62,23 @@ pub const PARSERS: &[Parser] = &[
 ];
 
 const fn body<T: Serialize + DeserializeOwned + PartialEq>(name: &'static str) -> Parser {
-    Parser { name, read: |bytes| round_trip::<T>(bytes).is_some(), seeds: golden }
+    Parser {
+        name,
+        read: |bytes| round_trip::<T>(bytes).is_some(),
+        seeds: golden,
+    }
 }
 
 /// A value that was read can be written and read again. An older reader gets it too, unless it holds a demand.
 pub fn round_trip<T: Serialize + DeserializeOwned + PartialEq>(bytes: &[u8]) -> Option<T> {
-    let value = decode::<T, FRAME_LIMIT>(bytes).map_err(|error| error.to_string()).ok()?;
+    let value = decode::<T, FRAME_LIMIT>(bytes)
+        .map_err(|error| error.to_string())
+        .ok()?;
     let written = encode::<FRAME_LIMIT>(&value).unwrap();
-    assert!(decode::<T, FRAME_LIMIT>(&written).unwrap() == value, "the value has changed on its way through the codec");
+    assert!(
+        decode::<T, FRAME_LIMIT>(&written).unwrap() == value,
+        "the value has changed on its way through the codec"
+    );
     match to_version_1(&written) {
         Ok(older) => _ = decode::<T, FRAME_LIMIT>(&older).unwrap(),
         Err(error) => assert!(matches!(error, CodecError::TooNew(_)), "{error}"),
@@ -67,7 +88,9 @@ pub fn round_trip<T: Serialize + DeserializeOwned + PartialEq>(bytes: &[u8]) -> 
 
 /// A node checks each spec that a client sends.
 fn tree(bytes: &[u8]) -> bool {
-    let Some(tree) = round_trip::<TreeSpec>(bytes) else { return false };
+    let Some(tree) = round_trip::<TreeSpec>(bytes) else {
+        return false;
+    };
     match tree.check() {
         Ok(()) => _ = tree.warnings(),
         Err(mistakes) => assert!(!mistakes.is_empty()),
@@ -88,10 +111,16 @@ fn entry(bytes: &[u8]) -> bool {
 
 /// The frames of a stream do not depend on the pieces in which it arrives. The first byte gives their size.
 fn frames(input: &[u8]) -> bool {
-    let Some((size, stream)) = input.split_first() else { return false };
+    let Some((size, stream)) = input.split_first() else {
+        return false;
+    };
     let (taken, is_whole) = reframed(stream, usize::from(*size) + 1);
     assert_eq!((taken.clone(), is_whole), reframed(stream, usize::MAX));
-    assert!(if is_whole { taken == stream } else { stream.starts_with(&taken) });
+    assert!(if is_whole {
+        taken == stream
+    } else {
+        stream.starts_with(&taken)
+    });
     is_whole
 }
 
@@ -114,6 +143,10 @@ fn frame(body: &[u8]) -> Vec<u8> {
 }
 
 fn streams(project: &Path, _: &str) -> Vec<Vec<u8>> {
-    let stream = |bodies: &[Vec<u8>]| [6].into_iter().chain(bodies.iter().flat_map(|body| frame(body))).collect();
+    let stream = |bodies: &[Vec<u8>]| {
+        [6].into_iter()
+            .chain(bodies.iter().flat_map(|body| frame(body)))
+            .collect()
+    };
     golden(project, "Item").chunks(4).map(stream).collect()
 }

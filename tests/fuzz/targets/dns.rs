@@ -10,7 +10,11 @@ use std::net::{IpAddr, Ipv6Addr};
 use self::message::{DnsQuery, ErrorCode, Record};
 use super::Parser;
 
-pub const PARSERS: &[Parser] = &[Parser { name: "query", read: query, seeds: |_, _| SEEDS.map(Vec::from).into() }];
+pub const PARSERS: &[Parser] = &[Parser {
+    name: "query",
+    read: query,
+    seeds: |_, _| SEEDS.map(Vec::from).into(),
+}];
 
 /// Each begins with the number of records that the zone has.
 const SEEDS: [&[u8]; 3] = [
@@ -21,8 +25,12 @@ const SEEDS: [&[u8]; 3] = [
 
 /// A reply fits its limit, is well-formed, has the id of the query, and gets no reply itself.
 fn query(input: &[u8]) -> bool {
-    let Some((count, bytes)) = input.split_first() else { return false };
-    let Some(query) = DnsQuery::read(bytes) else { return false };
+    let Some((count, bytes)) = input.split_first() else {
+        return false;
+    };
+    let Some(query) = DnsQuery::read(bytes) else {
+        return false;
+    };
     let found = match (query.error, count % 64) {
         (Some(error), _) => Err(error),
         (None, 63) => Err(ErrorCode::NoSuchName),
@@ -41,7 +49,11 @@ fn query(input: &[u8]) -> bool {
 fn record(number: u8) -> Record {
     let addresses = vec![IpAddr::from([10, 0, 0, number]), Ipv6Addr::LOCALHOST.into()];
     match number % 4 {
-        0 => Record::Service { port: 80, target: "0.web.shop.pando".into(), addresses },
+        0 => Record::Service {
+            port: 80,
+            target: "0.web.shop.pando".into(),
+            addresses,
+        },
         1 => Record::Authority,
         _ => Record::Address(addresses[usize::from(number % 2)]),
     }

@@ -8,8 +8,16 @@ use pando_supervision::mail::{Attempt, Payer};
 use super::Parser;
 
 pub const PARSERS: &[Parser] = &[
-    Parser { name: "failure", read: |bytes| lines(AttemptEnd::Failed, bytes), seeds },
-    Parser { name: "crash", read: |bytes| lines(AttemptEnd::Crashed, bytes), seeds },
+    Parser {
+        name: "failure",
+        read: |bytes| lines(AttemptEnd::Failed, bytes),
+        seeds,
+    },
+    Parser {
+        name: "crash",
+        read: |bytes| lines(AttemptEnd::Crashed, bytes),
+        seeds,
+    },
 ];
 
 fn seeds(_: &std::path::Path, _: &str) -> Vec<Vec<u8>> {
@@ -40,5 +48,7 @@ fn lines(how: AttemptEnd, bytes: &[u8]) -> bool {
     };
     let short = attempt.error_line();
     assert!(short.len() <= 200 && !short.contains('\n'), "{short:?}");
-    error_of_attempt(&attempt).inspect(|line| assert!(!line.is_empty() && !line.contains('\n'), "{line:?}")).is_some()
+    error_of_attempt(&attempt)
+        .inspect(|line| assert!(!line.is_empty() && !line.contains('\n'), "{line:?}"))
+        .is_some()
 }

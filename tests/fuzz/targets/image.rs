@@ -15,10 +15,26 @@ use super::packing::{Entry, repaired_tar, tar};
 use super::scratch::Scratch;
 
 pub const PARSERS: &[Parser] = &[
-    Parser { name: "documents", read: documents, seeds: document_lists },
-    Parser { name: "layers", read: layers, seeds: |_, _| LAYERS.map(Vec::from).into() },
-    Parser { name: "layer-bytes", read: layer_bytes, seeds: |_, _| vec![some_layer()] },
-    Parser { name: "volumes", read: volumes, seeds: |_, _| vec![image_of(&[some_layer()])] },
+    Parser {
+        name: "documents",
+        read: documents,
+        seeds: document_lists,
+    },
+    Parser {
+        name: "layers",
+        read: layers,
+        seeds: |_, _| LAYERS.map(Vec::from).into(),
+    },
+    Parser {
+        name: "layer-bytes",
+        read: layer_bytes,
+        seeds: |_, _| vec![some_layer()],
+    },
+    Parser {
+        name: "volumes",
+        read: volumes,
+        seeds: |_, _| vec![image_of(&[some_layer()])],
+    },
 ];
 
 /// The entries of layers, as [`Scratch::entries`] reads them. A semicolon ends a layer.
@@ -41,7 +57,10 @@ fn documents(text: &[u8]) -> bool {
 
 fn layers(text: &[u8]) -> bool {
     let scratch = Scratch::create();
-    let layers: Vec<_> = text.splitn(8, |byte| *byte == b';').map(|layer| tar(&scratch.entries(layer))).collect();
+    let layers: Vec<_> = text
+        .splitn(8, |byte| *byte == b';')
+        .map(|layer| tar(&scratch.entries(layer)))
+        .collect();
     unpack(&scratch, &image_of(&layers))
 }
 
@@ -58,7 +77,10 @@ fn unpack(scratch: &Scratch, image: &[u8]) -> bool {
         serde_json::from_slice(&fs::read(scratch.folder.join(SETTINGS_FILE)).unwrap()).unwrap();
     assert!(settings.entry_point_words <= settings.command.len());
     for (path, found) in scratch.content() {
-        assert!(found.is_dir() || !path.file_name().unwrap().as_bytes().starts_with(b".wh."), "{path:?}");
+        assert!(
+            found.is_dir() || !path.file_name().unwrap().as_bytes().starts_with(b".wh."),
+            "{path:?}"
+        );
     }
     true
 }
@@ -73,22 +95,37 @@ fn volumes(bytes: &[u8]) -> bool {
 }
 
 fn some_layer() -> Vec<u8> {
-    tar(&[Entry::new(b'0', "bin/app", "code"), Entry::new(b'2', "up", ".."), Entry::new(b'0', ".wh.old", "")])
+    tar(&[
+        Entry::new(b'0', "bin/app", "code"),
+        Entry::new(b'2', "up", ".."),
+        Entry::new(b'0', ".wh.old", ""),
+    ])
 }
 
 /// An archive like that of `docker save`.
 fn image_of(layers: &[Vec<u8>]) -> Vec<u8> {
     let names: Vec<String> = (0..layers.len()).map(|number| format!("{number}.tar")).collect();
     let mut entries = vec![
-        Entry::new(b'0', "manifest.json", json!([{ "Config": "config", "Layers": names }]).to_string()),
+        Entry::new(
+            b'0',
+            "manifest.json",
+            json!([{ "Config": "config", "Layers": names }]).to_string(),
+        ),
         Entry::new(b'0', "config", configuration().to_string()),
     ];
-    entries.extend(names.iter().zip(layers).map(|(name, layer)| Entry::new(b'0', name, layer)));
+    entries.extend(
+        names
+            .iter()
+            .zip(layers)
+            .map(|(name, layer)| Entry::new(b'0', name, layer)),
+    );
     tar(&entries)
 }
 
 fn platform() -> Value {
-    let architecture = std::env::consts::ARCH.replace("x86_64", "amd64").replace("aarch64", "arm64");
+    let architecture = std::env::consts::ARCH
+        .replace("x86_64", "amd64")
+        .replace("aarch64", "arm64");
     json!({ "os": "linux", "architecture": architecture, "variant": "v1" })
 }
 
@@ -109,9 +146,18 @@ fn document_lists(_: &Path, _: &str) -> Vec<Vec<u8>> {
     let blob = |name: &str| json!({ "mediaType": name, "digest": format!("sha256:{name}"), "platform": platform() });
     let oci = [
         format!("0 index.json {}", json!({ "manifests": [blob("index")] })),
-        format!("0 blobs/sha256/index {}", json!({ "manifests": [blob("image"), blob("image")] })),
-        format!("0 blobs/sha256/image {}", json!({ "config": blob("config"), "layers": [blob("layer")] })),
+        format!(
+            "0 blobs/sha256/index {}",
+            json!({ "manifests": [blob("image"), blob("image")] })
+        ),
+        format!(
+            "0 blobs/sha256/image {}",
+            json!({ "config": blob("config"), "layers": [blob("layer")] })
+        ),
         format!("0 blobs/sha256/config {config}"),
     ];
-    vec![format!("0 manifest.json {saved}|0 config {config}|2 link blobs/sha256/layer").into(), oci.join("|").into()]
+    vec![
+        format!("0 manifest.json {saved}|0 config {config}|2 link blobs/sha256/layer").into(),
+        oci.join("|").into(),
+    ]
 }

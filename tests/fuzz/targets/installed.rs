@@ -5,15 +5,26 @@ use std::path::Component;
 use super::Parser;
 use super::runner::files::installed_paths;
 
-pub const PARSERS: &[Parser] = &[Parser { name: "list", read: list, seeds: |_, _| SEEDS.map(Vec::from).into() }];
+pub const PARSERS: &[Parser] = &[Parser {
+    name: "list",
+    read: list,
+    seeds: |_, _| SEEDS.map(Vec::from).into(),
+}];
 
-const SEEDS: [&str; 3] = ["----\0bin\0bin/app\0", "\0/outside\0./a//b/\0", "\0../outside\0a/../..\0"];
+const SEEDS: [&str; 3] = [
+    "----\0bin\0bin/app\0",
+    "\0/outside\0./a//b/\0",
+    "\0../outside\0a/../..\0",
+];
 
 /// An update deletes these paths, so none may lead out of the folder.
 fn list(bytes: &[u8]) -> bool {
     let paths = installed_paths(bytes);
     for path in &paths {
-        assert!(path.components().all(|part| matches!(part, Component::Normal(_))), "{path:?}");
+        assert!(
+            path.components().all(|part| matches!(part, Component::Normal(_))),
+            "{path:?}"
+        );
     }
     !paths.is_empty()
 }

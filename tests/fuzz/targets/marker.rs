@@ -5,7 +5,11 @@ use std::fs;
 use super::Parser;
 use super::runner::children::marker::mismatch;
 
-pub const PARSERS: &[Parser] = &[Parser { name: "marker", read: marker, seeds: |_, _| SEEDS.map(Vec::from).into() }];
+pub const PARSERS: &[Parser] = &[Parser {
+    name: "marker",
+    read: marker,
+    seeds: |_, _| SEEDS.map(Vec::from).into(),
+}];
 
 const NUMBER: u64 = 7_000_017;
 const SEEDS: [&str; 3] = ["7000017\n", " 7000017\r\n", "7000018\n"];
@@ -20,7 +24,10 @@ fn marker(bytes: &[u8]) -> bool {
     }
     assert!(String::from_utf8_lossy(bytes).contains(&NUMBER.to_string()));
     for other in [0, NUMBER / 10, NUMBER + 1] {
-        assert!(mismatch(folder.path(), other).is_some(), "the marker also matches {other}");
+        assert!(
+            mismatch(folder.path(), other).is_some(),
+            "the marker also matches {other}"
+        );
     }
     true
 }

@@ -32,25 +32,101 @@ use pando_protocol::codec::{FRAME_LIMIT, MEMORY_FACTOR};
 use super::{peak_while, peer, raft, runner, storage as files};
 
 pub const TARGETS: [Target; 19] = [
-    Target { name: "codec", parsers: codec::PARSERS, most_bytes: MOST_BYTES },
-    Target { name: "spec", parsers: spec::PARSERS, most_bytes: MOST_BYTES },
-    Target { name: "worker", parsers: worker::PARSERS, most_bytes: MOST_BYTES },
-    Target { name: "child", parsers: child::PARSERS, most_bytes: MOST_BYTES },
-    Target { name: "storage", parsers: storage::PARSERS, most_bytes: MOST_BYTES },
-    Target { name: "handover", parsers: handover::PARSERS, most_bytes: MOST_BYTES },
-    Target { name: "dns", parsers: dns::PARSERS, most_bytes: MOST_BYTES },
-    Target { name: "notify", parsers: notify::PARSERS, most_bytes: MOST_BYTES },
-    Target { name: "archive", parsers: archive::PARSERS, most_bytes: MOST_FOR_UNPACKING },
-    Target { name: "image", parsers: image::PARSERS, most_bytes: MOST_FOR_UNPACKING },
-    Target { name: "variables", parsers: variables::PARSERS, most_bytes: MOST_BYTES },
-    Target { name: "states", parsers: states::PARSERS, most_bytes: MOST_BYTES },
-    Target { name: "accept", parsers: accept::PARSERS, most_bytes: MOST_BYTES },
-    Target { name: "marker", parsers: marker::PARSERS, most_bytes: MOST_BYTES },
-    Target { name: "accounts", parsers: accounts::PARSERS, most_bytes: MOST_BYTES },
-    Target { name: "errors", parsers: errors::PARSERS, most_bytes: MOST_BYTES },
-    Target { name: "installed", parsers: installed::PARSERS, most_bytes: MOST_BYTES },
-    Target { name: "setup", parsers: setup::PARSERS, most_bytes: MOST_BYTES },
-    Target { name: "procfs", parsers: procfs::PARSERS, most_bytes: MOST_BYTES },
+    Target {
+        name: "codec",
+        parsers: codec::PARSERS,
+        most_bytes: MOST_BYTES,
+    },
+    Target {
+        name: "spec",
+        parsers: spec::PARSERS,
+        most_bytes: MOST_BYTES,
+    },
+    Target {
+        name: "worker",
+        parsers: worker::PARSERS,
+        most_bytes: MOST_BYTES,
+    },
+    Target {
+        name: "child",
+        parsers: child::PARSERS,
+        most_bytes: MOST_BYTES,
+    },
+    Target {
+        name: "storage",
+        parsers: storage::PARSERS,
+        most_bytes: MOST_BYTES,
+    },
+    Target {
+        name: "handover",
+        parsers: handover::PARSERS,
+        most_bytes: MOST_BYTES,
+    },
+    Target {
+        name: "dns",
+        parsers: dns::PARSERS,
+        most_bytes: MOST_BYTES,
+    },
+    Target {
+        name: "notify",
+        parsers: notify::PARSERS,
+        most_bytes: MOST_BYTES,
+    },
+    Target {
+        name: "archive",
+        parsers: archive::PARSERS,
+        most_bytes: MOST_FOR_UNPACKING,
+    },
+    Target {
+        name: "image",
+        parsers: image::PARSERS,
+        most_bytes: MOST_FOR_UNPACKING,
+    },
+    Target {
+        name: "variables",
+        parsers: variables::PARSERS,
+        most_bytes: MOST_BYTES,
+    },
+    Target {
+        name: "states",
+        parsers: states::PARSERS,
+        most_bytes: MOST_BYTES,
+    },
+    Target {
+        name: "accept",
+        parsers: accept::PARSERS,
+        most_bytes: MOST_BYTES,
+    },
+    Target {
+        name: "marker",
+        parsers: marker::PARSERS,
+        most_bytes: MOST_BYTES,
+    },
+    Target {
+        name: "accounts",
+        parsers: accounts::PARSERS,
+        most_bytes: MOST_BYTES,
+    },
+    Target {
+        name: "errors",
+        parsers: errors::PARSERS,
+        most_bytes: MOST_BYTES,
+    },
+    Target {
+        name: "installed",
+        parsers: installed::PARSERS,
+        most_bytes: MOST_BYTES,
+    },
+    Target {
+        name: "setup",
+        parsers: setup::PARSERS,
+        most_bytes: MOST_BYTES,
+    },
+    Target {
+        name: "procfs",
+        parsers: procfs::PARSERS,
+        most_bytes: MOST_BYTES,
+    },
 ];
 
 /// The most memory that one input may take. The codec allows as much for a full frame, and inputs are far smaller.
@@ -76,10 +152,17 @@ struct Parser {
 impl Target {
     /// Returns whether the input was accepted.
     pub fn run(&self, input: &[u8]) -> bool {
-        let Some((choice, bytes)) = input.split_first() else { return false };
+        let Some((choice, bytes)) = input.split_first() else {
+            return false;
+        };
         let parser = &self.parsers[usize::from(*choice) % self.parsers.len()];
         let (is_accepted, peak) = peak_while(|| (parser.read)(bytes));
-        assert!(peak <= self.most_bytes, "{} took {peak} bytes of memory for {} bytes", parser.name, bytes.len());
+        assert!(
+            peak <= self.most_bytes,
+            "{} took {peak} bytes of memory for {} bytes",
+            parser.name,
+            bytes.len()
+        );
         is_accepted
     }
 
@@ -87,7 +170,10 @@ impl Target {
     pub fn seeds(&self, project: &Path) -> impl Iterator<Item = (&'static str, Vec<Vec<u8>>)> {
         (0u8..).zip(self.parsers).map(move |(choice, parser)| {
             let seeds = (parser.seeds)(project, parser.name);
-            (parser.name, seeds.iter().map(|seed| [&[choice], &seed[..]].concat()).collect())
+            (
+                parser.name,
+                seeds.iter().map(|seed| [&[choice], &seed[..]].concat()).collect(),
+            )
         })
     }
 }

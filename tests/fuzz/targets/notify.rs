@@ -8,8 +8,11 @@ use tokio::time::Instant;
 use super::Parser;
 use super::runner::children::{MAX_EXTENSION, Notices};
 
-pub const PARSERS: &[Parser] =
-    &[Parser { name: "notifications", read: notifications, seeds: |_, _| SEEDS.map(Vec::from).into() }];
+pub const PARSERS: &[Parser] = &[Parser {
+    name: "notifications",
+    read: notifications,
+    seeds: |_, _| SEEDS.map(Vec::from).into(),
+}];
 
 const SEEDS: [&str; 4] = [
     "EXTEND_TIMEOUT_USEC=5000000\0READY=1\nSTATUS=has a new configuration",
@@ -26,7 +29,11 @@ fn notifications(input: &[u8]) -> bool {
         let extension = notices.take(&String::from_utf8_lossy(datagram), now);
         assert!(extension <= Some(MAX_EXTENSION));
         assert!(notices.excused_until() <= Some(now + MAX_EXTENSION));
-        assert!(notices.watchdog_interval.is_none_or(|time| (MIN_BACKOFF..=MAX_TIME).contains(&time)));
+        assert!(
+            notices
+                .watchdog_interval
+                .is_none_or(|time| (MIN_BACKOFF..=MAX_TIME).contains(&time))
+        );
     }
     notices.is_ready
 }

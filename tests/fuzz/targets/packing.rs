@@ -15,7 +15,11 @@ pub struct Entry {
 
 impl Entry {
     pub fn new(kind: u8, name: impl AsRef<[u8]>, content: impl AsRef<[u8]>) -> Self {
-        Self { kind, name: name.as_ref().to_vec(), content: content.as_ref().to_vec() }
+        Self {
+            kind,
+            name: name.as_ref().to_vec(),
+            content: content.as_ref().to_vec(),
+        }
     }
 }
 
@@ -23,7 +27,11 @@ impl Entry {
 pub fn tar(entries: &[Entry]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for Entry { kind, name, content } in entries {
-        let (target, content): (&[u8], &[u8]) = if b"12".contains(kind) { (content, &[]) } else { (&[], content) };
+        let (target, content): (&[u8], &[u8]) = if b"12".contains(kind) {
+            (content, &[])
+        } else {
+            (&[], content)
+        };
         for (kind, text) in [(b'L', name.as_slice()), (b'K', target)] {
             if text.len() > NAME_FIELD {
                 bytes.extend(tar_entry(kind, b"long", b"", text));
@@ -61,7 +69,10 @@ fn tar_entry(kind: u8, name: &[u8], target: &[u8], content: &[u8]) -> Vec<u8> {
 /// Gives each header of a tar archive its checksum.
 pub fn repaired_tar(bytes: &[u8]) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
-    bytes.chunks_mut(BLOCK).filter(|block| block.get(257..262) == Some(b"ustar")).for_each(set_checksum);
+    bytes
+        .chunks_mut(BLOCK)
+        .filter(|block| block.get(257..262) == Some(b"ustar"))
+        .for_each(set_checksum);
     bytes
 }
 
@@ -80,11 +91,29 @@ pub fn zip(entries: &[Entry]) -> Vec<u8> {
         fields.extend([checksum(content), length(content), length(content), length(name)].as_flattened());
         let mode: u32 = if *kind == b'2' { 0o120777 } else { 0o104755 };
         let attributes = (mode << 16).to_le_bytes();
-        directory.extend([&b"PK\x01\x02\x0a\x03"[..], &fields, &[0; 6], &attributes, &length(&bytes), name].concat());
+        directory.extend(
+            [
+                &b"PK\x01\x02\x0a\x03"[..],
+                &fields,
+                &[0; 6],
+                &attributes,
+                &length(&bytes),
+                name,
+            ]
+            .concat(),
+        );
         bytes.extend([&b"PK\x03\x04"[..], &fields, name, content].concat());
     }
     let count = (entries.len() as u16).to_le_bytes();
-    let end = [&b"PK\x05\x06\0\0\0\0"[..], &count, &count, &length(&directory), &length(&bytes), &[0; 2]].concat();
+    let end = [
+        &b"PK\x05\x06\0\0\0\0"[..],
+        &count,
+        &count,
+        &length(&directory),
+        &length(&bytes),
+        &[0; 2],
+    ]
+    .concat();
     [bytes, directory, end].concat()
 }
 
@@ -96,13 +125,26 @@ pub fn compressed(bytes: &[u8], piece: u16) -> [Vec<u8>; 3] {
 
 fn gzip_frame(piece: &[u8]) -> Vec<u8> {
     let sizes = [piece.len() as u16, !(piece.len() as u16)].map(u16::to_le_bytes);
-    [&b"\x1f\x8b\x08\0\0\0\0\0\0\x03\x01"[..], sizes.as_flattened(), piece, &checksum(piece), &length(piece)].concat()
+    [
+        &b"\x1f\x8b\x08\0\0\0\0\0\0\x03\x01"[..],
+        sizes.as_flattened(),
+        piece,
+        &checksum(piece),
+        &length(piece),
+    ]
+    .concat()
 }
 
 /// A skippable frame comes first.
 fn zstd_frame(piece: &[u8]) -> Vec<u8> {
     let last_block = ((piece.len() << 3) | 1).to_le_bytes();
-    [&b"\x50\x2a\x4d\x18\x01\0\0\0x"[..], b"\x28\xb5\x2f\xfd\0\x30", &last_block[..3], piece].concat()
+    [
+        &b"\x50\x2a\x4d\x18\x01\0\0\0x"[..],
+        b"\x28\xb5\x2f\xfd\0\x30",
+        &last_block[..3],
+        piece,
+    ]
+    .concat()
 }
 
 fn xz_frame(piece: &[u8]) -> Vec<u8> {
@@ -120,7 +162,16 @@ fn xz_frame(piece: &[u8]) -> Vec<u8> {
     block.resize(block.len().next_multiple_of(4), 0);
     index.resize(index.len().next_multiple_of(4), 0);
     let footer = [(index.len() / 4) as u8, 0, 0, 0, 0, 0];
-    [&b"\xfd7zXZ\0"[..], &checked(&[0, 0]), &block, &checked(&index), &checksum(&footer), &footer, b"YZ"].concat()
+    [
+        &b"\xfd7zXZ\0"[..],
+        &checked(&[0, 0]),
+        &block,
+        &checked(&index),
+        &checksum(&footer),
+        &footer,
+        b"YZ",
+    ]
+    .concat()
 }
 
 fn checksum(bytes: &[u8]) -> [u8; 4] {

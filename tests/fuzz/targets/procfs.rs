@@ -10,9 +10,21 @@ use rustix::process::Pid;
 use super::Parser;
 
 pub const PARSERS: &[Parser] = &[
-    Parser { name: "stat", read: stat, seeds: |_, _| vec![format!("1 (a) R (b) {FIELDS}").into()] },
-    Parser { name: "mounts", read: mounts, seeds: |_, _| vec![br"/dev/b /my\040data/db ext4 rw 0 0".into()] },
-    Parser { name: "cgroups", read: cgroups, seeds: |_, _| vec![b"4:memory:/docker/1\n0::/a:b\n".into()] },
+    Parser {
+        name: "stat",
+        read: stat,
+        seeds: |_, _| vec![format!("1 (a) R (b) {FIELDS}").into()],
+    },
+    Parser {
+        name: "mounts",
+        read: mounts,
+        seeds: |_, _| vec![br"/dev/b /my\040data/db ext4 rw 0 0".into()],
+    },
+    Parser {
+        name: "cgroups",
+        read: cgroups,
+        seeds: |_, _| vec![b"4:memory:/docker/1\n0::/a:b\n".into()],
+    },
 ];
 
 const FIELDS: &str = "S 7 1 1 0 -1 0 0 0 0 0 1 2 3 4 20 0 1 0 4242 0 9";
@@ -35,13 +47,19 @@ fn mounts(bytes: &[u8]) -> bool {
         }
     }
     table.extend(b"/disk ext4 rw 0 0\n");
-    assert!(lists_mount_in(&table, OsStr::from_bytes(&[b"/data/", bytes].concat()).as_ref()));
+    assert!(lists_mount_in(
+        &table,
+        OsStr::from_bytes(&[b"/data/", bytes].concat()).as_ref()
+    ));
     lists_mount_in(bytes, Path::new("/my data"))
 }
 
 /// Callers join each path to the top of its hierarchy, so it must be relative.
 fn cgroups(bytes: &[u8]) -> bool {
     let memberships: Vec<Membership> = Membership::parse_all(bytes);
-    assert!(memberships.iter().all(|membership| membership.path.is_relative()), "{memberships:?}");
+    assert!(
+        memberships.iter().all(|membership| membership.path.is_relative()),
+        "{memberships:?}"
+    );
     !memberships.is_empty()
 }

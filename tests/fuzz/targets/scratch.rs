@@ -58,16 +58,30 @@ impl Scratch {
         fs::write(&file, archive).unwrap();
         let before = self.surroundings();
         let result = unpack_into(kind, File::open(file).unwrap(), &self.folder);
-        assert_eq!(self.surroundings(), before, "the archive has changed something outside its folder");
+        assert_eq!(
+            self.surroundings(),
+            before,
+            "the archive has changed something outside its folder"
+        );
         for (path, found) in self.content() {
-            assert!(!found.file_type().is_block_device() && !found.file_type().is_char_device(), "{path:?}");
+            assert!(
+                !found.file_type().is_block_device() && !found.file_type().is_char_device(),
+                "{path:?}"
+            );
             if kind != PackageKind::Image {
-                assert!(!found.file_type().is_fifo() && found.mode() & 0o4400 == 0o400, "{path:?}: {found:?}");
+                assert!(
+                    !found.file_type().is_fifo() && found.mode() & 0o4400 == 0o400,
+                    "{path:?}: {found:?}"
+                );
             }
         }
         if let Err(error) = result {
             // `.ci/fuzz` makes the rest of the machine read-only.
-            assert_ne!(error.kind(), ErrorKind::ReadOnlyFilesystem, "the archive has left its folder: {error}");
+            assert_ne!(
+                error.kind(),
+                ErrorKind::ReadOnlyFilesystem,
+                "the archive has left its folder: {error}"
+            );
             return false;
         }
         let findings: Value = serde_json::from_slice(&fs::read(self.folder.join(FINDINGS_FILE)).unwrap()).unwrap();
@@ -91,8 +105,13 @@ impl Scratch {
         all.extend(listing(&self.folder));
         all.retain(|path, _| RESULTS.iter().all(|name| *path != self.folder.join(name)));
         let describe = |(path, found): (PathBuf, Metadata)| {
-            let of_file = found.is_file().then(|| (found.nlink(), found.len(), found.modified().unwrap()));
-            (path, format!("{:?}", (found.ino(), found.mode(), found.uid(), found.gid(), of_file)))
+            let of_file = found
+                .is_file()
+                .then(|| (found.nlink(), found.len(), found.modified().unwrap()));
+            (
+                path,
+                format!("{:?}", (found.ino(), found.mode(), found.uid(), found.gid(), of_file)),
+            )
         };
         all.into_iter().map(describe).collect()
     }

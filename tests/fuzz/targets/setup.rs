@@ -7,16 +7,31 @@ mod arguments;
 use super::Parser;
 
 pub const PARSERS: &[Parser] = &[
-    Parser { name: "machine", read: machine, seeds: |_, _| MACHINES.map(Vec::from).into() },
-    Parser { name: "labels", read: labels, seeds: |_, _| LABELS.map(Vec::from).into() },
+    Parser {
+        name: "machine",
+        read: machine,
+        seeds: |_, _| MACHINES.map(Vec::from).into(),
+    },
+    Parser {
+        name: "labels",
+        read: labels,
+        seeds: |_, _| LABELS.map(Vec::from).into(),
+    },
 ];
 
-const MACHINES: [&str; 4] = [" n1 = 10.0.0.1", "n1=a.example.com:7500", "n1=fd00::1", "n1=[fe80::1%2]:9"];
+const MACHINES: [&str; 4] = [
+    " n1 = 10.0.0.1",
+    "n1=a.example.com:7500",
+    "n1=fd00::1",
+    "n1=[fe80::1%2]:9",
+];
 const LABELS: [&str; 2] = ["zone=a", "n1: disk=ssd, gpu="];
 
 /// A later call reads the voters that an earlier one has saved, and must get the same ones.
 fn machine(bytes: &[u8]) -> bool {
-    let Ok(machine) = arguments::machine(&String::from_utf8_lossy(bytes)) else { return false };
+    let Ok(machine) = arguments::machine(&String::from_utf8_lossy(bytes)) else {
+        return false;
+    };
     let saved: String = format!("{}={}", machine.name, machine.address);
     assert_plain(&saved);
     assert_eq!(arguments::machine(&saved), Ok(machine));
@@ -24,7 +39,9 @@ fn machine(bytes: &[u8]) -> bool {
 }
 
 fn labels(bytes: &[u8]) -> bool {
-    let Ok((_, labels)) = arguments::label(&String::from_utf8_lossy(bytes)) else { return false };
+    let Ok((_, labels)) = arguments::label(&String::from_utf8_lossy(bytes)) else {
+        return false;
+    };
     let saved: Vec<String> = labels.iter().map(ToString::to_string).collect();
     for label in &saved {
         assert_plain(label);
@@ -34,5 +51,9 @@ fn labels(bytes: &[u8]) -> bool {
 }
 
 fn assert_plain(text: &str) {
-    assert!(text.bytes().all(|byte| byte.is_ascii_graphic() && !br#",'"`$\#;"#.contains(&byte)), "{text:?}");
+    assert!(
+        text.bytes()
+            .all(|byte| byte.is_ascii_graphic() && !br#",'"`$\#;"#.contains(&byte)),
+        "{text:?}"
+    );
 }

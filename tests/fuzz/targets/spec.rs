@@ -11,9 +11,21 @@ use super::codec::round_trip;
 use super::samples::{blocks, texts};
 
 pub const PARSERS: &[Parser] = &[
-    Parser { name: "toml", read: |bytes| spec(Some(Format::Toml), bytes), seeds: specs },
-    Parser { name: "json", read: |bytes| spec(Some(Format::Json), bytes), seeds: specs },
-    Parser { name: "guessed", read: |bytes| spec(None, bytes), seeds: |project, _| specs(project, "json") },
+    Parser {
+        name: "toml",
+        read: |bytes| spec(Some(Format::Toml), bytes),
+        seeds: specs,
+    },
+    Parser {
+        name: "json",
+        read: |bytes| spec(Some(Format::Json), bytes),
+        seeds: specs,
+    },
+    Parser {
+        name: "guessed",
+        read: |bytes| spec(None, bytes),
+        seeds: |project, _| specs(project, "json"),
+    },
 ];
 
 /// A node accepts each spec that the reader accepts. A refusal names places that the file has.
@@ -22,7 +34,10 @@ fn spec(format: Option<Format>, bytes: &[u8]) -> bool {
         Ok(tree) => {
             assert_eq!(tree.check(), Ok(()));
             tree.warnings();
-            assert_eq!(round_trip::<TreeSpec>(&encode::<FRAME_LIMIT>(&tree).unwrap()), Some(tree));
+            assert_eq!(
+                round_trip::<TreeSpec>(&encode::<FRAME_LIMIT>(&tree).unwrap()),
+                Some(tree)
+            );
             true
         }
         Err(error) => {
@@ -31,7 +46,10 @@ fn spec(format: Option<Format>, bytes: &[u8]) -> bool {
             for mistake in error.mistakes() {
                 assert!((1..=lines).contains(&mistake.line) && mistake.column >= 1, "{text}");
             }
-            assert!(!text.contains(|c: char| c.is_control() && !"\n\t".contains(c)), "unsafe for a terminal: {text:?}");
+            assert!(
+                !text.contains(|c: char| c.is_control() && !"\n\t".contains(c)),
+                "unsafe for a terminal: {text:?}"
+            );
             false
         }
     }
@@ -40,5 +58,9 @@ fn spec(format: Option<Format>, bytes: &[u8]) -> bool {
 fn specs(project: &Path, format: &str) -> Vec<Vec<u8>> {
     let folders = ["examples", "examples/poison", "examples/stack", "tests/fixtures"];
     let files = folders.iter().flat_map(|folder| texts(&project.join(folder), format));
-    files.chain(blocks(project, format)).filter(|text| text.contains("children")).map(String::into_bytes).collect()
+    files
+        .chain(blocks(project, format))
+        .filter(|text| text.contains("children"))
+        .map(String::into_bytes)
+        .collect()
 }

@@ -9,7 +9,11 @@ use serde_json::json;
 
 use super::Parser;
 
-pub const PARSERS: &[Parser] = &[Parser { name: "export", read: states, seeds: |_, _| SEEDS.map(Vec::from).into() }];
+pub const PARSERS: &[Parser] = &[Parser {
+    name: "export",
+    read: states,
+    seeds: |_, _| SEEDS.map(Vec::from).into(),
+}];
 
 const SEEDS: [&str; 3] = [
     r#"[{"key":"a","bytes":1,"state":"1","state_base64":null,"messages":0,"held_by":null},{"key":"b","state":""}]"#,

@@ -19,14 +19,46 @@ use super::runner::logs;
 use super::samples::{golden, paths};
 
 pub const PARSERS: &[Parser] = &[
-    Parser { name: "log", read: |bytes| log(&log_files(bytes, true)), seeds: raft_logs },
-    Parser { name: "damaged-log", read: |bytes| log(&log_files(bytes, false)), seeds: raft_logs },
-    Parser { name: "filled-log", read: filled_log, seeds: filled_logs },
-    Parser { name: "snapshot", read: |bytes| snapshot(&repaired_snapshot(bytes)), seeds: snapshots },
-    Parser { name: "damaged-snapshot", read: snapshot, seeds: |project, _| golden(project, "snapshot") },
-    Parser { name: "backup", read: backup, seeds: |_, _| vec![backup_of(&some_records())] },
-    Parser { name: "output", read: output, seeds: |_, _| OUTPUTS.map(Vec::from).into() },
-    Parser { name: "number-floor", read: number_floor, seeds: |_, _| vec!["7000000 9000000\n".into()] },
+    Parser {
+        name: "log",
+        read: |bytes| log(&log_files(bytes, true)),
+        seeds: raft_logs,
+    },
+    Parser {
+        name: "damaged-log",
+        read: |bytes| log(&log_files(bytes, false)),
+        seeds: raft_logs,
+    },
+    Parser {
+        name: "filled-log",
+        read: filled_log,
+        seeds: filled_logs,
+    },
+    Parser {
+        name: "snapshot",
+        read: |bytes| snapshot(&repaired_snapshot(bytes)),
+        seeds: snapshots,
+    },
+    Parser {
+        name: "damaged-snapshot",
+        read: snapshot,
+        seeds: |project, _| golden(project, "snapshot"),
+    },
+    Parser {
+        name: "backup",
+        read: backup,
+        seeds: |_, _| vec![backup_of(&some_records())],
+    },
+    Parser {
+        name: "output",
+        read: output,
+        seeds: |_, _| OUTPUTS.map(Vec::from).into(),
+    },
+    Parser {
+        name: "number-floor",
+        read: number_floor,
+        seeds: |_, _| vec!["7000000 9000000\n".into()],
+    },
 ];
 
 /// A file that exists gives a floor or an error. It is never ignored.
@@ -40,11 +72,15 @@ fn number_floor(bytes: &[u8]) -> bool {
 
 /// What a voter leaves of a log at its start, it can open again without another cut.
 fn log(files: &[Vec<u8>]) -> bool {
-    let Some((folder, log)) = open_log(files) else { return false };
+    let Some((folder, log)) = open_log(files) else {
+        return false;
+    };
     let (_folder, again) = open_log(&files_in(folder.path())).expect("the log opens a second time");
     assert!(again.cuts().is_empty() && again.is_pristine() == log.is_pristine());
     let snapshot = (!log.is_pristine()).then_some(u64::MAX);
-    let checked = log.ensure_known_rules(None, RULES).and_then(|()| log.ensure_follows(snapshot));
+    let checked = log
+        .ensure_known_rules(None, RULES)
+        .and_then(|()| log.ensure_follows(snapshot));
     checked.map_err(|error| error.to_string()).is_ok()
 }
 
@@ -67,14 +103,19 @@ fn open_log(files: &[Vec<u8>]) -> Option<(TempDir, LogStore)> {
 }
 
 fn files_in(folder: &Path) -> Vec<Vec<u8>> {
-    paths(folder, "wal").iter().map(|file| fs::read(file).unwrap()).collect()
+    paths(folder, "wal")
+        .iter()
+        .map(|file| fs::read(file).unwrap())
+        .collect()
 }
 
 const SECTOR: usize = 512;
 
 /// One file that is filled with zeros ahead. Each bit of the first byte stands for a sector that a crash has left unwritten.
 fn filled_log(input: &[u8]) -> bool {
-    let Some((&unwritten, records)) = input.split_first() else { return false };
+    let Some((&unwritten, records)) = input.split_first() else {
+        return false;
+    };
     let mut file = log_files(records, true).concat();
     file.resize(file.len().next_multiple_of(SECTOR) + SECTOR, 0);
     for (bit, sector) in file.chunks_mut(SECTOR).take(8).enumerate() {
@@ -87,9 +128,16 @@ fn filled_log(input: &[u8]) -> bool {
 
 /// A log whose last write repeats a commit over several sectors, whole and torn.
 fn filled_logs(project: &Path, name: &str) -> Vec<Vec<u8>> {
-    let commit = [&[0, 0, 0, 2, 0xa5][..], [3, 7, 1].map(u64::to_le_bytes).as_flattened(), &[0; 12]].concat();
+    let commit = [
+        &[0, 0, 0, 2, 0xa5][..],
+        [3, 7, 1].map(u64::to_le_bytes).as_flattened(),
+        &[0; 12],
+    ]
+    .concat();
     let records = [raft_logs(project, name).remove(1), commit.repeat(40)].concat();
-    [0u8, 0b100, 0b1_1000].map(|unwritten| [&[unwritten], &records[..]].concat()).into()
+    [0u8, 0b100, 0b1_1000]
+        .map(|unwritten| [&[unwritten], &records[..]].concat())
+        .into()
 }
 
 /// The type of the record with which each file of the log begins.
@@ -106,7 +154,10 @@ fn log_files(bytes: &[u8], repairs: bool) -> Vec<Vec<u8>> {
             files.push(Vec::new());
         }
         let record = rest.split_off(..repaired.len()).unwrap();
-        files.last_mut().unwrap().extend(if repairs { &repaired } else { record });
+        files
+            .last_mut()
+            .unwrap()
+            .extend(if repairs { &repaired } else { record });
     }
     files.last_mut().unwrap().extend(rest);
     files
@@ -121,7 +172,10 @@ struct RecordRepair<'b> {
 impl<'b> RecordRepair<'b> {
     /// The type and the repaired bytes of the first record, if it is whole.
     fn first_in(rest: &'b [u8]) -> Option<(u32, Vec<u8>)> {
-        let mut record = Self { rest, repaired: Vec::new() };
+        let mut record = Self {
+            rest,
+            repaired: Vec::new(),
+        };
         let kind = u32::from_be_bytes(record.copy(4)?.try_into().ok()?);
         match kind {
             0 => _ = record.checked(VOTE)?,
@@ -134,7 +188,9 @@ impl<'b> RecordRepair<'b> {
             3 => record.optional(LOG_ID)?,
             STATE => {
                 record.copy(1)?;
-                [VOTE, LOG_ID, LOG_ID, LOG_ID].into_iter().try_for_each(|length| record.optional(length))?;
+                [VOTE, LOG_ID, LOG_ID, LOG_ID]
+                    .into_iter()
+                    .try_for_each(|length| record.optional(length))?;
                 let has_user_data = record.copy(1)? != [0];
                 record.copy(has_user_data.into())?;
             }
@@ -145,11 +201,15 @@ impl<'b> RecordRepair<'b> {
     }
 
     fn copy(&mut self, length: usize) -> Option<&'b [u8]> {
-        self.rest.split_off(..length).inspect(|bytes| self.repaired.extend(*bytes))
+        self.rest
+            .split_off(..length)
+            .inspect(|bytes| self.repaired.extend(*bytes))
     }
 
     fn replace(&mut self, checksum: &[u8]) -> Option<()> {
-        self.rest.split_off(..checksum.len()).map(|_| self.repaired.extend(checksum))
+        self.rest
+            .split_off(..checksum.len())
+            .map(|_| self.repaired.extend(checksum))
     }
 
     fn checked(&mut self, length: usize) -> Option<&'b [u8]> {
@@ -158,15 +218,31 @@ impl<'b> RecordRepair<'b> {
     }
 
     fn optional(&mut self, length: usize) -> Option<()> {
-        if self.copy(1)? == [0] { Some(()) } else { self.checked(length).map(drop) }
+        if self.copy(1)? == [0] {
+            Some(())
+        } else {
+            self.checked(length).map(drop)
+        }
     }
 }
 
 /// The golden log, and the same with a second file.
 fn raft_logs(project: &Path, _: &str) -> Vec<Vec<u8>> {
     let log = golden(project, "log").remove(0);
-    let id = |index: u64| [&[1, 0xa5][..], [3, 7, index].map(u64::to_le_bytes).as_flattened(), &[0; 4]].concat();
-    let vote = [&[1, 0xc3][..], [3, 7].map(u64::to_le_bytes).as_flattened(), &[1, 0, 0, 0, 0]].concat();
+    let id = |index: u64| {
+        [
+            &[1, 0xa5][..],
+            [3, 7, index].map(u64::to_le_bytes).as_flattened(),
+            &[0; 4],
+        ]
+        .concat()
+    };
+    let vote = [
+        &[1, 0xc3][..],
+        [3, 7].map(u64::to_le_bytes).as_flattened(),
+        &[1, 0, 0, 0, 0],
+    ]
+    .concat();
     let state = [&STATE.to_be_bytes()[..], &[1], &vote, &id(3), &id(1), &id(0), &[0; 9]].concat();
     let longer = log_files(&[&log[..], &state].concat(), true).concat();
     vec![log, longer]
@@ -174,10 +250,15 @@ fn raft_logs(project: &Path, _: &str) -> Vec<Vec<u8>> {
 
 /// The parts make a state or an error, even if the footer is still to come. A whole snapshot can be written again.
 fn snapshot(bytes: &[u8]) -> bool {
-    let Ok((header, parts, is_whole)) = read_snapshot(bytes) else { return false };
+    let Ok((header, parts, is_whole)) = read_snapshot(bytes) else {
+        return false;
+    };
     if is_whole {
         let again = read_snapshot(&snapshot_of(&header, &parts)).unwrap();
-        assert!(again.0 == header && again.1 == parts && again.2, "the snapshot has changed by being written again");
+        assert!(
+            again.0 == header && again.1 == parts && again.2,
+            "the snapshot has changed by being written again"
+        );
     }
     from_parts(parts).is_ok() && is_whole
 }
@@ -207,7 +288,11 @@ fn repaired_snapshot(bytes: &[u8]) -> Vec<u8> {
             let (covered, checksum) = rest.split_off_mut(..length + 4)?.split_at_mut(length);
             checksum
                 .copy_from_slice(&crc32c::crc32c_append(crc32c::crc32c(&number.to_le_bytes()), covered).to_le_bytes());
-            Some(covered.first_chunk().map_or(0, |length| u32::from_le_bytes(*length) as usize))
+            Some(
+                covered
+                    .first_chunk()
+                    .map_or(0, |length| u32::from_le_bytes(*length) as usize),
+            )
         };
         if repair(4).and_then(repair).is_none() {
             break;
@@ -220,10 +305,16 @@ fn repaired_snapshot(bytes: &[u8]) -> Vec<u8> {
 fn snapshots(project: &Path, _: &str) -> Vec<Vec<u8>> {
     let mut seeds = golden(project, "snapshot");
     let (header, ..) = read_snapshot(&seeds[0]).unwrap();
-    let parts: Vec<Part> =
-        golden(project, "Part").iter().map(|part| decode::<_, SECTION_LIMIT>(part).unwrap()).collect();
-    let is_owner =
-        |part: &&Part| matches!(part, Part::Member(..) | Part::Node(..) | Part::Mailbox(..) | Part::Worker(..));
+    let parts: Vec<Part> = golden(project, "Part")
+        .iter()
+        .map(|part| decode::<_, SECTION_LIMIT>(part).unwrap())
+        .collect();
+    let is_owner = |part: &&Part| {
+        matches!(
+            part,
+            Part::Member(..) | Part::Node(..) | Part::Mailbox(..) | Part::Worker(..)
+        )
+    };
     for (number, chunk) in parts[1..].chunks(CHUNK).enumerate() {
         let mut owners: Vec<Part> = parts[1..][..number * CHUNK].iter().filter(is_owner).cloned().collect();
         let state = |owners: &[Part]| [&parts[..1], owners, chunk].concat();
@@ -238,7 +329,11 @@ fn snapshots(project: &Path, _: &str) -> Vec<Vec<u8>> {
 
 fn halves(parts: &[Part]) -> Vec<Vec<Part>> {
     let (first, second) = parts.split_at(parts.len() / 2);
-    [first, second].into_iter().filter(|half| half.len() < parts.len()).map(<[Part]>::to_vec).collect()
+    [first, second]
+        .into_iter()
+        .filter(|half| half.len() < parts.len())
+        .map(<[Part]>::to_vec)
+        .collect()
 }
 
 /// The number of golden parts in one seed.
@@ -246,19 +341,33 @@ const CHUNK: usize = 8;
 
 /// The checksum of a backup comes last, so it needs no repair.
 fn backup(bytes: &[u8]) -> bool {
-    let Ok(mut reader) = BackupReader::open(bytes) else { return false };
+    let Ok(mut reader) = BackupReader::open(bytes) else {
+        return false;
+    };
     let records: Result<Vec<_>, _> = std::iter::from_fn(|| reader.next_record().transpose()).collect();
     records.inspect(|records| assert_eq!(backup_of(records), bytes)).is_ok()
 }
 
 fn backup_of(records: &[BackupRecord]) -> Vec<u8> {
     let mut encoder = BackupEncoder::default();
-    records.iter().chain([&BackupRecord::End]).flat_map(|record| encoder.encode(record).unwrap()).collect()
+    records
+        .iter()
+        .chain([&BackupRecord::End])
+        .flat_map(|record| encoder.encode(record).unwrap())
+        .collect()
 }
 
 fn some_records() -> [BackupRecord; 3] {
-    let summary = BackupSummary { cluster: "shop".into(), rules: RULES, ..BackupSummary::default() };
-    [BackupRecord::Summary(summary), BackupRecord::State("state".into()), BackupRecord::File("file".into())]
+    let summary = BackupSummary {
+        cluster: "shop".into(),
+        rules: RULES,
+        ..BackupSummary::default()
+    };
+    [
+        BackupRecord::Summary(summary),
+        BackupRecord::State("state".into()),
+        BackupRecord::File("file".into()),
+    ]
 }
 
 const OUTPUTS: [&str; 2] = [
@@ -268,7 +377,11 @@ const OUTPUTS: [&str; 2] = [
 
 /// Reads the log of a child. A zero byte ends a file, and the newest file comes first.
 fn output(input: &[u8]) -> bool {
-    let (data, node, path) = (tempfile::tempdir().unwrap(), "n1".parse().unwrap(), "/shop".parse().unwrap());
+    let (data, node, path) = (
+        tempfile::tempdir().unwrap(),
+        "n1".parse().unwrap(),
+        "/shop".parse().unwrap(),
+    );
     let folder = logs::log_folder(data.path(), &path);
     fs::create_dir_all(&folder).unwrap();
     for (suffix, bytes) in ["", ".1", ".2"].into_iter().zip(input.splitn(3, |byte| *byte == 0)) {

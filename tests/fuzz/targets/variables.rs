@@ -6,8 +6,16 @@ use pando_protocol::variable_file::VariableFile;
 use super::Parser;
 
 pub const PARSERS: &[Parser] = &[
-    Parser { name: "file", read: file, seeds: |_, _| FILES.map(Vec::from).into() },
-    Parser { name: "references", read: references, seeds: |_, _| vec![b"--to=$A:${A_1}/$$B".to_vec()] },
+    Parser {
+        name: "file",
+        read: file,
+        seeds: |_, _| FILES.map(Vec::from).into(),
+    },
+    Parser {
+        name: "references",
+        read: references,
+        seeds: |_, _| vec![b"--to=$A:${A_1}/$$B".to_vec()],
+    },
 ];
 
 /// A value that no error or warning may repeat.
@@ -25,13 +33,21 @@ fn file(bytes: &[u8]) -> bool {
         assert!(!message.contains(SECRET), "{message}");
         if let Some(rest) = message.strip_prefix("line ") {
             let line: usize = rest.split(' ').next().unwrap().parse().unwrap();
-            assert!((1..=bytes.split(|byte| b"\r\n".contains(byte)).count()).contains(&line), "{message}");
+            assert!(
+                (1..=bytes.split(|byte| b"\r\n".contains(byte)).count()).contains(&line),
+                "{message}"
+            );
         }
     };
-    let Ok(file) = VariableFile::parse(bytes).inspect_err(check_message) else { return false };
+    let Ok(file) = VariableFile::parse(bytes).inspect_err(check_message) else {
+        return false;
+    };
     file.warnings.iter().for_each(check_message);
     for (name, value) in file.variables {
-        assert!(!name.is_empty() && !name.contains(['=', '\0']) && !name.starts_with("PANDO_"), "{name:?}");
+        assert!(
+            !name.is_empty() && !name.contains(['=', '\0']) && !name.starts_with("PANDO_"),
+            "{name:?}"
+        );
         assert!(!value.contains('\0'));
         let escaped = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
         let again = VariableFile::parse(format!("{name}=\"{escaped}\"").as_bytes()).unwrap();
@@ -46,5 +62,7 @@ fn references(bytes: &[u8]) -> bool {
     assert_eq!(expand_variables(&word.replace('$', "$$"), |_| None).unwrap(), word);
     assert_eq!(expand_variables("${A}", |_| Some(word)).unwrap(), word);
     let expanded = expand_variables(word, |name| name.starts_with('A').then_some(SECRET));
-    expanded.inspect_err(|why| assert!(!why.contains(SECRET), "{why}")).is_ok()
+    expanded
+        .inspect_err(|why| assert!(!why.contains(SECRET), "{why}"))
+        .is_ok()
 }

@@ -7,9 +7,21 @@ use pando_protocol::worker::{Extensions, FromWorker, Line, Lines, ToWorker};
 use super::Parser;
 
 pub const PARSERS: &[Parser] = &[
-    Parser { name: "from-worker", read: from_worker, seeds: |_, _| FROM_WORKER.map(Vec::from).into() },
-    Parser { name: "to-worker", read: to_worker, seeds: |_, _| TO_WORKER.map(Vec::from).into() },
-    Parser { name: "stream", read: stream, seeds: |_, _| vec![format!("\x05{}", FROM_WORKER.join("\n")).into()] },
+    Parser {
+        name: "from-worker",
+        read: from_worker,
+        seeds: |_, _| FROM_WORKER.map(Vec::from).into(),
+    },
+    Parser {
+        name: "to-worker",
+        read: to_worker,
+        seeds: |_, _| TO_WORKER.map(Vec::from).into(),
+    },
+    Parser {
+        name: "stream",
+        read: stream,
+        seeds: |_, _| vec![format!("\x05{}", FROM_WORKER.join("\n")).into()],
+    },
 ];
 
 const FROM_WORKER: [&str; 11] = [
@@ -61,10 +73,16 @@ fn round_trip<T: PartialEq + Debug>(
 
 /// The lines of a stream do not depend on the pieces in which it arrives. The first byte gives their size.
 fn stream(input: &[u8]) -> bool {
-    let Some((size, stream)) = input.split_first() else { return false };
+    let Some((size, stream)) = input.split_first() else {
+        return false;
+    };
     let lines = whole_lines(stream, usize::from(*size) + 1);
     assert_eq!(lines, whole_lines(stream, usize::MAX));
-    assert!(lines.iter().all(|line| (1..=LINE_LIMIT).contains(&line.len()) && !line.contains(&b'\n')));
+    assert!(
+        lines
+            .iter()
+            .all(|line| (1..=LINE_LIMIT).contains(&line.len()) && !line.contains(&b'\n'))
+    );
     !lines.is_empty()
 }
 

@@ -48,8 +48,15 @@ impl FromStr for Daemon {
 
     fn from_str(text: &str) -> Result<Self> {
         let (url, pid) = text.rsplit_once('=').context("expected URL=PID")?;
-        let pid = pid.parse().ok().and_then(Pid::from_raw).with_context(|| format!("{pid:?} is no process"))?;
-        Ok(Self { url: url.to_owned(), pid })
+        let pid = pid
+            .parse()
+            .ok()
+            .and_then(Pid::from_raw)
+            .with_context(|| format!("{pid:?} is no process"))?;
+        Ok(Self {
+            url: url.to_owned(),
+            pid,
+        })
     }
 }
 

@@ -39,7 +39,12 @@ pub async fn work_and_die(
     let mut handled = HashSet::new();
     for _ in 0..=MOST_RESTARTS {
         let mut command = Command::new(&program);
-        command.args(words).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).kill_on_drop(true);
+        command
+            .args(words)
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null())
+            .kill_on_drop(true);
         let mut worker = command.spawn().context("the worker does not start")?;
         let mut numbers = BufReader::new(worker.stdout.take().context("the worker has no output")?).lines();
         let mut quiet = 0;
@@ -52,7 +57,11 @@ pub async fn work_and_die(
                 Ok(_) => break,
                 Err(_) => {
                     quiet += 1;
-                    let progress = Progress { handled: handled.len() as u64, quiet, took: began.elapsed() };
+                    let progress = Progress {
+                        handled: handled.len() as u64,
+                        quiet,
+                        took: began.elapsed(),
+                    };
                     if is_done(progress).await? {
                         worker.kill().await.context("the worker does not end")?;
                         return Ok(progress.handled);

@@ -27,7 +27,12 @@ pub fn nothing_is_forgotten(cluster: &Cluster) -> Result<(), String> {
     }
     // A child that lacks several dependencies may wait for any of them, and a review picks the first.
     let has_same_waits = cluster.dependency_waits.waiting() == reviewed.dependency_waits.waiting();
-    if !cluster.dependency_waits.waiting().keys().eq(reviewed.dependency_waits.waiting().keys()) {
+    if !cluster
+        .dependency_waits
+        .waiting()
+        .keys()
+        .eq(reviewed.dependency_waits.waiting().keys())
+    {
         return Err("a rule forgot its follow-up work: a review of everything ends the wait for a dependency".into());
     }
     let before = decisions(cluster, has_same_waits);
@@ -36,7 +41,9 @@ pub fn nothing_is_forgotten(cluster: &Cluster) -> Result<(), String> {
         return Ok(());
     }
     let only_in = |one: &[Part], other: &[Part]| {
-        one.iter().find(|part| !matches!(part, Part::Head(_)) && !other.contains(part)).map(|part| format!("{part:?}"))
+        one.iter()
+            .find(|part| !matches!(part, Part::Head(_)) && !other.contains(part))
+            .map(|part| format!("{part:?}"))
     };
     let events: Vec<_> = reviewed
         .events
@@ -64,7 +71,11 @@ pub fn check_step(cluster: &Cluster, step: usize) -> Result<(), String> {
 fn is_at_rest(cluster: &Cluster) -> bool {
     let now = cluster.head.now;
     next_deadline(cluster).is_none_or(|at| at > now + NEXT_STEP)
-        && cluster.rollouts.scopes().values().all(|update| update.wake.is_none_or(|at| at > now + UPDATE_RETRY))
+        && cluster
+            .rollouts
+            .scopes()
+            .values()
+            .all(|update| update.wake.is_none_or(|at| at > now + UPDATE_RETRY))
         && cluster.placement.paused_until().is_none()
         && cluster.placement.retry().is_none()
 }
@@ -75,9 +86,16 @@ fn decisions(cluster: &Cluster, with_waits: bool) -> Vec<Part> {
         match &mut part {
             // Reports compute the current reason for a wait. The stored one is only that of the last try.
             Part::Member(_, member) => match &mut Arc::make_mut(member).body {
-                Body::Process(Process { phase: ProcessPhase::Pending(pending), .. })
+                Body::Process(Process {
+                    phase: ProcessPhase::Pending(pending),
+                    ..
+                })
                 | Body::Supervisor(Supervisor {
-                    phase: SupervisorPhase::Up { group: Group::Pending { pending, .. }, .. },
+                    phase:
+                        SupervisorPhase::Up {
+                            group: Group::Pending { pending, .. },
+                            ..
+                        },
                     ..
                 }) => pending.waits_for = None,
                 Body::Process(_) | Body::Supervisor(_) => {}
@@ -85,7 +103,11 @@ fn decisions(cluster: &Cluster, with_waits: bool) -> Vec<Part> {
             // The time of a trial begins only when the old run has ended. Until then, each review postpones its deadline.
             Part::Replacement(
                 _,
-                Replacement { stage: ReplacementStage::OnTrial { deadline, .. }, old_run: Some(_), .. },
+                Replacement {
+                    stage: ReplacementStage::OnTrial { deadline, .. },
+                    old_run: Some(_),
+                    ..
+                },
             ) => {
                 *deadline = Duration::ZERO;
             }

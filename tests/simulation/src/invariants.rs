@@ -36,8 +36,10 @@ pub type Broken = String;
 /// # Errors
 /// Each one that does not hold.
 pub fn check(cluster: &Cluster) -> Result<(), Vec<Broken>> {
-    let broken: Vec<Broken> =
-        ALL.iter().filter_map(|(name, holds)| holds(cluster).err().map(|why| format!("{name}: {why}"))).collect();
+    let broken: Vec<Broken> = ALL
+        .iter()
+        .filter_map(|(name, holds)| holds(cluster).err().map(|why| format!("{name}: {why}")))
+        .collect();
     if broken.is_empty() { Ok(()) } else { Err(broken) }
 }
 
@@ -45,35 +47,101 @@ type Invariant = fn(&Cluster) -> Result<(), Broken>;
 
 /// Every invariant of one state, by its name.
 const ALL: [(&str, Invariant); 45] = [
-    ("the indexes match the state", pando_supervision::check::the_indexes_match_the_state),
-    ("a session lists exactly the runs assigned under it", a_session_lists_exactly_the_runs_assigned_under_it),
-    ("no run is assigned under a session that is over", no_run_is_assigned_under_a_session_that_is_over),
-    ("a silent session holds only what is kept", a_silent_session_holds_only_what_is_kept),
-    ("an outage is survived as the spec says", an_outage_is_survived_as_the_spec_says),
+    (
+        "the indexes match the state",
+        pando_supervision::check::the_indexes_match_the_state,
+    ),
+    (
+        "a session lists exactly the runs assigned under it",
+        a_session_lists_exactly_the_runs_assigned_under_it,
+    ),
+    (
+        "no run is assigned under a session that is over",
+        no_run_is_assigned_under_a_session_that_is_over,
+    ),
+    (
+        "a silent session holds only what is kept",
+        a_silent_session_holds_only_what_is_kept,
+    ),
+    (
+        "an outage is survived as the spec says",
+        an_outage_is_survived_as_the_spec_says,
+    ),
     ("no node takes more than its slots", no_node_takes_more_than_its_slots),
-    ("a run stands on a node with the labels it requires", a_run_stands_on_a_node_with_the_labels_it_requires),
-    ("a child runs only below supervisors that are not down", a_child_runs_only_below_supervisors_that_are_not_down),
-    ("no child is pending while a node fits it", no_child_is_pending_while_a_node_fits_it),
-    ("nothing stays on a drained node that could leave", nothing_stays_on_a_drained_node_that_could_leave),
-    ("no temporary child is left alone on a drained node", drains::no_temporary_child_is_left_alone_on_a_drained_node),
+    (
+        "a run stands on a node with the labels it requires",
+        a_run_stands_on_a_node_with_the_labels_it_requires,
+    ),
+    (
+        "a child runs only below supervisors that are not down",
+        a_child_runs_only_below_supervisors_that_are_not_down,
+    ),
+    (
+        "no child is pending while a node fits it",
+        no_child_is_pending_while_a_node_fits_it,
+    ),
+    (
+        "nothing stays on a drained node that could leave",
+        nothing_stays_on_a_drained_node_that_could_leave,
+    ),
+    (
+        "no temporary child is left alone on a drained node",
+        drains::no_temporary_child_is_left_alone_on_a_drained_node,
+    ),
     (
         "nothing waits for what would have room if all moved",
         groups::nothing_waits_for_what_would_have_room_if_all_moved,
     ),
-    ("what is apart and could be together is on its way", groups::what_is_apart_and_could_be_together_is_on_its_way),
-    ("what waits stands in the queue or has a timer", what_waits_stands_in_the_queue_or_has_a_timer),
-    ("queue and timers name only what waits", queue_and_timers_name_only_what_waits),
-    ("a window holds at most what its budget allows", a_window_holds_at_most_what_its_budget_allows),
-    ("no more than three unpaid endings in a row", no_more_than_three_unpaid_endings_in_a_row),
+    (
+        "what is apart and could be together is on its way",
+        groups::what_is_apart_and_could_be_together_is_on_its_way,
+    ),
+    (
+        "what waits stands in the queue or has a timer",
+        what_waits_stands_in_the_queue_or_has_a_timer,
+    ),
+    (
+        "queue and timers name only what waits",
+        queue_and_timers_name_only_what_waits,
+    ),
+    (
+        "a window holds at most what its budget allows",
+        a_window_holds_at_most_what_its_budget_allows,
+    ),
+    (
+        "no more than three unpaid endings in a row",
+        no_more_than_three_unpaid_endings_in_a_row,
+    ),
     ("incarnations are given once", incarnations_are_given_once),
-    ("a supervisor that stops has nothing that waits", a_supervisor_that_stops_has_nothing_that_waits),
-    ("what an operator stopped does not run", what_an_operator_stopped_does_not_run),
-    ("everything unfinished names what it waits for", everything_unfinished_names_what_it_waits_for),
-    ("an escalation holds its causes down to a process", an_escalation_holds_its_causes_down_to_a_process),
+    (
+        "a supervisor that stops has nothing that waits",
+        a_supervisor_that_stops_has_nothing_that_waits,
+    ),
+    (
+        "what an operator stopped does not run",
+        what_an_operator_stopped_does_not_run,
+    ),
+    (
+        "everything unfinished names what it waits for",
+        everything_unfinished_names_what_it_waits_for,
+    ),
+    (
+        "an escalation holds its causes down to a process",
+        an_escalation_holds_its_causes_down_to_a_process,
+    ),
     ("what is kept is bounded", what_is_kept_is_bounded),
-    ("places are kept only for who is about to start", groups::places_are_kept_only_for_who_is_about_to_start),
-    ("nothing waits for its turn where no group starts", groups::nothing_waits_for_its_turn_where_no_group_starts),
-    ("a group that is not settled waits for a member", groups::a_group_that_is_not_settled_waits_for_a_member),
+    (
+        "places are kept only for who is about to start",
+        groups::places_are_kept_only_for_who_is_about_to_start,
+    ),
+    (
+        "nothing waits for its turn where no group starts",
+        groups::nothing_waits_for_its_turn_where_no_group_starts,
+    ),
+    (
+        "a group that is not settled waits for a member",
+        groups::a_group_that_is_not_settled_waits_for_a_member,
+    ),
     (
         "no group is pending while places for all of it exist",
         groups::no_group_is_pending_while_places_for_all_of_it_exist,
@@ -82,24 +150,54 @@ const ALL: [(&str, Invariant); 45] = [
         "no group is pending while all of it fits a drained node it goes back to",
         groups::no_group_is_pending_while_all_of_it_fits_a_drained_node_it_goes_back_to,
     ),
-    ("children on demand leave nothing behind", on_demand::children_on_demand_leave_nothing_behind),
-    ("each job has its schedule and its timeout", jobs::each_job_has_its_schedule_and_its_timeout),
-    ("updates and gates lose nothing", policies::updates_and_gates_lose_nothing),
+    (
+        "children on demand leave nothing behind",
+        on_demand::children_on_demand_leave_nothing_behind,
+    ),
+    (
+        "each job has its schedule and its timeout",
+        jobs::each_job_has_its_schedule_and_its_timeout,
+    ),
+    (
+        "updates and gates lose nothing",
+        policies::updates_and_gates_lose_nothing,
+    ),
     ("messages are conserved", mail::messages_are_conserved),
-    ("each message stands where its state says", mail::each_message_stands_where_its_state_says),
-    ("no message is held by a run that is over", mail::no_message_is_held_by_a_run_that_is_over),
+    (
+        "each message stands where its state says",
+        mail::each_message_stands_where_its_state_says,
+    ),
+    (
+        "no message is held by a run that is over",
+        mail::no_message_is_held_by_a_run_that_is_over,
+    ),
     ("a mailbox knows what it weighs", mail::a_mailbox_knows_what_it_weighs),
     ("the lists of workers are true", mail::the_lists_of_workers_are_true),
-    ("what is tried alone on a node is", mail::what_is_tried_alone_on_a_node_is),
+    (
+        "what is tried alone on a node is",
+        mail::what_is_tried_alone_on_a_node_is,
+    ),
     ("suspects are kept apart", mail::suspects_are_kept_apart),
-    ("nothing waits that a free worker could take", mail::nothing_waits_that_a_free_worker_could_take),
+    (
+        "nothing waits that a free worker could take",
+        mail::nothing_waits_that_a_free_worker_could_take,
+    ),
     (
         "each undecided message waits for a worker under test",
         mail::each_undecided_message_waits_for_a_worker_under_test,
     ),
-    ("nothing is left of the older rule", mail::nothing_is_left_of_the_older_rule),
-    ("messages that had all their attempts are dead", mail::messages_that_had_all_their_attempts_are_dead),
-    ("each key has exactly one first message", keys::each_key_has_exactly_one_first_message),
+    (
+        "nothing is left of the older rule",
+        mail::nothing_is_left_of_the_older_rule,
+    ),
+    (
+        "messages that had all their attempts are dead",
+        mail::messages_that_had_all_their_attempts_are_dead,
+    ),
+    (
+        "each key has exactly one first message",
+        keys::each_key_has_exactly_one_first_message,
+    ),
     ("each charge has its evidence", mail::each_charge_has_its_evidence),
     ("what a mailbox keeps is bounded", mail::what_a_mailbox_keeps_is_bounded),
 ];
@@ -117,9 +215,14 @@ fn a_session_lists_exactly_the_runs_assigned_under_it(cluster: &Cluster) -> Resu
         for (id, session) in &node.sessions {
             let mut used = 0;
             for path in &session.assigned {
-                let run = cluster.run(path).ok_or_else(|| format!("{name} lists {path}, which has no run"))?;
+                let run = cluster
+                    .run(path)
+                    .ok_or_else(|| format!("{name} lists {path}, which has no run"))?;
                 if run.node != *name || run.session != *id {
-                    return Err(format!("{name} {id} lists {path}, which runs on {} {}", run.node, run.session));
+                    return Err(format!(
+                        "{name} {id} lists {path}, which runs on {} {}",
+                        run.node, run.session
+                    ));
                 }
                 used += run.slots;
                 listed.insert(path.clone());
@@ -128,7 +231,10 @@ fn a_session_lists_exactly_the_runs_assigned_under_it(cluster: &Cluster) -> Resu
                 let place = cluster.process(path).and_then(|process| process.reservation.as_ref());
                 let place = place.ok_or_else(|| format!("{name} keeps room for {path}, which has no place"))?;
                 if place.node != *name || place.session != *id {
-                    return Err(format!("{name} {id} keeps room for {path}, whose place is on {}", place.node));
+                    return Err(format!(
+                        "{name} {id} keeps room for {path}, whose place is on {}",
+                        place.node
+                    ));
                 }
                 used += place.slots;
                 kept.insert(path.clone());
@@ -157,7 +263,10 @@ fn no_run_is_assigned_under_a_session_that_is_over(cluster: &Cluster) -> Result<
         if let ProcessPhase::Assigned(run) = &process.phase
             && cluster.session(&run.node, run.session).is_none()
         {
-            return Err(format!("{path} runs on {} under {}, which is over", run.node, run.session));
+            return Err(format!(
+                "{path} runs on {} under {}, which is over",
+                run.node, run.session
+            ));
         }
     }
     Ok(())
@@ -179,22 +288,32 @@ fn an_outage_is_survived_as_the_spec_says(cluster: &Cluster) -> Result<(), Broke
     for (path, member, process) in processes(cluster) {
         let spec = &process.spec;
         if cluster.copy_of(path).is_some() && spec.on_disconnect != OnDisconnect::Continue {
-            return Err(format!("{path} has a copy that may go on, but on_disconnect is {}", spec.on_disconnect));
+            return Err(format!(
+                "{path} has a copy that may go on, but on_disconnect is {}",
+                spec.on_disconnect
+            ));
         }
-        let ProcessPhase::Assigned(run) = &process.phase else { continue };
+        let ProcessPhase::Assigned(run) = &process.phase else {
+            continue;
+        };
         let is_covered = match spec.on_disconnect {
             OnDisconnect::Stop | OnDisconnect::Keep => run.outage.is_none(),
             OnDisconnect::Continue => run.continues(),
-            OnDisconnect::StopAfter(time) => {
-                run.stop_after().is_some_and(|(after, grace)| after == time && Some(grace) >= spec.shutdown.limit())
-            }
+            OnDisconnect::StopAfter(time) => run
+                .stop_after()
+                .is_some_and(|(after, grace)| after == time && Some(grace) >= spec.shutdown.limit()),
         };
         if run.stopping.is_none() && !is_covered {
-            return Err(format!("{path} has {:?} for on_disconnect = {}", run.outage, spec.on_disconnect));
+            return Err(format!(
+                "{path} has {:?} for on_disconnect = {}",
+                run.outage, spec.on_disconnect
+            ));
         }
         let may_stay =
             run.outage.is_none() || run.continues() && run.stopping.is_none() && member.restart == Restart::Temporary;
-        let has_timer = run.lost_at().is_some_and(|at| cluster.timers.contains(&(at, path.clone())));
+        let has_timer = run
+            .lost_at()
+            .is_some_and(|at| cluster.timers.contains(&(at, path.clone())));
         if has_timer != (cluster.is_unreachable(run) && !may_stay) {
             return Err(format!("{path} has {:?}, and a timer: {has_timer}", run.outage));
         }
@@ -215,8 +334,12 @@ fn no_node_takes_more_than_its_slots(cluster: &Cluster) -> Result<(), Broken> {
 
 fn a_run_stands_on_a_node_with_the_labels_it_requires(cluster: &Cluster) -> Result<(), Broken> {
     for (path, _, process) in processes(cluster) {
-        let ProcessPhase::Assigned(run) = &process.phase else { continue };
-        let Some(node) = cluster.nodes.get(&run.node) else { continue };
+        let ProcessPhase::Assigned(run) = &process.phase else {
+            continue;
+        };
+        let Some(node) = cluster.nodes.get(&run.node) else {
+            continue;
+        };
         // An older session may stem from a time when the node had other labels.
         if run.stopping.is_none()
             && node.current == Some(run.session)
@@ -231,7 +354,9 @@ fn a_run_stands_on_a_node_with_the_labels_it_requires(cluster: &Cluster) -> Resu
 fn a_child_runs_only_below_supervisors_that_are_not_down(cluster: &Cluster) -> Result<(), Broken> {
     for (path, member) in &cluster.members {
         let Some(parent) = path.parent() else { continue };
-        let supervisor = cluster.supervisor(&parent).ok_or_else(|| format!("{path} has no supervisor"))?;
+        let supervisor = cluster
+            .supervisor(&parent)
+            .ok_or_else(|| format!("{path} has no supervisor"))?;
         let above_is_down = match supervisor.phase {
             SupervisorPhase::Down(_) | SupervisorPhase::Failed(_) | SupervisorPhase::Delayed { .. } => true,
             SupervisorPhase::Up { .. } | SupervisorPhase::Stopping { .. } => false,
@@ -245,7 +370,9 @@ fn a_child_runs_only_below_supervisors_that_are_not_down(cluster: &Cluster) -> R
 
 fn no_child_is_pending_while_a_node_fits_it(cluster: &Cluster) -> Result<(), Broken> {
     for (_, path) in cluster.placement.waiting() {
-        let Some(pending) = cluster.pending_at(path).filter(|_| cluster.process(path).is_some()) else { continue };
+        let Some(pending) = cluster.pending_at(path).filter(|_| cluster.process(path).is_some()) else {
+            continue;
+        };
         if pending.not_before <= cluster.head.now
             && let Ok((node, _)) = choose(cluster.into(), path)
         {
@@ -257,7 +384,9 @@ fn no_child_is_pending_while_a_node_fits_it(cluster: &Cluster) -> Result<(), Bro
         if pending.not_before <= cluster.head.now
             && let Some(after) = groups::waits_with_a_way_back_for(cluster, path)
         {
-            return Err(format!("{path} waits, and {after} for it, while both fit the drained node of that"));
+            return Err(format!(
+                "{path} waits, and {after} for it, while both fit the drained node of that"
+            ));
         }
     }
     Ok(())
@@ -269,9 +398,15 @@ fn nothing_stays_on_a_drained_node_that_could_leave(cluster: &Cluster) -> Result
         return Ok(());
     }
     let stays = |path: &&Path| cluster.run(path).is_some_and(|run| run.stopping.is_none());
-    let moved =
-        trial.members.keys().filter(stays).find(|path| trial.run(path).is_none_or(|run| run.stopping.is_some()));
-    Err(format!("{} could leave its drained node", moved.map_or("something".to_owned(), ToString::to_string)))
+    let moved = trial
+        .members
+        .keys()
+        .filter(stays)
+        .find(|path| trial.run(path).is_none_or(|run| run.stopping.is_some()));
+    Err(format!(
+        "{} could leave its drained node",
+        moved.map_or("something".to_owned(), ToString::to_string)
+    ))
 }
 
 fn what_waits_stands_in_the_queue_or_has_a_timer(cluster: &Cluster) -> Result<(), Broken> {
@@ -311,7 +446,10 @@ fn queue_and_timers_name_only_what_waits(cluster: &Cluster) -> Result<(), Broken
     }
     for (at, path) in &cluster.timers {
         let waits_until = match cluster.supervisor(path) {
-            Some(Supervisor { phase: SupervisorPhase::Delayed { until }, .. }) => Some(*until),
+            Some(Supervisor {
+                phase: SupervisorPhase::Delayed { until },
+                ..
+            }) => Some(*until),
             Some(_) | None => cluster.pending_at(path).map(|pending| pending.not_before),
         };
         let waits_until = waits_until.or_else(|| cluster.run(path)?.lost_at());
@@ -325,14 +463,26 @@ fn queue_and_timers_name_only_what_waits(cluster: &Cluster) -> Result<(), Broken
 
 /// One that runs and is being ended. Not always the last: a new spec may change the order meanwhile.
 fn stopping_waits_for_a_child(cluster: &Cluster, path: &Path, member: &Member) -> Result<(), Broken> {
-    let Body::Supervisor(supervisor) = &member.body else { return Ok(()) };
-    let mut children = supervisor.children.iter().filter_map(|id| cluster.member(&path.child(id)));
+    let Body::Supervisor(supervisor) = &member.body else {
+        return Ok(());
+    };
+    let mut children = supervisor
+        .children
+        .iter()
+        .filter_map(|id| cluster.member(&path.child(id)));
     let is_ending = |child: &Member| match &child.body {
-        Body::Process(Process { phase: ProcessPhase::Assigned(run), .. }) => run.stopping.is_some(),
+        Body::Process(Process {
+            phase: ProcessPhase::Assigned(run),
+            ..
+        }) => run.stopping.is_some(),
         Body::Process(_) => false,
         Body::Supervisor(below) => below.is_stopping(),
     };
-    if children.any(is_ending) { Ok(()) } else { Err(format!("{path} is stopping and nothing below it is")) }
+    if children.any(is_ending) {
+        Ok(())
+    } else {
+        Err(format!("{path} is stopping and nothing below it is"))
+    }
 }
 
 fn a_window_holds_at_most_what_its_budget_allows(cluster: &Cluster) -> Result<(), Broken> {
@@ -341,11 +491,21 @@ fn a_window_holds_at_most_what_its_budget_allows(cluster: &Cluster) -> Result<()
             Body::Process(process) => (&process.window, process.spec.intensity, true),
             Body::Supervisor(supervisor) => (&supervisor.window, Some(supervisor.intensity), supervisor.is_up()),
         };
-        let Some(Intensity::Limited { max_restarts, .. }) = intensity else { continue };
+        let Some(Intensity::Limited { max_restarts, .. }) = intensity else {
+            continue;
+        };
         if up && window.counting(cluster.head.now, intensity.unwrap_or_default()).count() > max_restarts as usize {
-            return Err(format!("{path} goes on with {} crashes in a window of {max_restarts}", window.crashes.len()));
+            return Err(format!(
+                "{path} goes on with {} crashes in a window of {max_restarts}",
+                window.crashes.len()
+            ));
         }
-        if window.crashes.iter().zip(window.crashes.iter().skip(1)).any(|(a, b)| a.at > b.at) {
+        if window
+            .crashes
+            .iter()
+            .zip(window.crashes.iter().skip(1))
+            .any(|(a, b)| a.at > b.at)
+        {
             return Err(format!("{path} has a window out of order"));
         }
     }
@@ -362,9 +522,14 @@ fn no_more_than_three_unpaid_endings_in_a_row(cluster: &Cluster) -> Result<(), B
 fn incarnations_are_given_once(cluster: &Cluster) -> Result<(), Broken> {
     let mut seen: BTreeMap<Incarnation, &Path> = BTreeMap::new();
     for (path, _, process) in processes(cluster) {
-        let ProcessPhase::Assigned(run) = &process.phase else { continue };
+        let ProcessPhase::Assigned(run) = &process.phase else {
+            continue;
+        };
         if run.incarnation.0 >= cluster.head.next_incarnation {
-            return Err(format!("{path} has incarnation {}, which was not given yet", run.incarnation));
+            return Err(format!(
+                "{path} has incarnation {}, which was not given yet",
+                run.incarnation
+            ));
         }
         if let Some(other) = seen.insert(run.incarnation, path) {
             return Err(format!("{path} and {other} share incarnation {}", run.incarnation));
@@ -376,11 +541,19 @@ fn incarnations_are_given_once(cluster: &Cluster) -> Result<(), Broken> {
 fn a_supervisor_that_stops_has_nothing_that_waits(cluster: &Cluster) -> Result<(), Broken> {
     for (path, member) in &cluster.members {
         let waits = match &member.body {
-            Body::Process(Process { phase: ProcessPhase::Pending(_), .. }) => true,
-            Body::Supervisor(Supervisor { phase: SupervisorPhase::Delayed { .. }, .. }) => true,
+            Body::Process(Process {
+                phase: ProcessPhase::Pending(_),
+                ..
+            }) => true,
+            Body::Supervisor(Supervisor {
+                phase: SupervisorPhase::Delayed { .. },
+                ..
+            }) => true,
             Body::Process(_) | Body::Supervisor(_) => false,
         };
-        let parent = path.parent().and_then(|parent| cluster.supervisor(&parent).map(Supervisor::is_stopping));
+        let parent = path
+            .parent()
+            .and_then(|parent| cluster.supervisor(&parent).map(Supervisor::is_stopping));
         if waits && parent == Some(true) {
             return Err(format!("{path} waits to start while its supervisor stops"));
         }
@@ -391,7 +564,10 @@ fn a_supervisor_that_stops_has_nothing_that_waits(cluster: &Cluster) -> Result<(
 fn what_an_operator_stopped_does_not_run(cluster: &Cluster) -> Result<(), Broken> {
     for (path, member) in cluster.members.iter().filter(|(_, member)| member.is_held()) {
         let is_ending = match &member.body {
-            Body::Process(Process { phase: ProcessPhase::Assigned(run), .. }) => run.stopping.is_some(),
+            Body::Process(Process {
+                phase: ProcessPhase::Assigned(run),
+                ..
+            }) => run.stopping.is_some(),
             Body::Process(process) => process.is_down(),
             Body::Supervisor(supervisor) => supervisor.is_down() || supervisor.is_stopping(),
         };
@@ -406,7 +582,10 @@ fn everything_unfinished_names_what_it_waits_for(cluster: &Cluster) -> Result<()
     let mut reason = pando_supervision::check::waiting_reasons(cluster);
     for (path, member) in &cluster.members {
         let is_unfinished = match &member.body {
-            Body::Process(Process { phase: ProcessPhase::Assigned(run), .. }) => run.stopping.is_some(),
+            Body::Process(Process {
+                phase: ProcessPhase::Assigned(run),
+                ..
+            }) => run.stopping.is_some(),
             Body::Process(process) => !process.is_down(),
             Body::Supervisor(supervisor) => match supervisor.group() {
                 Some(Group::TakingDown { .. } | Group::Pending { .. }) => true,
@@ -431,8 +610,10 @@ fn an_escalation_holds_its_causes_down_to_a_process(cluster: &Cluster) -> Result
                 inner.path == outer.path || inner.path.parent().as_ref() == Some(&outer.path)
             };
             if !levels.iter().zip(levels.iter().skip(1)).all(is_below) || levels.last().is_none_or(escalates) {
-                let told: Vec<String> =
-                    levels.iter().map(|cause| format!("{} [{}]", cause.path, cause.class)).collect();
+                let told: Vec<String> = levels
+                    .iter()
+                    .map(|cause| format!("{} [{}]", cause.path, cause.class))
+                    .collect();
                 return Err(format!("{path} escalated because of {}", told.join(", ")));
             }
         }
@@ -441,19 +622,32 @@ fn an_escalation_holds_its_causes_down_to_a_process(cluster: &Cluster) -> Result
 }
 
 fn what_is_kept_is_bounded(cluster: &Cluster) -> Result<(), Broken> {
-    if let Some(first) =
-        cluster.events.first_number().filter(|first| first + (EVENTS_KEPT as u64) < cluster.head.next_event)
+    if let Some(first) = cluster
+        .events
+        .first_number()
+        .filter(|first| first + (EVENTS_KEPT as u64) < cluster.head.next_event)
     {
         return Err(format!("the events from {first} to {} are kept", cluster.last_event()));
     }
     if cluster.clients.len() > CLIENTS_KEPT || cluster.clients.len() != cluster.client_ages.len() {
-        return Err(format!("{} clients, {} ages", cluster.clients.len(), cluster.client_ages.len()));
+        return Err(format!(
+            "{} clients, {} ages",
+            cluster.clients.len(),
+            cluster.client_ages.len()
+        ));
     }
-    let (kept, all) = (cluster.head.reply_bytes, cluster.clients.values().map(|record| record.weight()).sum::<u64>());
+    let (kept, all) = (
+        cluster.head.reply_bytes,
+        cluster.clients.values().map(|record| record.weight()).sum::<u64>(),
+    );
     if kept != all || kept > ALL_REPLY_BYTES_KEPT {
         return Err(format!("replies to clients weigh {all}, {kept} are counted"));
     }
-    match cluster.members.iter().find(|(_, member)| member.history.len() > HISTORY_KEPT) {
+    match cluster
+        .members
+        .iter()
+        .find(|(_, member)| member.history.len() > HISTORY_KEPT)
+    {
         Some((path, _)) => Err(format!("{path} keeps more than {HISTORY_KEPT} endings")),
         None => Ok(()),
     }

@@ -30,7 +30,9 @@ pub struct PlayedHandover {
 impl Machine {
     /// Asks the runner for a handover, as the API does after its checks.
     pub fn begin_handover(&mut self, start_ms: u64) {
-        let (Some(node), Some(control)) = (&self.node, self.handover_control().cloned()) else { return };
+        let (Some(node), Some(control)) = (&self.node, self.handover_control().cloned()) else {
+            return;
+        };
         if control.claim() {
             node.process.spawn(async move { control.freeze_runner().await });
             self.handover.start_ms = start_ms;
@@ -43,24 +45,33 @@ impl Machine {
 
     pub fn is_handing_over(&self) -> bool {
         self.is_between_programs()
-            || self.handover_control().is_some_and(|control| matches!(control.stage(), HandoverStage::Busy(_)))
+            || self
+                .handover_control()
+                .is_some_and(|control| matches!(control.stage(), HandoverStage::Busy(_)))
     }
 
     /// Whether the old program has stopped supervising, and the new one has not begun.
     pub(super) fn is_between_programs(&self) -> bool {
-        self.handover_control().map_or(self.handover.was_frozen && self.guard.is_some(), HandoverControl::is_frozen)
+        self.handover_control().map_or(
+            self.handover.was_frozen && self.guard.is_some(),
+            HandoverControl::is_frozen,
+        )
     }
 
     /// Until when the cluster may wait for this machine because of a handover. A new leader gives the whole lease again,
     /// so the time counts from the end of the faults at the earliest.
     pub fn end_of_long_lease(&self, faults_ended: u64) -> u64 {
-        self.handover.last_busy.map_or(0, |at| at.max(faults_ended) + HANDOVER_LEASE.as_millis() as u64)
+        self.handover
+            .last_busy
+            .map_or(0, |at| at.max(faults_ended) + HANDOVER_LEASE.as_millis() as u64)
     }
 
     pub(super) fn exec(&mut self, handover: Handover, may_end: bool) {
         trace(format!("n{}: the node replaces its program", self.index + 1));
-        let copies =
-            handover.descriptors.iter().map(|one| (one.as_raw_fd(), one.try_clone_to_owned().expect("a descriptor")));
+        let copies = handover
+            .descriptors
+            .iter()
+            .map(|one| (one.as_raw_fd(), one.try_clone_to_owned().expect("a descriptor")));
         let inheritance =
             Inheritance::new(&handover.record, InheritedDescriptors(copies.collect()), None).expect("a valid record");
         self.kill_node();
@@ -80,7 +91,10 @@ impl Machine {
         }
         if let Some((_, inheritance)) = self.handover.next_program.take_if(|(at, _)| *at <= now()) {
             trace(format!("n{}: the new program starts", self.index + 1));
-            self.start_program(Some(inheritance), self.handover.may_end || self.link.sigterm.is_cancelled());
+            self.start_program(
+                Some(inheritance),
+                self.handover.may_end || self.link.sigterm.is_cancelled(),
+            );
         }
     }
 }

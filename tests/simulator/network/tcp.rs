@@ -56,8 +56,15 @@ pub async fn connect(from: usize, to: SocketAddr) -> io::Result<Box<dyn Simulate
         tcp.made += 2;
         for (number, machine, peer) in [(tcp.made, from, to), (tcp.made + 1, to, from)] {
             let (under_way, arrived) = Default::default();
-            let end =
-                End { machine, peer, under_way, arrived, is_peer_closed: false, has_seen_close: false, reader: None };
+            let end = End {
+                machine,
+                peer,
+                under_way,
+                arrived,
+                is_peer_closed: false,
+                has_seen_close: false,
+                reader: None,
+            };
             tcp.ends.insert(number, end);
         }
         (tcp.listeners.get(&to).cloned(), tcp.made)
@@ -94,7 +101,12 @@ impl Stream {
 impl AsyncRead for Stream {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let mut shared = shared();
-        let end = shared.network.tcp.ends.get_mut(&self.0).expect("an end lives as long as its stream");
+        let end = shared
+            .network
+            .tcp
+            .ends
+            .get_mut(&self.0)
+            .expect("an end lives as long as its stream");
         if end.arrived.is_empty() && !end.has_seen_close {
             end.reader = Some(context.waker().clone());
             return Poll::Pending;

@@ -55,7 +55,13 @@ pub fn close(machine: usize) {
 
 /// Hands over the packets that are due.
 pub fn deliver(shared: &mut Shared) {
-    while let Some(due) = shared.network.udp.under_way.first_entry().filter(|first| first.key().0 <= shared.now) {
+    while let Some(due) = shared
+        .network
+        .udp
+        .under_way
+        .first_entry()
+        .filter(|first| first.key().0 <= shared.now)
+    {
         let packet = due.remove();
         if shared.network.passes(packet.from, packet.to)
             && let Some(inbox) = shared.network.udp.sockets.get_mut(&packet.to)
@@ -67,7 +73,18 @@ pub fn deliver(shared: &mut Shared) {
     }
 }
 
-fn send(Shared { now, network, random, digest, .. }: &mut Shared, from: usize, to: usize, bytes: &[u8]) {
+fn send(
+    Shared {
+        now,
+        network,
+        random,
+        digest,
+        ..
+    }: &mut Shared,
+    from: usize,
+    to: usize,
+    bytes: &[u8],
+) {
     (*now, from, to, bytes.len()).hash(digest);
     let mut leaves = *now;
     if let Some(megabits) = network.ports[from].megabits.filter(|_| from != to) {
@@ -78,12 +95,27 @@ fn send(Shared { now, network, random, digest, .. }: &mut Shared, from: usize, t
         *busy_until = (*busy_until).max(*now * 1_000) + bytes.len() as u64 * 8 / megabits;
         leaves = *busy_until / 1_000;
     }
-    let loss = if from == to { 0 } else { network.ports[from].loss_percent.max(network.ports[to].loss_percent) };
-    let copies = if random.percent(loss) { 0 } else { 1 + u64::from(random.percent(loss)) };
+    let loss = if from == to {
+        0
+    } else {
+        network.ports[from].loss_percent.max(network.ports[to].loss_percent)
+    };
+    let copies = if random.percent(loss) {
+        0
+    } else {
+        1 + u64::from(random.percent(loss))
+    };
     for _ in 0..copies {
         let delay = 1 + if random.percent(loss) { random.within(0..20) } else { 0 };
         network.udp.sent += 1;
-        network.udp.under_way.insert((leaves + delay, network.udp.sent), Packet { from, to, bytes: bytes.to_vec() });
+        network.udp.under_way.insert(
+            (leaves + delay, network.udp.sent),
+            Packet {
+                from,
+                to,
+                bytes: bytes.to_vec(),
+            },
+        );
     }
 }
 
@@ -98,7 +130,12 @@ impl AsyncUdpSocket for Socket {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         // Ethernet carries no larger packet.
         if transmit.contents.len() <= 1_472 {
-            send(&mut shared(), self.0, machine_at(transmit.destination), transmit.contents);
+            send(
+                &mut shared(),
+                self.0,
+                machine_at(transmit.destination),
+                transmit.contents,
+            );
         }
         Ok(())
     }
@@ -110,13 +147,21 @@ impl AsyncUdpSocket for Socket {
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
         let mut shared = shared();
-        let Some(inbox) = shared.network.udp.sockets.get_mut(&self.0) else { return Poll::Pending };
+        let Some(inbox) = shared.network.udp.sockets.get_mut(&self.0) else {
+            return Poll::Pending;
+        };
         let Some(Packet { from, bytes, .. }) = inbox.packets.pop_front() else {
             inbox.reader = Some(context.waker().clone());
             return Poll::Pending;
         };
         buffers[0][..bytes.len()].copy_from_slice(&bytes);
-        meta[0] = RecvMeta { addr: address(from), len: bytes.len(), stride: bytes.len(), ecn: None, dst_ip: None };
+        meta[0] = RecvMeta {
+            addr: address(from),
+            len: bytes.len(),
+            stride: bytes.len(),
+            ecn: None,
+            dst_ip: None,
+        };
         Poll::Ready(Ok(1))
     }
 

@@ -18,7 +18,9 @@ const TWIN_MS: u64 = 10_000;
 impl World {
     /// Plays the disaster of this run, if it has one. `copies` has the data folders from before the first fault.
     pub(super) fn play_disaster(&mut self, copies: &[Image]) {
-        let Some(before) = self.safety.newest().map(|(_, cluster)| cluster.clone()) else { return };
+        let Some(before) = self.safety.newest().map(|(_, cluster)| cluster.clone()) else {
+            return;
+        };
         if self.setup.has(Part::Restore) {
             self.restore_backup(&before);
         } else if self.setup.has(Part::Rollback) {
@@ -39,15 +41,25 @@ impl World {
         self.check_incarnations(before);
         let letters =
             |cluster: &Cluster| BTreeSet::from_iter(cluster.mail.values().flat_map(|one| one.dead.keys().copied()));
-        if self.safety.newest().is_some_and(|(_, restored)| letters(restored) != letters(before)) {
-            violate("a backup holds the whole state", "the dead letters differ after the restore".into());
+        if self
+            .safety
+            .newest()
+            .is_some_and(|(_, restored)| letters(restored) != letters(before))
+        {
+            violate(
+                "a backup holds the whole state",
+                "the dead letters differ after the restore".into(),
+            );
         }
     }
 
     fn roll_back(&mut self, before: &Cluster, copies: &[Image]) {
         trace("DISASTER: all data folders are restored from an old copy");
         self.machines.iter_mut().for_each(Machine::lose_power);
-        self.machines.iter_mut().zip(copies).for_each(|(machine, copy)| machine.restore_folder(copy));
+        self.machines
+            .iter_mut()
+            .zip(copies)
+            .for_each(|(machine, copy)| machine.restore_folder(copy));
         self.forget_history();
         self.may_lose_kept_child = true;
         self.run_until_well(Phase::Starting);
@@ -62,7 +74,10 @@ impl World {
     fn check_incarnations(&self, before: &Cluster) {
         let children = self.machines.iter().flat_map(Machine::children);
         for child in children.filter(|child| child.incarnation < Incarnation(before.head.next_incarnation)) {
-            violate("incarnations only grow", format!("{} runs as incarnation {}", child.path, child.incarnation));
+            violate(
+                "incarnations only grow",
+                format!("{} runs as incarnation {}", child.path, child.incarnation),
+            );
         }
     }
 
@@ -70,18 +85,29 @@ impl World {
     fn start_twin(&mut self) {
         let original = (self.availability.leader + 1) % self.setup.voters;
         let (twin, others) = self.machines.split_last_mut().expect("a machine");
-        trace(format!("DISASTER: a copy of n{} starts on n{}", original + 1, others.len() + 1));
+        trace(format!(
+            "DISASTER: a copy of n{} starts on n{}",
+            original + 1,
+            others.len() + 1
+        ));
         twin.become_twin_of(&others[original]);
         self.forget_history();
         self.may_lose_kept_child = true;
         let deadline = now() + with_lease(TWIN_MS);
         while shared().violation.is_none() && self.machines.last().is_some_and(|twin| !twin.has_given_up) {
             if now() >= deadline {
-                violate("a twin stops voting", format!("the copy of n{} still runs", original + 1));
+                violate(
+                    "a twin stops voting",
+                    format!("the copy of n{} still runs", original + 1),
+                );
             }
             self.step(false);
         }
-        let is_shown = self.machines.iter().filter_map(Machine::control).any(|voter| !voter.twins.recent().is_empty());
+        let is_shown = self
+            .machines
+            .iter()
+            .filter_map(Machine::control)
+            .any(|voter| !voter.twins.recent().is_empty());
         if !is_shown {
             violate("a twin stops voting", "no voter reports the twin".into());
         }

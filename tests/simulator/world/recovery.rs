@@ -38,18 +38,32 @@ impl World {
     pub(super) fn run_until_well(&mut self, phase: Phase) {
         // The workers of a pool may have to start one after the other.
         let starts = self.setup.web_start_ms * WEB_WORKERS as u64;
-        let patience = if self.setup.has(Part::Patient) { scaled(PATIENCE_MS) } else { 0 };
-        let crashing = self.time_to_spend_budget().filter(|_| phase == Phase::Recovering).unwrap_or(0);
+        let patience = if self.setup.has(Part::Patient) {
+            scaled(PATIENCE_MS)
+        } else {
+            0
+        };
+        let crashing = self
+            .time_to_spend_budget()
+            .filter(|_| phase == Phase::Recovering)
+            .unwrap_or(0);
         let mut deadline = now() + with_lease(RECOVERY_MS) + crashing.max(starts + patience);
         let began = now();
         while shared().violation.is_none() {
             let Some(missing) = self.what_is_missing(phase) else {
                 trace("all is well");
                 let state = self.safety.newest().filter(|_| !self.has_disaster);
-                return state.into_iter().for_each(|(_, state)| mail::nothing_is_lost(state, &self.books));
+                return state
+                    .into_iter()
+                    .for_each(|(_, state)| mail::nothing_is_lost(state, &self.books));
             };
             deadline = deadline.max(self.end_of_pauses().map_or(0, |end| end + with_lease(RECOVERY_MS)));
-            let long_leases = self.machines.iter().map(|machine| machine.end_of_long_lease(began)).max().unwrap_or(0);
+            let long_leases = self
+                .machines
+                .iter()
+                .map(|machine| machine.end_of_long_lease(began))
+                .max()
+                .unwrap_or(0);
             deadline =
                 deadline.max(long_leases.min(began + LONGEST_HANDOVER_MS) + scaled(RECOVERY_MS) + starts + patience);
             if now() >= deadline {
@@ -72,7 +86,9 @@ impl World {
             return Some(0);
         }
         let crasher = "/budget/crasher".parse().expect("a path");
-        let run_ms: u64 = cluster.process(&crasher)?.spec.command.args[0].parse().expect("a number");
+        let run_ms: u64 = cluster.process(&crasher)?.spec.command.args[0]
+            .parse()
+            .expect("a number");
         let charged: u64 = cluster.member(&crasher)?.charged_restarts();
         Some(run_ms * u64::from(MAX_RESTARTS + 1).saturating_sub(charged))
     }
@@ -82,10 +98,18 @@ impl World {
         let (_, cluster) = self.safety.newest()?;
         let pauses = cluster.mail.values().flat_map(|mailbox| {
             let was_tried = |number: &u64| {
-                let record = mailbox.messages.get(*number).and_then(|message| message.failure_record.as_ref());
+                let record = mailbox
+                    .messages
+                    .get(*number)
+                    .and_then(|message| message.failure_record.as_ref());
                 record.is_some_and(|record| record.node_losses >= mailbox.spec.max_node_losses)
             };
-            mailbox.queues.delayed.iter().filter(move |(_, number)| was_tried(number)).map(|(until, _)| *until)
+            mailbox
+                .queues
+                .delayed
+                .iter()
+                .filter(move |(_, number)| was_tried(number))
+                .map(|(until, _)| *until)
         });
         // Cluster time stands still in an idle cluster, so each pause counts only when it is first seen.
         let end = pauses.max().filter(|end| self.longest_pause.replace(*end) != *end)?;
@@ -93,18 +117,25 @@ impl World {
     }
 
     fn what_is_missing(&self, phase: Phase) -> Option<String> {
-        let Some((newest, cluster)) = self.safety.newest() else { return Some("nothing is committed".into()) };
+        let Some((newest, cluster)) = self.safety.newest() else {
+            return Some("nothing is committed".into());
+        };
         let is_up = |machine: &Machine| {
             machine.is_active()
                 && !machine.is_handing_over()
-                && cluster.nodes.get(machine.name()).is_some_and(|node| node.current.is_some())
+                && cluster
+                    .nodes
+                    .get(machine.name())
+                    .is_some_and(|node| node.current.is_some())
         };
         if let Some(machine) = self.unbroken_machines().find(|machine| !is_up(machine)) {
             return Some(format!("{} is not up", machine.name()));
         }
         // Voters lag while work goes on, so the work is the better explanation.
         if phase != Phase::Joining
-            && let Some(missing) = self.missing_children(cluster).or_else(|| self.unfinished_work(cluster, phase))
+            && let Some(missing) = self
+                .missing_children(cluster)
+                .or_else(|| self.unfinished_work(cluster, phase))
         {
             return Some(missing);
         }
@@ -116,9 +147,16 @@ impl World {
         };
         let voters = self.unbroken_machines().filter(is_current).count();
         // A detour does not carry the log, so a voter stays behind if its link to the leader never heals.
-        let lacks_link =
-            |voter: usize| shared().network.cuts.iter().any(|(from, to)| *to == voter && *from < self.setup.voters);
-        let wanted = (0..self.setup.voters).filter(|voter| !self.is_broken(*voter) && !lacks_link(*voter)).count();
+        let lacks_link = |voter: usize| {
+            shared()
+                .network
+                .cuts
+                .iter()
+                .any(|(from, to)| *to == voter && *from < self.setup.voters)
+        };
+        let wanted = (0..self.setup.voters)
+            .filter(|voter| !self.is_broken(*voter) && !lacks_link(*voter))
+            .count();
         (voters < wanted).then(|| format!("{voters} of {wanted} voters have caught up"))
     }
 
@@ -133,7 +171,9 @@ impl World {
         steady.retain(|child| child.serves(now()));
         let is_kept_lost = (self.may_lose_kept_child || !self.active.is_empty())
             && steady.iter().all(|child| child.path != KEPT)
-            && cluster.run(&KEPT.parse().expect("a path")).is_some_and(|run| cluster.is_unreachable(run));
+            && cluster
+                .run(&KEPT.parse().expect("a path"))
+                .is_some_and(|run| cluster.is_unreachable(run));
         let optional: usize = self.setup.parts.iter().map(|part| part.steady_children(machines)).sum();
         let is_home_broken = steady.iter().all(|child| child.path != STAYING) && self.has_lost_home(cluster);
         let wanted = STEADY_CHILDREN + optional - usize::from(is_kept_lost) - usize::from(is_home_broken);
@@ -143,9 +183,13 @@ impl World {
 
     /// Whether the child with `place.stay` rightly waits, because its machine is broken or its folder is gone.
     fn has_lost_home(&self, cluster: &Cluster) -> bool {
-        let Some(process) = cluster.process(&STAYING.parse().expect("a path")) else { return false };
+        let Some(process) = cluster.process(&STAYING.parse().expect("a path")) else {
+            return false;
+        };
         (process.wrong_folder().is_some() && (self.may_lose_kept_child || self.has_disaster))
-            || process.only_node().is_some_and(|home| self.unbroken_machines().all(|machine| machine.name() != home))
+            || process
+                .only_node()
+                .is_some_and(|home| self.unbroken_machines().all(|machine| machine.name() != home))
     }
 
     fn unfinished_work(&self, cluster: &Cluster, phase: Phase) -> Option<String> {
@@ -160,9 +204,14 @@ impl World {
         } else if phase != Phase::Recovering {
             None
         } else if crashes <= MAX_RESTARTS {
-            Some(format!("a child with a budget of {MAX_RESTARTS} has crashed only {crashes} times"))
+            Some(format!(
+                "a child with a budget of {MAX_RESTARTS} has crashed only {crashes} times"
+            ))
         } else {
-            let ending = self.unbroken_machines().flat_map(Machine::children).find(|child| !child.serves(now()));
+            let ending = self
+                .unbroken_machines()
+                .flat_map(Machine::children)
+                .find(|child| !child.serves(now()));
             ending.map(|child| format!("{} still runs", child.path))
         }
     }
@@ -172,6 +221,8 @@ impl World {
     }
 
     fn unbroken_machines(&self) -> impl Iterator<Item = &Machine> {
-        (0..self.machines.len()).filter(|index| !self.is_broken(*index)).map(|index| &self.machines[index])
+        (0..self.machines.len())
+            .filter(|index| !self.is_broken(*index))
+            .map(|index| &self.machines[index])
     }
 }

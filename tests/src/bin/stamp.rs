@@ -13,7 +13,11 @@ fn main() -> ExitCode {
     let mut words = std::env::args().skip(1);
     let file = words.next().expect("a file to write to");
     let lives = words.next().and_then(|word| word.parse().ok()).expect("milliseconds");
-    let mut file = OpenOptions::new().create(true).append(true).open(file).expect("the file of stamps");
+    let mut file = OpenOptions::new()
+        .create(true)
+        .append(true)
+        .open(file)
+        .expect("the file of stamps");
     write(&mut file, "start", began);
     std::thread::sleep(Duration::from_millis(lives));
     write(&mut file, "exit", nanos());

@@ -24,7 +24,8 @@ fn main() {
                     let answer = {
                         let (highest, log) = &mut *state.lock().expect("no panic under the lock");
                         let answer = decide(highest, line.trim());
-                        log.write_all(format!("{} {answer}", line.trim()).as_bytes()).expect("a line in the log");
+                        log.write_all(format!("{} {answer}", line.trim()).as_bytes())
+                            .expect("a line in the log");
                         answer
                     };
                     if reader.get_mut().write_all(answer.as_bytes()).is_err() {

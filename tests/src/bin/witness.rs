@@ -26,13 +26,22 @@ fn main() {
     let incarnation = std::env::var("PANDO_INCARNATION").expect("PANDO_INCARNATION");
     if words.iter().any(|word| word == "--helper") {
         // Dropped, not waited for: it is to outlive whatever the process group suffers.
-        drop(Command::new("setsid").args([&words[0], file, "--as", "helper"]).spawn().expect("a helper"));
+        drop(
+            Command::new("setsid")
+                .args([&words[0], file, "--as", "helper"])
+                .spawn()
+                .expect("a helper"),
+        );
     }
     if let Some(store) = value(&words, "--store") {
         let (store, incarnation) = (store.parse().expect("an address"), incarnation.clone());
         std::thread::spawn(move || tell(store, &incarnation));
     }
-    let mut beats = OpenOptions::new().create(true).append(true).open(file).expect("the file of beats");
+    let mut beats = OpenOptions::new()
+        .create(true)
+        .append(true)
+        .open(file)
+        .expect("the file of beats");
     if let Some(takes) = value(&words, "--stop-takes") {
         let takes = Duration::from_millis(takes.parse().expect("milliseconds"));
         let (incarnation, beats) = (incarnation.clone(), beats.try_clone().expect("a descriptor"));
@@ -52,21 +61,32 @@ fn main() {
 
 /// Says ready, where somebody asked for that.
 fn say_ready() {
-    let Ok(name) = std::env::var("NOTIFY_SOCKET") else { return };
+    let Ok(name) = std::env::var("NOTIFY_SOCKET") else {
+        return;
+    };
     let name = name.strip_prefix('@').expect("a name without a file");
     let socket = UnixDatagram::unbound().expect("a socket");
     let address = SocketName::from_abstract_name(name).expect("a name of a socket");
-    socket.send_to_addr(b"READY=1\n", &address).expect("a node that listens");
+    socket
+        .send_to_addr(b"READY=1\n", &address)
+        .expect("a node that listens");
 }
 
 /// One write for each line, so that lines of several writers never mix.
 fn beat(beats: &mut File, incarnation: &str, role: &str) {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis());
-    beats.write_all(format!("{incarnation} {role} {now}\n").as_bytes()).expect("a beat");
+    let now = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .map_or(0, |time| time.as_millis());
+    beats
+        .write_all(format!("{incarnation} {role} {now}\n").as_bytes())
+        .expect("a beat");
 }
 
 fn end_when_told(takes: Duration, incarnation: &str, mut beats: File, is_ready: Sender<()>) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build().expect("a runtime");
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_io()
+        .build()
+        .expect("a runtime");
     runtime.block_on(async {
         let mut told = signal(SignalKind::terminate()).expect("a handler");
         is_ready.send(()).expect("a main thread");

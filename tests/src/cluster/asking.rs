@@ -58,7 +58,10 @@ impl Cluster {
     }
 
     async fn try_ask(&self, query: Query) -> Result<Found, String> {
-        let call = Call::Read { query, freshness: Freshness::Linearizable };
+        let call = Call::Read {
+            query,
+            freshness: Freshness::Linearizable,
+        };
         match self.client.call(call, SOON).await {
             Ok(Reply::Found { found, view }) if view.confirmed => Ok(found),
             Ok(other) => Err(format!("not confirmed: {other:?}")),
@@ -80,7 +83,10 @@ impl Cluster {
     /// Where there is none.
     pub async fn row(&self, path: &str) -> TreeRow {
         let rows = self.tree().await;
-        rows.iter().find(|row| row.path.as_str() == path).cloned().unwrap_or_else(|| panic!("no {path} in {rows:#?}"))
+        rows.iter()
+            .find(|row| row.path.as_str() == path)
+            .cloned()
+            .unwrap_or_else(|| panic!("no {path} in {rows:#?}"))
     }
 
     /// The node on which a path runs.
@@ -89,13 +95,22 @@ impl Cluster {
     /// Where it runs nowhere.
     pub async fn home(&self, path: &str) -> String {
         let row = self.row(path).await;
-        row.node.as_ref().unwrap_or_else(|| panic!("{path} runs nowhere: {row:#?}")).to_string()
+        row.node
+            .as_ref()
+            .unwrap_or_else(|| panic!("{path} runs nowhere: {row:#?}"))
+            .to_string()
     }
 
     /// Waits until another run of a path is running than was seen in `before`, and gives its row.
     pub async fn runs_anew(&self, path: &str, before: &TreeRow) -> TreeRow {
         let anew = |row: &TreeRow| row.state == State::Running && row.incarnation > before.incarnation;
-        wait_until(&format!("another run of {path}"), SOON, async || self.row(path).await, anew).await
+        wait_until(
+            &format!("another run of {path}"),
+            SOON,
+            async || self.row(path).await,
+            anew,
+        )
+        .await
     }
 
     /// How the runs of a path ended.
@@ -162,7 +177,9 @@ impl Cluster {
             Ok(Found::Cluster(row)) => row.leader.map(|leader| leader.to_string()),
             _ => None,
         };
-        wait_until("a leader", SOON, look, Option::is_some).await.unwrap_or_default()
+        wait_until("a leader", SOON, look, Option::is_some)
+            .await
+            .unwrap_or_default()
     }
 
     /// Moves leadership to a voter. One that has just started is refused until it has answered the leader.
@@ -182,12 +199,26 @@ impl Cluster {
     /// Waits for a problem of this kind whose summary has this text.
     pub async fn has_problem(&self, kind: &str, text: &str) {
         let is_listed = |all: &Vec<Problem>| all.iter().any(|one| one.kind == kind && one.summary().contains(text));
-        wait_until(&format!("{kind} with {text:?}"), SOON, async || self.problems().await, is_listed).await;
+        wait_until(
+            &format!("{kind} with {text:?}"),
+            SOON,
+            async || self.problems().await,
+            is_listed,
+        )
+        .await;
     }
 
     /// Every event that is kept, the oldest first.
     pub async fn events(&self) -> Vec<EventRow> {
-        let mut items = self.client.stream(Call::Events { after: 0, last: None, follow: false }).await.expect("events");
+        let mut items = self
+            .client
+            .stream(Call::Events {
+                after: 0,
+                last: None,
+                follow: false,
+            })
+            .await
+            .expect("events");
         let mut events = Vec::new();
         while let Some(item) = items.next().await.expect("events") {
             if let Item::Event(event) = item {

@@ -20,9 +20,14 @@ pub struct Answer {
 impl Answer {
     /// The value of a sample in the text format of OpenMetrics, by its name with its labels as they stand there.
     pub fn sample(&self, series: &str) -> Option<f64> {
-        let mut samples =
-            self.body.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.rsplit_once(' '));
-        samples.find(|(name, _)| *name == series).and_then(|(_, value)| value.parse().ok())
+        let mut samples = self
+            .body
+            .lines()
+            .filter(|line| !line.starts_with('#'))
+            .filter_map(|line| line.rsplit_once(' '));
+        samples
+            .find(|(name, _)| *name == series)
+            .and_then(|(_, value)| value.parse().ok())
     }
 }
 
@@ -39,6 +44,13 @@ pub async fn get(address: &str, path: &str) -> io::Result<Answer> {
     let text = timeout(SOON, asked).await.map_err(|_| io::ErrorKind::TimedOut)??;
     let broken = || io::Error::other(format!("no HTTP: {text:?}"));
     let (head, body) = text.split_once("\r\n\r\n").ok_or_else(broken)?;
-    let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).ok_or_else(broken)?;
-    Ok(Answer { status, body: body.to_owned() })
+    let status = head
+        .split(' ')
+        .nth(1)
+        .and_then(|status| status.parse().ok())
+        .ok_or_else(broken)?;
+    Ok(Answer {
+        status,
+        body: body.to_owned(),
+    })
 }

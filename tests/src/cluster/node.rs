@@ -100,7 +100,8 @@ impl NodeProcess {
 
     /// Gives a flag of the form `--name=value` another value from the next start on.
     pub fn replace_flag(&mut self, name: &str, value: &str) {
-        self.flags.retain(|known| known.split_once('=').is_none_or(|(known, _)| known != name));
+        self.flags
+            .retain(|known| known.split_once('=').is_none_or(|(known, _)| known != name));
         self.flags.push(format!("{name}={value}"));
     }
 
@@ -127,9 +128,15 @@ impl NodeProcess {
     }
 
     fn command(&self) -> Vec<String> {
-        let program = self.program.clone().unwrap_or_else(|| programs::folder().join("pando-node"));
+        let program = self
+            .program
+            .clone()
+            .unwrap_or_else(|| programs::folder().join("pando-node"));
         let program = program.display().to_string();
-        let (data, identity) = (self.data().display().to_string(), self.home.join("identity").display().to_string());
+        let (data, identity) = (
+            self.data().display().to_string(),
+            self.home.join("identity").display().to_string(),
+        );
         let fixed = [
             program.as_str(),
             "run",
@@ -148,7 +155,11 @@ impl NodeProcess {
             "--http",
             self.http().unwrap_or("off"),
         ];
-        fixed.iter().map(ToString::to_string).chain(self.flags.iter().cloned()).collect()
+        fixed
+            .iter()
+            .map(ToString::to_string)
+            .chain(self.flags.iter().cloned())
+            .collect()
     }
 
     /// Starts it. Its log is appended to.
@@ -156,12 +167,19 @@ impl NodeProcess {
         let command: Vec<String> = self.prefix.iter().cloned().chain(self.command()).collect();
         assert!(!self.is_running(), "{} runs already", self.name);
         fs::create_dir_all(&self.home).expect("the folder of a node");
-        let log = fs::OpenOptions::new().create(true).append(true).open(self.log()).expect("the log of a node");
+        let log = fs::OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(self.log())
+            .expect("the log of a node");
         let mut starting = Command::new(&command[0]);
         detach(&mut starting, self.has_own_session);
         let child = starting
             .args(&command[1..])
-            .env("PANDO_LOG", std::env::var("PANDO_LOG").unwrap_or_else(|_| self.logs.into()))
+            .env(
+                "PANDO_LOG",
+                std::env::var("PANDO_LOG").unwrap_or_else(|_| self.logs.into()),
+            )
             .stdin(Stdio::null())
             .stdout(log.try_clone().expect("a descriptor"))
             .stderr(log)
@@ -173,7 +191,9 @@ impl NodeProcess {
     /// Whether it runs.
     pub fn is_running(&self) -> bool {
         // A zombie is still to be waited for, and does not run.
-        self.child.as_ref().is_some_and(|child| state_of(child.id()).is_some_and(|state| state != 'Z'))
+        self.child
+            .as_ref()
+            .is_some_and(|child| state_of(child.id()).is_some_and(|state| state != 'Z'))
     }
 
     /// Its process id.
@@ -181,7 +201,10 @@ impl NodeProcess {
     /// # Panics
     /// Where it was not started.
     pub fn pid(&self) -> u32 {
-        self.child.as_ref().map(Child::id).unwrap_or_else(|| panic!("{} was not started", self.name))
+        self.child
+            .as_ref()
+            .map(Child::id)
+            .unwrap_or_else(|| panic!("{} was not started", self.name))
     }
 
     /// The process id of its guard.
@@ -190,7 +213,11 @@ impl NodeProcess {
     /// Where there is none within [`SOON`].
     pub fn guard(&self) -> u32 {
         let pid = self.pid();
-        let look = || children_of(pid).into_iter().find(|child| command_line(*child).contains("-node guard"));
+        let look = || {
+            children_of(pid)
+                .into_iter()
+                .find(|child| command_line(*child).contains("-node guard"))
+        };
         wait_until_blocking("the guard", SOON, look, Option::is_some).unwrap_or_default()
     }
 
@@ -199,7 +226,11 @@ impl NodeProcess {
     /// # Panics
     /// If there is none within [`SOON`].
     pub fn sentinel(&self) -> u32 {
-        let look = || children_of(self.pid()).into_iter().find(|child| command_line(*child).ends_with(" sentinel "));
+        let look = || {
+            children_of(self.pid())
+                .into_iter()
+                .find(|child| command_line(*child).ends_with(" sentinel "))
+        };
         wait_until_blocking("the sentinel", SOON, look, Option::is_some).unwrap_or_default()
     }
 
@@ -251,7 +282,9 @@ impl NodeProcess {
     /// # Panics
     /// After `limit`.
     pub fn ended(&mut self, limit: Duration) -> ExitStatus {
-        let Some(child) = &mut self.child else { panic!("{} was not started", self.name) };
+        let Some(child) = &mut self.child else {
+            panic!("{} was not started", self.name)
+        };
         let look = || child.try_wait().expect("a child to wait for");
         let status = wait_until_blocking("the end of a node", limit, look, Option::is_some);
         self.child = None;
@@ -261,7 +294,12 @@ impl NodeProcess {
     /// Waits until its guard, its reapers and everything that ran under them are gone: the lock of its data folder is free.
     pub fn wait_for_guard(&self) {
         let Some(mark) = self.mark() else { return };
-        wait_until_blocking("the children of a dead node to be gone", SOON, || marked_processes(&mark), Vec::is_empty);
+        wait_until_blocking(
+            "the children of a dead node to be gone",
+            SOON,
+            || marked_processes(&mark),
+            Vec::is_empty,
+        );
     }
 
     /// The mark of its data folder, which every process that it started carries; `None` before its first start.
@@ -274,13 +312,19 @@ impl NodeProcess {
     /// Whether it has begun this session, as it writes down before anything starts under it.
     pub fn has_begun(&self, session: SessionId) -> bool {
         let begun = fs::read_to_string(self.data().join("sessions")).unwrap_or_default();
-        begun.lines().any(|line| line.split(' ').next() == Some(&session.0.to_string()))
+        begun
+            .lines()
+            .any(|line| line.split(' ').next() == Some(&session.0.to_string()))
     }
 
     /// The last lines of its log; none where a test put something else in its place, which may have no end (`/dev/full`).
     pub fn log_tail(&self, lines: usize) -> String {
         let is_file = fs::metadata(self.log()).is_ok_and(|log| log.is_file());
-        let text = if is_file { fs::read_to_string(self.log()).unwrap_or_default() } else { String::new() };
+        let text = if is_file {
+            fs::read_to_string(self.log()).unwrap_or_default()
+        } else {
+            String::new()
+        };
         let all: Vec<&str> = text.lines().collect();
         all[all.len().saturating_sub(lines)..].join("\n")
     }
@@ -297,7 +341,10 @@ impl Drop for NodeProcess {
 /// After SIGSTOP, it waits until the process has stopped. The kernel gives that signal to one thread, and the other threads
 /// go on working until that one gets a core.
 pub fn send(pid: u32, signal: Signal) {
-    let sent = i32::try_from(pid).ok().and_then(Pid::from_raw).is_some_and(|pid| kill_process(pid, signal).is_ok());
+    let sent = i32::try_from(pid)
+        .ok()
+        .and_then(Pid::from_raw)
+        .is_some_and(|pid| kill_process(pid, signal).is_ok());
     if sent && signal == Signal::STOP {
         let end = Instant::now() + SOON;
         while has_active_thread(pid) {
@@ -308,7 +355,10 @@ pub fn send(pid: u32, signal: Signal) {
 }
 
 fn has_active_thread(pid: u32) -> bool {
-    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let threads = fs::read_dir(format!("/proc/{pid}/task"))
+        .into_iter()
+        .flatten()
+        .flatten();
     let mut states = threads.filter_map(|thread| state_of(thread.file_name().to_str()?.parse().ok()?));
     states.any(|state| matches!(state, 'R' | 'S'))
 }
@@ -319,7 +369,9 @@ pub fn marked_processes(mark: &str) -> Vec<u32> {
     let mut buffer = vec![0; LARGEST_ENVIRONMENT];
     let carries = |pid: &u32| {
         let environment = environment_of(*pid, &mut buffer);
-        let is_marked = environment.split(|byte| *byte == 0).any(|variable| variable == wanted.as_bytes());
+        let is_marked = environment
+            .split(|byte| *byte == 0)
+            .any(|variable| variable == wanted.as_bytes());
         is_marked && state_of(*pid).is_some_and(|state| state != 'Z')
     };
     processes().into_iter().filter(carries).collect()
@@ -349,10 +401,14 @@ fn environment_of(pid: u32, buffer: &mut [u8]) -> &[u8] {
 
 /// The children of a process.
 pub fn children_of(pid: u32) -> Vec<u32> {
-    let Ok(threads) = fs::read_dir(format!("/proc/{pid}/task")) else { return Vec::new() };
+    let Ok(threads) = fs::read_dir(format!("/proc/{pid}/task")) else {
+        return Vec::new();
+    };
     let children = threads.flatten().flat_map(|thread| {
         let text = fs::read_to_string(thread.path().join("children")).unwrap_or_default();
-        text.split_whitespace().filter_map(|pid| pid.parse().ok()).collect::<Vec<u32>>()
+        text.split_whitespace()
+            .filter_map(|pid| pid.parse().ok())
+            .collect::<Vec<u32>>()
     });
     children.collect()
 }
@@ -393,7 +449,10 @@ fn command_line(pid: u32) -> String {
 
 fn processes() -> Vec<u32> {
     let entries = fs::read_dir("/proc").expect("/proc");
-    entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
+    entries
+        .flatten()
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+        .collect()
 }
 
 #[cfg(test)]
@@ -403,9 +462,18 @@ mod tests {
     #[test]
     fn a_process_is_found_while_it_replaces_its_program() {
         let (mark, script) = (format!("exec-{}", std::process::id()), r#"exec sh -c "$0" "$0""#);
-        let mut child = Command::new("sh").args(["-c", script, script]).env("PANDO_MARK", &mark).spawn().unwrap();
+        let mut child = Command::new("sh")
+            .args(["-c", script, script])
+            .env("PANDO_MARK", &mark)
+            .spawn()
+            .unwrap();
         // Until its first `exec` is complete, the child shows the environment of this process.
-        wait_until_blocking("the process", SOON, || marked_processes(&mark), |found| !found.is_empty());
+        wait_until_blocking(
+            "the process",
+            SOON,
+            || marked_processes(&mark),
+            |found| !found.is_empty(),
+        );
         let missed = (0..100).filter(|_| marked_processes(&mark).is_empty()).count();
         child.kill().unwrap();
         child.wait().unwrap();

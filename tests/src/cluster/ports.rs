@@ -39,7 +39,10 @@ struct ClaimedPorts {
 
 impl ClaimedPorts {
     const fn new() -> Self {
-        Self { left: 0..0, claims: VecDeque::new() }
+        Self {
+            left: 0..0,
+            claims: VecDeque::new(),
+        }
     }
 
     fn take(&mut self, host: &str) -> u16 {

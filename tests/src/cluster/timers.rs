@@ -29,8 +29,14 @@ impl Timers {
         let Self::Lease(lease) = self else { return Vec::new() };
         // A node refuses a lease that is shorter than six election timeouts.
         let election = LONGEST_ELECTION.min(lease / 6);
-        let times =
-            [("lease", lease), ("election-max", election), ("election-min", election / 2), ("heartbeat", election / 8)];
-        times.map(|(flag, time)| format!("--{flag}={}", time.as_millis())).into()
+        let times = [
+            ("lease", lease),
+            ("election-max", election),
+            ("election-min", election / 2),
+            ("heartbeat", election / 8),
+        ];
+        times
+            .map(|(flag, time)| format!("--{flag}={}", time.as_millis()))
+            .into()
     }
 }

@@ -7,11 +7,16 @@ fn on_all(keys: &str) -> TreeSpec {
 }
 
 fn busy_nodes(world: &World) -> Vec<String> {
-    ["n1", "n2", "n3"].iter().filter_map(|node| world.node_of(&format!("{JOB}/{node}"))).collect()
+    ["n1", "n2", "n3"]
+        .iter()
+        .filter_map(|node| world.node_of(&format!("{JOB}/{node}")))
+        .collect()
 }
 
 fn finish(world: &mut World, code: u8) {
-    busy_nodes(world).iter().for_each(|node| world.crash(&format!("{JOB}/{node}"), code));
+    busy_nodes(world)
+        .iter()
+        .for_each(|node| world.crash(&format!("{JOB}/{node}"), code));
     world.settle();
 }
 
@@ -56,12 +61,18 @@ fn a_drain_and_a_new_spec_wait_for_the_run() {
         let before = world.run("/t/j/n1").unwrap().incarnation;
         world.change(Change::Drain("n2".parse().unwrap())).unwrap();
         world.apply(&on_all(&format!("{update}\nenv.VERSION = 2")));
-        assert_eq!((busy_nodes(&world).len(), world.run("/t/j/n1").unwrap().incarnation), (2, before));
+        assert_eq!(
+            (busy_nodes(&world).len(), world.run("/t/j/n1").unwrap().incarnation),
+            (2, before)
+        );
         finish(&mut world, 0);
         assert!(busy_nodes(&world).is_empty() && is_whole(&world));
         next_time(&mut world);
         assert_eq!(busy_nodes(&world), ["n1"]);
-        assert_eq!(world.sim.cluster.process(&path("/t/j/n1")).unwrap().spec.env["VERSION"], "2");
+        assert_eq!(
+            world.sim.cluster.process(&path("/t/j/n1")).unwrap().spec.env["VERSION"],
+            "2"
+        );
     }
 }
 

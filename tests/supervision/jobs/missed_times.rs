@@ -14,7 +14,11 @@ fn waiting(keys: &str) -> World {
 
 #[test]
 fn a_run_that_waits_beyond_missed_after_is_skipped_only_if_the_spec_says_so() {
-    for (keys, wait, starts) in [(SKIP, 1_900, true), (SKIP, 2_100, false), ("missed_after = '2s'", 15_000, true)] {
+    for (keys, wait, starts) in [
+        (SKIP, 1_900, true),
+        (SKIP, 2_100, false),
+        ("missed_after = '2s'", 15_000, true),
+    ] {
         let mut world = waiting(keys);
         world.advance(ms(wait));
         assert!(restore(&world.sim.cluster).unwrap() == world.sim.cluster);
@@ -60,7 +64,10 @@ fn a_dropped_run_is_not_retried_after_a_failed_start() {
     let (run, sim) = (world.run(JOB).unwrap().clone(), &mut world.sim);
     sim.act(&run.node).unwrap();
     let failure = ExitHow::StartFailed("no such program".into());
-    sim.runners.get_mut(&run.node).unwrap().exit(run.incarnation, failure, None, sim.now, &mut sim.copies);
+    sim.runners
+        .get_mut(&run.node)
+        .unwrap()
+        .exit(run.incarnation, failure, None, sim.now, &mut sim.copies);
     ask(&mut world, JobAction::Pause).unwrap();
     world.advance(ms(60_000));
     assert_eq!((world.run(JOB), job(&world).failed), (None, 1));
@@ -91,7 +98,11 @@ fn a_run_that_hangs_is_not_healthy() {
 fn a_run_that_makes_up_for_a_past_time_is_never_missed() {
     let mut world = with(&cron(&format!("after = 'web'\n{SKIP}")));
     let now = world.sim.wall();
-    assert!(ask(&mut world, JobAction::RunFor(now + 1_000)).unwrap_err().contains("has passed"));
+    assert!(
+        ask(&mut world, JobAction::RunFor(now + 1_000))
+            .unwrap_err()
+            .contains("has passed")
+    );
     world.stop("/t/web");
     ask(&mut world, JobAction::RunFor(now - 86_400_000)).unwrap();
     (0..10).for_each(|_| next_time(&mut world));

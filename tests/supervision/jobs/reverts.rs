@@ -4,7 +4,10 @@ use super::*;
 
 fn release(version: u32) -> TreeSpec {
     let server = "count = 2\nafter = 'j'\nupdate = { healthy_for = '1s', otherwise = 'revert' }";
-    written(&format!("name = 't'\nenv.VERSION = {version}"), &[("j", "job = true"), ("web", server)])
+    written(
+        &format!("name = 't'\nenv.VERSION = {version}"),
+        &[("j", "job = true"), ("web", server)],
+    )
 }
 
 fn migrate(world: &mut World, code: u8) {
@@ -14,14 +17,22 @@ fn migrate(world: &mut World, code: u8) {
 }
 
 fn revert(world: &mut World) {
-    world.change(Change::Revert { tree: "t".parse().unwrap(), to: Some(1), leftover: Leftover::Refuse }).unwrap();
+    world
+        .change(Change::Revert {
+            tree: "t".parse().unwrap(),
+            to: Some(1),
+            leftover: Leftover::Refuse,
+        })
+        .unwrap();
     world.settle();
 }
 
 fn serving(world: &mut World) -> Vec<String> {
     world.advance(ms(30_000));
     let ready = ["/t/web/0", "/t/web/1"].into_iter().filter(|web| world.is_ready(web));
-    ready.map(|web| world.sim.cluster.process(&path(web)).unwrap().spec.env["VERSION"].to_string()).collect()
+    ready
+        .map(|web| world.sim.cluster.process(&path(web)).unwrap().spec.env["VERSION"].to_string())
+        .collect()
 }
 
 /// The migration of release 2 has just succeeded.
@@ -70,5 +81,11 @@ fn a_migration_that_never_succeeded_still_blocks_and_nobody_waits_for_it() {
     revert(&mut world);
     migrate(&mut world, 1);
     assert_eq!(serving(&mut world), ["2", "2"]);
-    assert!(report::settled(&world.sim.cluster, &path("/t")).unwrap().stuck.unwrap().contains(JOB));
+    assert!(
+        report::settled(&world.sim.cluster, &path("/t"))
+            .unwrap()
+            .stuck
+            .unwrap()
+            .contains(JOB)
+    );
 }

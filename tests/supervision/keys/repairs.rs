@@ -4,15 +4,26 @@ use super::*;
 
 fn set(actors: &mut Actors, keys: &[&str], state: &str) -> Result<(), Rejection> {
     let states = keys.iter().map(|key| (key.to_string(), state.into())).collect();
-    actors.attempt(Change::SetStates { of: path(WORKER), states })
+    actors.attempt(Change::SetStates {
+        of: path(WORKER),
+        states,
+    })
 }
 
 #[test]
 fn no_state_is_set_if_one_key_runs_or_does_not_fit() {
     let mut actors = Actors::new("mailbox.max_bytes = '100KiB'");
     actors.send(&["b1"]);
-    assert!(set(&mut actors, &["a", "b"], "7").unwrap_err().to_string().contains("nothing was set"));
-    assert!(matches!(set(&mut actors, &["a", "c"], &"x".repeat(MAX_STATE)), Err(Rejection::MailboxFull { .. })));
+    assert!(
+        set(&mut actors, &["a", "b"], "7")
+            .unwrap_err()
+            .to_string()
+            .contains("nothing was set")
+    );
+    assert!(matches!(
+        set(&mut actors, &["a", "c"], &"x".repeat(MAX_STATE)),
+        Err(Rejection::MailboxFull { .. })
+    ));
     assert!(set(&mut actors, &["a"], &"x".repeat(MAX_STATE + 1)).is_err());
     assert_eq!(actors.mailbox(WORKER).keys.state_count(), 0);
     actors.say("b1", store("1"));
@@ -25,9 +36,14 @@ fn no_state_is_set_if_one_key_runs_or_does_not_fit() {
 fn a_mailbox_that_is_full_of_state_admits_one_waiting_message_for_each_such_key() {
     let mut actors = Actors::new("mailbox.max_bytes = '100KiB'");
     actors.send(&["a1", "b1"]);
-    ["a1", "b1"].iter().for_each(|id| actors.say(id, store(&"x".repeat(60_000))));
-    let admitted = ["c1", "a2", "a3", "a4", "b2"]
-        .map(|id| actors.attempt(Change::send(path(WORKER), vec![message(id)], None)).is_ok());
+    ["a1", "b1"]
+        .iter()
+        .for_each(|id| actors.say(id, store(&"x".repeat(60_000))));
+    let admitted = ["c1", "a2", "a3", "a4", "b2"].map(|id| {
+        actors
+            .attempt(Change::send(path(WORKER), vec![message(id)], None))
+            .is_ok()
+    });
     assert_eq!(admitted, [false, true, true, false, true]);
     actors.say("a2", done_with(StateChange::Delete, &[]));
     actors.send(&["c1"]);
@@ -40,17 +56,30 @@ fn deleting_all_states_keeps_the_queues_between_them() {
     let count = pando_supervision::mail::SWEPT_AT_ONCE + 10;
     let states: Vec<_> = (0..count).map(|number| (format!("k{number}"), "7".into())).collect();
     for states in states.chunks(100) {
-        actors.0.change(Change::SetStates { of: path(WORKER), states: states.to_vec() });
+        actors.0.change(Change::SetStates {
+            of: path(WORKER),
+            states: states.to_vec(),
+        });
     }
     let messages = ["a", "k1", "k1", "k1x", "z"].map(|key| NewMessage::of(vec![]).with_key(key));
-    actors.attempt(Change::send(path(WORKER), messages.into(), None)).unwrap();
+    actors
+        .attempt(Change::send(path(WORKER), messages.into(), None))
+        .unwrap();
     // The second round finds a state before the key at which the first has ended.
     for _ in 0..2 {
-        actors.attempt(Change::SetStates { of: path(WORKER), states: vec![("b".into(), "7".into())] }).unwrap();
+        actors
+            .attempt(Change::SetStates {
+                of: path(WORKER),
+                states: vec![("b".into(), "7".into())],
+            })
+            .unwrap();
         actors.delete_states(None).unwrap();
         actors.advance(SECOND);
         let keys = &actors.mailbox(WORKER).keys;
-        assert_eq!(keys.after("").map(|key| &**key).collect::<Vec<_>>(), ["a", "k1", "k1x", "z"]);
+        assert_eq!(
+            keys.after("").map(|key| &**key).collect::<Vec<_>>(),
+            ["a", "k1", "k1x", "z"]
+        );
         assert_eq!((keys.state_count(), keys.behind), (0, 1));
     }
 }

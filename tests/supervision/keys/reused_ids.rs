@@ -3,14 +3,20 @@
 use super::*;
 
 fn with_key(id: &str, key: Option<&str>) -> NewMessage {
-    let plain = NewMessage { id: Some(id.into()), ..NewMessage::of("x") };
+    let plain = NewMessage {
+        id: Some(id.into()),
+        ..NewMessage::of("x")
+    };
     key.map_or(plain.clone(), |key| plain.with_key(key))
 }
 
 fn sending(to: &str, messages: &[NewMessage]) -> Word {
     let mut effects = Effects::default();
     effects.state = StateChange::Replace("debited".into());
-    effects.follow_ups = messages.iter().map(|message| FollowUp::new(path(to), message.clone())).collect();
+    effects.follow_ups = messages
+        .iter()
+        .map(|message| FollowUp::new(path(to), message.clone()))
+        .collect();
     Word::DoneWith(Box::new(effects))
 }
 

@@ -6,14 +6,21 @@ use pando_protocol::spec::MailboxSpec;
 use super::*;
 
 fn pool(workers: u32) -> Story {
-    Story::new(&["n1", "n2", "n3"], workers, |mailbox| *mailbox = MailboxSpec::of_edition_2())
+    Story::new(&["n1", "n2", "n3"], workers, |mailbox| {
+        *mailbox = MailboxSpec::of_edition_2()
+    })
 }
 
 /// The workers run for a second.
 fn second(story: &mut Story, fails: impl Fn(u64) -> bool) {
     while let Some(number) = (0..story.sim.wanted.count).flat_map(|index| story.holds(index)).min() {
         match fails(number) {
-            true => story.say(number, Word::Failed { error: "the database is down".into() }),
+            true => story.say(
+                number,
+                Word::Failed {
+                    error: "the database is down".into(),
+                },
+            ),
             false => story.done(number),
         }
     }
@@ -24,9 +31,13 @@ fn second(story: &mut Story, fails: impl Fn(u64) -> bool) {
 fn an_outage_makes_no_dead_letter_and_work_continues_within_two_minutes() {
     // The numbers are the workers, the messages that come together, the seconds between them, the seconds of the outage,
     // and that every so many messages need the database.
-    for (workers, batch, pause, outage, every) in
-        [(20, 6, 1, 10, 1), (3, 1, 10, 300, 1), (3, 4, 1, 20, 2), (3, 200, 300, 300, 1), (3, 1, 300, 3_600, 2)]
-    {
+    for (workers, batch, pause, outage, every) in [
+        (20, 6, 1, 10, 1),
+        (3, 1, 10, 300, 1),
+        (3, 4, 1, 20, 2),
+        (3, 200, 300, 300, 1),
+        (3, 1, 300, 3_600, 2),
+    ] {
         let mut story = pool(workers);
         for now in 0..outage {
             if now % pause == 0 {
@@ -48,9 +59,20 @@ fn crashes_and_hangs_skip_the_delay_and_three_make_a_dead_letter() {
     for _ in 0..4 {
         second(&mut story, |_| true);
         assert_eq!(story.holder(1), None);
-        story.change(Change::TreatWaiting { of: at(), numbers: vec![1], treatment: Treatment::Retry }).unwrap();
+        story
+            .change(Change::TreatWaiting {
+                of: at(),
+                numbers: vec![1],
+                treatment: Treatment::Retry,
+            })
+            .unwrap();
     }
-    story.say(1, Word::Hung { error: "it hung".into() });
+    story.say(
+        1,
+        Word::Hung {
+            error: "it hung".into(),
+        },
+    );
     crash_for(&mut story, 10);
     assert_eq!((story.charged(1), story.paid(0)), (4 + 3, 0));
     assert!(story.mailbox().dead[&1].why.starts_with("it crashed or hung 3 times"));
@@ -63,8 +85,17 @@ fn max_attempts_also_limits_crashes_and_the_letter_names_the_last_error() {
     story.send(1);
     story.crash(0, &[1]);
     story.until_ready(0);
-    story.say(1, Word::Failed { error: "ValueError: no\nTraceback".into() });
-    assert!(story.mailbox().dead[&1].why.ends_with("allows no more; the last error: ValueError: no"));
+    story.say(
+        1,
+        Word::Failed {
+            error: "ValueError: no\nTraceback".into(),
+        },
+    );
+    assert!(
+        story.mailbox().dead[&1]
+            .why
+            .ends_with("allows no more; the last error: ValueError: no")
+    );
 }
 
 #[test]
@@ -73,5 +104,8 @@ fn explain_says_why_a_worker_is_sick() {
     story.send(5);
     second(&mut story, |_| true);
     let now = report::explain(&story.sim.cluster, &story.worker(0)).unwrap().now;
-    assert!(now.contains("it is sick") && now.ends_with("the database is down"), "{now}");
+    assert!(
+        now.contains("it is sick") && now.ends_with("the database is down"),
+        "{now}"
+    );
 }

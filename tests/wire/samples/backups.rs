@@ -8,16 +8,28 @@ use pando_protocol::session::Build;
 pub fn changes() -> [Change; 3] {
     let actions = [
         RestoreAction::Begin(summary()),
-        RestoreAction::Add { after: 300, piece: "parts".into() },
-        RestoreAction::Finish { pieces: 301, age_seconds: 60 },
+        RestoreAction::Add {
+            after: 300,
+            piece: "parts".into(),
+        },
+        RestoreAction::Finish {
+            pieces: 301,
+            age_seconds: 60,
+        },
     ];
     actions.map(|action| Change::Restore(Box::new(RestoreStep { backup: 7, action })))
 }
 
 pub fn tree_changes() -> [Change; 3] {
     let steps = [
-        TreeStep::Begin { rules: 7, age_seconds: 60 },
-        TreeStep::Add { after: 300, piece: "parts".into() },
+        TreeStep::Begin {
+            rules: 7,
+            age_seconds: 60,
+        },
+        TreeStep::Add {
+            after: 300,
+            piece: "parts".into(),
+        },
         TreeStep::Finish { pieces: 301 },
     ];
     let actions = steps.map(|step| RestoreAction::Tree(super::path().tree(), step));
@@ -26,7 +38,11 @@ pub fn tree_changes() -> [Change; 3] {
 
 pub fn answers() -> [Answer; 2] {
     [
-        Ok(Reply::Installed(Build { name: "0.1.0+1f".into(), rules: 5, enforces: Default::default() })),
+        Ok(Reply::Installed(Build {
+            name: "0.1.0+1f".into(),
+            rules: 5,
+            enforces: Default::default(),
+        })),
         Err(Rejection::NotRestored("why".into())),
     ]
 }

@@ -14,30 +14,61 @@ use super::specs::{processes, trees};
 use super::{node, path};
 
 fn moves() -> Vec<Move> {
-    vec![Move { path: path(), from: node(), to: "n2".parse().unwrap() }]
+    vec![Move {
+        path: path(),
+        from: node(),
+        to: "n2".parse().unwrap(),
+    }]
 }
 
 pub fn calls() -> Vec<Call> {
     let changes = [
         PlannedChange::Move(moves()),
-        PlannedChange::FilesFetched { node: node(), runs: vec![(path(), Incarnation(4))], problem: Some("why".into()) },
-        PlannedChange::RevertKeepingSizes { tree: path().tree(), to: Some(3), leftover: Leftover::Purge },
+        PlannedChange::FilesFetched {
+            node: node(),
+            runs: vec![(path(), Incarnation(4))],
+            problem: Some("why".into()),
+        },
+        PlannedChange::RevertKeepingSizes {
+            tree: path().tree(),
+            to: Some(3),
+            leftover: Leftover::Purge,
+        },
     ];
     let queries = [
-        Query::Spec { tree: path().tree(), number: Some(3), with_secrets: true },
+        Query::Spec {
+            tree: path().tree(),
+            number: Some(3),
+            with_secrets: true,
+        },
         Query::Deployment(path()),
         Query::Moves(MoveGoal::Rebalance(Some(path()))),
         Query::Moves(MoveGoal::Leave(node())),
     ];
     let mut calls = Vec::from(changes.map(|change| Call::Write(write(Change::Planned(change)))));
-    calls.extend(queries.map(|query| Call::Read { query, freshness: Freshness::Linearizable }));
-    calls.push(Call::Files(FileCall::Prepare { child: path(), spec: Arc::new(processes().remove(0)) }));
+    calls.extend(queries.map(|query| Call::Read {
+        query,
+        freshness: Freshness::Linearizable,
+    }));
+    calls.push(Call::Files(FileCall::Prepare {
+        child: path(),
+        spec: Arc::new(processes().remove(0)),
+    }));
     calls
 }
 
 pub fn found(settled: Settled) -> [Found; 3] {
     let mut deployment = Deployment::new(settled);
-    (deployment.spec, deployment.fingerprint, deployment.crashes, deployment.turns_left) = (1, 2, 3, 4);
+    (
+        deployment.spec,
+        deployment.fingerprint,
+        deployment.crashes,
+        deployment.turns_left,
+    ) = (1, 2, 3, 4);
     (deployment.failure, deployment.allowance) = (Some("why".into()), Duration::from_secs(5));
-    [Found::Spec(Box::new(trees().remove(0))), Found::Deployment(Box::new(deployment)), Found::Moves(moves())]
+    [
+        Found::Spec(Box::new(trees().remove(0))),
+        Found::Deployment(Box::new(deployment)),
+        Found::Moves(moves()),
+    ]
 }

@@ -28,7 +28,10 @@ pub struct Elements(pub usize);
 
 impl Elements {
     pub fn arguments(self) -> TreeSpec {
-        let program = Program { program: "x".into(), args: vec![String::new(); self.0] };
+        let program = Program {
+            program: "x".into(),
+            args: vec![String::new(); self.0],
+        };
         tree(vec![child(Work::Process(Arc::new(ProcessSpec::new(program))))])
     }
 
@@ -37,7 +40,13 @@ impl Elements {
     }
 
     pub fn rules(self) -> TreeSpec {
-        let on_exit = vec![ExitRule { when: ExitMatch::Code(1), action: ExitAction::Stop }; self.0];
+        let on_exit = vec![
+            ExitRule {
+                when: ExitMatch::Code(1),
+                action: ExitAction::Stop
+            };
+            self.0
+        ];
         tree(vec![child(Work::Process(Arc::new(ProcessSpec { on_exit, ..bare() })))])
     }
 
@@ -74,20 +83,43 @@ impl Elements {
             delay: Duration::ZERO,
             spec: Arc::new(spec),
         };
-        LeaderWord::Desired(Desired { session: SessionId(0), index: 0, run: vec![wanted; self.0], end: vec![] })
+        LeaderWord::Desired(Desired {
+            session: SessionId(0),
+            index: 0,
+            run: vec![wanted; self.0],
+            end: vec![],
+        })
     }
 
     pub fn endings(self) -> LeaderWord {
-        let end = vec![Ending { path: shortest_path(), incarnation: Incarnation(0), stop: None }; self.0];
-        LeaderWord::Desired(Desired { session: SessionId(0), index: 0, run: vec![], end })
+        let end = vec![
+            Ending {
+                path: shortest_path(),
+                incarnation: Incarnation(0),
+                stop: None
+            };
+            self.0
+        ];
+        LeaderWord::Desired(Desired {
+            session: SessionId(0),
+            index: 0,
+            run: vec![],
+            end,
+        })
     }
 
     pub fn labels(self) -> RunnerWord {
-        RunnerWord::Ask(SessionRequest { labels: vec!["a=".parse().unwrap(); self.0], ..session_request() })
+        RunnerWord::Ask(SessionRequest {
+            labels: vec!["a=".parse().unwrap(); self.0],
+            ..session_request()
+        })
     }
 
     pub fn sessions(self) -> RunnerWord {
-        RunnerWord::Ask(SessionRequest { proven_over: vec![SessionId(0); self.0], ..session_request() })
+        RunnerWord::Ask(SessionRequest {
+            proven_over: vec![SessionId(0); self.0],
+            ..session_request()
+        })
     }
 
     pub fn tree_rows(self) -> Answer {
@@ -131,7 +163,11 @@ impl Elements {
 
     pub fn messages(self) -> Call {
         let messages = vec![NewMessage::of(""); self.0];
-        Call::Write(write(Change::Send { to: shortest_path(), messages, asks: None }))
+        Call::Write(write(Change::Send {
+            to: shortest_path(),
+            messages,
+            asks: None,
+        }))
     }
 
     pub fn dead_letters(self) -> Answer {
@@ -151,7 +187,10 @@ impl Elements {
             attempts: vec![],
             attempts_left_out: 0,
         };
-        self.found(Found::DeadLetters { letters: vec![letter; self.0], total: 0 })
+        self.found(Found::DeadLetters {
+            letters: vec![letter; self.0],
+            total: 0,
+        })
     }
 
     pub fn hands(self) -> LeaderWord {
@@ -166,12 +205,25 @@ impl Elements {
             headers: Headers::new(),
             payload: Payload::default(),
         };
-        LeaderWord::Hands { session: SessionId(0), hands: vec![hand; self.0] }
+        LeaderWord::Hands {
+            session: SessionId(0),
+            hands: vec![hand; self.0],
+        }
     }
 
     pub fn settlements(self) -> RunnerWord {
-        let settled = Observation::Settled(vec![Settlement { hand: 1, word: Word::Returned }; self.0]);
-        RunnerWord::Observe { session: SessionId(0), number: 0, observation: settled }
+        let settled = Observation::Settled(vec![
+            Settlement {
+                hand: 1,
+                word: Word::Returned
+            };
+            self.0
+        ]);
+        RunnerWord::Observe {
+            session: SessionId(0),
+            number: 0,
+            observation: settled,
+        }
     }
 
     pub fn differences(self) -> Answer {
@@ -190,16 +242,29 @@ impl Elements {
             node: None,
             stderr: String::new(),
         };
-        self.found(Found::Explanation(Box::new(Explanation { window: vec![cause; self.0], ..explanation() })))
+        self.found(Found::Explanation(Box::new(Explanation {
+            window: vec![cause; self.0],
+            ..explanation()
+        })))
     }
 
     fn found(self, found: Found) -> Answer {
-        Ok(Reply::Found { found, view: view_age() })
+        Ok(Reply::Found {
+            found,
+            view: view_age(),
+        })
     }
 
     pub fn mistakes(self) -> Item {
-        let mistake = SpecMistake { at: shortest_path(), key: String::new(), what: String::new() };
-        Item::Failed(Rejection::BadSpec { tree: "t".parse().unwrap(), mistakes: vec![mistake; self.0] })
+        let mistake = SpecMistake {
+            at: shortest_path(),
+            key: String::new(),
+            what: String::new(),
+        };
+        Item::Failed(Rejection::BadSpec {
+            tree: "t".parse().unwrap(),
+            mistakes: vec![mistake; self.0],
+        })
     }
 
     pub fn ticks(self) -> Batch {
@@ -227,7 +292,10 @@ fn bare() -> ProcessSpec {
     ProcessSpec {
         normal_exit: BTreeSet::new(),
         shutdown: Shutdown::BrutalKill,
-        ..ProcessSpec::new(Program { program: String::new(), args: vec![] })
+        ..ProcessSpec::new(Program {
+            program: String::new(),
+            args: vec![],
+        })
     }
 }
 

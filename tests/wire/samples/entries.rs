@@ -15,7 +15,10 @@ use super::sessions::{observations, session_request};
 use super::state::standing;
 
 pub fn batches() -> Vec<Batch> {
-    let mut commands: Vec<Command> = changes().into_iter().map(|change| Command::Write(write(change))).collect();
+    let mut commands: Vec<Command> = changes()
+        .into_iter()
+        .map(|change| Command::Write(write(change)))
+        .collect();
     commands.extend(observations().into_iter().map(|observation| Command::Observe {
         node: node(),
         session: SessionId(3),
@@ -29,17 +32,39 @@ pub fn batches() -> Vec<Batch> {
         Command::GrantKnownSession {
             request: session_request(),
             rules: 7,
-            enforces: Some(Enforcement { abilities: Default::default(), cgroup_problem: Some("none".into()) }.into()),
+            enforces: Some(
+                Enforcement {
+                    abilities: Default::default(),
+                    cgroup_problem: Some("none".into()),
+                }
+                .into(),
+            ),
         },
-        Command::EndSession { node: node(), session: SessionId(3), proof: EndProof::Lease },
-        Command::EndSession { node: node(), session: SessionId(3), proof: EndProof::Obituary("killed".into()) },
+        Command::EndSession {
+            node: node(),
+            session: SessionId(3),
+            proof: EndProof::Lease,
+        },
+        Command::EndSession {
+            node: node(),
+            session: SessionId(3),
+            proof: EndProof::Obituary("killed".into()),
+        },
         Command::RaiseRules(2),
         Command::RestartCountdowns,
         Command::Stand(standing()),
         Command::Identify(pando_protocol::ids::ClusterId(300)),
-        Command::NodeKnows { node: node(), session: SessionId(3), enforces: None, rules: 4 },
+        Command::NodeKnows {
+            node: node(),
+            session: SessionId(3),
+            enforces: None,
+            rules: 4,
+        },
     ]);
-    let alone = commands.iter().map(|command| batch(vec![command.clone()])).collect::<Vec<_>>();
+    let alone = commands
+        .iter()
+        .map(|command| batch(vec![command.clone()]))
+        .collect::<Vec<_>>();
     // The recorded batch of several commands holds those of the first release.
     commands.retain(|command| command.readable_under(2).is_ok());
     [alone, vec![batch(commands)]].concat()
@@ -55,11 +80,21 @@ pub fn outcomes() -> Vec<Outcome> {
         Ok(Done::Observed(7)),
         Ok(Done::Rules(1)),
     ]);
-    outcomes
-        .extend(mail_changed().into_iter().map(|mail| Ok(Done::Changed(Changed { mail: Some(mail), ..changed() }))));
+    outcomes.extend(mail_changed().into_iter().map(|mail| {
+        Ok(Done::Changed(Changed {
+            mail: Some(mail),
+            ..changed()
+        }))
+    }));
     outcomes
 }
 
 pub fn batch(commands: Vec<Command>) -> Batch {
-    Batch { stamp: Stamp { at: Duration::from_millis(1_234), wall: 1_700_000_000_000 }, commands }
+    Batch {
+        stamp: Stamp {
+            at: Duration::from_millis(1_234),
+            wall: 1_700_000_000_000,
+        },
+        commands,
+    }
 }

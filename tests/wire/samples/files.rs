@@ -10,7 +10,12 @@ pub fn calls() -> [FileCall; 5] {
     let download = |url| FileCall::Download {
         child: path(),
         require: ["zone=a".parse().unwrap()].into(),
-        file: ChildFile { to: "bin/app".into(), checksum: CHECKSUM, mode: 0o755, url },
+        file: ChildFile {
+            to: "bin/app".into(),
+            checksum: CHECKSUM,
+            mode: 0o755,
+            url,
+        },
     };
     [
         FileCall::Missing([CHECKSUM].into()),

@@ -33,9 +33,27 @@ pub fn compare(golden: &mut Golden) {
     (row.state_base64, row.held_by) = (Some("AP8=".into()), Some("#7".into()));
     let mut summary = KeySummary::default();
     (summary.states, summary.state_bytes, summary.behind, summary.held) = (1, 2, 3, 4);
-    let list = Query::Keys { of: path(), after: "a".into(), limit: 300, whole: true };
-    let found = Found::Keys { keys: vec![row, KeyRow::default()], summary };
-    golden.values("KeyQueries", &[(list, Query::Key { of: path(), key: "alice".into() }, found)]);
+    let list = Query::Keys {
+        of: path(),
+        after: "a".into(),
+        limit: 300,
+        whole: true,
+    };
+    let found = Found::Keys {
+        keys: vec![row, KeyRow::default()],
+        summary,
+    };
+    golden.values(
+        "KeyQueries",
+        &[(
+            list,
+            Query::Key {
+                of: path(),
+                key: "alice".into(),
+            },
+            found,
+        )],
+    );
 
     let mut follow_up = FollowUp::new(path(), message());
     follow_up.delay = time;
@@ -48,16 +66,32 @@ pub fn compare(golden: &mut Golden) {
         done(None, StateChange::Keep),
         done(Some("reply".into()), StateChange::Replace("state".into())),
         done(None, StateChange::Delete),
-        Word::RetryAfter { error: "text".into(), after: time },
+        Word::RetryAfter {
+            error: "text".into(),
+            after: time,
+        },
     ];
     golden.values("KeyResults", &words);
 
     let part = Part::KeyState(path(), "alice".into(), "state".into());
     golden.values(
         "KeyVariants",
-        &[(part, State::Behind(300), Chore::DeleteStates, DeathKind::Expired, LeaderWord::Rules(7))],
+        &[(
+            part,
+            State::Behind(300),
+            Chore::DeleteStates,
+            DeathKind::Expired,
+            LeaderWord::Rules(7),
+        )],
     );
-    let label = MessageLabel { key: Some("alice".into()), expires: Some(time), ..MessageLabel::default() };
+    let label = MessageLabel {
+        key: Some("alice".into()),
+        expires: Some(time),
+        ..MessageLabel::default()
+    };
     golden.values("KeyedContent", &[Content::new("hello".into(), label, time, 2)]);
-    golden.values("KeyFacts", &[Some("alice".into()), None].map(|first| EventFacts::StatesDeleted { count: 2, first }));
+    golden.values(
+        "KeyFacts",
+        &[Some("alice".into()), None].map(|first| EventFacts::StatesDeleted { count: 2, first }),
+    );
 }

@@ -20,49 +20,126 @@ pub fn changes() -> Vec<Change> {
         Change::ApplyLeaving(tree(), Leftover::Refuse),
         Change::ApplyLeaving(tree(), Leftover::DeadLetter),
         Change::DeleteLeaving("shop".parse().unwrap(), Leftover::Purge),
-        Change::Scale { pool: path(), count: 300 },
-        Change::Send { to: path(), messages: vec![NewMessage::of("hello"), new_message()], asks: None },
-        Change::Send { to: path(), messages: vec![new_message()], asks: Some(node()) },
+        Change::Scale {
+            pool: path(),
+            count: 300,
+        },
+        Change::Send {
+            to: path(),
+            messages: vec![NewMessage::of("hello"), new_message()],
+            asks: None,
+        },
+        Change::Send {
+            to: path(),
+            messages: vec![new_message()],
+            asks: Some(node()),
+        },
         Change::Pause(path()),
         Change::Resume(path()),
-        Change::Redrive { from: from.clone(), letters: letters(), rate: Some(10) },
-        Change::Redrive { from: from.clone(), letters: Letters::default(), rate: None },
-        Change::PurgeDead { from, letters: letters() },
+        Change::Redrive {
+            from: from.clone(),
+            letters: letters(),
+            rate: Some(10),
+        },
+        Change::Redrive {
+            from: from.clone(),
+            letters: Letters::default(),
+            rate: None,
+        },
+        Change::PurgeDead {
+            from,
+            letters: letters(),
+        },
         Change::PurgeWaiting(path()),
-        Change::PurgeMessages { from: path(), ids: vec!["#7".into()] },
+        Change::PurgeMessages {
+            from: path(),
+            ids: vec!["#7".into()],
+        },
     ]
 }
 
 pub fn queries() -> Vec<Query> {
-    let cause = |cause| Letters { cause: Some(cause), ..letters() };
-    let list = |letters| Query::DeadLetters { of: path(), letters, after: 300, limit: 1_000, whole: true };
+    let cause = |cause| Letters {
+        cause: Some(cause),
+        ..letters()
+    };
+    let list = |letters| Query::DeadLetters {
+        of: path(),
+        letters,
+        after: 300,
+        limit: 1_000,
+        whole: true,
+    };
     let mut queries: Vec<Query> = DeathKind::ALL.into_iter().map(cause).map(list).collect();
     queries.extend([
         Query::Mailboxes(None),
         Query::Mailboxes(Some(path())),
-        Query::DeadLetters { of: path(), letters: Letters::default(), after: 0, limit: 1, whole: false },
-        Query::DeadLetter { of: path(), id: "order-7".into() },
-        Query::Asked { of: path(), number: 300, by: node() },
-        Query::Messages { of: path(), after: 300, limit: 100, whole: true },
-        Query::Message { of: path(), id: "#7".into() },
-        Query::Scheduled { of: path(), after: (300, 7), limit: 100, whole: true },
+        Query::DeadLetters {
+            of: path(),
+            letters: Letters::default(),
+            after: 0,
+            limit: 1,
+            whole: false,
+        },
+        Query::DeadLetter {
+            of: path(),
+            id: "order-7".into(),
+        },
+        Query::Asked {
+            of: path(),
+            number: 300,
+            by: node(),
+        },
+        Query::Messages {
+            of: path(),
+            after: 300,
+            limit: 100,
+            whole: true,
+        },
+        Query::Message {
+            of: path(),
+            id: "#7".into(),
+        },
+        Query::Scheduled {
+            of: path(),
+            after: (300, 7),
+            limit: 100,
+            whole: true,
+        },
     ]);
     queries
 }
 
 pub fn found() -> Vec<Found> {
     let asked = [
-        Asked::Open { attempts: 2, last: Some("/shop/web/0: exit code 1".into()) },
-        Asked::Done { reply: Some("done".into()) },
+        Asked::Open {
+            attempts: 2,
+            last: Some("/shop/web/0: exit code 1".into()),
+        },
+        Asked::Done {
+            reply: Some("done".into()),
+        },
         Asked::Done { reply: None },
-        Asked::Dead { why: "it was purged".into() },
+        Asked::Dead {
+            why: "it was purged".into(),
+        },
         Asked::Unknown,
     ];
     let mut found: Vec<Found> = asked.into_iter().map(Found::Asked).collect();
-    let letters = DeathKind::ALL.map(|cause| DeadLetterRow { cause, ..dead_letter_row() }).to_vec();
-    found.extend([Found::Mailboxes(vec![mailbox_row()]), Found::DeadLetters { letters, total: 300 }]);
+    let letters = DeathKind::ALL
+        .map(|cause| DeadLetterRow {
+            cause,
+            ..dead_letter_row()
+        })
+        .to_vec();
+    found.extend([
+        Found::Mailboxes(vec![mailbox_row()]),
+        Found::DeadLetters { letters, total: 300 },
+    ]);
     found.push(Found::Messages(
-        [MessageState::Waiting, MessageState::Delayed, MessageState::InFlight].map(message_row).to_vec(),
+        [MessageState::Waiting, MessageState::Delayed, MessageState::InFlight]
+            .map(message_row)
+            .to_vec(),
     ));
     found
 }
@@ -70,7 +147,13 @@ pub fn found() -> Vec<Found> {
 pub fn mail_changed() -> Vec<MailChanged> {
     let known = vec![Known { index: 1, number: 299 }];
     vec![
-        MailChanged::Sent(Sent { first: 300, accepted: 2, known, duplicates: Default::default(), due: None }),
+        MailChanged::Sent(Sent {
+            first: 300,
+            accepted: 2,
+            known,
+            duplicates: Default::default(),
+            due: None,
+        }),
         MailChanged::Moved(300),
     ]
 }
@@ -92,12 +175,21 @@ pub fn hand() -> Hand {
 pub fn settlements() -> Vec<Settlement> {
     let words = [
         Word::Done { reply: None },
-        Word::Done { reply: Some("done".into()) },
-        Word::Failed { error: "KeyError".into() },
-        Word::Rejected { error: "no such item".into() },
+        Word::Done {
+            reply: Some("done".into()),
+        },
+        Word::Failed {
+            error: "KeyError".into(),
+        },
+        Word::Rejected {
+            error: "no such item".into(),
+        },
         Word::Returned,
     ];
-    (300..).zip(words).map(|(hand, word)| Settlement { hand, word }).collect()
+    (300..)
+        .zip(words)
+        .map(|(hand, word)| Settlement { hand, word })
+        .collect()
 }
 
 pub fn headers() -> Headers {
@@ -105,7 +197,11 @@ pub fn headers() -> Headers {
 }
 
 fn new_message() -> NewMessage {
-    NewMessage { id: Some("order-7".into()), headers: headers(), payload: vec![0, 0xff].into() }
+    NewMessage {
+        id: Some("order-7".into()),
+        headers: headers(),
+        payload: vec![0, 0xff].into(),
+    }
 }
 
 fn letters() -> Letters {
@@ -201,8 +297,13 @@ fn message_row(state: MessageState) -> MessageRow {
 }
 
 fn attempt_rows() -> Vec<AttemptRow> {
-    let ends =
-        [AttemptEnd::Crashed, AttemptEnd::Failed, AttemptEnd::Rejected, AttemptEnd::NodeLost, AttemptEnd::Returned];
+    let ends = [
+        AttemptEnd::Crashed,
+        AttemptEnd::Failed,
+        AttemptEnd::Rejected,
+        AttemptEnd::NodeLost,
+        AttemptEnd::Returned,
+    ];
     let row = |how| AttemptRow {
         life: 2,
         worker: path(),

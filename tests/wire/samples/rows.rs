@@ -27,7 +27,11 @@ pub fn tree_row() -> TreeRow {
         alive: 1,
         configured: 1,
         waiting: Some("a node with disk=ssd".into()),
-        mailbox: Some(MailboxDepth { waiting: 12, in_flight: 4, dead: 3 }),
+        mailbox: Some(MailboxDepth {
+            waiting: 12,
+            in_flight: 4,
+            dead: 3,
+        }),
     }
 }
 
@@ -57,7 +61,14 @@ pub fn tree_rows() -> Vec<TreeRow> {
     ];
     let rows = states.into_iter().zip(verdicts.into_iter().cycle());
     let kinds = [Kind::Supervisor, Kind::Process].into_iter().cycle();
-    rows.zip(kinds).map(|((state, verdict), kind)| TreeRow { kind, state, verdict, ..tree_row() }).collect()
+    rows.zip(kinds)
+        .map(|((state, verdict), kind)| TreeRow {
+            kind,
+            state,
+            verdict,
+            ..tree_row()
+        })
+        .collect()
 }
 
 fn cause_row() -> CauseRow {
@@ -144,11 +155,19 @@ pub fn node_rows() -> Vec<NodeRow> {
         NodeState::Drained,
         NodeState::Unreachable,
     ];
-    states.into_iter().map(|state| NodeRow { state, ..node_row() }).collect()
+    states
+        .into_iter()
+        .map(|state| NodeRow { state, ..node_row() })
+        .collect()
 }
 
 pub fn cluster_row() -> ClusterRow {
-    let voter = VoterRow { name: node(), raft_id: u64::MAX, address: "n1:7000".into(), lag: Some(3) };
+    let voter = VoterRow {
+        name: node(),
+        raft_id: u64::MAX,
+        address: "n1:7000".into(),
+        lag: Some(3),
+    };
     ClusterRow {
         rules: None,
         builds: vec![],

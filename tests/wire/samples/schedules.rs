@@ -16,7 +16,11 @@ use pando_supervision::state::schedules::{NextTime, Schedule, ScheduleId, Schedu
 use super::path;
 
 pub fn changes() -> [Change; 4] {
-    let send = |when| Change::SendLater { to: path(), messages: vec![NewMessage::of("hello")], when };
+    let send = |when| Change::SendLater {
+        to: path(),
+        messages: vec![NewMessage::of("hello")],
+        when,
+    };
     let cancel = |ids| Change::CancelScheduled { from: path(), ids };
     [
         send(SendTime::After(Duration::from_secs(600))),
@@ -28,19 +32,44 @@ pub fn changes() -> [Change; 4] {
 
 pub fn command() -> Command {
     let (from, to) = (position(NextTime::Unplanned), position(NextTime::Failed("why".into())));
-    let reasons = [StepReason::Planned, StepReason::Due(1), StepReason::Missed(2), StepReason::ClockCorrected];
-    let steps =
-        reasons.map(|reason| ScheduleStep { id: id(1), from: from.clone(), to: to.clone(), reason, later: None });
-    Command::SendDue { steps: steps.into(), is_memory_short: true }
+    let reasons = [
+        StepReason::Planned,
+        StepReason::Due(1),
+        StepReason::Missed(2),
+        StepReason::ClockCorrected,
+    ];
+    let steps = reasons.map(|reason| ScheduleStep {
+        id: id(1),
+        from: from.clone(),
+        to: to.clone(),
+        reason,
+        later: None,
+    });
+    Command::SendDue {
+        steps: steps.into(),
+        is_memory_short: true,
+    }
 }
 
 pub fn parts(mailbox: Path) -> [Part; 4] {
-    let sweeps = [Chore::CancelScheduled, Chore::SetAsideScheduled].map(|chore| (chore, Sweep::default())).into();
+    let sweeps = [Chore::CancelScheduled, Chore::SetAsideScheduled]
+        .map(|chore| (chore, Sweep::default()))
+        .into();
     let schedule = |missed, last| {
-        Arc::new(Schedule { last, lacks_room: true, ..Schedule::new(spec(missed), position(NextTime::At(301))) })
+        Arc::new(Schedule {
+            last,
+            lacks_room: true,
+            ..Schedule::new(spec(missed), position(NextTime::At(301)))
+        })
     };
     [
-        Part::Mailbox(mailbox.clone(), Box::new(Mailbox { sweeps, ..Mailbox::default() })),
+        Part::Mailbox(
+            mailbox.clone(),
+            Box::new(Mailbox {
+                sweeps,
+                ..Mailbox::default()
+            }),
+        ),
         Part::Scheduled(
             mailbox,
             7,
@@ -53,7 +82,12 @@ pub fn parts(mailbox: Path) -> [Part; 4] {
 }
 
 pub fn spec(missed: Missed) -> ScheduleSpec {
-    ScheduleSpec { cron: "0 3 * * *".into(), payload: "hello".into(), missed, ..ScheduleSpec::default() }
+    ScheduleSpec {
+        cron: "0 3 * * *".into(),
+        payload: "hello".into(),
+        missed,
+        ..ScheduleSpec::default()
+    }
 }
 
 pub fn row() -> ScheduleRow {
@@ -71,9 +105,19 @@ pub fn row() -> ScheduleRow {
 }
 
 fn id(twin: u32) -> ScheduleId {
-    ScheduleId { mailbox: path(), cron: "0 3 * * *".into(), zone: "UTC".into(), twin, is_of_job: false }
+    ScheduleId {
+        mailbox: path(),
+        cron: "0 3 * * *".into(),
+        zone: "UTC".into(),
+        twin,
+        is_of_job: false,
+    }
 }
 
 fn position(next: NextTime) -> SchedulePosition {
-    SchedulePosition { handled: 300, next, failed_at: 0 }
+    SchedulePosition {
+        handled: 300,
+        next,
+        failed_at: 0,
+    }
 }

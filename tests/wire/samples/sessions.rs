@@ -32,14 +32,25 @@ pub fn runner_words() -> Vec<RunnerWord> {
         number: 1,
         observation,
     }));
-    words.push(RunnerWord::Holds { session: SessionId(3), hand: 300, window: None });
+    words.push(RunnerWord::Holds {
+        session: SessionId(3),
+        hand: 300,
+        window: None,
+    });
     words.push(RunnerWord::Build(pando_protocol::session::Build {
         name: "0.1.0+3fa9c2d1".into(),
         enforces: None,
         rules: 4,
     }));
-    let untouched = Observation::Settled(vec![Settlement { hand: 300, word: Word::Untouched }]);
-    words.push(RunnerWord::Observe { session: SessionId(3), number: 1, observation: untouched });
+    let untouched = Observation::Settled(vec![Settlement {
+        hand: 300,
+        word: Word::Untouched,
+    }]);
+    words.push(RunnerWord::Observe {
+        session: SessionId(3),
+        number: 1,
+        observation: untouched,
+    });
     words
 }
 
@@ -52,7 +63,11 @@ pub fn leader_words() -> Vec<LeaderWord> {
         spec: Arc::new(spec),
     };
     let run = processes().into_iter().map(wanted).collect();
-    let end = vec![Ending { path: path(), incarnation: Incarnation(2), stop: None }];
+    let end = vec![Ending {
+        path: path(),
+        incarnation: Incarnation(2),
+        stop: None,
+    }];
     let route = |address: &str| ServiceRoute {
         path: path(),
         address: address.parse().unwrap(),
@@ -66,26 +81,65 @@ pub fn leader_words() -> Vec<LeaderWord> {
     table.terms.insert(80, terms);
     vec![
         LeaderWord::Routing(Arc::new(table)),
-        LeaderWord::Granted { nonce: u64::MAX, session: SessionId(3) },
-        LeaderWord::Refused { nonce: 1, why: "another cluster".into() },
-        LeaderWord::Answer { session: SessionId(3), number: 400 },
+        LeaderWord::Granted {
+            nonce: u64::MAX,
+            session: SessionId(3),
+        },
+        LeaderWord::Refused {
+            nonce: 1,
+            why: "another cluster".into(),
+        },
+        LeaderWord::Answer {
+            session: SessionId(3),
+            number: 400,
+        },
         LeaderWord::Over { session: SessionId(3) },
-        LeaderWord::Applied { session: SessionId(3), through: 8 },
+        LeaderWord::Applied {
+            session: SessionId(3),
+            through: 8,
+        },
         LeaderWord::Members(Members {
             index: 300,
-            members: vec![Member { name: node(), raft_id: u64::MAX, address: "n1:7400".into(), votes: true }],
+            members: vec![Member {
+                name: node(),
+                raft_id: u64::MAX,
+                address: "n1:7400".into(),
+                votes: true,
+            }],
         }),
-        LeaderWord::Desired(Desired { session: SessionId(3), index: 10, run, end }),
+        LeaderWord::Desired(Desired {
+            session: SessionId(3),
+            index: 10,
+            run,
+            end,
+        }),
         LeaderWord::Routes(Arc::new(ServiceRoutes {
             index: 10,
             services: vec![route("127.0.0.1:80"), route("[::1]:81")],
-            nodes: vec![RouteNode { name: node(), address: "n1:7400".into(), losses: 2 }],
+            nodes: vec![RouteNode {
+                name: node(),
+                address: "n1:7400".into(),
+                losses: 2,
+            }],
         })),
-        LeaderWord::Hands { session: SessionId(3), hands: vec![hand()] },
-        LeaderWord::Part(Desired { session: SessionId(3), index: 10, run: vec![], end: vec![] }),
+        LeaderWord::Hands {
+            session: SessionId(3),
+            hands: vec![hand()],
+        },
+        LeaderWord::Part(Desired {
+            session: SessionId(3),
+            index: 10,
+            run: vec![],
+            end: vec![],
+        }),
         LeaderWord::Changes(DesiredChanges {
             since: 10,
-            changed: Desired { session: SessionId(3), index: 11, run: vec![], end: vec![] },
+            changed: Desired {
+                session: SessionId(3),
+                index: 11,
+                run: vec![],
+                end: vec![],
+            },
             gone: vec![Incarnation(300)],
         }),
         LeaderWord::Part(Desired {
@@ -102,7 +156,11 @@ pub fn leader_words() -> Vec<LeaderWord> {
 }
 
 pub fn obituaries() -> Vec<Obituary> {
-    vec![Obituary { node: node(), session: SessionId(3), how: "signal 9".into() }]
+    vec![Obituary {
+        node: node(),
+        session: SessionId(3),
+        how: "signal 9".into(),
+    }]
 }
 
 pub fn observations() -> Vec<Observation> {
@@ -134,35 +192,81 @@ pub fn observations() -> Vec<Observation> {
         started: vec![299, 300],
     };
     let mut observations: Vec<Observation> = how.into_iter().map(exited).collect();
-    let memory = [OutOfMemory::No, OutOfMemory::Yes].into_iter().zip(observations.clone());
+    let memory = [OutOfMemory::No, OutOfMemory::Yes]
+        .into_iter()
+        .zip(observations.clone());
     let memory = memory.map(|(out_of_memory, observation)| match observation {
-        Observation::Exited { path, incarnation, exit, started } => {
-            let exit = Exit { out_of_memory, healthy: None, stderr: None, ..exit };
-            Observation::Exited { path, incarnation, exit, started }
+        Observation::Exited {
+            path,
+            incarnation,
+            exit,
+            started,
+        } => {
+            let exit = Exit {
+                out_of_memory,
+                healthy: None,
+                stderr: None,
+                ..exit
+            };
+            Observation::Exited {
+                path,
+                incarnation,
+                exit,
+                started,
+            }
         }
         other => other,
     });
     let memory: Vec<Observation> = memory.collect();
     observations.extend(memory);
     observations.extend([
-        Observation::Started { path: path(), incarnation: Incarnation(5), pid: 4_242, is_ready: true },
-        Observation::Ready { path: path(), incarnation: Incarnation(5) },
-        Observation::NeverStarted { path: path(), incarnation: Incarnation(6) },
+        Observation::Started {
+            path: path(),
+            incarnation: Incarnation(5),
+            pid: 4_242,
+            is_ready: true,
+        },
+        Observation::Ready {
+            path: path(),
+            incarnation: Incarnation(5),
+        },
+        Observation::NeverStarted {
+            path: path(),
+            incarnation: Incarnation(6),
+        },
         Observation::Leaving,
         Observation::Left,
         Observation::Kept {
             sessions: vec![SessionId(3), SessionId(4)],
-            runs: vec![Ending { path: path(), incarnation: Incarnation(5), stop: None }],
+            runs: vec![Ending {
+                path: path(),
+                incarnation: Incarnation(5),
+                stop: None,
+            }],
         },
         Observation::WorkerReady {
             path: path(),
             incarnation: Incarnation(5),
-            readiness: Readiness { starts: true, prefetch: 16 },
+            readiness: Readiness {
+                starts: true,
+                prefetch: 16,
+            },
         },
         Observation::Settled(settlements()),
-        Observation::Checked { path: path(), incarnation: Incarnation(5), failure: Some("got HTTP 500".into()) },
-        Observation::Rechecked { path: path(), incarnation: Incarnation(5), failure: Some("got HTTP 503".into()) },
-        Observation::Stopping { path: path(), incarnation: Incarnation(5) },
+        Observation::Checked {
+            path: path(),
+            incarnation: Incarnation(5),
+            failure: Some("got HTTP 500".into()),
+        },
+        Observation::Rechecked {
+            path: path(),
+            incarnation: Incarnation(5),
+            failure: Some("got HTTP 503".into()),
+        },
+        Observation::Stopping {
+            path: path(),
+            incarnation: Incarnation(5),
+        },
     ]);
     observations
 }

@@ -10,8 +10,10 @@ use pando_protocol::spec::{
 };
 
 pub fn trees() -> Vec<TreeSpec> {
-    let mut children: Vec<ChildSpec> =
-        processes().into_iter().map(|spec| child(Work::Process(Arc::new(spec)))).collect();
+    let mut children: Vec<ChildSpec> = processes()
+        .into_iter()
+        .map(|spec| child(Work::Process(Arc::new(spec))))
+        .collect();
     let inner = SupervisorSpec {
         strategy: Strategy::RestForOne,
         intensity: Intensity::Unlimited,
@@ -20,18 +22,34 @@ pub fn trees() -> Vec<TreeSpec> {
         children: children.clone(),
     };
     children.push(child(Work::Supervisor(inner)));
-    let worker = processes().into_iter().find(|process| process.mailbox.is_some()).unwrap();
-    children.push(child(Work::Pool(Pool { count: 3, intensity: Intensity::default(), process: Arc::new(worker) })));
+    let worker = processes()
+        .into_iter()
+        .find(|process| process.mailbox.is_some())
+        .unwrap();
+    children.push(child(Work::Pool(Pool {
+        count: 3,
+        intensity: Intensity::default(),
+        process: Arc::new(worker),
+    })));
     vec![tree(children), tree(vec![])]
 }
 
 /// A tree with only the positional part of [`Ready::Network`].
 pub fn network_ready() -> TreeSpec {
-    let ready =
-        Ready::Network { check: Box::default(), within: Duration::from_secs(10), interval: Duration::from_secs(1) };
+    let ready = Ready::Network {
+        check: Box::default(),
+        within: Duration::from_secs(10),
+        interval: Duration::from_secs(1),
+    };
     let mut tree = trees().remove(0);
     tree.root.children.truncate(1);
-    tree.root.children[0].work = Work::Process(ProcessSpec { ready, ..processes().remove(0) }.into());
+    tree.root.children[0].work = Work::Process(
+        ProcessSpec {
+            ready,
+            ..processes().remove(0)
+        }
+        .into(),
+    );
     tree
 }
 
@@ -69,12 +87,24 @@ pub fn processes() -> Vec<ProcessSpec> {
         on_disconnect: OnDisconnect::Keep,
         local_restarts: None,
         shutdown: Shutdown::Infinity,
-        ready: Ready::Notify { within: Duration::from_secs(10) },
+        ready: Ready::Notify {
+            within: Duration::from_secs(10),
+        },
         ..plain.clone()
     };
-    let worker = ProcessSpec { mailbox: Some(mailbox()), ..plain.clone() };
-    let patient = MailboxSpec { max_attempts: Attempts::Unlimited, retry_delay: Duration::from_secs(1), ..mailbox() };
-    let patient = ProcessSpec { mailbox: Some(patient), ..plain.clone() };
+    let worker = ProcessSpec {
+        mailbox: Some(mailbox()),
+        ..plain.clone()
+    };
+    let patient = MailboxSpec {
+        max_attempts: Attempts::Unlimited,
+        retry_delay: Duration::from_secs(1),
+        ..mailbox()
+    };
+    let patient = ProcessSpec {
+        mailbox: Some(patient),
+        ..plain.clone()
+    };
     vec![plain, rich, notifying, worker, patient]
 }
 
@@ -94,7 +124,10 @@ pub fn mailbox() -> MailboxSpec {
 }
 
 fn program(words: &[&str]) -> Command {
-    Command { program: words[0].into(), args: words[1..].iter().map(|word| (*word).into()).collect() }
+    Command {
+        program: words[0].into(),
+        args: words[1..].iter().map(|word| (*word).into()).collect(),
+    }
 }
 
 pub fn child(work: Work) -> ChildSpec {

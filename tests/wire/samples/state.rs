@@ -29,10 +29,20 @@ pub fn parts() -> Vec<Part> {
     let mut parts = vec![Part::Head(head())];
     let mut trees = super::trees();
     trees.truncate(1);
-    parts.extend(trees.into_iter().map(|tree| Part::Tree(tree.name.clone(), Arc::new(tree))));
-    let mut members: Vec<Member> =
-        process_phases().into_iter().map(|phase| member(Body::Process(process(phase)))).collect();
-    members.extend(supervisor_phases().into_iter().map(|phase| member(Body::Supervisor(supervisor(phase)))));
+    parts.extend(
+        trees
+            .into_iter()
+            .map(|tree| Part::Tree(tree.name.clone(), Arc::new(tree))),
+    );
+    let mut members: Vec<Member> = process_phases()
+        .into_iter()
+        .map(|phase| member(Body::Process(process(phase))))
+        .collect();
+    members.extend(
+        supervisor_phases()
+            .into_iter()
+            .map(|phase| member(Body::Supervisor(supervisor(phase)))),
+    );
     vary(&mut members);
     members.extend([Handover::Postponed, Handover::Converting].map(with_added_fields));
     members.push(member(Body::Process(process(ProcessPhase::Down(DownReason::Failed)))));
@@ -54,7 +64,10 @@ pub fn parts() -> Vec<Part> {
     parts.push(Part::Client(ClientId(u128::MAX / 3), Arc::new(client())));
     parts.extend(mail::parts());
     parts.extend(super::schedules::parts(path(24)));
-    parts.push(Part::Token(super::tokens::HASH, Arc::new(super::tokens::rows().remove(0))));
+    parts.push(Part::Token(
+        super::tokens::HASH,
+        Arc::new(super::tokens::rows().remove(0)),
+    ));
     parts.extend(policies::parts());
     parts.push(Part::Apart(path(20)));
     parts.push(Part::QueueResumes(Duration::from_secs(2)));
@@ -83,7 +96,12 @@ pub fn parts() -> Vec<Part> {
         skipped: false,
     }));
     // These come last, because all parts after a restore belong to its backup.
-    parts.push(Part::Restore(RestoreProgress { backup: 7, pieces: 300, at: Duration::from_secs(2), of_tree: None }));
+    parts.push(Part::Restore(RestoreProgress {
+        backup: 7,
+        pieces: 300,
+        at: Duration::from_secs(2),
+        of_tree: None,
+    }));
     parts.push(Part::Head(Head::default()));
     parts
 }
@@ -92,7 +110,9 @@ pub fn parts() -> Vec<Part> {
 /// keeps its form all the same.
 pub fn whole_members() -> Vec<Member> {
     let state = from_parts(parts()).unwrap();
-    [10, 25].map(|number| state.member(&path(number)).unwrap().clone()).to_vec()
+    [10, 25]
+        .map(|number| state.member(&path(number)).unwrap().clone())
+        .to_vec()
 }
 
 /// See [`whole_members`].
@@ -129,7 +149,10 @@ fn head() -> Head {
 
 pub fn standing() -> ReportedLeadership {
     let members = [("n1", true), ("n4", false)].map(|(name, votes)| (name.parse().unwrap(), votes));
-    ReportedLeadership { leader: Some(super::node()), members: members.into() }
+    ReportedLeadership {
+        leader: Some(super::node()),
+        members: members.into(),
+    }
 }
 
 /// Every value of what all members have, over as many members as there are.
@@ -139,7 +162,11 @@ fn vary(members: &mut [Member]) {
         member.restart = restart;
     }
     let groups = [Strategy::OneForOne, Strategy::OneForAll, Strategy::RestForOne];
-    let shutdowns = [AutoShutdown::Never, AutoShutdown::AnySignificant, AutoShutdown::AllSignificant];
+    let shutdowns = [
+        AutoShutdown::Never,
+        AutoShutdown::AnySignificant,
+        AutoShutdown::AllSignificant,
+    ];
     let supervisors = members.iter_mut().filter_map(|member| match &mut member.body {
         Body::Supervisor(supervisor) => Some(supervisor),
         Body::Process(_) => None,
@@ -147,7 +174,11 @@ fn vary(members: &mut [Member]) {
     for (number, supervisor) in supervisors.enumerate() {
         supervisor.strategy = groups[number % 3];
         supervisor.auto_shutdown = shutdowns[number % 3];
-        supervisor.intensity = if number % 2 == 0 { Intensity::Unlimited } else { Intensity::default() };
+        supervisor.intensity = if number % 2 == 0 {
+            Intensity::Unlimited
+        } else {
+            Intensity::default()
+        };
     }
 }
 
@@ -169,13 +200,26 @@ fn with_added_fields(handover: Handover) -> Member {
         Stopped,
         NodeLost,
     ];
-    let run = process_phases()
-        .into_iter()
-        .find_map(|phase| if let ProcessPhase::Assigned(run) = phase { Some(run) } else { None });
-    let mut process =
-        process(ProcessPhase::Assigned(Run { stop: Some((Signal::TERM, Shutdown::Infinity)), ..run.unwrap() }));
-    process.refusals.values_mut().for_each(|refusal| refusal.failing_for = Duration::from_secs(2));
-    Member { handover: Some(handover), exits: kinds.into_iter().zip(1..).collect(), ..member(Body::Process(process)) }
+    let run = process_phases().into_iter().find_map(|phase| {
+        if let ProcessPhase::Assigned(run) = phase {
+            Some(run)
+        } else {
+            None
+        }
+    });
+    let mut process = process(ProcessPhase::Assigned(Run {
+        stop: Some((Signal::TERM, Shutdown::Infinity)),
+        ..run.unwrap()
+    }));
+    process
+        .refusals
+        .values_mut()
+        .for_each(|refusal| refusal.failing_for = Duration::from_secs(2));
+    Member {
+        handover: Some(handover),
+        exits: kinds.into_iter().zip(1..).collect(),
+        ..member(Body::Process(process))
+    }
 }
 
 fn member(body: Body) -> Member {
@@ -236,8 +280,12 @@ fn chain() -> Arc<CauseChain> {
 }
 
 fn process(phase: ProcessPhase) -> Process {
-    let refusal =
-        Refusal { count: 2, at: Duration::from_secs(3), why: "no such program".into(), failing_for: Duration::ZERO };
+    let refusal = Refusal {
+        count: 2,
+        at: Duration::from_secs(3),
+        why: "no such program".into(),
+        failing_for: Duration::ZERO,
+    };
     Process {
         passed_jobs: Default::default(),
         is_spare: false,
@@ -247,17 +295,30 @@ fn process(phase: ProcessPhase) -> Process {
         window: Window::default(),
         refusals: BTreeMap::from([(super::node(), refusal)]),
         refused_by: BTreeSet::from([super::node()]),
-        reservation: Some(Reservation { node: super::node(), session: SessionId(3), slots: 2 }),
+        reservation: Some(Reservation {
+            node: super::node(),
+            session: SessionId(3),
+            slots: 2,
+        }),
         phase,
     }
 }
 
 fn crash() -> Crash {
-    Crash { at: Duration::from_secs(9), child: path(10), cause: chain() }
+    Crash {
+        at: Duration::from_secs(9),
+        child: path(10),
+        cause: chain(),
+    }
 }
 
 fn downs() -> [DownReason; 4] {
-    [DownReason::Supervisor, DownReason::Held, DownReason::Finished, DownReason::Rule]
+    [
+        DownReason::Supervisor,
+        DownReason::Held,
+        DownReason::Finished,
+        DownReason::Rule,
+    ]
 }
 
 fn process_phases() -> Vec<ProcessPhase> {
@@ -280,7 +341,11 @@ fn process_phases() -> Vec<ProcessPhase> {
         dependency_stage: Default::default(),
     };
     let at = Duration::from_millis(8_004);
-    let stages = [Stage::Assigned, Stage::Started { pid: 4_242, at }, Stage::Ready { pid: 4_242, at }];
+    let stages = [
+        Stage::Assigned,
+        Stage::Started { pid: 4_242, at },
+        Stage::Ready { pid: 4_242, at },
+    ];
     let stops = [
         StopReason::Operator,
         StopReason::Restart,
@@ -295,7 +360,11 @@ fn process_phases() -> Vec<ProcessPhase> {
     let mut phases: Vec<ProcessPhase> = downs().into_iter().map(ProcessPhase::Down).collect();
     phases.push(ProcessPhase::Pending(pending()));
     phases.extend(stages.into_iter().map(|stage| ProcessPhase::Assigned(run(stage, None))));
-    phases.extend(stops.into_iter().map(|stop| ProcessPhase::Assigned(run(Stage::Assigned, Some(stop)))));
+    phases.extend(
+        stops
+            .into_iter()
+            .map(|stop| ProcessPhase::Assigned(run(Stage::Assigned, Some(stop)))),
+    );
     phases
 }
 
@@ -328,15 +397,31 @@ fn supervisor_phases() -> Vec<SupervisorPhase> {
     let since = Duration::from_secs(4);
     let groups = [
         Group::Settled,
-        Group::TakingDown { from: child(), not_before: since, charged: true },
-        Group::Pending { pending: pending(), charged: true },
+        Group::TakingDown {
+            from: child(),
+            not_before: since,
+            charged: true,
+        },
+        Group::Pending {
+            pending: pending(),
+            charged: true,
+        },
         Group::Starting,
     ];
-    let thens = [Then::Fail(chain()), Then::End(chain()), Then::Restart, Then::Down(DownReason::Held)];
+    let thens = [
+        Then::Fail(chain()),
+        Then::End(chain()),
+        Then::Restart,
+        Then::Down(DownReason::Held),
+    ];
     let mut phases: Vec<SupervisorPhase> = downs().into_iter().map(SupervisorPhase::Down).collect();
     phases.push(SupervisorPhase::Delayed { until: since });
     phases.extend(groups.into_iter().map(|group| SupervisorPhase::Up { since, group }));
-    phases.extend(thens.into_iter().map(|then| SupervisorPhase::Stopping { was_up: since, then }));
+    phases.extend(
+        thens
+            .into_iter()
+            .map(|then| SupervisorPhase::Stopping { was_up: since, then }),
+    );
     phases.push(SupervisorPhase::Failed(chain()));
     phases
 }
@@ -373,7 +458,10 @@ fn nodes() -> Vec<(NodeName, Node)> {
         booked_until: Duration::ZERO,
         losses: 2,
     };
-    vec![("n1".parse().unwrap(), node(NodeRole::Voter)), ("n2".parse().unwrap(), node(NodeRole::Agent))]
+    vec![
+        ("n1".parse().unwrap(), node(NodeRole::Voter)),
+        ("n2".parse().unwrap(), node(NodeRole::Agent)),
+    ]
 }
 
 fn events() -> Vec<Event> {

@@ -69,8 +69,17 @@ impl Outbox {
                 oldest.notice.text
             ));
         }
-        let notice = Notice { state, cluster: cluster.into(), text, problem };
-        waiting.push_back(Waiting { notice, due: Instant::now(), pause: FIRST_PAUSE });
+        let notice = Notice {
+            state,
+            cluster: cluster.into(),
+            text,
+            problem,
+        };
+        waiting.push_back(Waiting {
+            notice,
+            due: Instant::now(),
+            pause: FIRST_PAUSE,
+        });
     }
 
     /// Runs one command at a time, for ever.
@@ -87,7 +96,11 @@ impl Outbox {
                 stderr::eprint_message(format_args!(
                     "pando: the call for {id} has failed, and is tried again in {wait}: {error:#}"
                 ));
-                let again = Waiting { notice, due: Instant::now() + pause, pause: (pause * 2).min(LONGEST_PAUSE) };
+                let again = Waiting {
+                    notice,
+                    due: Instant::now() + pause,
+                    pause: (pause * 2).min(LONGEST_PAUSE),
+                };
                 self.waiting.borrow_mut().push_front(again);
             }
         }
@@ -104,8 +117,13 @@ impl Outbox {
     fn take_due(&self) -> Option<Waiting> {
         let mut waiting = self.waiting.borrow_mut();
         let mut seen = BTreeSet::new();
-        let firsts = waiting.iter().enumerate().filter(|(_, one)| seen.insert(&one.notice.problem.id));
-        let (index, _) = firsts.min_by_key(|(_, one)| one.due).filter(|(_, one)| one.due <= Instant::now())?;
+        let firsts = waiting
+            .iter()
+            .enumerate()
+            .filter(|(_, one)| seen.insert(&one.notice.problem.id));
+        let (index, _) = firsts
+            .min_by_key(|(_, one)| one.due)
+            .filter(|(_, one)| one.due <= Instant::now())?;
         waiting.remove(index)
     }
 }
@@ -113,8 +131,14 @@ impl Outbox {
 async fn call(command: &[String], notice: &Notice) -> anyhow::Result<()> {
     let json = serde_json::to_string(notice)? + "\n";
     let mut process = Command::new(&command[0]);
-    process.args(&command[1..]).env("PANDO_PROBLEM", &notice.text).stdin(Stdio::piped()).process_group(0);
-    let mut process = process.spawn().with_context(|| format!("cannot start {:?}", command[0]))?;
+    process
+        .args(&command[1..])
+        .env("PANDO_PROBLEM", &notice.text)
+        .stdin(Stdio::piped())
+        .process_group(0);
+    let mut process = process
+        .spawn()
+        .with_context(|| format!("cannot start {:?}", command[0]))?;
     let group = process.id().and_then(|id| Pid::from_raw(id.cast_signed()));
     let ending = async {
         if let Some(mut input) = process.stdin.take() {

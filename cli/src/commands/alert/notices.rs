@@ -38,7 +38,12 @@ struct Watched {
 
 impl Announcer {
     pub fn new(after: Duration) -> Self {
-        Self { after, ended_after: ENDED_AFTER.min(after), watched: BTreeMap::new(), has_seen_list: false }
+        Self {
+            after,
+            ended_after: ENDED_AFTER.min(after),
+            watched: BTreeMap::new(),
+            has_seen_list: false,
+        }
     }
 
     /// Lets the next review announce ends at once, because the process that follows this one cannot know them.
@@ -48,7 +53,12 @@ impl Announcer {
 
     /// Takes the present list, and returns the calls that are due. `wall` is in milliseconds since the Unix epoch.
     pub fn review(&mut self, mut problems: Vec<Problem>, now: Instant, wall: u64) -> Vec<(NoticeState, Problem)> {
-        let severity_of = |kind| problems.iter().find(|problem| problem.kind == kind).map(|problem| problem.severity);
+        let severity_of = |kind| {
+            problems
+                .iter()
+                .find(|problem| problem.kind == kind)
+                .map(|problem| problem.severity)
+        };
         let (has_leader, cut_from) = (severity_of(NO_LEADER).is_none(), severity_of(TOO_MANY));
         // Without a leader, the rest of the list may be long past.
         problems.retain(|problem| has_leader || problem.kind == NO_LEADER);
@@ -57,8 +67,10 @@ impl Announcer {
         let mut missing = std::mem::take(&mut self.watched);
         let mut calls = Vec::new();
         for problem in problems {
-            let watched =
-                self.watched.entry(problem.id.clone()).or_insert(missing.remove(&problem.id).unwrap_or_default());
+            let watched = self
+                .watched
+                .entry(problem.id.clone())
+                .or_insert(missing.remove(&problem.id).unwrap_or_default());
             let is_old = is_first && Duration::from_millis(wall.saturating_sub(problem.since)) >= self.after;
             if watched.is_due(&problem, now, if is_old { Duration::ZERO } else { self.after }) {
                 calls.push((NoticeState::Open, problem));
@@ -89,7 +101,10 @@ impl Watched {
             .announced
             .as_ref()
             .is_some_and(|told| (told.severity, &told.kind) == (problem.severity, &problem.kind));
-        let is_milder = self.announced.as_ref().is_some_and(|told| told.severity < problem.severity);
+        let is_milder = self
+            .announced
+            .as_ref()
+            .is_some_and(|told| told.severity < problem.severity);
         self.missing_since = None;
         if is_known {
             self.unannounced_since = None;
@@ -121,7 +136,11 @@ mod tests {
             };
             let listed = kinds.split_whitespace().map(problem).collect();
             let calls = announcer.review(listed, start + Duration::from_secs(*second), second * 1_000);
-            let calls = Vec::from_iter(calls.iter().map(|(state, problem)| format!("{state:?} {}", problem.kind)));
+            let calls = Vec::from_iter(
+                calls
+                    .iter()
+                    .map(|(state, problem)| format!("{state:?} {}", problem.kind)),
+            );
             assert_eq!(calls.join(", "), *expected, "at {second} s");
         }
     }
@@ -160,8 +179,16 @@ mod tests {
 
     #[test]
     fn an_uncertain_list_ends_nothing_and_announces_nothing_old() {
-        play(&[(60, "failed", "Open failed"), (70, "no_leader", ""), (130, "no_leader", "Open no_leader")]);
-        play(&[(60, "failed", "Open failed"), (70, "too_many_problems", ""), (100, "too_many_problems", "")]);
+        play(&[
+            (60, "failed", "Open failed"),
+            (70, "no_leader", ""),
+            (130, "no_leader", "Open no_leader"),
+        ]);
+        play(&[
+            (60, "failed", "Open failed"),
+            (70, "too_many_problems", ""),
+            (100, "too_many_problems", ""),
+        ]);
         play(&[(100, "no_leader failed", ""), (110, "", ""), (300, "", "")]);
     }
 }

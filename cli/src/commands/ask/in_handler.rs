@@ -23,7 +23,9 @@ pub async fn with_default_timeout(
     to: &Path,
     ask: impl AsyncFnOnce(Duration) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let Some(deadline) = HandlerDeadline::of_process() else { return ask(USUAL_TIMEOUT).await };
+    let Some(deadline) = HandlerDeadline::of_process() else {
+        return ask(USUAL_TIMEOUT).await;
+    };
     let wait = deadline.longest_wait();
     if wait >= ALMOST_USUAL {
         return ask(wait).await;
@@ -51,12 +53,19 @@ impl HandlerDeadline {
     fn of_process() -> Option<Self> {
         env::var_os("PANDO_MESSAGE_ID")?;
         let millis = env::var(TIMEOUT_VARIABLE).ok().and_then(|text| text.parse().ok());
-        Some(Self { handling_timeout: millis.map(Duration::from_millis), begun: Instant::now() })
+        Some(Self {
+            handling_timeout: millis.map(Duration::from_millis),
+            begun: Instant::now(),
+        })
     }
 
     fn longest_wait(&self) -> Duration {
-        let Some(limit) = self.handling_timeout else { return USUAL_TIMEOUT - REACTION };
-        let spent = last_progress().and_then(|at| at.elapsed().ok()).unwrap_or_else(|| self.begun.elapsed());
+        let Some(limit) = self.handling_timeout else {
+            return USUAL_TIMEOUT - REACTION;
+        };
+        let spent = last_progress()
+            .and_then(|at| at.elapsed().ok())
+            .unwrap_or_else(|| self.begun.elapsed());
         match limit.checked_sub(spent) {
             Some(left) => USUAL_TIMEOUT.min(left - REACTION.min(left / 5)),
             // If the time is over and the handler still lives, an update has raised the limit.
@@ -89,7 +98,10 @@ pub fn refuse_own_key(to: &Path, message: &NewMessage) -> Result<(), Failure> {
     let worker = env::var("PANDO_PATH").ok().and_then(|path| path.parse::<Path>().ok());
     let is_own_mailbox = worker
         .is_some_and(|worker| worker == *to || (worker.index().is_some() && worker.parent().as_ref() == Some(to)));
-    match message.key().filter(|key| is_own_mailbox && env::var("PANDO_KEY").is_ok_and(|own| own == *key)) {
+    match message
+        .key()
+        .filter(|key| is_own_mailbox && env::var("PANDO_KEY").is_ok_and(|own| own == *key))
+    {
         Some(key) => Err(Failure::refused(anyhow!(
             "a handler cannot ask its own key {key:?}, because that message would wait for the handler: use \
              $PANDO_STATE or a follow-up; nothing was sent"

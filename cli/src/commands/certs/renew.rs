@@ -34,7 +34,11 @@ pub async fn renew(
         [] => renew_near(ca, &authority, nodes, target).await?,
         named => renew_folders(&authority, named)?,
     }
-    if nodes { renew_nodes(&authority, target).await } else { Ok(()) }
+    if nodes {
+        renew_nodes(&authority, target).await
+    } else {
+        Ok(())
+    }
 }
 
 /// Leaves out the folders whose certificate is revoked, so that nobody gets their access back by accident.
@@ -64,7 +68,9 @@ async fn renew_near(ca: &Path, authority: &Authority, nodes: bool, target: &Targ
         }
     };
     if matches!(Identity::load(&own), Err(IdentityError::Expired(_)))
-        && let Some(index) = folders.iter().position(|folder| folder.canonicalize().ok() == own.canonicalize().ok())
+        && let Some(index) = folders
+            .iter()
+            .position(|folder| folder.canonicalize().ok() == own.canonicalize().ok())
     {
         renew_folders(authority, &[folders.remove(index)])?;
     }
@@ -77,7 +83,9 @@ async fn renew_near(ca: &Path, authority: &Authority, nodes: bool, target: &Targ
         let made = Authority::made_at(&folder).map_err(failure)?;
         if revoked.iter().any(|one| one.name == holder.name && made <= one.until) {
             let folder = folder.display();
-            stderr::eprint_message(format_args!("{folder} is not renewed, because its certificate is revoked"));
+            stderr::eprint_message(format_args!(
+                "{folder} is not renewed, because its certificate is revoked"
+            ));
         } else {
             renew_folders(authority, &[folder])?;
         }
@@ -88,7 +96,9 @@ async fn renew_near(ca: &Path, authority: &Authority, nodes: bool, target: &Targ
 /// Renews all folders in a way that lifts no revocation.
 fn renew_without_answer(authority: &Authority, folders: &[PathBuf], why: Failure) -> Result<(), Failure> {
     let reason = why.error.map(|error| format!(": {error:#}")).unwrap_or_default();
-    stderr::eprint_message(format_args!("warning: the cluster does not say which certificates are revoked{reason}"));
+    stderr::eprint_message(format_args!(
+        "warning: the cluster does not say which certificates are revoked{reason}"
+    ));
     stderr::eprint_message("all folders are renewed, but a revoked certificate stays revoked");
     for folder in folders {
         report_renewal(&authority.renew_keeping_age(folder).map_err(failure)?, folder)?;
@@ -97,11 +107,21 @@ fn renew_without_answer(authority: &Authority, folders: &[PathBuf], why: Failure
 }
 
 fn report_renewal(holder: &PeerName, folder: &Path) -> Result<(), Failure> {
-    output::emit(&format!("{:<9}  {} {}: {}\n", "renewed", holder.role, holder.name, folder.display()))
+    output::emit(&format!(
+        "{:<9}  {} {}: {}\n",
+        "renewed",
+        holder.role,
+        holder.name,
+        folder.display()
+    ))
 }
 
 async fn revocations(target: &Target) -> Result<Vec<Revocation>, Failure> {
-    match with(target, async |connection| connection.revocations(Freshness::Linearizable).await).await {
+    match with(target, async |connection| {
+        connection.revocations(Freshness::Linearizable).await
+    })
+    .await
+    {
         Ok(read) => read.confirmed(),
         Err(failure) if is_too_old(&failure) => Ok(Vec::new()),
         Err(failure) => Err(failure),
@@ -141,7 +161,9 @@ async fn renew_nodes(authority: &Authority, target: &Target) -> Result<(), Failu
     with(target, async |connection| {
         let nodes = connection.nodes(Freshness::Linearizable).await?;
         let renew = |node| async move { (node, renew_node(authority, connection, node).await) };
-        let mut renewals = stream::iter(nodes.value.iter().map(|row| &row.name)).map(renew).buffered(AT_ONCE);
+        let mut renewals = stream::iter(nodes.value.iter().map(|row| &row.name))
+            .map(renew)
+            .buffered(AT_ONCE);
         let mut failed = Vec::new();
         while let Some((node, renewed)) = renewals.next().await {
             match renewed {
@@ -157,7 +179,10 @@ async fn renew_nodes(authority: &Authority, target: &Target) -> Result<(), Failu
             true => Err(Failure::unreached(anyhow!(
                 "there is no leader, so a new node may be left out: run this command again later"
             ))),
-            false => Err(Failure::failed(anyhow!("run this command again once it can reach {}", failed.join(", ")))),
+            false => Err(Failure::failed(anyhow!(
+                "run this command again once it can reach {}",
+                failed.join(", ")
+            ))),
         }
     })
     .await
@@ -165,5 +190,8 @@ async fn renew_nodes(authority: &Authority, target: &Target) -> Result<(), Failu
 
 async fn renew_node(authority: &Authority, connection: &Connection, node: &NodeName) -> Result<(), Failure> {
     let shown = connection.certificate(node, None).await?;
-    connection.certificate(node, Some(authority.extend(node, &shown).map_err(failure)?)).await.map(drop)
+    connection
+        .certificate(node, Some(authority.extend(node, &shown).map_err(failure)?))
+        .await
+        .map(drop)
 }

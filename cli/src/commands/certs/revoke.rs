@@ -29,11 +29,16 @@ pub async fn revoke(name: NodeName, target: &Target) -> Result<(), Failure> {
         if connection.cluster(Freshness::Linearizable).await?.confirmed()?.rules < Some(NODES_SINCE) {
             let why = format!("the certificate of a node can be revoked only under version {NODES_SINCE} of the rules");
             if known.nodes.contains(name.as_str()) && !known.clients.contains(name.as_str()) {
-                return Err(Failure::refused(anyhow!("{name} was a node, and {why}: finish the upgrade first")));
+                return Err(Failure::refused(anyhow!(
+                    "{name} was a node, and {why}: finish the upgrade first"
+                )));
             }
             stderr::eprint_message(format_args!("this covers no node, because {why}"));
         }
-        let change = TokenChange::RevokeCertificates { name: name.clone(), now: human::now() };
+        let change = TokenChange::RevokeCertificates {
+            name: name.clone(),
+            now: human::now(),
+        };
         connection.change(Change::Token(change)).await?;
         Ok(known)
     })
@@ -41,12 +46,19 @@ pub async fn revoke(name: NodeName, target: &Target) -> Result<(), Failure> {
     // Certificates count in whole seconds. One that the next command makes must be younger than the revocation.
     tokio::time::sleep(Duration::from_secs(1)).await;
     known.warn_if_unknown(name.as_str());
-    stderr::eprint_message(format_args!("this covers no token: `pando token ls` shows whether {name} has created any"));
-    output::emit(&format!("all certificates of {name} that have been made until now are revoked\n"))
+    stderr::eprint_message(format_args!(
+        "this covers no token: `pando token ls` shows whether {name} has created any"
+    ));
+    output::emit(&format!(
+        "all certificates of {name} that have been made until now are revoked\n"
+    ))
 }
 
 pub async fn list_revoked(reading: Reading, target: &Target) -> Result<(), Failure> {
-    let read = with(target, async |connection| connection.revocations(reading.freshness()).await).await?;
+    let read = with(target, async |connection| {
+        connection.revocations(reading.freshness()).await
+    })
+    .await?;
     match reading.output {
         OutputFormat::Json => output::emit_json(&read.value)?,
         OutputFormat::Table if read.value.is_empty() => output::emit("no certificate is revoked\n")?,
@@ -62,14 +74,25 @@ pub async fn list_revoked(reading: Reading, target: &Target) -> Result<(), Failu
 }
 
 async fn ensure_removed(connection: &Connection, name: &NodeName) -> Result<(), Failure> {
-    let step =
-        if connection.members(Freshness::Linearizable).await?.confirmed()?.iter().any(|member| member.name == *name) {
-            format!("run `pando cluster members remove {name}`, stop it")
-        } else if connection.nodes(Freshness::Linearizable).await?.confirmed()?.iter().any(|node| node.name == *name) {
-            "stop it".to_owned()
-        } else {
-            return Ok(());
-        };
+    let step = if connection
+        .members(Freshness::Linearizable)
+        .await?
+        .confirmed()?
+        .iter()
+        .any(|member| member.name == *name)
+    {
+        format!("run `pando cluster members remove {name}`, stop it")
+    } else if connection
+        .nodes(Freshness::Linearizable)
+        .await?
+        .confirmed()?
+        .iter()
+        .any(|node| node.name == *name)
+    {
+        "stop it".to_owned()
+    } else {
+        return Ok(());
+    };
     Err(Failure::refused(anyhow!(
         "{name} is a node of the cluster, so it cannot be revoked yet: {step} and run `pando node remove {name}`"
     )))
@@ -88,14 +111,27 @@ impl KnownHolders {
         let mut known = Self::default();
         let beside = std::fs::read_dir(own.join("..")).into_iter().flatten().flatten();
         for holder in beside.filter_map(|entry| Identity::load(&entry.path()).ok()) {
-            let names = if holder.role() == Role::Node { &mut known.nodes } else { &mut known.clients };
+            let names = if holder.role() == Role::Node {
+                &mut known.nodes
+            } else {
+                &mut known.clients
+            };
             names.insert(holder.name().to_string());
         }
-        if let Ok(mut events) = connection.stream(Call::Events { after: 0, last: None, follow: false }).await {
+        if let Ok(mut events) = connection
+            .stream(Call::Events {
+                after: 0,
+                last: None,
+                follow: false,
+            })
+            .await
+        {
             while let Ok(Some(item)) = events.next().await {
                 let Item::Event(event) = item else { continue };
                 // An author such as `token ci` is no certificate.
-                known.clients.extend(event.by.filter(|by| by.parse::<NodeName>().is_ok()));
+                known
+                    .clients
+                    .extend(event.by.filter(|by| by.parse::<NodeName>().is_ok()));
                 known.nodes.extend(event.node.map(|node| node.to_string()));
             }
         }

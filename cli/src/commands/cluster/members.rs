@@ -65,8 +65,14 @@ impl MembersCommand {
 
 /// Whether a node is known to be up. The change has already been made, so a failed query is not an error.
 async fn is_up(connection: &Connection, name: &NodeName) -> bool {
-    let Ok(read) = connection.nodes(Freshness::Linearizable).await else { return false };
-    let state = read.value.into_iter().find(|row| row.name == *name).map(|row| row.state);
+    let Ok(read) = connection.nodes(Freshness::Linearizable).await else {
+        return false;
+    };
+    let state = read
+        .value
+        .into_iter()
+        .find(|row| row.name == *name)
+        .map(|row| row.state);
     read.view.confirmed && matches!(state, Some(NodeState::Up | NodeState::Draining | NodeState::Drained))
 }
 
@@ -91,7 +97,14 @@ fn render(rows: &[MemberRow], colour: bool) -> String {
 }
 
 fn cells(row: &MemberRow) -> [Cell; 6] {
-    let MemberRow { name, raft_id, role, address, lag, answers } = row;
+    let MemberRow {
+        name,
+        raft_id,
+        role,
+        address,
+        lag,
+        answers,
+    } = row;
     [
         name.as_str().into(),
         role_name(*role).into(),
@@ -117,7 +130,10 @@ fn role_name(role: MemberRole) -> &'static str {
 fn outcome(change: &MemberChange, changed: &MembersChanged, goes_on: bool) -> String {
     let MembersChanged { changed, members } = changed;
     let name = change.name();
-    let voters: Vec<_> = members.iter().filter(|member| member.role == MemberRole::Voter).collect();
+    let voters: Vec<_> = members
+        .iter()
+        .filter(|member| member.role == MemberRole::Voter)
+        .collect();
     let already = if *changed { "" } else { " already" };
     let is_voter = voters.iter().any(|voter| voter.name == *name);
     match change {
@@ -139,14 +155,28 @@ fn outcome(change: &MemberChange, changed: &MembersChanged, goes_on: bool) -> St
 /// Says how many more voters may be lost. A voter that does not answer counts as lost already.
 fn fault_tolerance(voters: &[&MemberRow]) -> String {
     let count = voters.len();
-    let silent: Vec<&str> =
-        voters.iter().filter(|voter| voter.answers == Some(false)).map(|voter| voter.name.as_str()).collect();
+    let silent: Vec<&str> = voters
+        .iter()
+        .filter(|voter| voter.answers == Some(false))
+        .map(|voter| voter.name.as_str())
+        .collect();
     let may_die = (count - silent.len()).saturating_sub(count / 2 + 1);
-    let survive = if count == 1 { "1 voter survives".to_owned() } else { format!("{count} voters survive") };
+    let survive = if count == 1 {
+        "1 voter survives".to_owned()
+    } else {
+        format!("{count} voters survive")
+    };
     if !silent.is_empty() {
-        return format!("{survive} the loss of {may_die} more; not answering now: {}", silent.join(", "));
+        return format!(
+            "{survive} the loss of {may_die} more; not answering now: {}",
+            silent.join(", ")
+        );
     }
-    let more = if count.is_multiple_of(2) { ", the same as with one voter fewer: an odd number is better" } else { "" };
+    let more = if count.is_multiple_of(2) {
+        ", the same as with one voter fewer: an odd number is better"
+    } else {
+        ""
+    };
     format!("{survive} the loss of {may_die}{more}")
 }
 
@@ -156,12 +186,27 @@ mod tests {
 
     fn member(name: &str, role: MemberRole) -> MemberRow {
         let address = format!("{name}:7400");
-        MemberRow { name: name.parse().unwrap(), raft_id: 77, role, address, lag: Some(0), answers: Some(true) }
+        MemberRow {
+            name: name.parse().unwrap(),
+            raft_id: 77,
+            role,
+            address,
+            lag: Some(0),
+            answers: Some(true),
+        }
     }
 
     fn members() -> Vec<MemberRow> {
-        let silent = MemberRow { lag: Some(90), answers: Some(false), ..member("n2", MemberRole::Voter) };
-        let unknown = MemberRow { lag: None, answers: None, ..member("n3", MemberRole::Learner) };
+        let silent = MemberRow {
+            lag: Some(90),
+            answers: Some(false),
+            ..member("n2", MemberRole::Voter)
+        };
+        let unknown = MemberRow {
+            lag: None,
+            answers: None,
+            ..member("n3", MemberRole::Learner)
+        };
         vec![member("n1", MemberRole::Voter), silent, unknown]
     }
 
@@ -180,23 +225,47 @@ n3      learner  unknown  unknown  n3:7400  77
     #[test]
     fn a_change_says_what_is_so_now_and_what_comes_next() {
         let name: NodeName = "n2".parse().unwrap();
-        let eprint_message = |change, changed| outcome(&change, &MembersChanged { changed, members: members() }, true);
-        let add = MemberChange::Add { name: "n3".parse().unwrap(), address: "n3:7400".into() };
+        let eprint_message = |change, changed| {
+            outcome(
+                &change,
+                &MembersChanged {
+                    changed,
+                    members: members(),
+                },
+                true,
+            )
+        };
+        let add = MemberChange::Add {
+            name: "n3".parse().unwrap(),
+            address: "n3:7400".into(),
+        };
         assert!(eprint_message(add.clone(), true).contains("n3 is a learner; once it has caught up"));
         assert!(eprint_message(add, false).contains("is a learner already"));
         let promoted = eprint_message(MemberChange::Promote(name.clone()), true);
-        assert_eq!(promoted, "n2 is a voter; 2 voters survive the loss of 0 more; not answering now: n2\n");
+        assert_eq!(
+            promoted,
+            "n2 is a voter; 2 voters survive the loss of 0 more; not answering now: n2\n"
+        );
         assert!(eprint_message(MemberChange::Remove(name.clone()), true).contains("keeps running as an agent"));
         assert!(eprint_message(MemberChange::Remove(name.clone()), false).contains("nothing to do"));
-        let gone = outcome(&MemberChange::Remove(name), &MembersChanged { changed: true, members: members() }, false);
+        let gone = outcome(
+            &MemberChange::Remove(name),
+            &MembersChanged {
+                changed: true,
+                members: members(),
+            },
+            false,
+        );
         assert!(gone.starts_with("n2 is no longer a member; "), "{gone}");
     }
 
     #[test]
     fn voters_that_are_lost_already_count_for_no_loss_that_is_survived() {
         let fault_tolerance = |voters: usize, silent: usize| {
-            let voter =
-                |nth| MemberRow { answers: Some(nth > silent), ..member(&format!("n{nth}"), MemberRole::Voter) };
+            let voter = |nth| MemberRow {
+                answers: Some(nth > silent),
+                ..member(&format!("n{nth}"), MemberRole::Voter)
+            };
             let voters: Vec<MemberRow> = (1..=voters).map(voter).collect();
             fault_tolerance(&voters.iter().collect::<Vec<_>>())
         };
@@ -206,8 +275,17 @@ n3      learner  unknown  unknown  n3:7400  77
             "2 voters survive the loss of 0, the same as with one voter fewer: an odd number is better"
         );
         assert_eq!(fault_tolerance(5, 0), "5 voters survive the loss of 2");
-        assert_eq!(fault_tolerance(3, 1), "3 voters survive the loss of 0 more; not answering now: n1");
-        assert_eq!(fault_tolerance(5, 1), "5 voters survive the loss of 1 more; not answering now: n1");
-        assert_eq!(fault_tolerance(5, 3), "5 voters survive the loss of 0 more; not answering now: n1, n2, n3");
+        assert_eq!(
+            fault_tolerance(3, 1),
+            "3 voters survive the loss of 0 more; not answering now: n1"
+        );
+        assert_eq!(
+            fault_tolerance(5, 1),
+            "5 voters survive the loss of 1 more; not answering now: n1"
+        );
+        assert_eq!(
+            fault_tolerance(5, 3),
+            "5 voters survive the loss of 0 more; not answering now: n1, n2, n3"
+        );
     }
 }

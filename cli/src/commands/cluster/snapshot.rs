@@ -67,17 +67,26 @@ impl SnapshotCommand {
                     stderr::eprint_message(format_args!("saved {}", contents(&summary)));
                     return Ok(());
                 }
-                output::emit(&format!("saved {}: {}\n", file.display(), contents(&verified(&file)?.summary)))
+                output::emit(&format!(
+                    "saved {}: {}\n",
+                    file.display(),
+                    contents(&verified(&file)?.summary)
+                ))
             }
-            SnapshotSubcommand::Inspect { file, output: OutputFormat::Table } => {
-                output::emit(&render(&verified(&file)?.summary))
-            }
-            SnapshotSubcommand::Inspect { file, output: OutputFormat::Json } => {
-                output::emit_json(&verified(&file)?.summary)
-            }
+            SnapshotSubcommand::Inspect {
+                file,
+                output: OutputFormat::Table,
+            } => output::emit(&render(&verified(&file)?.summary)),
+            SnapshotSubcommand::Inspect {
+                file,
+                output: OutputFormat::Json,
+            } => output::emit_json(&verified(&file)?.summary),
             SnapshotSubcommand::Restore { file, tree: Some(tree) } => {
                 let mut backup = verified(&file)?.only(tree.clone());
-                with(target, async |connection| restore::restore(connection, &file, &mut backup).await).await?;
+                with(target, async |connection| {
+                    restore::restore(connection, &file, &mut backup).await
+                })
+                .await?;
                 output::emit(&format!(
                     "restored /{tree} as it was at {}; it is stopped\n`pando mailbox /{tree}` shows its messages, and \
                      `pando start /{tree}` starts it\n",
@@ -86,7 +95,10 @@ impl SnapshotCommand {
             }
             SnapshotSubcommand::Restore { file, tree: None } => {
                 let mut backup = verified(&file)?;
-                with(target, async |connection| restore::restore(connection, &file, &mut backup).await).await?;
+                with(target, async |connection| {
+                    restore::restore(connection, &file, &mut backup).await
+                })
+                .await?;
                 output::emit(&format!(
                     "restored {}\n`pando tree` shows how the children start\n",
                     contents(&backup.summary)
@@ -105,15 +117,21 @@ fn verified(path: &Path) -> Result<VerifiedBackup, Failure> {
     let open = || match path {
         _ if is_standard_stream(path) => copy_of_input(),
         _ if path.metadata()?.is_file() => File::open(path),
-        _ => Err(io::Error::other("it is not a regular file: name the file of a backup, or - for standard input")),
+        _ => Err(io::Error::other(
+            "it is not a regular file: name the file of a backup, or - for standard input",
+        )),
     };
-    open().and_then(VerifiedBackup::read).map_err(|error| unusable(path, error))
+    open()
+        .and_then(VerifiedBackup::read)
+        .map_err(|error| unusable(path, error))
 }
 
 /// A backup is verified before it is used, so it must be read twice. The copy has no name, and ends with the command.
 fn copy_of_input() -> io::Result<File> {
     if io::stdin().is_terminal() {
-        return Err(io::Error::other("standard input is a terminal: pipe a backup into it, or name a file"));
+        return Err(io::Error::other(
+            "standard input is a terminal: pipe a backup into it, or name a file",
+        ));
     }
     let mut copy = tempfile::tempfile()?;
     io::copy(&mut io::stdin(), &mut copy)?;
@@ -121,7 +139,14 @@ fn copy_of_input() -> io::Result<File> {
 }
 
 fn render(summary: &BackupSummary) -> String {
-    let BackupSummary { cluster, saved_at, build, rules, state_bytes, .. } = summary;
+    let BackupSummary {
+        cluster,
+        saved_at,
+        build,
+        rules,
+        state_bytes,
+        ..
+    } = summary;
     format!(
         "cluster   {}\nsaved     {} ({})\nbuild     {}, version {rules} of the rules\ncontents  {}\n\
              state     {} MiB\nchecksum  correct\n",
@@ -135,7 +160,15 @@ fn render(summary: &BackupSummary) -> String {
 }
 
 fn contents(summary: &BackupSummary) -> String {
-    let BackupSummary { trees, children, mailboxes, messages, dead_letters, files, .. } = *summary;
+    let BackupSummary {
+        trees,
+        children,
+        mailboxes,
+        messages,
+        dead_letters,
+        files,
+        ..
+    } = *summary;
     let counts = [
         (trees, "tree", "trees"),
         (children, "child", "children"),
@@ -144,7 +177,9 @@ fn contents(summary: &BackupSummary) -> String {
         (dead_letters, "dead letter", "dead letters"),
         (files, "file", "files"),
     ];
-    counts.map(|(count, one, many)| format!("{count} {}", if count == 1 { one } else { many })).join(", ")
+    counts
+        .map(|(count, one, many)| format!("{count} {}", if count == 1 { one } else { many }))
+        .join(", ")
 }
 
 fn unusable(path: &Path, error: io::Error) -> Failure {

@@ -36,15 +36,23 @@ struct GatewayState {
 impl PageGateway {
     /// Starts to listen. Port 0 stands for a free port.
     pub async fn start(context: &Context, port: u16) -> Result<Self, Failure> {
-        let client =
-            Client::new(Identity::load(&context.identity).map_err(Failure::usage)?, context.endpoints.clone())?;
+        let client = Client::new(
+            Identity::load(&context.identity).map_err(Failure::usage)?,
+            context.endpoints.clone(),
+        )?;
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
             .await
             .with_context(|| format!("cannot listen on 127.0.0.1:{port} (choose another --port, or leave it out)"))
             .map_err(Failure::failed)?;
         let address = listener.local_addr().map_err(Failure::failed)?;
         let (key, single_use_key) = (random_key()?, random_key()?);
-        let state = Arc::new(GatewayState { client, address, key, single_use_key, is_used: AtomicBool::new(false) });
+        let state = Arc::new(GatewayState {
+            client,
+            address,
+            key,
+            single_use_key,
+            is_used: AtomicBool::new(false),
+        });
         let mut server = JoinSet::new();
         server.spawn(axum::serve(listener, Router::new().fallback(serve).with_state(state.clone())).into_future());
         Ok(Self { state, _server: server })
@@ -72,7 +80,11 @@ impl PageGateway {
 }
 
 async fn serve(State(state): State<Arc<GatewayState>>, request: Request) -> Response<String> {
-    state.respond(request).await.unwrap_or_else(|refusal| refusal).into_http()
+    state
+        .respond(request)
+        .await
+        .unwrap_or_else(|refusal| refusal)
+        .into_http()
 }
 
 impl GatewayState {
@@ -90,7 +102,11 @@ impl GatewayState {
         }
         self.client.page(&request).await.map_err(|error| {
             let response = PageResponse::text(503, &format!("pando: {error}"));
-            if request.form.is_none() { response.with("refresh", "3") } else { response }
+            if request.form.is_none() {
+                response.with("refresh", "3")
+            } else {
+                response
+            }
         })
     }
 
@@ -101,7 +117,10 @@ impl GatewayState {
 
 /// Compares in a time that does not depend on the first difference.
 fn is_same(given: &str, secret: &str) -> bool {
-    let differences = given.bytes().zip(secret.bytes()).fold(0, |all, (a, b)| std::hint::black_box(all | (a ^ b)));
+    let differences = given
+        .bytes()
+        .zip(secret.bytes())
+        .fold(0, |all, (a, b)| std::hint::black_box(all | (a ^ b)));
     given.len() == secret.len() && differences == 0
 }
 

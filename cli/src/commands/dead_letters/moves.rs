@@ -60,10 +60,22 @@ impl Redrive {
                 return show(connection, &which, "redriven").await;
             }
             let path = &which.path;
-            let redrive = |letters| Change::Redrive { from: path.clone(), letters, rate };
-            let moved =
-                DeadLetterBatches { connection, which: &which, rate, participle: "redriven" }.all(redrive).await?;
-            let pace = rate.filter(|_| moved > 1).map_or_else(String::new, |rate| format!(", {rate} a second"));
+            let redrive = |letters| Change::Redrive {
+                from: path.clone(),
+                letters,
+                rate,
+            };
+            let moved = DeadLetterBatches {
+                connection,
+                which: &which,
+                rate,
+                participle: "redriven",
+            }
+            .all(redrive)
+            .await?;
+            let pace = rate
+                .filter(|_| moved > 1)
+                .map_or_else(String::new, |rate| format!(", {rate} a second"));
             let what = human::count(moved, "dead letter");
             output::emit(&match moved {
                 0 => nothing(path),
@@ -86,9 +98,14 @@ impl Purge {
             }
             let path = &which.path;
             if !yes {
-                let some = connection.dead_letters(path, &which.letters(), 0, false, Freshness::Linearizable).await?;
+                let some = connection
+                    .dead_letters(path, &which.letters(), 0, false, Freshness::Linearizable)
+                    .await?;
                 let count = match which.since {
-                    Some(_) => all(connection, &which, false, Freshness::Linearizable).await?.confirmed()?.len() as u64,
+                    Some(_) => all(connection, &which, false, Freshness::Linearizable)
+                        .await?
+                        .confirmed()?
+                        .len() as u64,
                     None => some.confirmed()?.total,
                 };
                 let what = human::count(count, "dead letter");
@@ -97,11 +114,24 @@ impl Purge {
                      was changed"
                 )));
             }
-            let purge = |letters| Change::PurgeDead { from: path.clone(), letters };
-            let moved =
-                DeadLetterBatches { connection, which: &which, rate: None, participle: "purged" }.all(purge).await?;
+            let purge = |letters| Change::PurgeDead {
+                from: path.clone(),
+                letters,
+            };
+            let moved = DeadLetterBatches {
+                connection,
+                which: &which,
+                rate: None,
+                participle: "purged",
+            }
+            .all(purge)
+            .await?;
             let what = human::count(moved, "dead letter");
-            output::emit(&if moved == 0 { nothing(path) } else { format!("{what} of {path} purged\n") })
+            output::emit(&if moved == 0 {
+                nothing(path)
+            } else {
+                format!("{what} of {path} purged\n")
+            })
         })
         .await
     }
@@ -113,10 +143,15 @@ async fn check_ids(connection: &Connection, which: &DeadLetterFilter) -> Result<
     if which.ids.is_empty() {
         return Ok(());
     }
-    let found = all(connection, which, false, Freshness::Linearizable).await?.confirmed()?;
+    let found = all(connection, which, false, Freshness::Linearizable)
+        .await?
+        .confirmed()?;
     let found: BTreeSet<&str> = found.iter().map(|letter| letter.id.as_str()).collect();
     for id in which.ids.iter().filter(|id| !found.contains(id.as_str())) {
-        let Err(failure) = connection.dead_letter(which.path.clone(), id.clone(), Freshness::Linearizable).await else {
+        let Err(failure) = connection
+            .dead_letter(which.path.clone(), id.clone(), Freshness::Linearizable)
+            .await
+        else {
             continue;
         };
         match failure.rejection() {
@@ -131,10 +166,14 @@ async fn check_ids(connection: &Connection, which: &DeadLetterFilter) -> Result<
 
 async fn show(connection: &Connection, which: &DeadLetterFilter, participle: &str) -> Result<(), Failure> {
     check_ids(connection, which).await?;
-    let letters = all(connection, which, false, Freshness::Linearizable).await?.confirmed()?;
+    let letters = all(connection, which, false, Freshness::Linearizable)
+        .await?
+        .confirmed()?;
     let count = human::count(letters.len() as u64, "dead letter");
     let table = rows::list(&which.path, &letters, human::now(), output::wants_colour());
-    output::emit(&format!("{table}\n{count} would be {participle}: nothing was changed\n"))
+    output::emit(&format!(
+        "{table}\n{count} would be {participle}: nothing was changed\n"
+    ))
 }
 
 fn nothing(path: &Path) -> String {
@@ -155,7 +194,10 @@ impl DeadLetterBatches<'_> {
         let (path, asked) = (&self.which.path, self.which.letters());
         let (mut moved, mut after, mut turn) = (0, 0, Duration::ZERO);
         // A change for an id that no message has. It shows whether the caller may do this at all.
-        let none = Letters { ids: vec!["#0".into()], ..asked.clone() };
+        let none = Letters {
+            ids: vec!["#0".into()],
+            ..asked.clone()
+        };
         if let Err(failure) = check_ids(self.connection, self.which).await {
             if matches!(failure.rejection(), Some(Rejection::WrongState { .. })) {
                 self.connection.move_messages(change(none)).await?;
@@ -164,10 +206,17 @@ impl DeadLetterBatches<'_> {
         }
         let mut progress = ProgressLine::new();
         loop {
-            let read = self.connection.dead_letters(path, &asked, after, false, Freshness::Linearizable).await?;
+            let read = self
+                .connection
+                .dead_letters(path, &asked, after, false, Freshness::Linearizable)
+                .await?;
             let SomeLetters { letters, .. } = read.confirmed()?;
             let Some(last) = letters.last() else {
-                return if moved == 0 { self.connection.move_messages(change(none)).await } else { Ok(moved) };
+                return if moved == 0 {
+                    self.connection.move_messages(change(none)).await
+                } else {
+                    Ok(moved)
+                };
             };
             after = last.number;
             let recent = letters.into_iter().filter(|letter| self.which.is_recent(letter));
@@ -177,10 +226,19 @@ impl DeadLetterBatches<'_> {
                 continue;
             }
             sleep(turn).await;
-            let count = self.connection.move_messages(change(Letters { ids, ..asked.clone() })).await?;
+            let count = self
+                .connection
+                .move_messages(change(Letters { ids, ..asked.clone() }))
+                .await?;
             moved += count;
-            turn = self.rate.map_or(Duration::ZERO, |rate| Duration::from_secs(count) / rate);
-            progress.show(&format!("{} of {path} {}", human::count(moved, "dead letter"), self.participle));
+            turn = self
+                .rate
+                .map_or(Duration::ZERO, |rate| Duration::from_secs(count) / rate);
+            progress.show(&format!(
+                "{} of {path} {}",
+                human::count(moved, "dead letter"),
+                self.participle
+            ));
         }
     }
 }

@@ -12,7 +12,17 @@ pub fn list(path: &Path, letters: &[DeadLetterRow], now: u64, colour: bool) -> S
     if letters.is_empty() {
         return format!("no dead letters of {path}\n");
     }
-    let mut table = Table::new(["ID", "KEY", "LIFE", "DIED", "CAUSE", "CHARGED", "LAST WORKER", "BYTES", "WHY"]);
+    let mut table = Table::new([
+        "ID",
+        "KEY",
+        "LIFE",
+        "DIED",
+        "CAUSE",
+        "CHARGED",
+        "LAST WORKER",
+        "BYTES",
+        "WHY",
+    ]);
     for letter in letters {
         let last = letter.attempts.last();
         table.row([
@@ -22,7 +32,9 @@ pub fn list(path: &Path, letters: &[DeadLetterRow], now: u64, colour: bool) -> S
             human::ago(letter.died, now).into(),
             Cell::styled(letter.cause.as_str(), Style::Red),
             charged(letter).to_string().into(),
-            last.map(|attempt| attempt.worker.to_string()).unwrap_or_default().into(),
+            last.map(|attempt| attempt.worker.to_string())
+                .unwrap_or_default()
+                .into(),
             letter.bytes.to_string().into(),
             one_line(&letter.why).into(),
         ]);
@@ -32,22 +44,46 @@ pub fn list(path: &Path, letters: &[DeadLetterRow], now: u64, colour: bool) -> S
 
 /// One dead letter with its payload and every attempt.
 pub fn one(letter: &DeadLetterRow, now: u64, colour: bool) -> String {
-    let DeadLetterRow { id, number: _, mailbox, life, cause, why, died, enqueued, headers, bytes, attempts, .. } =
-        letter;
+    let DeadLetterRow {
+        id,
+        number: _,
+        mailbox,
+        life,
+        cause,
+        why,
+        died,
+        enqueued,
+        headers,
+        bytes,
+        attempts,
+        ..
+    } = letter;
     let (bold, why) = (Style::Bold.paint(id, colour), one_line(why));
     let mut text = format!("message {bold} of {mailbox}: {why} [{cause}]\n");
     let (sent, died) = (human::ago(*enqueued, now), human::ago(*died, now));
     // Those that are not kept may have been charged, too.
     let least = if letter.attempts_left_out > 0 { "at least " } else { "" };
     let charged = human::count(u64::from(charged(letter)), "attempt");
-    text.push_str(&format!("  sent {sent}, dead {died} in life {life}, {least}{charged} of it charged\n"));
-    text + &message_text::content(headers, &letter.payload, letter.payload_base64.as_deref(), *bytes, now, colour)
-        + &message_text::attempts(attempts, letter.attempts_left_out, now, colour)
+    text.push_str(&format!(
+        "  sent {sent}, dead {died} in life {life}, {least}{charged} of it charged\n"
+    ));
+    text + &message_text::content(
+        headers,
+        &letter.payload,
+        letter.payload_base64.as_deref(),
+        *bytes,
+        now,
+        colour,
+    ) + &message_text::attempts(attempts, letter.attempts_left_out, now, colour)
 }
 
 /// Attempts of its last life that it was charged with.
 fn charged(letter: &DeadLetterRow) -> u32 {
-    letter.attempts.iter().filter(|attempt| attempt.charged && attempt.life == letter.life).count() as u32
+    letter
+        .attempts
+        .iter()
+        .filter(|attempt| attempt.charged && attempt.life == letter.life)
+        .count() as u32
 }
 
 #[cfg(test)]
@@ -68,9 +104,18 @@ mod tests {
             incarnation: Incarnation(incarnation),
             began: 40_000,
             ended: 40_012,
-            how: if charged { AttemptEnd::Crashed } else { AttemptEnd::Returned },
+            how: if charged {
+                AttemptEnd::Crashed
+            } else {
+                AttemptEnd::Returned
+            },
             class: charged.then_some(CauseClass::Crash),
-            why: if charged { "exit code 1 after 2.0 s" } else { "its worker was stopped" }.into(),
+            why: if charged {
+                "exit code 1 after 2.0 s"
+            } else {
+                "its worker was stopped"
+            }
+            .into(),
             stderr: if charged { "KeyError: 'price'\n" } else { "" }.into(),
             charged,
             payer: if charged { "the message" } else { "nobody" }.into(),
@@ -128,12 +173,20 @@ attempts, the oldest first
     │ KeyError: 'price'
 ";
         assert_eq!(one(&letter(), 42_012, false), expected);
-        let many = DeadLetterRow { attempts_left_out: 7, ..letter() };
+        let many = DeadLetterRow {
+            attempts_left_out: 7,
+            ..letter()
+        };
         assert!(
             one(&many, 42_012, false)
                 .ends_with("\n  7 attempts not shown: only the first and the newest attempts of each life are kept\n")
         );
-        let bytes = DeadLetterRow { payload: String::new(), payload_base64: Some("//8=".into()), bytes: 2, ..letter() };
+        let bytes = DeadLetterRow {
+            payload: String::new(),
+            payload_base64: Some("//8=".into()),
+            bytes: 2,
+            ..letter()
+        };
         assert!(one(&bytes, 42_012, false).contains("base64, 2 bytes\n  │ //8=\n"));
     }
 
@@ -143,7 +196,12 @@ attempts, the oldest first
         for field in ["id", "payload", "life", "cause", "why"] {
             assert!(json.get(field).is_some(), "{field}");
         }
-        let charged: Vec<_> = json["attempts"].as_array().unwrap().iter().map(|attempt| &attempt["charged"]).collect();
+        let charged: Vec<_> = json["attempts"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|attempt| &attempt["charged"])
+            .collect();
         assert_eq!(charged, [true, false, true]);
     }
 }

@@ -58,13 +58,25 @@ impl DevCluster {
         let authority = Authority::create_or_load(&folder.join("ca"), CLUSTER).map_err(certs::failure)?;
         for node in &layout.nodes {
             let identity = layout::identity_folder(folder, &node.name);
-            authority.issue(&node.name, Role::Node, &identity).map_err(certs::failure)?;
+            authority
+                .issue(&node.name, Role::Node, &identity)
+                .map_err(certs::failure)?;
         }
         let admin = certs::admin_name()?;
-        authority.issue(&admin, Role::Admin, &layout::identity_folder(folder, &admin)).map_err(certs::failure)?;
+        authority
+            .issue(&admin, Role::Admin, &layout::identity_folder(folder, &admin))
+            .map_err(certs::failure)?;
         orphans::adopt().map_err(Failure::failed)?;
         let (running, exits) = (BTreeMap::new(), JoinSet::new());
-        Ok(Self { folder: folder.into(), layout, program, running, exits, _lock: lock, _ports: claims })
+        Ok(Self {
+            folder: folder.into(),
+            layout,
+            program,
+            running,
+            exits,
+            _lock: lock,
+            _ports: claims,
+        })
     }
 
     /// Starts every node.
@@ -85,8 +97,9 @@ impl DevCluster {
             }
         }
         let started = DevNodeProcess::start(&self.program, &self.folder, &self.layout, node);
-        let (process, mut child) =
-            started.with_context(|| format!("{} was not started", node.name)).map_err(Failure::failed)?;
+        let (process, mut child) = started
+            .with_context(|| format!("{} was not started", node.name))
+            .map_err(Failure::failed)?;
         self.running.insert(node.name.clone(), process);
         let name = node.name.clone();
         self.exits.spawn(async move { (name, child.wait().await) });
@@ -123,7 +136,9 @@ impl DevCluster {
                         .map_or_else(|error| format!("is lost: {error}"), |status| process::ending(*status));
                     // Who was killed had no time to say why.
                     let spoke = process.filter(|_| !status.is_ok_and(|status| status.signal() == Some(KILL)));
-                    let log_tail = spoke.map(|process| process.log_tail(&self.folder, &name)).unwrap_or_default();
+                    let log_tail = spoke
+                        .map(|process| process.log_tail(&self.folder, &name))
+                        .unwrap_or_default();
                     return Ended { name, how, log_tail };
                 }
             }
@@ -152,14 +167,20 @@ impl DevCluster {
         let ended = timeout_at(Instant::now() + KILL_LIMIT, self.until_none_runs()).await;
         if ended.is_err() {
             let left: Vec<String> = self.running.values().map(|process| process.pid.to_string()).collect();
-            return Err(Failure::failed(anyhow!("the kernel did not end the processes {}", left.join(", "))));
+            return Err(Failure::failed(anyhow!(
+                "the kernel did not end the processes {}",
+                left.join(", ")
+            )));
         }
         let left = orphans::wait_until_gone(GUARD_LIMIT).await;
         if left.is_empty() {
             return Ok(());
         }
         let left: Vec<String> = left.iter().map(|pid| pid.as_raw_nonzero().to_string()).collect();
-        Err(Failure::failed(anyhow!("some processes of the nodes could not be killed: {}", left.join(", "))))
+        Err(Failure::failed(anyhow!(
+            "some processes of the nodes could not be killed: {}",
+            left.join(", ")
+        )))
     }
 
     async fn until_none_runs(&mut self) {
@@ -175,7 +196,9 @@ impl DevCluster {
 
 /// The node program beside this one.
 pub fn node_program() -> Result<PathBuf, Failure> {
-    let own = std::env::current_exe().context("cannot tell where this program is").map_err(Failure::failed)?;
+    let own = std::env::current_exe()
+        .context("cannot tell where this program is")
+        .map_err(Failure::failed)?;
     let program = own.with_file_name(NODE_PROGRAM);
     if program.is_file() {
         return Ok(program);
@@ -197,16 +220,25 @@ fn lock(folder: &Path) -> Result<File, Failure> {
     let open = || -> anyhow::Result<File> {
         let mut builder = std::fs::DirBuilder::new();
         // Keys lie in it. Under root, children with another user must pass through it to their own folders.
-        let mode = if rustix::process::geteuid().is_root() { 0o711 } else { 0o700 };
+        let mode = if rustix::process::geteuid().is_root() {
+            0o711
+        } else {
+            0o700
+        };
         std::os::unix::fs::DirBuilderExt::mode(builder.recursive(true), mode);
-        builder.create(folder).with_context(|| format!("cannot make the folder {}", folder.display()))?;
+        builder
+            .create(folder)
+            .with_context(|| format!("cannot make the folder {}", folder.display()))?;
         let file = folder.join(LOCK);
         let file = File::options().create(true).truncate(false).write(true).open(&file);
         file.with_context(|| format!("cannot write in {}", folder.display()))
     };
     let lock = open().map_err(Failure::failed)?;
     flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(|_| {
-        Failure::refused(anyhow!("a `pando dev` runs in {} already: stop it, or use another --data", folder.display()))
+        Failure::refused(anyhow!(
+            "a `pando dev` runs in {} already: stop it, or use another --data",
+            folder.display()
+        ))
     })?;
     Ok(lock)
 }
@@ -245,7 +277,10 @@ mod tests {
         let _alone = orphans::OWN_CHILDREN.lock().await;
         let folder = tempfile::tempdir().unwrap();
         let data = folder.path().join("grove");
-        let wanted = RequestedSize { nodes: Some(2), voters: None };
+        let wanted = RequestedSize {
+            nodes: Some(2),
+            voters: None,
+        };
         let mut cluster = DevCluster::prepare(&data, wanted, program(folder.path())).unwrap();
         let second = DevCluster::prepare(&data, wanted, program(folder.path()));
         assert_eq!(second.err().unwrap().code, Some(crate::exit::Code::Refused));
@@ -255,7 +290,10 @@ mod tests {
         let first_pid = cluster.pid(&name).unwrap();
         super::super::kill::run(&data, &name).unwrap();
         let ended = cluster.note_death_of(&name).await;
-        let reported: Vec<(&str, &str)> = ended.iter().map(|ended| (ended.name.as_str(), ended.how.as_str())).collect();
+        let reported: Vec<(&str, &str)> = ended
+            .iter()
+            .map(|ended| (ended.name.as_str(), ended.how.as_str()))
+            .collect();
         assert_eq!(reported, [("n2", "was ended by SIGKILL")]);
         assert!(RecordedProcess::running(&data, &name).is_none());
 

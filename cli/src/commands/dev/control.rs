@@ -109,7 +109,9 @@ pub async fn ask(folder: &Path, request: &DevRequest) -> Result<DevResponse, Fai
     match asked.await {
         Ok(Ok(response)) => Ok(response),
         Ok(Err(error)) => Err(Failure::failed(error.context("`pando dev` hung up without an answer"))),
-        Err(_) => Err(Failure::failed(anyhow!("`pando dev` runs but does not answer: stop it and start it again"))),
+        Err(_) => Err(Failure::failed(anyhow!(
+            "`pando dev` runs but does not answer: stop it and start it again"
+        ))),
     }
 }
 
@@ -117,7 +119,10 @@ pub async fn ask(folder: &Path, request: &DevRequest) -> Result<DevResponse, Fai
 /// as the open folder beside it.
 fn short_path(folder: &Path) -> io::Result<(PathBuf, fs::File)> {
     let folder = fs::File::open(folder)?;
-    Ok((PathBuf::from(format!("/proc/self/fd/{}", folder.as_raw_fd())).join(SOCKET), folder))
+    Ok((
+        PathBuf::from(format!("/proc/self/fd/{}", folder.as_raw_fd())).join(SOCKET),
+        folder,
+    ))
 }
 
 async fn send(stream: &mut UnixStream, value: &impl Serialize) -> anyhow::Result<()> {
@@ -156,6 +161,9 @@ mod tests {
         let (response, ()) = tokio::join!(ask(&folder, &request), serve);
         assert_eq!(response.unwrap(), DevResponse::Done(format!("{request:?}")));
         drop(listener);
-        assert_eq!(ask(&folder, &request).await.unwrap_err().code, Some(crate::exit::Code::Unreached));
+        assert_eq!(
+            ask(&folder, &request).await.unwrap_err().code,
+            Some(crate::exit::Code::Unreached)
+        );
     }
 }

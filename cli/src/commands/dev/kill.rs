@@ -17,13 +17,23 @@ use crate::output;
 pub fn run(folder: &Path, name: &NodeName) -> Result<(), Failure> {
     DevLayout::read(folder)?.node(name)?;
     let Some((known, handle)) = RecordedProcess::running(folder, name) else {
-        return Err(Failure::refused(anyhow!("{name} does not run: {}", how_to_start(folder, name))));
+        return Err(Failure::refused(anyhow!(
+            "{name} does not run: {}",
+            how_to_start(folder, name)
+        )));
     };
     pidfd_send_signal(&handle, Signal::KILL)
         .map_err(|error| Failure::failed(anyhow!("{name} (pid {}) cannot be killed: {error}", known.pid)))?;
-    let limit = Timespec { tv_sec: DEATH_LIMIT, tv_nsec: 0 };
+    let limit = Timespec {
+        tv_sec: DEATH_LIMIT,
+        tv_nsec: 0,
+    };
     match poll(&mut [PollFd::new(&handle, PollFlags::IN)], Some(&limit)) {
-        Ok(1..) => output::emit(&format!("killed {name} (pid {}); {}\n", known.pid, how_to_start(folder, name))),
+        Ok(1..) => output::emit(&format!(
+            "killed {name} (pid {}); {}\n",
+            known.pid,
+            how_to_start(folder, name)
+        )),
         _ => Err(Failure::failed(anyhow!(
             "{name} (pid {}) got SIGKILL and is not dead after {DEATH_LIMIT} s",
             known.pid

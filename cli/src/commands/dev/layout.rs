@@ -76,24 +76,47 @@ impl DevLayout {
         let is_new = known.is_none();
         let mut layout = known.unwrap_or(Self { nodes: Vec::new() });
         let there = layout.nodes.len();
-        let voters = if is_new { voters_for(wanted)? } else { layout.fitting_voters(folder, wanted)? };
+        let voters = if is_new {
+            voters_for(wanted)?
+        } else {
+            layout.fitting_voters(folder, wanted)?
+        };
         let more = wanted.nodes.unwrap_or(if is_new { DEFAULT_NODES } else { there }) - there;
         let taken: Vec<u16> = layout.nodes.iter().flat_map(|node| [node.port, node.http]).collect();
         // Another `pando dev` may have chosen a known port while this cluster was stopped. The node then moves.
         // If any other program listens on the port, starting the node fails and names it.
-        for port in layout.nodes.iter_mut().flat_map(|node| [&mut node.port, &mut node.http]) {
+        for port in layout
+            .nodes
+            .iter_mut()
+            .flat_map(|node| [&mut node.port, &mut node.http])
+        {
             if !claims.claim(*port) {
-                *port = claims.claim_free(1, &taken).context("no free port on 127.0.0.1").map_err(Failure::failed)?[0];
+                *port = claims
+                    .claim_free(1, &taken)
+                    .context("no free port on 127.0.0.1")
+                    .map_err(Failure::failed)?[0];
             }
         }
-        let ports =
-            claims.claim_free(more * 2, &taken).context("no free ports on 127.0.0.1").map_err(Failure::failed)?;
+        let ports = claims
+            .claim_free(more * 2, &taken)
+            .context("no free ports on 127.0.0.1")
+            .map_err(Failure::failed)?;
         for (offset, pair) in ports.chunks_exact(2).enumerate() {
             let number = there + offset;
-            let role = if number < voters { NodeRole::Voter } else { NodeRole::Agent };
+            let role = if number < voters {
+                NodeRole::Voter
+            } else {
+                NodeRole::Agent
+            };
             let name = format!("n{}", number + 1).parse().map_err(Failure::failed)?;
             let zone = ZONES[number % ZONES.len()].into();
-            layout.nodes.push(NodePlan { name, role, port: pair[0], http: pair[1], zone });
+            layout.nodes.push(NodePlan {
+                name,
+                role,
+                port: pair[0],
+                http: pair[1],
+                zone,
+            });
         }
         layout.write(folder)?;
         Ok(layout)
@@ -103,7 +126,10 @@ impl DevLayout {
     pub fn node(&self, name: &NodeName) -> Result<&NodePlan, Failure> {
         self.nodes.iter().find(|node| node.name == *name).ok_or_else(|| {
             let names: Vec<&str> = self.nodes.iter().map(|node| node.name.as_str()).collect();
-            Failure::refused(anyhow!("there is no node {name} in this cluster: it has {}", names.join(", ")))
+            Failure::refused(anyhow!(
+                "there is no node {name} in this cluster: it has {}",
+                names.join(", ")
+            ))
         })
     }
 
@@ -157,7 +183,9 @@ fn voters_for(wanted: RequestedSize) -> Result<usize, Failure> {
     let nodes = wanted.nodes.unwrap_or(DEFAULT_NODES);
     let voters = wanted.voters.unwrap_or(if nodes < 3 { 1 } else { 3 });
     if voters > nodes {
-        return Err(Failure::usage(anyhow!("{voters} voters need at least {voters} nodes: add --nodes {voters}")));
+        return Err(Failure::usage(anyhow!(
+            "{voters} voters need at least {voters} nodes: add --nodes {voters}"
+        )));
     }
     Ok(voters)
 }
@@ -192,7 +220,10 @@ mod tests {
     use super::*;
 
     fn wanted(nodes: usize, voters: Option<usize>) -> RequestedSize {
-        RequestedSize { nodes: Some(nodes), voters }
+        RequestedSize {
+            nodes: Some(nodes),
+            voters,
+        }
     }
 
     fn open(folder: &Path, wanted: RequestedSize) -> Result<DevLayout, Failure> {
@@ -202,8 +233,14 @@ mod tests {
     #[test]
     fn an_odd_number_of_nodes_votes() {
         let voters = |nodes, voters| voters_for(wanted(nodes, voters)).ok();
-        assert_eq!([1, 2, 3, 4, 5, 9].map(|nodes| voters(nodes, None)), [1, 1, 3, 3, 3, 3].map(Some));
-        assert_eq!((voters(5, Some(5)), voters(4, Some(5)), voters(4, Some(1))), (Some(5), None, Some(1)));
+        assert_eq!(
+            [1, 2, 3, 4, 5, 9].map(|nodes| voters(nodes, None)),
+            [1, 1, 3, 3, 3, 3].map(Some)
+        );
+        assert_eq!(
+            (voters(5, Some(5)), voters(4, Some(5)), voters(4, Some(1))),
+            (Some(5), None, Some(1))
+        );
     }
 
     #[test]

@@ -55,10 +55,18 @@ pub async fn wait_until_gone(grace: Duration) -> Vec<Pid> {
 
 /// The children of all threads of this process.
 fn children() -> Vec<Pid> {
-    let Ok(threads) = fs::read_dir("/proc/self/task") else { return Vec::new() };
-    let lists = threads.flatten().filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok());
+    let Ok(threads) = fs::read_dir("/proc/self/task") else {
+        return Vec::new();
+    };
+    let lists = threads
+        .flatten()
+        .filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok());
     let texts: Vec<String> = lists.collect();
-    texts.iter().flat_map(|list| list.split_whitespace()).filter_map(|pid| Pid::from_raw(pid.parse().ok()?)).collect()
+    texts
+        .iter()
+        .flat_map(|list| list.split_whitespace())
+        .filter_map(|pid| Pid::from_raw(pid.parse().ok()?))
+        .collect()
 }
 
 /// Held by every test that starts a process and waits for it: [`reap`] takes note of the end of any.

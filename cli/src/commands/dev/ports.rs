@@ -38,9 +38,16 @@ impl PortClaims {
     pub fn claim_free(&mut self, count: usize, taken: &[u16]) -> io::Result<Vec<u16>> {
         // Commands begin at different ports, so that a new cluster rarely gets the ports of one that is stopped.
         let start = (std::process::id() as usize).wrapping_mul(97) % PORTS.len();
-        let candidates = PORTS.cycle().skip(start).take(PORTS.len()).filter(|port| !taken.contains(port));
+        let candidates = PORTS
+            .cycle()
+            .skip(start)
+            .take(PORTS.len())
+            .filter(|port| !taken.contains(port));
         // The claim comes first, because even a check would keep another command's node from opening its port.
-        let found: Vec<u16> = candidates.filter(|port| self.claim_if_free(*port)).take(count).collect();
+        let found: Vec<u16> = candidates
+            .filter(|port| self.claim_if_free(*port))
+            .take(count)
+            .collect();
         if found.len() < count {
             let (first, last) = (PORTS.start, PORTS.end - 1);
             let why = format!(
@@ -76,14 +83,24 @@ mod tests {
     fn no_node_gets_a_port_of_the_examples() {
         let site = include_str!("../../../../examples/site/site.toml");
         let stack = include_str!("../../../../examples/stack/stack.toml");
-        let words = [site, stack].into_iter().flat_map(|spec| spec.split(|letter: char| !letter.is_ascii_digit()));
-        assert_eq!(words.filter_map(|word| word.parse().ok()).find(|port| PORTS.contains(port)), None::<u16>);
+        let words = [site, stack]
+            .into_iter()
+            .flat_map(|spec| spec.split(|letter: char| !letter.is_ascii_digit()));
+        assert_eq!(
+            words
+                .filter_map(|word| word.parse().ok())
+                .find(|port| PORTS.contains(port)),
+            None::<u16>
+        );
     }
 
     #[test]
     fn two_clusters_get_different_ports_before_either_has_opened_any() {
         let (mut one, mut other) = (PortClaims::default(), PortClaims::default());
         let (first, second) = (one.claim_free(6, &[]).unwrap(), other.claim_free(6, &[]).unwrap());
-        assert!(first.iter().all(|port| !second.contains(port)), "{first:?} and {second:?}");
+        assert!(
+            first.iter().all(|port| !second.contains(port)),
+            "{first:?} and {second:?}"
+        );
     }
 }

@@ -45,15 +45,27 @@ impl DevNodeProcess {
         let log_file = layout::log_file(folder, &node.name);
         let log = File::options().create(true).append(true).mode(0o600).open(&log_file);
         let log = log.with_context(|| format!("cannot write {}", log_file.display()))?;
-        let log_start = log.metadata().with_context(|| format!("cannot read {}", log_file.display()))?.len();
+        let log_start = log
+            .metadata()
+            .with_context(|| format!("cannot read {}", log_file.display()))?
+            .len();
         let mut command = Command::new(program);
         command.args(arguments(folder, layout, node));
         command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log);
         start_in_own_session(&mut command);
-        let mut child = command.spawn().with_context(|| format!("cannot start {}", program.display()))?;
-        let pid = child.id().ok_or_else(|| anyhow!("{} exited right after it was started", node.name))?;
+        let mut child = command
+            .spawn()
+            .with_context(|| format!("cannot start {}", program.display()))?;
+        let pid = child
+            .id()
+            .ok_or_else(|| anyhow!("{} exited right after it was started", node.name))?;
         let handle = open_handle(pid)?;
-        let process = Self { pid, handle, log_start, _stdin: child.stdin.take() };
+        let process = Self {
+            pid,
+            handle,
+            log_start,
+            _stdin: child.stdin.take(),
+        };
         RecordedProcess::record(folder, &node.name, pid)?;
         Ok((process, child))
     }
@@ -84,7 +96,10 @@ fn start_in_own_session(command: &mut Command) {
 
 fn arguments(folder: &Path, layout: &DevLayout, node: &NodePlan) -> Vec<String> {
     let text = |path: PathBuf| path.to_string_lossy().into_owned();
-    let voters: Vec<String> = layout.voters().map(|voter| format!("{}={}", voter.name, voter.address())).collect();
+    let voters: Vec<String> = layout
+        .voters()
+        .map(|voter| format!("{}={}", voter.name, voter.address()))
+        .collect();
     let mut arguments = vec!["run".to_owned()];
     for (flag, value) in [
         ("--name", node.name.to_string()),
@@ -117,7 +132,10 @@ impl RecordedProcess {
     /// Records a process that was just started.
     fn record(folder: &Path, node: &NodeName, pid: u32) -> anyhow::Result<()> {
         let start_time = start_time(pid).with_context(|| format!("cannot read /proc/{pid}/stat"))?;
-        replace_file(&process_file(folder, node), &serde_json::to_string(&Self { pid, start_time })?)
+        replace_file(
+            &process_file(folder, node),
+            &serde_json::to_string(&Self { pid, start_time })?,
+        )
     }
 
     /// Forgets the process of a node: it is gone.
@@ -143,7 +161,10 @@ fn process_file(folder: &Path, node: &NodeName) -> PathBuf {
 }
 
 fn open_handle(pid: u32) -> anyhow::Result<OwnedFd> {
-    let id = i32::try_from(pid).ok().and_then(Pid::from_raw).ok_or_else(|| anyhow!("{pid} is not a process id"))?;
+    let id = i32::try_from(pid)
+        .ok()
+        .and_then(Pid::from_raw)
+        .ok_or_else(|| anyhow!("{pid} is not a process id"))?;
     pidfd_open(id, PidfdFlags::empty()).with_context(|| format!("cannot open process {pid}"))
 }
 
@@ -158,13 +179,19 @@ fn start_time(pid: u32) -> io::Result<u64> {
     let stat = String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/stat"))?).into_owned();
     // The second field is the program's name in parentheses and may hold anything; the third follows the last of them.
     let after_name = stat.rsplit_once(')').map(|(_, rest)| rest).unwrap_or_default();
-    let field = after_name.split_whitespace().nth(22 - 3).and_then(|field| field.parse().ok());
+    let field = after_name
+        .split_whitespace()
+        .nth(22 - 3)
+        .and_then(|field| field.parse().ok());
     field.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "it contains no start time"))
 }
 
 /// How a process ended, in words.
 pub fn ending(status: ExitStatus) -> String {
-    match (status.code(), status.signal().and_then(|number| u8::try_from(number).ok())) {
+    match (
+        status.code(),
+        status.signal().and_then(|number| u8::try_from(number).ok()),
+    ) {
         (Some(code), _) => format!("exited with code {code}"),
         (None, Some(number)) => format!("was ended by {}", Signal(number)),
         (None, None) => "ended".into(),
@@ -203,12 +230,21 @@ mod tests {
     #[test]
     fn a_node_is_told_all_it_has_to_know() {
         let folder = tempfile::tempdir().unwrap();
-        let layout =
-            DevLayout::open(folder.path(), RequestedSize { nodes: Some(2), voters: None }, &mut Default::default())
-                .unwrap();
-        let [voter, agent] = &layout.nodes[..] else { unreachable!("two were asked for") };
-        let line =
-            arguments(folder.path(), &layout, agent).join(" ").replace(&folder.path().display().to_string(), "DIR");
+        let layout = DevLayout::open(
+            folder.path(),
+            RequestedSize {
+                nodes: Some(2),
+                voters: None,
+            },
+            &mut Default::default(),
+        )
+        .unwrap();
+        let [voter, agent] = &layout.nodes[..] else {
+            unreachable!("two were asked for")
+        };
+        let line = arguments(folder.path(), &layout, agent)
+            .join(" ")
+            .replace(&folder.path().display().to_string(), "DIR");
         let expected = format!(
             "run --name n2 --data DIR/n2/data --identity DIR/identities/n2 --listen {agent} --advertise {agent} \
              --voters n1={voter} --label zone=b --slots 64 --network lan --http {http} --exit-with-stdin",
@@ -236,8 +272,15 @@ mod tests {
         RecordedProcess::record(folder.path(), &node, std::process::id()).unwrap();
         let (known, _) = RecordedProcess::running(folder.path(), &node).unwrap();
         assert_eq!(known.pid, std::process::id());
-        let later = RecordedProcess { start_time: known.start_time + 1, ..known };
-        fs::write(process_file(folder.path(), &node), serde_json::to_string(&later).unwrap()).unwrap();
+        let later = RecordedProcess {
+            start_time: known.start_time + 1,
+            ..known
+        };
+        fs::write(
+            process_file(folder.path(), &node),
+            serde_json::to_string(&later).unwrap(),
+        )
+        .unwrap();
         assert!(RecordedProcess::running(folder.path(), &node).is_none());
     }
 }

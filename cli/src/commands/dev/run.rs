@@ -79,10 +79,18 @@ async fn serve(
     };
     for (name, why) in missing {
         let log = layout::log_file(&cluster.folder, &name);
-        stderr::eprint_message(format_args!("pando: {name} is missing: it {why}; its log is {}", log.display()));
+        stderr::eprint_message(format_args!(
+            "pando: {name} is missing: it {why}; its log is {}",
+            log.display()
+        ));
     }
     let dashboard = PageGateway::start(context, 0).await?;
-    output::emit(&walk::text(&cluster.folder, &cluster.layout, &leader, &dashboard.link())?)?;
+    output::emit(&walk::text(
+        &cluster.folder,
+        &cluster.layout,
+        &leader,
+        &dashboard.link(),
+    )?)?;
     let mut tick = interval(REAP_EVERY);
     loop {
         tokio::select! {
@@ -124,8 +132,10 @@ async fn missing_within(
     let connection = Connection::to(context)?;
     let mut last = Vec::new();
     while begun.elapsed() < limit {
-        let (nodes, cluster) =
-            (connection.nodes(Freshness::Linearizable).await, connection.cluster(Freshness::Linearizable).await);
+        let (nodes, cluster) = (
+            connection.nodes(Freshness::Linearizable).await,
+            connection.cluster(Freshness::Linearizable).await,
+        );
         // Leadership may move while nodes come up, so a failed query is simply repeated.
         if let (Ok(nodes), Ok(cluster)) = (nodes, cluster) {
             last = missing(layout, &nodes.value, &cluster.value.voters);
@@ -141,17 +151,27 @@ async fn missing_within(
 
 fn missing(layout: &DevLayout, nodes: &[NodeRow], voters: &[VoterRow]) -> Vec<(NodeName, String)> {
     let why = |node: &NodePlan| {
-        let is_up = nodes.iter().any(|row| row.name == node.name && row.state == NodeState::Up);
+        let is_up = nodes
+            .iter()
+            .any(|row| row.name == node.name && row.state == NodeState::Up);
         if !is_up {
             return Some("has no session, and runs no children".to_owned());
         }
-        let behind = voters.iter().find(|row| row.name == node.name)?.lag.filter(|lag| *lag > 0)?;
+        let behind = voters
+            .iter()
+            .find(|row| row.name == node.name)?
+            .lag
+            .filter(|lag| *lag > 0)?;
         Some(format!(
             "is {behind} entries behind the leader: it is still catching up, or its data is new and it waits to be \
              added"
         ))
     };
-    layout.nodes.iter().filter_map(|node| Some((node.name.clone(), why(node)?))).collect()
+    layout
+        .nodes
+        .iter()
+        .filter_map(|node| Some((node.name.clone(), why(node)?)))
+        .collect()
 }
 
 /// Reads a request, carries it out and answers. Invalid input is dropped.
@@ -168,9 +188,15 @@ async fn handle_request(cluster: &mut DevCluster, request: DevRequest) -> DevRes
     // Killed a moment ago, it is dead, but its death may not have been told here yet.
     cluster.note_death_of(&name).await.iter().for_each(report_death);
     if let Some(pid) = cluster.pid(&name) {
-        return DevResponse::Refused(format!("{name} runs already (pid {pid}): `pando dev kill {name}` kills it"));
+        return DevResponse::Refused(format!(
+            "{name} runs already (pid {pid}): `pando dev kill {name}` kills it"
+        ));
     }
-    let started = cluster.layout.node(&name).cloned().and_then(|node| cluster.start(&node));
+    let started = cluster
+        .layout
+        .node(&name)
+        .cloned()
+        .and_then(|node| cluster.start(&node));
     match started {
         Ok(()) => {
             let done = format!("started {name} (pid {})", cluster.pid(&name).unwrap_or_default());
@@ -183,20 +209,29 @@ async fn handle_request(cluster: &mut DevCluster, request: DevRequest) -> DevRes
 
 fn report_death(ended: &Ended) {
     let Ended { name, how, log_tail } = ended;
-    stderr::eprint_message(format_args!("pando: {name} {how}; `pando dev start {name}` starts it again{log_tail}"));
+    stderr::eprint_message(format_args!(
+        "pando: {name} {how}; `pando dev start {name}` starts it again{log_tail}"
+    ));
 }
 
 fn died_at_start(folder: &Path, ended: &Ended) -> Failure {
     let Ended { name, how, log_tail } = ended;
     let log = layout::log_file(folder, name);
-    Failure::failed(anyhow!("{name} {how} before the cluster had a leader; its log is {}{log_tail}", log.display()))
+    Failure::failed(anyhow!(
+        "{name} {how} before the cluster had a leader; its log is {}{log_tail}",
+        log.display()
+    ))
 }
 
 /// How to speak to the cluster: any of its nodes, as its admin.
 fn context_of(cluster: &DevCluster) -> Result<Context, Failure> {
     let endpoints = cluster.layout.nodes.iter().map(NodePlan::address).collect();
     let identity = layout::identity_folder(&cluster.folder, &certs::admin_name()?);
-    Ok(Context { endpoints, identity, data: Some(cluster.folder.clone()) })
+    Ok(Context {
+        endpoints,
+        identity,
+        data: Some(cluster.folder.clone()),
+    })
 }
 
 /// The signals that ask for an end.
@@ -267,7 +302,9 @@ mod tests {
             http: 2,
             zone: "a".into(),
         };
-        let layout = DevLayout { nodes: names.iter().map(plan).collect() };
+        let layout = DevLayout {
+            nodes: names.iter().map(plan).collect(),
+        };
         let row = |name: &NodeName, state| NodeRow {
             name: name.clone(),
             role: NodeRole::Voter,
@@ -285,14 +322,21 @@ mod tests {
             start_failures: Vec::new(),
             unserved: Vec::new(),
         };
-        let voter = |name: &NodeName, lag| VoterRow { name: name.clone(), raft_id: 1, address: String::new(), lag };
+        let voter = |name: &NodeName, lag| VoterRow {
+            name: name.clone(),
+            raft_id: 1,
+            address: String::new(),
+            lag,
+        };
         let up: Vec<_> = names.iter().map(|name| row(name, NodeState::Up)).collect();
         let follow: Vec<_> = names.iter().map(|name| voter(name, Some(0))).collect();
         assert_eq!(missing(&layout, &up, &follow), []);
         let nodes = [up[0].clone(), row(&names[1], NodeState::Down)];
         let found = missing(&layout, &nodes, &[voter(&names[0], Some(120))]);
         let found: Vec<(&str, &str)> = found.iter().map(|(name, why)| (name.as_str(), why.as_str())).collect();
-        let [(n1, behind), (n2, down), (n3, unknown)] = found[..] else { panic!("{found:?}") };
+        let [(n1, behind), (n2, down), (n3, unknown)] = found[..] else {
+            panic!("{found:?}")
+        };
         assert_eq!([n1, n2, n3], ["n1", "n2", "n3"]);
         assert!(behind.contains("120 entries behind") && down.contains("no session") && unknown.contains("no session"));
     }

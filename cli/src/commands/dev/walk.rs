@@ -18,7 +18,15 @@ use crate::output::shell_word;
 pub fn text(folder: &Path, layout: &DevLayout, leader: &NodeName, dashboard: &str) -> Result<String, Failure> {
     let (file, spec) = tree_to_try(folder)?;
     let pando = std::env::args().next().unwrap_or_else(|| "pando".into());
-    Ok(compose(folder, layout, leader, &file, &spec, &shell_word(&pando), dashboard))
+    Ok(compose(
+        folder,
+        layout,
+        leader,
+        &file,
+        &spec,
+        &shell_word(&pando),
+        dashboard,
+    ))
 }
 
 fn compose(
@@ -33,15 +41,32 @@ fn compose(
     let tree = ids::Path::root(&spec.name);
     let child = first_process(&tree, &spec.root).unwrap_or_else(|| tree.clone());
     // A lost follower first, then the leader: each shows something of its own.
-    let follower = layout.nodes.iter().map(|node| &node.name).find(|name| *name != leader).unwrap_or(leader);
+    let follower = layout
+        .nodes
+        .iter()
+        .map(|node| &node.name)
+        .find(|name| *name != leader)
+        .unwrap_or(leader);
     let mut steps = vec![
-        (format!("apply {} --wait", shell_word(&file.display().to_string())), "start a tree".to_owned()),
-        ("tree --watch".to_owned(), "look at it, in a terminal of its own".to_owned()),
+        (
+            format!("apply {} --wait", shell_word(&file.display().to_string())),
+            "start a tree".to_owned(),
+        ),
+        (
+            "tree --watch".to_owned(),
+            "look at it, in a terminal of its own".to_owned(),
+        ),
         (format!("kill {child}"), "crash a child".to_owned()),
         (format!("explain {child}"), "ask why, and what happens next".to_owned()),
-        (format!("dev kill {follower}"), "kill a node: its children start elsewhere".to_owned()),
+        (
+            format!("dev kill {follower}"),
+            "kill a node: its children start elsewhere".to_owned(),
+        ),
         (format!("dev start {follower}"), "bring it back".to_owned()),
-        (format!("dev kill {leader}"), "kill the leader: another takes over, the tree lives on".to_owned()),
+        (
+            format!("dev kill {leader}"),
+            "kill the leader: another takes over, the tree lives on".to_owned(),
+        ),
         ("events --after 0".to_owned(), "read the whole story".to_owned()),
     ];
     if layout.voters().count() == 1 {
@@ -51,8 +76,16 @@ fn compose(
     if layout.nodes.len() == 1 {
         steps.retain(|(step, _)| !step.starts_with("dev "));
     }
-    let width = steps.iter().map(|(step, _)| step.chars().count()).max().unwrap_or_default();
-    let mut text = format!("{}\n\n{}\nDashboard: {dashboard}\n\n", headline(layout, leader), nodes(folder, layout));
+    let width = steps
+        .iter()
+        .map(|(step, _)| step.chars().count())
+        .max()
+        .unwrap_or_default();
+    let mut text = format!(
+        "{}\n\n{}\nDashboard: {dashboard}\n\n",
+        headline(layout, leader),
+        nodes(folder, layout)
+    );
     text.push_str("Try, in another terminal:\n\n");
     for (step, why) in steps {
         text.push_str(&format!("  {pando} {step:width$}   {why}\n"));
@@ -68,7 +101,11 @@ fn headline(layout: &DevLayout, leader: &NodeName) -> String {
         1 => " and 1 agent".into(),
         agents => format!(" and {agents} agents"),
     };
-    let voters = if voters == 1 { "1 voter".into() } else { format!("{voters} voters") };
+    let voters = if voters == 1 {
+        "1 voter".into()
+    } else {
+        format!("{voters} voters")
+    };
     format!("The cluster is up: {voters}{agents}, leader {leader}.")
 }
 
@@ -94,7 +131,9 @@ fn tree_to_try(folder: &Path) -> Result<(PathBuf, TreeSpec), Failure> {
         return Ok((shop, spec));
     }
     let file = folder.join("hello.toml");
-    fs::write(&file, HELLO).with_context(|| format!("cannot write {}", file.display())).map_err(Failure::failed)?;
+    fs::write(&file, HELLO)
+        .with_context(|| format!("cannot write {}", file.display()))
+        .map_err(Failure::failed)?;
     let spec = spec_file::read(&file).map_err(Failure::failed)?;
     Ok((file, spec))
 }
@@ -127,19 +166,36 @@ mod tests {
     use super::*;
 
     fn node(name: &str, role: NodeRole, port: u16) -> NodePlan {
-        NodePlan { name: name.parse().unwrap(), role, port, http: port + 1, zone: "a".into() }
+        NodePlan {
+            name: name.parse().unwrap(),
+            role,
+            port,
+            http: port + 1,
+            zone: "a".into(),
+        }
     }
 
     #[test]
     fn the_walk_names_what_is_really_there() {
         let (voter, agent) = (NodeRole::Voter, NodeRole::Agent);
-        let nodes =
-            vec![node("n1", voter, 7000), node("n2", voter, 7010), node("n3", voter, 7020), node("n4", agent, 7030)];
+        let nodes = vec![
+            node("n1", voter, 7000),
+            node("n2", voter, 7010),
+            node("n3", voter, 7020),
+            node("n4", agent, 7030),
+        ];
         let spec = spec_file::parse("hello.toml", spec_file::Format::Toml, HELLO).unwrap();
         let layout = DevLayout { nodes };
         let leader = "n1".parse().unwrap();
-        let text =
-            compose(Path::new("/grove"), &layout, &leader, Path::new("/grove/hello.toml"), &spec, "pando", "LINK");
+        let text = compose(
+            Path::new("/grove"),
+            &layout,
+            &leader,
+            Path::new("/grove/hello.toml"),
+            &spec,
+            "pando",
+            "LINK",
+        );
         let expected = "\
 The cluster is up: 3 voters and 1 agent, leader n1.
 
@@ -173,6 +229,9 @@ Ctrl-C here stops everything.
             &shell_word("/my bin/pando"),
             "LINK",
         );
-        assert!(spaced.contains("  '/my bin/pando' apply '/my grove/hello.toml' --wait "), "{spaced}");
+        assert!(
+            spaced.contains("  '/my bin/pando' apply '/my grove/hello.toml' --wait "),
+            "{spaced}"
+        );
     }
 }

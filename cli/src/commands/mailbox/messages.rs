@@ -28,8 +28,14 @@ pub async fn list(
     let (mut rows, mut view) = (Vec::<MessageRow>::new(), mailboxes.view);
     while left > 0 {
         let after = rows.last().map_or(0, |last| last.number);
-        let page = connection.messages(path.clone(), filter, after, left, whole, reading.freshness()).await?;
-        left = if page.value.is_empty() { 0 } else { left.saturating_sub(page.value.len() as u32) };
+        let page = connection
+            .messages(path.clone(), filter, after, left, whole, reading.freshness())
+            .await?;
+        left = if page.value.is_empty() {
+            0
+        } else {
+            left.saturating_sub(page.value.len() as u32)
+        };
         rows.extend(page.value);
         if !page.view.confirmed {
             view = page.view;
@@ -57,7 +63,16 @@ pub async fn show(connection: &Connection, path: Path, id: String, reading: Read
 }
 
 fn table(rows: &[MessageRow], now: u64) -> Table {
-    let mut table = Table::new(["ID", "KEY", "STATE", "SENT", "CHARGED", "BYTES", "PAYLOAD", "LAST ERROR"]);
+    let mut table = Table::new([
+        "ID",
+        "KEY",
+        "STATE",
+        "SENT",
+        "CHARGED",
+        "BYTES",
+        "PAYLOAD",
+        "LAST ERROR",
+    ]);
     for row in rows {
         table.row([
             one_line(&row.id).into(),
@@ -74,12 +89,26 @@ fn table(rows: &[MessageRow], now: u64) -> Table {
 }
 
 fn one(row: &MessageRow, now: u64, colour: bool) -> String {
-    let (id, sent) = (Style::Bold.paint(&one_line(&row.id), colour), human::ago(row.enqueued, now));
+    let (id, sent) = (
+        Style::Bold.paint(&one_line(&row.id), colour),
+        human::ago(row.enqueued, now),
+    );
     let charged = human::count(row.charged.into(), "attempt");
-    let state = row.due.map_or_else(|| state(row).into(), |due| format!("scheduled for {}", describe_due(due, now)));
-    format!("message {id} of {}: {state}\n  sent {sent}, life {}, {charged} charged\n", row.mailbox, row.life)
-        + &message_text::content(&row.headers, &row.payload, row.payload_base64.as_deref(), row.bytes, now, colour)
-        + &message_text::attempts(&row.attempts, row.attempts_left_out, now, colour)
+    let state = row.due.map_or_else(
+        || state(row).into(),
+        |due| format!("scheduled for {}", describe_due(due, now)),
+    );
+    format!(
+        "message {id} of {}: {state}\n  sent {sent}, life {}, {charged} charged\n",
+        row.mailbox, row.life
+    ) + &message_text::content(
+        &row.headers,
+        &row.payload,
+        row.payload_base64.as_deref(),
+        row.bytes,
+        now,
+        colour,
+    ) + &message_text::attempts(&row.attempts, row.attempts_left_out, now, colour)
 }
 
 fn state(row: &MessageRow) -> &'static str {

@@ -8,8 +8,18 @@ use crate::human;
 use crate::output::{Cell, Style, Table};
 
 /// The columns of a list of mailboxes.
-pub const HEADINGS: [&str; 10] =
-    ["MAILBOX", "WAITING", "IN FLIGHT", "DEAD", "DONE", "OLDEST", "IN/MIN", "DONE/MIN", "WORKERS", "REMARK"];
+pub const HEADINGS: [&str; 10] = [
+    "MAILBOX",
+    "WAITING",
+    "IN FLIGHT",
+    "DEAD",
+    "DONE",
+    "OLDEST",
+    "IN/MIN",
+    "DONE/MIN",
+    "WORKERS",
+    "REMARK",
+];
 
 /// Mailboxes, one line each.
 pub fn list(rows: &[MailboxRow], colour: bool) -> String {
@@ -42,7 +52,10 @@ pub fn line(row: &MailboxRow) -> [Cell; 10] {
 /// One mailbox with its ledger, and its workers.
 pub fn one(row: &MailboxRow, colour: bool) -> String {
     let path = Style::Bold.paint(row.path.as_str(), colour);
-    let mut text = format!("{path}: {} waiting, {} in flight, {} dead\n", row.waiting, row.in_flight, row.dead);
+    let mut text = format!(
+        "{path}: {} waiting, {} in flight, {} dead\n",
+        row.waiting, row.in_flight, row.dead
+    );
     for (label, sentence) in sentences(row) {
         text.push_str(&format!("  {label:<10}{}\n", one_line(&sentence)));
     }
@@ -57,7 +70,17 @@ pub fn one(row: &MailboxRow, colour: bool) -> String {
 }
 
 fn sentences(row: &MailboxRow) -> Vec<(&'static str, String)> {
-    let MailboxRow { enqueued, done, dead, waiting, in_flight, purged, charged, redelivered, .. } = row;
+    let MailboxRow {
+        enqueued,
+        done,
+        dead,
+        waiting,
+        in_flight,
+        purged,
+        charged,
+        redelivered,
+        ..
+    } = row;
     let mut sentences = vec![(
         "ledger",
         format!(
@@ -65,27 +88,51 @@ fn sentences(row: &MailboxRow) -> Vec<(&'static str, String)> {
         ),
     )];
     if let Some(oldest) = row.oldest_ms {
-        sentences.push(("waiting", format!("the oldest since {}{}", human::millis(oldest), held_back(row))));
+        sentences.push((
+            "waiting",
+            format!("the oldest since {}{}", human::millis(oldest), held_back(row)),
+        ));
     }
     if row.scheduled > 0 {
         let count = human::count(row.scheduled, "message");
-        sentences.push(("scheduled", format!("{count} for later: see `pando schedule ls {}`", row.path)));
+        sentences.push((
+            "scheduled",
+            format!("{count} for later: see `pando schedule ls {}`", row.path),
+        ));
     }
     for one in &row.schedules {
-        sentences.push(("cron", format!("\"{}\" in {}, next {}", one.cron, one.zone, one.outlook(human::now()))));
+        sentences.push((
+            "cron",
+            format!("\"{}\" in {}, next {}", one.cron, one.zone, one.outlook(human::now())),
+        ));
     }
     let (taken, handled) = (row.enqueued_per_minute, row.done_per_minute);
-    sentences.push(("rates", format!("{taken} taken in and {handled} done in the last minute")));
+    sentences.push((
+        "rates",
+        format!("{taken} taken in and {handled} done in the last minute"),
+    ));
     let attempts = human::count(*charged, "attempt");
-    sentences
-        .push(("attempts", format!("{attempts} charged, {} handed out again", human::count(*redelivered, "message"))));
+    sentences.push((
+        "attempts",
+        format!(
+            "{attempts} charged, {} handed out again",
+            human::count(*redelivered, "message")
+        ),
+    ));
     let (held, most) = (row.waiting + row.in_flight + row.dead + row.scheduled, row.max_messages);
-    let usage = format!("{held} of {most} messages, {} of {}", bytes(row.bytes), bytes(row.max_bytes));
+    let usage = format!(
+        "{held} of {most} messages, {} of {}",
+        bytes(row.bytes),
+        bytes(row.max_bytes)
+    );
     sentences.push(("room", usage));
     if row.ids_forgotten > 0 {
         let forgotten = human::count(row.ids_forgotten, "id");
         let why = "a message that is sent again with such an id is handled again";
-        sentences.push(("ids", format!("{forgotten} forgotten within ten minutes, for lack of room: {why}")));
+        sentences.push((
+            "ids",
+            format!("{forgotten} forgotten within ten minutes, for lack of room: {why}"),
+        ));
     }
     if let Some(why) = blocked(row) {
         sentences.push(("blocked", why));
@@ -100,13 +147,29 @@ fn held_back(row: &MailboxRow) -> String {
         (row.undecided, "until a worker is known to be well or sick"),
         (row.suspects, "to be tried apart from the others"),
     ];
-    let each: Vec<String> =
-        kinds.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{count} {what}")).collect();
-    if each.is_empty() { String::new() } else { format!("; {}", each.join(", ")) }
+    let each: Vec<String> = kinds
+        .iter()
+        .filter(|(count, _)| *count > 0)
+        .map(|(count, what)| format!("{count} {what}"))
+        .collect();
+    if each.is_empty() {
+        String::new()
+    } else {
+        format!("; {}", each.join(", "))
+    }
 }
 
 fn cells(worker: &WorkerRow) -> [Cell; 7] {
-    let WorkerRow { path, node, incarnation, in_flight, prefetch, done, streak, sick } = worker;
+    let WorkerRow {
+        path,
+        node,
+        incarnation,
+        in_flight,
+        prefetch,
+        done,
+        streak,
+        sick,
+    } = worker;
     let verdict = match (sick, node) {
         (true, _) => Cell::styled("sick", Style::Red),
         (false, None) => Cell::styled("not ready", Style::Yellow),
@@ -115,8 +178,15 @@ fn cells(worker: &WorkerRow) -> [Cell; 7] {
     [
         path.as_str().into(),
         node.as_ref().map(ToString::to_string).unwrap_or_default().into(),
-        incarnation.map(|incarnation| incarnation.to_string()).unwrap_or_default().into(),
-        if node.is_some() { format!("{in_flight} of {prefetch}").into() } else { in_flight.to_string().into() },
+        incarnation
+            .map(|incarnation| incarnation.to_string())
+            .unwrap_or_default()
+            .into(),
+        if node.is_some() {
+            format!("{in_flight} of {prefetch}").into()
+        } else {
+            in_flight.to_string().into()
+        },
         done.to_string().into(),
         if *streak == 0 {
             "".into()
@@ -146,9 +216,20 @@ fn remark(row: &MailboxRow) -> Cell {
     if row.workers.iter().any(|worker| worker.sick) {
         return Cell::styled("a worker is sick", Style::Red);
     }
-    let upcoming = [(row.scheduled, "scheduled message"), (row.schedules.len() as u64, "cron schedule")];
-    let upcoming = upcoming.into_iter().filter(|(count, _)| *count > 0).map(|(count, what)| human::count(count, what));
-    Cell::styled(row.blocked.clone().unwrap_or_else(|| upcoming.collect::<Vec<_>>().join(", ")), Style::Cyan)
+    let upcoming = [
+        (row.scheduled, "scheduled message"),
+        (row.schedules.len() as u64, "cron schedule"),
+    ];
+    let upcoming = upcoming
+        .into_iter()
+        .filter(|(count, _)| *count > 0)
+        .map(|(count, what)| human::count(count, what));
+    Cell::styled(
+        row.blocked
+            .clone()
+            .unwrap_or_else(|| upcoming.collect::<Vec<_>>().join(", ")),
+        Style::Cyan,
+    )
 }
 
 /// What keeps a closed mailbox in existence.
@@ -189,7 +270,12 @@ mod tests {
     }
 
     fn orders() -> MailboxRow {
-        let sick = WorkerRow { streak: 5, sick: true, prefetch: 1, ..worker(1, Some("n2")) };
+        let sick = WorkerRow {
+            streak: 5,
+            sick: true,
+            prefetch: 1,
+            ..worker(1, Some("n2"))
+        };
         MailboxRow {
             path: "/shop/orders".parse().unwrap(),
             enqueued: 1_000,
@@ -239,10 +325,22 @@ WORKER          NODE  INCARNATION  HOLDS    DONE  FAILED ON            VERDICT
 
     #[test]
     fn mailboxes_are_listed_with_a_remark_where_one_is_due() {
-        let calm = MailboxRow { oldest_ms: None, workers: vec![worker(0, Some("n1"))], ..orders() };
-        let paused = MailboxRow { path: "/shop/mail".parse().unwrap(), paused: true, ..calm.clone() };
+        let calm = MailboxRow {
+            oldest_ms: None,
+            workers: vec![worker(0, Some("n1"))],
+            ..orders()
+        };
+        let paused = MailboxRow {
+            path: "/shop/mail".parse().unwrap(),
+            paused: true,
+            ..calm.clone()
+        };
         let blocked = Some("all that wait are in a delay; the next is due in 2 s".to_owned());
-        let delayed = MailboxRow { path: "/shop/slow".parse().unwrap(), blocked, ..calm.clone() };
+        let delayed = MailboxRow {
+            path: "/shop/slow".parse().unwrap(),
+            blocked,
+            ..calm.clone()
+        };
         let expected = "\
 MAILBOX       WAITING  IN FLIGHT  DEAD  DONE  IN/MIN  DONE/MIN  WORKERS  REMARK
 /shop/orders  12       3          1     984   120     118       1 of 1
@@ -263,12 +361,23 @@ MAILBOX       WAITING  IN FLIGHT  DEAD  DONE  IN/MIN  DONE/MIN  WORKERS  REMARK
     #[test]
     fn programs_find_the_promised_fields() {
         let json = serde_json::to_value(orders()).unwrap();
-        let sum: u64 =
-            ["done", "dead", "waiting", "in_flight", "purged"].iter().filter_map(|field| json[field].as_u64()).sum();
+        let sum: u64 = ["done", "dead", "waiting", "in_flight", "purged"]
+            .iter()
+            .filter_map(|field| json[field].as_u64())
+            .sum();
         assert_eq!(json["enqueued"], sum, "the ledger adds up");
-        for field in ["oldest_ms", "enqueued_per_minute", "done_per_minute", "paused", "workers"] {
+        for field in [
+            "oldest_ms",
+            "enqueued_per_minute",
+            "done_per_minute",
+            "paused",
+            "workers",
+        ] {
             assert!(json.get(field).is_some(), "{field}");
         }
-        assert_eq!((&json["workers"][1]["sick"], &json["workers"][1]["in_flight"]), (&true.into(), &1.into()));
+        assert_eq!(
+            (&json["workers"][1]["sick"], &json["workers"][1]["in_flight"]),
+            (&true.into(), &1.into())
+        );
     }
 }

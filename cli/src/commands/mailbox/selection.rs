@@ -49,7 +49,13 @@ pub async fn retry(connection: &Connection, path: &Path, ids: Vec<String>, flags
         numbers = matching(connection, path, &filter).await?.0;
     }
     for id in ids {
-        numbers.push(connection.message(path.clone(), id, Freshness::Linearizable).await?.confirmed()?.number);
+        numbers.push(
+            connection
+                .message(path.clone(), id, Freshness::Linearizable)
+                .await?
+                .confirmed()?
+                .number,
+        );
     }
     output::emit(&match treat(connection, path, &numbers, Treatment::Retry).await? {
         0 => format!("no such message of {path} waits for a retry: nothing was changed\n"),
@@ -75,18 +81,26 @@ pub async fn purge(connection: &Connection, path: &Path, flags: FilterFlags, is_
         0 => String::new(),
         left => format!("; {left} more matched, but workers had taken them"),
     };
-    output::emit(&format!("{} of {path} purged{rest}\n", human::count(purged, "waiting message")))
+    output::emit(&format!(
+        "{} of {path} purged{rest}\n",
+        human::count(purged, "waiting message")
+    ))
 }
 
 /// The numbers of the messages that match, and how many of them are in flight.
 async fn matching(connection: &Connection, path: &Path, filter: &MessageFilter) -> Result<(Vec<u64>, u64), Failure> {
     // Senders may be faster than this command, so it reads no further page once it has as many messages as there are now.
-    let mailboxes = connection.mailboxes(Some(path.clone()), Freshness::Linearizable).await?.confirmed()?;
+    let mailboxes = connection
+        .mailboxes(Some(path.clone()), Freshness::Linearizable)
+        .await?
+        .confirmed()?;
     let most: u64 = mailboxes.iter().map(|row| row.waiting + row.in_flight).sum();
     let (mut numbers, mut in_flight) = (Vec::new(), 0);
     loop {
         let after = numbers.last().copied().unwrap_or(0);
-        let page = connection.messages(path.clone(), filter, after, u32::MAX, false, Freshness::Linearizable).await?;
+        let page = connection
+            .messages(path.clone(), filter, after, u32::MAX, false, Freshness::Linearizable)
+            .await?;
         let page = page.confirmed()?;
         numbers.extend(page.iter().map(|row| row.number));
         in_flight += page.iter().filter(|row| row.state == MessageState::InFlight).count() as u64;
@@ -97,7 +111,11 @@ async fn matching(connection: &Connection, path: &Path, filter: &MessageFilter) 
 }
 
 async fn treat(connection: &Connection, path: &Path, numbers: &[u64], treatment: Treatment) -> Result<u64, Failure> {
-    let change = |numbers: &[u64]| Change::TreatWaiting { of: path.clone(), numbers: numbers.into(), treatment };
+    let change = |numbers: &[u64]| Change::TreatWaiting {
+        of: path.clone(),
+        numbers: numbers.into(),
+        treatment,
+    };
     if numbers.is_empty() {
         // This changes nothing, but shows whether the caller may do it at all.
         return connection.move_messages(change(numbers)).await;

@@ -42,7 +42,9 @@ impl Wait {
         let (begun, goal, mut finished) = (Instant::now(), format!("{path} to be empty"), 0);
         let rows = with(target, async |connection| {
             waiting::until(&goal, begun, timeout.unwrap_or(STALL_LIMIT), async || {
-                let read = connection.mailboxes(Some(path.clone()), Freshness::Linearizable).await?;
+                let read = connection
+                    .mailboxes(Some(path.clone()), Freshness::Linearizable)
+                    .await?;
                 if !read.view.confirmed {
                     return Ok(WaitProgress::Unsure(unconfirmed(&read.view)));
                 }
@@ -64,17 +66,23 @@ impl Wait {
         match (output, rows.iter().map(|row| row.dead).sum()) {
             (OutputFormat::Json, _) => output::emit_json(&rows),
             (OutputFormat::Table, 0) => output::emit(&format!("{path} is empty\n")),
-            (OutputFormat::Table, dead) => {
-                output::emit(&format!("{path} is empty, except for {}\n", human::count(dead, "dead letter")))
-            }
+            (OutputFormat::Table, dead) => output::emit(&format!(
+                "{path} is empty, except for {}\n",
+                human::count(dead, "dead letter")
+            )),
         }
     }
 }
 
 /// What is left in the first mailbox that is not empty.
 fn backlog(rows: &[MailboxRow]) -> Option<String> {
-    let MailboxRow { path, waiting, in_flight, blocked, .. } =
-        rows.iter().find(|row| row.waiting + row.in_flight > 0)?;
+    let MailboxRow {
+        path,
+        waiting,
+        in_flight,
+        blocked,
+        ..
+    } = rows.iter().find(|row| row.waiting + row.in_flight > 0)?;
     let why = blocked.as_ref().map(|why| format!("; {why}")).unwrap_or_default();
     Some(format!("{path} has {waiting} waiting and {in_flight} in flight{why}"))
 }

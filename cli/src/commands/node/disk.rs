@@ -63,14 +63,22 @@ impl DiskCommand {
     /// The disks of the nodes that answer, and whether that is the whole truth.
     async fn measure(&self, connection: &Connection) -> Result<(Vec<NodeDisk>, Result<(), Failure>), Failure> {
         let mut nodes = connection.nodes(Freshness::Linearizable).await?;
-        nodes.value.retain(|row| self.node.as_ref().is_none_or(|node| row.name == *node));
+        nodes
+            .value
+            .retain(|row| self.node.as_ref().is_none_or(|node| row.name == *node));
         if let Some(node) = self.node.clone().filter(|_| nodes.value.is_empty()) {
             nodes.confirmed()?;
             return Err(Rejection::NoSuchNode(node).into());
         }
         let ask = stream::iter(nodes.value).map(async |row| match row.session {
-            Some(_) => Ok(NodeDisk { usage: connection.disk(&row.name, Vec::new()).await?, node: row.name }),
-            None => Err(Failure::failed(anyhow!("node {} is down, so its disk is left out", row.name))),
+            Some(_) => Ok(NodeDisk {
+                usage: connection.disk(&row.name, Vec::new()).await?,
+                node: row.name,
+            }),
+            None => Err(Failure::failed(anyhow!(
+                "node {} is down, so its disk is left out",
+                row.name
+            ))),
         });
         let mut outcome = Reading::default().judge(&nodes.view);
         let mut disks = Vec::new();
@@ -94,15 +102,43 @@ impl NodeDisk {
 }
 
 fn render(disks: &[NodeDisk], most_folders: usize) -> String {
-    let mut table = Table::new(["NODE", "SIZE", "FREE", "FREE INODES", "STATE", "LOGS", "FILES", "CHILDREN", "OTHER"]);
+    let mut table = Table::new([
+        "NODE",
+        "SIZE",
+        "FREE",
+        "FREE INODES",
+        "STATE",
+        "LOGS",
+        "FILES",
+        "CHILDREN",
+        "OTHER",
+    ]);
     for NodeDisk { node, usage } in disks {
-        let DiskUsage { size, free, inodes, free_inodes, state, logs, files, work, .. } = *usage;
+        let DiskUsage {
+            size,
+            free,
+            inodes,
+            free_inodes,
+            state,
+            logs,
+            files,
+            work,
+            ..
+        } = *usage;
         let other = size.saturating_sub(free + state + logs + files + work);
-        let inodes = if inodes == 0 { "no limit".into() } else { format!("{free_inodes} of {inodes}") };
+        let inodes = if inodes == 0 {
+            "no limit".into()
+        } else {
+            format!("{free_inodes} of {inodes}")
+        };
         let [size, free, state, logs, files, work, other] = [size, free, state, logs, files, work, other].map(bytes);
         table.row([node.to_string(), size, free, inodes, state, logs, files, work, other].map(Into::into));
         for folder in usage.folders.iter().take(most_folders) {
-            table.note(format!("  {}{}", describe(folder), if folder.is_gone { ", gone" } else { "" }));
+            table.note(format!(
+                "  {}{}",
+                describe(folder),
+                if folder.is_gone { ", gone" } else { "" }
+            ));
         }
     }
     let text = table.render(output::wants_colour());
@@ -115,30 +151,51 @@ fn render(disks: &[NodeDisk], most_folders: usize) -> String {
 }
 
 fn describe(folder: &FolderUsage) -> String {
-    format!("{}: {}, {}", folder.path, bytes(folder.bytes), count(folder.inodes, "inode"))
+    format!(
+        "{}: {}, {}",
+        folder.path,
+        bytes(folder.bytes),
+        count(folder.inodes, "inode")
+    )
 }
 
 fn total_of_gone(disks: &[NodeDisk]) -> Option<String> {
-    let sizes: Vec<u64> = disks.iter().flat_map(NodeDisk::gone).map(|folder| folder.bytes).collect();
-    (!sizes.is_empty()).then(|| format!("{} with {}", count(sizes.len() as u64, "folder"), bytes(sizes.iter().sum())))
+    let sizes: Vec<u64> = disks
+        .iter()
+        .flat_map(NodeDisk::gone)
+        .map(|folder| folder.bytes)
+        .collect();
+    (!sizes.is_empty()).then(|| {
+        format!(
+            "{} with {}",
+            count(sizes.len() as u64, "folder"),
+            bytes(sizes.iter().sum())
+        )
+    })
 }
 
 async fn prune(target: &Target, disks: &[NodeDisk], is_confirmed: bool) -> Result<(), Failure> {
     for disk in disks.iter().filter(|disk| disk.usage.folders.len() == MAX_FOLDERS) {
-        stderr::eprint_message(format_args!("pando: {} lists only its {MAX_FOLDERS} largest folders", disk.node));
+        stderr::eprint_message(format_args!(
+            "pando: {} lists only its {MAX_FOLDERS} largest folders",
+            disk.node
+        ));
     }
     let Some(total) = total_of_gone(disks) else {
         return output::emit("no folder is known to belong to a child that is gone\n");
     };
     for disk in disks {
-        disk.gone().try_for_each(|folder| output::emit(&format!("{} {}\n", disk.node, describe(folder))))?;
+        disk.gone()
+            .try_for_each(|folder| output::emit(&format!("{} {}\n", disk.node, describe(folder))))?;
     }
     if !is_confirmed {
         confirm(&total)?;
     }
     with(target, async |connection| {
         for disk in disks.iter().filter(|disk| disk.gone().next().is_some()) {
-            connection.disk(&disk.node, disk.gone().map(|folder| folder.path.clone()).collect()).await?;
+            connection
+                .disk(&disk.node, disk.gone().map(|folder| folder.path.clone()).collect())
+                .await?;
         }
         output::emit(&format!("deleted {total}\n"))
     })
@@ -147,7 +204,9 @@ async fn prune(target: &Target, disks: &[NodeDisk], is_confirmed: bool) -> Resul
 
 fn confirm(total: &str) -> Result<(), Failure> {
     if !io::stdin().is_terminal() {
-        return Err(Failure::usage(anyhow!("nothing was deleted, because no terminal can confirm it: add --yes")));
+        return Err(Failure::usage(anyhow!(
+            "nothing was deleted, because no terminal can confirm it: add --yes"
+        )));
     }
     stderr::eprint_message(format_args!("Delete {total}? This cannot be undone. [y/N]"));
     let mut answer = String::new();

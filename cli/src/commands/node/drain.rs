@@ -47,23 +47,40 @@ pub struct Drain {
 impl Drain {
     /// Asks for it, and waits.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        let Self { node, deadline, wait: _, no_wait, allow_staying } = self;
+        let Self {
+            node,
+            deadline,
+            wait: _,
+            no_wait,
+            allow_staying,
+        } = self;
         let started = Instant::now();
         with(target, async |connection| {
             let changed = connection.change(Change::Drain(node.clone())).await?;
-            let moving: BTreeSet<Path> = changed.differences.into_iter().map(|difference| difference.path).collect();
+            let moving: BTreeSet<Path> = changed
+                .differences
+                .into_iter()
+                .map(|difference| difference.path)
+                .collect();
             if no_wait {
                 connection.let_reads_wait_for_leader();
                 let unknown = |why: Failure| {
-                    why.context(format!("the drain of {node} has begun, but it is unknown which children stay"))
+                    why.context(format!(
+                        "the drain of {node} has begun, but it is unknown which children stay"
+                    ))
                 };
                 let moving = &moving - &staying_on(connection, &node).await.map_err(unknown)?;
-                let text = format!("{node} is being drained: {} will leave it\n", human::children(moving.len()));
+                let text = format!(
+                    "{node} is being drained: {} will leave it\n",
+                    human::children(moving.len())
+                );
                 return output::emit(&text);
             }
             let what = format!("{node} to be empty");
-            let moved =
-                waiting::until(&what, started, deadline, async || poll(connection, &node, &moving).await).await?;
+            let moved = waiting::until(&what, started, deadline, async || {
+                poll(connection, &node, &moving).await
+            })
+            .await?;
             if moved.staying.is_empty() {
                 return output::emit(&format!("{node} is drained: nothing runs there, and {moved}\n"));
             }
@@ -72,7 +89,9 @@ impl Drain {
                 names(&moved.staying)
             );
             if !allow_staying {
-                return Err(Failure::failed(anyhow!("{text}; add --allow-staying if they may stop with the node")));
+                return Err(Failure::failed(anyhow!(
+                    "{text}; add --allow-staying if they may stop with the node"
+                )));
             }
             output::emit(&format!("{text}\n"))
         })
@@ -98,7 +117,11 @@ impl fmt::Display for Moved {
         match self.down.len().checked_sub(SHOWN) {
             _ if shown.is_empty() => Ok(()),
             None | Some(0) => write!(f, "; ended or stopped, so not restarted: {}", shown.join(", ")),
-            Some(more) => write!(f, "; ended or stopped, so not restarted: {} and {more} more", shown.join(", ")),
+            Some(more) => write!(
+                f,
+                "; ended or stopped, so not restarted: {} and {more} more",
+                shown.join(", ")
+            ),
         }
     }
 }
@@ -116,7 +139,13 @@ async fn poll(
     if !rows.view.confirmed {
         return Ok(WaitProgress::Unsure(unconfirmed(&rows.view)));
     }
-    progress_of(node, moving, staying_on(connection, node).await?, &nodes.value, &rows.value)
+    progress_of(
+        node,
+        moving,
+        staying_on(connection, node).await?,
+        &nodes.value,
+        &rows.value,
+    )
 }
 
 fn progress_of(
@@ -128,15 +157,22 @@ fn progress_of(
 ) -> Result<WaitProgress<Moved>, Failure> {
     let drained = nodes.iter().find(|row| row.name == *node);
     let there = drained.map_or(0, |row| row.children);
-    let remaining =
-        if there == 1 { "1 child still runs there".into() } else { format!("{there} children still run there") };
+    let remaining = if there == 1 {
+        "1 child still runs there".into()
+    } else {
+        format!("{there} children still run there")
+    };
     if drained.is_some_and(|row| row.state == NodeState::Up) {
         return Err(Failure::failed(anyhow!(
             "somebody undrained {node} meanwhile: it takes work again, and {remaining}; `pando node drain {node}` \
              drains it again"
         )));
     }
-    let failed: BTreeSet<&Path> = rows.iter().filter(|row| row.state == State::Failed).map(|row| &row.path).collect();
+    let failed: BTreeSet<&Path> = rows
+        .iter()
+        .filter(|row| row.state == State::Failed)
+        .map(|row| &row.path)
+        .collect();
     let is_under_way = |row: &&TreeRow| moving.contains(&row.path) && is_awaited(row, &failed);
     let is_held = |row: &&TreeRow| successors(Some(row.path.clone()), Path::parent).any(|path| failed.contains(&path));
     let mut must_leave = rows.iter().filter(|row| !staying.contains(&row.path));
@@ -160,9 +196,15 @@ fn progress_of(
 
 /// Those that were deleted meanwhile count as neither.
 fn moved(moving: &BTreeSet<Path>, staying: BTreeSet<Path>, rows: &[TreeRow]) -> Moved {
-    let rows = rows.iter().filter(|row| moving.contains(&row.path) && !staying.contains(&row.path));
+    let rows = rows
+        .iter()
+        .filter(|row| moving.contains(&row.path) && !staying.contains(&row.path));
     let (ready, down): (Vec<&TreeRow>, Vec<&TreeRow>) = rows.partition(|row| row.state == State::Running);
-    Moved { ready: ready.len(), down: down.into_iter().map(|row| row.path.clone()).collect(), staying }
+    Moved {
+        ready: ready.len(),
+        down: down.into_iter().map(|row| row.path.clone()).collect(),
+        staying,
+    }
 }
 
 /// Whether a child that moves is to be ready and is not. One whose supervisor is to start again is down till then, and to run: its
@@ -226,7 +268,15 @@ mod tests {
     fn judged(children: u32, moving: &[&str], rows: &[TreeRow]) -> Result<String, String> {
         let drained = node(NodeState::Draining, children);
         let moving: BTreeSet<Path> = moving.iter().map(|text| path(text)).collect();
-        match progress_of(&drained.name, &moving, BTreeSet::new(), std::slice::from_ref(&drained), rows).unwrap() {
+        match progress_of(
+            &drained.name,
+            &moving,
+            BTreeSet::new(),
+            std::slice::from_ref(&drained),
+            rows,
+        )
+        .unwrap()
+        {
             WaitProgress::There(moved) => Ok(moved.to_string()),
             WaitProgress::NotYet(why) | WaitProgress::UnderWay(why) | WaitProgress::Unsure(why) => Err(why),
         }
@@ -240,26 +290,54 @@ mod tests {
             judged(0, &["/t/a"], &elsewhere(State::Starting)),
             Err("0 children still run there; /t/a: it moves".into())
         );
-        assert_eq!(judged(0, &["/t/a"], &elsewhere(State::Running)), Ok("1 moved children are ready".into()));
-        assert_eq!(judged(0, &[], &elsewhere(State::Starting)), Ok("0 moved children are ready".into()));
+        assert_eq!(
+            judged(0, &["/t/a"], &elsewhere(State::Running)),
+            Ok("1 moved children are ready".into())
+        );
+        assert_eq!(
+            judged(0, &[], &elsewhere(State::Starting)),
+            Ok("0 moved children are ready".into())
+        );
     }
 
     #[test]
     fn a_drain_fails_at_once_if_only_a_child_is_missing_that_has_failed_for_good() {
         let (drained, moving) = ([node(NodeState::Draining, 0)], BTreeSet::from([path("/t/a")]));
         let held = row("/t/a", State::Failed, None);
-        assert!(judged(0, &["/t/a", "/t/b"], &[held.clone(), row("/t/b", State::Starting, Some("n2"))]).is_err());
-        let failure = progress_of(&drained[0].name, &moving, BTreeSet::new(), &drained, &[held]).err().unwrap();
-        assert!(failure.error.unwrap().to_string().contains("/t/a has failed and stays down"));
+        assert!(
+            judged(
+                0,
+                &["/t/a", "/t/b"],
+                &[held.clone(), row("/t/b", State::Starting, Some("n2"))]
+            )
+            .is_err()
+        );
+        let failure = progress_of(&drained[0].name, &moving, BTreeSet::new(), &drained, &[held])
+            .err()
+            .unwrap();
+        assert!(
+            failure
+                .error
+                .unwrap()
+                .to_string()
+                .contains("/t/a has failed and stays down")
+        );
     }
 
     #[test]
     fn a_node_that_somebody_undrained_meanwhile_is_not_called_drained() {
         for children in [0, 2] {
             let undrained = node(NodeState::Up, children);
-            let judged =
-                progress_of(&undrained.name, &BTreeSet::new(), BTreeSet::new(), std::slice::from_ref(&undrained), &[]);
-            let Err(failure) = judged else { panic!("it is up, with {children} children") };
+            let judged = progress_of(
+                &undrained.name,
+                &BTreeSet::new(),
+                BTreeSet::new(),
+                std::slice::from_ref(&undrained),
+                &[],
+            );
+            let Err(failure) = judged else {
+                panic!("it is up, with {children} children")
+            };
             assert_eq!(failure.code, Some(Code::Failed));
             let text = failure.error.unwrap().to_string();
             assert!(text.starts_with("somebody undrained n1 meanwhile"), "{text}");
@@ -281,10 +359,23 @@ mod tests {
 
     #[test]
     fn what_is_down_until_its_supervisor_starts_again_is_waited_for() {
-        let supervisor = |text: &str, state| TreeRow { kind: Kind::Supervisor, ..row(text, state, None) };
-        let child = TreeRow { configured: 1, ..row("/t/pool/x", State::Stopped, None) };
-        let rows = [supervisor("/t", State::Running), supervisor("/t/pool", State::BackingOff), child.clone()];
-        assert_eq!(judged(0, &["/t/pool/x"], &rows), Err("0 children still run there; /t/pool/x: it moves".into()));
+        let supervisor = |text: &str, state| TreeRow {
+            kind: Kind::Supervisor,
+            ..row(text, state, None)
+        };
+        let child = TreeRow {
+            configured: 1,
+            ..row("/t/pool/x", State::Stopped, None)
+        };
+        let rows = [
+            supervisor("/t", State::Running),
+            supervisor("/t/pool", State::BackingOff),
+            child.clone(),
+        ];
+        assert_eq!(
+            judged(0, &["/t/pool/x"], &rows),
+            Err("0 children still run there; /t/pool/x: it moves".into())
+        );
         assert_eq!(
             judged(0, &["/t/pool/x"], &[supervisor("/t", State::Failed), child]),
             Ok("0 moved children are ready; ended or stopped, so not restarted: /t/pool/x".into())

@@ -7,15 +7,43 @@ use crate::output::{Cell, Style, Table};
 
 /// The nodes as a table.
 pub fn render(rows: &[NodeRow], colour: bool) -> String {
-    let mut table = Table::new(["NODE", "MEMORY", "CPU", "PROCESSES", "OPEN FILES", "USER", "IMAGES", "WHY NOT"]);
-    let can = |can| if can { Cell::styled("yes", Style::Green) } else { Cell::styled("no", Style::Yellow) };
+    let mut table = Table::new([
+        "NODE",
+        "MEMORY",
+        "CPU",
+        "PROCESSES",
+        "OPEN FILES",
+        "USER",
+        "IMAGES",
+        "WHY NOT",
+    ]);
+    let can = |can| {
+        if can {
+            Cell::styled("yes", Style::Green)
+        } else {
+            Cell::styled("no", Style::Yellow)
+        }
+    };
     for row in rows {
-        let Enforcement { abilities, cgroup_problem } = row.enforces.as_deref().cloned().unwrap_or_default();
-        let NodeAbilities { memory, cpu, processes, open_files, user, images } = abilities;
+        let Enforcement {
+            abilities,
+            cgroup_problem,
+        } = row.enforces.as_deref().cloned().unwrap_or_default();
+        let NodeAbilities {
+            memory,
+            cpu,
+            processes,
+            open_files,
+            user,
+            images,
+        } = abilities;
         let why = match row.enforces {
             None => vec!["it has not reported its limits: it or a voter may be too old"],
             Some(_) => {
-                let lacks = [(user, "it does not run as root"), (images || !user, "it lacks runc or CAP_SYS_ADMIN")];
+                let lacks = [
+                    (user, "it does not run as root"),
+                    (images || !user, "it lacks runc or CAP_SYS_ADMIN"),
+                ];
                 cgroup_problem
                     .as_deref()
                     .into_iter()
@@ -23,7 +51,11 @@ pub fn render(rows: &[NodeRow], colour: bool) -> String {
                     .collect()
             }
         };
-        let files = if open_files == 0 { can(false) } else { format!("up to {open_files}").into() };
+        let files = if open_files == 0 {
+            can(false)
+        } else {
+            format!("up to {open_files}").into()
+        };
         table.row([
             row.name.as_str().into(),
             can(memory),

@@ -12,7 +12,10 @@ use crate::exit::Failure;
 
 /// The runs that stay on a node. A cluster with older rules knows none.
 pub async fn staying_on(connection: &Connection, node: &NodeName) -> Result<BTreeSet<Path>, Failure> {
-    if !connection.has_rules(added::HOMES.since, Freshness::Linearizable).await? {
+    if !connection
+        .has_rules(added::HOMES.since, Freshness::Linearizable)
+        .await?
+    {
         return Ok(BTreeSet::new());
     }
     let runs = connection.moves(MoveGoal::Staying(node.clone())).await?.confirmed()?;

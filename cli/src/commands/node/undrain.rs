@@ -19,7 +19,10 @@ pub struct Undrain {
 impl Undrain {
     /// Asks for it.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        with(target, async |connection| connection.change(Change::Undrain(self.node.clone())).await).await?;
+        with(target, async |connection| {
+            connection.change(Change::Undrain(self.node.clone())).await
+        })
+        .await?;
         output::emit(&format!("{} takes work again\n", self.node))
     }
 }

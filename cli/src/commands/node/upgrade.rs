@@ -68,7 +68,12 @@ impl UpgradeCommand {
         }
         let poll = async || {
             let jobs = BTreeSet::from_iter(
-                connection.jobs(None, Linearizable).await?.confirmed()?.into_iter().map(|job| job.path),
+                connection
+                    .jobs(None, Linearizable)
+                    .await?
+                    .confirmed()?
+                    .into_iter()
+                    .map(|job| job.path),
             );
             let mut rows = connection.tree(None, Linearizable).await?.confirmed()?;
             rows.retain(|row| {
@@ -82,7 +87,13 @@ impl UpgradeCommand {
                 )),
             })
         };
-        waiting::until(&format!("the jobs on {}", self.node), Instant::now(), self.timeout, poll).await
+        waiting::until(
+            &format!("the jobs on {}", self.node),
+            Instant::now(),
+            self.timeout,
+            poll,
+        )
+        .await
     }
 
     async fn prepare_restart(&self, connection: &Connection, cluster: &ClusterRow) -> Result<(), Failure> {
@@ -90,7 +101,9 @@ impl UpgradeCommand {
         if cluster.rules >= Some(added::DEPLOYING.since) {
             self.wait_for_jobs(connection).await?;
             if cluster.rules >= Some(added::HOMES.since) {
-                connection.change(Change::Planned(PlannedChange::ExpectReturn(node.clone()))).await?;
+                connection
+                    .change(Change::Planned(PlannedChange::ExpectReturn(node.clone())))
+                    .await?;
             }
             move_workers_away(connection, node).await?;
             // Another job may have begun during the moves.
@@ -103,21 +116,29 @@ impl UpgradeCommand {
         let node = &self.node;
         connection.let_reads_wait_for_leader();
         let session = session_of(connection, node).await?.ok_or_else(|| {
-            Failure::refused(anyhow!("node {node} is not up: start it, and it runs the program that is installed"))
+            Failure::refused(anyhow!(
+                "node {node} is not up: start it, and it runs the program that is installed"
+            ))
         })?;
         let cluster = connection.cluster(Linearizable).await?.confirmed()?;
         let installed = installed_build(connection, &cluster, node).await?;
         let UpgradeWay { obstacle, guard, stage } = in_place::check(connection, &cluster, node).await?;
         // Without a build id after the version, two different builds can have the same name.
-        if let Some(build) = installed.as_ref().filter(|build| build.name.contains('+') && runs(&cluster, node, build))
+        if let Some(build) = installed
+            .as_ref()
+            .filter(|build| build.name.contains('+') && runs(&cluster, node, build))
         {
             let old_guard = guard.filter(|guard| *guard != build.name);
             if old_guard.is_none() || !self.restart {
                 in_place::report_last(connection, node, &stage, self.timeout).await?;
                 if matches!(stage, HandoverStage::Busy(_)) {
-                    self.wait_for_return(connection, &cluster, None, Some(build), Instant::now()).await?;
+                    self.wait_for_return(connection, &cluster, None, Some(build), Instant::now())
+                        .await?;
                 }
-                emit(&format!("{node} already runs {}, the build that is installed on its machine\n", build.name))?;
+                emit(&format!(
+                    "{node} already runs {}, the build that is installed on its machine\n",
+                    build.name
+                ))?;
                 return old_guard.map_or(Ok(()), |guard| in_place::name_guard(&guard));
             }
         }
@@ -125,7 +146,11 @@ impl UpgradeCommand {
         if !self.force
             && let Some(why) = no_majority_without(node, &connection.members(Linearizable).await?.confirmed()?)
         {
-            return Err(Rejection::WrongNodeState { node: node.clone(), why }.into());
+            return Err(Rejection::WrongNodeState {
+                node: node.clone(),
+                why,
+            }
+            .into());
         }
         let trees = whole_trees(connection).await?;
         let is_in_place = !self.restart && obstacle.is_none();
@@ -149,7 +174,8 @@ impl UpgradeCommand {
             restart(connection, node, installed.as_ref(), self.force).await?;
         }
         let ending = (!is_in_place).then_some(session);
-        self.wait_for_return(connection, &cluster, ending, installed.as_ref(), started).await?;
+        self.wait_for_return(connection, &cluster, ending, installed.as_ref(), started)
+            .await?;
         emit(&waiting::until_all_whole(connection, &trees, started, self.timeout).await?)
     }
 
@@ -193,13 +219,17 @@ async fn move_workers_away(connection: &Connection, node: &NodeName) -> Result<(
     let moves = connection.moves(MoveGoal::Leave(node.clone())).await?.confirmed()?;
     for of_pool in moves.chunk_by(|one, other| one.path.parent() == other.path.parent()) {
         let Some(pool) = of_pool[0].path.parent() else { continue };
-        let Some(settled) = unless_gone(connection.settled(pool).await)? else { continue };
+        let Some(settled) = unless_gone(connection.settled(pool).await)? else {
+            continue;
+        };
         if settled.confirmed()?.whole {
             moving::make(connection, of_pool, WaitLimit(None)).await?;
         }
     }
     let rows = connection.tree(None, Linearizable).await?.confirmed()?;
-    let staying = rows.iter().filter(|row| row.node.as_ref() == Some(node) && row.path.index().is_some());
+    let staying = rows
+        .iter()
+        .filter(|row| row.node.as_ref() == Some(node) && row.path.index().is_some());
     for pool in BTreeSet::from_iter(staying.filter_map(|row| row.path.parent())) {
         stderr::eprint_message(format_args!(
             "pando: warning: workers of {pool} stop with {node}, because the pool is not whole or they cannot move"
@@ -212,11 +242,16 @@ async fn move_workers_away(connection: &Connection, node: &NodeName) -> Result<(
 async fn name_single_children(connection: &Connection, node: &NodeName) -> Result<(), Failure> {
     let staying = staying_on(connection, node).await?;
     let rows = connection.tree(None, Linearizable).await?.confirmed()?;
-    let here = rows.iter().filter(|row| row.node.as_ref() == Some(node)).map(|row| &row.path);
+    let here = rows
+        .iter()
+        .filter(|row| row.node.as_ref() == Some(node))
+        .map(|row| &row.path);
     let single =
         names(here.filter(|path| path.index().is_none() && path.name() != node.as_str() && !staying.contains(path)));
     if !single.is_empty() && connection.nodes(Linearizable).await?.confirmed()?.len() > 1 {
-        emit(&format!("these children may start on another node, without the content of their folders: {single}\n"))?;
+        emit(&format!(
+            "these children may start on another node, without the content of their folders: {single}\n"
+        ))?;
     }
     Ok(())
 }
@@ -225,10 +260,15 @@ async fn name_single_children(connection: &Connection, node: &NodeName) -> Resul
 async fn whole_trees(connection: &Connection) -> Result<Vec<Path>, Failure> {
     let mut whole = Vec::new();
     for root in connection.roots(Linearizable).await?.confirmed()? {
-        let Some(settled) = unless_gone(connection.settled(root.path.clone()).await)? else { continue };
+        let Some(settled) = unless_gone(connection.settled(root.path.clone()).await)? else {
+            continue;
+        };
         match settled.confirmed()? {
             settled if !settled.whole => {
-                emit(&format!("{} is not whole, so the upgrade will not wait for it\n", root.path))?;
+                emit(&format!(
+                    "{} is not whole, so the upgrade will not wait for it\n",
+                    root.path
+                ))?;
             }
             settled if settled.configured > 0 => whole.push(root.path),
             _ => {}
@@ -274,7 +314,11 @@ async fn poll_return(
         return Ok(WaitProgress::NotYet(format!("it is up, but not with {}", build.name)));
     }
     let allowed = cluster.applied.saturating_sub(*goal.get_or_insert(cluster.applied));
-    if cluster.voters.iter().any(|voter| voter.name == *node && voter.lag.is_none_or(|lag| lag > allowed)) {
+    if cluster
+        .voters
+        .iter()
+        .any(|voter| voter.name == *node && voter.lag.is_none_or(|lag| lag > allowed))
+    {
         return Ok(WaitProgress::NotYet("it is catching up with the leader".into()));
     }
     Ok(WaitProgress::There(()))
@@ -284,15 +328,26 @@ async fn poll_return(
 async fn wait_for_reconnects(voter: &NodeName, nodes: usize, started: Instant, limit: Duration) -> Result<(), Failure> {
     let pause = RECONNECT_PER_NODE * nodes as u32;
     let end = Instant::now() + pause;
-    let missing = format!("{voter} is up, but {nodes} nodes need {} to connect", human::duration(pause));
-    let poll =
-        async || Ok(if Instant::now() < end { WaitProgress::NotYet(missing.clone()) } else { WaitProgress::There(()) });
+    let missing = format!(
+        "{voter} is up, but {nodes} nodes need {} to connect",
+        human::duration(pause)
+    );
+    let poll = async || {
+        Ok(if Instant::now() < end {
+            WaitProgress::NotYet(missing.clone())
+        } else {
+            WaitProgress::There(())
+        })
+    };
     waiting::until(&format!("the nodes to connect to {voter}"), started, limit, poll).await
 }
 
 async fn session_of(connection: &Connection, node: &NodeName) -> Result<Option<SessionId>, Failure> {
     let rows = connection.nodes(Linearizable).await?.confirmed()?;
-    let row = rows.iter().find(|row| row.name == *node).ok_or_else(|| Rejection::NoSuchNode(node.clone()))?;
+    let row = rows
+        .iter()
+        .find(|row| row.name == *node)
+        .ok_or_else(|| Rejection::NoSuchNode(node.clone()))?;
     Ok(row.session.filter(|_| row.state != NodeState::Leaving))
 }
 
@@ -312,12 +367,22 @@ mod tests {
     async fn the_wait_for_a_thousand_nodes_takes_ten_seconds_but_ends_at_the_timeout() {
         let voter = "n1".parse().unwrap();
         let started = Instant::now();
-        assert!(wait_for_reconnects(&voter, 1_000, started, Duration::from_secs(30)).await.is_ok());
+        assert!(
+            wait_for_reconnects(&voter, 1_000, started, Duration::from_secs(30))
+                .await
+                .is_ok()
+        );
         assert_eq!(started.elapsed().as_secs(), 10);
 
         let (started, limit) = (Instant::now(), Duration::from_secs(3));
         let failure = wait_for_reconnects(&voter, 1_000, started, limit).await.unwrap_err();
         assert!(started.elapsed() <= limit);
-        assert!(failure.error.unwrap().to_string().contains("n1 is up, but 1000 nodes need"));
+        assert!(
+            failure
+                .error
+                .unwrap()
+                .to_string()
+                .contains("n1 is up, but 1000 nodes need")
+        );
     }
 }

@@ -25,25 +25,42 @@ impl TaskEnding {
         if state == State::Stopped {
             return Some(Self::cut_short("the task was stopped by an operator".into()));
         }
-        let Cause { class, code, signal, message, .. } = last.filter(|_| state == State::Finished)?;
+        let Cause {
+            class,
+            code,
+            signal,
+            message,
+            ..
+        } = last.filter(|_| state == State::Finished)?;
         let remark = format!("the task ended: {message}");
         Some(match (class, code, signal) {
             // It may have finished, or only have handled its stop signal.
             (CauseClass::Stopped, Some(0), _) => Self::cut_short(format!("{remark}; check whether it had finished")),
             (CauseClass::NodeLost | CauseClass::Stopped, ..) => Self::NodeGone(message.clone()),
-            (CauseClass::StartFailed, ..) => {
-                Self::Final { code: NOT_STARTED, remark: Some(format!("the task {message}")) }
-            }
-            (_, Some(code), _) if message.contains(KILLED_OTHERS) => {
-                Self::Final { code: *code, remark: Some(format!("{remark}; its last output may be missing")) }
-            }
-            (_, Some(code), _) => Self::Final { code: *code, remark: None },
-            (_, _, Some(signal)) => Self::Final { code: BY_SIGNAL | signal.0, remark: Some(remark) },
+            (CauseClass::StartFailed, ..) => Self::Final {
+                code: NOT_STARTED,
+                remark: Some(format!("the task {message}")),
+            },
+            (_, Some(code), _) if message.contains(KILLED_OTHERS) => Self::Final {
+                code: *code,
+                remark: Some(format!("{remark}; its last output may be missing")),
+            },
+            (_, Some(code), _) => Self::Final {
+                code: *code,
+                remark: None,
+            },
+            (_, _, Some(signal)) => Self::Final {
+                code: BY_SIGNAL | signal.0,
+                remark: Some(remark),
+            },
             (_, None, None) => Self::cut_short(remark),
         })
     }
 
     pub fn cut_short(why: String) -> Self {
-        Self::Final { code: CUT_SHORT, remark: Some(why) }
+        Self::Final {
+            code: CUT_SHORT,
+            remark: Some(why),
+        }
     }
 }

@@ -53,7 +53,9 @@ impl TaskProcess {
             *program = copy_of(program).display().to_string();
         }
         if let Some(missing) = sent.iter().find(|file| !Path::new(file).exists()) {
-            return Err(format!("there is no file {missing:?} on this machine, so it cannot be sent to the node"));
+            return Err(format!(
+                "there is no file {missing:?} on this machine, so it cannot be sent to the node"
+            ));
         }
         let mut place = json!({ "require": self.require });
         if let Some(node) = &self.node {
@@ -61,22 +63,40 @@ impl TaskProcess {
         }
         let keys = [
             ("command", json!(command)),
-            ("env", json!(assignments(&self.env).map_err(|why| format!("--env: {why}"))?)),
-            ("files", sent.iter().map(|from| json!({ "from": from, "to": copy_of(from) })).collect()),
+            (
+                "env",
+                json!(assignments(&self.env).map_err(|why| format!("--env: {why}"))?),
+            ),
+            (
+                "files",
+                sent.iter()
+                    .map(|from| json!({ "from": from, "to": copy_of(from) }))
+                    .collect(),
+            ),
             ("place", place),
             ("cwd", json!(self.cwd)),
             ("user", json!(self.user)),
             ("memory", json!(self.memory)),
             ("shutdown", json!(self.shutdown)),
         ];
-        Ok(keys.into_iter().filter(|(_, value)| !value.is_null()).map(|(key, value)| (key.into(), value)).collect())
+        Ok(keys
+            .into_iter()
+            .filter(|(_, value)| !value.is_null())
+            .map(|(key, value)| (key.into(), value))
+            .collect())
     }
 }
 
 /// Where the task finds a local file. A file below the current folder keeps its path, and any other keeps its name.
 fn copy_of(local: &str) -> PathBuf {
     let local = Path::new(local);
-    let is_below = local.components().all(|part| matches!(part, Component::CurDir | Component::Normal(_)));
-    let kept = if is_below { local.as_os_str() } else { local.file_name().unwrap_or_default() };
+    let is_below = local
+        .components()
+        .all(|part| matches!(part, Component::CurDir | Component::Normal(_)));
+    let kept = if is_below {
+        local.as_os_str()
+    } else {
+        local.file_name().unwrap_or_default()
+    };
     Path::new(".").join(kept).components().collect()
 }

@@ -53,11 +53,20 @@ impl<'c> TaskStreams<'c> {
         let (mut served, mut is_complete) = (None, true);
         loop {
             let news = progress.wait_for(|now| now.run != served || now.over.is_some()).await;
-            let Some(run) = news.ok().and_then(|now| now.run.clone()).filter(|run| Some(run) != served.as_ref()) else {
+            let Some(run) = news
+                .ok()
+                .and_then(|now| now.run.clone())
+                .filter(|run| Some(run) != served.as_ref())
+            else {
                 return Ok(is_complete);
             };
             served = Some(run.clone());
-            let streams = Self { connection, path, progress: progress.clone(), run };
+            let streams = Self {
+                connection,
+                path,
+                progress: progress.clone(),
+                run,
+            };
             let _raw = has_terminal.then(RawMode::enter).transpose().map_err(Failure::failed)?;
             is_complete = tokio::select! {
                 is_complete = streams.print_output(has_terminal) => is_complete?,
@@ -80,7 +89,13 @@ impl<'c> TaskStreams<'c> {
     }
 
     async fn print_output(&self, has_terminal: bool) -> Result<bool, Failure> {
-        let (mut next, mut printer) = (0, Printer { has_terminal, ..Printer::default() });
+        let (mut next, mut printer) = (
+            0,
+            Printer {
+                has_terminal,
+                ..Printer::default()
+            },
+        );
         loop {
             let pieces = match self.ask(StreamStep::Read(next)).await {
                 Some(TaskReply::Output(pieces)) => pieces,
@@ -109,7 +124,11 @@ impl<'c> TaskStreams<'c> {
         loop {
             let bytes = input.bytes_at(position).await;
             let bytes = bytes.map_err(|error| Failure::failed(anyhow!("cannot pass standard input on: {error}")))?;
-            let step = if bytes.is_empty() { StreamStep::Close } else { StreamStep::Write(position, bytes.into()) };
+            let step = if bytes.is_empty() {
+                StreamStep::Close
+            } else {
+                StreamStep::Write(position, bytes.into())
+            };
             match self.ask(step).await {
                 Some(TaskReply::InputTaken(taken)) => position = taken,
                 _ => return std::future::pending().await,
@@ -132,7 +151,9 @@ impl<'c> TaskStreams<'c> {
             }
         };
         let giving_up = async {
-            let now = progress.wait_for(|now| now.over.is_some() || now.run.as_ref() != Some(&self.run)).await;
+            let now = progress
+                .wait_for(|now| now.over.is_some() || now.run.as_ref() != Some(&self.run))
+                .await;
             let is_last = |now: &watch::Ref<'_, TaskProgress>| now.run.as_ref() == Some(&self.run);
             let patience = now.ok().filter(is_last).and_then(|now| now.over);
             if let Some(patience) = patience {
@@ -150,7 +171,9 @@ impl<'c> TaskStreams<'c> {
 
     async fn call(&self, step: StreamStep) -> Result<TaskReply, Failure> {
         let (node, incarnation) = self.run.clone();
-        self.connection.task_stream(TaskCall::new(self.path.clone(), node, incarnation, step)).await
+        self.connection
+            .task_stream(TaskCall::new(self.path.clone(), node, incarnation, step))
+            .await
     }
 }
 
@@ -166,7 +189,9 @@ struct Printer {
 impl Printer {
     fn print(&mut self, pieces: &[OutputPiece]) -> Result<(), Failure> {
         if self.has_terminal {
-            return pieces.iter().try_for_each(|piece| output::emit_unfiltered(&piece.bytes));
+            return pieces
+                .iter()
+                .try_for_each(|piece| output::emit_unfiltered(&piece.bytes));
         }
         for same in pieces.chunk_by(|one, next| one.is_stderr == next.is_stderr) {
             let is_stderr = same[0].is_stderr;
@@ -188,7 +213,11 @@ impl Printer {
 }
 
 fn is_terminal(is_stderr: bool) -> bool {
-    if is_stderr { io::stderr().is_terminal() } else { io::stdout().is_terminal() }
+    if is_stderr {
+        io::stderr().is_terminal()
+    } else {
+        io::stdout().is_terminal()
+    }
 }
 
 fn write(is_stderr: bool, bytes: &[u8]) -> Result<(), Failure> {

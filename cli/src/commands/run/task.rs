@@ -44,7 +44,12 @@ pub struct Task<'c> {
 
 impl<'c> Task<'c> {
     pub fn new(connection: &'c Connection, tree: TreeName, abandon_after: Duration) -> Self {
-        Self { connection, path: task_path(&tree), tree, abandon_after }
+        Self {
+            connection,
+            path: task_path(&tree),
+            tree,
+            abandon_after,
+        }
     }
 
     /// Runs the task to its end. The first signal stops the task, and the second one ends the wait for that.
@@ -69,7 +74,12 @@ impl<'c> Task<'c> {
         stderr::eprint_message("pando: stopping the task; press Ctrl-C again to leave without waiting");
         // Unlike a deletion, a stop leaves the task in the state until its last lines are printed.
         let stop = async {
-            while self.connection.change_silently(Change::Stop(self.path.clone())).await.is_err() {
+            while self
+                .connection
+                .change_silently(Change::Stop(self.path.clone()))
+                .await
+                .is_err()
+            {
                 sleep(PAUSES[1]).await;
             }
             std::future::pending::<()>().await;
@@ -95,7 +105,11 @@ impl<'c> Task<'c> {
             }
         };
         let watching = async {
-            if is_attached { self.watch_streams(input, has_terminal).await } else { self.watch_log(input).await }
+            if is_attached {
+                self.watch_streams(input, has_terminal).await
+            } else {
+                self.watch_log(input).await
+            }
         };
         let ending = tokio::select! {
             ending = watching => ending,
@@ -104,21 +118,33 @@ impl<'c> Task<'c> {
         // If this fails, the cluster deletes the task later.
         _ = self.connection.change_silently(Change::Delete(self.tree.clone())).await;
         match ending {
-            Err(Failure { code: None, .. }) => Ok(TaskEnding::Final { code: CLOSED_PIPE, remark: None }),
+            Err(Failure { code: None, .. }) => Ok(TaskEnding::Final {
+                code: CLOSED_PIPE,
+                remark: None,
+            }),
             other => other,
         }
     }
 
     async fn renew(&self) -> Result<(), Failure> {
-        self.connection.change_silently(Change::OnDemand(OnDemandChange::RenewTask(self.tree.clone()))).await.map(drop)
+        self.connection
+            .change_silently(Change::OnDemand(OnDemandChange::RenewTask(self.tree.clone())))
+            .await
+            .map(drop)
     }
 
     /// Passes the input and the output on until the task is over.
     async fn watch_streams(&self, input: &mut TaskInput, has_terminal: bool) -> Result<TaskEnding, Failure> {
         let (progress, output_ended) = (watch::Sender::new(TaskProgress::default()), Notify::new());
         let on_end = || output_ended.notify_one();
-        let mut streams =
-            pin!(TaskStreams::serve(self.connection, &self.path, progress.subscribe(), input, has_terminal, on_end));
+        let mut streams = pin!(TaskStreams::serve(
+            self.connection,
+            &self.path,
+            progress.subscribe(),
+            input,
+            has_terminal,
+            on_end
+        ));
         let following = async {
             let (mut pause, mut has_waited) = (PAUSES[0], false);
             loop {
@@ -148,7 +174,9 @@ impl<'c> Task<'c> {
             let run = last.as_ref().and_then(|last| last.node.clone().zip(last.incarnation));
             let is_lost = last.as_ref().is_some_and(|last| last.class == CauseClass::NodeLost);
             // A run that never started may have no streams at all.
-            let has_exited = last.as_ref().is_some_and(|last| last.code.is_some() || last.signal.is_some());
+            let has_exited = last
+                .as_ref()
+                .is_some_and(|last| last.code.is_some() || last.signal.is_some());
             progress.run = run.or(progress.run.take()).filter(|_| !is_lost);
             progress.over = Some(if has_exited { RETRY_LIMIT } else { Duration::ZERO });
         });
@@ -169,7 +197,10 @@ impl<'c> Task<'c> {
         let (mut pause, mut has_waited, mut has_lost_input) = (PAUSES[0], false, false);
         loop {
             if !has_lost_input
-                && input.bytes_at(0).now_or_never().is_some_and(|read| read.is_ok_and(|bytes| !bytes.is_empty()))
+                && input
+                    .bytes_at(0)
+                    .now_or_never()
+                    .is_some_and(|read| read.is_ok_and(|bytes| !bytes.is_empty()))
             {
                 stderr::eprint_message(
                     "pando: the task does not get standard input: upgrade the cluster, or use --no-input",
@@ -182,8 +213,9 @@ impl<'c> Task<'c> {
             };
             let last = last.as_ref().and_then(CauseChain::innermost);
             if let Some(ending) = TaskEnding::of(row.state, last) {
-                if let Some(node) =
-                    last.filter(|last| last.class != CauseClass::NodeLost).and_then(|last| last.node.as_ref())
+                if let Some(node) = last
+                    .filter(|last| last.class != CauseClass::NodeLost)
+                    .and_then(|last| last.node.as_ref())
                 {
                     output.print_rest(node).await?;
                 }
@@ -208,7 +240,10 @@ impl<'c> Task<'c> {
     async fn poll_state(&self) -> Result<Explanation, String> {
         let (begun, path, time) = (Instant::now(), &self.path, human::duration(self.abandon_after));
         let is_deleted = |failure: Failure| {
-            matches!(failure.rejection(), Some(Rejection::NoSuchTree(_) | Rejection::BeingDeleted(_)))
+            matches!(
+                failure.rejection(),
+                Some(Rejection::NoSuchTree(_) | Rejection::BeingDeleted(_))
+            )
         };
         let mut has_warned = false;
         loop {
@@ -221,7 +256,9 @@ impl<'c> Task<'c> {
                     ));
                 }
                 _ if has_warned && begun.elapsed() > self.abandon_after => {
-                    return Err(format!("no leader was reached for {time}, so the outcome of {path} is unknown"));
+                    return Err(format!(
+                        "no leader was reached for {time}, so the outcome of {path} is unknown"
+                    ));
                 }
                 _ if !std::mem::replace(&mut has_warned, true) => {
                     stderr::eprint_message(format_args!("pando: no leader answers; trying again for {time}"));

@@ -32,7 +32,12 @@ pub struct TaskOutput<'c> {
 
 impl<'c> TaskOutput<'c> {
     pub fn new(connection: &'c Connection, path: Path) -> Self {
-        Self { connection, path, positions: BTreeMap::new(), has_gap: false }
+        Self {
+            connection,
+            path,
+            positions: BTreeMap::new(),
+            has_gap: false,
+        }
     }
 
     /// Prints the new lines of a running task, and returns whether there were any.
@@ -62,14 +67,31 @@ impl<'c> TaskOutput<'c> {
     /// Returns whether the node has sent its log to the end.
     async fn copy(&mut self, node: &NodeName, is_last: bool) -> Result<bool, Failure> {
         let positions = self.positions.entry(node.clone()).or_default();
-        let resume =
-            LogResume { positions: [(node.clone(), positions.clone())].into(), began: Duration::ZERO, tail: 0 };
-        let options = LogReadOptions { resume: Some(resume), node: Some(node.clone()), ..LogReadOptions::default() };
-        let request = LogRequest { path: self.path.clone(), tail: 0, follow: false, options };
-        let Ok(mut items) = self.connection.stream(request.into()).await else { return Ok(false) };
+        let resume = LogResume {
+            positions: [(node.clone(), positions.clone())].into(),
+            began: Duration::ZERO,
+            tail: 0,
+        };
+        let options = LogReadOptions {
+            resume: Some(resume),
+            node: Some(node.clone()),
+            ..LogReadOptions::default()
+        };
+        let request = LogRequest {
+            path: self.path.clone(),
+            tail: 0,
+            follow: false,
+            options,
+        };
+        let Ok(mut items) = self.connection.stream(request.into()).await else {
+            return Ok(false);
+        };
         let (mut lines, mut notes, mut has_answered) = (Vec::new(), Vec::new(), false);
         loop {
-            let item = match (lines.len() < PRINTED_AT_ONCE).then(|| items.next().now_or_never()).flatten() {
+            let item = match (lines.len() < PRINTED_AT_ONCE)
+                .then(|| items.next().now_or_never())
+                .flatten()
+            {
                 Some(item) => item,
                 None => {
                     print(std::mem::take(&mut lines)).await?;
@@ -105,7 +127,9 @@ impl<'c> TaskOutput<'c> {
 }
 
 fn warn(notes: &mut Vec<String>) {
-    notes.drain(..).for_each(|note| stderr::eprint_message(format_args!("pando: {note}")));
+    notes
+        .drain(..)
+        .for_each(|note| stderr::eprint_message(format_args!("pando: {note}")));
 }
 
 /// Another thread waits for a slow reader such as a pager, so that this one keeps renewing the task.
@@ -126,7 +150,13 @@ async fn print(lines: Vec<LogLine>) -> Result<(), Failure> {
 }
 
 fn text(lines: &[LogLine], is_for_terminal: bool) -> String {
-    let text: String =
-        lines.iter().flat_map(|line| [line.line.as_str(), if line.continues { "" } else { "\n" }]).collect();
-    if is_for_terminal { safe_text::lines(&text, output::allows_colour()).into_owned() } else { text }
+    let text: String = lines
+        .iter()
+        .flat_map(|line| [line.line.as_str(), if line.continues { "" } else { "\n" }])
+        .collect();
+    if is_for_terminal {
+        safe_text::lines(&text, output::allows_colour()).into_owned()
+    } else {
+        text
+    }
 }

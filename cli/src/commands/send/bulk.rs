@@ -64,7 +64,17 @@ struct BulkSender<'c> {
 impl<'c> BulkSender<'c> {
     fn new(sender: Sender<'c>, path: &'c Path, when: Option<SendTime>, in_flight: usize) -> Self {
         let (tally, too_large, begun) = (SendTally::default(), Vec::new(), Instant::now());
-        Self { sender, path, when, in_flight, tally, too_large, begun, progress: ProgressLine::new(), shown: begun }
+        Self {
+            sender,
+            path,
+            when,
+            in_flight,
+            tally,
+            too_large,
+            begun,
+            progress: ProgressLine::new(),
+            shown: begun,
+        }
     }
 
     /// Sends all lines.
@@ -126,7 +136,9 @@ impl<'c> BulkSender<'c> {
         match failure.rejection() {
             Some(Rejection::BadMessage { index, why }) => {
                 let line = batch.first + index;
-                Failure::refused(anyhow::anyhow!("line {line} is refused, and so is the rest of its batch: {why}"))
+                Failure::refused(anyhow::anyhow!(
+                    "line {line} is refused, and so is the rest of its batch: {why}"
+                ))
             }
             _ if is_unsure(&failure) => {
                 self.tally.add_unsure(batch.first, batch.last());
@@ -160,7 +172,10 @@ impl<'c> BulkSender<'c> {
             return;
         }
         self.shown = Instant::now();
-        let (sent, rate) = (messages(self.tally.accepted + self.tally.known), self.tally.rate(self.begun.elapsed()));
+        let (sent, rate) = (
+            messages(self.tally.accepted + self.tally.known),
+            self.tally.rate(self.begun.elapsed()),
+        );
         self.progress.show(&format!("{sent} sent to {} ({rate}/s)", self.path));
     }
 }

@@ -35,13 +35,21 @@ impl Labels {
     /// A message with these.
     pub fn message(self, payload: Payload) -> Result<NewMessage, Failure> {
         let headers = self.headers()?;
-        Ok(NewMessage { id: self.id.map(Arc::from), headers, payload })
+        Ok(NewMessage {
+            id: self.id.map(Arc::from),
+            headers,
+            payload,
+        })
     }
 
     /// The headers, with those that carry the key and the expiry.
     pub fn headers(&self) -> Result<Headers, Failure> {
         let refused = |why| Failure::usage(anyhow!("the message is refused: {why}"));
-        let mut message = NewMessage { id: None, headers: self.own_headers()?, payload: Payload::default() };
+        let mut message = NewMessage {
+            id: None,
+            headers: self.own_headers()?,
+            payload: Payload::default(),
+        };
         if let Some(key) = &self.key {
             check_key(key).map_err(refused)?;
             message = message.with_key(key);
@@ -56,7 +64,9 @@ impl Labels {
     fn own_headers(&self) -> Result<Headers, Failure> {
         let bytes: usize = self.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
         if bytes > MAX_HEADERS {
-            return Err(Failure::usage(anyhow!("the headers have {bytes} bytes: at most {MAX_HEADERS} are allowed")));
+            return Err(Failure::usage(anyhow!(
+                "the headers have {bytes} bytes: at most {MAX_HEADERS} are allowed"
+            )));
         }
         let mut headers = Headers::new();
         for (name, value) in &self.headers {
@@ -80,14 +90,20 @@ pub fn payload(text: Option<String>, file: Option<&FilePath>) -> Result<Payload,
     if bytes.len() > MAX_PAYLOAD {
         let more = if file.is_some() { "more than " } else { "" };
         let (size, most) = (bytes.len() - usize::from(file.is_some()), MAX_PAYLOAD);
-        return Err(Failure::usage(anyhow!("{of} has {more}{size} bytes: a message has at most {most}")));
+        return Err(Failure::usage(anyhow!(
+            "{of} has {more}{size} bytes: a message has at most {most}"
+        )));
     }
     Ok(bytes.into())
 }
 
 /// How a file is called in messages.
 pub fn name(file: &FilePath) -> String {
-    if is_stdin(file) { "standard input".into() } else { file.display().to_string() }
+    if is_stdin(file) {
+        "standard input".into()
+    } else {
+        file.display().to_string()
+    }
 }
 
 /// Opens a file for reading; `-` is standard input.
@@ -108,7 +124,10 @@ fn read(file: &FilePath) -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
     // One byte more than allowed lets the reader see that it is too long.
     let most = MAX_PAYLOAD as u64 + 1;
-    open(file)?.take(most).read_to_end(&mut bytes).map_err(|error| unreadable(file, &error))?;
+    open(file)?
+        .take(most)
+        .read_to_end(&mut bytes)
+        .map_err(|error| unreadable(file, &error))?;
     Ok(bytes)
 }
 
@@ -142,11 +161,36 @@ mod tests {
         assert_eq!(payload(None, Some(&file)).unwrap().len(), MAX_PAYLOAD);
         std::fs::write(&file, vec![0; MAX_PAYLOAD + 9]).unwrap();
         let text = payload(None, Some(&file)).unwrap_err().error.unwrap().to_string();
-        assert!(text.ends_with("large has more than 1048576 bytes: a message has at most 1048576"), "{text}");
+        assert!(
+            text.ends_with("large has more than 1048576 bytes: a message has at most 1048576"),
+            "{text}"
+        );
         let pair = |value: &str| ("name".to_owned(), value.to_owned());
-        let twice = Labels { headers: vec![pair("a"), pair("b")], ..Labels::default() };
-        assert!(twice.headers().unwrap_err().error.unwrap().to_string().contains("given twice"));
-        let large = Labels { headers: vec![pair(&"x".repeat(MAX_HEADERS))], ..Labels::default() };
-        assert!(large.headers().unwrap_err().error.unwrap().to_string().contains("16388 bytes"));
+        let twice = Labels {
+            headers: vec![pair("a"), pair("b")],
+            ..Labels::default()
+        };
+        assert!(
+            twice
+                .headers()
+                .unwrap_err()
+                .error
+                .unwrap()
+                .to_string()
+                .contains("given twice")
+        );
+        let large = Labels {
+            headers: vec![pair(&"x".repeat(MAX_HEADERS))],
+            ..Labels::default()
+        };
+        assert!(
+            large
+                .headers()
+                .unwrap_err()
+                .error
+                .unwrap()
+                .to_string()
+                .contains("16388 bytes")
+        );
     }
 }

@@ -37,7 +37,10 @@ impl LineBatch {
     /// Its two halves; the first is the larger one.
     pub fn halves(mut self) -> (Self, Self) {
         let half = self.messages.len().div_ceil(2);
-        let second = Self { first: self.first + half as u64, messages: self.messages.split_off(half) };
+        let second = Self {
+            first: self.first + half as u64,
+            messages: self.messages.split_off(half),
+        };
         (self, second)
     }
 }
@@ -63,7 +66,12 @@ impl LineReader {
         let (out, coming) = channel(READ_AHEAD);
         let file = file.to_owned();
         std::thread::spawn(move || read(&file, BufReader::new(source), skip, &builder, &out));
-        Ok(Self { coming, held: None, failed: None, skipped: skip })
+        Ok(Self {
+            coming,
+            held: None,
+            failed: None,
+            skipped: skip,
+        })
     }
 
     /// How many lines were left out.
@@ -86,7 +94,10 @@ impl LineReader {
             },
         };
         let mut bytes = message.weight();
-        let mut batch = LineBatch { first, messages: vec![message] };
+        let mut batch = LineBatch {
+            first,
+            messages: vec![message],
+        };
         while batch.messages.len() < BATCH {
             match self.coming.try_recv() {
                 Ok(Ok((number, message))) if bytes + message.weight() > BATCH_BYTES => {
@@ -127,8 +138,15 @@ impl MessageBuilder {
     }
 
     fn message(&self, number: u64, line: Vec<u8>) -> NewMessage {
-        let id = self.id.as_ref().map(|id| Arc::from(id.replace(PLACEHOLDER, &number.to_string())));
-        NewMessage { id, headers: self.headers.clone(), payload: line.into() }
+        let id = self
+            .id
+            .as_ref()
+            .map(|id| Arc::from(id.replace(PLACEHOLDER, &number.to_string())));
+        NewMessage {
+            id,
+            headers: self.headers.clone(),
+            payload: line.into(),
+        }
     }
 }
 
@@ -177,10 +195,16 @@ fn beginning(source: &mut impl BufRead) -> io::Result<(Vec<u8>, u8)> {
     let mut start = Vec::new();
     source.take(MAX_LINE).read_until(b'\n', &mut start)?;
     if is_wide_text(&start) {
-        return Err(io::Error::other("it is UTF-16 or UTF-32: save it as UTF-8, or send it whole with --file"));
+        return Err(io::Error::other(
+            "it is UTF-16 or UTF-32: save it as UTF-8, or send it whole with --file",
+        ));
     }
     // Some programs on macOS end lines with CR alone.
-    let line_end = if start.contains(&b'\r') && !start.ends_with(b"\n") { b'\r' } else { b'\n' };
+    let line_end = if start.contains(&b'\r') && !start.ends_with(b"\n") {
+        b'\r'
+    } else {
+        b'\n'
+    };
     Ok((without_bom(&start).to_vec(), line_end))
 }
 
@@ -193,7 +217,9 @@ fn next_line(source: &mut impl BufRead, line_end: u8) -> io::Result<Option<Vec<u
     line.pop_if(|byte| *byte == b'\n');
     line.pop_if(|byte| *byte == b'\r');
     if line_end == b'\r' && line.contains(&b'\n') {
-        return Err(io::Error::other("some of its lines end with CR and others with LF: save it with LF"));
+        return Err(io::Error::other(
+            "some of its lines end with CR and others with LF: save it with LF",
+        ));
     }
     Ok(Some(line))
 }
@@ -209,7 +235,10 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("lines");
         std::fs::write(&file, text).unwrap();
-        let labels = Labels { id: id.map(str::to_owned), ..Labels::default() };
+        let labels = Labels {
+            id: id.map(str::to_owned),
+            ..Labels::default()
+        };
         let mut lines = LineReader::open(&file, skip, labels)?;
         let mut all = Vec::new();
         while let Some(batch) = lines.next_batch().await? {
@@ -220,7 +249,9 @@ mod tests {
 
     fn texts(batches: &[LineBatch]) -> Vec<String> {
         let messages = batches.iter().flat_map(|batch| &batch.messages);
-        messages.map(|message| String::from_utf8_lossy(message.payload.bytes()).into_owned()).collect()
+        messages
+            .map(|message| String::from_utf8_lossy(message.payload.bytes()).into_owned())
+            .collect()
     }
 
     #[tokio::test]
@@ -228,14 +259,21 @@ mod tests {
         let all = batches(b"one\n\nthree", 0, None).await.unwrap();
         assert_eq!(texts(&all), ["one", "", "three"]);
         let rest = batches(b"one\n\nthree\n", 2, None).await.unwrap();
-        assert_eq!((texts(&rest), rest[0].first, rest[0].last()), (vec!["three".to_owned()], 3, 3));
+        assert_eq!(
+            (texts(&rest), rest[0].first, rest[0].last()),
+            (vec!["three".to_owned()], 3, 3)
+        );
         assert_eq!(batches(b"", 0, None).await.unwrap(), []);
     }
 
     #[tokio::test]
     async fn line_ends_and_the_byte_order_mark_are_not_part_of_a_message() {
         for text in ["\u{feff}a\r\n\r\nb\r\n", "a\r\rb\r", "a\n\r\nb"] {
-            assert_eq!(texts(&batches(text.as_bytes(), 0, None).await.unwrap()), ["a", "", "b"], "{text:?}");
+            assert_eq!(
+                texts(&batches(text.as_bytes(), 0, None).await.unwrap()),
+                ["a", "", "b"],
+                "{text:?}"
+            );
         }
         assert_eq!(texts(&batches(b"a\rb\n", 0, None).await.unwrap()), ["a\rb"]);
         let largest = "x".repeat(MAX_PAYLOAD);
@@ -250,9 +288,18 @@ mod tests {
     #[tokio::test]
     async fn lines_are_named_by_their_numbers_whatever_is_left_out() {
         let all = batches(b"a\nb\nc\n", 1, Some("order-{}")).await.unwrap();
-        let ids: Vec<_> = all.iter().flat_map(|batch| &batch.messages).map(|message| message.id.clone()).collect();
+        let ids: Vec<_> = all
+            .iter()
+            .flat_map(|batch| &batch.messages)
+            .map(|message| message.id.clone())
+            .collect();
         assert_eq!(ids, [Some("order-2".into()), Some("order-3".into())]);
-        let refused = batches(b"a\n", 0, Some("order")).await.unwrap_err().error.unwrap().to_string();
+        let refused = batches(b"a\n", 0, Some("order"))
+            .await
+            .unwrap_err()
+            .error
+            .unwrap()
+            .to_string();
         assert!(refused.contains("--id 'order-{}'"), "{refused}");
     }
 
@@ -299,6 +346,9 @@ mod tests {
     fn halves_keep_the_numbers_of_their_lines() {
         let messages = ["a", "b", "c"].map(NewMessage::of).to_vec();
         let (first, second) = LineBatch { first: 11, messages }.halves();
-        assert_eq!((first.first, first.last(), second.first, second.last()), (11, 12, 13, 13));
+        assert_eq!(
+            (first.first, first.last(), second.first, second.last()),
+            (11, 12, 13, 13)
+        );
     }
 }

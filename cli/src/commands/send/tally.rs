@@ -55,9 +55,16 @@ impl SendTally {
         };
         let dead = match self.duplicates.dead {
             0 => String::new(),
-            dead => format!(" ({} among them: redrive, or purge and send again)", human::count(dead, "dead letter")),
+            dead => format!(
+                " ({} among them: redrive, or purge and send again)",
+                human::count(dead, "dead letter")
+            ),
         };
-        let (sent, took, rate) = (messages(self.accepted), human::duration(self.took), self.rate(self.took));
+        let (sent, took, rate) = (
+            messages(self.accepted),
+            human::duration(self.took),
+            self.rate(self.took),
+        );
         format!("{sent} sent to {path} in {took} ({rate}/s){known}{dead}\n")
     }
 
@@ -113,12 +120,20 @@ fn ranges(ranges: &[(u64, u64)]) -> String {
     let mut each: Vec<String> = ranges.iter().map(|(first, last)| range(*first, *last)).collect();
     each.truncate(RANGES_SHOWN);
     let left = ranges.len() - each.len();
-    let more = if left == 0 { String::new() } else { format!(" and {left} more ranges") };
+    let more = if left == 0 {
+        String::new()
+    } else {
+        format!(" and {left} more ranges")
+    };
     format!("lines {}{more}", each.join(", "))
 }
 
 fn range(first: u64, last: u64) -> String {
-    if first == last { first.to_string() } else { format!("{first} to {last}") }
+    if first == last {
+        first.to_string()
+    } else {
+        format!("{first} to {last}")
+    }
 }
 
 /// Ranges that are named before the rest is counted.
@@ -131,7 +146,11 @@ mod tests {
     use super::*;
 
     fn explained(tally: &SendTally, skipped: u64) -> String {
-        let failure = tally.explain(Failure::failed(anyhow!("it is full")), &"/shop/orders".parse().unwrap(), skipped);
+        let failure = tally.explain(
+            Failure::failed(anyhow!("it is full")),
+            &"/shop/orders".parse().unwrap(),
+            skipped,
+        );
         format!("{:#}", failure.error.unwrap())
     }
 
@@ -151,8 +170,14 @@ mod tests {
     #[test]
     fn a_gap_and_an_unknown_outcome_are_said() {
         let mut tally = SendTally::default();
-        assert_eq!(explained(&tally, 0), "nothing was sent to /shop/orders; fix the error and send again: it is full");
-        assert_eq!(explained(&tally, 7), "nothing was sent to /shop/orders; continue with --skip 7: it is full");
+        assert_eq!(
+            explained(&tally, 0),
+            "nothing was sent to /shop/orders; fix the error and send again: it is full"
+        );
+        assert_eq!(
+            explained(&tally, 7),
+            "nothing was sent to /shop/orders; continue with --skip 7: it is full"
+        );
         tally.add(8, 10, 3, 0);
         assert!(explained(&tally, 7).contains("continue with --skip 10"));
         tally.add_unsure(11, 12);
@@ -171,7 +196,10 @@ mod tests {
 
     #[test]
     fn what_was_sent_is_told_with_its_rate() {
-        let mut tally = SendTally { took: Duration::from_millis(500), ..SendTally::default() };
+        let mut tally = SendTally {
+            took: Duration::from_millis(500),
+            ..SendTally::default()
+        };
         tally.add(1, 1_000, 990, 10);
         assert_eq!(
             tally.describe(&"/shop/orders".parse().unwrap()),

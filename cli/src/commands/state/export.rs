@@ -69,7 +69,9 @@ impl Row {
         };
         match state.len() {
             ..=MAX_STATE => Ok(Some(state)),
-            bytes => Err(format!("its state has {bytes} bytes, and at most {MAX_STATE} are allowed")),
+            bytes => Err(format!(
+                "its state has {bytes} bytes, and at most {MAX_STATE} are allowed"
+            )),
         }
     }
 }
@@ -89,7 +91,10 @@ mod tests {
         ];
         for text in [format!("\u{feff}\r\n[{}]\r\n", rows.join(",\r\n")), rows.join("\n\n")] {
             let states = parse(text.as_bytes()).unwrap();
-            assert_eq!(Vec::from_iter(states.values().map(Payload::bytes)), [&b"1"[..], b"\xff", b"{\"n\":1.10}", b""]);
+            assert_eq!(
+                Vec::from_iter(states.values().map(Payload::bytes)),
+                [&b"1"[..], b"\xff", b"{\"n\":1.10}", b""]
+            );
         }
     }
 
@@ -103,7 +108,10 @@ mod tests {
             (r#"{"key":"a"}"#, "entry 1: it has no state"),
             (r#"{"key":"","state":"1"}"#, "its key is empty"),
             (r#"{"key":"a","state":"1","state_base64":"MQ=="}"#, "both"),
-            (r#"{"key":"a","state":"1"} {"key":"a","state":"2"}"#, "entry 2: the key \"a\" occurs twice"),
+            (
+                r#"{"key":"a","state":"1"} {"key":"a","state":"2"}"#,
+                "entry 2: the key \"a\" occurs twice",
+            ),
         ] {
             assert!(parse(text.as_bytes()).unwrap_err().contains(why), "{text}");
         }

@@ -44,7 +44,9 @@ impl SetStates {
         let path = &self.path;
         // The connection must stay alive while a pipe is slow.
         let file = self.file.clone();
-        let states = tokio::task::spawn_blocking(move || read(&file)).await.map_err(Failure::failed)??;
+        let states = tokio::task::spawn_blocking(move || read(&file))
+            .await
+            .map_err(Failure::failed)??;
         let present = present_keys(connection, path, &states).await?;
         let overwritten = present.iter().filter(|row| row.bytes.is_some()).count() as u64;
         if overwritten > 0 && !self.yes {
@@ -61,21 +63,33 @@ impl SetStates {
         let mut count = 0;
         for states in batches {
             let first = states.first().map(|(key, _)| key.clone()).unwrap_or_default();
-            count += match connection.move_messages(Change::SetStates { of: path.clone(), states }).await {
+            count += match connection
+                .move_messages(Change::SetStates {
+                    of: path.clone(),
+                    states,
+                })
+                .await
+            {
                 Err(failure) if count > 0 => {
-                    return Err(failure
-                        .context(format!("only the {count} keys that sort before {first:?} are known to be set")));
+                    return Err(failure.context(format!(
+                        "only the {count} keys that sort before {first:?} are known to be set"
+                    )));
                 }
                 result => result?,
             };
         }
-        output::emit(&format!("the state of {} of {path} is set\n", human::count(count, "key")))
+        output::emit(&format!(
+            "the state of {} of {path} is set\n",
+            human::count(count, "key")
+        ))
     }
 }
 
 fn read(file: &FilePath) -> Result<BTreeMap<String, Payload>, Failure> {
     let mut text = Vec::new();
-    let read = content::open(file)?.read_to_end(&mut text).map_err(|error| error.to_string());
+    let read = content::open(file)?
+        .read_to_end(&mut text)
+        .map_err(|error| error.to_string());
     let states = read.and_then(|_| export::parse(&text));
     states.map_err(|why| Failure::usage(anyhow!("{}: {why}; nothing was changed", content::name(file))))
 }
@@ -88,7 +102,9 @@ async fn present_keys(
 ) -> Result<Vec<KeyRow>, Failure> {
     let (mut present, mut after) = (Vec::new(), String::new());
     while states.last_key_value().is_some_and(|(last, _)| after < *last) {
-        let page = connection.keys(path.clone(), after, u32::MAX, false, Freshness::Linearizable).await?;
+        let page = connection
+            .keys(path.clone(), after, u32::MAX, false, Freshness::Linearizable)
+            .await?;
         let page = page.confirmed()?;
         let Some(last) = page.keys.last() else { break };
         after = last.key.clone();
@@ -104,8 +120,13 @@ async fn ensure_all_can_be_set(
     present: &[KeyRow],
     weight: u64,
 ) -> Result<(), Failure> {
-    let mailboxes = connection.mailboxes(Some(path.clone()), Freshness::Linearizable).await?.confirmed()?;
-    let Some(mailbox) = mailboxes.iter().find(|row| row.path == *path) else { return Ok(()) };
+    let mailboxes = connection
+        .mailboxes(Some(path.clone()), Freshness::Linearizable)
+        .await?
+        .confirmed()?;
+    let Some(mailbox) = mailboxes.iter().find(|row| row.path == *path) else {
+        return Ok(());
+    };
     let busy = present.iter().find(|row| row.messages > 0 && row.held_by.is_none());
     if let Some(KeyRow { key, .. }) = busy.filter(|_| !mailbox.paused || mailbox.in_flight > 0) {
         return Err(Failure::refused(anyhow!(
@@ -113,9 +134,15 @@ async fn ensure_all_can_be_set(
              flight; nothing was changed"
         )));
     }
-    let freed: u64 = present.iter().filter_map(|row| Some(row.bytes? + row.key.len() as u64 + MESSAGE_OVERHEAD)).sum();
+    let freed: u64 = present
+        .iter()
+        .filter_map(|row| Some(row.bytes? + row.key.len() as u64 + MESSAGE_OVERHEAD))
+        .sum();
     if weight > freed && mailbox.bytes + weight - freed > mailbox.max_bytes {
-        let (needed, most) = (human::bytes(mailbox.bytes + weight - freed), human::bytes(mailbox.max_bytes));
+        let (needed, most) = (
+            human::bytes(mailbox.bytes + weight - freed),
+            human::bytes(mailbox.max_bytes),
+        );
         return Err(Failure::refused(anyhow!(
             "{path} would hold {needed}, and max_bytes is {most}: raise it; nothing was changed"
         )));

@@ -27,8 +27,13 @@ impl Model {
         self.notice = None;
         // Esc and a key that come together, as they do over a slow link, are read as one with Alt.
         if key.modifiers.contains(KeyModifiers::ALT) {
-            let key = KeyEvent { modifiers: key.modifiers - KeyModifiers::ALT, ..key };
-            return self.press(KeyEvent::new(KeyCode::Esc, KeyModifiers::NONE)).or_else(|| self.press(key));
+            let key = KeyEvent {
+                modifiers: key.modifiers - KeyModifiers::ALT,
+                ..key
+            };
+            return self
+                .press(KeyEvent::new(KeyCode::Esc, KeyModifiers::NONE))
+                .or_else(|| self.press(key));
         }
         if key.modifiers.contains(KeyModifiers::CONTROL) {
             return matches!(key.code, KeyCode::Char('c')).then_some(KeyAction::Quit);
@@ -112,7 +117,11 @@ impl Model {
             KeyCode::Char('/') => self.is_typing = true,
             KeyCode::Enter | KeyCode::Char('e') => self.open_details(),
             KeyCode::Char('l') => match self.chosen_path("the log of a node cannot be shown here") {
-                Ok(path) => self.open(Overlay::Logs { path, lines: Default::default(), remark: None }),
+                Ok(path) => self.open(Overlay::Logs {
+                    path,
+                    lines: Default::default(),
+                    remark: None,
+                }),
                 Err(why) => self.notice = Some(why),
             },
             KeyCode::Char('r') => match self.chosen_path("a node cannot be restarted from here") {
@@ -151,7 +160,10 @@ impl Model {
             Pane::Nodes => self.nodes.chosen().map(|row| Overlay::Node(row.name.clone())),
             Pane::Events => self.events.chosen().map(|row| {
                 let title = format!("Event {}: {}", row.number, row.kind);
-                Overlay::Message { title, text: row.sentence() }
+                Overlay::Message {
+                    title,
+                    text: row.sentence(),
+                }
             }),
         };
         match overlay {
@@ -163,7 +175,10 @@ impl Model {
     /// Allows one operation at a time, so that a user on a slow link does not start one twice by accident.
     fn ask_for(&mut self, operation: KeyOperation) -> Option<KeyAction> {
         if let Some(doing) = &self.doing {
-            self.notice = Some(format!("{} has no answer yet; try again when it has one", doing.command()));
+            self.notice = Some(format!(
+                "{} has no answer yet; try again when it has one",
+                doing.command()
+            ));
             return None;
         }
         self.doing = Some(operation.clone());
@@ -178,7 +193,8 @@ impl Model {
             Pane::Events => self.events.chosen().and_then(|row| row.path.as_ref()),
             Pane::Nodes => return Err(format!("{not_of_nodes}: choose a member in the tree (Tab)")),
         };
-        path.cloned().ok_or_else(|| "this line is not about a member: choose one in the tree (Tab)".into())
+        path.cloned()
+            .ok_or_else(|| "this line is not about a member: choose one in the tree (Tab)".into())
     }
 
     fn chosen_node(&self) -> Result<NodeName, String> {
@@ -191,14 +207,21 @@ impl Model {
     /// Folds or unfolds the chosen supervisor, or the other of both. What is folded already, and what has nothing below, leads to
     /// the supervisor above.
     fn fold(&mut self, is_folded: Option<bool>) {
-        let Some(path) = self.tree.chosen().map(|row| row.path.clone()).filter(|_| self.pane == Pane::Tree) else {
+        let Some(path) = self
+            .tree
+            .chosen()
+            .map(|row| row.path.clone())
+            .filter(|_| self.pane == Pane::Tree)
+        else {
             return;
         };
         let was_folded = self.folded.contains(&path);
         let is_folded = is_folded.unwrap_or(!was_folded);
         if is_folded && (was_folded || !self.has_members(&path)) {
             let above = path.parent().and_then(|above| {
-                (0..self.tree.at()).rev().find(|&at| self.tree.shown(at).is_some_and(|row| row.path == above))
+                (0..self.tree.at())
+                    .rev()
+                    .find(|&at| self.tree.shown(at).is_some_and(|row| row.path == above))
             });
             if let Some(above) = above {
                 self.tree.choose(above);

@@ -32,7 +32,11 @@ pub fn of(model: &Model) -> ScreenLayout {
     let header = Rect::new(0, 0, columns, rows.min(1));
     let footer = Rect::new(0, rows.saturating_sub(1), columns, u16::from(rows > 1));
     let body = rows.saturating_sub(2);
-    let heights = if rows >= ROWS_FOR_ALL { all(model, body) } else { one(model, rows, body) };
+    let heights = if rows >= ROWS_FOR_ALL {
+        all(model, body)
+    } else {
+        one(model, rows, body)
+    };
     let mut panes = Vec::new();
     let mut y = header.bottom();
     for (pane, height) in heights {
@@ -111,5 +115,7 @@ fn needed(model: &Model, pane: Pane) -> u16 {
         Pane::Events => model.events.len(),
     };
     // A pane without rows says so in a line.
-    u16::try_from(rows.max(1)).unwrap_or(u16::MAX - 2).saturating_add(above_rows(pane))
+    u16::try_from(rows.max(1))
+        .unwrap_or(u16::MAX - 2)
+        .saturating_add(above_rows(pane))
 }

@@ -24,7 +24,12 @@ pub struct List<T> {
 
 impl<T> Default for List<T> {
     fn default() -> Self {
-        Self { rows: Vec::new(), shown: Vec::new(), at: 0, is_known: false }
+        Self {
+            rows: Vec::new(),
+            shown: Vec::new(),
+            at: 0,
+            is_known: false,
+        }
     }
 }
 
@@ -73,7 +78,9 @@ impl<T: ListRow> List<T> {
 
     /// Replaces the rows and which of them are shown.
     pub fn arrange(&mut self, rows: Vec<T>, shown: Vec<usize>) {
-        let same = self.chosen().and_then(|chosen| shown.iter().position(|&index| rows[index].is_same(chosen)));
+        let same = self
+            .chosen()
+            .and_then(|chosen| shown.iter().position(|&index| rows[index].is_same(chosen)));
         (self.rows, self.shown, self.is_known) = (rows, shown, true);
         self.at = same.unwrap_or(self.at);
         self.stay_inside();
@@ -83,7 +90,9 @@ impl<T: ListRow> List<T> {
     pub fn show(&mut self, shown: Vec<usize>) {
         let chosen = self.shown.get(self.at).copied();
         self.shown = shown;
-        self.at = chosen.map_or(0, |index| self.shown.partition_point(|&other| other <= index).saturating_sub(1));
+        self.at = chosen.map_or(0, |index| {
+            self.shown.partition_point(|&other| other <= index).saturating_sub(1)
+        });
         self.stay_inside();
     }
 
@@ -117,7 +126,10 @@ impl<T: ListRow> List<T> {
 
     /// The places of those to be drawn where there is room for `height`: around the chosen one.
     pub fn window(&self, height: usize) -> std::ops::Range<usize> {
-        let first = self.at.saturating_sub(height / 2).min(self.shown.len().saturating_sub(height));
+        let first = self
+            .at
+            .saturating_sub(height / 2)
+            .min(self.shown.len().saturating_sub(height));
         first..self.shown.len().min(first + height)
     }
 
@@ -135,7 +147,11 @@ impl<T: ListRow> List<T> {
 }
 
 fn matching<T: ListRow>(rows: &[T], filter: &str) -> Vec<usize> {
-    rows.iter().enumerate().filter(|(_, row)| row.mentions(filter)).map(|(index, _)| index).collect()
+    rows.iter()
+        .enumerate()
+        .filter(|(_, row)| row.mentions(filter))
+        .map(|(index, _)| index)
+        .collect()
 }
 
 impl ListRow for TreeRow {

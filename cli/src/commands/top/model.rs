@@ -128,18 +128,24 @@ impl Model {
         match update {
             Update::Tree(answer) => {
                 let asked = answer.asked;
-                let Some(read) = self.accept_answer(answer, now) else { return };
+                let Some(read) = self.accept_answer(answer, now) else {
+                    return;
+                };
                 self.seen = Some((asked, read.view));
                 let shown = self.members_shown(&read.value);
                 self.tree.arrange(read.value, shown);
                 self.draw_stems();
             }
             Update::Mailboxes(answer) => {
-                let Some(read) = self.accept_answer(answer, now) else { return };
+                let Some(read) = self.accept_answer(answer, now) else {
+                    return;
+                };
                 self.mailboxes.replace(read.value, &self.filter);
             }
             Update::Nodes(answer) => {
-                let Some(read) = self.accept_answer(answer, now) else { return };
+                let Some(read) = self.accept_answer(answer, now) else {
+                    return;
+                };
                 self.nodes.replace(read.value, &self.filter);
             }
             Update::Event(event) => {
@@ -248,7 +254,8 @@ impl Model {
     pub fn has_members(&self, path: &Path) -> bool {
         let rows = self.tree.rows();
         let at = rows.iter().position(|row| row.path == *path);
-        at.and_then(|at| rows.get(at + 1)).is_some_and(|next| next.path.is_within(path))
+        at.and_then(|at| rows.get(at + 1))
+            .is_some_and(|next| next.path.is_within(path))
     }
 
     /// The places of the members to be shown. With a filter: those that mention it, with all above them, folded or not.
@@ -279,8 +286,10 @@ impl Model {
     }
 
     fn draw_stems(&mut self) {
-        let shown: Vec<&Path> =
-            (0..self.tree.len()).filter_map(|at| self.tree.shown(at)).map(|row| &row.path).collect();
+        let shown: Vec<&Path> = (0..self.tree.len())
+            .filter_map(|at| self.tree.shown(at))
+            .map(|row| &row.path)
+            .collect();
         self.stems = stems(shown.into_iter());
     }
 

@@ -56,13 +56,24 @@ pub struct Sheet {
 impl Sheet {
     /// An overlay, at its beginning; a log at its end.
     pub fn new(overlay: Overlay) -> Self {
-        let top = if matches!(overlay, Overlay::Logs { .. }) { None } else { Some(0) };
-        Self { overlay, top, below: None }
+        let top = if matches!(overlay, Overlay::Logs { .. }) {
+            None
+        } else {
+            Some(0)
+        };
+        Self {
+            overlay,
+            top,
+            below: None,
+        }
     }
 
     /// An overlay over what is open already.
     pub fn over(below: Option<Self>, overlay: Overlay) -> Self {
-        Self { below: below.map(Box::new), ..Self::new(overlay) }
+        Self {
+            below: below.map(Box::new),
+            ..Self::new(overlay)
+        }
     }
 
     /// What is to be asked for it.
@@ -87,7 +98,12 @@ impl Sheet {
                 }
                 lines.push_back(line);
             }
-            (Overlay::Logs { path: shown, remark, .. }, Update::LogRemark(path, new)) if *shown == path => {
+            (
+                Overlay::Logs {
+                    path: shown, remark, ..
+                },
+                Update::LogRemark(path, new),
+            ) if *shown == path => {
                 *remark = Some(new);
             }
             (_, update) => {

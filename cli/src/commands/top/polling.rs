@@ -79,7 +79,11 @@ async fn poll<T>(
             Err(failure) => return Err(failure),
         };
         was_answered |= result.is_ok();
-        let answer = Polled { asked, endpoint: endpoint(), result };
+        let answer = Polled {
+            asked,
+            endpoint: endpoint(),
+            result,
+        };
         if updates.send(kind(answer)).await.is_err() {
             return Ok(());
         }
@@ -101,11 +105,20 @@ async fn listen(
     let last = root.is_none().then_some(EVENTS_KEPT as u32);
     loop {
         let after = *happened.borrow();
-        if let Ok(mut items) = connection.stream(Call::Events { after, last, follow: true }).await {
+        if let Ok(mut items) = connection
+            .stream(Call::Events {
+                after,
+                last,
+                follow: true,
+            })
+            .await
+        {
             while let Ok(Some(item)) = items.next().await {
                 let Item::Event(row) = item else { continue };
                 happened.send_replace(row.number);
-                let concerns = root.zip(row.path.as_ref()).is_none_or(|(root, path)| path.is_within(root));
+                let concerns = root
+                    .zip(row.path.as_ref())
+                    .is_none_or(|(root, path)| path.is_within(root));
                 if concerns && updates.send(Update::Event(row)).await.is_err() {
                     return;
                 }
@@ -196,7 +209,9 @@ async fn act(connection: &Connection, mut operations: mpsc::Receiver<KeyOperatio
 }
 
 fn error_text(failure: Failure) -> String {
-    failure.error.map_or_else(|| "it failed".into(), |error| format!("{error:#}"))
+    failure
+        .error
+        .map_or_else(|| "it failed".into(), |error| format!("{error:#}"))
 }
 
 #[cfg(test)]
@@ -210,8 +225,16 @@ mod tests {
     use super::*;
 
     fn no_nodes() -> Read<Vec<NodeRow>> {
-        let view = ViewAge { answered_by: "n1".parse().unwrap(), leader: None, confirmed: true, age_ms: 0 };
-        Read { value: Vec::new(), view }
+        let view = ViewAge {
+            answered_by: "n1".parse().unwrap(),
+            leader: None,
+            confirmed: true,
+            age_ms: 0,
+        };
+        Read {
+            value: Vec::new(),
+            view,
+        }
     }
 
     /// Asks for a minute about nodes; answers take so long, and something happens every 10 ms. How often it asked.
@@ -277,7 +300,9 @@ mod tests {
         let mut result = Vec::new();
         let collect = async {
             while result.len() < 4 {
-                let Some(Update::Nodes(answer)) = received.recv().await else { break };
+                let Some(Update::Nodes(answer)) = received.recv().await else {
+                    break;
+                };
                 result.push(answer.result.err());
             }
         };
@@ -286,10 +311,15 @@ mod tests {
             () = collect => {}
         }
         let error = |text: &str| Some(text.to_owned());
-        assert_eq!(result, [error("silence"), None, error("no such path"), error("silence")]);
+        assert_eq!(
+            result,
+            [error("silence"), None, error("no such path"), error("silence")]
+        );
 
         let refuses = async || Err::<Read<Vec<NodeRow>>, _>(Failure::refused(anyhow!("no such path")));
-        let failure = poll(refuses, &endpoint, Update::Nodes, happens, &updates).await.unwrap_err();
+        let failure = poll(refuses, &endpoint, Update::Nodes, happens, &updates)
+            .await
+            .unwrap_err();
         assert_eq!(failure.code, Some(Code::Refused));
     }
 }

@@ -113,7 +113,10 @@ async fn drive(
 }
 
 fn draw(terminal: &mut DefaultTerminal, model: &mut Model, colour: bool) -> io::Result<()> {
-    let appearance = Appearance { colour, now: Instant::now() };
+    let appearance = Appearance {
+        colour,
+        now: Instant::now(),
+    };
     terminal.draw(|frame| {
         let area = frame.area();
         model.resize(area.width, area.height);
@@ -133,7 +136,11 @@ impl Signals {
     fn new() -> Result<Self, Failure> {
         let listen =
             |kind| signal(kind).map_err(|error| Failure::failed(anyhow!(error).context("cannot listen for signals")));
-        let all = [listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?, listen(SignalKind::hangup())?];
+        let all = [
+            listen(SignalKind::terminate())?,
+            listen(SignalKind::interrupt())?,
+            listen(SignalKind::hangup())?,
+        ];
         Ok(Self { all })
     }
 

@@ -29,7 +29,10 @@ struct Scenario {
 impl Scenario {
     fn new() -> Self {
         let now = Instant::now();
-        Self { model: Model::new(None, false, now), now }
+        Self {
+            model: Model::new(None, false, now),
+            now,
+        }
     }
 
     /// The shop on three nodes, with a mailbox and some events.
@@ -47,12 +50,25 @@ impl Scenario {
     }
 
     fn answer<T>(&self, rows: Vec<T>) -> Polled<T> {
-        let view = ViewAge { answered_by: name("n1"), leader: Some(name("n1")), confirmed: true, age_ms: 0 };
-        Polled { asked: self.now, endpoint: "10.0.0.1:7400".into(), result: Ok(Read { value: rows, view }) }
+        let view = ViewAge {
+            answered_by: name("n1"),
+            leader: Some(name("n1")),
+            confirmed: true,
+            age_ms: 0,
+        };
+        Polled {
+            asked: self.now,
+            endpoint: "10.0.0.1:7400".into(),
+            result: Ok(Read { value: rows, view }),
+        }
     }
 
     fn silent<T>(&self) -> Polled<T> {
-        Polled { asked: self.now, endpoint: "10.0.0.2:7400".into(), result: Err("no node was reached".into()) }
+        Polled {
+            asked: self.now,
+            endpoint: "10.0.0.2:7400".into(),
+            result: Err("no node was reached".into()),
+        }
     }
 
     fn tree(&mut self, rows: Vec<TreeRow>) {
@@ -70,16 +86,33 @@ impl Scenario {
 
     /// Presses letters one after the other; what the last one asked for.
     fn keys(&mut self, letters: &str) -> Option<KeyAction> {
-        letters.chars().map(|letter| self.code(KeyCode::Char(letter))).last().flatten()
+        letters
+            .chars()
+            .map(|letter| self.code(KeyCode::Char(letter)))
+            .last()
+            .flatten()
     }
 
     /// The screen as text, without blanks at the ends of lines.
     fn screen(&mut self, columns: u16, rows: u16) -> String {
         self.model.resize(columns, rows);
         let mut buffer = Buffer::empty(Rect::new(0, 0, columns, rows));
-        view::draw(&self.model, Appearance { colour: true, now: self.now }, &mut buffer);
-        let line =
-            |y: u16| (0..columns).map(|x| buffer[(x, y)].symbol()).collect::<String>().trim_end().to_owned() + "\n";
+        view::draw(
+            &self.model,
+            Appearance {
+                colour: true,
+                now: self.now,
+            },
+            &mut buffer,
+        );
+        let line = |y: u16| {
+            (0..columns)
+                .map(|x| buffer[(x, y)].symbol())
+                .collect::<String>()
+                .trim_end()
+                .to_owned()
+                + "\n"
+        };
         (0..rows).map(line).collect()
     }
 
@@ -97,7 +130,11 @@ fn path(text: &str) -> Path {
 }
 
 fn shop() -> Vec<TreeRow> {
-    let supervisor = |path: &str, ready| TreeRow { alive: ready, configured: ready, ..row(path, Kind::Supervisor) };
+    let supervisor = |path: &str, ready| TreeRow {
+        alive: ready,
+        configured: ready,
+        ..row(path, Kind::Supervisor)
+    };
     let feed = TreeRow {
         verdict: Verdict::Churning,
         restarts: 5,
@@ -238,7 +275,10 @@ Tab pane  ↑↓ choose  Enter explain  l logs  r restart  d dr…
 ";
     assert_eq!(screen, expected);
     scenario.code(KeyCode::Tab);
-    assert!(scenario.screen(60, 16).contains("> /shop/orders"), "the next pane takes its place");
+    assert!(
+        scenario.screen(60, 16).contains("> /shop/orders"),
+        "the next pane takes its place"
+    );
     scenario.code(KeyCode::BackTab);
     scenario.code(KeyCode::BackTab);
     assert!(scenario.screen(60, 16).contains("━━ Events"));
@@ -269,8 +309,9 @@ fn no_size_of_a_terminal_and_nothing_that_is_open_breaks_the_drawing() {
         }
     }
     for scenario in &mut stories {
-        for (columns, rows) in
-            (0..30).step_by(3).flat_map(|columns| (0..34).step_by(3).map(move |rows| (columns, rows)))
+        for (columns, rows) in (0..30)
+            .step_by(3)
+            .flat_map(|columns| (0..34).step_by(3).map(move |rows| (columns, rows)))
         {
             scenario.screen(columns, rows);
             scenario.code(KeyCode::PageDown);
@@ -289,7 +330,11 @@ fn of_ten_thousand_children_only_those_on_the_screen_are_drawn_and_every_one_is_
     scenario.tree(rows);
     scenario.screen(80, 24);
     scenario.code(KeyCode::PageDown);
-    assert!(scenario.screen(80, 24).contains("16 of 10001"), "{}", scenario.screen(80, 24));
+    assert!(
+        scenario.screen(80, 24).contains("16 of 10001"),
+        "{}",
+        scenario.screen(80, 24)
+    );
     scenario.keys("G");
     let screen = scenario.screen(80, 24);
     assert!(screen.contains("> └─ c9999") && !screen.contains("c9900"), "{screen}");
@@ -317,11 +362,21 @@ fn what_lies_below_a_supervisor_is_folded_and_unfolded() {
     scenario.keys("jj");
     scenario.code(KeyCode::Left);
     let screen = scenario.screen(80, 24);
-    assert!(screen.contains("> ├─ ingest […]") && !screen.contains("connection "), "{screen}");
+    assert!(
+        screen.contains("> ├─ ingest […]") && !screen.contains("connection "),
+        "{screen}"
+    );
     scenario.tree(shop());
-    assert!(!scenario.screen(80, 24).contains("connection "), "also of the next answer");
+    assert!(
+        !scenario.screen(80, 24).contains("connection "),
+        "also of the next answer"
+    );
     scenario.code(KeyCode::Left);
-    assert_eq!(scenario.chosen(), "/shop", "what is folded leads to the supervisor above");
+    assert_eq!(
+        scenario.chosen(),
+        "/shop",
+        "what is folded leads to the supervisor above"
+    );
     scenario.keys("jj");
     scenario.code(KeyCode::Right);
     scenario.keys("j");
@@ -340,10 +395,16 @@ fn a_filter_shows_what_mentions_it_with_what_lies_above() {
      └─ feed  running  n2    9            3.4 s   5 (2/min)  churning
 ";
     assert!(screen.contains(only), "{screen}");
-    assert!(!screen.contains("web") && screen.contains("show only what mentions: feed_"), "{screen}");
+    assert!(
+        !screen.contains("web") && screen.contains("show only what mentions: feed_"),
+        "{screen}"
+    );
     scenario.code(KeyCode::Enter);
     assert!(scenario.screen(80, 24).contains("Tree, only \"feed\""));
-    assert!(scenario.code(KeyCode::Esc).is_none(), "the first Esc takes the filter away");
+    assert!(
+        scenario.code(KeyCode::Esc).is_none(),
+        "the first Esc takes the filter away"
+    );
     assert!(scenario.screen(80, 24).contains("web"));
     assert_eq!(scenario.code(KeyCode::Esc), Some(KeyAction::Quit));
 }
@@ -362,7 +423,11 @@ fn a_restart_is_asked_for_only_after_a_yes_and_one_at_a_time() {
     assert!(scenario.screen(80, 24).contains("nothing was changed"));
     let restart = KeyOperation::Restart(path("/shop/web"));
     assert_eq!(scenario.keys("ry"), Some(KeyAction::Do(restart.clone())));
-    assert!(scenario.screen(80, 24).contains("pando restart /shop/web: no answer yet"));
+    assert!(
+        scenario
+            .screen(80, 24)
+            .contains("pando restart /shop/web: no answer yet")
+    );
     assert_eq!(scenario.keys("ry"), None, "the first has no answer yet");
     scenario.handle_update(Update::Done(restart.clone(), Ok(1)));
     assert!(scenario.screen(80, 24).contains("/shop/web is restarting"));
@@ -373,16 +438,27 @@ fn a_restart_is_asked_for_only_after_a_yes_and_one_at_a_time() {
 fn the_question_names_what_is_at_stake() {
     let mut scenario = Scenario::of_shop();
     scenario.keys("r");
-    assert!(scenario.screen(120, 24).contains("/shop and all below it (4 children that should run) are stopped"));
+    assert!(
+        scenario
+            .screen(120, 24)
+            .contains("/shop and all below it (4 children that should run) are stopped")
+    );
     scenario.keys("n");
     let mut failed = shop();
     (failed[0].state, failed[0].verdict) = (State::Failed, Verdict::Failed);
     scenario.tree(failed);
     scenario.keys("r");
-    assert!(scenario.screen(120, 24).contains("The tree /shop has failed: this clears it"));
+    assert!(
+        scenario
+            .screen(120, 24)
+            .contains("The tree /shop has failed: this clears it")
+    );
     scenario.keys("n");
     scenario.keys("d");
-    assert!(scenario.screen(120, 24).contains("choose a node first"), "a drain is asked for where nodes are");
+    assert!(
+        scenario.screen(120, 24).contains("choose a node first"),
+        "a drain is asked for where nodes are"
+    );
     scenario.model.pane = Pane::Nodes;
     scenario.keys("jd");
     let screen = scenario.screen(120, 24);
@@ -392,8 +468,15 @@ fn the_question_names_what_is_at_stake() {
     );
     assert_eq!(scenario.keys("y"), Some(KeyAction::Do(KeyOperation::Drain(name("n2")))));
     scenario.handle_update(Update::Done(KeyOperation::Drain(name("n2")), Ok(1)));
-    assert!(scenario.screen(120, 24).contains("n2 is being drained: 1 child to leave it"));
-    assert_eq!(scenario.keys("u"), Some(KeyAction::Do(KeyOperation::Undrain(name("n2")))));
+    assert!(
+        scenario
+            .screen(120, 24)
+            .contains("n2 is being drained: 1 child to leave it")
+    );
+    assert_eq!(
+        scenario.keys("u"),
+        Some(KeyAction::Do(KeyOperation::Undrain(name("n2"))))
+    );
 }
 
 #[test]
@@ -405,8 +488,15 @@ fn a_refusal_is_shown_whole_over_what_was_open() {
                this cluster for one, then name its folder with --identity";
     scenario.handle_update(Update::Done(KeyOperation::Restart(path("/shop/web")), Err(why.into())));
     let screen = scenario.screen(60, 24);
-    let words = screen.replace(['│', '\n'], " ").split_whitespace().collect::<Vec<_>>().join(" ");
-    assert!(words.contains(why) && screen.contains("pando restart /shop/web was not done"), "{screen}");
+    let words = screen
+        .replace(['│', '\n'], " ")
+        .split_whitespace()
+        .collect::<Vec<_>>()
+        .join(" ");
+    assert!(
+        words.contains(why) && screen.contains("pando restart /shop/web was not done"),
+        "{screen}"
+    );
     assert_eq!(scenario.model.watched(), Watched::Explain(path("/shop/web")));
     scenario.code(KeyCode::Esc);
     assert!(scenario.screen(60, 24).contains("Explain /shop/web"));
@@ -427,10 +517,16 @@ fn what_is_open_is_asked_for_and_answers_that_come_too_late_are_not_shown() {
     (1..=50)
         .for_each(|number| scenario.handle_update(Update::Log(path("/shop/web"), format!("n1 1 | line {number}\n"))));
     let screen = scenario.screen(80, 24);
-    assert!(screen.contains("line 50") && !screen.contains("line 9 ") && !screen.contains("another"), "{screen}");
+    assert!(
+        screen.contains("line 50") && !screen.contains("line 9 ") && !screen.contains("another"),
+        "{screen}"
+    );
     scenario.keys("k");
     scenario.handle_update(Update::Log(path("/shop/web"), "n1 1 | line 51\n".into()));
-    assert!(!scenario.screen(80, 24).contains("line 51"), "it stays where it was scrolled to");
+    assert!(
+        !scenario.screen(80, 24).contains("line 51"),
+        "it stays where it was scrolled to"
+    );
     scenario.keys("G");
     scenario.handle_update(Update::Log(path("/shop/web"), "n1 1 | line 52\n".into()));
     assert!(scenario.screen(80, 24).contains("line 52"), "at its end it goes on");
@@ -442,14 +538,20 @@ fn text_that_came_from_programs_moves_no_cursor() {
     scenario.keys("jl");
     scenario.handle_update(Update::Log(path("/shop/web"), "n1 1 | \x1b[2J\x07a\tb\r\n".into()));
     let screen = scenario.screen(80, 24);
-    assert!(!screen.contains(['\x1b', '\x07', '\t', '\r']) && screen.contains("a    b"), "{screen:?}");
+    assert!(
+        !screen.contains(['\x1b', '\x07', '\t', '\r']) && screen.contains("a    b"),
+        "{screen:?}"
+    );
 }
 
 #[test]
 fn silence_is_said_over_the_last_picture_with_whom_is_asked_instead() {
     let mut scenario = Scenario::of_shop();
     scenario.passes(Duration::from_millis(2_900));
-    assert!(scenario.screen(80, 24).starts_with("pando top: leader n1"), "answers come every second or so");
+    assert!(
+        scenario.screen(80, 24).starts_with("pando top: leader n1"),
+        "answers come every second or so"
+    );
     scenario.handle_update(Update::Nodes(scenario.silent()));
     scenario.now += Duration::from_millis(1_200);
     scenario.model.pass("10.0.0.2:7400");
@@ -466,11 +568,18 @@ fn before_the_first_answer_the_screen_says_who_is_asked() {
     let mut scenario = Scenario::new();
     scenario.model.pass("10.0.0.1:7400");
     let screen = scenario.screen(80, 24);
-    assert!(screen.contains("nothing seen yet") && screen.contains("no answer yet"), "{screen}");
+    assert!(
+        screen.contains("nothing seen yet") && screen.contains("no answer yet"),
+        "{screen}"
+    );
     scenario.handle_update(Update::Tree(scenario.silent()));
     scenario.passes(Duration::from_secs(5));
     let warning = "no answer for 5.0 s from 10.0.0.1:7400, still trying: no node was reached";
-    assert!(scenario.screen(120, 24).starts_with(warning), "{}", scenario.screen(120, 24));
+    assert!(
+        scenario.screen(120, 24).starts_with(warning),
+        "{}",
+        scenario.screen(120, 24)
+    );
 }
 
 #[test]
@@ -484,8 +593,15 @@ fn a_view_that_no_leader_confirmed_says_so_unless_it_was_asked_for() {
         }
         scenario.handle_update(Update::Tree(answer));
         let screen = scenario.screen(80, 24);
-        assert_eq!(screen.starts_with("no leader; view of n1, 4.2 s old"), !is_stale_fine, "{screen}");
-        assert!(screen.lines().next().unwrap().ends_with("4.2 s old"), "its age stands there either way");
+        assert_eq!(
+            screen.starts_with("no leader; view of n1, 4.2 s old"),
+            !is_stale_fine,
+            "{screen}"
+        );
+        assert!(
+            screen.lines().next().unwrap().ends_with("4.2 s old"),
+            "its age stands there either way"
+        );
     }
 }
 

@@ -13,7 +13,9 @@ pub fn cut(text: &str, columns: usize) -> String {
     if width(text) <= columns {
         return text.into();
     }
-    let Some(available) = columns.checked_sub(1) else { return String::new() };
+    let Some(available) = columns.checked_sub(1) else {
+        return String::new();
+    };
     let head = available / 2;
     format!("{}…{}", start(text, head), end(text, available - head))
 }
@@ -23,7 +25,9 @@ pub fn cut_end(text: &str, columns: usize) -> String {
     if width(text) <= columns {
         return text.into();
     }
-    columns.checked_sub(1).map_or_else(String::new, |available| format!("{}…", start(text, available)))
+    columns
+        .checked_sub(1)
+        .map_or_else(String::new, |available| format!("{}…", start(text, available)))
 }
 
 /// Wraps a text at `columns`. It breaks between words, and inside a word that is too long. Continuation lines keep the

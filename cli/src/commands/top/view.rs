@@ -71,8 +71,17 @@ fn header(model: &Model, appearance: Appearance, area: Rect, buffer: &mut Buffer
         Some(warning) => (warning, output::Style::Red),
         None => (summary(model), output::Style::Bold),
     };
-    line(&text::cut_end(&notice, available), appearance.style(style), area, buffer);
-    let right = Rect { x: area.right().saturating_sub(text::width(&age).min(999) as u16), ..area }.intersection(area);
+    line(
+        &text::cut_end(&notice, available),
+        appearance.style(style),
+        area,
+        buffer,
+    );
+    let right = Rect {
+        x: area.right().saturating_sub(text::width(&age).min(999) as u16),
+        ..area
+    }
+    .intersection(area);
     line(&age, appearance.style(output::Style::Dim), right, buffer);
 }
 
@@ -86,7 +95,9 @@ fn summary(model: &Model) -> String {
     let (alive, configured) = (sum(|row| row.alive), sum(|row| row.configured));
     let nodes = model.nodes.rows();
     let up = nodes.iter().filter(|row| row.state == NodeState::Up).count();
-    let leader = model.leader().map_or("no leader".into(), |leader| format!("leader {leader}"));
+    let leader = model
+        .leader()
+        .map_or("no leader".into(), |leader| format!("leader {leader}"));
     let trees = human::count(roots.len() as u64, if model.root.is_some() { "part" } else { "tree" });
     format!(
         "pando top: {leader}, {up} of {} up, {trees}, {alive} of {configured} ready",
@@ -97,12 +108,22 @@ fn summary(model: &Model) -> String {
 /// Draws the last notice, or else the running operation, or else the keys.
 fn footer(model: &Model, appearance: Appearance, area: Rect, buffer: &mut Buffer) {
     let (notice, style) = if model.is_typing {
-        (format!("show only what mentions: {}_   (Enter: done, Esc: everything)", model.filter), output::Style::Cyan)
+        (
+            format!(
+                "show only what mentions: {}_   (Enter: done, Esc: everything)",
+                model.filter
+            ),
+            output::Style::Cyan,
+        )
     } else if let Some(notice) = &model.notice {
         (notice.clone(), output::Style::Cyan)
     } else if let Some(doing) = &model.doing {
         (format!("{}: no answer yet …", doing.command()), output::Style::Cyan)
-    } else if let Some(Sheet { overlay: Overlay::Question(_), .. }) = &model.sheet {
+    } else if let Some(Sheet {
+        overlay: Overlay::Question(_),
+        ..
+    }) = &model.sheet
+    {
         ("y yes  n no".into(), output::Style::Cyan)
     } else if model.sheet.is_some() {
         ("↑↓ scroll  Esc close".into(), output::Style::Dim)
@@ -110,7 +131,12 @@ fn footer(model: &Model, appearance: Appearance, area: Rect, buffer: &mut Buffer
         let keys = "Tab pane  ↑↓ choose  Enter explain  l logs  r restart  d drain  / filter  ? help  q quit";
         (keys.into(), output::Style::Dim)
     };
-    line(&text::cut_end(&notice, usize::from(area.width)), appearance.style(style), area, buffer);
+    line(
+        &text::cut_end(&notice, usize::from(area.width)),
+        appearance.style(style),
+        area,
+        buffer,
+    );
 }
 
 /// A sheet in a frame, over what lies there.
@@ -119,17 +145,32 @@ fn over(model: &Model, sheet: &Sheet, appearance: Appearance, buffer: &mut Buffe
     let inside = usize::from(area.height.saturating_sub(2));
     let last = lines.len().saturating_sub(inside);
     let top = sheet.top.unwrap_or(last).min(last);
-    let title = format!(" {} ", text::cut_end(&one_line(&sheet.title()), usize::from(area.width).saturating_sub(6)));
+    let title = format!(
+        " {} ",
+        text::cut_end(&one_line(&sheet.title()), usize::from(area.width).saturating_sub(6))
+    );
     let mut block = Block::bordered().border_type(BorderType::Rounded).title(title);
     if lines.len() > inside {
-        let place = format!(" {} to {} of {} ", top + 1, (top + inside).min(lines.len()), lines.len());
+        let place = format!(
+            " {} to {} of {} ",
+            top + 1,
+            (top + inside).min(lines.len()),
+            lines.len()
+        );
         block = block.title_bottom(Line::from(place).right_aligned());
     }
     Clear.render(area, buffer);
     let inner = block.inner(area);
-    block.border_style(appearance.style(output::Style::Cyan)).render(area, buffer);
+    block
+        .border_style(appearance.style(output::Style::Cyan))
+        .render(area, buffer);
     for (row, text) in (inner.y..inner.bottom()).zip(&lines[top..]) {
-        let at = Rect { x: inner.x + 1, y: row, width: inner.width.saturating_sub(2), height: 1 };
+        let at = Rect {
+            x: inner.x + 1,
+            y: row,
+            width: inner.width.saturating_sub(2),
+            height: 1,
+        };
         line(text, Style::default(), at, buffer);
     }
 }

@@ -33,7 +33,11 @@ pub fn render(rows: &[TreeRow], colour: bool) -> String {
 
 /// Prints what [`render`] returns.
 pub fn emit(rows: &[TreeRow]) -> Result<(), Failure> {
-    if rows.is_empty() { output::emit(&render(rows, false)) } else { table(rows).emit() }
+    if rows.is_empty() {
+        output::emit(&render(rows, false))
+    } else {
+        table(rows).emit()
+    }
 }
 
 fn table(rows: &[TreeRow]) -> Table {
@@ -46,7 +50,11 @@ fn table(rows: &[TreeRow]) -> Table {
 
 /// A row as cells under [`HEADINGS`]; `stem` is drawn before its name.
 pub fn cells(row: &TreeRow, stem: &str) -> [Cell; 12] {
-    let name = if stem.is_empty() { row.path.as_str() } else { row.path.name() };
+    let name = if stem.is_empty() {
+        row.path.as_str()
+    } else {
+        row.path.name()
+    };
     let usage = row.live.as_ref().and_then(|live| live.usage);
     let restarts = match (row.restarts, row.restart_rate) {
         (restarts, 0) => restarts.to_string(),
@@ -61,25 +69,43 @@ pub fn cells(row: &TreeRow, stem: &str) -> [Cell; 12] {
         [stem, name].concat().into(),
         state_name(row.state).into(),
         row.node.as_ref().map(ToString::to_string).unwrap_or_default().into(),
-        row.incarnation.map(|incarnation| incarnation.to_string()).unwrap_or_default().into(),
+        row.incarnation
+            .map(|incarnation| incarnation.to_string())
+            .unwrap_or_default()
+            .into(),
         row.uptime_ms.map(human::millis).unwrap_or_default().into(),
         restarts.into(),
         Cell::styled(verdict, Style::of(row.verdict)),
         usage.map(|usage| usage.memory_text()).unwrap_or_default().into(),
         usage.map(|usage| usage.cpu_text()).unwrap_or_default().into(),
         row.mailbox.as_ref().map(mailbox_depth).unwrap_or_default().into(),
-        row.live.as_ref().map(|live| live.status_text()).unwrap_or_default().into(),
+        row.live
+            .as_ref()
+            .map(|live| live.status_text())
+            .unwrap_or_default()
+            .into(),
         row.waiting.clone().unwrap_or_default().into(),
     ]
 }
 
 /// What stands in a mailbox, in words: `12 waiting, 3 in flight, 1 dead`, or `empty`.
 pub fn mailbox_depth(depth: &MailboxDepth) -> String {
-    let MailboxDepth { waiting, in_flight, dead } = depth;
+    let MailboxDepth {
+        waiting,
+        in_flight,
+        dead,
+    } = depth;
     let parts = [(waiting, "waiting"), (in_flight, "in flight"), (dead, "dead")];
-    let each: Vec<String> =
-        parts.iter().filter(|(count, _)| **count > 0).map(|(count, what)| format!("{count} {what}")).collect();
-    if each.is_empty() { "empty".into() } else { each.join(", ") }
+    let each: Vec<String> = parts
+        .iter()
+        .filter(|(count, _)| **count > 0)
+        .map(|(count, what)| format!("{count} {what}"))
+        .collect();
+    if each.is_empty() {
+        "empty".into()
+    } else {
+        each.join(", ")
+    }
 }
 
 /// What is drawn before the name of each path, which come in tree order: nothing for the roots of the drawing, branches for all
@@ -92,7 +118,9 @@ pub fn stems<'a>(paths: impl ExactSizeIterator<Item = &'a Path> + DoubleEndedIte
     for (path, stem) in paths.zip(&mut stems).rev() {
         let depth = path.depth().saturating_sub(base);
         follows.resize(depth, false);
-        let Some((here, above)) = follows.split_last_mut() else { continue };
+        let Some((here, above)) = follows.split_last_mut() else {
+            continue;
+        };
         stem.extend(above.iter().map(|&more| if more { "│  " } else { "   " }));
         stem.push_str(if *here { "├─ " } else { "└─ " });
         *here = true;
@@ -170,9 +198,16 @@ pub mod tests {
     }
 
     fn shop() -> Vec<TreeRow> {
-        let mut root = TreeRow { verdict: Verdict::Churning, restart_rate: 2, ..row("/shop", Kind::Supervisor) };
+        let mut root = TreeRow {
+            verdict: Verdict::Churning,
+            restart_rate: 2,
+            ..row("/shop", Kind::Supervisor)
+        };
         (root.alive, root.configured) = (3, 4);
-        let mut ingest = TreeRow { verdict: Verdict::Churning, ..row("/shop/ingest", Kind::Supervisor) };
+        let mut ingest = TreeRow {
+            verdict: Verdict::Churning,
+            ..row("/shop/ingest", Kind::Supervisor)
+        };
         (ingest.alive, ingest.configured) = (2, 2);
         let mut feed = process("/shop/ingest/feed", "n2", 9, 3_400);
         (feed.verdict, feed.restarts, feed.restart_rate) = (Verdict::Churning, 5, 2);
@@ -180,7 +215,14 @@ pub mod tests {
         (load.state, load.verdict) = (State::Waiting, Verdict::Waiting);
         load.waiting = Some("no node has disk=ssd".into());
         let connection = process("/shop/ingest/connection", "n1", 3, 125_000);
-        vec![root, process("/shop/web", "n1", 1, 125_000), ingest, connection, feed, load]
+        vec![
+            root,
+            process("/shop/web", "n1", 1, 125_000),
+            ingest,
+            connection,
+            feed,
+            load,
+        ]
     }
 
     #[test]
@@ -204,11 +246,21 @@ TREE              STATE    NODE  INCARNATION  UPTIME  RESTARTS   VERDICT       W
 
     #[test]
     fn mailboxes_stand_beside_whom_they_belong_to_where_a_tree_has_any() {
-        let depth = MailboxDepth { waiting: 12, in_flight: 3, dead: 1 };
-        let mut orders = TreeRow { mailbox: Some(depth), ..row("/shop/orders", Kind::Supervisor) };
+        let depth = MailboxDepth {
+            waiting: 12,
+            in_flight: 3,
+            dead: 1,
+        };
+        let mut orders = TreeRow {
+            mailbox: Some(depth),
+            ..row("/shop/orders", Kind::Supervisor)
+        };
         (orders.alive, orders.configured) = (1, 2);
         let worker = process("/shop/orders/0", "n1", 3, 125_000);
-        let empty = TreeRow { mailbox: Some(MailboxDepth::default()), ..process("/shop/mail", "n2", 4, 125_000) };
+        let empty = TreeRow {
+            mailbox: Some(MailboxDepth::default()),
+            ..process("/shop/mail", "n2", 4, 125_000)
+        };
         let expected = "\
 TREE       STATE    NODE  INCARNATION  UPTIME  RESTARTS  VERDICT      MAILBOX
 /shop      running                             0         healthy 1/1
@@ -216,7 +268,10 @@ TREE       STATE    NODE  INCARNATION  UPTIME  RESTARTS  VERDICT      MAILBOX
 │  └─ 0    running  n1    3            2 m     0         healthy
 └─ mail    running  n2    4            2 m     0         healthy      empty
 ";
-        assert_eq!(render(&[row("/shop", Kind::Supervisor), orders, worker, empty], false), expected);
+        assert_eq!(
+            render(&[row("/shop", Kind::Supervisor), orders, worker, empty], false),
+            expected
+        );
     }
 
     #[test]

@@ -62,7 +62,9 @@ impl RecentEvents {
 
 /// Whether an event is about what lies at and below `path`, or about nodes, which concern everything.
 fn concerns(event: &EventRow, path: Option<&Path>) -> bool {
-    let (Some(about), Some(shown)) = (&event.path, path) else { return true };
+    let (Some(about), Some(shown)) = (&event.path, path) else {
+        return true;
+    };
     let rest = about.as_str().strip_prefix(shown.as_str());
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
@@ -81,7 +83,10 @@ async fn redraw(
                 screen.latest = happening.borrow_and_update().latest.clone();
                 screen.show(read.value, (!is_sure).then(|| unconfirmed(&read.view)))?;
             }
-            Err(Failure { code: Some(Code::Unreached), error }) => {
+            Err(Failure {
+                code: Some(Code::Unreached),
+                error,
+            }) => {
                 let why = error.map(|error| format!("{error:#}")).unwrap_or_default();
                 screen.show_error(why)?;
             }
@@ -97,7 +102,14 @@ async fn redraw(
 async fn listen(connection: &Connection, path: Option<Path>, happened: watch::Sender<RecentEvents>) {
     loop {
         let after = happened.borrow().number;
-        if let Ok(mut items) = connection.stream(Call::Events { after, last: None, follow: true }).await {
+        if let Ok(mut items) = connection
+            .stream(Call::Events {
+                after,
+                last: None,
+                follow: true,
+            })
+            .await
+        {
             while let Ok(Some(item)) = items.next().await {
                 if let Item::Event(row) = item {
                     happened.send_modify(|happened| happened.note(row, path.as_ref()));
@@ -121,7 +133,14 @@ struct Screen {
 impl Screen {
     fn new(format: OutputFormat) -> Self {
         let (rows, latest) = (Vec::new(), VecDeque::new());
-        Self { picture: Picture::default(), format, rows, latest, remark: None, is_empty: true }
+        Self {
+            picture: Picture::default(),
+            format,
+            rows,
+            latest,
+            remark: None,
+            is_empty: true,
+        }
     }
 
     /// Says what is wrong, under what was shown last.
@@ -131,7 +150,11 @@ impl Screen {
             stderr::eprint_message(&why);
         }
         self.remark = Some(why);
-        if self.is_drawn() { self.picture.draw(&self.drawing()) } else { Ok(()) }
+        if self.is_drawn() {
+            self.picture.draw(&self.drawing())
+        } else {
+            Ok(())
+        }
     }
 
     fn is_drawn(&self) -> bool {
@@ -159,7 +182,11 @@ impl Screen {
     fn drawing(&self) -> String {
         let colour = output::wants_colour();
         // Before the first read, it is unknown whether there are trees.
-        let mut drawing = if self.is_empty { String::new() } else { render(&self.rows, colour) };
+        let mut drawing = if self.is_empty {
+            String::new()
+        } else {
+            render(&self.rows, colour)
+        };
         if let Some(remark) = &self.remark {
             drawing.push_str(&format!("{}\n", Style::Red.paint(remark, colour)));
         }
@@ -174,7 +201,12 @@ impl Screen {
 
 /// The rows without what changes by time alone.
 fn without_times(rows: &[TreeRow]) -> Vec<TreeRow> {
-    rows.iter().map(|row| TreeRow { uptime_ms: None, ..row.clone() }).collect()
+    rows.iter()
+        .map(|row| TreeRow {
+            uptime_ms: None,
+            ..row.clone()
+        })
+        .collect()
 }
 
 #[cfg(test)]
@@ -184,14 +216,27 @@ mod tests {
     fn event(number: u64, path: Option<&str>) -> EventRow {
         let (kind, text) = (String::new(), format!("event {number}"));
         let path = path.map(|path| path.parse().unwrap());
-        EventRow { number, cluster_time_ms: 0, at: 0, kind, path, node: None, text, by: None }
+        EventRow {
+            number,
+            cluster_time_ms: 0,
+            at: 0,
+            kind,
+            path,
+            node: None,
+            text,
+            by: None,
+        }
     }
 
     #[test]
     fn the_last_events_that_concern_what_is_shown_stand_below_it() {
         let shown: Path = "/shop/ingest".parse().unwrap();
         let mut happened = RecentEvents::default();
-        for (number, path) in [(1, Some("/shop/ingest")), (2, Some("/shop/ingest/feed")), (3, Some("/shop/ingester"))] {
+        for (number, path) in [
+            (1, Some("/shop/ingest")),
+            (2, Some("/shop/ingest/feed")),
+            (3, Some("/shop/ingester")),
+        ] {
             happened.note(event(number, path), Some(&shown));
         }
         happened.note(event(4, Some("/shop")), Some(&shown));

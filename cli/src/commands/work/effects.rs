@@ -32,12 +32,21 @@ impl EffectFiles {
         let (state_before, state) = (state_before.unwrap_or_default(), MemoryFile::new("pando-state")?);
         state.0.write_all_at(state_before.bytes(), 0)?;
         let (send, retry_after) = (MemoryFile::new("pando-send")?, MemoryFile::new("pando-retry-after")?);
-        Ok(Self { state_before, state, send, retry_after })
+        Ok(Self {
+            state_before,
+            state,
+            send,
+            retry_after,
+        })
     }
 
     /// The variables that name the files.
     pub fn variables(&self) -> [(&'static str, PathBuf); 3] {
-        [(STATE, self.state.path()), (SEND, self.send.path()), (RETRY_AFTER, self.retry_after.path())]
+        [
+            (STATE, self.state.path()),
+            (SEND, self.send.path()),
+            (RETRY_AFTER, self.retry_after.path()),
+        ]
     }
 
     /// The effects of a handler that has succeeded.
@@ -50,7 +59,11 @@ impl EffectFiles {
         effects.reply = (!reply.is_empty()).then(|| reply.into());
         effects.follow_ups = parse_follow_ups(&send).map_err(|why| unusable(SEND, why))?;
         if state != self.state_before.bytes() {
-            effects.state = if state.is_empty() { StateChange::Delete } else { StateChange::Replace(state.into()) };
+            effects.state = if state.is_empty() {
+                StateChange::Delete
+            } else {
+                StateChange::Replace(state.into())
+            };
         }
         Ok(effects)
     }
@@ -59,7 +72,10 @@ impl EffectFiles {
     ///
     /// The error names the file and its mistake.
     pub fn retry_after(&self) -> Result<Option<Duration>, String> {
-        let text = self.retry_after.read(MAX_DURATION).map_err(|why| unusable(RETRY_AFTER, why))?;
+        let text = self
+            .retry_after
+            .read(MAX_DURATION)
+            .map_err(|why| unusable(RETRY_AFTER, why))?;
         match String::from_utf8_lossy(&text).trim() {
             "" => Ok(None),
             text => parse_duration(text).map(Some).map_err(|why| unusable(RETRY_AFTER, why)),

@@ -43,7 +43,9 @@ pub async fn run(command: &[String], delivery: &Delivery, cancellations: &Cancel
     let (status, pipes, files) = match until_exit(command, delivery, report, is_cancelled).await {
         Ok(exited) => exited,
         Err(error) if error.kind() == io::ErrorKind::ArgumentListTooLong => {
-            return Handled::Failed(Failure::reject("its headers do not fit into the environment of the command"));
+            return Handled::Failed(Failure::reject(
+                "its headers do not fit into the environment of the command",
+            ));
         }
         Err(error) => return Handled::NotStarted(error.to_string()),
     };
@@ -53,7 +55,9 @@ pub async fn run(command: &[String], delivery: &Delivery, cancellations: &Cancel
             let error = format!("it made no progress within the handling_timeout, and was killed\n{last_lines}");
             Handled::Failed(Failure::retry(error.trim_end().to_owned()))
         }
-        Some(0) => files.effects(reply).map_or_else(|why| Handled::Failed(Failure::reject(why)), Handled::Done),
+        Some(0) => files
+            .effects(reply)
+            .map_or_else(|why| Handled::Failed(Failure::reject(why)), Handled::Done),
         Some(REJECTED) => Handled::Failed(Failure::reject(describe(status, &last_lines))),
         Some(NOT_EXECUTABLE | NOT_FOUND) => {
             Handled::Broken(describe(status, last_lines.lines().last().unwrap_or_default()))
@@ -73,12 +77,26 @@ async fn until_exit(
     report: impl Fn(),
     is_cancelled: impl Fn() -> bool,
 ) -> io::Result<(ExitStatus, HandlerPipes, EffectFiles)> {
-    let Delivery { message, details, state, .. } = delivery;
+    let Delivery {
+        message,
+        details,
+        state,
+        ..
+    } = delivery;
     let (progress, files) = (ProgressFile::new()?, EffectFiles::new(state.clone())?);
-    let mut child =
-        prepared(command, delivery).env("PANDO_PROGRESS", progress.path()).envs(files.variables()).spawn()?;
+    let mut child = prepared(command, delivery)
+        .env("PANDO_PROGRESS", progress.path())
+        .envs(files.variables())
+        .spawn()?;
     let (input, mut pipes) = (child.stdin.take(), HandlerPipes::of(&mut child, details.asked));
-    let serve = async { tokio::join!(pending::<Infallible>(), write(input, message.payload.bytes()), pipes.read()).0 };
+    let serve = async {
+        tokio::join!(
+            pending::<Infallible>(),
+            write(input, message.payload.bytes()),
+            pipes.read()
+        )
+        .0
+    };
     let status = tokio::select! {
         status = child.wait() => status?,
         never = serve => match never {},
@@ -91,17 +109,30 @@ async fn until_exit(
 }
 
 fn prepared(command: &[String], delivery: &Delivery) -> Command {
-    let Delivery { message, details, key, .. } = delivery;
+    let Delivery {
+        message, details, key, ..
+    } = delivery;
     let (program, arguments) = command.split_first().expect("a command of at least one word");
     let mut prepared = Command::new(program);
-    prepared.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+    prepared
+        .args(arguments)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true);
     // The command can thus be killed alone, and an older node does not send it the stop signal.
     prepared.process_group(0);
     prepared.env("PANDO_MESSAGE_ID", without_nul(&message.id));
     prepared.env("PANDO_KEY", without_nul(key.as_deref().unwrap_or_default()));
-    prepared.env("PANDO_ATTEMPT", message.attempt.to_string()).env("PANDO_LIFE", message.life.to_string());
+    prepared
+        .env("PANDO_ATTEMPT", message.attempt.to_string())
+        .env("PANDO_LIFE", message.life.to_string());
     prepared.env("PANDO_REDELIVERED", if details.redelivered { "1" } else { "0" });
-    prepared.envs(delivery.handling_timeout.map(|timeout| (TIMEOUT_VARIABLE, timeout.as_millis().to_string())));
+    prepared.envs(
+        delivery
+            .handling_timeout
+            .map(|timeout| (TIMEOUT_VARIABLE, timeout.as_millis().to_string())),
+    );
     prepared.env("PANDO_HEADERS", serde_json::json!(message.headers).to_string());
     for (name, value) in &message.headers {
         prepared.env(variable(name), without_nul(value));
@@ -111,7 +142,13 @@ fn prepared(command: &[String], delivery: &Delivery) -> Command {
 
 /// The variable of a header: `trace-id` is in `PANDO_HEADER_TRACE_ID`.
 fn variable(header: &str) -> String {
-    let name = header.chars().map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' });
+    let name = header.chars().map(|c| {
+        if c.is_ascii_alphanumeric() {
+            c.to_ascii_uppercase()
+        } else {
+            '_'
+        }
+    });
     format!("PANDO_HEADER_{}", name.collect::<String>())
 }
 
@@ -135,7 +172,11 @@ fn describe(status: ExitStatus, last_lines: &str) -> String {
     // The last lines say more than the first ones.
     let from = last_lines.ceil_char_boundary((last_lines.len() + how.len() + 2).saturating_sub(MAX_FAILURE));
     let last_lines = &last_lines[from..];
-    if last_lines.is_empty() { how } else { format!("{how}: {last_lines}") }
+    if last_lines.is_empty() {
+        how
+    } else {
+        format!("{how}: {last_lines}")
+    }
 }
 
 #[cfg(test)]
@@ -152,11 +193,22 @@ mod tests {
     async fn reporting(command: &[&str], payload: &str, report: impl Fn()) -> Handled {
         let _alone = OWN_CHILDREN.lock().await;
         let headers = Headers::from([("Trace_Id".into(), "t6".into()), ("trace-id".into(), "t7".into())]);
-        let message = Message { id: "m1".into(), attempt: 2, life: 1, payload: payload.into(), headers };
+        let message = Message {
+            id: "m1".into(),
+            attempt: 2,
+            life: 1,
+            payload: payload.into(),
+            headers,
+        };
         let mut delivery = Delivery::new(message);
         (delivery.details.asked, delivery.key, delivery.state) = (true, Some("alice".into()), Some("7".into()));
-        run(&command.iter().map(ToString::to_string).collect::<Vec<_>>(), &delivery, &Cancellations::default(), report)
-            .await
+        run(
+            &command.iter().map(ToString::to_string).collect::<Vec<_>>(),
+            &delivery,
+            &Cancellations::default(),
+            report,
+        )
+        .await
     }
 
     async fn handled(script: &str, payload: &str) -> Handled {
@@ -173,7 +225,10 @@ mod tests {
     async fn the_output_of_a_command_is_the_reply() {
         let script = "printf '%s %s %s ' $PANDO_MESSAGE_ID $PANDO_ATTEMPT $PANDO_HEADER_TRACE_ID; cat";
         assert_eq!(handled(script, "hello").await, done("m1 2 t7 hello"));
-        assert_eq!(handled("printf %s $PANDO_HEADERS", "").await, done(r#"{"Trace_Id":"t6","trace-id":"t7"}"#));
+        assert_eq!(
+            handled("printf %s $PANDO_HEADERS", "").await,
+            done(r#"{"Trace_Id":"t6","trace-id":"t7"}"#)
+        );
         let large = "x".repeat(MAX_PAYLOAD);
         assert_eq!(handled("true", &large).await, done(""), "it need not read its input");
         assert!(handled("cat", &large).await == done(&large));
@@ -184,41 +239,66 @@ mod tests {
     async fn the_exit_code_of_a_command_says_what_becomes_of_the_message() {
         let exit = async |code| handled(&format!("echo one >&2; printf two >&2; exit {code}"), "").await;
         let retry = |error: &str| Handled::Failed(Failure::retry(error));
-        assert_eq!(exit(65).await, Handled::Failed(Failure::reject("exit code 65: one\ntwo")));
+        assert_eq!(
+            exit(65).await,
+            Handled::Failed(Failure::reject("exit code 65: one\ntwo"))
+        );
         assert_eq!(exit(75).await, retry("exit code 75: one\ntwo"));
         assert_eq!(exit(126).await, Handled::Broken("exit code 126: two".into()));
         assert_eq!(exit(127).await, Handled::Broken("exit code 127: two".into()));
-        assert!(matches!(reporting(&["/no/such/program"], "", || ()).await, Handled::NotStarted(_)));
+        assert!(matches!(
+            reporting(&["/no/such/program"], "", || ()).await,
+            Handled::NotStarted(_)
+        ));
         assert_eq!(handled("kill -9 $$", "").await, retry("signal 9"));
         let last: Vec<_> = (31..=50).map(|number: u32| number.to_string()).collect();
-        assert_eq!(handled("seq 50 >&2; exit 1", "").await, retry(&format!("exit code 1: {}", last.join("\n"))));
+        assert_eq!(
+            handled("seq 50 >&2; exit 1", "").await,
+            retry(&format!("exit code 1: {}", last.join("\n")))
+        );
     }
 
     #[tokio::test]
     async fn state_follow_ups_and_a_retry_delay_go_through_files() {
         assert_eq!(handled("printf $PANDO_KEY; cat $PANDO_STATE", "").await, done("alice7"));
         let script = r#"printf 8 > $PANDO_STATE; for to in a b; do echo "{\"to\":\"t/$to\"}" >> $PANDO_SEND; done"#;
-        let Handled::Done(effects) = handled(script, "").await else { panic!("not done") };
+        let Handled::Done(effects) = handled(script, "").await else {
+            panic!("not done")
+        };
         assert_eq!(effects.state, StateChange::Replace("8".into()));
-        assert_eq!(effects.follow_ups.iter().map(|one| one.to.as_str()).collect::<Vec<_>>(), ["/t/a", "/t/b"]);
+        assert_eq!(
+            effects.follow_ups.iter().map(|one| one.to.as_str()).collect::<Vec<_>>(),
+            ["/t/a", "/t/b"]
+        );
         let emptied = handled(": > $PANDO_STATE", "").await;
         assert!(matches!(emptied, Handled::Done(effects) if effects.state == StateChange::Delete));
         let later = Failure::retry_after(Duration::from_secs(30), "exit code 75");
-        assert_eq!(handled("echo 30s > $PANDO_RETRY_AFTER; exit 75", "").await, Handled::Failed(later));
+        assert_eq!(
+            handled("echo 30s > $PANDO_RETRY_AFTER; exit 75", "").await,
+            Handled::Failed(later)
+        );
         for (script, expected, is_rejection) in [
             ("seq 20000 > $PANDO_STATE", "PANDO_STATE", true),
             ("echo hello > $PANDO_SEND", "PANDO_SEND", true),
             ("echo soon > $PANDO_RETRY_AFTER; exit 1", "not a duration", false),
         ] {
-            let Handled::Failed(failure) = handled(script, "").await else { panic!("{script} did not fail") };
-            assert!(failure.error().contains(expected) && failure.is_rejection() == is_rejection, "{failure:?}");
+            let Handled::Failed(failure) = handled(script, "").await else {
+                panic!("{script} did not fail")
+            };
+            assert!(
+                failure.error().contains(expected) && failure.is_rejection() == is_rejection,
+                "{failure:?}"
+            );
         }
     }
 
     #[tokio::test]
     async fn a_background_process_that_holds_the_pipes_does_not_delay_the_result() {
         let folder = tempfile::tempdir().unwrap();
-        let script = format!("exec 3<&0; while test -d {:?}; do sleep 0.1; done & echo ok", folder.path());
+        let script = format!(
+            "exec 3<&0; while test -d {:?}; do sleep 0.1; done & echo ok",
+            folder.path()
+        );
         assert_eq!(handled(&script, &"x".repeat(MAX_PAYLOAD)).await, done("ok\n"));
     }
 
@@ -226,8 +306,10 @@ mod tests {
     async fn touching_or_writing_the_progress_file_is_reported() {
         for way in ["touch", "echo >", "echo half >>"] {
             let folder = tempfile::tempdir().unwrap();
-            let script =
-                format!("{way} $PANDO_PROGRESS || exit; while test -d {:?}; do sleep 0.05; done", folder.path());
+            let script = format!(
+                "{way} $PANDO_PROGRESS || exit; while test -d {:?}; do sleep 0.05; done",
+                folder.path()
+            );
             let release = || _ = std::fs::remove_dir(folder.path());
             assert_eq!(reporting(&["sh", "-c", &script], "", release).await, done(""));
         }

@@ -30,7 +30,9 @@ impl MemoryFile {
     pub fn read(&self, most: usize) -> io::Result<Vec<u8>> {
         let length = self.0.metadata()?.len();
         if length > most as u64 {
-            return Err(io::Error::other(format!("it has {length} bytes, and at most {most} are allowed")));
+            return Err(io::Error::other(format!(
+                "it has {length} bytes, and at most {most} are allowed"
+            )));
         }
         let mut bytes = vec![0; length as usize];
         self.0.read_exact_at(&mut bytes, 0)?;

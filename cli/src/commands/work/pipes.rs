@@ -48,7 +48,11 @@ impl HandlerPipes {
     /// Takes the pipes of `child`. Panics if it has none.
     pub fn of(child: &mut Child, is_asked: bool) -> Self {
         let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).expect("piped output");
-        let stderr = ErrorLines { pipe: BufReader::new(stderr), unfinished: Vec::new(), last: VecDeque::new() };
+        let stderr = ErrorLines {
+            pipe: BufReader::new(stderr),
+            unfinished: Vec::new(),
+            last: VecDeque::new(),
+        };
         Self {
             stdout,
             reply: Vec::new(),
@@ -63,7 +67,9 @@ impl HandlerPipes {
         let stdout = async {
             while let Ok(length @ 1..) = (&mut self.stdout).take(self.reply_room).read_buf(&mut self.reply).await {
                 self.reply_room -= length as u64;
-                self.log.iter_mut().for_each(|log| log.write(&self.reply[self.reply.len() - length..]));
+                self.log
+                    .iter_mut()
+                    .for_each(|log| log.write(&self.reply[self.reply.len() - length..]));
             }
             let mut rest = vec![0; 8 << 10];
             while let Ok(length @ 1..) = self.stdout.read(&mut rest).await {
@@ -81,8 +87,14 @@ impl HandlerPipes {
             stderr::pass_on(b"\n");
         }
         self.stderr.end_line();
-        self.log.iter_mut().filter(|log| log.is_within_line).for_each(|log| log.write(b"\n"));
-        let output = (std::mem::take(&mut self.reply), self.stderr.last.make_contiguous().join("\n"));
+        self.log
+            .iter_mut()
+            .filter(|log| log.is_within_line)
+            .for_each(|log| log.write(b"\n"));
+        let output = (
+            std::mem::take(&mut self.reply),
+            self.stderr.last.make_contiguous().join("\n"),
+        );
         // A background process would die of SIGPIPE if it wrote to a closed pipe.
         if is_open && let Ok(permit) = LEFT_OPEN.try_acquire() {
             self.reply_room = 0;

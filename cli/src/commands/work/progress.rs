@@ -35,7 +35,11 @@ impl ProgressFile {
         let mut reported = self.created;
         while !is_cancelled() {
             tokio::time::sleep(INTERVAL).await;
-            if file.metadata().and_then(|file| file.modified()).is_ok_and(|at| at != reported) {
+            if file
+                .metadata()
+                .and_then(|file| file.modified())
+                .is_ok_and(|at| at != reported)
+            {
                 // Text that the handler appends would use up memory.
                 _ = file.set_len(0);
                 reported = SystemTime::now();

@@ -35,7 +35,15 @@ impl LogCollector {
     pub fn start(request: LogRequest, nodes: LogNodes) -> Self {
         let (began, next_poll) = (UNIX_EPOCH.elapsed().unwrap_or_default(), Instant::now());
         let (asked, sources, merge) = Default::default();
-        let mut collector = Self { request, nodes, began, asked, next_poll, sources, merge };
+        let mut collector = Self {
+            request,
+            nodes,
+            began,
+            asked,
+            next_poll,
+            sources,
+            merge,
+        };
         collector.ask_new_nodes(false);
         collector
     }
@@ -62,7 +70,12 @@ impl LogCollector {
 
     fn ask_new_nodes(&mut self, is_late: bool) {
         self.next_poll = Instant::now() + NEW_NODES_EVERY;
-        let names = self.request.options.node.clone().map_or_else(|| self.nodes.names(), |only| [only].into());
+        let names = self
+            .request
+            .options
+            .node
+            .clone()
+            .map_or_else(|| self.nodes.names(), |only| [only].into());
         for name in names.into_iter().filter(|name| self.asked.insert(name.clone())) {
             let mut request = self.request.clone();
             if let Some(resume) = &mut request.options.resume {

@@ -28,7 +28,11 @@ struct Feed {
 impl Merge {
     /// Adds a feed. A feed that never ends needs `awaited_until`.
     pub fn add(&mut self, blocks: mpsc::Receiver<Vec<Item>>, awaited_until: Option<Instant>) {
-        self.feeds.push(Feed { blocks, items: VecDeque::new(), awaited_until });
+        self.feeds.push(Feed {
+            blocks,
+            items: VecDeque::new(),
+            awaited_until,
+        });
     }
 
     /// The next items, or `None` when all feeds have ended. This is cancel-safe.
@@ -36,8 +40,19 @@ impl Merge {
         self.fill().await;
         let mut merged = Vec::new();
         // Notes have no time and go first.
-        let time = |feed: &&mut Feed| if let Some(Item::Log(line)) = feed.items.front() { Some(line.at) } else { None };
-        while let Some(oldest) = self.feeds.iter_mut().filter(|feed| !feed.items.is_empty()).min_by_key(time) {
+        let time = |feed: &&mut Feed| {
+            if let Some(Item::Log(line)) = feed.items.front() {
+                Some(line.at)
+            } else {
+                None
+            }
+        };
+        while let Some(oldest) = self
+            .feeds
+            .iter_mut()
+            .filter(|feed| !feed.items.is_empty())
+            .min_by_key(time)
+        {
             merged.extend(oldest.items.pop_front());
             if oldest.items.is_empty() {
                 oldest.awaited_until = oldest.awaited_until.map(|until| until.max(Instant::now() + NEXT_BLOCK));
@@ -112,7 +127,10 @@ mod tests {
             });
             feed
         };
-        let mut merge = merge_of(vec![feed(&[&[1, 2], &[3], &[7]]), feed(&[]), feed(&[&[4, 5], &[6, 8]])], None);
+        let mut merge = merge_of(
+            vec![feed(&[&[1, 2], &[3], &[7]]), feed(&[]), feed(&[&[4, 5], &[6, 8]])],
+            None,
+        );
         let mut all = Vec::new();
         while let Some(items) = merge.next().await {
             all.extend(items);

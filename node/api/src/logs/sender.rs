@@ -48,7 +48,11 @@ pub struct LogSender {
 
 impl LogSender {
     pub fn new(stream: IncomingStream, is_older: bool) -> Self {
-        Self { stream, is_older, is_finished: false }
+        Self {
+            stream,
+            is_older,
+            is_finished: false,
+        }
     }
 
     /// Sends the lines of this node.
@@ -91,7 +95,11 @@ impl LogSender {
         };
         while let Some(mut items) = lines.next().await? {
             if self.is_older {
-                items = items.into_iter().filter_map(&mut for_older).map(PeerItem::Line).collect();
+                items = items
+                    .into_iter()
+                    .filter_map(&mut for_older)
+                    .map(PeerItem::Line)
+                    .collect();
             }
             self.stream.writer.send_all(&items).await?;
         }
@@ -112,5 +120,10 @@ impl Drop for LogSender {
 /// The line for an older receiver. Its text says if it continues.
 fn marked(line: LogLine) -> LogLine {
     let mark = if line.continues { CONTINUES_MARK } else { "" };
-    LogLine { line: line.line + mark, continues: false, position: None, ..line }
+    LogLine {
+        line: line.line + mark,
+        continues: false,
+        position: None,
+        ..line
+    }
 }

@@ -52,9 +52,13 @@ impl LogNodes {
     }
 
     fn is_up(&self, node: &NodeName) -> bool {
-        self.control
-            .as_ref()
-            .is_some_and(|control| control.cluster().nodes.get(node).is_some_and(|node| node.current.is_some()))
+        self.control.as_ref().is_some_and(|control| {
+            control
+                .cluster()
+                .nodes
+                .get(node)
+                .is_some_and(|node| node.current.is_some())
+        })
     }
 }
 
@@ -83,7 +87,16 @@ enum SourceError {
 
 impl LogSource {
     pub fn new(name: NodeName, nodes: LogNodes, progress: LogProgress, blocks: mpsc::Sender<Vec<Item>>) -> Self {
-        Self { name, nodes, progress, blocks, block: Vec::new(), has_answered: false, has_gap: false, warning: None }
+        Self {
+            name,
+            nodes,
+            progress,
+            blocks,
+            block: Vec::new(),
+            has_answered: false,
+            has_gap: false,
+            warning: None,
+        }
     }
 
     /// Passes the lines on, and returns the name of the node if some are missing. A followed node that goes away is
@@ -95,7 +108,10 @@ impl LogSource {
             let follow = request.follow;
             self.has_answered = false;
             let read = match self.name == self.nodes.own {
-                true => self.read_here(request).await.map_err(|error| SourceError::Unreadable(error.to_string())),
+                true => self
+                    .read_here(request)
+                    .await
+                    .map_err(|error| SourceError::Unreadable(error.to_string())),
                 false => self.read_there(request).await,
             };
             let is_silent = matches!(read, Err(SourceError::Lost)) && !self.has_answered;
@@ -130,7 +146,11 @@ impl LogSource {
         let mut reader = self.ask(request).await.ok_or(SourceError::Lost)?;
         let mut bytes = 0;
         loop {
-            let ready = if bytes < BLOCK_BYTES { reader.next::<PeerItem>().now_or_never() } else { None };
+            let ready = if bytes < BLOCK_BYTES {
+                reader.next::<PeerItem>().now_or_never()
+            } else {
+                None
+            };
             let item = match ready {
                 Some(item) => Some(item),
                 None => {
@@ -148,18 +168,43 @@ impl LogSource {
                 Some(Ok(None)) => return if is_too_old { Err(SourceError::TooOld) } else { Ok(()) },
                 Some(Ok(Some(PeerItem::Failed(why)))) => return Err(SourceError::Unreadable(why)),
                 Some(Ok(Some(item))) => {
-                    bytes += size_of::<Item>() + if let PeerItem::Line(line) = &item { line.line.len() } else { 0 };
+                    bytes += size_of::<Item>()
+                        + if let PeerItem::Line(line) = &item {
+                            line.line.len()
+                        } else {
+                            0
+                        };
                     self.receive(item);
                 }
             }
         }
     }
 
-    async fn ask(&self, LogRequest { path, tail, follow, options }: LogRequest) -> Option<FrameReader> {
+    async fn ask(
+        &self,
+        LogRequest {
+            path,
+            tail,
+            follow,
+            options,
+        }: LogRequest,
+    ) -> Option<FrameReader> {
         let address = self.nodes.address(&self.name)?;
-        let (mut writer, reader) =
-            self.nodes.peers.open(Lane::Bulk, Channel::Peer, &self.name, &address, DIAL_LIMIT).await.ok()?;
-        writer.send(&PeerCall::Logs { path, tail, follow, options: Some(options) }).await.ok()?;
+        let (mut writer, reader) = self
+            .nodes
+            .peers
+            .open(Lane::Bulk, Channel::Peer, &self.name, &address, DIAL_LIMIT)
+            .await
+            .ok()?;
+        writer
+            .send(&PeerCall::Logs {
+                path,
+                tail,
+                follow,
+                options: Some(options),
+            })
+            .await
+            .ok()?;
         writer.finish();
         Some(reader)
     }
@@ -168,7 +213,10 @@ impl LogSource {
         (self.has_answered, self.warning) = (true, None);
         let item = match item {
             PeerItem::Line(line) => Item::Log(line),
-            PeerItem::Start(positions) => Item::LogStart { node: self.name.clone(), positions },
+            PeerItem::Start(positions) => Item::LogStart {
+                node: self.name.clone(),
+                positions,
+            },
             PeerItem::Note(note) => Item::Note(note),
             PeerItem::Missing(why) | PeerItem::Failed(why) => {
                 self.has_gap = true;

@@ -18,7 +18,10 @@ async fn slow_clients_lose_their_turns_and_only_work_that_has_not_begun_is_refus
         turns.push(reads.turn_for_log().await.unwrap());
     }
     assert_eq!(began.elapsed(), TRANSFER_TURN);
-    assert_eq!(reads.turn_for_log().await.err(), Some(Busy("it is sending too many large answers".into())));
+    assert_eq!(
+        reads.turn_for_log().await.err(),
+        Some(Busy("it is sending too many large answers".into()))
+    );
     assert_eq!(began.elapsed(), TRANSFER_TURN + QUEUE_LIMIT);
     assert_eq!(reads.turn(began).await.during(async { "sent" }).await, "sent");
 }

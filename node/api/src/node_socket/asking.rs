@@ -36,7 +36,11 @@ pub(super) async fn ask(
         ))
     })??;
     let id = taken.accepted.ids.concat();
-    let awaited = AwaitedReply { of, number: taken.number, by: outbox.reply_name.clone() };
+    let awaited = AwaitedReply {
+        of,
+        number: taken.number,
+        by: outbox.reply_name.clone(),
+    };
     // Attempts that ended before this request do not count for `fail_fast`.
     let mut tolerated = (taken.accepted.duplicates == 0).then_some(0);
     let (mut pause, mut seen) = (SHORTEST_PAUSE, None);
@@ -44,7 +48,10 @@ pub(super) async fn ask(
         // The watch reports only the end of a message, and not its attempts.
         let watched = match fail_fast {
             true => None,
-            false => timeout_at(deadline, outbox.state.replies.ended(awaited.clone())).await.ok().flatten(),
+            false => timeout_at(deadline, outbox.state.replies.ended(awaited.clone()))
+                .await
+                .ok()
+                .flatten(),
         };
         let asked = match watched {
             Some(asked) => Some(asked),
@@ -82,9 +89,15 @@ pub(super) async fn ask(
 async fn fetch(outbox: Arc<Outbox>, awaited: AwaitedReply) -> Result<Option<Asked>, SendError> {
     let _turn = outbox.fetches.acquire().await;
     let AwaitedReply { of, number, by } = awaited;
-    let call = Call::Read { query: Query::Asked { of, number, by }, freshness: Freshness::Linearizable };
+    let call = Call::Read {
+        query: Query::Asked { of, number, by },
+        freshness: Freshness::Linearizable,
+    };
     match outbox.state.api.own_reply(call).await.map_err(SendError::from) {
-        Ok(Reply::Found { found: Found::Asked(asked), view }) => Ok(view.confirmed.then_some(asked)),
+        Ok(Reply::Found {
+            found: Found::Asked(asked),
+            view,
+        }) => Ok(view.confirmed.then_some(asked)),
         Ok(_) => Err(mismatch().into()),
         Err(error) if error.kind == ErrorKind::Unavailable => Ok(None),
         Err(error) => Err(error),

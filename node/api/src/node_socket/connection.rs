@@ -91,8 +91,19 @@ pub(super) async fn serve(
 impl Connection {
     /// Handles the requests. Returns the error that ends the connection, if any.
     async fn converse(&mut self, unknown: Option<OwnedSemaphorePermit>, state: &Arc<SocketState>) -> Option<SendError> {
-        let Self { reader, writer, hello, line, unwritten, unanswered } = self;
-        let (run, _connection) = match state.handover.run_until_cancelled(recognize(reader, hello, state)).await? {
+        let Self {
+            reader,
+            writer,
+            hello,
+            line,
+            unwritten,
+            unanswered,
+        } = self;
+        let (run, _connection) = match state
+            .handover
+            .run_until_cancelled(recognize(reader, hello, state))
+            .await?
+        {
             Ok(known) => known,
             Err(error) => return Some(error),
         };
@@ -104,7 +115,9 @@ impl Connection {
         let (opened, open) = mpsc::unbounded_channel();
         let mut last_error = None;
         let reading = async {
-            last_error = read_requests(reader, line, unanswered, &outbox, &problems, &mut queues, opened).await.err();
+            last_error = read_requests(reader, line, unanswered, &outbox, &problems, &mut queues, opened)
+                .await
+                .err();
             until_hangup(reader.get_ref().get_ref().1).await;
         };
         tokio::select! {
@@ -123,7 +136,11 @@ impl Connection {
         let unread = [self.hello, self.line, buffered, rest(&inherited)].concat();
         let mut unwritten = rest(&self.unwritten);
         self.unanswered.give_up(&mut unwritten);
-        Some(PausedConnection { stream: reader.reunite(self.writer).ok()?.into_std().ok()?, unread, unwritten })
+        Some(PausedConnection {
+            stream: reader.reunite(self.writer).ok()?.into_std().ok()?,
+            unread,
+            unwritten,
+        })
     }
 }
 
@@ -179,7 +196,11 @@ async fn read_requests(
             continue;
         }
         let parse = || Request::parse(&line);
-        let parsed = if long_line.is_some() { block_in_place(parse) } else { parse() };
+        let parsed = if long_line.is_some() {
+            block_in_place(parse)
+        } else {
+            parse()
+        };
         // The waits below depend on this child, so they must not hold up the long lines of others.
         drop((line, long_line));
         if let Ok((reference, _)) | Err((Some(reference), _)) = &parsed {
@@ -191,11 +212,17 @@ async fn read_requests(
             Ok((_, Request::Problems)) => OPEN_MESSAGES / 4,
             _ => 1,
         };
-        let place = open_messages.clone().acquire_many_owned(count.clamp(1, OPEN_MESSAGES) as u32).await;
+        let place = open_messages
+            .clone()
+            .acquire_many_owned(count.clamp(1, OPEN_MESSAGES) as u32)
+            .await;
         let (reference, response) = match parsed {
             Ok((reference, Request::Send { to, messages, when })) => {
                 let queued = outbox.push(to, messages, when, false, queues).await;
-                (reference, async move { queued.outcome().await.map(|taken| Response::Sent(taken.accepted)) }.boxed())
+                (
+                    reference,
+                    async move { queued.outcome().await.map(|taken| Response::Sent(taken.accepted)) }.boxed(),
+                )
             }
             Ok((reference, Request::Ask { to, message, options })) => {
                 let queued = outbox.push(to.clone(), vec![message], None, true, queues).await;
@@ -220,15 +247,22 @@ async fn read_line<'s>(
     long_lines: &'s Semaphore,
 ) -> Result<Option<SemaphorePermit<'s>>, SendError> {
     let refused = |why: String| ErrorKind::Refused.because(format!("the line is refused: {why}"));
-    reader.take(LARGE as u64).read_until(b'\n', line).await.map_err(|error| refused(error.to_string()))?;
+    reader
+        .take(LARGE as u64)
+        .read_until(b'\n', line)
+        .await
+        .map_err(|error| refused(error.to_string()))?;
     if line.len() < LARGE || line.ends_with(b"\n") {
         return Ok(None);
     }
     let place = long_lines.acquire().await.ok();
-    timeout(LONG_LINE_LIMIT, reader.take((MAX_LINE - LARGE) as u64).read_until(b'\n', line))
-        .await
-        .map_err(|_| refused(format!("its end did not come within {LONG_LINE_LIMIT:?}")))?
-        .map_err(|error| refused(error.to_string()))?;
+    timeout(
+        LONG_LINE_LIMIT,
+        reader.take((MAX_LINE - LARGE) as u64).read_until(b'\n', line),
+    )
+    .await
+    .map_err(|_| refused(format!("its end did not come within {LONG_LINE_LIMIT:?}")))?
+    .map_err(|error| refused(error.to_string()))?;
     if line.len() == MAX_LINE && !line.ends_with(b"\n") {
         return Err(refused(format!("it has more than {MAX_LINE} bytes: split the request")));
     }
@@ -258,7 +292,11 @@ async fn write_responses(
         while let Some((reference, response)) = next {
             response.write(Some(reference), &mut lines);
             unanswered.remove(reference);
-            next = if lines.len() < LARGE { open.next().now_or_never().flatten() } else { None };
+            next = if lines.len() < LARGE {
+                open.next().now_or_never().flatten()
+            } else {
+                None
+            };
         }
         *unwritten = Cursor::new(lines);
     }
@@ -266,7 +304,11 @@ async fn write_responses(
 
 /// Returns once the child can read no more responses.
 async fn until_hangup(socket: &OwnedReadHalf) {
-    while socket.ready(Interest::WRITABLE).await.is_ok_and(|ready| !ready.is_write_closed()) {
+    while socket
+        .ready(Interest::WRITABLE)
+        .await
+        .is_ok_and(|ready| !ready.is_write_closed())
+    {
         sleep(HANGUP_CHECK).await;
     }
 }

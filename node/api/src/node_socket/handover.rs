@@ -39,21 +39,42 @@ impl NodeSocket {
     /// Saves the socket for the next program.
     pub fn save(self, kept: &mut KeptDescriptors) -> SavedNodeSocket {
         let listener = kept.keep(self.listener);
-        let save = |PausedConnection { stream, unread, unwritten }| SavedConnection {
+        let save = |PausedConnection {
+                        stream,
+                        unread,
+                        unwritten,
+                    }| SavedConnection {
             stream: kept.keep(stream),
             unread,
             unwritten,
         };
-        SavedNodeSocket { listener, name: self.name, connections: self.paused.into_iter().map(save).collect() }
+        SavedNodeSocket {
+            listener,
+            name: self.name,
+            connections: self.paused.into_iter().map(save).collect(),
+        }
     }
 
     /// Takes over the socket of the previous program.
     pub fn resume(saved: SavedNodeSocket, inherited: &mut InheritedDescriptors) -> io::Result<Self> {
         let mut paused = Vec::new();
-        for SavedConnection { stream, unread, unwritten } in saved.connections {
-            paused.push(PausedConnection { stream: inherited.take(stream)?.into(), unread, unwritten });
+        for SavedConnection {
+            stream,
+            unread,
+            unwritten,
+        } in saved.connections
+        {
+            paused.push(PausedConnection {
+                stream: inherited.take(stream)?.into(),
+                unread,
+                unwritten,
+            });
         }
-        Ok(Self { listener: inherited.take(saved.listener)?.into(), name: saved.name, paused })
+        Ok(Self {
+            listener: inherited.take(saved.listener)?.into(),
+            name: saved.name,
+            paused,
+        })
     }
 }
 

@@ -82,7 +82,9 @@ impl Outbox {
         let digits = TokenHash::of(run.asks_as.as_str()).0.map(|byte| format!("{byte:02x}"))[..12].concat();
         Self {
             state,
-            reply_name: format!("child-{digits}").parse().expect("hexadecimal digits are allowed in a name"),
+            reply_name: format!("child-{digits}")
+                .parse()
+                .expect("hexadecimal digits are allowed in a name"),
             fetches: Semaphore::new(FETCHES),
             child: run.path,
             queued_bytes: Arc::new(Semaphore::new(QUEUED_BYTES)),
@@ -99,14 +101,31 @@ impl Outbox {
         is_ask: bool,
         tasks: &mut JoinSet<()>,
     ) -> Queued {
-        let weight = messages.iter().map(NewMessage::weight).sum::<u64>().max(MESSAGE_OVERHEAD);
+        let weight = messages
+            .iter()
+            .map(NewMessage::weight)
+            .sum::<u64>()
+            .max(MESSAGE_OVERHEAD);
         let bytes = weight.min(QUEUED_BYTES as u64) as u32;
         let own_permit = self.queued_bytes.clone().acquire_many_owned(bytes).await.ok();
         // An ask may wait for slow workers. Meanwhile it must not hold up other children, which may be those workers.
         let shared_bytes = if is_ask && bytes as usize <= LARGE { 0 } else { bytes };
-        let shared_permit = self.state.queued_bytes.clone().acquire_many_owned(shared_bytes).await.ok();
+        let shared_permit = self
+            .state
+            .queued_bytes
+            .clone()
+            .acquire_many_owned(shared_bytes)
+            .await
+            .ok();
         let (outcome, queued) = oneshot::channel();
-        let request = QueuedRequest { messages, when, is_ask, weight, outcome, _permits: [own_permit, shared_permit] };
+        let request = QueuedRequest {
+            messages,
+            when,
+            is_ask,
+            weight,
+            outcome,
+            _permits: [own_permit, shared_permit],
+        };
         let mut queues = self.queues();
         let queue = queues.entry(to.clone()).or_insert_with(|| MailboxQueue {
             waiting: VecDeque::new(),
@@ -196,8 +215,12 @@ impl Outbox {
                     // What is at least as large has no room either. Trying each would cost thousands of writes.
                     let (count, weight) = (part[0].messages.len(), part[0].weight);
                     // But a full mailbox admits a message for a key with state, so other keys are still tried.
-                    let refused_key =
-                        part[0].messages.first().and_then(NewMessage::key).filter(|_| count == 1).map(String::from);
+                    let refused_key = part[0]
+                        .messages
+                        .first()
+                        .and_then(NewMessage::key)
+                        .filter(|_| count == 1)
+                        .map(String::from);
                     let is_ordinary =
                         |message: &NewMessage| message.key().is_none() || message.key() == refused_key.as_deref();
                     let is_as_large = |other: &mut QueuedRequest| {
@@ -238,7 +261,10 @@ impl Outbox {
 impl QueuedRequest {
     /// Whether none of its keys is among `keys` yet. They are added.
     fn has_new_key(&self, keys: &mut BTreeSet<String>) -> bool {
-        self.messages.iter().filter_map(NewMessage::key).all(|key| keys.insert(key.to_owned()))
+        self.messages
+            .iter()
+            .filter_map(NewMessage::key)
+            .all(|key| keys.insert(key.to_owned()))
     }
 }
 
@@ -264,14 +290,20 @@ fn accept_all(requests: Vec<QueuedRequest>, sent: &Sent, mut place: Option<Owned
             } else {
                 (number, next, accepted.due) = (next, next + 1, sent.due);
             }
-            accepted.ids.push(message.id.as_deref().map_or_else(|| format!("#{number}"), String::from));
+            accepted
+                .ids
+                .push(message.id.as_deref().map_or_else(|| format!("#{number}"), String::from));
             index += 1;
         }
         if accepted.duplicates == sent.known.len() as u64 {
             accepted.known_as = sent.duplicates;
         }
         // The child may have given up.
-        _ = request.outcome.send(Ok(AcceptedRequest { accepted, number, _place: place.take() }));
+        _ = request.outcome.send(Ok(AcceptedRequest {
+            accepted,
+            number,
+            _place: place.take(),
+        }));
     }
 }
 
@@ -282,10 +314,16 @@ fn refuse_all(requests: impl IntoIterator<Item = QueuedRequest>, rejection: &Rej
 }
 
 fn is_unreachable(rejection: &Rejection) -> bool {
-    matches!(rejection, Rejection::NoLeader { .. } | Rejection::Busy { .. } | Rejection::Unknown)
+    matches!(
+        rejection,
+        Rejection::NoLeader { .. } | Rejection::Busy { .. } | Rejection::Unknown
+    )
 }
 
 fn not_tried() -> Rejection {
     let why = "an earlier message to this mailbox was not confirmed, so this one was not sent; send it again".into();
-    Rejection::NoLeader { waited: CHILD_RETRY_LIMIT, why }
+    Rejection::NoLeader {
+        waited: CHILD_RETRY_LIMIT,
+        why,
+    }
 }

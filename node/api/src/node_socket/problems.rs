@@ -31,11 +31,15 @@ impl ProblemReader {
             );
             return Err(ErrorKind::Forbidden.because(why));
         }
-        let call = Call::Read { query: Query::Problems(None), freshness: Freshness::Linearizable };
+        let call = Call::Read {
+            query: Query::Problems(None),
+            freshness: Freshness::Linearizable,
+        };
         let (mut problems, doubt) = match self.api.own_reply(call).await {
-            Ok(Reply::Found { found: Found::Problems(problems), view }) => {
-                (problems, (!view.confirmed).then(|| sentences::unconfirmed(&view)))
-            }
+            Ok(Reply::Found {
+                found: Found::Problems(problems),
+                view,
+            }) => (problems, (!view.confirmed).then(|| sentences::unconfirmed(&view))),
             Ok(_) => return Err(mismatch().into()),
             Err(refusal @ Rejection::Busy { .. }) => {
                 let mut problem =
@@ -48,6 +52,9 @@ impl ProblemReader {
         if let Some(why) = doubt.filter(|_| problems.iter().all(|problem| problem.kind != NO_LEADER)) {
             problems.insert(0, Problem::no_leader(why).began(Some(human::now())));
         }
-        Ok(Response::Problems { cluster: self.api.cluster.clone(), problems })
+        Ok(Response::Problems {
+            cluster: self.api.cluster.clone(),
+            problems,
+        })
     }
 }

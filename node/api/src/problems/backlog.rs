@@ -32,20 +32,35 @@ pub fn find(cluster: &Cluster, row: &MailboxRow) -> Option<Backlog> {
     let mut messages = cluster.mailbox(&row.path)?.messages.values().take(MOST_SKIPPED);
     let oldest =
         messages.find(|message| !matches!(message.state, State::Held(_) | State::Delayed(_) | State::Behind(_)))?;
-    let (age, due) = (cluster.head.now.saturating_sub(oldest.content.at), row.waiting.saturating_sub(row.delayed));
+    let (age, due) = (
+        cluster.head.now.saturating_sub(oldest.content.at),
+        row.waiting.saturating_sub(row.delayed),
+    );
     let outlook = outlook(age, due, row.enqueued_per_minute, row.done_per_minute)?;
-    let size = format!("The oldest of {} has waited for {}.", human::count(due, "message"), human::duration(age));
-    Some(Backlog { since: human::now().saturating_sub(age.as_millis() as u64), size, outlook })
+    let size = format!(
+        "The oldest of {} has waited for {}.",
+        human::count(due, "message"),
+        human::duration(age)
+    );
+    Some(Backlog {
+        since: human::now().saturating_sub(age.as_millis() as u64),
+        size,
+        outlook,
+    })
 }
 
 /// What happens if the rates of the last minute stay. It is `None` if that is no problem.
 fn outlook(age: Duration, due: u64, sent: u64, done: u64) -> Option<String> {
-    let needs = (due * 60).checked_div(done.saturating_sub(sent)).map(Duration::from_secs);
+    let needs = (due * 60)
+        .checked_div(done.saturating_sub(sent))
+        .map(Duration::from_secs);
     if age < HARMLESS_WAIT || (age < TOO_LONG && needs.is_some_and(|needs| needs <= TOO_LONG)) {
         return None;
     }
     let rates = format!("In the last minute, {sent} came in and the workers finished {done}.");
-    let without_new = (due * 60).checked_div(done).map(|seconds| human::duration(Duration::from_secs(seconds)));
+    let without_new = (due * 60)
+        .checked_div(done)
+        .map(|seconds| human::duration(Duration::from_secs(seconds)));
     let trend = if sent > done { "grows" } else { "does not shrink" };
     Some(match (needs, without_new) {
         (Some(needs), _) => format!("{rates} At that pace it is gone in {}.", human::duration(needs)),

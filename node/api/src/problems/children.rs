@@ -31,7 +31,12 @@ const DEPENDENCY_LIMIT: Duration = Duration::from_secs(30 * 60);
 
 pub(super) fn of_member(facts: &Facts<'_>, crashes: &mut CrashTimes, row: &TreeRow) -> Option<Problem> {
     let member = facts.cluster.member(&row.path).filter(|member| !member.removed)?;
-    let child = Child { facts, row, path: &row.path, member };
+    let child = Child {
+        facts,
+        row,
+        path: &row.path,
+        member,
+    };
     let problem = child.quarantined().or_else(|| child.unreachable()).or_else(|| {
         let found = jobs::of_job(facts, row, member)
             .or_else(|| child.stays_down())
@@ -74,7 +79,11 @@ impl Child<'_, '_> {
         if self.row.verdict != Verdict::Quarantined {
             return None;
         }
-        let severity = if self.member.conviction().is_some() { Critical } else { Warning };
+        let severity = if self.member.conviction().is_some() {
+            Critical
+        } else {
+            Warning
+        };
         let problem = self.explained("quarantined", severity, "is quarantined")?;
         Some(
             problem
@@ -84,23 +93,32 @@ impl Child<'_, '_> {
     }
 
     fn unreachable(&self) -> Option<Problem> {
-        let node = self.row.node.as_ref().filter(|_| self.row.state == State::Unreachable)?;
-        let problem =
-            self.problem("unreachable", Critical, "is unreachable").because(format!("its node {node} is silent"));
+        let node = self
+            .row
+            .node
+            .as_ref()
+            .filter(|_| self.row.state == State::Unreachable)?;
+        let problem = self
+            .problem("unreachable", Critical, "is unreachable")
+            .because(format!("its node {node} is silent"));
         Some(problem.began(self.began(EventKind::ChildUnreachable)))
     }
 
     fn stays_down(&self) -> Option<Problem> {
         let path = self.path;
-        let is_stopped_by_rule =
-            self.member.process().is_some_and(|process| process.phase == ProcessPhase::Down(DownReason::Rule));
+        let is_stopped_by_rule = self
+            .member
+            .process()
+            .is_some_and(|process| process.phase == ProcessPhase::Down(DownReason::Rule));
         let problem = match self.row.state {
             State::Failed => self
                 .problem("failed", Critical, "has failed")
                 .advising(format!("fix the cause, and run `pando restart {path}`")),
             _ if is_stopped_by_rule => self
                 .problem("stopped_by_rule", Warning, "was stopped by an on_exit rule")
-                .advising(format!("run `pando start {path}`, or confirm the stop with `pando stop {path}`")),
+                .advising(format!(
+                    "run `pando start {path}`, or confirm the stop with `pando stop {path}`"
+                )),
             _ => return None,
         };
         let last = report::explain(self.facts.cluster, path)?.last;
@@ -109,7 +127,10 @@ impl Child<'_, '_> {
     }
 
     fn suspected(&self) -> Option<Problem> {
-        self.member.fatal_runs.as_ref().and_then(|_| self.facts.cluster.suspicion(self.path))?;
+        self.member
+            .fatal_runs
+            .as_ref()
+            .and_then(|_| self.facts.cluster.suspicion(self.path))?;
         self.explained("takes_nodes_down", Critical, "is suspected of taking its nodes down")
     }
 
@@ -139,8 +160,9 @@ impl Child<'_, '_> {
 
     fn lacks_node(&self) -> Option<Problem> {
         let stored = self.facts.cluster.pending_at(self.path)?.waits_for.as_ref()?;
-        let problem =
-            self.problem("waiting", Warning, "cannot start yet").because(self.row.waiting.as_ref().unwrap_or(stored));
+        let problem = self
+            .problem("waiting", Warning, "cannot start yet")
+            .because(self.row.waiting.as_ref().unwrap_or(stored));
         Some(problem.advising("add or repair a node that can take it, or change its spec"))
     }
 
@@ -173,9 +195,11 @@ impl Child<'_, '_> {
             Stage::Ready { .. } => return None,
             Stage::Assigned if spec.has_files() => (run.since + run.delay, READY_LIMIT, "has had no process"),
             Stage::Assigned => (run.since + run.delay, START_LIMIT, "has had no process"),
-            Stage::Started { at, .. } => {
-                (at, READY_LIMIT.max(spec.ready_within().unwrap_or_default()), "has not become ready")
-            }
+            Stage::Started { at, .. } => (
+                at,
+                READY_LIMIT.max(spec.ready_within().unwrap_or_default()),
+                "has not become ready",
+            ),
         };
         let age = Some(self.facts.age(since)).filter(|age| *age >= limit)?;
         let cause = format!("its run on {node} {state} for {}", human::duration(age));
@@ -183,7 +207,10 @@ impl Child<'_, '_> {
     }
 
     fn slow_stop(&self, run: &Run) -> Option<Problem> {
-        let grace = match run.stop.map_or(self.member.process()?.spec.shutdown, |(_, shutdown)| shutdown) {
+        let grace = match run
+            .stop
+            .map_or(self.member.process()?.spec.shutdown, |(_, shutdown)| shutdown)
+        {
             Shutdown::Grace(grace) => grace,
             Shutdown::BrutalKill => Duration::ZERO,
             Shutdown::Infinity => LONGEST_GRACE,
@@ -203,16 +230,29 @@ impl Child<'_, '_> {
         {
             return None;
         }
-        let problem = self.problem("waiting", Warning, "cannot start yet").because(self.row.waiting.as_ref()?);
+        let problem = self
+            .problem("waiting", Warning, "cannot start yet")
+            .because(self.row.waiting.as_ref()?);
         Some(problem.began(Some(self.facts.wall_of(run.since))))
     }
 }
 
 /// Makes the end of a run the cause of a problem.
 pub(super) fn with_ending(problem: Problem, ending: Option<&Cause>) -> Problem {
-    let Some(Cause { path, message, stderr, .. }) = ending else { return problem };
-    let whose = if path.as_str() == problem.subject { String::new() } else { format!("{path}: ") };
-    let error = main_line(stderr).filter(|line| !message.contains(line)).map(|line| format!(" ({line})"));
+    let Some(Cause {
+        path, message, stderr, ..
+    }) = ending
+    else {
+        return problem;
+    };
+    let whose = if path.as_str() == problem.subject {
+        String::new()
+    } else {
+        format!("{path}: ")
+    };
+    let error = main_line(stderr)
+        .filter(|line| !message.contains(line))
+        .map(|line| format!(" ({line})"));
     let mut problem = problem.because(format!("{whose}{message}{}", error.unwrap_or_default()));
     problem.stderr.clone_from(stderr);
     problem

@@ -33,7 +33,8 @@ pub(super) struct CrashSeries<'a> {
 
 impl CrashTimes {
     pub fn forget_old(&mut self, facts: &Facts<'_>) {
-        self.0.retain(|_, times| times.last().is_some_and(|last| facts.since(*last) < LONGEST_GAP * 2));
+        self.0
+            .retain(|_, times| times.last().is_some_and(|last| facts.since(*last) < LONGEST_GAP * 2));
     }
 
     /// A stop ends a series, because an update or an operator may have removed the cause.
@@ -42,7 +43,11 @@ impl CrashTimes {
             return None;
         }
         let class = |entry: &HistoryEntry| entry.cause.outermost().map(|cause| cause.class);
-        let since_stop = member.history.iter().rev().take_while(|entry| class(entry) != Some(CauseClass::Stopped));
+        let since_stop = member
+            .history
+            .iter()
+            .rev()
+            .take_while(|entry| class(entry) != Some(CauseClass::Stopped));
         // The rules charge nobody if a child crashes while its dependency is updated.
         let may_be_excused = || row.verdict != Verdict::Looping && !facts.cluster.dependencies(&row.path).is_empty();
         let is_crash = |entry| class(entry).is_some_and(CauseClass::is_failure) && !may_be_excused();
@@ -63,7 +68,11 @@ impl CrashTimes {
         *times = times.range(oldest.first..).rev().take(TIMES_KEPT).copied().collect();
         let (since, gap) = loop_of(times, newest.last);
         let lasts = is_down_from_it || quiet_for < SINGLE_SHOWN_FOR.max(gap * 2);
-        lasts.then(|| CrashSeries { since, is_loop: !gap.is_zero(), cause: newest.cause.innermost() })
+        lasts.then(|| CrashSeries {
+            since,
+            is_loop: !gap.is_zero(),
+            cause: newest.cause.innermost(),
+        })
     }
 }
 

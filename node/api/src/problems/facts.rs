@@ -42,10 +42,20 @@ impl<'a> Facts<'a> {
         known_stops: &BTreeMap<Incarnation, Duration>,
     ) -> Self {
         let cluster = seen.cluster;
-        let stopping = cluster.members.values().filter_map(|member| member.run()).filter(|run| run.stopping.is_some());
+        let stopping = cluster
+            .members
+            .values()
+            .filter_map(|member| member.run())
+            .filter(|run| run.stopping.is_some());
         let since = |run| (run, known_stops.get(&run).copied().unwrap_or(cluster.head.now));
         let stopping_since = stopping.map(|run| since(run.incarnation)).collect();
-        Self { seen, cluster, last_panic, stopping_since, newest: OnceCell::new() }
+        Self {
+            seen,
+            cluster,
+            last_panic,
+            stopping_since,
+            newest: OnceCell::new(),
+        }
     }
 
     /// The newest event of this kind about a path or a node.
@@ -53,8 +63,15 @@ impl<'a> Facts<'a> {
         let newest = self.newest.get_or_init(|| {
             let mut newest = BTreeMap::<_, BTreeMap<_, _>>::new();
             for event in self.cluster.events.values() {
-                let subject = event.path.as_ref().map(Path::as_str).or(event.node.as_ref().map(NodeName::as_str));
-                newest.entry(subject.unwrap_or_default()).or_default().insert(event.kind, &**event);
+                let subject = event
+                    .path
+                    .as_ref()
+                    .map(Path::as_str)
+                    .or(event.node.as_ref().map(NodeName::as_str));
+                newest
+                    .entry(subject.unwrap_or_default())
+                    .or_default()
+                    .insert(event.kind, &**event);
             }
             newest
         });

@@ -24,11 +24,21 @@ pub(super) fn of_job(facts: &Facts<'_>, row: &TreeRow, member: &Member) -> Optio
 }
 
 fn failed(facts: &Facts<'_>, path: &Path, member: &Member) -> Problem {
-    let why = report::jobs(facts.cluster, Some(path)).pop().and_then(|job| job.problem);
+    let why = report::jobs(facts.cluster, Some(path))
+        .pop()
+        .and_then(|job| job.problem);
     let problem = Problem::new("job_failed", path, Critical, format!("{path} has failed"))
-        .advising(format!("read `pando logs {path}`; `pando job run {path}` runs it again"))
+        .advising(format!(
+            "read `pando logs {path}`; `pando job run {path}` runs it again"
+        ))
         .began(facts.time_of(EventKind::JobFailed, path));
-    match (member.last_cause().and_then(|chain| chain.innermost()).filter(|cause| cause.class.is_failure()), why) {
+    match (
+        member
+            .last_cause()
+            .and_then(|chain| chain.innermost())
+            .filter(|cause| cause.class.is_failure()),
+        why,
+    ) {
         (None, Some(why)) => problem.because(why),
         (ending, _) => with_ending(problem, ending),
     }
@@ -39,7 +49,9 @@ fn overdue(facts: &Facts<'_>, path: &Path, job: &JobState) -> Option<Problem> {
     Some(
         Problem::new("job_overdue", path, Critical, format!("{path} is overdue"))
             .because(cause)
-            .advising(format!("`pando explain {path}` says what it does; the key `timeout` ends a run that hangs"))
+            .advising(format!(
+                "`pando explain {path}` says what it does; the key `timeout` ends a run that hangs"
+            ))
             .began(Some(job.last_times[1])),
     )
 }
@@ -47,7 +59,9 @@ fn overdue(facts: &Facts<'_>, path: &Path, job: &JobState) -> Option<Problem> {
 /// Only an event tells that a job has skipped its times while the cluster was down.
 fn missed(facts: &Facts<'_>, path: &Path, job: &JobState) -> Option<Problem> {
     let event = facts.last_event(EventKind::ScheduleDisturbed, path.as_str())?;
-    let settled = job.last_success.max(facts.time_of(EventKind::TreeDeleted, &Path::root(&path.tree())));
+    let settled = job
+        .last_success
+        .max(facts.time_of(EventKind::TreeDeleted, &Path::root(&path.tree())));
     (Some(event.wall) > settled).then(|| {
         Problem::new("job_missed", path, Warning, format!("{path} has missed a run"))
             .because(event.sentence())

@@ -8,9 +8,15 @@ const COMPARED: usize = 200;
 
 /// One line that says why the last attempt failed.
 pub fn error_of(letter: &DeadLetter) -> &str {
-    let last = letter.failure_record.attempts.iter().rev().find(|attempt| attempt.how != AttemptEnd::Returned);
+    let last = letter
+        .failure_record
+        .attempts
+        .iter()
+        .rev()
+        .find(|attempt| attempt.how != AttemptEnd::Returned);
     let last = last.filter(|_| matches!(letter.kind, DeathKind::Attempts | DeathKind::Rejected));
-    last.and_then(|attempt| error_of_attempt(attempt)).unwrap_or(&letter.why)
+    last.and_then(|attempt| error_of_attempt(attempt))
+        .unwrap_or(&letter.why)
 }
 
 /// One line that says why an attempt failed.
@@ -40,7 +46,10 @@ mod tests {
 
     #[test]
     fn numbers_do_not_split_a_group() {
-        assert_eq!(group_of("order 7 has no address"), group_of("order 1234 has no address"));
+        assert_eq!(
+            group_of("order 7 has no address"),
+            group_of("order 1234 has no address")
+        );
         assert_ne!(group_of("order 7 has no address"), group_of("order 7 has no price"));
     }
 }

@@ -30,7 +30,11 @@ pub(super) struct TroubledWorkers {
 impl TroubledWorkers {
     pub fn add(&mut self, problem: Problem) {
         self.count += 1;
-        if self.worst.as_ref().is_none_or(|worst| problem.severity < worst.severity) {
+        if self
+            .worst
+            .as_ref()
+            .is_none_or(|worst| problem.severity < worst.severity)
+        {
             self.worst = Some(problem);
         }
     }
@@ -70,7 +74,11 @@ pub(super) fn of_all(facts: &Facts<'_>) -> Option<Problem> {
     let title = "All mailboxes together are running out of room".into();
     Some(
         Problem::new("mailbox_full", "cluster", severity_at(bytes * 100 / capacity)?, title)
-            .because(format!("they hold {} of {}", human::bytes(bytes), human::bytes(capacity)))
+            .because(format!(
+                "they hold {} of {}",
+                human::bytes(bytes),
+                human::bytes(capacity)
+            ))
             .advising("add workers, purge messages, delete state, or give the voters more memory"),
     )
 }
@@ -89,23 +97,41 @@ fn finding(row: &MailboxRow, kind: &str, severity: Severity, phrase: &str) -> Pr
 }
 
 fn failing(facts: &Facts<'_>, row: &MailboxRow, mailbox: &Mailbox) -> Option<Problem> {
-    let records = mailbox.messages.values().take(SEARCHED).filter_map(|message| message.failure_record.as_deref());
+    let records = mailbox
+        .messages
+        .values()
+        .take(SEARCHED)
+        .filter_map(|message| message.failure_record.as_deref());
     let records: Vec<&FailureRecord> = records.collect();
     let is_failure = |how| matches!(how, AttemptEnd::Failed | AttemptEnd::Crashed);
     let failures = |record: &FailureRecord| {
-        record.attempts.iter().filter(|one| one.life == record.life && is_failure(one.how)).count()
+        record
+            .attempts
+            .iter()
+            .filter(|one| one.life == record.life && is_failure(one.how))
+            .count()
     };
-    let repeated = records.iter().filter(|record| failures(record).max(record.charged as usize) >= REPEATED).count();
+    let repeated = records
+        .iter()
+        .filter(|record| failures(record).max(record.charged as usize) >= REPEATED)
+        .count();
     let sick = row.workers.iter().find(|worker| worker.sick);
     if repeated == 0 && sick.is_none() {
         return None;
     }
     let dead = mailbox.dead.get_max().map(|(_, letter)| &*letter.failure_record);
     let attempts = records.into_iter().chain(dead).flat_map(|record| &record.attempts);
-    let last = attempts.filter(|attempt| is_failure(attempt.how)).max_by_key(|attempt| attempt.ended);
+    let last = attempts
+        .filter(|attempt| is_failure(attempt.how))
+        .max_by_key(|attempt| attempt.ended);
     let event = sick.and_then(|worker| facts.last_event(EventKind::WorkerSick, worker.path.as_str()));
     let mut problem = match sick {
-        Some(_) => finding(row, "messages_failing", Critical, "fails on one message after the other"),
+        Some(_) => finding(
+            row,
+            "messages_failing",
+            Critical,
+            "fails on one message after the other",
+        ),
         None => finding(
             row,
             "messages_failing",
@@ -118,8 +144,10 @@ fn failing(facts: &Facts<'_>, row: &MailboxRow, mailbox: &Mailbox) -> Option<Pro
     } else if let Some(event) = event {
         problem.cause = event.sentence().into_owned();
     }
-    let action =
-        format!("fix the worker or what it depends on; `pando mailbox ls {} --messages` shows the errors", row.path);
+    let action = format!(
+        "fix the worker or what it depends on; `pando mailbox ls {} --messages` shows the errors",
+        row.path
+    );
     Some(problem.advising(action).began(event.map(|event| event.wall)))
 }
 
@@ -129,16 +157,25 @@ fn full(row: &MailboxRow, mailbox: &Mailbox) -> Option<Problem> {
     let severity = severity_at(percent).filter(|_| !row.closed)?;
     let state = mailbox.keys.state_bytes;
     let (most, action) = if state * 2 > row.bytes {
-        (format!(", and {} are the state of keys", human::bytes(state)), "delete state with `pando state`")
+        (
+            format!(", and {} are the state of keys", human::bytes(state)),
+            "delete state with `pando state`",
+        )
     } else if row.dead * 2 > stored {
-        (format!(", and {} are dead letters", row.dead), "redrive or purge the dead letters")
+        (
+            format!(", and {} are dead letters", row.dead),
+            "redrive or purge the dead letters",
+        )
     } else {
         (String::new(), "add workers")
     };
     let (bytes, max_bytes) = (human::bytes(row.bytes), human::bytes(row.max_bytes));
     Some(
         finding(row, "mailbox_full", severity, "is running out of room for messages")
-            .because(format!("it holds {stored} of {} messages and {bytes} of {max_bytes}{most}", row.max_messages))
+            .because(format!(
+                "it holds {stored} of {} messages and {bytes} of {max_bytes}{most}",
+                row.max_messages
+            ))
             .advising(format!("{action}, or raise the limits in the spec")),
     )
 }
@@ -160,15 +197,23 @@ fn stuck(facts: &Facts<'_>, row: &MailboxRow, mailbox: &Mailbox) -> Option<Probl
     }
     if let Some(why) = blockage(row) {
         row.oldest_ms.filter(|age| *age >= HARMLESS_BLOCK_MS)?;
-        let problem =
-            finding(row, "backlog", Warning, &format!("cannot deliver {}", count(row.waiting, "waiting message")));
+        let problem = finding(
+            row,
+            "backlog",
+            Warning,
+            &format!("cannot deliver {}", count(row.waiting, "waiting message")),
+        );
         let action = format!("`pando mailbox {}` shows its workers", row.path);
         return Some(problem.because(why).advising(action));
     }
     let backlog = backlog::find(facts.cluster, row)?;
     let problem = finding(row, "backlog", Warning, "has a backlog").began(Some(backlog.since));
     let cause = format!("{} {}", backlog.size, backlog.outlook.trim_end_matches('.'));
-    Some(problem.because(cause).advising("add workers, or find out why they are slow"))
+    Some(
+        problem
+            .because(cause)
+            .advising("add workers, or find out why they are slow"),
+    )
 }
 
 fn held_keys(row: &MailboxRow, mailbox: &Mailbox) -> Option<Problem> {
@@ -176,17 +221,28 @@ fn held_keys(row: &MailboxRow, mailbox: &Mailbox) -> Option<Problem> {
     Some(
         finding(row, "keys_held", Warning, &format!("has {}", count(held, "held key")))
             .because(format!("dead letters hold {} of {}", count(held, "key"), row.path))
-            .advising(format!("redrive or purge those dead letters; `pando state ls {}` names them", row.path)),
+            .advising(format!(
+                "redrive or purge those dead letters; `pando state ls {}` names them",
+                row.path
+            )),
     )
 }
 
 fn dead_letters(row: &MailboxRow, mailbox: &Mailbox) -> Option<Problem> {
     let (_, newest) = mailbox.dead.get_max()?;
     Some(
-        finding(row, "dead_letters", Warning, &format!("has {}", count(row.dead, "dead letter")))
-            .because(error_of(newest))
-            .advising(format!("redrive or purge them; `pando dead-letters ls {}` lists them", row.path))
-            .began(mailbox.dead.get_min().map(|(_, oldest)| oldest.wall)),
+        finding(
+            row,
+            "dead_letters",
+            Warning,
+            &format!("has {}", count(row.dead, "dead letter")),
+        )
+        .because(error_of(newest))
+        .advising(format!(
+            "redrive or purge them; `pando dead-letters ls {}` lists them",
+            row.path
+        ))
+        .began(mailbox.dead.get_min().map(|(_, oldest)| oldest.wall)),
     )
 }
 

@@ -97,7 +97,11 @@ impl ProblemMemory {
         list.listed.sort_by_key(|problem| problem.severity);
         let list = Arc::new(list);
         let took = began.elapsed().min(HIGHEST_COST);
-        *lock(&self.last) = Some(Review { list: list.clone(), ended: Instant::now(), took });
+        *lock(&self.last) = Some(Review {
+            list: list.clone(),
+            ended: Instant::now(),
+            took,
+        });
         list
     }
 
@@ -126,19 +130,36 @@ impl Past {
         before.retain(|_, known| !known.has_paused || facts.age(known.at) < RELAPSE_WITHIN);
         for problem in list.listed.iter_mut().chain(&mut list.hidden) {
             let known = before.remove(&problem.id);
-            let own = if problem.since == 0 { facts.seen.wall } else { problem.since };
+            let own = if problem.since == 0 {
+                facts.seen.wall
+            } else {
+                problem.since
+            };
             problem.since = known.as_ref().map_or(own, |known| known.problem.since);
             shorten(problem);
             let has_relapsed = known.is_some_and(|known| known.has_paused || known.has_relapsed);
-            let sighting =
-                Sighting { problem: problem.clone(), at: facts.cluster.head.now, has_paused: false, has_relapsed };
+            let sighting = Sighting {
+                problem: problem.clone(),
+                at: facts.cluster.head.now,
+                has_paused: false,
+                has_relapsed,
+            };
             self.problems.insert(problem.id.clone(), sighting);
         }
         for (id, known) in before {
-            let is_stopped = known.problem.path().is_some_and(|path| is_held_or_removed(facts.cluster, &path));
+            let is_stopped = known
+                .problem
+                .path()
+                .is_some_and(|path| is_held_or_removed(facts.cluster, &path));
             if WAVERING.contains(&known.problem.kind.as_str()) && !is_stopped && facts.age(known.at) < RELAPSE_WITHIN {
                 list.listed.extend(known.has_relapsed.then(|| known.problem.clone()));
-                self.problems.insert(id, Sighting { has_paused: true, ..known });
+                self.problems.insert(
+                    id,
+                    Sighting {
+                        has_paused: true,
+                        ..known
+                    },
+                );
             }
         }
     }

@@ -34,11 +34,20 @@ pub(super) fn of_cluster(facts: &Facts<'_>) -> Vec<Problem> {
             seen.own
         )));
     }
-    found.extend(seen.troubles.iter().map(|(trouble, since)| of_trouble(trouble).began(*since)));
+    found.extend(
+        seen.troubles
+            .iter()
+            .map(|(trouble, since)| of_trouble(trouble).began(*since)),
+    );
     for (token, trouble) in token_troubles::by_token(facts.cluster, seen.own, seen.wall) {
         found.push(Problem::new(&trouble.kind, &token.name, Warning, trouble.message).advising(trouble.advice));
     }
-    let recent = facts.cluster.events.values().rev().take_while(|event| facts.age(event.at) < PANIC_SHOWN_FOR);
+    let recent = facts
+        .cluster
+        .events
+        .values()
+        .rev()
+        .take_while(|event| facts.age(event.at) < PANIC_SHOWN_FOR);
     let recent: Vec<&Event> = recent.map(|event| &**event).collect();
     found.extend(elections(facts, &recent));
     found.extend(panic(facts, &recent));
@@ -55,12 +64,20 @@ fn of_trouble(trouble: &Trouble) -> Problem {
     };
     let problem =
         Problem::new(&trouble.kind, &trouble.node, severity, trouble.message.clone()).advising(&trouble.advice);
-    if matches!(kind, Some(DiskFull | DiskNearlyFull)) { problem.in_family("disk") } else { problem }
+    if matches!(kind, Some(DiskFull | DiskNearlyFull)) {
+        problem.in_family("disk")
+    } else {
+        problem
+    }
 }
 
 fn elections(facts: &Facts<'_>, recent: &[&Event]) -> Option<Problem> {
-    let is_restart =
-        |event: &&&Event| matches!(event.kind, EventKind::NodeLeaving | EventKind::NodeLeft | EventKind::NodeUp);
+    let is_restart = |event: &&&Event| {
+        matches!(
+            event.kind,
+            EventKind::NodeLeaving | EventKind::NodeLeft | EventKind::NodeUp
+        )
+    };
     let restarts: BTreeSet<Duration> = recent.iter().filter(is_restart).map(|event| event.at).collect();
     let counts = |event: &&&Event| {
         let around = event.at.saturating_sub(EXPLAINED_WITHIN)..event.at + EXPLAINED_WITHIN;
@@ -70,19 +87,26 @@ fn elections(facts: &Facts<'_>, recent: &[&Event]) -> Option<Problem> {
     };
     let count = recent.iter().filter(counts).count();
     (count > USUAL_ELECTIONS).then(|| {
-        Problem::new("elections", "cluster", Warning, "The leader changes again and again".into())
-            .because(format!("there were {count} elections in ten minutes"))
-            .advising(
-                "check the load, the disks and the network of the voters; if they are far apart, use `--network wan`",
-            )
+        Problem::new(
+            "elections",
+            "cluster",
+            Warning,
+            "The leader changes again and again".into(),
+        )
+        .because(format!("there were {count} elections in ten minutes"))
+        .advising("check the load, the disks and the network of the voters; if they are far apart, use `--network wan`")
     })
 }
 
 fn panic(facts: &Facts<'_>, recent: &[&Event]) -> Option<Problem> {
     let event = recent.iter().find(|event| event.kind == EventKind::RulePanicked);
-    let since = event.map(|event| event.wall).or(facts.last_panic.filter(|at| facts.since(*at) < PANIC_SHOWN_FOR))?;
-    let cause =
-        event.map_or("the log of each voter names the command that was skipped".into(), |event| event.sentence());
+    let since = event
+        .map(|event| event.wall)
+        .or(facts.last_panic.filter(|at| facts.since(*at) < PANIC_SHOWN_FOR))?;
+    let cause = event.map_or(
+        "the log of each voter names the command that was skipped".into(),
+        |event| event.sentence(),
+    );
     let problem = Problem::new("rule_panic", "cluster", Critical, "A rule of Pando has panicked".into());
     Some(
         problem
@@ -97,7 +121,12 @@ pub(super) fn of_nodes(facts: &Facts<'_>, stranded: &BTreeMap<NodeName, Vec<Path
     let mut found = Vec::new();
     for row in report::nodes(facts.cluster) {
         if matches!(row.state, NodeState::Down | NodeState::Unreachable) {
-            found.push(down(facts, &row.name, row.state, stranded.get(&row.name).map_or(&[], Vec::as_slice)));
+            found.push(down(
+                facts,
+                &row.name,
+                row.state,
+                stranded.get(&row.name).map_or(&[], Vec::as_slice),
+            ));
         } else {
             found.extend(lost_lately(facts, &row.name));
             found.extend(failed_start(facts, &row));
@@ -109,49 +138,89 @@ pub(super) fn of_nodes(facts: &Facts<'_>, stranded: &BTreeMap<NodeName, Vec<Path
 }
 
 fn voters<'a>(facts: &Facts<'a>) -> impl Iterator<Item = &'a NodeName> {
-    facts.cluster.head.leadership.members.iter().filter(|(_, votes)| **votes).map(|(name, _)| name)
+    facts
+        .cluster
+        .head
+        .leadership
+        .members
+        .iter()
+        .filter(|(_, votes)| **votes)
+        .map(|(name, _)| name)
 }
 
 fn down(facts: &Facts<'_>, name: &NodeName, state: NodeState, stranded: &[Path]) -> Problem {
     let events = [EventKind::NodeLost, EventKind::NodeLeft].map(|kind| facts.last_event(kind, name.as_str()));
     let event = events.into_iter().flatten().max_by_key(|event| event.number);
-    let mut cause =
-        event.map_or_else(|| "it has no session with the leader".into(), |event| event.sentence().into_owned());
+    let mut cause = event.map_or_else(
+        || "it has no session with the leader".into(),
+        |event| event.sentence().into_owned(),
+    );
     if !stranded.is_empty() {
         let named = Vec::from_iter(stranded.iter().take(NAMED).map(Path::as_str)).join(", ");
-        cause += &format!("; no other node runs {} of it ({named})", human::children(stranded.len()));
+        cause += &format!(
+            "; no other node runs {} of it ({named})",
+            human::children(stranded.len())
+        );
     }
     let is_voter = voters(facts).any(|voter| voter == name);
-    let is_up = |voter: &&NodeName| facts.cluster.nodes.get(*voter).is_some_and(|node| node.current.is_some());
+    let is_up = |voter: &&NodeName| {
+        facts
+            .cluster
+            .nodes
+            .get(*voter)
+            .is_some_and(|node| node.current.is_some())
+    };
     if is_voter && voters(facts).filter(is_up).count() <= voters(facts).count() / 2 + 1 {
         cause += "; the cluster cannot lose another voter";
     }
     let (word, action) = match state {
-        NodeState::Unreachable => {
-            ("unreachable", format!("bring {name} back; if its machine is gone, run `pando node remove {name} --dead`"))
-        }
-        _ if is_voter => {
-            ("down", format!("start {name} again soon, or replace it; the cluster needs a majority of its voters"))
-        }
-        _ => ("down", format!("start {name} again; if it is gone for good, run `pando node remove {name}`")),
+        NodeState::Unreachable => (
+            "unreachable",
+            format!("bring {name} back; if its machine is gone, run `pando node remove {name} --dead`"),
+        ),
+        _ if is_voter => (
+            "down",
+            format!("start {name} again soon, or replace it; the cluster needs a majority of its voters"),
+        ),
+        _ => (
+            "down",
+            format!("start {name} again; if it is gone for good, run `pando node remove {name}`"),
+        ),
     };
-    let severity = if is_voter || !stranded.is_empty() { Critical } else { Warning };
+    let severity = if is_voter || !stranded.is_empty() {
+        Critical
+    } else {
+        Warning
+    };
     let problem = Problem::new("node_down", name, severity, format!("Node {name} is {word}")).in_family("node");
-    problem.because(cause).advising(action).began(event.map(|event| event.wall))
+    problem
+        .because(cause)
+        .advising(action)
+        .began(event.map(|event| event.wall))
 }
 
 /// A node that is back stays a problem while placement avoids it for its loss. A flapping node thus has one problem.
 fn lost_lately(facts: &Facts<'_>, name: &NodeName) -> Option<Problem> {
     let now = facts.cluster.head.now;
-    let penalty = facts.cluster.nodes.get(name)?.penalty_at(now).filter(|penalty| penalty.losses > 0)?;
+    let penalty = facts
+        .cluster
+        .nodes
+        .get(name)?
+        .penalty_at(now)
+        .filter(|penalty| penalty.losses > 0)?;
     let event = facts.last_event(EventKind::NodeLost, name.as_str());
-    let title = format!("Node {name} is back, but was lost {}", human::count(penalty.losses.into(), "time"));
+    let title = format!(
+        "Node {name} is back, but was lost {}",
+        human::count(penalty.losses.into(), "time")
+    );
     let left = human::duration(penalty.setbacks.penalty_left(now));
     Some(
         Problem::new("node_lost", name, Warning, title)
             .in_family("node")
             .because(event.map_or(penalty.setbacks.why.as_str().into(), Event::sentence))
-            .advising(format!("its log says why; this ends in {left}, or with `pando node undrain {name}`"))
+            .advising(format!(
+                "its log says why; this ends in {left}, or with `pando node undrain {name}`"
+            ))
             .began(event.map(|event| event.wall)),
     )
 }
@@ -159,13 +228,25 @@ fn lost_lately(facts: &Facts<'_>, name: &NodeName) -> Option<Problem> {
 /// A failed start is a problem of the node only if the child has started on another one.
 fn failed_start(facts: &Facts<'_>, row: &NodeRow) -> Option<Problem> {
     let name = &row.name;
-    let runs_elsewhere =
-        |path| facts.cluster.run(path).is_some_and(|run| run.node != *name && run.stage != Stage::Assigned);
-    let failure = row.start_failures.iter().find(|failure| runs_elsewhere(&failure.path))?;
+    let runs_elsewhere = |path| {
+        facts
+            .cluster
+            .run(path)
+            .is_some_and(|run| run.node != *name && run.stage != Stage::Assigned)
+    };
+    let failure = row
+        .start_failures
+        .iter()
+        .find(|failure| runs_elsewhere(&failure.path))?;
     Some(
-        Problem::new("start_failed", name, Warning, format!("Node {name} could not start {}", failure.path))
-            .because(&failure.why)
-            .advising("give that node what the child needs, or keep the child away with `place.require`")
-            .began(Some(facts.seen.wall.saturating_sub(failure.since_ms))),
+        Problem::new(
+            "start_failed",
+            name,
+            Warning,
+            format!("Node {name} could not start {}", failure.path),
+        )
+        .because(&failure.why)
+        .advising("give that node what the child needs, or keep the child away with `place.require`")
+        .began(Some(facts.seen.wall.saturating_sub(failure.since_ms))),
     )
 }

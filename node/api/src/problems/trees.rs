@@ -34,7 +34,9 @@ pub(super) fn find(facts: &Facts<'_>, crashes: &mut CrashTimes) -> TreeProblems 
     // The client of a task sees how it ends.
     for tree in cluster.trees.values().filter(|tree| tree.abandon_after().is_none()) {
         for row in report::tree(cluster, Some(&Path::root(&tree.name))) {
-            let Some(problem) = children::of_member(facts, crashes, &row) else { continue };
+            let Some(problem) = children::of_member(facts, crashes, &row) else {
+                continue;
+            };
             let mailbox = cluster.process(&row.path).and_then(|_| cluster.mailbox_of(&row.path));
             if let Some(node) = lost_node_of(facts, &row) {
                 found.stranded.entry(node.clone()).or_default().push(row.path);
@@ -69,10 +71,21 @@ impl TreeProblems {
         let rest: usize = self.counts.iter().map(|count| count.saturating_sub(MOST_LISTED)).sum();
         if rest > 0 {
             // The severity is that of the worst problem that is left out.
-            let severity = if self.counts[Critical as usize] > MOST_LISTED { Critical } else { Warning };
-            let problem =
-                Problem::new(TOO_MANY, "cluster", severity, format!("The list leaves out {rest} of the problems"));
-            self.listed.insert(0, problem.advising("they probably share a cause; `pando tree` shows all children"));
+            let severity = if self.counts[Critical as usize] > MOST_LISTED {
+                Critical
+            } else {
+                Warning
+            };
+            let problem = Problem::new(
+                TOO_MANY,
+                "cluster",
+                severity,
+                format!("The list leaves out {rest} of the problems"),
+            );
+            self.listed.insert(
+                0,
+                problem.advising("they probably share a cause; `pando tree` shows all children"),
+            );
         }
     }
 }
@@ -101,10 +114,15 @@ fn of_updates(facts: &Facts<'_>) -> Vec<Problem> {
     for (path, rollout) in facts.cluster.rollouts.scopes() {
         let Some(why) = &rollout.halted else { continue };
         found.push(
-            Problem::new("update_halted", path, Critical, format!("The update of {path} has halted"))
-                .because(why)
-                .advising(format!("run `pando revert {}`, or apply a corrected spec", path.tree()))
-                .began(facts.time_of(EventKind::UpdateHalted, path)),
+            Problem::new(
+                "update_halted",
+                path,
+                Critical,
+                format!("The update of {path} has halted"),
+            )
+            .because(why)
+            .advising(format!("run `pando revert {}`, or apply a corrected spec", path.tree()))
+            .began(facts.time_of(EventKind::UpdateHalted, path)),
         );
     }
     for kept in facts.cluster.spec_history.values().flatten() {

@@ -16,7 +16,10 @@ impl MachineMeter {
             (now.0.saturating_sub(before.0) * 1000).checked_div(now.1.saturating_sub(before.1))
         });
         let memory = used_memory(&read("/proc/meminfo")).map(|used| (Metric::MachineMemory, used));
-        memory.into_iter().chain(cpu.map(|cpu| (Metric::MachineCpu, cpu))).collect()
+        memory
+            .into_iter()
+            .chain(cpu.map(|cpu| (Metric::MachineCpu, cpu)))
+            .collect()
     }
 }
 
@@ -30,8 +33,11 @@ fn cpu_times(stat: &str) -> Option<(u64, u64)> {
 
 /// The KiB that programs cannot get without swapping.
 fn used_memory(meminfo: &str) -> Option<u64> {
-    let value =
-        |name| meminfo.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse::<u64>().ok());
+    let value = |name| {
+        meminfo
+            .lines()
+            .find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse::<u64>().ok())
+    };
     value("MemTotal:")?.checked_sub(value("MemAvailable:")?)
 }
 
@@ -41,8 +47,14 @@ mod tests {
 
     #[test]
     fn caches_and_waits_for_disks_do_not_count_as_use() {
-        assert_eq!(cpu_times("cpu  10 1 4 70 15 0 0 0 9 0\ncpu0 1 1 1 1 1"), Some((15, 100)));
-        assert_eq!(used_memory("MemTotal:  900 kB\nMemFree: 100 kB\nMemAvailable:   600 kB\n"), Some(300));
+        assert_eq!(
+            cpu_times("cpu  10 1 4 70 15 0 0 0 9 0\ncpu0 1 1 1 1 1"),
+            Some((15, 100))
+        );
+        assert_eq!(
+            used_memory("MemTotal:  900 kB\nMemFree: 100 kB\nMemAvailable:   600 kB\n"),
+            Some(300)
+        );
         assert_eq!((cpu_times(""), used_memory("")), (None, None));
     }
 }

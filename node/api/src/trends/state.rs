@@ -31,15 +31,26 @@ impl StateSampler {
             values.extend(figures.map(|(metric, value)| (metric, row.path.clone(), value)));
         }
         let restarted = cluster.members.iter().filter(|(_, member)| !member.restarts.is_empty());
-        let counts = restarted.map(|(path, member)| (path.clone(), member.restarts.values().sum())).collect();
+        let counts = restarted
+            .map(|(path, member)| (path.clone(), member.restarts.values().sum()))
+            .collect();
         let (last_slot, before) = std::mem::replace(&mut self.restarts, (slot, counts));
         // The first sample has nothing to compare with.
         for (path, count) in self.restarts.1.iter().filter(|_| last_slot > 0) {
-            values.push((Metric::Restarts, path.clone(), count.saturating_sub(before.get(path).copied().unwrap_or(0))));
+            values.push((
+                Metric::Restarts,
+                path.clone(),
+                count.saturating_sub(before.get(path).copied().unwrap_or(0)),
+            ));
         }
         let mut record = trends.read();
-        for event in cluster.events.since(std::mem::replace(&mut self.next_event, cluster.head.next_event)) {
-            mark_of(event).into_iter().for_each(|mark| record.mark(event.number, event.wall, mark));
+        for event in cluster
+            .events
+            .since(std::mem::replace(&mut self.next_event, cluster.head.next_event))
+        {
+            mark_of(event)
+                .into_iter()
+                .for_each(|mark| record.mark(event.number, event.wall, mark));
         }
         record.begin(slot);
         values

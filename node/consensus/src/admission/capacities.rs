@@ -38,7 +38,12 @@ struct KnownCapacities {
 impl Capacities {
     /// Creates a table that knows only the capacity of the node `own`.
     pub fn new(own: NodeName, memory: Memory) -> Self {
-        Self(Arc::new(KnownCapacities { own, memory, others: Mutex::default(), needed: Notify::new() }))
+        Self(Arc::new(KnownCapacities {
+            own,
+            memory,
+            others: Mutex::default(),
+            needed: Notify::new(),
+        }))
     }
 
     /// Returns the voter or learner that can hold the smallest state, and its capacity. Each call also makes
@@ -47,7 +52,11 @@ impl Capacities {
         self.0.needed.notify_one();
         let own = Capacity::of(self.0.memory.reading(), weight(cluster));
         let others = self.others();
-        match others.iter().filter(|(_, other)| other.now < own.now).min_by_key(|(_, other)| other.now) {
+        match others
+            .iter()
+            .filter(|(_, other)| other.now < own.now)
+            .min_by_key(|(_, other)| other.now)
+        {
             Some((name, other)) => (name.clone(), other.clone()),
             None => (self.0.own.clone(), own),
         }

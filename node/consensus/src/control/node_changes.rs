@@ -45,7 +45,13 @@ impl Control {
                 let head = &now.cluster.head;
                 (
                     now.cluster.nodes.clone(),
-                    (epoch, head.rules, head.grown_lease, *now.membership.log_id(), head.revoked_nodes.clone()),
+                    (
+                        epoch,
+                        head.rules,
+                        head.grown_lease,
+                        *now.membership.log_id(),
+                        head.revoked_nodes.clone(),
+                    ),
                 )
             };
             if last_common.replace(common) == last_common {
@@ -55,9 +61,14 @@ impl Control {
                         name
                     }
                 });
-                changed.filter_map(|name| signals.get(name)).for_each(|signal| signal.send_replace(()));
+                changed
+                    .filter_map(|name| signals.get(name))
+                    .for_each(|signal| signal.send_replace(()));
             } else {
-                self.node_changes.signals().values().for_each(|signal| signal.send_replace(()));
+                self.node_changes
+                    .signals()
+                    .values()
+                    .for_each(|signal| signal.send_replace(()));
             }
             last_nodes = nodes;
             if self.published.changed().await.is_err() {
@@ -83,7 +94,9 @@ mod tests {
             let mut woken_by = async |command| {
                 control.propose(command).await.unwrap().unwrap();
                 tokio::time::sleep(Duration::from_millis(1)).await;
-                signals.each_mut().map(|signal| signal.borrow_and_update().has_changed())
+                signals
+                    .each_mut()
+                    .map(|signal| signal.borrow_and_update().has_changed())
             };
             assert_eq!(woken_by(Command::Tick).await, [true, true], "a leadership has begun");
             assert_eq!(woken_by(Command::Tick).await, [false, false]);

@@ -27,7 +27,10 @@ impl RefusedTwins {
     pub fn recent(&self) -> Vec<(NodeName, String)> {
         let mut refusals = self.lock();
         refusals.retain(|_, (at, _)| at.elapsed() < REMEMBERED_FOR);
-        refusals.iter().map(|(node, (_, message))| (node.clone(), message.clone())).collect()
+        refusals
+            .iter()
+            .map(|(node, (_, message))| (node.clone(), message.clone()))
+            .collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, Refusals> {

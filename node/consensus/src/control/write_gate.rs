@@ -14,7 +14,9 @@ pub(crate) struct WritePause {
 
 impl WriteGate {
     pub(crate) fn pause(&self) -> WritePause {
-        WritePause { _receiver: self.0.subscribe() }
+        WritePause {
+            _receiver: self.0.subscribe(),
+        }
     }
 
     /// Waits until no pause is left.

@@ -118,9 +118,14 @@ pub fn decide(
             ));
         }
         if introduction.initialised {
-            return Decision::Wait(format!("the cluster exists, according to voter {name}: waiting for its leader"));
+            return Decision::Wait(format!(
+                "the cluster exists, according to voter {name}: waiting for its leader"
+            ));
         }
-        let voter = Voter { name: Some(name.clone()), address: address.clone() };
+        let voter = Voter {
+            name: Some(name.clone()),
+            address: address.clone(),
+        };
         if members.insert(introduction.raft_id, voter).is_some() {
             let id = introduction.raft_id;
             return Decision::Wait(format!("two voters have the Raft id {id}: was a data folder copied?"));
@@ -137,9 +142,22 @@ pub fn decide(
 /// Creates or joins the cluster. It returns when this node knows a committed membership, which is at once if it has run
 /// before. Dropping the future gives up.
 pub async fn bootstrap(raft: &Raft, peers: &Peers, beginning: &BootstrapSettings) -> Result<(), BootstrapError> {
-    let BootstrapSettings { own, configured, joins, advertise, evidence, listens } = beginning;
+    let BootstrapSettings {
+        own,
+        configured,
+        joins,
+        advertise,
+        evidence,
+        listens,
+    } = beginning;
     let is_initialised = raft.is_initialized().await?;
-    let stored = raft.metrics().borrow_watched().membership_config.membership().get_node(raft.node_id()).cloned();
+    let stored = raft
+        .metrics()
+        .borrow_watched()
+        .membership_config
+        .membership()
+        .get_node(raft.node_id())
+        .cloned();
     if let Some(Voter { address, .. }) = stored.filter(|voter| voter.address != *advertise) {
         info!(
             "the cluster knows this node at {address}, but it advertises {advertise}. The leader will store the new address \
@@ -157,14 +175,22 @@ pub async fn bootstrap(raft: &Raft, peers: &Peers, beginning: &BootstrapSettings
         return Err(BootstrapError::NotAVoter(own.clone(), names));
     }
     if !is_initialised && !INITIAL_VOTER_COUNTS.contains(&configured.len()) {
-        warn!("{}. This node can only join a cluster that exists", BootstrapError::VoterCount(configured.len()));
+        warn!(
+            "{}. This node can only join a cluster that exists",
+            BootstrapError::VoterCount(configured.len())
+        );
     }
     let mut last_logged = String::new();
     let listens_until = (configured.len() == 1).then(|| Instant::now() + *listens);
     while !raft.is_initialized().await? {
         // Build this node's own answer to the question that `ask` sends to the other voters. The version in `rules` is
         // only a placeholder, because `decide` does not read it.
-        let introduction = Introduction { name: own.clone(), raft_id: *raft.node_id(), initialised: false, rules: 0 };
+        let introduction = Introduction {
+            name: own.clone(),
+            raft_id: *raft.node_id(),
+            initialised: false,
+            rules: 0,
+        };
         let answers = ask(peers, configured, introduction).await;
         let missing = missing_founders(own, &answers).filter(|_| !evidence.cluster_exists());
         peers.cluster_id_check().note_missing_founders(missing);
@@ -192,7 +218,11 @@ pub async fn bootstrap(raft: &Raft, peers: &Peers, beginning: &BootstrapSettings
 
 /// The message for clients if voters are silent, and none of the others knows a cluster.
 fn missing_founders(own: &NodeName, answers: &BTreeMap<NodeName, IntroductionResult>) -> Option<String> {
-    let silent: Vec<_> = answers.iter().filter(|(_, answer)| answer.is_err()).map(|(name, _)| name.as_str()).collect();
+    let silent: Vec<_> = answers
+        .iter()
+        .filter(|(_, answer)| answer.is_err())
+        .map(|(name, _)| name.as_str())
+        .collect();
     let exists = answers.values().flatten().any(|voter| voter.initialised);
     (!exists && !silent.is_empty()).then(|| {
         format!(
@@ -204,9 +234,15 @@ fn missing_founders(own: &NodeName, answers: &BTreeMap<NodeName, IntroductionRes
 }
 
 async fn ask(peers: &Peers, configured: &Configured, own: Introduction) -> BTreeMap<NodeName, IntroductionResult> {
-    let asked = configured.iter().filter(|(name, _)| **name != own.name).map(|(name, address)| async move {
-        (name.clone(), introduce(peers, name, address).await.map_err(|error| error.to_string()))
-    });
+    let asked = configured
+        .iter()
+        .filter(|(name, _)| **name != own.name)
+        .map(|(name, address)| async move {
+            (
+                name.clone(),
+                introduce(peers, name, address).await.map_err(|error| error.to_string()),
+            )
+        });
     let mut answers: BTreeMap<NodeName, IntroductionResult> = join_all(asked).await.into_iter().collect();
     answers.insert(own.name.clone(), Ok(own));
     answers
@@ -255,12 +291,23 @@ mod tests {
     use super::*;
 
     fn configured(names: &[&str]) -> Configured {
-        names.iter().map(|name| (name.parse().unwrap(), format!("{name}:7070"))).collect()
+        names
+            .iter()
+            .map(|name| (name.parse().unwrap(), format!("{name}:7070")))
+            .collect()
     }
 
     fn empty(name: &str, raft_id: RaftId) -> (NodeName, IntroductionResult) {
         let name: NodeName = name.parse().unwrap();
-        (name.clone(), Ok(Introduction { name, raft_id, initialised: false, rules: 1 }))
+        (
+            name.clone(),
+            Ok(Introduction {
+                name,
+                raft_id,
+                initialised: false,
+                rules: 1,
+            }),
+        )
     }
 
     fn waits(own: &str, answers: Vec<(NodeName, IntroductionResult)>, because: &str) {
@@ -276,9 +323,19 @@ mod tests {
         let all = || vec![empty("n1", 30), empty("n2", 10), empty("n3", 20)];
         waits("n2", all(), "n1 will initialise");
         let answers = all().into_iter().collect();
-        let decision = decide(&"n1".parse().unwrap(), &configured(&["n1", "n2", "n3"]), &answers, false);
-        let Decision::Initialise(members) = decision else { panic!("{decision:?}") };
-        let named: Vec<_> = members.iter().map(|(id, voter)| (*id, voter.address.as_str())).collect();
+        let decision = decide(
+            &"n1".parse().unwrap(),
+            &configured(&["n1", "n2", "n3"]),
+            &answers,
+            false,
+        );
+        let Decision::Initialise(members) = decision else {
+            panic!("{decision:?}")
+        };
+        let named: Vec<_> = members
+            .iter()
+            .map(|(id, voter)| (*id, voter.address.as_str()))
+            .collect();
         assert_eq!(named, [(10, "n2:7070"), (20, "n3:7070"), (30, "n1:7070")]);
     }
 
@@ -287,22 +344,41 @@ mod tests {
         let silent = ("n3".parse().unwrap(), Err("no answer".to_owned()));
         waits("n1", vec![empty("n1", 1), empty("n2", 2), silent], "n3 does not answer");
         waits("n1", vec![empty("n1", 1), empty("n2", 2)], "n3 was not asked");
-        let known = Introduction { name: "n3".parse().unwrap(), raft_id: 3, initialised: true, rules: 1 };
-        waits("n1", vec![empty("n1", 1), empty("n2", 2), ("n3".parse().unwrap(), Ok(known))], "the cluster exists");
-        waits("n1", vec![empty("n1", 1), empty("n2", 1), empty("n3", 3)], "two voters have the Raft id 1");
+        let known = Introduction {
+            name: "n3".parse().unwrap(),
+            raft_id: 3,
+            initialised: true,
+            rules: 1,
+        };
+        waits(
+            "n1",
+            vec![empty("n1", 1), empty("n2", 2), ("n3".parse().unwrap(), Ok(known))],
+            "the cluster exists",
+        );
+        waits(
+            "n1",
+            vec![empty("n1", 1), empty("n2", 1), empty("n3", 3)],
+            "two voters have the Raft id 1",
+        );
     }
 
     /// Runs the bootstrap of `voter` for at most `limit`. Returns whether it has ended.
     async fn begins(voter: &TestVoter, configured: &[&TestVoter], limit: Duration) -> bool {
         let beginning = BootstrapSettings {
             own: voter.name.clone(),
-            configured: configured.iter().map(|voter| (voter.name.clone(), voter.address.clone())).collect(),
+            configured: configured
+                .iter()
+                .map(|voter| (voter.name.clone(), voter.address.clone()))
+                .collect(),
             joins: false,
             advertise: voter.address.clone(),
             evidence: voter.service.evidence.clone(),
             listens: LISTENS,
         };
-        timeout(limit, bootstrap(&voter.raft, &voter.peers, &beginning)).await.map(Result::unwrap).is_ok()
+        timeout(limit, bootstrap(&voter.raft, &voter.peers, &beginning))
+            .await
+            .map(Result::unwrap)
+            .is_ok()
     }
 
     const LISTENS: Duration = Duration::from_millis(300);
@@ -318,7 +394,11 @@ mod tests {
         assert!(!n1.raft.is_initialized().await.unwrap());
         let n3 = TestVoter::start(&cluster, 3).await;
         assert!(begins(&n1, &[&n1, &n2, &n3], LIMIT).await);
-        n1.raft.wait(Some(LIMIT)).voter_ids([1, 2, 3], "all voters").await.unwrap();
+        n1.raft
+            .wait(Some(LIMIT))
+            .voter_ids([1, 2, 3], "all voters")
+            .await
+            .unwrap();
     }
 
     #[tokio::test]

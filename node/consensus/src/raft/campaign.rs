@@ -98,14 +98,19 @@ async fn changed(
 /// Waits until the process of the followed leader has died, and returns that leader. Without a leader, it waits
 /// forever.
 async fn closed<'f>(credentials: &Credentials, followed: Option<&'f Followed>) -> &'f Followed {
-    let Some(followed) = followed else { return std::future::pending().await };
+    let Some(followed) = followed else {
+        return std::future::pending().await;
+    };
     liveness::hold(credentials, &followed.name, &followed.address).await;
     followed
 }
 
 async fn take_over(raft: &Raft, closed: &Followed, own: RaftId) {
     info!(leader = %closed.name, "taking over");
-    match raft.handle_transfer_leader(TransferLeaderRequest::new(closed.vote, own, None)).await {
+    match raft
+        .handle_transfer_leader(TransferLeaderRequest::new(closed.vote, own, None))
+        .await
+    {
         Ok(Ok(())) => {}
         Ok(Err(error)) => info!(%error, "another node took over"),
         Err(error) => warn!(%error, "Raft has stopped"),

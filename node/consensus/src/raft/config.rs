@@ -69,7 +69,14 @@ mod tests {
     fn both_profiles_are_accepted_and_keep_what_safety_needs() {
         for (heartbeat, min, max) in [(50, 150, 300), (500, 1500, 3000)] {
             let [heartbeat, election_min, election_max] = [heartbeat, min, max].map(Duration::from_millis);
-            let config = raft_config("shop", &RaftTimes { heartbeat, election_min, election_max });
+            let config = raft_config(
+                "shop",
+                &RaftTimes {
+                    heartbeat,
+                    election_min,
+                    election_max,
+                },
+            );
             let config = config.validate().unwrap();
             assert_eq!(config.enable_leader_restore, Some(false));
             assert_eq!(config.enable_pre_vote, Some(true));

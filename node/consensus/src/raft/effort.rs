@@ -31,15 +31,26 @@ pub fn fitting<'c>(cluster: &Cluster, commands: impl Iterator<Item = &'c Command
 /// Estimates the cost of applying a command, as the number of tree members that it touches.
 fn effort(cluster: &Cluster, command: &Command) -> u64 {
     let of_tree = |tree: &TreeName| cluster.trees.get(tree).map_or(1, |spec| members(&spec.root));
-    let at =
-        |path: &Path| cluster.supervisor(path).map_or(1, |own| of_tree(&path.tree()).max(own.children.len() as u64));
-    let on = |node: &NodeName| {
+    let at = |path: &Path| {
         cluster
-            .nodes
-            .get(node)
-            .map_or(1, |node| node.sessions.values().map(|session| session.assigned.len() as u64).sum())
+            .supervisor(path)
+            .map_or(1, |own| of_tree(&path.tree()).max(own.children.len() as u64))
     };
-    let of_letters = |letters: &Letters| if letters.ids.is_empty() { MOST } else { letters.ids.len() as u64 };
+    let on = |node: &NodeName| {
+        cluster.nodes.get(node).map_or(1, |node| {
+            node.sessions
+                .values()
+                .map(|session| session.assigned.len() as u64)
+                .sum()
+        })
+    };
+    let of_letters = |letters: &Letters| {
+        if letters.ids.is_empty() {
+            MOST
+        } else {
+            letters.ids.len() as u64
+        }
+    };
     let change = match command {
         Command::Write(write) => &write.change,
         Command::EndSession { node, .. } => return on(node),
@@ -50,9 +61,17 @@ fn effort(cluster: &Cluster, command: &Command) -> u64 {
         }
         Command::SkipNumbers(_) => return MOST,
         Command::SendDue { .. } => return MOST / 4,
-        Command::Observe { observation: Observation::Settled(all), .. } => {
-            let follow_ups =
-                |word: &Word| if let Word::DoneWith(effects) = word { effects.follow_ups.len() } else { 0 };
+        Command::Observe {
+            observation: Observation::Settled(all),
+            ..
+        } => {
+            let follow_ups = |word: &Word| {
+                if let Word::DoneWith(effects) = word {
+                    effects.follow_ups.len()
+                } else {
+                    0
+                }
+            };
             return all.iter().map(|one| 1 + follow_ups(&one.word) as u64).sum::<u64>() / MESSAGES_A_MEMBER;
         }
         Command::Tick
@@ -105,11 +124,28 @@ mod tests {
     fn large_commands_do_not_share_an_entry() {
         let fit = |counts: &[u32]| {
             let scale = |count: &u32| {
-                let change = Change::Scale { pool: "/t/p".parse().unwrap(), count: *count };
-                Command::Write(Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change, by: None })
+                let change = Change::Scale {
+                    pool: "/t/p".parse().unwrap(),
+                    count: *count,
+                };
+                Command::Write(Write {
+                    client: ClientId(1),
+                    sequence: 1,
+                    lowest_unanswered: 1,
+                    change,
+                    by: None,
+                })
             };
             fitting(&Cluster::default(), counts.iter().map(scale).collect::<Vec<_>>().iter())
         };
-        assert_eq!([fit(&[]), fit(&[5; 1_000]), fit(&[9_000, 5, 9_000, 5]), fit(&[u32::MAX, 1])], [0, 1_000, 2, 1]);
+        assert_eq!(
+            [
+                fit(&[]),
+                fit(&[5; 1_000]),
+                fit(&[9_000, 5, 9_000, 5]),
+                fit(&[u32::MAX, 1])
+            ],
+            [0, 1_000, 2, 1]
+        );
     }
 }

@@ -11,7 +11,11 @@ use super::types::Types;
 /// which names the file, the cause and the remedy. The prefix that openraft adds to it is left out.
 pub fn reason(fatal: &Fatal<Types>) -> String {
     match fatal.source().and_then(|source| source.downcast_ref::<AnyError>()) {
-        Some(cause) => cause.clone().with_type(None::<&str>).to_string().replace("; source: ", ": "),
+        Some(cause) => cause
+            .clone()
+            .with_type(None::<&str>)
+            .to_string()
+            .replace("; source: ", ": "),
         None => fatal.to_string(),
     }
 }

@@ -46,12 +46,19 @@ impl TestVoter {
     /// Starts a voter with an empty data folder. It accepts requests from `n1`.
     pub async fn start(cluster: &Cluster, id: RaftId) -> Self {
         let (name, folder): (NodeName, _) = (format!("n{id}").parse().unwrap(), tempfile::tempdir().unwrap());
-        let Node { address, mut streams, peers, .. } = cluster.node(name.as_str());
+        let Node {
+            address,
+            mut streams,
+            peers,
+            ..
+        } = cluster.node(name.as_str());
         let log = LogStore::open(&folder.path().join("log"), &LogOptions::default()).unwrap();
         let snapshots = SnapshotStore::open(folder.path()).unwrap();
         let (machine, published, _) = StateMachine::open(snapshots.clone(), RULES).unwrap();
         let config = Arc::new(raft_config("grove", &TIMES).validate().unwrap());
-        let raft = Raft::new(id, config, network(&peers), log.clone(), machine).await.unwrap();
+        let raft = Raft::new(id, config, network(&peers), log.clone(), machine)
+            .await
+            .unwrap();
         let service = Service {
             raft: raft.clone(),
             log,
@@ -74,7 +81,15 @@ impl TestVoter {
                 });
             }
         });
-        Self { name, address, raft, peers, service, published, _folder: folder }
+        Self {
+            name,
+            address,
+            raft,
+            peers,
+            service,
+            published,
+            _folder: folder,
+        }
     }
 
     /// A cluster of `N` voters, which the first one leads.
@@ -84,23 +99,50 @@ impl TestVoter {
             voters.push(Self::start(cluster, id).await);
         }
         // Keep the other voters from campaigning, which they might do on a busy machine.
-        voters[1..].iter().for_each(|voter| voter.raft.runtime_config().elect(false));
-        voters[0].raft.initialize(BTreeMap::from_iter(voters.iter().map(Self::member))).await.unwrap();
-        voters[0].raft.wait(Some(LIMIT)).state(ServerState::Leader, "n1 leads").await.unwrap();
+        voters[1..]
+            .iter()
+            .for_each(|voter| voter.raft.runtime_config().elect(false));
+        voters[0]
+            .raft
+            .initialize(BTreeMap::from_iter(voters.iter().map(Self::member)))
+            .await
+            .unwrap();
+        voters[0]
+            .raft
+            .wait(Some(LIMIT))
+            .state(ServerState::Leader, "n1 leads")
+            .await
+            .unwrap();
         for voter in &voters {
-            voter.raft.wait(Some(LIMIT)).applied_index_at_least(Some(1), "the leader's first entry").await.unwrap();
+            voter
+                .raft
+                .wait(Some(LIMIT))
+                .applied_index_at_least(Some(1), "the leader's first entry")
+                .await
+                .unwrap();
         }
         voters.try_into().ok().unwrap()
     }
 
     /// This voter's entry in a membership.
     pub fn member(&self) -> (RaftId, Voter) {
-        (*self.raft.node_id(), Voter { name: Some(self.name.clone()), address: self.address.clone() })
+        (
+            *self.raft.node_id(),
+            Voter {
+                name: Some(self.name.clone()),
+                address: self.address.clone(),
+            },
+        )
     }
 }
 
 /// Creates Raft's network on this pool of connections.
 pub(super) fn network(peers: &Peers) -> Network {
     let deadlines = Deadlines::of(TIMES.heartbeat, TIMES.election_max);
-    Network { peers: peers.clone(), deadlines, election: Default::default(), progress: Default::default() }
+    Network {
+        peers: peers.clone(),
+        deadlines,
+        election: Default::default(),
+        progress: Default::default(),
+    }
 }

@@ -51,15 +51,18 @@ pub(super) async fn introduce_new_member(peers: &Peers, name: &NodeName, address
 
 async fn call(peers: &Peers, lane: Lane, name: &NodeName, address: &str, request: Request) -> io::Result<Answer> {
     let envelope = Envelope { to: None, request };
-    let answer: Result<Answer, String> = peers.call(lane, Channel::RaftCall, name, address, &envelope, LIMIT).await?;
+    let answer: Result<Answer, String> = peers
+        .call(lane, Channel::RaftCall, name, address, &envelope, LIMIT)
+        .await?;
     answer.map_err(io::Error::other)
 }
 
 fn introduction(answer: Answer) -> io::Result<Introduction> {
     match answer {
         Answer::IAm(introduction) => Ok(introduction),
-        other => {
-            Err(io::Error::new(io::ErrorKind::InvalidData, format!("the answer does not match the request: {other:?}")))
-        }
+        other => Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("the answer does not match the request: {other:?}"),
+        )),
     }
 }

@@ -21,7 +21,10 @@ pub async fn keep_current(raft: Raft, control: Control, directory: Directory) {
             // leader, even if it is the leader itself. If this node is the only voter and has changed its address, it
             // would keep dialling its old address and never get the new list.
             directory.learn(members.clone());
-            let mut now = ReportedLeadership { leader: Some(control.own.clone()), ..ReportedLeadership::default() };
+            let mut now = ReportedLeadership {
+                leader: Some(control.own.clone()),
+                ..ReportedLeadership::default()
+            };
             for member in members.members {
                 // Merge Raft members of the same name. While a voter that lost its data is replaced, its name has both
                 // an old and a new Raft id.

@@ -55,9 +55,18 @@ pub async fn follow(
         let seen = server_metrics.borrow_and_update().clone();
         let before = leadership.borrow().clone();
         let votes = votes(&seen, is_founding_voter, &known.borrow_and_update());
-        let now = read(&raft, &seen, &published.borrow_and_update(), &before, &mut leader_term, silence);
-        let named_until =
-            leader_term.quorum_acked.filter(|_| now.leader.is_some()).map(|quorum_acked| quorum_acked + silence);
+        let now = read(
+            &raft,
+            &seen,
+            &published.borrow_and_update(),
+            &before,
+            &mut leader_term,
+            silence,
+        );
+        let named_until = leader_term
+            .quorum_acked
+            .filter(|_| now.leader.is_some())
+            .map(|quorum_acked| quorum_acked + silence);
         let now = Leadership { votes, ..now };
         debug_assert!(now.term >= before.term, "the term went back");
         if now != before {
@@ -109,10 +118,21 @@ fn votes(server_metrics: &RaftServerMetrics<Types>, is_founding_voter: bool, kno
     }
     // Also trust the list of members that the leader has sent. It may name this node as a voter before the log entry
     // with that membership has arrived here.
-    let is_announced = known.members.members.iter().any(|member| member.raft_id == own && member.votes);
+    let is_announced = known
+        .members
+        .members
+        .iter()
+        .any(|member| member.raft_id == own && member.votes);
     match index {
         None => is_founding_voter,
-        Some(_) => is_announced || server_metrics.membership_config.membership().voter_ids().any(|id| id == own),
+        Some(_) => {
+            is_announced
+                || server_metrics
+                    .membership_config
+                    .membership()
+                    .voter_ids()
+                    .any(|id| id == own)
+        }
     }
 }
 
@@ -127,7 +147,10 @@ fn read(
     let membership = server_metrics.membership_config.membership();
     let mut leader = server_metrics.current_leader.and_then(|id| {
         let voter = membership.get_node(&id)?;
-        Some(Leader { name: voter.name.clone()?, address: voter.address.clone() })
+        Some(Leader {
+            name: voter.name.clone()?,
+            address: voter.address.clone(),
+        })
     });
     let mut epoch = before.epoch;
     let leads = match own_leadership(server_metrics) {
@@ -139,7 +162,11 @@ fn read(
         // entries of earlier terms.
         Some(id) => {
             if leader_term.id != Some(id) {
-                *leader_term = LeaderTerm { id: Some(id), ready: None, quorum_acked: None };
+                *leader_term = LeaderTerm {
+                    id: Some(id),
+                    ready: None,
+                    quorum_acked: None,
+                };
             }
             let applied_own = published.applied.is_some_and(|applied| applied.leader_id == id);
             if applied_own && leader_term.ready != Some(id) {
@@ -156,16 +183,30 @@ fn read(
             leader_term.ready == Some(id)
         }
     };
-    let lost_since = leader_term.quorum_acked.filter(|quorum_acked| quorum_acked.elapsed() >= silence);
+    let lost_since = leader_term
+        .quorum_acked
+        .filter(|quorum_acked| quorum_acked.elapsed() >= silence);
     leader = leader.filter(|_| lost_since.is_none());
     let without_since = match (&leader, before.without_since.or(lost_since)) {
         (Some(_), _) => None,
         (None, Some(since)) => Some(since),
         (None, None) => Some(Instant::now()),
     };
-    let changed_at = if leader == before.leader { before.changed_at } else { Instant::now() };
+    let changed_at = if leader == before.leader {
+        before.changed_at
+    } else {
+        Instant::now()
+    };
     let term = server_metrics.vote.leader_id.term;
-    Leadership { leader, term, leads, epoch, votes: before.votes, without_since, changed_at }
+    Leadership {
+        leader,
+        term,
+        leads,
+        epoch,
+        votes: before.votes,
+        without_since,
+        changed_at,
+    }
 }
 
 /// The term in which this node leads, or `None` if it cannot write entries yet. Openraft's metrics name a leader as
@@ -200,7 +241,12 @@ pub async fn prove(raft: Raft, mut requests: mpsc::Receiver<ProofRequest>, limit
     let mut waiting = Vec::new();
     while requests.recv_many(&mut waiting, REQUESTS_PER_PROOF).await > 0 {
         let [regular, prompt] = [Proof::NextHeartbeat, Proof::ImmediateHeartbeat].map(|proof_kind| {
-            (proof_kind, waiting.extract_if(.., |request| request.proof_kind == proof_kind).collect())
+            (
+                proof_kind,
+                waiting
+                    .extract_if(.., |request| request.proof_kind == proof_kind)
+                    .collect(),
+            )
         });
         for (proof_kind, requests) in [regular, prompt, (Proof::Linearizable, std::mem::take(&mut waiting))] {
             if requests.is_empty() {
@@ -209,12 +255,17 @@ pub async fn prove(raft: Raft, mut requests: mpsc::Receiver<ProofRequest>, limit
             // Give the leadership checks for lease renewals three times as long as those for reads. Such a check may
             // have to wait for the running round of heartbeats to end, and then for the whole next round.
             let raft = raft.clone();
-            let limit = if proof_kind == Proof::Linearizable { limit } else { limit * 3 };
+            let limit = if proof_kind == Proof::Linearizable {
+                limit
+            } else {
+                limit * 3
+            };
             drop(tokio::spawn(async move {
                 // Add an outer timeout, because openraft waits without a time limit for committed entries to be
                 // applied.
-                let proven =
-                    tokio::time::timeout(limit * 2, is_proven(&raft, proof_kind, limit)).await.unwrap_or(false);
+                let proven = tokio::time::timeout(limit * 2, is_proven(&raft, proof_kind, limit))
+                    .await
+                    .unwrap_or(false);
                 for request in requests {
                     _ = request.reply.send(proven);
                 }
@@ -247,7 +298,9 @@ pub(super) async fn while_quorum_answers<T>(
     let committed_with_quorum = || {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
-        let has_quorum = metrics.last_quorum_acked.is_some_and(|at| moment(*at).elapsed() < silence * 3 / 4);
+        let has_quorum = metrics
+            .last_quorum_acked
+            .is_some_and(|at| moment(*at).elapsed() < silence * 3 / 4);
         has_quorum.then(|| metrics.local_committed.map_or(0, |id| id.index))
     };
     while_moving(committed_with_quorum, silence, writing).await
@@ -321,7 +374,10 @@ mod tests {
         let period = Duration::from_secs(1);
         let begun = Instant::now();
         let work = || tokio::time::sleep(LONGEST_STALL * 4);
-        assert_eq!(while_moving(|| Some(begun.elapsed().as_secs() / 20), period, work()).await, Ok(()));
+        assert_eq!(
+            while_moving(|| Some(begun.elapsed().as_secs() / 20), period, work()).await,
+            Ok(())
+        );
         assert_eq!(while_moving(|| Some(7), period, work()).await, Err(LONGEST_STALL));
         assert_eq!(while_moving(|| None, period, work()).await, Err(period));
     }

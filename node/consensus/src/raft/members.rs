@@ -108,7 +108,13 @@ impl MembershipTask {
         let leads = metrics.state.is_leader() && metrics.current_leader == Some(metrics.id);
         let rules = self.published.borrow().cluster.head.rules;
         let known = BTreeMap::new();
-        leads.then(|| MembershipView { members, leader: metrics.id, entry, rules, known })
+        leads.then(|| MembershipView {
+            members,
+            leader: metrics.id,
+            entry,
+            rules,
+            known,
+        })
     }
 
     async fn change(&self, change: &MemberChange) -> Result<bool, NotChanged> {
@@ -136,9 +142,15 @@ impl MembershipTask {
                     continue;
                 }
                 Step::HandOver => {
-                    let moved =
-                        questions::transfer(&self.raft, now.leader, None, Urgency::Normal, &self.write_gate, RETRY_FOR)
-                            .await;
+                    let moved = questions::transfer(
+                        &self.raft,
+                        now.leader,
+                        None,
+                        Urgency::Normal,
+                        &self.write_gate,
+                        RETRY_FOR,
+                    )
+                    .await;
                     // Report a failed transfer of leadership only if this node still leads. Otherwise answer
                     // `NotLeader`, so that the request to remove this node is repeated on the next leader.
                     let still_leads = self.raft.metrics().borrow_watched().current_leader == Some(now.leader);
@@ -153,14 +165,21 @@ impl MembershipTask {
                     let reached = self.reach(change, &now).await;
                     match reached {
                         Ok((id, voter)) => {
-                            self.write(ChangeMembers::AddNodes([(id, voter)].into()), true, now.entry).await
+                            self.write(ChangeMembers::AddNodes([(id, voter)].into()), true, now.entry)
+                                .await
                         }
                         Err(error) => Err(error),
                     }
                 }
                 Step::Vote { new, instead_of } => self.vote(new, instead_of, now.entry).await,
-                Step::Demote(id) => self.write(ChangeMembers::RemoveVoters([id].into()), true, now.entry).await,
-                Step::Drop { id, .. } => self.write(ChangeMembers::RemoveNodes([id].into()), true, now.entry).await,
+                Step::Demote(id) => {
+                    self.write(ChangeMembers::RemoveVoters([id].into()), true, now.entry)
+                        .await
+                }
+                Step::Drop { id, .. } => {
+                    self.write(ChangeMembers::RemoveNodes([id].into()), true, now.entry)
+                        .await
+                }
             };
             match written {
                 Ok(()) => {
@@ -183,10 +202,20 @@ impl MembershipTask {
     /// still counts as answering them.
     async fn probe_members(&self, now: &mut MembershipView) {
         let mut asked = Vec::new();
-        for (place, member) in now.members.iter().enumerate().filter(|(_, member)| member.raft_id != now.leader) {
+        for (place, member) in now
+            .members
+            .iter()
+            .enumerate()
+            .filter(|(_, member)| member.raft_id != now.leader)
+        {
             asked.push(async move {
                 let introduced = introduce(&self.peers, &member.name, &member.address).await;
-                (place, introduced.ok().filter(|introduced| introduced.raft_id == member.raft_id))
+                (
+                    place,
+                    introduced
+                        .ok()
+                        .filter(|introduced| introduced.raft_id == member.raft_id),
+                )
             });
         }
         for (place, introduced) in join_all(asked).await {
@@ -198,7 +227,9 @@ impl MembershipTask {
     /// Asks a new node for its Raft id, and checks that it may be added.
     async fn reach(&self, change: &MemberChange, now: &MembershipView) -> Result<(RaftId, Voter), NotChanged> {
         let MemberChange::Add { name, address } = change else {
-            return Err(NotChanged::Refused("only a node that is being added can be contacted".into()));
+            return Err(NotChanged::Refused(
+                "only a node that is being added can be contacted".into(),
+            ));
         };
         let introduced = async {
             probe(&self.peers, name, address).await?;
@@ -210,7 +241,12 @@ impl MembershipTask {
                  runs"
             ))
         })?;
-        let Introduction { raft_id, initialised, rules, .. } = introduced;
+        let Introduction {
+            raft_id,
+            initialised,
+            rules,
+            ..
+        } = introduced;
         if initialised {
             return Err(NotChanged::Refused(format!(
                 "its data folder holds a log already, of a former membership or another cluster: stop {name}, move its data \
@@ -218,7 +254,13 @@ impl MembershipTask {
             )));
         }
         now.ensure_known(rules).map_err(NotChanged::Refused)?;
-        Ok((raft_id, Voter { name: Some(name.clone()), address: address.clone() }))
+        Ok((
+            raft_id,
+            Voter {
+                name: Some(name.clone()),
+                address: address.clone(),
+            },
+        ))
     }
 
     async fn vote(&self, new: RaftId, instead_of: Option<RaftId>, entry: Option<LogId>) -> Result<(), NotChanged> {
@@ -241,10 +283,13 @@ impl MembershipTask {
         retain: bool,
         entry: Option<LogId>,
     ) -> Result<(), NotChanged> {
-        let same = Precondition::LastMembershipLogId { last_membership_log_id: entry };
+        let same = Precondition::LastMembershipLogId {
+            last_membership_log_id: entry,
+        };
         let writing = self.raft.change_membership_if(change, retain, [same]);
-        let written: Written =
-            super::leadership::while_quorum_answers(&self.raft, WRITE, writing).await.map_err(|waited| {
+        let written: Written = super::leadership::while_quorum_answers(&self.raft, WRITE, writing)
+            .await
+            .map_err(|waited| {
                 NotChanged::Unknown(format!("a majority has not stored the change after {waited:.1?}"))
             })?;
         match written {
@@ -270,10 +315,15 @@ impl MembershipTask {
             let is_joint = effective.membership().get_joint_config().len() > 1;
             (is_joint && effective.log_id() == committed.log_id()).then_some(*effective.log_id())
         };
-        let Some(entry) = half_done.filter(|_| self.membership_view().is_some()) else { return };
+        let Some(entry) = half_done.filter(|_| self.membership_view().is_some()) else {
+            return;
+        };
         // This empty change makes openraft leave the joint configuration. A voter that was being removed stays as a
         // learner, until the request to remove it is repeated.
-        match self.write(ChangeMembers::AddVoterIds(BTreeSet::new()), true, entry).await {
+        match self
+            .write(ChangeMembers::AddVoterIds(BTreeSet::new()), true, entry)
+            .await
+        {
             Ok(()) => info!("finished a change of members that was left half done"),
             Err(error) => tracing::debug!(%error, "a change of members is still half done"),
         }
@@ -284,10 +334,13 @@ impl MembershipTask {
     /// and Raft id first answered.
     async fn repair(&self, first_seen: &mut BTreeMap<(NodeName, RaftId), Instant>, moves: &mut TriedMoves) {
         self.finish().await;
-        let Some(mut now) = self.membership_view() else { return first_seen.clear() };
+        let Some(mut now) = self.membership_view() else {
+            return first_seen.clear();
+        };
         self.follow_moves(&now, moves).await;
         let introduced = self.ask_silent(&now).await;
-        now.known.extend(introduced.iter().map(|(_, actual)| (actual.raft_id, actual.rules)));
+        now.known
+            .extend(introduced.iter().map(|(_, actual)| (actual.raft_id, actual.rules)));
         self.announce_cluster(&now, &introduced);
         let before = std::mem::take(first_seen);
         for (name, actual) in introduced {
@@ -300,12 +353,20 @@ impl MembershipTask {
             // Check whether the voter that lost its data may be replaced yet. The session that it had before the loss
             // must have ended, so the node may hold at most one lease, that of its new session. An old session whose
             // lease has expired does not matter, even if its children still run, because children take no part in Raft.
-            let leases = self.published.borrow().cluster.nodes.get(&name).map_or(0, |node| node.leases());
+            let leases = self
+                .published
+                .borrow()
+                .cluster
+                .nodes
+                .get(&name)
+                .map_or(0, |node| node.leases());
             let is_over = since.elapsed() >= self.session_is_over && leases <= 1;
             for step in replacement(&name, &actual, is_over, &now) {
                 // Read the id of the newest membership entry again before each step. A membership change succeeds only
                 // if it names that entry, and the previous step may have written a new one.
-                let Some(entry) = self.membership_view().map(|now| now.entry) else { return };
+                let Some(entry) = self.membership_view().map(|now| now.entry) else {
+                    return;
+                };
                 match self.replace(&name, &step, entry).await {
                     Ok(()) => info!(%name, ?step, "a member that lost its data is replaced"),
                     Err(error) => {
@@ -322,7 +383,9 @@ impl MembershipTask {
     async fn follow_moves(&self, now: &MembershipView, tried: &mut TriedMoves) {
         tried.retain(|_, at| at.elapsed() < MOVE_AGAIN);
         for member in &now.members {
-            let Some(address) = self.new_address(member) else { continue };
+            let Some(address) = self.new_address(member) else {
+                continue;
+            };
             let key = (member.raft_id, address.clone());
             if tried.contains_key(&key) {
                 continue;
@@ -340,32 +403,52 @@ impl MembershipTask {
     }
 
     fn new_address(&self, member: &MemberRow) -> Option<String> {
-        self.peers.cluster_id_check().advertised(&member.name).filter(|address| *address != member.address)
+        self.peers
+            .cluster_id_check()
+            .advertised(&member.name)
+            .filter(|address| *address != member.address)
     }
 
     async fn move_member(&self, member: &MemberRow, address: &str) -> Result<(), NotChanged> {
         let MemberRow { name, raft_id, .. } = member;
-        if !probe(&self.peers, name, address).await.is_ok_and(|introduced| introduced.raft_id == *raft_id) {
+        if !probe(&self.peers, name, address)
+            .await
+            .is_ok_and(|introduced| introduced.raft_id == *raft_id)
+        {
             return Err(NotChanged::Refused(format!("it does not answer at {address}")));
         }
         // Refuse the new address if the node also still runs at the old one, as happens if its data folder was copied.
         // A node advertises its address in each handshake. So if the original answers here, it advertises the old
         // address again, and `new_address` returns `None`.
         if probe(&self.peers, name, &member.address).await.is_ok() && self.new_address(member).is_none() {
-            return Err(NotChanged::Refused("another process with its name runs at the stored address".into()));
+            return Err(NotChanged::Refused(
+                "another process with its name runs at the stored address".into(),
+            ));
         }
         let is_member = |now: &MembershipView| now.members.iter().any(|member| member.raft_id == *raft_id);
-        let entry = self.membership_view().filter(is_member).ok_or(NotChanged::NotLeader)?.entry;
-        let voter = Voter { name: Some(name.clone()), address: address.to_owned() };
-        self.write(ChangeMembers::SetNodes([(*raft_id, voter)].into()), true, entry).await
+        let entry = self
+            .membership_view()
+            .filter(is_member)
+            .ok_or(NotChanged::NotLeader)?
+            .entry;
+        let voter = Voter {
+            name: Some(name.clone()),
+            address: address.to_owned(),
+        };
+        self.write(ChangeMembers::SetNodes([(*raft_id, voter)].into()), true, entry)
+            .await
     }
 
     async fn replace(&self, name: &NodeName, step: &VoterReplacement, entry: Option<LogId>) -> Result<(), NotChanged> {
         match step.clone() {
             VoterReplacement::Drop(id) => self.write(ChangeMembers::RemoveNodes([id].into()), true, entry).await,
             VoterReplacement::Learn { id, address } => {
-                let voter = Voter { name: Some(name.clone()), address };
-                self.write(ChangeMembers::AddNodes([(id, voter)].into()), true, entry).await
+                let voter = Voter {
+                    name: Some(name.clone()),
+                    address,
+                };
+                self.write(ChangeMembers::AddNodes([(id, voter)].into()), true, entry)
+                    .await
             }
             VoterReplacement::Vote { new, instead_of } => self.vote(new, Some(instead_of), entry).await,
         }
@@ -375,8 +458,13 @@ impl MembershipTask {
     /// answer heartbeats, and those whose name occurs twice in the membership.
     async fn ask_silent(&self, now: &MembershipView) -> Vec<(NodeName, Introduction)> {
         let is_twice = |name: &NodeName| now.members.iter().filter(|member| member.name == *name).count() > 1;
-        let silent = now.members.iter().filter(|m| m.answers != Some(true) || is_twice(&m.name));
-        let places: BTreeMap<_, _> = silent.map(|member| (member.name.clone(), member.address.clone())).collect();
+        let silent = now
+            .members
+            .iter()
+            .filter(|m| m.answers != Some(true) || is_twice(&m.name));
+        let places: BTreeMap<_, _> = silent
+            .map(|member| (member.name.clone(), member.address.clone()))
+            .collect();
         let mut asked = Vec::new();
         for (name, address) in places {
             asked.push(async move {
@@ -392,7 +480,11 @@ impl MembershipTask {
     /// their data.
     fn announce_cluster(&self, now: &MembershipView, introduced: &[(NodeName, Introduction)]) {
         let Some(members) = members_of(&StoredMembership::clone(
-            self.raft.server_metrics().borrow_watched().committed_membership_config.as_ref(),
+            self.raft
+                .server_metrics()
+                .borrow_watched()
+                .committed_membership_config
+                .as_ref(),
         )) else {
             return;
         };
@@ -403,7 +495,9 @@ impl MembershipTask {
         for (name, address) in outside.chain(empty.filter_map(|(name, _)| Some((name.clone(), address(name)?)))) {
             let peers = self.peers.clone();
             let exists = Request::ClusterExists(members.clone());
-            drop(tokio::spawn(async move { _ = send_request(&peers, &name, &address, exists).await }));
+            drop(tokio::spawn(async move {
+                _ = send_request(&peers, &name, &address, exists).await
+            }));
         }
     }
 }
@@ -412,7 +506,12 @@ fn report(name: &NodeName, actual: &Introduction, now: &MembershipView) {
     if now.members.iter().any(|member| member.raft_id == actual.raft_id) {
         return;
     }
-    let Introduction { raft_id, initialised, rules, .. } = actual;
+    let Introduction {
+        raft_id,
+        initialised,
+        rules,
+        ..
+    } = actual;
     if let Err(why) = now.ensure_known(*rules) {
         warn!(%name, raft_id, why, "a member answers under another Raft id, and is not replaced");
     } else if *initialised {

@@ -111,7 +111,17 @@ impl Network {
         let deadlines = self.deadlines;
         let election = self.election.clone();
         let progress = self.progress.clone();
-        Link { peers, deadlines, lane, to, name, address, election, progress, heartbeats: None }
+        Link {
+            peers,
+            deadlines,
+            lane,
+            to,
+            name,
+            address,
+            election,
+            progress,
+            heartbeats: None,
+        }
     }
 }
 
@@ -132,24 +142,34 @@ type Appended = AppendResult<Types>;
 
 impl Link {
     fn name(&self) -> io::Result<&NodeName> {
-        self.name.as_ref().ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the member has no name"))
+        self.name
+            .as_ref()
+            .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the member has no name"))
     }
 
     async fn open(&self, channel: Channel, limit: Duration) -> io::Result<(FrameWriter, FrameReader)> {
-        self.peers.open(self.lane, channel, self.name()?, &self.address, limit).await
+        self.peers
+            .open(self.lane, channel, self.name()?, &self.address, limit)
+            .await
     }
 
     /// The time limit for a request whose answer needs no disk write. It includes three round-trip times of the
     /// connection, so it grows if the network is congested.
     async fn prompt_limit(&self) -> io::Result<Duration> {
-        let connection = self.peers.connection(self.lane, self.name()?, &self.address, self.deadlines.prompt).await?;
+        let connection = self
+            .peers
+            .connection(self.lane, self.name()?, &self.address, self.deadlines.prompt)
+            .await?;
         Ok(self.deadlines.prompt + connection.rtt() * 3)
     }
 
     async fn call(&self, request: Request, limit: Duration) -> Result<Answer, RpcError> {
         let call = async {
             let name = self.name()?;
-            let envelope = Envelope { to: Some(self.to), request };
+            let envelope = Envelope {
+                to: Some(self.to),
+                request,
+            };
             self.peers
                 .call::<_, Result<Answer, String>>(self.lane, Channel::RaftCall, name, &self.address, &envelope, limit)
                 .await?
@@ -213,10 +233,23 @@ impl Link {
                 }
             }
         }));
-        let sending =
-            AbortOnDropHandle::new(tokio::spawn(send_appends(self.to, requests, writer, sent.clone(), self.deadlines)));
-        let answers = AppendAnswers { reader, sent, received: 0, watch, _sending: sending };
-        Ok(Box::pin(stream::unfold(Some(answers), |answers| async { answers?.next().await })))
+        let sending = AbortOnDropHandle::new(tokio::spawn(send_appends(
+            self.to,
+            requests,
+            writer,
+            sent.clone(),
+            self.deadlines,
+        )));
+        let answers = AppendAnswers {
+            reader,
+            sent,
+            received: 0,
+            watch,
+            _sending: sending,
+        };
+        Ok(Box::pin(stream::unfold(Some(answers), |answers| async {
+            answers?.next().await
+        })))
     }
 
     /// Asks the follower whether it already has most of a large append, and if so removes those entries from the
@@ -226,9 +259,15 @@ impl Link {
     /// follower has. The leader can renew no lease until a majority has caught up with its log. On a slow link,
     /// resending one large entry could delay that for so long that leases expire.
     async fn without_known_entries(&self, mut request: AppendEntriesRequest<Types>) -> AppendEntriesRequest<Types> {
-        let Some(position) = entry_to_probe(&request.entries) else { return request };
+        let Some(position) = entry_to_probe(&request.entries) else {
+            return request;
+        };
         let prev_log_id = Some(request.entries[position].log_id);
-        let probe = AppendEntriesRequest { prev_log_id, entries: Vec::new(), ..request };
+        let probe = AppendEntriesRequest {
+            prev_log_id,
+            entries: Vec::new(),
+            ..request
+        };
         // Drop the leading entries only if the follower confirms that it has them. After any other result, send the
         // whole append, so that openraft sees the follower's answer to it.
         if let Ok(Ok(AppendAnswer::Matches(_))) = timeout(self.deadlines.silence, self.ask(&probe)).await {
@@ -254,11 +293,23 @@ impl Link {
         let address = self.address.clone();
         let election = self.election.clone();
         let progress = self.progress.clone();
-        Self { peers, name, address, election, progress, heartbeats: None, ..*self }
+        Self {
+            peers,
+            name,
+            address,
+            election,
+            progress,
+            heartbeats: None,
+            ..*self
+        }
     }
 
     fn watch(&self, writer: &FrameWriter) -> TransferWatch {
-        TransferWatch { traffic: writer.traffic(), progress: self.progress.clone(), limit: self.deadlines.silence }
+        TransferWatch {
+            traffic: writer.traffic(),
+            progress: self.progress.clone(),
+            limit: self.deadlines.silence,
+        }
     }
 }
 
@@ -295,7 +346,10 @@ impl TransferWatch {
                 moved = Instant::now();
             }
         }
-        Err(io::Error::new(io::ErrorKind::TimedOut, format!("no progress within {:?}", self.limit)))
+        Err(io::Error::new(
+            io::ErrorKind::TimedOut,
+            format!("no progress within {:?}", self.limit),
+        ))
     }
 }
 
@@ -436,7 +490,9 @@ impl NetStreamAppend<Types> for Link {
 
 impl NetVote<Types> for Link {
     async fn vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RpcError> {
-        let answer = self.vote_call(Request::Vote(request.into()), self.deadlines.silence).await;
+        let answer = self
+            .vote_call(Request::Vote(request.into()), self.deadlines.silence)
+            .await;
         // Pass the other voter's answer to openraft only once this candidate's own vote is on disk. The candidate
         // cannot lead or send heartbeats before that anyway. If openraft saw it win earlier, it would count the wait
         // for the disk as time without contact to the majority.
@@ -446,7 +502,9 @@ impl NetVote<Types> for Link {
 
     async fn pre_vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RpcError> {
         if !self.election.may_campaign() {
-            return Err(unreachable(&io::Error::other("the last election has not had its time yet")));
+            return Err(unreachable(&io::Error::other(
+                "the last election has not had its time yet",
+            )));
         }
         let limit = self.prompt_limit().await.map_err(|error| unreachable(&error))?;
         self.vote_call(Request::PreVote(request.into()), limit).await
@@ -459,7 +517,10 @@ impl NetTransferLeader<Types> for Link {
         request: TransferLeaderRequest<Types>,
         _: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RpcError> {
-        match self.call(Request::Transfer((&request).into()), self.deadlines.open).await? {
+        match self
+            .call(Request::Transfer((&request).into()), self.deadlines.open)
+            .await?
+        {
             Answer::Transfer(answer) => Ok(wire::transfer_response(answer)),
             other => Err(unexpected_answer(&other)),
         }
@@ -502,7 +563,10 @@ impl Link {
         let (writer, reader) = self.open(Channel::RaftCall, self.deadlines.silence).await?;
         let receiving = receive_progress(reader, self.watch(&writer));
         let reading = async {
-            let envelope = Envelope { to: Some(self.to), request: Request::Snapshot(header) };
+            let envelope = Envelope {
+                to: Some(self.to),
+                request: Request::Snapshot(header),
+            };
             send_chunks(envelope, snapshot, writer).await?;
             std::future::pending::<io::Result<Vote>>().await
         };
@@ -524,9 +588,23 @@ async fn send_chunks(envelope: Envelope, snapshot: Snapshot, mut writer: FrameWr
         let next;
         (next, pieces) = DiskThreads::Read.run(move || (pieces.next(), pieces)).await;
         let Some(piece) = next.transpose()? else { break };
-        taken = writer.send(&Chunk { bytes: piece.into(), last: false }).await.is_ok();
+        taken = writer
+            .send(&Chunk {
+                bytes: piece.into(),
+                last: false,
+            })
+            .await
+            .is_ok();
     }
-    if taken && writer.send(&Chunk { bytes: Bytes::new(), last: true }).await.is_ok() {
+    if taken
+        && writer
+            .send(&Chunk {
+                bytes: Bytes::new(),
+                last: true,
+            })
+            .await
+            .is_ok()
+    {
         writer.finish();
     }
     Ok(())
@@ -547,7 +625,9 @@ fn unreachable(error: &io::Error) -> RpcError {
 }
 
 fn unexpected_answer(answer: &Answer) -> RpcError {
-    RPCError::Network(NetworkError::new(&AnyError::error(format!("the answer does not match the request: {answer:?}"))))
+    RPCError::Network(NetworkError::new(&AnyError::error(format!(
+        "the answer does not match the request: {answer:?}"
+    ))))
 }
 
 /// The lower bound of [`Deadlines::silence`], the wait for a voter's answer while no data moves. It is far longer than

@@ -25,8 +25,15 @@ pub async fn watch(raft: Raft, control: Control, troubles: Troubles) {
         let leads = server_metrics.borrow_and_update().state.is_leader();
         // If its disk hangs, a deposed leader still believes that it leads. What it sees then is no longer true.
         let is_current = leads && !control.has_missed_election(&troubles.detours);
-        let (stalled, behind) = if is_current { progress.check(&raft, &control) } else { Default::default() };
-        troubles.set(TroubleKind::LogStalled, stalled.map(|message| (control.own.clone(), message)));
+        let (stalled, behind) = if is_current {
+            progress.check(&raft, &control)
+        } else {
+            Default::default()
+        };
+        troubles.set(
+            TroubleKind::LogStalled,
+            stalled.map(|message| (control.own.clone(), message)),
+        );
         troubles.set(TroubleKind::VoterBehind, behind);
         if leads {
             tokio::time::sleep(CHECK_EVERY).await;
@@ -58,7 +65,9 @@ impl Progress {
         let mut before = std::mem::take(&mut self.voters);
         let mut behind = Vec::new();
         for id in membership.voter_ids().filter(|id| *id != metrics.id) {
-            let Some((name, voter)) = membership.get_node(&id).and_then(|voter| Some((voter.name.clone()?, voter)))
+            let Some((name, voter)) = membership
+                .get_node(&id)
+                .and_then(|voter| Some((voter.name.clone()?, voter)))
             else {
                 continue;
             };
@@ -67,7 +76,11 @@ impl Progress {
             if nodes.get(&name).is_none_or(|node| node.current.is_none()) {
                 continue;
             }
-            let stored = metrics.replication.as_ref().and_then(|all| *all.get(&id)?).map_or(0, |id| id.index);
+            let stored = metrics
+                .replication
+                .as_ref()
+                .and_then(|all| *all.get(&id)?)
+                .map_or(0, |id| id.index);
             let acked = metrics.heartbeat.as_ref().and_then(|all| *all.get(&id)?);
             let is_silent = acked.is_none_or(|acked| moment(*acked).elapsed() > CHECK_EVERY * 2);
             let mut position = before.remove(&name).unwrap_or_default();
@@ -109,10 +122,19 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_position_is_stuck_only_if_it_should_move_and_does_not() {
         let mut position = Position::default();
-        for (index, should_move, is_stuck) in
-            [(1, false, false), (1, true, false), (1, true, true), (2, true, false), (2, true, true), (2, false, false)]
-        {
-            assert_eq!(position.stuck_for(index, should_move).is_some(), is_stuck, "{index}, {should_move}");
+        for (index, should_move, is_stuck) in [
+            (1, false, false),
+            (1, true, false),
+            (1, true, true),
+            (2, true, false),
+            (2, true, true),
+            (2, false, false),
+        ] {
+            assert_eq!(
+                position.stuck_for(index, should_move).is_some(),
+                is_stuck,
+                "{index}, {should_move}"
+            );
             tokio::time::sleep(STUCK_AFTER).await;
         }
     }

@@ -89,7 +89,10 @@ impl Clock {
     /// backup may hold a later time.
     fn keep_up_with(&mut self, stamp: Duration) {
         if stamp > self.now() {
-            *self = Self { stamp, at: Instant::now() };
+            *self = Self {
+                stamp,
+                at: Instant::now(),
+            };
         }
     }
 
@@ -135,7 +138,10 @@ impl Proposer {
     async fn lead(&mut self, id: CommittedLeaderId, epoch: u64) {
         let mut clock = {
             let published = self.published.borrow();
-            Clock { stamp: published.cluster.head.now, at: published.at }
+            Clock {
+                stamp: published.cluster.head.now,
+                at: published.at,
+            }
         };
         let mut waiting: Vec<Proposal> = Vec::new();
         let mut last_tick = clock.now();
@@ -150,7 +156,9 @@ impl Proposer {
                 !led.leads || led.epoch != epoch
             };
             if is_over || self.stop.is_cancelled() {
-                waiting.into_iter().for_each(|proposal| answer(proposal.reply, Err(NotProposed::NotLeader)));
+                waiting
+                    .into_iter()
+                    .for_each(|proposal| answer(proposal.reply, Err(NotProposed::NotLeader)));
                 return;
             }
             if has_old_countdowns {
@@ -238,15 +246,24 @@ impl Proposer {
 
     fn job_hold(&self, until: Instant) -> JobHold {
         let left = until.checked_duration_since(Instant::now());
-        left.map_or_else(JobHold::default, |left| JobHold(self.wall.now() + left.as_millis() as u64))
+        left.map_or_else(JobHold::default, |left| {
+            JobHold(self.wall.now() + left.as_millis() as u64)
+        })
     }
 
     /// Returns the command that fires the scheduled messages and cron schedules that are due. Returns `None` if none is
     /// due, or if this leader has not yet compared its wall clock with those of the other voters.
     fn scheduled(&self, epoch: u64, hold: JobHold) -> Option<Command> {
-        self.published.borrow().cluster.timetable.first_due().filter(|_| self.wall.is_checked(epoch))?;
+        self.published
+            .borrow()
+            .cluster
+            .timetable
+            .first_due()
+            .filter(|_| self.wall.is_checked(epoch))?;
         let cluster = self.published.borrow().cluster.clone();
-        schedules::due_command(&cluster, self.wall.now(), hold, || is_memory_short(&cluster, &self.capacities))
+        schedules::due_command(&cluster, self.wall.now(), hold, || {
+            is_memory_short(&cluster, &self.capacities)
+        })
     }
 
     /// When the leader must write an entry even if no command arrives, on the cluster's clock. That is when a timer or
@@ -264,12 +281,17 @@ impl Proposer {
     /// in `waiting`.
     async fn write(&self, clock: &Clock, id: &CommittedLeaderId, waiting: &mut Vec<Proposal>) {
         waiting.sort_by_key(Proposal::is_message);
-        let fitting =
-            effort::fitting(&self.published.borrow().cluster, waiting.iter().map(|proposal| &proposal.command));
+        let fitting = effort::fitting(
+            &self.published.borrow().cluster,
+            waiting.iter().map(|proposal| &proposal.command),
+        );
         let later = waiting.split_off(fitting);
         let (commands, replies) = take(waiting);
         waiting.extend(later);
-        let stamp = Stamp { at: clock.now(), wall: self.wall.now() };
+        let stamp = Stamp {
+            at: clock.now(),
+            wall: self.wall.now(),
+        };
         let handed_over = Instant::now();
         let (responder, outcome) = OneshotResponder::<Types, _>::new_pair();
         let rules = self.published.borrow().cluster.head.rules;
@@ -332,7 +354,10 @@ fn receive_new(
     }
 }
 
-type Replies = Vec<(oneshot::Sender<Result<Outcome, NotProposed>>, Option<OwnedSemaphorePermit>)>;
+type Replies = Vec<(
+    oneshot::Sender<Result<Outcome, NotProposed>>,
+    Option<OwnedSemaphorePermit>,
+)>;
 
 /// Removes and refuses the waiting commands that were valid only during another period of leadership than `epoch`.
 fn refuse_other_epochs(epoch: u64, waiting: &mut Vec<Proposal>) {
@@ -356,7 +381,10 @@ fn take(waiting: &mut Vec<Proposal>) -> (Vec<Command>, Replies) {
     }
     let mut commands = Vec::with_capacity(count.max(1));
     let mut replies = Vec::with_capacity(count);
-    for Proposal { command, reply, permit, .. } in waiting.drain(..count) {
+    for Proposal {
+        command, reply, permit, ..
+    } in waiting.drain(..count)
+    {
         commands.push(command);
         replies.push((reply, permit));
     }
@@ -371,7 +399,13 @@ fn take(waiting: &mut Vec<Proposal>) -> (Vec<Command>, Replies) {
 fn refuse_too_large(waiting: &mut Vec<Proposal>) {
     for proposal in waiting.extract_if(.., |proposal| proposal.bytes > LARGEST_COMMAND) {
         let what = format!("{} bytes in one request", proposal.bytes);
-        answer(proposal.reply, Ok(Err(Rejection::TooMany { what, limit: LARGEST_COMMAND as u64 })));
+        answer(
+            proposal.reply,
+            Ok(Err(Rejection::TooMany {
+                what,
+                limit: LARGEST_COMMAND as u64,
+            })),
+        );
     }
 }
 
@@ -412,10 +446,18 @@ mod tests {
     }
 
     fn settlement_command(words: Vec<Word>) -> Command {
-        let settlements = words.into_iter().map(|word| Settlement { hand: u64::MAX, word }).collect();
+        let settlements = words
+            .into_iter()
+            .map(|word| Settlement { hand: u64::MAX, word })
+            .collect();
         let node = "n1".parse().unwrap();
         let session = pando_protocol::ids::SessionId(u64::MAX);
-        Command::Observe { node, session, number: u64::MAX, observation: Observation::Settled(settlements) }
+        Command::Observe {
+            node,
+            session,
+            number: u64::MAX,
+            observation: Observation::Settled(settlements),
+        }
     }
 
     #[test]
@@ -425,7 +467,10 @@ mod tests {
         let (ours, _ours) = proposal(Some(2));
         let mut waiting = vec![any, old, ours];
         refuse_other_epochs(2, &mut waiting);
-        assert_eq!(waiting.iter().map(|proposal| proposal.epoch).collect::<Vec<_>>(), [None, Some(2)]);
+        assert_eq!(
+            waiting.iter().map(|proposal| proposal.epoch).collect::<Vec<_>>(),
+            [None, Some(2)]
+        );
         assert_eq!(refused.try_recv(), Ok(Err(NotProposed::NotLeader)));
     }
 
@@ -439,7 +484,17 @@ mod tests {
         refuse_unreadable(1, &mut waiting);
         assert_eq!(waiting.len(), 1);
         let refused = refused.try_recv();
-        assert!(matches!(refused, Ok(Ok(Err(Rejection::RulesTooOld { needed: 2, current: 1, .. })))), "{refused:?}");
+        assert!(
+            matches!(
+                refused,
+                Ok(Ok(Err(Rejection::RulesTooOld {
+                    needed: 2,
+                    current: 1,
+                    ..
+                })))
+            ),
+            "{refused:?}"
+        );
     }
 
     #[test]
@@ -457,8 +512,18 @@ mod tests {
         let (others, mut proposals) = mpsc::channel(8);
         let send = |sequence| {
             let (to, payload) = ("/t/a".parse().unwrap(), vec![0; 1 << 20]);
-            let change = Change::Send { to, messages: vec![NewMessage::of(payload)], asks: None };
-            let write = Write { client: ClientId(1), sequence, lowest_unanswered: 1, change, by: None };
+            let change = Change::Send {
+                to,
+                messages: vec![NewMessage::of(payload)],
+                asks: None,
+            };
+            let write = Write {
+                client: ClientId(1),
+                sequence,
+                lowest_unanswered: 1,
+                change,
+                by: None,
+            };
             Proposal::new(Command::Write(write), None)
         };
         let mut outcomes = Vec::new();
@@ -491,14 +556,30 @@ mod tests {
         assert_eq!(commands[..2], [settlement, Command::Tick], "they came last");
         answer_all(replies, None);
         let (another, _another) = send(9);
-        tokio::time::timeout(Duration::from_secs(5), lane.send(another, 1 << 20)).await.expect("room is free again");
-        tokio::time::timeout(Duration::from_secs(5), lane.reserve_for_settlements(3 << 20)).await.expect("here, too");
+        tokio::time::timeout(Duration::from_secs(5), lane.send(another, 1 << 20))
+            .await
+            .expect("room is free again");
+        tokio::time::timeout(Duration::from_secs(5), lane.reserve_for_settlements(3 << 20))
+            .await
+            .expect("here, too");
     }
 
     fn purge(ids: usize) -> Command {
-        let letters = Letters { ids: vec!["x".repeat(100); ids], ..Letters::default() };
-        let change = Change::PurgeDead { from: "/t/a".parse().unwrap(), letters };
-        Command::Write(Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change, by: None })
+        let letters = Letters {
+            ids: vec!["x".repeat(100); ids],
+            ..Letters::default()
+        };
+        let change = Change::PurgeDead {
+            from: "/t/a".parse().unwrap(),
+            letters,
+        };
+        Command::Write(Write {
+            client: ClientId(1),
+            sequence: 1,
+            lowest_unanswered: 1,
+            change,
+            by: None,
+        })
     }
 
     #[test]
@@ -516,7 +597,10 @@ mod tests {
         let mut waiting: Vec<_> = (0..4).map(|_| Proposal::new(purge(10_000), None).0).collect();
         let (commands, _) = take(&mut waiting);
         assert_eq!((commands.len(), waiting.len()), (3, 1));
-        let stamp = Stamp { at: Duration::ZERO, wall: 0 };
+        let stamp = Stamp {
+            at: Duration::ZERO,
+            wall: 0,
+        };
         assert!(Sealed::new(&Batch { stamp, commands }).unwrap().bytes().len() <= MOST_BYTES);
     }
 }

@@ -38,8 +38,25 @@ pub async fn answer(
 }
 
 fn voters(raft: &Raft) -> Vec<VoterRow> {
-    let voters = members(raft).into_iter().filter(|member| member.role == MemberRole::Voter);
-    voters.map(|MemberRow { name, raft_id, address, lag, .. }| VoterRow { name, raft_id, address, lag }).collect()
+    let voters = members(raft)
+        .into_iter()
+        .filter(|member| member.role == MemberRole::Voter);
+    voters
+        .map(
+            |MemberRow {
+                 name,
+                 raft_id,
+                 address,
+                 lag,
+                 ..
+             }| VoterRow {
+                name,
+                raft_id,
+                address,
+                lag,
+            },
+        )
+        .collect()
 }
 
 /// The members of this node's current membership, sorted by name.
@@ -61,7 +78,11 @@ pub(super) fn members(raft: &Raft) -> Vec<MemberRow> {
         Some(MemberRow {
             name: node.name.clone()?,
             raft_id: *id,
-            role: if voters.contains(id) { MemberRole::Voter } else { MemberRole::Learner },
+            role: if voters.contains(id) {
+                MemberRole::Voter
+            } else {
+                MemberRole::Learner
+            },
             address: node.address.clone(),
             lag: if is_leader { Some(0) } else { lag(id) },
             answers: leads.then(|| is_leader || answering.contains(id)),
@@ -101,9 +122,14 @@ pub(super) async fn transfer(
             Ok(target) if pause.is_some() && has_caught_up(&target, &voters) => break target,
             Ok(target) if is_late && urgency == Urgency::Leaving => break target,
             Ok(target) if is_late => {
-                let behind =
-                    if target.lag == Some(0) { "most voters are".into() } else { format!("{} is", target.name) };
-                return Err(format!("{behind} behind: check the lag with `pando cluster status`, and try again"));
+                let behind = if target.lag == Some(0) {
+                    "most voters are".into()
+                } else {
+                    format!("{} is", target.name)
+                };
+                return Err(format!(
+                    "{behind} behind: check the lag with `pando cluster status`, and try again"
+                ));
             }
             // A successor that is far behind does not hold up any write.
             Ok(target) if matched(raft, target.raft_id) < committed => {}
@@ -115,13 +141,23 @@ pub(super) async fn transfer(
         }
         tokio::time::sleep(PAUSE).await;
     };
-    raft.trigger().transfer_leader(target.raft_id).await.map_err(|fatal| fatal.to_string())?;
+    raft.trigger()
+        .transfer_leader(target.raft_id)
+        .await
+        .map_err(|fatal| fatal.to_string())?;
     // From now on, openraft refuses new entries itself.
     drop(pause);
-    let left = if urgency == Urgency::Leaving { Duration::ZERO } else { limit.saturating_sub(begun.elapsed()) };
+    let left = if urgency == Urgency::Leaving {
+        Duration::ZERO
+    } else {
+        limit.saturating_sub(begun.elapsed())
+    };
     let wait = raft.wait(Some(left.max(SHORTEST_ELECTION_WAIT)));
     let elected = wait.metrics(
-        |now| now.current_leader.is_some_and(|leader| leader == target.raft_id || now.current_term > term),
+        |now| {
+            now.current_leader
+                .is_some_and(|leader| leader == target.raft_id || now.current_term > term)
+        },
         "an election has ended",
     );
     let leader = elected.await.ok().and_then(|now| now.current_leader);
@@ -159,8 +195,11 @@ fn answering(raft: &Raft) -> BTreeSet<RaftId> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     let heartbeats = metrics.heartbeat.iter().flatten();
-    let fresh =
-        heartbeats.filter(|(_, acked)| acked.as_ref().is_some_and(|acked| moment(**acked).elapsed() < ANSWERED_WITHIN));
+    let fresh = heartbeats.filter(|(_, acked)| {
+        acked
+            .as_ref()
+            .is_some_and(|acked| moment(**acked).elapsed() < ANSWERED_WITHIN)
+    });
     fresh.map(|(id, _)| *id).collect()
 }
 
@@ -184,7 +223,9 @@ fn choose(
 ) -> Result<VoterRow, NotChosen> {
     let others: Vec<_> = voters.iter().filter(|voter| voter.raft_id != own).collect();
     if others.is_empty() {
-        return Err(NotChosen::Never("there is no other voter: a single voter always leads".into()));
+        return Err(NotChosen::Never(
+            "there is no other voter: a single voter always leads".into(),
+        ));
     }
     let is_up = |voter: &VoterRow| voter.raft_id == own || answering.contains(&voter.raft_id);
     match to {
@@ -195,10 +236,15 @@ fn choose(
         }
         Some(name) => match voters.iter().find(|voter| voter.name == *name) {
             Some(voter) if is_up(voter) => Ok(voter.clone()),
-            Some(_) => Err(NotChosen::Silent("it does not answer: start it, or let another voter lead".into())),
+            Some(_) => Err(NotChosen::Silent(
+                "it does not answer: start it, or let another voter lead".into(),
+            )),
             None => {
                 let names: Vec<_> = others.iter().map(|voter| voter.name.to_string()).collect();
-                Err(NotChosen::Never(format!("only another voter can lead; the others are: {}", names.join(", "))))
+                Err(NotChosen::Never(format!(
+                    "only another voter can lead; the others are: {}",
+                    names.join(", ")
+                )))
             }
         },
     }
@@ -260,7 +306,12 @@ mod tests {
     }
 
     fn voter(name: &str, raft_id: RaftId, lag: u64) -> VoterRow {
-        VoterRow { name: name.parse().unwrap(), raft_id, address: String::new(), lag: Some(lag) }
+        VoterRow {
+            name: name.parse().unwrap(),
+            raft_id,
+            address: String::new(),
+            lag: Some(lag),
+        }
     }
 
     #[test]
@@ -272,7 +323,11 @@ mod tests {
             chosen.map(|voter| voter.raft_id)
         };
         assert_eq!(choose(None, &[2, 3]), Ok(2));
-        assert_eq!(choose(None, &[3]), Ok(3), "the other one's log is as near, but it is gone");
+        assert_eq!(
+            choose(None, &[3]),
+            Ok(3),
+            "the other one's log is as near, but it is gone"
+        );
         let is_silent = |not: Result<RaftId, NotChosen>| matches!(not, Err(NotChosen::Silent(_)));
         assert!(is_silent(choose(None, &[])));
         assert_eq!(choose(Some("n3"), &[3]), Ok(3));
@@ -297,7 +352,9 @@ mod tests {
         let alone = [voter("n1", 1, 0)];
         assert_eq!(
             choose(&alone, 1, None, &BTreeSet::new()),
-            Err(NotChosen::Never("there is no other voter: a single voter always leads".into()))
+            Err(NotChosen::Never(
+                "there is no other voter: a single voter always leads".into()
+            ))
         );
     }
 }

@@ -39,13 +39,21 @@ pub async fn raise(raft: Raft, control: Control, peers: Peers, known: u32) {
         let version = control.leads_by_rules_below(known).await;
         match known_to_all(&raft, &peers, known).await {
             Ok(all) if all > version => {
-                tracing::info!(version = all, "every voter knows newer rules: switching the cluster to them");
+                tracing::info!(
+                    version = all,
+                    "every voter knows newer rules: switching the cluster to them"
+                );
                 // Ignore a failure. It means that this node no longer leads, and the next leader runs the same check.
                 _ = control.propose(Command::RaiseRules(all)).await;
             }
             Ok(_) => {}
             Err(why) if why != last_logged => {
-                tracing::info!(version, known, why, "the rules stay as they are until every voter knows newer ones");
+                tracing::info!(
+                    version,
+                    known,
+                    why,
+                    "the rules stay as they are until every voter knows newer ones"
+                );
                 last_logged = why;
             }
             Err(_) => {}
@@ -57,7 +65,11 @@ pub async fn raise(raft: Raft, control: Control, peers: Peers, known: u32) {
 /// Lets the log fill its files ahead, once no build that cannot repair such files may run here again. This never returns.
 pub async fn fill_log_once_raised(control: Control, log: LogStore) {
     let mut published = control.published.clone();
-    if published.wait_for(|now| now.cluster.head.rules >= FILLED_LOGS_SINCE).await.is_ok() {
+    if published
+        .wait_for(|now| now.cluster.head.rules >= FILLED_LOGS_SINCE)
+        .await
+        .is_ok()
+    {
         log.fill_ahead();
     }
     drop(log);
@@ -68,7 +80,10 @@ pub async fn fill_log_once_raised(control: Control, log: LogStore) {
 /// That flag is meant to keep a downgrade possible, but it cannot undo a switch that has already happened.
 pub async fn warn_if_above(control: Control, held: u32) {
     let mut published = control.published.clone();
-    let above = published.wait_for(|now| now.cluster.head.rules > held).await.map(|now| now.cluster.head.rules);
+    let above = published
+        .wait_for(|now| now.cluster.head.rules > held)
+        .await
+        .map(|now| now.cluster.head.rules);
     if let Ok(in_use) = above {
         tracing::warn!(
             held,
@@ -84,16 +99,28 @@ pub async fn warn_if_above(control: Control, held: u32) {
 ///
 /// This fails if a voter does not report its version. The error names the voter and the reason.
 async fn known_to_all(raft: &Raft, peers: &Peers, own: u32) -> Result<u32, String> {
-    let membership = raft.server_metrics().borrow_watched().membership_config.membership().clone();
+    let membership = raft
+        .server_metrics()
+        .borrow_watched()
+        .membership_config
+        .membership()
+        .clone();
     // During a joint configuration, `voter_ids` returns the voters of both the old and the new set.
     let voters: BTreeSet<RaftId> = membership.voter_ids().collect();
-    let others: BTreeMap<RaftId, Voter> =
-        membership.nodes().filter(|(id, _)| *id != raft.node_id()).map(|(id, voter)| (*id, voter.clone())).collect();
+    let others: BTreeMap<RaftId, Voter> = membership
+        .nodes()
+        .filter(|(id, _)| *id != raft.node_id())
+        .map(|(id, voter)| (*id, voter.clone()))
+        .collect();
     let mut asked = Vec::new();
     for (id, Voter { name, address }) in others.clone() {
-        let Some(name) = name else { return Err(format!("the member with the Raft id {id} has no name")) };
+        let Some(name) = name else {
+            return Err(format!("the member with the Raft id {id} has no name"));
+        };
         asked.push(async move {
-            let answer = introduce(peers, &name, &address).await.map_err(|error| error.to_string());
+            let answer = introduce(peers, &name, &address)
+                .await
+                .map_err(|error| error.to_string());
             (id, answer)
         });
     }
@@ -116,7 +143,9 @@ fn least(
         match answers.get(id) {
             Some(Ok(Introduction { raft_id, rules, .. })) if raft_id == id => least = least.min(*rules),
             Some(Ok(Introduction { raft_id, .. })) => {
-                return Err(format!("voter {known_as} has the Raft id {raft_id}, the membership says {id}"));
+                return Err(format!(
+                    "voter {known_as} has the Raft id {raft_id}, the membership says {id}"
+                ));
             }
             Some(Err(why)) => return Err(format!("voter {known_as} does not answer: {why}")),
             None => return Err(format!("voter {known_as} was not asked")),
@@ -143,10 +172,22 @@ mod tests {
 
     #[test]
     fn the_lowest_version_counts_and_a_voter_with_another_id_prevents_the_raise() {
-        let voter = |name: &str| Voter { name: name.parse().ok(), address: String::new() };
+        let voter = |name: &str| Voter {
+            name: name.parse().ok(),
+            address: String::new(),
+        };
         let voters = BTreeMap::from([(2, voter("n2")), (3, voter("n3"))]);
-        let answer =
-            |id, rules| (id, Ok(Introduction { name: "n".parse().unwrap(), raft_id: id, initialised: true, rules }));
+        let answer = |id, rules| {
+            (
+                id,
+                Ok(Introduction {
+                    name: "n".parse().unwrap(),
+                    raft_id: id,
+                    initialised: true,
+                    rules,
+                }),
+            )
+        };
         let learners = BTreeMap::from([(8, voter("n4"))]);
         let least =
             |answers: Vec<(RaftId, IntroductionResult)>| least(4, &voters, &learners, &answers.into_iter().collect());
@@ -157,8 +198,16 @@ mod tests {
         assert_eq!(least(vec![answer(2, 5), answer(3, 9), (8, answer(7, 1).1)]), Ok(4));
         assert_eq!(least(vec![answer(2, 5), answer(3, 9), (8, Err("gone".into()))]), Ok(4));
         assert!(least(vec![answer(2, 5)]).unwrap_err().contains("n3 was not asked"));
-        assert!(least(vec![answer(2, 5), (3, Err("gone".into()))]).unwrap_err().contains("n3 does not answer: gone"));
-        assert!(least(vec![answer(2, 5), (3, answer(7, 5).1)]).unwrap_err().contains("has the Raft id 7"));
+        assert!(
+            least(vec![answer(2, 5), (3, Err("gone".into()))])
+                .unwrap_err()
+                .contains("n3 does not answer: gone")
+        );
+        assert!(
+            least(vec![answer(2, 5), (3, answer(7, 5).1)])
+                .unwrap_err()
+                .contains("has the Raft id 7")
+        );
     }
 
     #[tokio::test]
@@ -168,6 +217,9 @@ mod tests {
         assert_eq!(known_to_all(&leader.raft, &leader.peers, 9).await, Ok(2));
         third.raft.shutdown().await.unwrap();
         let known = known_to_all(&leader.raft, &leader.peers, 9).await;
-        assert!(known.as_ref().is_err_and(|why| why.contains("n3 does not answer")), "{known:?}");
+        assert!(
+            known.as_ref().is_err_and(|why| why.contains("n3 does not answer")),
+            "{known:?}"
+        );
     }
 }

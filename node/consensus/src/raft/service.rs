@@ -89,7 +89,13 @@ impl Service {
         if stream.purpose == Some(Purpose::Heartbeats) {
             return self.serve_heartbeats(stream).await;
         }
-        let IncomingStream { peer, reader, mut writer, connection: _connection, .. } = stream;
+        let IncomingStream {
+            peer,
+            reader,
+            mut writer,
+            connection: _connection,
+            ..
+        } = stream;
         let refusal = Arc::new(OnceLock::new());
         let state = (reader, self.clone(), peer, refusal.clone());
         let requests = stream::unfold(state, |(mut reader, service, peer, refusal)| async move {
@@ -117,7 +123,13 @@ impl Service {
     }
 
     async fn serve_heartbeats(&self, stream: IncomingStream) -> io::Result<()> {
-        let IncomingStream { peer, mut reader, mut writer, connection: _connection, .. } = stream;
+        let IncomingStream {
+            peer,
+            mut reader,
+            mut writer,
+            connection: _connection,
+            ..
+        } = stream;
         loop {
             let answer = match self.next_append(&mut reader, &peer).await {
                 Ok(Some(heartbeat)) => self.answer_heartbeat(heartbeat).await?,
@@ -160,12 +172,22 @@ impl Service {
     ///
     /// An error only means that the request or its answer was lost, and can be ignored.
     pub async fn serve_call(&self, stream: IncomingStream) -> io::Result<()> {
-        let IncomingStream { peer, mut reader, mut writer, connection: _connection, .. } = stream;
+        let IncomingStream {
+            peer,
+            mut reader,
+            mut writer,
+            connection: _connection,
+            ..
+        } = stream;
         let Envelope { to, request } = in_time(reader.expect::<Envelope>()).await??;
         if let Request::Snapshot(header) = request {
             let service = self.clone();
             return Pool::Work
-                .run(async move { service.receive_snapshot(to, header, &peer, &mut reader, &mut writer).await })
+                .run(async move {
+                    service
+                        .receive_snapshot(to, header, &peer, &mut reader, &mut writer)
+                        .await
+                })
                 .await;
         }
         let answer: Result<Answer, String> = self.answer(to, request, &peer).await.map_err(|error| error.to_string());
@@ -179,7 +201,9 @@ impl Service {
         reader: &mut FrameReader,
         peer: &PeerName,
     ) -> io::Result<Option<AppendEntriesRequest<Types>>> {
-        let Some(header) = reader.next::<AppendHeader>().await? else { return Ok(None) };
+        let Some(header) = reader.next::<AppendHeader>().await? else {
+            return Ok(None);
+        };
         self.check(peer, header.vote.leader.node, Some(header.to))?;
         let mut entries = Vec::new();
         let mut bytes = 0;
@@ -202,7 +226,8 @@ impl Service {
         if !are_consecutive(request.prev_log_id, ids.clone()) {
             return Err(invalid("the entries of an append do not follow each other".to_owned()));
         }
-        self.log.ensure_agrees(&request.vote, request.prev_log_id.into_iter().chain(ids))?;
+        self.log
+            .ensure_agrees(&request.vote, request.prev_log_id.into_iter().chain(ids))?;
         Ok(Some(request))
     }
 
@@ -210,7 +235,11 @@ impl Service {
         match request {
             Request::Vote(ballot) => {
                 self.check(peer, ballot.vote.leader.node, to)?;
-                let response = self.raft.vote(self.vote_request(ballot).await?).await.map_err(io::Error::other)?;
+                let response = self
+                    .raft
+                    .vote(self.vote_request(ballot).await?)
+                    .await
+                    .map_err(io::Error::other)?;
                 debug_assert!(
                     !response.vote_granted || self.log.synced_term() >= response.vote.leader_id.term,
                     "a vote must be on disk before it is granted"
@@ -248,7 +277,11 @@ impl Service {
     async fn vote_request(&self, ballot: Ballot) -> io::Result<VoteRequest<Types>> {
         let mut request = VoteRequest::from(ballot);
         if ballot.transfer {
-            let followed = self.raft.with_raft_state(|state| *state.vote_ref()).await.map_err(io::Error::other)?;
+            let followed = self
+                .raft
+                .with_raft_state(|state| *state.vote_ref())
+                .await
+                .map_err(io::Error::other)?;
             request.leadership_transfer_from = Some(followed);
         }
         Ok(request)
@@ -264,15 +297,27 @@ impl Service {
         &self,
         request: TransferLeaderRequest<Types>,
     ) -> io::Result<TransferLeaderResponse<Types>> {
-        let last = self.raft.with_raft_state(|state| state.log_ids.last().copied()).await.map_err(io::Error::other)?;
+        let last = self
+            .raft
+            .with_raft_state(|state| state.log_ids.last().copied())
+            .await
+            .map_err(io::Error::other)?;
         let missing = request.last_log_id().copied().filter(|needed| Some(*needed) > last);
         let request = TransferLeaderRequest::new(*request.from_leader(), *request.to_node_id(), missing);
-        self.raft.handle_transfer_leader(request).await.map_err(io::Error::other)
+        self.raft
+            .handle_transfer_leader(request)
+            .await
+            .map_err(io::Error::other)
     }
 
     async fn introduce(&self) -> io::Result<Introduction> {
         let initialised = self.raft.is_initialized().await.map_err(io::Error::other)?;
-        Ok(Introduction { name: self.own.clone(), raft_id: *self.raft.node_id(), initialised, rules: self.rules })
+        Ok(Introduction {
+            name: self.own.clone(),
+            raft_id: *self.raft.node_id(),
+            initialised,
+            rules: self.rules,
+        })
     }
 
     fn has_taken_part(&self) -> bool {
@@ -329,20 +374,31 @@ impl Service {
         let (vote, meta) = header.into_parts().map_err(|error| invalid(error.to_string()))?;
         self.log.ensure_agrees(&vote, meta.last_log_id)?;
         let snapshots = self.snapshots.clone();
-        let mut receiver = DiskThreads::Bulk.run(move || snapshots.receive()).await.map_err(io::Error::other)?;
+        let mut receiver = DiskThreads::Bulk
+            .run(move || snapshots.receive())
+            .await
+            .map_err(io::Error::other)?;
         loop {
             reader.limit_silence(Some(STEP));
             let Chunk { bytes, last } = reader.expect::<Chunk>().await?;
             if last {
                 break;
             }
-            let pushed = DiskThreads::Bulk.run(move || receiver.push(&bytes).map(|()| receiver)).await;
+            let pushed = DiskThreads::Bulk
+                .run(move || receiver.push(&bytes).map(|()| receiver))
+                .await;
             receiver = pushed.map_err(io::Error::other)?;
             in_time(writer.send(&SnapshotProgress::Taken)).await??;
         }
         let install = async {
-            let snapshot = DiskThreads::Bulk.run(|| receiver.finish()).await.map_err(io::Error::other)?;
-            self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await.map_err(io::Error::other)
+            let snapshot = DiskThreads::Bulk
+                .run(|| receiver.finish())
+                .await
+                .map_err(io::Error::other)?;
+            self.raft
+                .install_full_snapshot(vote, Snapshot { meta, snapshot })
+                .await
+                .map_err(io::Error::other)
         };
         let mut install = std::pin::pin!(install);
         // Checking and installing a large snapshot take long. Regular reports keep the sender from giving up.
@@ -364,7 +420,9 @@ impl Service {
                 self.evidence.note();
             }
             let other = to.map_or("nobody".to_owned(), |to| format!("Raft id {to}"));
-            return Err(refused(format!("this is Raft id {own}, and the message is for {other}")));
+            return Err(refused(format!(
+                "this is Raft id {own}, and the message is for {other}"
+            )));
         }
         let metrics = self.raft.server_metrics();
         let membership = metrics.borrow_watched().membership_config.clone();
@@ -385,7 +443,9 @@ fn check_sender(
     membership: &Membership,
     directory: &Directory,
 ) -> Result<(), String> {
-    let Some(name) = peer.node() else { return Err(format!("{peer} is not a node")) };
+    let Some(name) = peer.node() else {
+        return Err(format!("{peer} is not a node"));
+    };
     match membership.get_node(&claimed) {
         Some(member) if member.name.as_ref() == Some(name) => Ok(()),
         Some(member) => {
@@ -404,7 +464,9 @@ async fn finish(writer: &mut FrameWriter) {
 }
 
 async fn in_time<T>(work: impl Future<Output = T>) -> io::Result<T> {
-    timeout(STEP, work).await.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, format!("no step within {STEP:?}")))
+    timeout(STEP, work)
+        .await
+        .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, format!("no step within {STEP:?}")))
 }
 
 fn refused(why: String) -> io::Error {
@@ -435,16 +497,28 @@ mod tests {
     use super::*;
 
     fn peer(name: &str, role: Role) -> PeerName {
-        PeerName { name: name.parse().unwrap(), role, cluster: "grove".to_owned() }
+        PeerName {
+            name: name.parse().unwrap(),
+            role,
+            cluster: "grove".to_owned(),
+        }
     }
 
     fn directory(names: &[&str]) -> Directory {
-        Directory::new(names.iter().map(|name| (name.parse().unwrap(), format!("{name}:7070"))).collect())
+        Directory::new(
+            names
+                .iter()
+                .map(|name| (name.parse().unwrap(), format!("{name}:7070")))
+                .collect(),
+        )
     }
 
     #[test]
     fn a_sender_must_be_who_its_id_belongs_to() {
-        let voter = |name: &str| Voter { name: name.parse().ok(), address: format!("{name}:7070") };
+        let voter = |name: &str| Voter {
+            name: name.parse().ok(),
+            address: format!("{name}:7070"),
+        };
         let nodes: BTreeMap<RaftId, Voter> = [(1, voter("n1")), (2, voter("n2"))].into();
         let membership = Membership::new(vec![BTreeSet::from([1, 2])], nodes).unwrap();
         let configured = directory(&["n1", "n2", "n3"]);

@@ -56,12 +56,22 @@ pub struct Rules {
 }
 
 /// The rules of this build.
-pub const RULES: Rules =
-    Rules { apply: pando_supervision::apply, version: |cluster| cluster.head.rules, known: pando_supervision::RULES };
+pub const RULES: Rules = Rules {
+    apply: pando_supervision::apply,
+    version: |cluster| cluster.head.rules,
+    known: pando_supervision::RULES,
+};
 
 impl Rules {
     fn check(&self, version: u32) -> Result<(), StorageError> {
-        if version <= self.known { Ok(()) } else { Err(StorageError::NewerRules { found: version, known: self.known }) }
+        if version <= self.known {
+            Ok(())
+        } else {
+            Err(StorageError::NewerRules {
+                found: version,
+                known: self.known,
+            })
+        }
     }
 }
 
@@ -76,7 +86,9 @@ pub type RaftSnapshot = openraft::storage::Snapshot<CommittedLeaderId, Membershi
 fn log_events(events: &[Event], started: u64) {
     let since = started.saturating_sub(LOGGED_AGAIN_MS);
     for event in events.iter().filter(|event| event.wall >= since) {
-        let Event { number, kind, by, wall, .. } = event;
+        let Event {
+            number, kind, by, wall, ..
+        } = event;
         let text = event.sentence();
         if let Some(by) = by {
             tracing::info!(%by, event = number, kind = kind.as_str(), what = ?text, "a request has changed the cluster");
@@ -131,10 +143,20 @@ impl StateMachine {
             }
             None => (Header::default(), Cluster::default()),
         };
-        let Header { applied, membership, rules: _ } = header;
+        let Header {
+            applied,
+            membership,
+            rules: _,
+        } = header;
         let membership = Arc::new(membership);
         let at = Instant::now();
-        let first = Published { cluster: cluster.clone(), applied, membership: membership.clone(), at, panics: 0 };
+        let first = Published {
+            cluster: cluster.clone(),
+            applied,
+            membership: membership.clone(),
+            at,
+            panics: 0,
+        };
         let (published, watcher) = watch::channel(first);
         let events = EventFeed::default();
         let machine = Self {
@@ -227,15 +249,26 @@ impl StateMachine {
                 let id_before = self.cluster.head.cluster_id;
                 let result = apply_batch(self.rules, &mut self.cluster, &sealed)?;
                 debug_assert!(self.cluster.head.now >= before, "cluster time went back at {log_id}");
-                debug_assert!(self.cluster.head.rules >= rules_before, "the version of the rules must never go back");
+                debug_assert!(
+                    self.cluster.head.rules >= rules_before,
+                    "the version of the rules must never go back"
+                );
                 debug_assert!(
                     id_before.is_none() || self.cluster.head.cluster_id == id_before,
                     "a cluster must never change its id"
                 );
                 for (position, text) in &result.panics {
-                    tracing::error!(index = log_id.index, position, text, "a command panicked and was left out");
+                    tracing::error!(
+                        index = log_id.index,
+                        position,
+                        text,
+                        "a command panicked and was left out"
+                    );
                 }
-                let due = result.events.iter().filter(|event| event.kind == EventKind::RulePanicked);
+                let due = result
+                    .events
+                    .iter()
+                    .filter(|event| event.kind == EventKind::RulePanicked);
                 for event in due.clone() {
                     tracing::error!(index = log_id.index, path = ?event.path, "a timed action panicked and was left out");
                 }
@@ -264,12 +297,20 @@ impl StateMachine {
 
     fn header(&self) -> Header {
         let rules = (self.rules.version)(&self.cluster);
-        Header { applied: self.applied, membership: (*self.membership).clone(), rules }
+        Header {
+            applied: self.applied,
+            membership: (*self.membership).clone(),
+            rules,
+        }
     }
 }
 
 fn size_of_entry(entry: &Entry) -> usize {
-    if let EntryPayload::Normal(sealed) = &entry.payload { sealed.bytes().len() } else { 0 }
+    if let EntryPayload::Normal(sealed) = &entry.payload {
+        sealed.bytes().len()
+    } else {
+        0
+    }
 }
 
 /// The result of applying a batch.
@@ -308,7 +349,12 @@ fn apply_batch(rules: Rules, cluster: &mut Cluster, sealed: &Sealed) -> Result<B
             }
             Err(panic) => {
                 *cluster = checkpoint;
-                let before = sealed.decode()?.commands.into_iter().take(position).skip(since_checkpoint);
+                let before = sealed
+                    .decode()?
+                    .commands
+                    .into_iter()
+                    .take(position)
+                    .skip(since_checkpoint);
                 for earlier in before {
                     (rules.apply)(cluster, stamp, earlier);
                 }
@@ -330,7 +376,9 @@ pub(crate) fn replay(rules: Rules, cluster: &mut Cluster, sealed: &Sealed) -> Re
 
 fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().copied();
-    text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("a panic without a text").to_owned()
+    text.or_else(|| panic.downcast_ref::<String>().map(String::as_str))
+        .unwrap_or("a panic without a text")
+        .to_owned()
 }
 
 impl RaftStateMachine<Types> for StateMachine {
@@ -372,13 +420,20 @@ impl RaftStateMachine<Types> for StateMachine {
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         debug_assert!(
-            self.snapshots.current().is_none_or(|stored| stored.header().applied <= self.applied),
+            self.snapshots
+                .current()
+                .is_none_or(|stored| stored.header().applied <= self.applied),
             "a new snapshot must never be older than the stored one"
         );
         let header = self.header();
         let cluster = self.cluster.clone();
         let took = self.instruments.snapshot.clone();
-        SnapshotBuilder { snapshots: self.snapshots.clone(), header, cluster, took }
+        SnapshotBuilder {
+            snapshots: self.snapshots.clone(),
+            header,
+            cluster,
+            took,
+        }
     }
 
     #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
@@ -391,16 +446,29 @@ impl RaftStateMachine<Types> for StateMachine {
                 rules.check(snapshot.header().rules)?;
                 let (header, cluster) = snapshot.read()?;
                 if header.meta() != announced {
-                    let what =
-                        format!("it ends at {:?}, but {:?} was announced", header.applied, announced.last_log_id);
-                    return Err(StorageError::BadTransfer { offset: 0, place: "header".into(), what });
+                    let what = format!(
+                        "it ends at {:?}, but {:?} was announced",
+                        header.applied, announced.last_log_id
+                    );
+                    return Err(StorageError::BadTransfer {
+                        offset: 0,
+                        place: "header".into(),
+                        what,
+                    });
                 }
                 snapshots.adopt(&snapshot)?;
                 Ok((header, cluster))
             })
             .await?;
-        let Header { applied, membership, rules: _ } = header;
-        debug_assert!(applied >= self.applied, "an installed snapshot must never take the state back");
+        let Header {
+            applied,
+            membership,
+            rules: _,
+        } = header;
+        debug_assert!(
+            applied >= self.applied,
+            "an installed snapshot must never take the state back"
+        );
         self.at = carried_over(self.cluster.head.now, self.at, cluster.head.now);
         let former = std::mem::replace(&mut self.cluster, cluster);
         self.applied = applied;
@@ -438,8 +506,11 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
         loop {
             let (snapshots, header) = (self.snapshots.clone(), self.header.clone());
             let began = Instant::now();
-            let write =
-                move || snapshots.write(&header, &cluster).map_err(|error| (io::Error::from(error), Box::new(cluster)));
+            let write = move || {
+                snapshots
+                    .write(&header, &cluster)
+                    .map_err(|error| (io::Error::from(error), Box::new(cluster)))
+            };
             match DiskThreads::Bulk.run(|| at_low_priority(write)).await {
                 Ok(built) => {
                     self.took.note(began.elapsed());
@@ -470,7 +541,10 @@ fn carried_over(before: Duration, at: Instant, stamp: Duration) -> Instant {
 }
 
 fn as_raft_snapshot(snapshot: Snapshot) -> RaftSnapshot {
-    openraft::storage::Snapshot { meta: snapshot.header().meta(), snapshot }
+    openraft::storage::Snapshot {
+        meta: snapshot.header().meta(),
+        snapshot,
+    }
 }
 
 /// Runs `work` on a new thread of low priority, and waits for its result. This is used for writing snapshots, which are

@@ -98,11 +98,21 @@ pub struct VotingLog {
 impl VotingLog {
     /// Wraps the log of the voter `own`. `timeout` is the longest election timeout.
     pub fn new(log: LogStore, own: RaftId, election: Election, timeout: Duration) -> Self {
-        Self { log, own, election, timeout, last: None, terms: 0, own_vote: None }
+        Self {
+            log,
+            own,
+            election,
+            timeout,
+            last: None,
+            terms: 0,
+            own_vote: None,
+        }
     }
 
     fn pause(&self) -> Duration {
-        let Some(failed) = self.terms.checked_sub(FREE_TERMS + 1) else { return Duration::ZERO };
+        let Some(failed) = self.terms.checked_sub(FREE_TERMS + 1) else {
+            return Duration::ZERO;
+        };
         (self.timeout * (1 << failed.min(MOST_DOUBLINGS))).mul_f64(rand::rng().random_range(1.0..2.0))
     }
 }
@@ -120,7 +130,11 @@ impl RaftLogStorage<Types> for VotingLog {
         if vote.committed {
             self.terms = 0;
             self.election.0.send_replace(ElectionState::default());
-            return if last == Some(vote.leader_id) { Ok(()) } else { self.log.save_vote(&vote).await };
+            return if last == Some(vote.leader_id) {
+                Ok(())
+            } else {
+                self.log.save_vote(&vote).await
+            };
         }
         self.terms += u32::from(last.is_none_or(|last| last.term < vote.leader_id.term));
         let mut log = self.log.clone();
@@ -133,7 +147,11 @@ impl RaftLogStorage<Types> for VotingLog {
             let end = Instant::now() + begun.elapsed().min(LONGEST_WAIT_FOR_VOTES);
             let under_way_until = Some(end);
             let paused_until = Some(end + pause);
-            election.0.send_replace(ElectionState { is_writing: false, under_way_until, paused_until });
+            election.0.send_replace(ElectionState {
+                is_writing: false,
+                under_way_until,
+                paused_until,
+            });
             written
         };
         if vote.leader_id.node_id != self.own {
@@ -221,7 +239,10 @@ mod tests {
         save_slowly(&mut log, Vote::new(5, 1)).await;
         assert!(begun.elapsed().is_zero() && log.election.is_under_way());
         log.save_vote(&Vote::new_committed(5, 1)).await.unwrap();
-        assert_eq!((begun.elapsed(), log.log.read_vote().await.unwrap()), (FSYNC, Some(Vote::new(5, 1))));
+        assert_eq!(
+            (begun.elapsed(), log.log.read_vote().await.unwrap()),
+            (FSYNC, Some(Vote::new(5, 1)))
+        );
         assert!(log.election.may_campaign());
     }
 
@@ -251,7 +272,10 @@ mod tests {
         }
         for (term, factor) in (4..).zip([1, 2, 4, 8, 16, 16]) {
             let pause = pause_in(Vote::new(term, 2)).await - FSYNC;
-            assert!((TIMEOUT * factor..=TIMEOUT * factor * 2).contains(&pause), "{pause:?} in term {term}");
+            assert!(
+                (TIMEOUT * factor..=TIMEOUT * factor * 2).contains(&pause),
+                "{pause:?} in term {term}"
+            );
         }
         assert_eq!(pause_in(Vote::new_committed(9, 2)).await, Duration::ZERO);
         assert_eq!(pause_in(Vote::new(10, 2)).await, FSYNC);

@@ -61,7 +61,10 @@ pub struct LogId {
 /// next index.
 fn possible_index<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     match u64::deserialize(deserializer)? {
-        u64::MAX => Err(serde::de::Error::custom(format_args!("no entry can have the index {}", u64::MAX))),
+        u64::MAX => Err(serde::de::Error::custom(format_args!(
+            "no entry can have the index {}",
+            u64::MAX
+        ))),
         index => Ok(index),
     }
 }

@@ -30,7 +30,12 @@ pub fn forward_beat(
     control: &Control,
     lease_task: &LeaseTaskHandle,
 ) {
-    if let RunnerWord::Beat { session, number, answered: _, answered_age } = message
+    if let RunnerWord::Beat {
+        session,
+        number,
+        answered: _,
+        answered_age,
+    } = message
         && control.leads()
     {
         lease_task.beat((node.clone(), session), number, answered_age, outgoing);

@@ -32,7 +32,14 @@ pub async fn serve(
 ) {
     let mut changes = control.node_changes.subscribe(&node);
     let mut leadership = control.leadership.clone();
-    let mut feed = DeliveryFeed { node, control, sent: None, sent_rules: None, window: u64::MAX, unsettled: u64::MAX };
+    let mut feed = DeliveryFeed {
+        node,
+        control,
+        sent: None,
+        sent_rules: None,
+        window: u64::MAX,
+        unsettled: u64::MAX,
+    };
     loop {
         // Reserve a slot in `outgoing` before building a batch, so that deliveries that become ready during the wait
         // join that batch.
@@ -78,7 +85,9 @@ struct DeliveryFeed {
 
 impl DeliveryFeed {
     fn handle_message(&mut self, message: &RunnerWord) {
-        let &RunnerWord::Holds { session, hand, window } = message else { return };
+        let &RunnerWord::Holds { session, hand, window } = message else {
+            return;
+        };
         self.window = window.unwrap_or(u64::MAX);
         if self.sent.is_none_or(|(of, newest)| of != session || newest < hand) {
             self.sent = Some((session, hand));
@@ -125,7 +134,10 @@ impl DeliveryFeed {
             Some(hand) => hand.number,
             None => cluster.session(&self.node, *session)?.last_delivery, // All are already settled.
         };
-        (!hands.is_empty()).then_some(LeaderWord::Hands { session: *session, hands })
+        (!hands.is_empty()).then_some(LeaderWord::Hands {
+            session: *session,
+            hands,
+        })
     }
 }
 
@@ -134,7 +146,10 @@ impl DeliveryFeed {
 /// use. An older node could not decode that message.
 fn can_use_effects(cluster: &Cluster, node: &NodeName, session: SessionId) -> bool {
     cluster.head.rules >= KEYS.since
-        && cluster.nodes.get(node).is_some_and(|node| node.current == Some(session) && node.rules >= KEYS.since)
+        && cluster
+            .nodes
+            .get(node)
+            .is_some_and(|node| node.current == Some(session) && node.rules >= KEYS.since)
 }
 
 /// Counts the bytes that a node holds for its workers: the unfinished messages of `session` up to the delivery number

@@ -32,11 +32,20 @@ pub async fn of(
     since: Instant,
 ) -> Duplicate {
     let cluster = control.cluster();
-    let Some(node) = cluster.nodes.get(&request.node) else { return Duplicate::None };
+    let Some(node) = cluster.nodes.get(&request.node) else {
+        return Duplicate::None;
+    };
     let may_live = |session: &Session| session.nonce != request.nonce && !session.silent && !session.leaving;
     // A clone of a machine takes itself for that machine after a reboot, and so lists the original's session as ended.
-    let ended: &[_] = if request.address == node.address { &request.proven_over } else { &[] };
-    let others = node.sessions.iter().filter(|(id, session)| may_live(session) && !ended.contains(id));
+    let ended: &[_] = if request.address == node.address {
+        &request.proven_over
+    } else {
+        &[]
+    };
+    let others = node
+        .sessions
+        .iter()
+        .filter(|(id, session)| may_live(session) && !ended.contains(id));
     let others: Vec<_> = others.map(|(id, _)| *id).collect();
     if others.is_empty() {
         return Duplicate::None;
@@ -44,10 +53,17 @@ pub async fn of(
     // A grant would end a listed session at once, although its children may run until its lease ends.
     let lists_other = others.iter().any(|id| request.proven_over.contains(id));
     let ages = lease_task.ages().await;
-    let renewed = others.into_iter().filter_map(|id| Some((*ages.get(&(request.node.clone(), id))?, id))).min();
+    let renewed = others
+        .into_iter()
+        .filter_map(|id| Some((*ages.get(&(request.node.clone(), id))?, id)))
+        .min();
     let lease_of = |id| lease_task.lease.max(node.sessions[&id].lease);
     let Some((_, id)) = renewed.filter(|(age, id)| *age < alive_within(lease_of(*id))) else {
-        return if lists_other { Duplicate::Perhaps } else { Duplicate::None };
+        return if lists_other {
+            Duplicate::Perhaps
+        } else {
+            Duplicate::None
+        };
     };
     // A fresh lease does not show that the other process lives, because the leader also extends leases by itself after
     // an election or a stall. So check when that process last asked for a renewal (a beat).

@@ -56,7 +56,13 @@ impl FakeControlPlane {
         let own = "n9".parse().unwrap();
         let quorum_check = QuorumCheck::new(|| false);
         let (control, ends) = Control::new(own, published, Default::default(), Default::default(), quorum_check);
-        let ControlEnds { proposals: mut waiting, mail: mut mailed, proofs: mut asked, leadership: led, .. } = ends;
+        let ControlEnds {
+            proposals: mut waiting,
+            mail: mut mailed,
+            proofs: mut asked,
+            leadership: led,
+            ..
+        } = ends;
         led.send_replace(Leadership {
             leader: None,
             term: 1,
@@ -98,19 +104,33 @@ impl FakeControlPlane {
                     next = waiting.recv() => next,
                     next = mailed.recv() => next,
                 };
-                let Some(Proposal { command, reply, epoch, .. }) = next else { return };
+                let Some(Proposal {
+                    command, reply, epoch, ..
+                }) = next
+                else {
+                    return;
+                };
                 proposed.lock().unwrap().push((epoch, command.clone()));
                 if stalls.wait_for(|stalls| !stalls).await.is_err() {
                     return;
                 }
-                let is_exit = matches!(&command, Command::Observe { observation: Observation::Exited { .. }, .. });
+                let is_exit = matches!(
+                    &command,
+                    Command::Observe {
+                        observation: Observation::Exited { .. },
+                        ..
+                    }
+                );
                 let outcome = if !commits.load(Ordering::Relaxed) {
                     Err(NotProposed::Unknown)
                 } else if is_exit && panics_on_exit.load(Ordering::Relaxed) {
                     Ok(Err(Rejection::Internal("a rule panicked".into())))
                 } else {
                     let mut cluster = publish.borrow().cluster.clone();
-                    let stamp = Stamp { at: began.elapsed(), wall: 0 };
+                    let stamp = Stamp {
+                        at: began.elapsed(),
+                        wall: 0,
+                    };
                     let outcome = apply(&mut cluster, stamp, command).outcome;
                     publish.send_modify(|published| published.cluster = cluster);
                     Ok(outcome)
@@ -184,7 +204,8 @@ impl FakeControlPlane {
 
     /// Makes the leader lose or regain its majority.
     pub fn set_quorum(&self, has_quorum: bool) {
-        self.led.send_modify(|led| led.without_since = (!has_quorum).then(Instant::now));
+        self.led
+            .send_modify(|led| led.without_since = (!has_quorum).then(Instant::now));
     }
 
     /// Begins a new leadership of the same node.

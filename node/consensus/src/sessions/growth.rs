@@ -23,7 +23,10 @@ pub struct LeaseGrowth {
 impl LeaseGrowth {
     /// The growth for nodes that are configured with this time between two beats.
     pub fn for_beat(beat: Duration) -> Self {
-        Self { nodes_per_step: (beat * BEATS_PER_SECOND).as_secs().max(1) as usize, shrinks_after: SHRINKS_AFTER }
+        Self {
+            nodes_per_step: (beat * BEATS_PER_SECOND).as_secs().max(1) as usize,
+            shrinks_after: SHRINKS_AFTER,
+        }
     }
 }
 
@@ -36,12 +39,18 @@ pub(super) struct LeaseAdvisor {
 
 impl LeaseAdvisor {
     pub fn new(configured: Duration, growth: Option<LeaseGrowth>) -> Self {
-        Self { configured, growth, too_long_since: None }
+        Self {
+            configured,
+            growth,
+            too_long_since: None,
+        }
     }
 
     /// The lease for this many nodes, given the `current` advice. Zero stands for the configured lease.
     pub fn advise(&mut self, now: Instant, nodes: usize, current: Duration) -> Duration {
-        let Some(growth) = self.growth else { return Duration::ZERO };
+        let Some(growth) = self.growth else {
+            return Duration::ZERO;
+        };
         let fitting = match nodes.div_ceil(growth.nodes_per_step) {
             0 | 1 => Duration::ZERO,
             steps => (self.configured * steps as u32).min(MAX_STORED_LEASE),
@@ -50,7 +59,11 @@ impl LeaseAdvisor {
             self.too_long_since = None;
             return fitting;
         }
-        if now < *self.too_long_since.get_or_insert(now) + growth.shrinks_after { current } else { fitting }
+        if now < *self.too_long_since.get_or_insert(now) + growth.shrinks_after {
+            current
+        } else {
+            fitting
+        }
     }
 }
 
@@ -72,6 +85,9 @@ mod tests {
 
     #[test]
     fn the_size_never_changes_a_lease_that_the_operator_has_set() {
-        assert_eq!(LeaseAdvisor::new(LEASE, None).advise(Instant::now(), 1_000, LEASE * 5), Duration::ZERO);
+        assert_eq!(
+            LeaseAdvisor::new(LEASE, None).advise(Instant::now(), 1_000, LEASE * 5),
+            Duration::ZERO
+        );
     }
 }

@@ -76,7 +76,13 @@ impl LeaseTaskHandle {
     /// to `answer`.
     pub fn beat(&self, key: Key, number: u64, answered_age: Duration, answer: mpsc::Sender<LeaderWord>) {
         let arrived = Instant::now();
-        _ = self.messages.try_send(LeaseRequest::Beat(ReceivedBeat { key, number, answered_age, arrived, answer }));
+        _ = self.messages.try_send(LeaseRequest::Beat(ReceivedBeat {
+            key,
+            number,
+            answered_age,
+            arrived,
+            answer,
+        }));
     }
 
     /// Starts the lease of a session that was just granted.
@@ -123,8 +129,19 @@ impl LeaseTask {
     ) -> (Self, LeaseTaskHandle) {
         let (handle, messages) = mpsc::channel(MESSAGES_WAITING);
         (
-            Self { control, lease, growth, messages, obituaries, stop },
-            LeaseTaskHandle { messages: handle, lease, grants: GrantLimit::new() },
+            Self {
+                control,
+                lease,
+                growth,
+                messages,
+                obituaries,
+                stop,
+            },
+            LeaseTaskHandle {
+                messages: handle,
+                lease,
+                grants: GrantLimit::new(),
+            },
         )
     }
 
@@ -173,7 +190,9 @@ impl LeaseTask {
                 let sessions = self.sessions();
                 leases.reconcile(Instant::now(), sessions);
                 if !is_alone && recording.as_ref().is_none_or(JoinHandle::is_finished) {
-                    recording = self.finding(&leases, &mut advisor).map(|command| self.record(epoch, command));
+                    recording = self
+                        .finding(&leases, &mut advisor)
+                        .map(|command| self.record(epoch, command));
                 }
             }
             if search_at <= now {
@@ -194,16 +213,26 @@ impl LeaseTask {
                     );
                     self.end_sessions(epoch, overdue, ends.clone());
                 }
-                search_at = leases.next_end(together).map_or(reconcile_at, |end| end.min(reconcile_at));
+                search_at = leases
+                    .next_end(together)
+                    .map_or(reconcile_at, |end| end.min(reconcile_at));
             }
             if !is_proving && !waiting.is_empty() && prove_at <= now {
                 let is_large = self.control.published.borrow().cluster.nodes.len() >= MANY_NODES;
-                let proof_kind = if is_large { Proof::ImmediateHeartbeat } else { Proof::NextHeartbeat };
+                let proof_kind = if is_large {
+                    Proof::ImmediateHeartbeat
+                } else {
+                    Proof::NextHeartbeat
+                };
                 is_proving = true;
                 prove_at = if is_large { now + PROVE_EVERY } else { now };
                 self.prove(proof_kind, std::mem::take(&mut waiting), proofs.clone());
             }
-            let wake = if is_proving || waiting.is_empty() { search_at } else { search_at.min(prove_at) };
+            let wake = if is_proving || waiting.is_empty() {
+                search_at
+            } else {
+                search_at.min(prove_at)
+            };
             tokio::select! {
                 biased;
                 () = self.stop.cancelled() => return,
@@ -239,7 +268,13 @@ impl LeaseTask {
     }
 
     fn start_lease(&self, leases: &mut Leases, key: Key) {
-        let stored = self.control.published.borrow().cluster.session(&key.0, key.1).map(|session| session.lease);
+        let stored = self
+            .control
+            .published
+            .borrow()
+            .cluster
+            .session(&key.0, key.1)
+            .map(|session| session.lease);
         if let Some(stored) = stored {
             leases.follow(Instant::now(), key, stored);
         }
@@ -280,7 +315,9 @@ impl LeaseTask {
         let nodes = self.control.published.borrow().cluster.nodes.clone();
         let of = |(name, node): (&NodeName, &Arc<Node>)| {
             let leased = node.sessions.iter().filter(|(_, session)| !session.silent);
-            leased.map(|(id, session)| ((name.clone(), *id), session.lease)).collect::<Vec<_>>()
+            leased
+                .map(|(id, session)| ((name.clone(), *id), session.lease))
+                .collect::<Vec<_>>()
         };
         nodes.iter().flat_map(of).collect()
     }
@@ -290,8 +327,16 @@ impl LeaseTask {
         let limit = self.lease;
         drop(tokio::spawn(async move {
             let began = Instant::now();
-            let is_proven = tokio::time::timeout(limit, control.prove(proof_kind)).await.unwrap_or(false);
-            _ = done.send(ProofResult { beats, began, is_proven }).await;
+            let is_proven = tokio::time::timeout(limit, control.prove(proof_kind))
+                .await
+                .unwrap_or(false);
+            _ = done
+                .send(ProofResult {
+                    beats,
+                    began,
+                    is_proven,
+                })
+                .await;
         }));
     }
 
@@ -302,7 +347,14 @@ impl LeaseTask {
         // Clone only the nodes, and not the whole state. Otherwise this thread might end up with the last reference to
         // a large old state, and freeing that would delay lease renewals.
         let nodes = self.control.published.borrow().cluster.nodes.clone();
-        for ReceivedBeat { key, number, answered_age, arrived, answer } in proof.beats {
+        for ReceivedBeat {
+            key,
+            number,
+            answered_age,
+            arrived,
+            answer,
+        } in proof.beats
+        {
             debug_assert!(
                 proof.is_proven && arrived <= proof.began,
                 "a beat must be answered only with a proof of leadership that began after its arrival"
@@ -321,7 +373,10 @@ impl LeaseTask {
             leases.follow(Instant::now(), key.clone(), stored.lease);
             if leases.may_answer(&key, answered_age) {
                 leases.answered(&key, arrived);
-                _ = answer.try_send(LeaderWord::Answer { session: *session, number });
+                _ = answer.try_send(LeaderWord::Answer {
+                    session: *session,
+                    number,
+                });
             }
         }
     }
@@ -338,7 +393,9 @@ impl LeaseTask {
             }
             let outcomes = join_all(commands.into_iter().map(|command| control.propose_in(epoch, command))).await;
             let is_over = outcomes.iter().all(|outcome| matches!(outcome, Ok(Ok(Done::Ended))));
-            _ = done.send((overdue.into_iter().map(|(key, _)| key).collect(), is_over)).await;
+            _ = done
+                .send((overdue.into_iter().map(|(key, _)| key).collect(), is_over))
+                .await;
         }));
     }
 
@@ -358,7 +415,11 @@ impl LeaseTask {
             let proof = EndProof::Obituary(how);
             let outcome = control.propose(Command::EndSession { node, session, proof }).await;
             let is_over = matches!(outcome, Ok(Ok(Done::Ended)));
-            _ = reply.send(if is_over { ObituaryReply::Recorded } else { ObituaryReply::NotLeader });
+            _ = reply.send(if is_over {
+                ObituaryReply::Recorded
+            } else {
+                ObituaryReply::NotLeader
+            });
             if is_over {
                 _ = done.send((vec![key], true)).await;
             }
@@ -378,7 +439,9 @@ fn commands_to_end(cluster: &Cluster, overdue: &[(Key, Duration)]) -> Vec<Comman
     if ends.len() > 1 && cluster.head.rules >= STORED_LEASES.since {
         return vec![Command::EndSessions(ends)];
     }
-    ends.into_iter().map(|(node, session, proof)| Command::EndSession { node, session, proof }).collect()
+    ends.into_iter()
+        .map(|(node, session, proof)| Command::EndSession { node, session, proof })
+        .collect()
 }
 
 #[cfg(test)]

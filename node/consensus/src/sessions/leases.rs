@@ -74,8 +74,13 @@ impl Leases {
     /// Creates the lease table of a node that became the leader at `now`, from the sessions and their stored leases.
     /// Every session gets a full lease, because the previous leader may have just renewed it.
     pub fn take_over(now: Instant, lease: Duration, sessions: impl IntoIterator<Item = (Key, Duration)>) -> Self {
-        let mut leases =
-            Self { lease, began: now, states: BTreeMap::new(), last_beats: BTreeMap::new(), last_check: now };
+        let mut leases = Self {
+            lease,
+            began: now,
+            states: BTreeMap::new(),
+            last_beats: BTreeMap::new(),
+            last_check: now,
+        };
         leases.reconcile(now, sessions);
         leases
     }
@@ -85,7 +90,10 @@ impl Leases {
     pub fn detect_pause(&mut self, now: Instant) {
         let pause = now.saturating_duration_since(std::mem::replace(&mut self.last_check, now));
         if pause > self.lease / 5 {
-            self.states.values_mut().filter(|state| pause > state.length / 5).for_each(|state| state.renewed = now);
+            self.states
+                .values_mut()
+                .filter(|state| pause > state.length / 5)
+                .for_each(|state| state.renewed = now);
         }
     }
 
@@ -106,7 +114,11 @@ impl Leases {
     /// Starts the lease of a new session, or follows a change of the `stored` lease. Read the state before `now`.
     pub fn follow(&mut self, now: Instant, key: Key, stored: Duration) {
         let length = self.lease.max(stored);
-        let state = self.states.entry(key).or_insert(LeaseState { length, renewed: now, stage: Stage::Held });
+        let state = self.states.entry(key).or_insert(LeaseState {
+            length,
+            renewed: now,
+            stage: Stage::Held,
+        });
         // A node reports a shorter lease only if its own ends within that time. The report was sent before now.
         if state.stage == Stage::Held && length < std::mem::replace(&mut state.length, length) {
             state.renewed = now;
@@ -136,7 +148,9 @@ impl Leases {
     /// node. Without this check, a node whose requests arrive but whose answers are lost would keep its session
     /// forever, although its own lease has run out.
     pub fn may_answer(&self, key: &Key, answered_age: Duration) -> bool {
-        self.states.get(key).is_some_and(|state| state.stage == Stage::Held && answered_age <= state.length)
+        self.states
+            .get(key)
+            .is_some_and(|state| state.stage == Stage::Held && answered_age <= state.length)
     }
 
     /// Renews a lease, counted from `arrived`, the arrival of the node's request. Call this only after a majority has
@@ -158,7 +172,8 @@ impl Leases {
     /// are left out.
     pub fn ages(&self, now: Instant) -> BTreeMap<Key, Duration> {
         let held = self.states.iter().filter(|(_, state)| state.stage == Stage::Held);
-        held.map(|(key, state)| (key.clone(), now.saturating_duration_since(state.renewed))).collect()
+        held.map(|(key, state)| (key.clone(), now.saturating_duration_since(state.renewed)))
+            .collect()
     }
 
     /// Whether a session with a long lease has been silent for more than `limit`. It is `None` if this leader cannot
@@ -175,9 +190,16 @@ impl Leases {
     /// or an earlier proposal has failed. It marks them as ending, so their leases are never renewed again.
     pub fn overdue(&mut self, now: Instant) -> Vec<(Key, Duration)> {
         let mut overdue = Vec::new();
-        for (key, state) in self.states.iter_mut().filter(|(_, state)| state.due().is_some_and(|at| at <= now)) {
+        for (key, state) in self
+            .states
+            .iter_mut()
+            .filter(|(_, state)| state.due().is_some_and(|at| at <= now))
+        {
             let full = state.length + MARGIN;
-            debug_assert!(self.began + full <= now, "a new leader must give every session a full lease");
+            debug_assert!(
+                self.began + full <= now,
+                "a new leader must give every session a full lease"
+            );
             debug_assert!(
                 self.last_beats.get(key).is_none_or(|beat| *beat + full <= now),
                 "a session must last for the lease and the margin after its last answered beat"
@@ -191,7 +213,9 @@ impl Leases {
     /// Notes that the proposal to end a session has failed or has an unknown outcome. It is repeated soon.
     pub fn not_ended(&mut self, now: Instant, key: &Key) {
         if let Some(state) = self.states.get_mut(key).filter(|state| state.stage != Stage::Held) {
-            state.stage = Stage::Ending { again: Some(now + RETRY) };
+            state.stage = Stage::Ending {
+                again: Some(now + RETRY),
+            };
         }
     }
 
@@ -199,9 +223,14 @@ impl Leases {
     /// long lease waits for the others that end within `together` after it. The configured lease never waits.
     pub fn next_end(&self, together: Duration) -> Option<Instant> {
         let ends = |is_long: bool| {
-            self.states.values().filter(move |state| (state.length > self.lease) == is_long).filter_map(LeaseState::due)
+            self.states
+                .values()
+                .filter(move |state| (state.length > self.lease) == is_long)
+                .filter_map(LeaseState::due)
         };
-        let long = ends(true).min().and_then(|first| ends(true).filter(|end| *end <= first + together).max());
+        let long = ends(true)
+            .min()
+            .and_then(|first| ends(true).filter(|end| *end <= first + together).max());
         ends(false).chain(long).min()
     }
 }
@@ -247,7 +276,11 @@ mod tests {
         let now = pass(&mut leases, start, Duration::from_secs(1));
         leases.answered(&key(), start + Duration::from_millis(500));
         let now = pass(&mut leases, now, Duration::from_millis(1_600));
-        assert_eq!(leases.overdue(now), vec![], "2.6 s after the start, 2.1 s after the beat");
+        assert_eq!(
+            leases.overdue(now),
+            vec![],
+            "2.6 s after the start, 2.1 s after the beat"
+        );
         let now = pass(&mut leases, now, Duration::from_millis(100));
         assert_eq!(leases.overdue(now), vec![(key(), LEASE)]);
     }
@@ -259,7 +292,11 @@ mod tests {
         let late = start + LEASE + LEASE;
         leases.detect_pause(late);
         assert_eq!(leases.overdue(late), vec![]);
-        assert_eq!(leases.last_beat(&key()), None, "a lease that the leader gives is no sign of life");
+        assert_eq!(
+            leases.last_beat(&key()),
+            None,
+            "a lease that the leader gives is no sign of life"
+        );
         let now = pass(&mut leases, late, LEASE + MARGIN);
         assert_eq!(leases.overdue(now), vec![(key(), LEASE)]);
     }
@@ -289,7 +326,10 @@ mod tests {
         assert!(leases.may_answer(&key(), Duration::ZERO));
         assert_eq!(leases.next_end(LEASE), Some(start + LEASE + MARGIN));
         leases.reconcile(start, []);
-        assert_eq!((leases.may_answer(&key(), Duration::ZERO), leases.next_end(LEASE)), (false, None));
+        assert_eq!(
+            (leases.may_answer(&key(), Duration::ZERO), leases.next_end(LEASE)),
+            (false, None)
+        );
     }
 
     #[test]

@@ -34,7 +34,12 @@ pub struct RouteFeed {
 
 impl RouteFeed {
     pub fn new(routes: watch::Receiver<Arc<RoutingTable>>) -> Self {
-        Self { routes, taken: 0, due: None, next_turn: Instant::now() }
+        Self {
+            routes,
+            taken: 0,
+            due: None,
+            next_turn: Instant::now(),
+        }
     }
 
     /// Waits until [`Self::take`] should be called.
@@ -55,8 +60,20 @@ impl RouteFeed {
         }
         let now = Instant::now();
         let round = time_for_all(&routes);
-        let at_random = || if round.is_zero() { now } else { now + round.mul_f64(rand::random()) };
-        self.due.get_or_insert_with(|| if self.next_turn > now { self.next_turn } else { at_random() });
+        let at_random = || {
+            if round.is_zero() {
+                now
+            } else {
+                now + round.mul_f64(rand::random())
+            }
+        };
+        self.due.get_or_insert_with(|| {
+            if self.next_turn > now {
+                self.next_turn
+            } else {
+                at_random()
+            }
+        });
         self.due.take_if(|due| *due <= now)?;
         self.taken = routes.index;
         self.next_turn = now + round;
@@ -65,7 +82,12 @@ impl RouteFeed {
 }
 
 fn time_for_all(routes: &RoutingTable) -> Duration {
-    let items = routes.nodes.len() + routes.services.iter().map(|service| 1 + service.workers.len()).sum::<usize>();
+    let items = routes.nodes.len()
+        + routes
+            .services
+            .iter()
+            .map(|service| 1 + service.workers.len())
+            .sum::<usize>();
     let for_all = PER_ITEM * items as u32 * routes.nodes.len() as u32;
     if for_all < AT_ONCE { Duration::ZERO } else { for_all }
 }
@@ -79,8 +101,20 @@ mod tests {
     use crate::sessions::fixture::{node, simulated};
 
     fn table(index: u64, nodes: usize) -> Arc<RoutingTable> {
-        let nodes = vec![RouteNode { name: node(), address: "n1:1".into(), losses: 0 }; nodes];
-        RoutingTable::new(ServiceRoutes { index, services: Vec::new(), nodes }).into()
+        let nodes = vec![
+            RouteNode {
+                name: node(),
+                address: "n1:1".into(),
+                losses: 0
+            };
+            nodes
+        ];
+        RoutingTable::new(ServiceRoutes {
+            index,
+            services: Vec::new(),
+            nodes,
+        })
+        .into()
     }
 
     #[test]

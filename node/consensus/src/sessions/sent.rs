@@ -31,7 +31,13 @@ pub struct SentAssignments {
 impl SentAssignments {
     /// The state of a stream on which nothing was sent yet.
     pub fn nothing(under: (SessionId, u64), takes_changes: bool) -> Self {
-        Self { under, takes_changes, last: None, members: OrdMap::new(), runs: BTreeMap::new() }
+        Self {
+            under,
+            takes_changes,
+            last: None,
+            members: OrdMap::new(),
+            runs: BTreeMap::new(),
+        }
     }
 
     /// Returns the message that tells the node which children to run according to `cluster`, or `None` if the node is
@@ -64,7 +70,11 @@ impl SentAssignments {
                 None => self.runs.remove(&path),
             };
             let stays = now.as_ref().map(Assignment::incarnation);
-            gone.extend(former.map(|former| former.incarnation()).filter(|former| Some(*former) != stays));
+            gone.extend(
+                former
+                    .map(|former| former.incarnation())
+                    .filter(|former| Some(*former) != stays),
+            );
             changed.extend(now);
         }
         let changed = gather(id, index, changed);

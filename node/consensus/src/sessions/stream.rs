@@ -59,10 +59,18 @@ pub async fn serve(stream: IncomingStream, control: Control, lease_task: LeaseTa
         tracing::warn!(peer = %stream.peer, "only nodes have sessions");
         return;
     };
-    let IncomingStream { reader, writer, channel, purpose, .. } = stream;
+    let IncomingStream {
+        reader,
+        writer,
+        channel,
+        purpose,
+        ..
+    } = stream;
     writer.rank(channel);
     if writer.is_for_version_1() {
-        control.builds.note(&node, pando_node_host::builds::of_protocol_1(purpose.is_some()));
+        control
+            .builds
+            .note(&node, pando_node_host::builds::of_protocol_1(purpose.is_some()));
     }
     let (incoming, messages) = mpsc::channel(MESSAGES_WAITING);
     let (outgoing, to_write) = mpsc::channel(if channel == Channel::Mail { 1 } else { MESSAGES_WAITING });
@@ -101,7 +109,11 @@ pub async fn write(mut writer: FrameWriter, mut to_write: mpsc::Receiver<LeaderW
     let mut frames = Vec::new();
     loop {
         let has_capacity = frames.len() < SENT_TOGETHER;
-        let next = if has_capacity { waiting.pop_front().or_else(|| to_write.try_recv().ok()) } else { None };
+        let next = if has_capacity {
+            waiting.pop_front().or_else(|| to_write.try_recv().ok())
+        } else {
+            None
+        };
         let message = match next {
             Some(message) => message,
             None if frames.is_empty() => match to_write.recv().await {
@@ -120,9 +132,16 @@ pub async fn write(mut writer: FrameWriter, mut to_write: mpsc::Receiver<LeaderW
         };
         // Compute the length of a list of children to run before encoding it. It may hold thousands of large specs, and
         // encoding it only to find that it must be split would waste memory.
-        let is_desired = matches!(message, LeaderWord::Desired(_) | LeaderWord::Part(_) | LeaderWord::Changes(_));
+        let is_desired = matches!(
+            message,
+            LeaderWord::Desired(_) | LeaderWord::Part(_) | LeaderWord::Changes(_)
+        );
         let is_too_large = is_desired && codec::encoded_length(&message).is_ok_and(|length| length > FRAME_LIMIT);
-        match if is_too_large { Err(CodecError::TooLarge { limit: FRAME_LIMIT }) } else { codec::frame(&message) } {
+        match if is_too_large {
+            Err(CodecError::TooLarge { limit: FRAME_LIMIT })
+        } else {
+            codec::frame(&message)
+        } {
             Ok(frame) => frames.extend(frame),
             Err(error) => match message.halves() {
                 Some([first, second]) if matches!(error, CodecError::TooLarge { .. }) => {
@@ -295,8 +314,17 @@ impl SessionStream {
                 () = self.routes.ready(), if sends_routes => [None, None],
             };
             self.record_version().await;
-            let settings = [self.next_members(), self.next_rules(), self.next_revoked(), self.next_lease()];
-            for answer in settings.into_iter().flatten().chain(answers.into_iter().flatten()).chain(self.next_routes())
+            let settings = [
+                self.next_members(),
+                self.next_rules(),
+                self.next_revoked(),
+                self.next_lease(),
+            ];
+            for answer in settings
+                .into_iter()
+                .flatten()
+                .chain(answers.into_iter().flatten())
+                .chain(self.next_routes())
             {
                 if self.outgoing.send(answer).await.is_err() {
                     return;
@@ -312,14 +340,21 @@ impl SessionStream {
         match message {
             RunnerWord::Ask(request) if request.node != self.node => {
                 let why = format!("the certificate is for {}, the request for {}", self.node, request.node);
-                return Some(LeaderWord::Refused { nonce: request.nonce, why });
+                return Some(LeaderWord::Refused {
+                    nonce: request.nonce,
+                    why,
+                });
             }
             RunnerWord::Ask(request) if led.is_some() => self.handle_session_request(request).await,
             RunnerWord::Ask(_) => return self.name_other_voters(),
             // Remember the session even on a follower. If it becomes the leader, it can then tell the node at once
             // which children to run.
             RunnerWord::Holds { session, .. } => self.session = Some(session),
-            RunnerWord::Observe { session, number, observation } => {
+            RunnerWord::Observe {
+                session,
+                number,
+                observation,
+            } => {
                 let epoch = led?;
                 self.session = Some(session);
                 if self.is_new(session, epoch, number) {
@@ -365,7 +400,15 @@ impl SessionStream {
             // check.
             drop(
                 self.control
-                    .submit_in(epoch, Command::NodeKnows { node: self.node.clone(), session, rules, enforces })
+                    .submit_in(
+                        epoch,
+                        Command::NodeKnows {
+                            node: self.node.clone(),
+                            session,
+                            rules,
+                            enforces,
+                        },
+                    )
                     .await,
             );
         }
@@ -377,7 +420,11 @@ impl SessionStream {
     /// A leader may have lost its majority without knowing it. Without these precautions it would log a grant for every
     /// request. When the majority returned, children would be assigned to sessions that the node gave up long ago.
     async fn handle_session_request(&mut self, request: SessionRequest) {
-        if self.under_way.iter().any(|(proposed, _)| matches!(proposed, ProposedMessage::Session { .. })) {
+        if self
+            .under_way
+            .iter()
+            .any(|(proposed, _)| matches!(proposed, ProposedMessage::Session { .. }))
+        {
             return; // The runner repeats its request.
         }
         let epoch = self.control.leadership.borrow().epoch;
@@ -385,7 +432,10 @@ impl SessionStream {
         //
         // If an older session of this node is renewed after that time, a second process must be running under the same
         // name. An earlier renewal proves nothing, because the requesting process may have sent it itself.
-        if self.first_asked.is_none_or(|(first, _)| first != (epoch, request.nonce)) {
+        if self
+            .first_asked
+            .is_none_or(|(first, _)| first != (epoch, request.nonce))
+        {
             self.first_asked = Some(((epoch, request.nonce), Instant::now()));
         }
         match &mut self.pending_grant {
@@ -404,7 +454,11 @@ impl SessionStream {
     /// Proposes the session that the node has requested, unless another process may hold a session under the same name.
     /// If that is still unclear, it does nothing, because the node soon repeats its request.
     async fn grant(&mut self, permit: Option<GrantPermit>) -> Option<LeaderWord> {
-        let PendingGrant { request, epoch, proof: _ } = self.pending_grant.take()?;
+        let PendingGrant {
+            request,
+            epoch,
+            proof: _,
+        } = self.pending_grant.take()?;
         let permit = permit?;
         let nonce = request.nonce;
         let since = self.first_asked.map_or_else(Instant::now, |(_, since)| since);
@@ -420,16 +474,24 @@ impl SessionStream {
         }
         let in_force = self.control.published.borrow().cluster.head.rules;
         let command = match self.rules.filter(|_| in_force >= KNOWN_SESSIONS.since) {
-            Some(rules) => Command::GrantKnownSession { request, rules, enforces: self.enforces.clone() },
+            Some(rules) => Command::GrantKnownSession {
+                request,
+                rules,
+                enforces: self.enforces.clone(),
+            },
             None => Command::GrantSession(request),
         };
         debug_assert!(
-            !self.under_way.iter().any(|(proposed, _)| matches!(proposed, ProposedMessage::Session { .. })),
+            !self
+                .under_way
+                .iter()
+                .any(|(proposed, _)| matches!(proposed, ProposedMessage::Session { .. })),
             "a runner must have at most one grant under way"
         );
         let reply = self.control.submit_in(epoch, command).await;
         permit.spend();
-        self.under_way.push_back((ProposedMessage::Session { nonce, _permit: permit }, reply));
+        self.under_way
+            .push_back((ProposedMessage::Session { nonce, _permit: permit }, reply));
         None
     }
 
@@ -446,7 +508,10 @@ impl SessionStream {
         }
         match is_certain && self.knows_suspect_nodes() {
             true => LeaderWord::Twin { why },
-            false => LeaderWord::Refused { nonce: request.nonce, why },
+            false => LeaderWord::Refused {
+                nonce: request.nonce,
+                why,
+            },
         }
     }
 
@@ -476,7 +541,13 @@ impl SessionStream {
 
     /// The message for a grant. Only a node that knows stored leases gets a session with one.
     fn announce_grant(&self, nonce: u64, session: SessionId) -> LeaderWord {
-        let stored = self.control.published.borrow().cluster.session(&self.node, session).map(|session| session.lease);
+        let stored = self
+            .control
+            .published
+            .borrow()
+            .cluster
+            .session(&self.node, session)
+            .map(|session| session.lease);
         match stored.filter(|lease| !lease.is_zero()) {
             Some(lease) => LeaderWord::GrantedFor { nonce, session, lease },
             None => LeaderWord::Granted { nonce, session },
@@ -493,19 +564,30 @@ impl SessionStream {
         }
         let index = published.applied?.index;
         self.sent_revoked = revoked.clone();
-        Some(LeaderWord::RevokedNodes { index, until: revoked.clone().into_iter().collect() })
+        Some(LeaderWord::RevokedNodes {
+            index,
+            until: revoked.clone().into_iter().collect(),
+        })
     }
 
     /// Records the `number` of a node's report, and returns whether the report must be proposed to Raft. A copy of a
     /// report that was already proposed is skipped, unless a proposal has failed since.
     fn is_new(&mut self, session: SessionId, epoch: u64, number: u64) -> bool {
-        let known = self.submitted.as_mut().filter(|known| (known.session, known.epoch) == (session, epoch));
+        let known = self
+            .submitted
+            .as_mut()
+            .filter(|known| (known.session, known.epoch) == (session, epoch));
         match known {
             Some(known) if (known.first..=known.last).contains(&number) => return false,
             Some(known) if number == known.last + 1 => known.last = number,
             _ => {
                 self.sequence += 1;
-                self.submitted = Some(SubmittedObservations { session, epoch, first: number, last: number });
+                self.submitted = Some(SubmittedObservations {
+                    session,
+                    epoch,
+                    first: number,
+                    last: number,
+                });
             }
         }
         true
@@ -525,20 +607,43 @@ impl SessionStream {
     async fn propose_observation(&mut self, session: SessionId, number: u64, observation: Observation) {
         let instead = Some(Box::new(in_place_of(&observation)));
         let weight = |settlements: &Vec<Settlement>| settlements.iter().map(Settlement::weight).sum::<usize>();
-        let bytes = if let Observation::Settled(settlements) = &observation { Some(weight(settlements)) } else { None };
-        let proposed = ProposedMessage::Observation { session, number, sequence: self.sequence, instead };
-        let command = Command::Observe { node: self.node.clone(), session, number, observation };
+        let bytes = if let Observation::Settled(settlements) = &observation {
+            Some(weight(settlements))
+        } else {
+            None
+        };
+        let proposed = ProposedMessage::Observation {
+            session,
+            number,
+            sequence: self.sequence,
+            instead,
+        };
+        let command = Command::Observe {
+            node: self.node.clone(),
+            session,
+            number,
+            observation,
+        };
         match bytes {
             Some(bytes) => {
                 let permit = Box::pin(self.control.mail.reserve_for_settlements(bytes as u64));
-                self.held = Some(WaitingForPermit { permit, proposed, command });
+                self.held = Some(WaitingForPermit {
+                    permit,
+                    proposed,
+                    command,
+                });
             }
             None => self.submit(proposed, command, None).await,
         }
     }
 
     async fn submit_held(&mut self, permit: Option<OwnedSemaphorePermit>) {
-        if let Some(WaitingForPermit { permit: _, proposed, command }) = self.held.take() {
+        if let Some(WaitingForPermit {
+            permit: _,
+            proposed,
+            command,
+        }) = self.held.take()
+        {
             self.submit(proposed, command, permit).await;
         }
     }
@@ -570,14 +675,19 @@ impl SessionStream {
                 self.first_asked = None;
                 [Some(self.announce_grant(nonce, session)), self.next_desired_state()]
             }
-            (ProposedMessage::Session { nonce, .. }, Err(why)) => {
-                [Some(LeaderWord::Refused { nonce, why: why.to_string() }), None]
-            }
+            (ProposedMessage::Session { nonce, .. }, Err(why)) => [
+                Some(LeaderWord::Refused {
+                    nonce,
+                    why: why.to_string(),
+                }),
+                None,
+            ],
             // Send the updated list of children to run before confirming the node's report. When the node gets the
             // confirmation of an exit, for example, it then already knows about the restart.
-            (ProposedMessage::Observation { session, .. }, Ok(Done::Observed(through))) => {
-                [self.next_desired_state(), Some(LeaderWord::Applied { session, through })]
-            }
+            (ProposedMessage::Observation { session, .. }, Ok(Done::Observed(through))) => [
+                self.next_desired_state(),
+                Some(LeaderWord::Applied { session, through }),
+            ],
             (ProposedMessage::Observation { session, .. }, Err(Rejection::SessionOver(_))) => {
                 [Some(LeaderWord::Over { session }), None]
             }
@@ -585,18 +695,51 @@ impl SessionStream {
             // reports were proposed, so that they are not skipped as duplicates when the node repeats them in order.
             (ProposedMessage::Observation { session, sequence, .. }, Err(Rejection::OutOfOrder { got, expected })) => {
                 self.failed(sequence);
-                [self.knows_suspect_nodes().then_some(LeaderWord::Lacks { session, refused: got, expected }), None]
+                [
+                    self.knows_suspect_nodes().then_some(LeaderWord::Lacks {
+                        session,
+                        refused: got,
+                        expected,
+                    }),
+                    None,
+                ]
             }
             // The state machine has rejected the node's report. Reports apply strictly in order, so propose a harmless
             // substitute under the same number to unblock the later ones.
-            (ProposedMessage::Observation { session, number, sequence: _, instead: Some(instead) }, Err(why)) => {
+            (
+                ProposedMessage::Observation {
+                    session,
+                    number,
+                    sequence: _,
+                    instead: Some(instead),
+                },
+                Err(why),
+            ) => {
                 tracing::error!(node = %self.node, %session, number, %why, ?instead, "an observation is left out");
-                let command = Command::Observe { node: self.node.clone(), session, number, observation: *instead };
-                let proposed = ProposedMessage::Observation { session, number, sequence: self.sequence, instead: None };
+                let command = Command::Observe {
+                    node: self.node.clone(),
+                    session,
+                    number,
+                    observation: *instead,
+                };
+                let proposed = ProposedMessage::Observation {
+                    session,
+                    number,
+                    sequence: self.sequence,
+                    instead: None,
+                };
                 self.submit(proposed, command, None).await;
                 [None, None]
             }
-            (ProposedMessage::Observation { session, number, sequence, instead: None }, Err(why)) => {
+            (
+                ProposedMessage::Observation {
+                    session,
+                    number,
+                    sequence,
+                    instead: None,
+                },
+                Err(why),
+            ) => {
                 tracing::error!(node = %self.node, %session, number, %why, "an observation was refused");
                 self.failed(sequence);
                 [None, None]
@@ -617,7 +760,10 @@ impl SessionStream {
         };
         let (cluster, index) = {
             let published = self.control.published.borrow();
-            (published.cluster.clone(), published.applied.map_or(0, |applied| applied.index))
+            (
+                published.cluster.clone(),
+                published.applied.map_or(0, |applied| applied.index),
+            )
         };
         self.sent.take_if(|sent| sent.under != (session, epoch));
         self.sent
@@ -672,7 +818,10 @@ impl SessionStream {
 fn in_place_of(observation: &Observation) -> Observation {
     match observation {
         Observation::Exited { path, incarnation, .. } | Observation::NeverStarted { path, incarnation } => {
-            Observation::NeverStarted { path: path.clone(), incarnation: *incarnation }
+            Observation::NeverStarted {
+                path: path.clone(),
+                incarnation: *incarnation,
+            }
         }
         Observation::Settled(_) | Observation::Restarted(_) => Observation::Settled(Vec::new()),
         Observation::Started { path, .. }
@@ -681,14 +830,18 @@ fn in_place_of(observation: &Observation) -> Observation {
         | Observation::Checked { path, .. }
         | Observation::Rechecked { path, .. }
         | Observation::GivenBack { path, .. }
-        | Observation::Stopping { path, .. } => {
-            Observation::NeverStarted { path: path.clone(), incarnation: Incarnation(0) }
-        }
+        | Observation::Stopping { path, .. } => Observation::NeverStarted {
+            path: path.clone(),
+            incarnation: Incarnation(0),
+        },
         // The node takes the confirmation as a promise, so nothing else may stand in for this report.
         Observation::Lease(lease) => Observation::Lease(*lease),
         Observation::Leaving => Observation::Leaving,
         Observation::Left => Observation::Left,
-        Observation::Kept { .. } => Observation::Kept { sessions: Vec::new(), runs: Vec::new() },
+        Observation::Kept { .. } => Observation::Kept {
+            sessions: Vec::new(),
+            runs: Vec::new(),
+        },
     }
 }
 
@@ -696,7 +849,9 @@ fn in_place_of(observation: &Observation) -> Observation {
 async fn next_outcome(
     under_way: &mut VecDeque<(ProposedMessage, ProposalReply)>,
 ) -> (ProposedMessage, Result<Outcome, NotProposed>) {
-    let Some((_, reply)) = under_way.front_mut() else { return std::future::pending().await };
+    let Some((_, reply)) = under_way.front_mut() else {
+        return std::future::pending().await;
+    };
     let outcome = reply.await.unwrap_or(Err(NotProposed::Unknown));
     match under_way.pop_front() {
         Some((proposed, _)) => (proposed, outcome),

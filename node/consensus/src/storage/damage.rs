@@ -60,7 +60,10 @@ pub(super) fn scan(
                 number += 1;
             }
             Err(_) if is_last && is_blank(&bytes[place.start..]) => {
-                return Ok(Ending { is_torn: !ending.marks_writes, ..ending });
+                return Ok(Ending {
+                    is_torn: !ending.marks_writes,
+                    ..ending
+                });
             }
             Err(error) => {
                 let is_torn = error.kind() == io::ErrorKind::UnexpectedEof
@@ -94,5 +97,7 @@ fn has_checkpoint(bytes: &[u8]) -> bool {
 }
 
 fn is_blank(bytes: &[u8]) -> bool {
-    bytes.chunks(SECTOR).all(|sector| *sector == [0; SECTOR][..sector.len()])
+    bytes
+        .chunks(SECTOR)
+        .all(|sector| *sector == [0; SECTOR][..sector.len()])
 }

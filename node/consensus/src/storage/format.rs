@@ -41,7 +41,11 @@ impl StoredLogId {
     /// Refuses the index `u64::MAX` in a file. No log reaches it, and the reader would overflow when it computes the
     /// next index.
     pub(super) fn checked(self) -> Result<Self, String> {
-        if self.index < u64::MAX { Ok(self) } else { Err(format!("no entry can have the index {}", self.index)) }
+        if self.index < u64::MAX {
+            Ok(self)
+        } else {
+            Err(format!("no entry can have the index {}", self.index))
+        }
     }
 }
 
@@ -104,9 +108,10 @@ pub fn decode_payload(bytes: &Bytes) -> Result<Payload, CodecError> {
 pub fn newer_codec(error: &CodecError) -> Option<String> {
     match error {
         CodecError::UnknownField(number) => Some(format!("feature {number}")),
-        CodecError::Version { found: Some(found) } if *found > codec::EXTENDED_VERSION => {
-            Some(format!("codec version {found} (newer than {})", codec::EXTENDED_VERSION))
-        }
+        CodecError::Version { found: Some(found) } if *found > codec::EXTENDED_VERSION => Some(format!(
+            "codec version {found} (newer than {})",
+            codec::EXTENDED_VERSION
+        )),
         CodecError::Version { .. }
         | CodecError::TooLarge { .. }
         | CodecError::Malformed(_)
@@ -117,7 +122,11 @@ pub fn newer_codec(error: &CodecError) -> Option<String> {
 
 impl From<&LogId> for StoredLogId {
     fn from(id: &LogId) -> Self {
-        Self { term: id.leader_id.term, node: id.leader_id.node_id, index: id.index }
+        Self {
+            term: id.leader_id.term,
+            node: id.leader_id.node_id,
+            index: id.index,
+        }
     }
 }
 impl From<StoredLogId> for LogId {
@@ -129,13 +138,20 @@ impl From<StoredLogId> for LogId {
 
 impl From<&Vote> for StoredVote {
     fn from(vote: &Vote) -> Self {
-        Self { term: vote.leader_id.term, node: vote.leader_id.node_id, committed: vote.committed }
+        Self {
+            term: vote.leader_id.term,
+            node: vote.leader_id.node_id,
+            committed: vote.committed,
+        }
     }
 }
 impl From<StoredVote> for Vote {
     fn from(stored: StoredVote) -> Self {
         let StoredVote { term, node, committed } = stored;
-        Self { leader_id: LeaderId { term, node_id: node }, committed }
+        Self {
+            leader_id: LeaderId { term, node_id: node },
+            committed,
+        }
     }
 }
 
@@ -168,16 +184,34 @@ mod tests {
 
     #[test]
     fn every_kind_of_payload_comes_back_and_keeps_its_bytes() {
-        let stamp = Stamp { at: Duration::from_millis(1500), wall: 7 };
-        let voter = Voter { name: Some("n1".parse().unwrap()), address: "n1:4600".into() };
-        let members = StoredMembers { configs: vec![BTreeSet::from([5])], nodes: BTreeMap::from([(5, voter)]) };
+        let stamp = Stamp {
+            at: Duration::from_millis(1500),
+            wall: 7,
+        };
+        let voter = Voter {
+            name: Some("n1".parse().unwrap()),
+            address: "n1:4600".into(),
+        };
+        let members = StoredMembers {
+            configs: vec![BTreeSet::from([5])],
+            nodes: BTreeMap::from([(5, voter)]),
+        };
         let golden = [
             (Payload::Blank, "0100"),
             (
-                Payload::Normal(Sealed::new(&Batch { stamp, commands: vec![Command::Tick] }).unwrap()),
+                Payload::Normal(
+                    Sealed::new(&Batch {
+                        stamp,
+                        commands: vec![Command::Tick],
+                    })
+                    .unwrap(),
+                ),
                 "010101fc0065cd1d070100",
             ),
-            (Payload::Membership(members.try_into().unwrap()), "0102010105010501026e31076e313a34363030"),
+            (
+                Payload::Membership(members.try_into().unwrap()),
+                "0102010105010501026e31076e313a34363030",
+            ),
         ];
         for (payload, bytes) in golden {
             let written = encode_payload(&payload).unwrap();
@@ -199,7 +233,10 @@ mod tests {
 
     #[test]
     fn a_membership_without_a_voters_address_is_refused() {
-        let members = StoredMembers { configs: vec![BTreeSet::from([5])], nodes: BTreeMap::new() };
+        let members = StoredMembers {
+            configs: vec![BTreeSet::from([5])],
+            nodes: BTreeMap::new(),
+        };
         assert!(Membership::try_from(members).is_err());
     }
 }

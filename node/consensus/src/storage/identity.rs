@@ -138,18 +138,39 @@ impl DataFolder {
         let file = path.join(IDENTITY);
         if !file.try_exists().map_err(failed("look for", &file))? {
             refuse_data_without_id(path)?;
-            write_identity(path, &FolderIdentity { cluster: cluster.into(), node: node.to_string(), raft_id: draw() })?;
+            write_identity(
+                path,
+                &FolderIdentity {
+                    cluster: cluster.into(),
+                    node: node.to_string(),
+                    raft_id: draw(),
+                },
+            )?;
         }
         let lock = lock(path, &file)?;
         let found = read_identity(&file)?;
         if found.cluster != cluster || found.node != node.as_str() {
-            let FolderIdentity { cluster: found_cluster, node: found_node, .. } = found;
+            let FolderIdentity {
+                cluster: found_cluster,
+                node: found_node,
+                ..
+            } = found;
             let folder = path.to_owned();
             let cluster = cluster.to_owned();
             let node = node.clone();
-            return Err(DataFolderError::Foreign { folder, found_cluster, found_node, cluster, node });
+            return Err(DataFolderError::Foreign {
+                folder,
+                found_cluster,
+                found_node,
+                cluster,
+                node,
+            });
         }
-        Ok(Self { path: path.to_owned(), raft_id: found.raft_id, _lock: lock })
+        Ok(Self {
+            path: path.to_owned(),
+            raft_id: found.raft_id,
+            _lock: lock,
+        })
     }
 
     /// The path of the data folder.
@@ -184,7 +205,11 @@ impl StoppedFolder {
         let file = path.join(IDENTITY);
         let lock = lock(path, &file)?;
         let FolderIdentity { cluster, node, .. } = read_identity(&file)?;
-        Ok(Self { cluster, node, _lock: lock })
+        Ok(Self {
+            cluster,
+            node,
+            _lock: lock,
+        })
     }
 }
 
@@ -210,25 +235,43 @@ impl FolderIdentity {
         };
         let after = |line: &str, key: &str| {
             let rest = line.strip_prefix(key).and_then(|rest| rest.strip_prefix(' '));
-            rest.map(str::to_owned).ok_or_else(|| format!("a line does not begin with {key:?}"))
+            rest.map(str::to_owned)
+                .ok_or_else(|| format!("a line does not begin with {key:?}"))
         };
-        let raft_id = after(raft_id, "raft-id")?.parse().map_err(|e| format!("its Raft id is not a number: {e}"))?;
-        let identity = Self { cluster: after(cluster, "cluster")?, node: after(node, "node")?, raft_id };
+        let raft_id = after(raft_id, "raft-id")?
+            .parse()
+            .map_err(|e| format!("its Raft id is not a number: {e}"))?;
+        let identity = Self {
+            cluster: after(cluster, "cluster")?,
+            node: after(node, "node")?,
+            raft_id,
+        };
         // Verify the checksum by writing the parsed values out again and comparing the whole text. This detects a
         // change to any byte.
-        if identity.text() == text { Ok(identity) } else { Err("it does not match its checksum".into()) }
+        if identity.text() == text {
+            Ok(identity)
+        } else {
+            Err("it does not match its checksum".into())
+        }
     }
 }
 
 fn failed<'a>(doing: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> DataFolderError + 'a {
-    move |source| DataFolderError::Io { doing, path: path.to_owned(), source }
+    move |source| DataFolderError::Io {
+        doing,
+        path: path.to_owned(),
+        source,
+    }
 }
 
 fn refuse_data_without_id(folder: &Path) -> Result<(), DataFolderError> {
     for trace in DATA_NAMES {
         let path = folder.join(trace);
         if path.try_exists().map_err(failed("look for", &path))? {
-            return Err(DataFolderError::Lost { folder: folder.to_owned(), trace });
+            return Err(DataFolderError::Lost {
+                folder: folder.to_owned(),
+                trace,
+            });
         }
     }
     Ok(())
@@ -237,7 +280,9 @@ fn refuse_data_without_id(folder: &Path) -> Result<(), DataFolderError> {
 fn write_identity(folder: &Path, identity: &FolderIdentity) -> Result<(), DataFolderError> {
     let path = folder.join(IDENTITY);
     let replacement = FileReplacement::of(&path).through(folder.join(UNFINISHED));
-    replacement.write(identity.text().as_bytes()).map_err(failed("write", &path))
+    replacement
+        .write(identity.text().as_bytes())
+        .map_err(failed("write", &path))
 }
 
 fn lock(folder: &Path, file: &Path) -> Result<File, DataFolderError> {
@@ -251,10 +296,16 @@ fn lock(folder: &Path, file: &Path) -> Result<File, DataFolderError> {
 
 fn read_identity(path: &Path) -> Result<FolderIdentity, DataFolderError> {
     let bytes = fs::read(path).map_err(failed("read", path))?;
-    let damaged = |what: String| DataFolderError::Damaged { path: path.to_owned(), what };
+    let damaged = |what: String| DataFolderError::Damaged {
+        path: path.to_owned(),
+        what,
+    };
     let text = String::from_utf8(bytes).map_err(|_| damaged("it is not text".into()))?;
     if let Some(found) = format(&text).filter(|found| *found > FORMAT) {
-        return Err(DataFolderError::Newer { folder: path.parent().unwrap_or(path).to_owned(), found });
+        return Err(DataFolderError::Newer {
+            folder: path.parent().unwrap_or(path).to_owned(),
+            found,
+        });
     }
     FolderIdentity::parse(&text).map_err(damaged)
 }
@@ -264,7 +315,12 @@ fn format(text: &str) -> Option<u32> {
     let (body, checksum) = text.trim_end_matches('\n').rsplit_once('\n')?;
     let is_whole =
         checksum.strip_prefix("checksum ")? == format!("{:08x}", crc32c::crc32c(format!("{body}\n").as_bytes()));
-    text.lines().next()?.strip_prefix(FORMAT_PREFIX)?.parse().ok().filter(|_| is_whole)
+    text.lines()
+        .next()?
+        .strip_prefix(FORMAT_PREFIX)?
+        .parse()
+        .ok()
+        .filter(|_| is_whole)
 }
 
 #[cfg(test)]
@@ -282,7 +338,10 @@ mod tests {
             refused.contains("uses format 2, but this build of pando-node only knows formats up to 1"),
             "{refused}"
         );
-        assert!(refused.contains("nothing was changed. Start the newer version"), "{refused}");
+        assert!(
+            refused.contains("nothing was changed. Start the newer version"),
+            "{refused}"
+        );
         assert_eq!(fs::read_to_string(folder.path().join(IDENTITY)).unwrap(), text);
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
     }
@@ -316,7 +375,10 @@ mod tests {
     fn a_folder_in_use_is_refused() {
         let folder = tempfile::tempdir().unwrap();
         let _held = open(folder.path(), "shop", "n1").unwrap();
-        assert!(matches!(open(folder.path(), "shop", "n1"), Err(DataFolderError::InUse(_))));
+        assert!(matches!(
+            open(folder.path(), "shop", "n1"),
+            Err(DataFolderError::InUse(_))
+        ));
     }
 
     #[test]
@@ -324,7 +386,10 @@ mod tests {
         for trace in DATA_NAMES {
             let folder = tempfile::tempdir().unwrap();
             fs::create_dir(folder.path().join(trace)).unwrap();
-            assert!(matches!(open(folder.path(), "shop", "n1"), Err(DataFolderError::Lost { .. })));
+            assert!(matches!(
+                open(folder.path(), "shop", "n1"),
+                Err(DataFolderError::Lost { .. })
+            ));
         }
     }
 
@@ -355,7 +420,9 @@ mod tests {
         fs::write(&file, "").unwrap();
         let refused = open(&file.join("data"), "shop", "n1").unwrap_err();
         assert!(
-            refused.to_string().starts_with(&format!("cannot create {}", file.join("data").display())),
+            refused
+                .to_string()
+                .starts_with(&format!("cannot create {}", file.join("data").display())),
             "{refused}"
         );
     }

@@ -88,7 +88,11 @@ pub struct LogOptions {
 
 impl Default for LogOptions {
     fn default() -> Self {
-        Self { file_bytes: 16 << 20, fills_ahead: false, flush_queue_bytes: 64 << 20 }
+        Self {
+            file_bytes: 16 << 20,
+            fills_ahead: false,
+            flush_queue_bytes: 64 << 20,
+        }
     }
 }
 
@@ -97,7 +101,10 @@ impl LogOptions {
     /// purge can free only whole files. No value exceeds its default.
     pub fn for_size(bytes: u64) -> Self {
         let most = Self::default();
-        Self { file_bytes: usize::try_from(bytes / 4).unwrap_or(usize::MAX).min(most.file_bytes), ..most }
+        Self {
+            file_bytes: usize::try_from(bytes / 4).unwrap_or(usize::MAX).min(most.file_bytes),
+            ..most
+        }
     }
 
     /// Reduces the size of the log files for a node whose memory `limit` is small. Opening the log reads one whole file
@@ -105,7 +112,10 @@ impl LogOptions {
     #[must_use]
     pub fn within_memory(self, limit: u64) -> Self {
         let most = usize::try_from(limit / 32).unwrap_or(usize::MAX).max(1 << 20);
-        Self { file_bytes: self.file_bytes.min(most), ..self }
+        Self {
+            file_bytes: self.file_bytes.min(most),
+            ..self
+        }
     }
 }
 
@@ -172,8 +182,12 @@ impl LogStore {
     /// another process.
     pub fn open(folder: &Path, options: &LogOptions) -> Result<Self, StorageError> {
         let (files, cuts) = LogFiles::open(folder)?;
-        let state =
-            StateInMemory { positions: files.positions(), unwritten_commit: None, tail: Tail::default(), lost: None };
+        let state = StateInMemory {
+            positions: files.positions(),
+            unwritten_commit: None,
+            tail: Tail::default(),
+            lost: None,
+        };
         let thread = StorageThread::start(files, options.clone())
             .map_err(StorageError::io("start a thread for the log in", folder))?;
         let shared = Shared {
@@ -185,7 +199,11 @@ impl LogStore {
             most_unsynced: options.flush_queue_bytes,
             thread: DropOnDiskThread::new(thread),
         };
-        Ok(Self { shared: Arc::new(shared), took: Instruments::default().sync, disk: Disk::new(folder) })
+        Ok(Self {
+            shared: Arc::new(shared),
+            took: Instruments::default().sync,
+            disk: Disk::new(folder),
+        })
     }
 
     /// Makes the log record how long each append takes to reach the disk.
@@ -232,20 +250,33 @@ impl LogStore {
         let what = if snapshot.is_some() && self.is_pristine() {
             "it is empty, but there is a snapshot: the log that belongs to it is gone".into()
         } else if purged > snapshot {
-            let covered =
-                snapshot.map_or_else(|| "there is no snapshot".into(), |at| format!("the snapshot ends at {at}"));
-            format!("its first entry is {}, but {covered}: the newer snapshot is missing", next_index(purged))
+            let covered = snapshot.map_or_else(
+                || "there is no snapshot".into(),
+                |at| format!("the snapshot ends at {at}"),
+            );
+            format!(
+                "its first entry is {}, but {covered}: the newer snapshot is missing",
+                next_index(purged)
+            )
         } else {
             return Ok(());
         };
-        Err(StorageError::Contradiction { path: self.shared.folder.to_path_buf(), what })
+        Err(StorageError::Contradiction {
+            path: self.shared.folder.to_path_buf(),
+            what,
+        })
     }
 
     /// Fails if an entry after the index `after` switches the cluster to a newer version of the state machine's rules
     /// than `known`. This build could not apply the later entries correctly. Checking at startup stops the node before
     /// it votes in an election. This blocks on the disk.
     pub fn ensure_known_rules(&self, after: Option<u64>, known: u32) -> Result<(), StorageError> {
-        self.shared.thread.log().files().map_err(|error| self.unreadable(error))?.ensure_known_rules(after, known)
+        self.shared
+            .thread
+            .log()
+            .files()
+            .map_err(|error| self.unreadable(error))?
+            .ensure_known_rules(after, known)
     }
 
     /// Checks that a leader's request does not contradict this voter's committed entries. `named` holds the log ids in
@@ -257,12 +288,20 @@ impl LogStore {
     pub fn ensure_agrees(&self, leader: &Vote, named: impl IntoIterator<Item = LogId>) -> Result<(), StorageError> {
         let leader = StoredVote::from(leader);
         let mut state = self.state();
-        let LogPositions { vote: Some(vote), committed: Some(committed), .. } = state.positions else { return Ok(()) };
+        let LogPositions {
+            vote: Some(vote),
+            committed: Some(committed),
+            ..
+        } = state.positions
+        else {
+            return Ok(());
+        };
         // Look for a conflict with committed entries only if the sender is not a deposed leader. A deposed leader may
         // have conflicting entries without any data loss, and Raft refuses its requests anyway.
         if (leader.term, leader.node) >= (vote.term, vote.node)
-            && let Some(other) =
-                named.into_iter().find(|id| id.index <= committed.index && StoredLogId::from(id) > committed)
+            && let Some(other) = named
+                .into_iter()
+                .find(|id| id.index <= committed.index && StoredLogId::from(id) > committed)
         {
             state.lost.get_or_insert((other.index, committed.index));
         }
@@ -271,7 +310,11 @@ impl LogStore {
 
     fn ensure_nothing_lost(&self, state: &StateInMemory) -> Result<(), StorageError> {
         let Some((first, last)) = state.lost else { return Ok(()) };
-        Err(StorageError::LostByCluster { path: self.shared.folder.to_path_buf(), first, last })
+        Err(StorageError::LostByCluster {
+            path: self.shared.folder.to_path_buf(),
+            first,
+            last,
+        })
     }
 
     /// The range and the size of the log, after the storage thread has processed all earlier changes.
@@ -279,7 +322,11 @@ impl LogStore {
     /// This fails if the storage thread has panicked, or if [`Self::ensure_agrees`] has failed before.
     pub async fn extent(&self) -> Result<LogExtent, StorageError> {
         self.ensure_nothing_lost(&self.state())?;
-        self.shared.thread.ask(|files| Ok(files.extent())).await.map_err(|error| self.unreadable(error))
+        self.shared
+            .thread
+            .ask(|files| Ok(files.extent()))
+            .await
+            .map_err(|error| self.unreadable(error))
     }
 
     /// Waits until all changes and the commit index are on disk.
@@ -306,7 +353,9 @@ impl LogStore {
         change: LogChange,
         answer: impl FnOnce(io::Result<()>) + Send + 'static,
     ) {
-        self.shared.thread.write(state.unwritten_commit.take(), change, &self.disk, answer);
+        self.shared
+            .thread
+            .write(state.unwritten_commit.take(), change, &self.disk, answer);
     }
 
     /// Reads the entries from `from` up to but not including `to`. The read stops after the entry that reaches `limit`
@@ -318,7 +367,10 @@ impl LogStore {
                 return Ok(Vec::new());
             }
             debug_assert!(
-                state.tail.last_index().is_none_or(|index| Some(index) == state.positions.last.map(|last| last.index)),
+                state
+                    .tail
+                    .last_index()
+                    .is_none_or(|index| Some(index) == state.positions.last.map(|last| last.index)),
                 "the entries in memory must end with the last entry of the log"
             );
             if let Some(entries) = state.tail.read(from, to, limit) {
@@ -333,7 +385,11 @@ impl LogStore {
     /// no entries at all if the entry `from` has been purged.
     async fn read_from(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
         let entries = self.read(from, to, READ_LIMIT).await?;
-        Ok(if entries.first().is_some_and(|first| first.log_id.index == from) { entries } else { Vec::new() })
+        Ok(if entries.first().is_some_and(|first| first.log_id.index == from) {
+            entries
+        } else {
+            Vec::new()
+        })
     }
 }
 
@@ -385,7 +441,10 @@ impl RaftLogReader<Types> for LogStore {
             }
             match ready.pop_front() {
                 Some(entry) => Ok(Some((entry, (store, next + 1, ready)))),
-                None => Err(io::Error::new(io::ErrorKind::InvalidData, format!("log entry {next} is missing"))),
+                None => Err(io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    format!("log entry {next} is missing"),
+                )),
             }
         })
     }
@@ -412,7 +471,10 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
         let LogPositions { purged, last, .. } = self.state().positions;
-        Ok(LogState { last_purged_log_id: purged.map(LogId::from), last_log_id: last.map(LogId::from) })
+        Ok(LogState {
+            last_purged_log_id: purged.map(LogId::from),
+            last_log_id: last.map(LogId::from),
+        })
     }
 
     async fn get_log_reader(&mut self) -> Self {
@@ -464,10 +526,17 @@ impl RaftLogStorage<Types> for LogStore {
         let began = Instant::now();
         let entries: Vec<Entry> = entries.into_iter().collect();
         let records = entries.iter().map(record).collect::<io::Result<Vec<_>>>()?;
-        let Shared { unsynced_budget, most_unsynced, .. } = &*self.shared;
+        let Shared {
+            unsynced_budget,
+            most_unsynced,
+            ..
+        } = &*self.shared;
         let bytes = u32::try_from(entries.iter().map(tail::weight).sum::<usize>().min(*most_unsynced));
-        let taken =
-            unsynced_budget.clone().acquire_many_owned(bytes.unwrap_or(u32::MAX)).await.map_err(io::Error::other)?;
+        let taken = unsynced_budget
+            .clone()
+            .acquire_many_owned(bytes.unwrap_or(u32::MAX))
+            .await
+            .map_err(io::Error::other)?;
         let mut state = self.state();
         debug_assert!(
             state
@@ -479,7 +548,10 @@ impl RaftLogStorage<Types> for LogStore {
         state.positions.last = records.last().map(|(id, _)| *id).or(state.positions.last);
         // Keep all unsynced entries in memory (`tail`), plus some recent synced ones. A leader whose disk hangs can
         // thus still replicate and apply them.
-        state.tail.extend(entries, most_unsynced - unsynced_budget.available_permits() + RECENT_BYTES);
+        state.tail.extend(
+            entries,
+            most_unsynced - unsynced_budget.available_permits() + RECENT_BYTES,
+        );
         self.write(&mut state, LogChange::Append(records), move |result| {
             drop(taken);
             took.note(began.elapsed());
@@ -497,11 +569,23 @@ impl RaftLogStorage<Types> for LogStore {
         if !state.holds_beyond(first_gone) {
             return Ok(());
         }
-        if let Some(committed) = state.positions.committed.filter(|committed| committed.index >= first_gone) {
+        if let Some(committed) = state
+            .positions
+            .committed
+            .filter(|committed| committed.index >= first_gone)
+        {
             let path = self.shared.folder.to_path_buf();
-            return Err(StorageError::LostByCluster { path, first: first_gone, last: committed.index }.into());
+            return Err(StorageError::LostByCluster {
+                path,
+                first: first_gone,
+                last: committed.index,
+            }
+            .into());
         }
-        debug_assert!(state.positions.purged <= last, "a truncation must never reach into the purged entries");
+        debug_assert!(
+            state.positions.purged <= last,
+            "a truncation must never reach into the purged entries"
+        );
         state.positions.last = last;
         state.tail.truncate(first_gone);
         self.write(&mut state, LogChange::Truncate(last), drop);
@@ -522,8 +606,12 @@ impl RaftLogStorage<Types> for LogStore {
 }
 
 fn record(entry: &Entry) -> io::Result<(StoredLogId, RecordedPayload)> {
-    let payload = encode_payload(&entry.payload)
-        .map_err(|e| io::Error::new(io::ErrorKind::InvalidInput, format!("log entry {}: {e}", entry.log_id.index)))?;
+    let payload = encode_payload(&entry.payload).map_err(|e| {
+        io::Error::new(
+            io::ErrorKind::InvalidInput,
+            format!("log entry {}: {e}", entry.log_id.index),
+        )
+    })?;
     Ok((StoredLogId::from(&entry.log_id), RecordedPayload(payload)))
 }
 

@@ -29,7 +29,9 @@ pub const DEFAULT_LOG_BYTES: u64 = 64 << 20;
 /// The size of the log if the user has set none. A log can grow to many times its size, so it is smaller on a small disk.
 pub fn default_log_bytes(space: Option<DiskSpace>) -> u64 {
     let known = space.filter(|space| space.size > 0);
-    known.map_or(DEFAULT_LOG_BYTES, |space| (space.size / 32).clamp(1 << 20, DEFAULT_LOG_BYTES))
+    known.map_or(DEFAULT_LOG_BYTES, |space| {
+        (space.size / 32).clamp(1 << 20, DEFAULT_LOG_BYTES)
+    })
 }
 
 /// The shortest length of a turn, the time slot in which one voter may start a snapshot. Voters take turns so that a
@@ -115,15 +117,24 @@ pub struct RetentionPlan {
 /// Decides whether to take a snapshot, and how much of the log to purge. It purges only whole files, because purging
 /// part of a file frees no space. It never purges an entry that the snapshot does not cover.
 pub fn step(reading: &DiskReading, limits: &Limits) -> RetentionPlan {
-    RetentionPlan { take_snapshot: is_snapshot_due(reading, limits), purge: purge(reading, limits) }
+    RetentionPlan {
+        take_snapshot: is_snapshot_due(reading, limits),
+        purge: purge(reading, limits),
+    }
 }
 
 fn is_snapshot_due(reading: &DiskReading, limits: &Limits) -> bool {
     // `most` caps the log growth at which a snapshot becomes due. With several voters, a due snapshot waits for this
     // voter's time slot, and the log may meanwhile grow to twice that amount. So halve the cap, to keep the growth
     // within `snapshot_after_at_most`.
-    let most = if reading.voters.0 > 1 { limits.snapshot_after_at_most / 2 } else { limits.snapshot_after_at_most };
-    let due = reading.snapshot_bytes.clamp(limits.snapshot_after_at_least.min(most), most);
+    let most = if reading.voters.0 > 1 {
+        limits.snapshot_after_at_most / 2
+    } else {
+        limits.snapshot_after_at_most
+    };
+    let due = reading
+        .snapshot_bytes
+        .clamp(limits.snapshot_after_at_least.min(most), most);
     let grown = bytes_after(&reading.log, reading.snapshot);
     let is_overdue = grown >= due.saturating_mul(2);
     reading.applied > reading.snapshot && grown >= due && (is_overdue || is_its_turn(reading))
@@ -200,7 +211,10 @@ impl Retention {
             tokio::time::sleep(self.limits.interval).await;
             let reading = self.read(&raft).await?;
             let log = reading.log.files.iter().map(|file| file.bytes).sum();
-            self.on_disk.send_replace(OnDisk { log, snapshot: reading.snapshot_bytes });
+            self.on_disk.send_replace(OnDisk {
+                log,
+                snapshot: reading.snapshot_bytes,
+            });
             let decision = step(&reading, &self.limits);
             if carry_out(&raft, decision).await.is_err() {
                 // Raft has ended. `leadership::follow` reports the reason.
@@ -217,7 +231,11 @@ impl Retention {
         // other order, a new snapshot and a purge between the two reads could make the assertion fail, although nothing
         // is wrong.
         debug_assert!(
-            log.purged <= current.as_ref().and_then(|snapshot| snapshot.header().applied).map(|id| id.index),
+            log.purged
+                <= current
+                    .as_ref()
+                    .and_then(|snapshot| snapshot.header().applied)
+                    .map(|id| id.index),
             "a purge must never pass the stored snapshot"
         );
         let metrics = raft.metrics().borrow_watched().clone();
@@ -244,7 +262,10 @@ fn followers(metrics: &RaftMetrics<Types>) -> Vec<Option<u64>> {
 fn place_among_voters(metrics: &RaftMetrics<Types>) -> (u64, u64) {
     let voters: BTreeSet<_> = metrics.membership_config.membership().voter_ids().collect();
     let before = voters.range(..metrics.id).count();
-    (voters.len() as u64, if voters.contains(&metrics.id) { before as u64 } else { 0 })
+    (
+        voters.len() as u64,
+        if voters.contains(&metrics.id) { before as u64 } else { 0 },
+    )
 }
 
 async fn carry_out(
@@ -275,8 +296,17 @@ mod tests {
 
     /// Files of 100 bytes and ten entries each: 0–9, 10–19, …
     fn log(files: u64) -> LogExtent {
-        let files: Vec<_> = (1..=files).map(|n| FileExtent { last: Some(n * 10 - 1), bytes: 100 }).collect();
-        LogExtent { purged: None, last: files.last().and_then(|file| file.last), files }
+        let files: Vec<_> = (1..=files)
+            .map(|n| FileExtent {
+                last: Some(n * 10 - 1),
+                bytes: 100,
+            })
+            .collect();
+        LogExtent {
+            purged: None,
+            last: files.last().and_then(|file| file.last),
+            files,
+        }
     }
 
     fn reading(files: u64, snapshot: Option<u64>, followers: &[Option<u64>]) -> DiskReading {
@@ -296,8 +326,12 @@ mod tests {
     #[test]
     fn voters_take_their_snapshots_one_after_the_other_unless_one_is_overdue() {
         let takes = |files, place, snapshot_bytes, seconds: u64| {
-            let reading =
-                DiskReading { voters: (3, place), wall: seconds * 1_000, snapshot_bytes, ..reading(files, None, &[]) };
+            let reading = DiskReading {
+                voters: (3, place),
+                wall: seconds * 1_000,
+                snapshot_bytes,
+                ..reading(files, None, &[])
+            };
             step(&reading, &LIMITS).take_snapshot
         };
         for second in 0..60 {
@@ -305,8 +339,17 @@ mod tests {
             assert_eq!(begin, [second / 2 % 3]);
             assert!((0..3).all(|place| takes(6, place, 100, second)), "they are overdue");
         }
-        let large = DiskReading { voters: (3, 1), snapshot_bytes: 2 * OF_ONE_TURN, ..reading(1, None, &[]) };
-        let turn = (0..24).filter(|second| is_its_turn(&DiskReading { wall: second * 1_000, ..large.clone() }));
+        let large = DiskReading {
+            voters: (3, 1),
+            snapshot_bytes: 2 * OF_ONE_TURN,
+            ..reading(1, None, &[])
+        };
+        let turn = (0..24).filter(|second| {
+            is_its_turn(&DiskReading {
+                wall: second * 1_000,
+                ..large.clone()
+            })
+        });
         assert!(turn.eq(8..16), "a large one takes longer");
     }
 
@@ -318,11 +361,23 @@ mod tests {
 
     #[test]
     fn a_large_snapshot_asks_for_as_much_growth_up_to_the_bound() {
-        let mut large = DiskReading { snapshot_bytes: 500, ..reading(6, Some(9), &[]) };
+        let mut large = DiskReading {
+            snapshot_bytes: 500,
+            ..reading(6, Some(9), &[])
+        };
         assert!(step(&large, &LIMITS).take_snapshot);
         large.log.files.pop();
         assert!(!step(&large, &LIMITS).take_snapshot);
-        assert!(step(&DiskReading { snapshot_bytes: 9000, ..reading(7, Some(9), &[]) }, &LIMITS).take_snapshot);
+        assert!(
+            step(
+                &DiskReading {
+                    snapshot_bytes: 9000,
+                    ..reading(7, Some(9), &[])
+                },
+                &LIMITS
+            )
+            .take_snapshot
+        );
     }
 
     #[test]
@@ -334,7 +389,10 @@ mod tests {
 
     #[test]
     fn nothing_is_taken_while_nothing_new_is_applied() {
-        let behind = DiskReading { applied: Some(9), ..reading(9, Some(9), &[]) };
+        let behind = DiskReading {
+            applied: Some(9),
+            ..reading(9, Some(9), &[])
+        };
         assert!(!step(&behind, &LIMITS).take_snapshot);
     }
 
@@ -346,12 +404,18 @@ mod tests {
 
     #[test]
     fn a_margin_is_kept_for_those_who_were_away_for_a_moment() {
-        assert_eq!(step(&reading(4, Some(39), &[Some(39), Some(39)]), &LIMITS).purge, Some(19));
+        assert_eq!(
+            step(&reading(4, Some(39), &[Some(39), Some(39)]), &LIMITS).purge,
+            Some(19)
+        );
     }
 
     #[test]
     fn what_a_follower_needs_is_kept_up_to_the_bound() {
-        assert_eq!(step(&reading(4, Some(39), &[Some(39), Some(12)]), &LIMITS).purge, Some(9));
+        assert_eq!(
+            step(&reading(4, Some(39), &[Some(39), Some(12)]), &LIMITS).purge,
+            Some(9)
+        );
         assert_eq!(step(&reading(4, Some(39), &[Some(39), None]), &LIMITS).purge, None);
         assert_eq!(step(&reading(6, Some(59), &[Some(59), None]), &LIMITS).purge, Some(19));
     }

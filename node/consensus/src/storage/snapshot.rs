@@ -8,7 +8,10 @@
 //! ```
 //!
 //! Reading and writing block on the disk. Getting the current snapshot and dropping a handle never do.
-#![expect(clippy::disallowed_methods, reason = "the lint checks the callers of the functions that block")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "the lint checks the callers of the functions that block"
+)]
 
 pub mod format;
 mod store;
@@ -100,7 +103,10 @@ impl Snapshot {
         match (failed, made) {
             (Some(error), _) => Err(self.refused(error)),
             (None, Ok(cluster)) => Ok((header, cluster)),
-            (None, Err(what)) => Err(StorageError::Contradiction { path: self.path(), what }),
+            (None, Err(what)) => Err(StorageError::Contradiction {
+                path: self.path(),
+                what,
+            }),
         }
     }
 
@@ -109,7 +115,10 @@ impl Snapshot {
     }
 
     fn reader(&self) -> ContentReader {
-        ContentReader { content: self.content.clone(), position: 0 }
+        ContentReader {
+            content: self.content.clone(),
+            position: 0,
+        }
     }
 
     fn path(&self) -> PathBuf {
@@ -119,11 +128,21 @@ impl Snapshot {
 
     fn refused(&self, error: ReadError) -> StorageError {
         match error {
-            ReadError::Io(source) => StorageError::Io { doing: "read", path: self.path(), source },
-            ReadError::Newer(what) => StorageError::NewerFormat { path: self.path(), what },
-            ReadError::Damaged(Damage { offset, place, what }) => {
-                StorageError::Damaged { path: self.path(), offset, place, what }
-            }
+            ReadError::Io(source) => StorageError::Io {
+                doing: "read",
+                path: self.path(),
+                source,
+            },
+            ReadError::Newer(what) => StorageError::NewerFormat {
+                path: self.path(),
+                what,
+            },
+            ReadError::Damaged(Damage { offset, place, what }) => StorageError::Damaged {
+                path: self.path(),
+                offset,
+                place,
+                what,
+            },
         }
     }
 }

@@ -71,7 +71,13 @@ impl Encode for StoredLogId {
 impl Decode for StoredLogId {
     fn decode<R: Read>(input: R) -> io::Result<Self> {
         let bytes: [u8; 25] = read_checked(input, LOG_ID_MARK, "a log id")?;
-        Self { term: number(&bytes, 1), node: number(&bytes, 9), index: number(&bytes, 17) }.checked().map_err(invalid)
+        Self {
+            term: number(&bytes, 1),
+            node: number(&bytes, 9),
+            index: number(&bytes, 17),
+        }
+        .checked()
+        .map_err(invalid)
     }
 }
 
@@ -87,13 +93,19 @@ impl Encode for StoredVote {
 impl Decode for StoredVote {
     fn decode<R: Read>(input: R) -> io::Result<Self> {
         let bytes: [u8; 18] = read_checked(input, VOTE_MARK, "a vote")?;
-        Ok(Self { term: number(&bytes, 1), node: number(&bytes, 9), committed: bytes[17] != 0 })
+        Ok(Self {
+            term: number(&bytes, 1),
+            node: number(&bytes, 9),
+            committed: bytes[17] != 0,
+        })
     }
 }
 
 impl Encode for RecordedPayload {
     fn encode<W: Write>(&self, mut out: W) -> io::Result<usize> {
-        let length = u32::try_from(self.0.len()).map_err(|_| invalid("a payload above 4 GiB".into()))?.to_le_bytes();
+        let length = u32::try_from(self.0.len())
+            .map_err(|_| invalid("a payload above 4 GiB".into()))?
+            .to_le_bytes();
         out.write_all(&length)?;
         out.write_all(&crc32c::crc32c(&length).to_le_bytes())?;
         out.write_all(&self.0)?;
@@ -110,7 +122,9 @@ impl Decode for RecordedPayload {
         }
         let length = u32::from_le_bytes([head[0], head[1], head[2], head[3]]) as usize;
         if length > ENTRY_LIMIT {
-            return Err(invalid(format!("a payload of {length} bytes, but the limit is {ENTRY_LIMIT}")));
+            return Err(invalid(format!(
+                "a payload of {length} bytes, but the limit is {ENTRY_LIMIT}"
+            )));
         }
         let mut bytes = vec![0; length];
         input.read_exact(&mut bytes)?;
@@ -157,7 +171,10 @@ fn read_mark(input: &mut impl Read, mark: u8, what: &str) -> io::Result<()> {
     if found[0] == mark {
         Ok(())
     } else {
-        Err(invalid(format!("{what} begins with {:#04x}, expected {mark:#04x}", found[0])))
+        Err(invalid(format!(
+            "{what} begins with {:#04x}, expected {mark:#04x}",
+            found[0]
+        )))
     }
 }
 
@@ -180,17 +197,31 @@ mod tests {
 
     #[test]
     fn every_record_keeps_its_bytes() {
-        let id = StoredLogId { term: 3, node: 7, index: 0x0102 };
-        let vote = StoredVote { term: 3, node: 7, committed: true };
+        let id = StoredLogId {
+            term: 3,
+            node: 7,
+            index: 0x0102,
+        };
+        let vote = StoredVote {
+            term: 3,
+            node: 7,
+            committed: true,
+        };
         let id_bytes = "a5 0300000000000000 0700000000000000 0201000000000000 464e0ee6";
         let golden = [
-            (SaveVote(vote), "00000000 c3 0300000000000000 0700000000000000 01 25a6c874 0000000036684acc".to_owned()),
+            (
+                SaveVote(vote),
+                "00000000 c3 0300000000000000 0700000000000000 01 25a6c874 0000000036684acc".to_owned(),
+            ),
             (
                 Append(id, RecordedPayload(Bytes::from_static(b"\x01\x00"))),
                 format!("00000001 {id_bytes} 02000000 466800f7 0100 00000000957f13d4"),
             ),
             (Commit(id), format!("00000002 {id_bytes} 00000000d0e80b8e")),
-            (TruncateAfter(Some(id)), format!("00000003 01 {id_bytes} 00000000bc6c4142")),
+            (
+                TruncateAfter(Some(id)),
+                format!("00000003 01 {id_bytes} 00000000bc6c4142"),
+            ),
             (PurgeUpto(id), format!("00000004 {id_bytes} 0000000059aa41be")),
         ];
         for (action, bytes) in golden {

@@ -90,14 +90,20 @@ impl WallClock {
 
 impl Comparison {
     fn verdict(&self, own: u64) -> ClockVerdict {
-        let times = || self.readings.iter().map(|(voter, (time, at))| (voter, time + at.elapsed().as_millis() as u64));
+        let times = || {
+            self.readings
+                .iter()
+                .map(|(voter, (time, at))| (voter, time + at.elapsed().as_millis() as u64))
+        };
         let agreeing = |with: u64| times().filter(|(_, time)| time.abs_diff(with) <= TOLERANCE).count();
         let majority = self.voters / 2 + 1;
         if agreeing(own) + usize::from(self.is_voter) >= majority {
             return ClockVerdict::Right;
         }
         let witness = times().find(|(_, time)| time.abs_diff(own) > TOLERANCE && agreeing(*time) >= majority);
-        witness.map_or(ClockVerdict::Undecided, |(voter, time)| ClockVerdict::Wrong(voter.clone(), time))
+        witness.map_or(ClockVerdict::Undecided, |(voter, time)| {
+            ClockVerdict::Wrong(voter.clone(), time)
+        })
     }
 }
 
@@ -119,7 +125,11 @@ pub async fn compare(
         let epoch = control.as_ref().and_then(Control::leader_epoch);
         let verdict = clock.verdict();
         let is_settled_agent = control.is_none() && verdict == ClockVerdict::Right;
-        let pause = if is_settled_agent { AGENTS_ASK_EVERY } else { VOTERS_ASK_EVERY };
+        let pause = if is_settled_agent {
+            AGENTS_ASK_EVERY
+        } else {
+            VOTERS_ASK_EVERY
+        };
         let has_changed = matches!(verdict, ClockVerdict::Wrong(..)) != was_wrong;
         let is_new_leader = epoch.is_some() && clock.comparison().asked_in != epoch;
         let is_due = has_changed || asked.is_none_or(|asked| asked.elapsed() >= pause);
@@ -132,7 +142,9 @@ pub async fn compare(
                 ClockVerdict::Right | ClockVerdict::Undecided => None,
             };
             was_wrong = wrong.is_some();
-            let found = wrong.iter().map(|(_, time)| (own.clone(), difference(&own, human::now(), *time)));
+            let found = wrong
+                .iter()
+                .map(|(_, time)| (own.clone(), difference(&own, human::now(), *time)));
             troubles.set(TroubleKind::WrongClock, found);
             if let Some((witness, _)) = wrong
                 && let Some(control) = control.as_ref().filter(|control| control.leads())
@@ -168,10 +180,19 @@ async fn ask_voters(clock: &WallClock, own: &NodeName, peers: &Peers, directory:
     let ask = async |voter: &NodeName, address: &str| {
         let asked = Instant::now();
         if let Ok(PeerAnswer::Clock(time)) = peers.ask(voter, address, &PeerCall::Clock, ANSWER_LIMIT).await {
-            clock.comparison().readings.insert(voter.clone(), (time, asked + asked.elapsed() / 2));
+            clock
+                .comparison()
+                .readings
+                .insert(voter.clone(), (time, asked + asked.elapsed() / 2));
         }
     };
-    join_all(voters.iter().filter(|(voter, _)| *voter != own).map(|(voter, address)| ask(voter, address))).await;
+    join_all(
+        voters
+            .iter()
+            .filter(|(voter, _)| *voter != own)
+            .map(|(voter, address)| ask(voter, address)),
+    )
+    .await;
 }
 
 async fn hand_over(control: &Control, witness: NodeName) {
@@ -203,7 +224,12 @@ mod tests {
 
     fn compared(voters: usize, is_voter: bool, times: &[u64]) -> Comparison {
         let reading = |(n, time): (usize, &u64)| (format!("n{n}").parse().unwrap(), (*time, Instant::now()));
-        Comparison { readings: times.iter().enumerate().map(reading).collect(), voters, is_voter, asked_in: None }
+        Comparison {
+            readings: times.iter().enumerate().map(reading).collect(),
+            voters,
+            is_voter,
+            asked_in: None,
+        }
     }
 
     #[tokio::test(start_paused = true)]
@@ -223,6 +249,9 @@ mod tests {
         let comparison = compared(3, true, &[NOON, NOON]);
         tokio::time::sleep(Duration::from_millis(LATER - NOON)).await;
         assert_eq!(comparison.verdict(LATER), ClockVerdict::Right);
-        assert_eq!(comparison.verdict(NOON), ClockVerdict::Wrong("n0".parse().unwrap(), LATER));
+        assert_eq!(
+            comparison.verdict(NOON),
+            ClockVerdict::Wrong("n0".parse().unwrap(), LATER)
+        );
     }
 }

@@ -43,11 +43,18 @@ async fn penalize_disks(
     }
     penalized.retain(|_, at| at.elapsed() < PENALIZE_EVERY);
     for trouble in troubles.all() {
-        let is_of_disk = matches!(TroubleKind::of(&trouble), Some(TroubleKind::SlowDisk | TroubleKind::DiskFull));
+        let is_of_disk = matches!(
+            TroubleKind::of(&trouble),
+            Some(TroubleKind::SlowDisk | TroubleKind::DiskFull)
+        );
         let key = (trouble.node.clone(), trouble.path.clone());
         if is_of_disk && !penalized.contains_key(&key) {
             penalized.insert(key, Instant::now());
-            let penalty = Command::Penalize { node: trouble.node, why: trouble.message, filler: trouble.path };
+            let penalty = Command::Penalize {
+                node: trouble.node,
+                why: trouble.message,
+                filler: trouble.path,
+            };
             // The outcome does not matter. If this leader is deposed, the next one gets the same report.
             drop(control.submit_in(epoch, penalty).await);
         }

@@ -21,12 +21,24 @@ pub async fn check(own: NodeName, disk: Disk, credentials: Credentials, ids: Clu
         tokio::time::sleep(CHECK_EVERY).await;
         super::disk::check(&own, &disk, &troubles);
         let detours = troubles.detours.older_than(BRIEF_DETOUR);
-        let ways: Vec<_> = detours.iter().map(|(voter, via)| format!("{voter} only through {via}")).collect();
+        let ways: Vec<_> = detours
+            .iter()
+            .map(|(voter, via)| format!("{voter} only through {via}"))
+            .collect();
         let broken = (!ways.is_empty()).then(|| (own.clone(), format!("{own} reaches {}", ways.join(", and "))));
         troubles.set(TroubleKind::BrokenLink, broken);
-        let end = credentials.now().valid_until().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() * 1000;
+        let end = credentials
+            .now()
+            .valid_until()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_secs()
+            * 1000;
         let warning = sentences::certificate_ends(&format!("the certificate of {own}"), end, human::now());
-        troubles.set(TroubleKind::CertificateExpires, warning.map(|message| (own.clone(), message)));
+        troubles.set(
+            TroubleKind::CertificateExpires,
+            warning.map(|message| (own.clone(), message)),
+        );
         troubles.set(TroubleKind::ForeignNode, ids.foreign_nodes());
     }
 }

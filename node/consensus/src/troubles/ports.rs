@@ -45,7 +45,11 @@ struct FailingNode {
 impl FailingNodes {
     /// Notes that a connection to this node has failed.
     pub fn add(&self, node: &NodeName, address: &str) {
-        let failing = || FailingNode { address: address.into(), since: Instant::now(), blocked: 0 };
+        let failing = || FailingNode {
+            address: address.into(),
+            since: Instant::now(),
+            blocked: 0,
+        };
         self.nodes().entry(node.clone()).or_insert_with(failing).address = address.into();
     }
 
@@ -82,36 +86,60 @@ pub async fn check(
     loop {
         tokio::time::sleep(RETRY_EVERY).await;
         let leading = control.as_ref().filter(|control| control.leads());
-        let nodes = leading.map(|control| control.published.borrow().cluster.nodes.clone()).unwrap_or_default();
-        failing.nodes().retain(|name, _| is_used(name) || nodes.get(name).is_some_and(|node| node.current.is_some()));
-        let mut due: BTreeMap<_, _> =
-            failing.nodes().iter().map(|(name, node)| (name.clone(), node.address.clone())).collect();
+        let nodes = leading
+            .map(|control| control.published.borrow().cluster.nodes.clone())
+            .unwrap_or_default();
+        failing
+            .nodes()
+            .retain(|name, _| is_used(name) || nodes.get(name).is_some_and(|node| node.current.is_some()));
+        let mut due: BTreeMap<_, _> = failing
+            .nodes()
+            .iter()
+            .map(|(name, node)| (name.clone(), node.address.clone()))
+            .collect();
         if surveyed.elapsed() >= SURVEY_EVERY {
             surveyed = Instant::now();
             let rest = nodes.range((last.take().map_or(Unbounded, Excluded), Unbounded::<NodeName>));
             let up = rest.filter(|(name, node)| **name != own && node.current.is_some());
-            let next: Vec<_> =
-                up.take(SURVEYED_AT_ONCE).map(|(name, node)| (name.clone(), node.address.clone())).collect();
+            let next: Vec<_> = up
+                .take(SURVEYED_AT_ONCE)
+                .map(|(name, node)| (name.clone(), node.address.clone()))
+                .collect();
             last = next.get(SURVEYED_AT_ONCE - 1).map(|(name, _)| name.clone());
             due.extend(next);
         }
-        join_all(due.iter().map(|(name, address)| try_port(failing, &peers, name, address, dial))).await;
+        join_all(
+            due.iter()
+                .map(|(name, address)| try_port(failing, &peers, name, address, dial)),
+        )
+        .await;
         let message = |name: &NodeName, node: &FailingNode| {
-            format!("{own} reaches {name} over UDP, but not on its TCP port {}", node.address)
+            format!(
+                "{own} reaches {name} over UDP, but not on its TCP port {}",
+                node.address
+            )
         };
         let all = failing.nodes().clone();
         let blocked = all.iter().filter(|(_, node)| node.blocked >= FAILURES);
-        troubles.set(TroubleKind::TcpBlocked, blocked.map(|(name, node)| (name.clone(), message(name, node))));
+        troubles.set(
+            TroubleKind::TcpBlocked,
+            blocked.map(|(name, node)| (name.clone(), message(name, node))),
+        );
     }
 }
 
 async fn try_port(failing: &FailingNodes, peers: &Peers, name: &NodeName, address: &str, dial: Duration) {
     if let Ok(Ok(_)) = timeout(dial, pando_node_host::transport::node_port::connect(address)).await {
-        failing.nodes().retain(|other, node| other != name || node.since.elapsed() < SHORTEST_PAUSE);
+        failing
+            .nodes()
+            .retain(|other, node| other != name || node.since.elapsed() < SHORTEST_PAUSE);
         failing.nodes().entry(name.clone()).and_modify(|node| node.blocked = 0);
         return;
     }
     failing.add(name, address);
     let answers = peers.round_trip(Lane::Call, name, address, dial).await;
-    failing.nodes().entry(name.clone()).and_modify(|node| node.blocked = if answers { node.blocked + 1 } else { 0 });
+    failing
+        .nodes()
+        .entry(name.clone())
+        .and_modify(|node| node.blocked = if answers { node.blocked + 1 } else { 0 });
 }

@@ -79,7 +79,10 @@ impl Sealed {
     pub fn received(version: u8, behind_the_id: &[u8], batch: Batch) -> Option<Self> {
         let written = behind_the_id.strip_prefix(&[MARK])?;
         let bytes = [&[version, MARK], written].concat().into();
-        Some(Self { bytes, open: Arc::new(Mutex::new(Some(batch))) })
+        Some(Self {
+            bytes,
+            open: Arc::new(Mutex::new(Some(batch))),
+        })
     }
 
     /// The bytes as the log stores them.
@@ -116,7 +119,10 @@ impl Sealed {
 
 impl From<Bytes> for Sealed {
     fn from(bytes: Bytes) -> Self {
-        Self { bytes, open: Arc::default() }
+        Self {
+            bytes,
+            open: Arc::default(),
+        }
     }
 }
 impl From<Sealed> for Bytes {

@@ -58,7 +58,10 @@ struct Child {
 impl Applies {
     /// None yet, in the cluster of this name.
     pub fn new(cluster: String) -> Self {
-        Self { cluster, open: BTreeMap::new() }
+        Self {
+            cluster,
+            open: BTreeMap::new(),
+        }
     }
 
     /// Drops all open traces, because events were missed.
@@ -83,7 +86,11 @@ impl Applies {
         if let Some(apply) = self.open.get_mut(&path.tree()) {
             ended.extend(apply.handle_event(event, path));
             if apply.awaited.is_empty() {
-                ended.extend(self.open.remove(&path.tree()).map(|apply| apply.end(&path.tree(), event.wall, None)));
+                ended.extend(
+                    self.open
+                        .remove(&path.tree())
+                        .map(|apply| apply.end(&path.tree(), event.wall, None)),
+                );
             }
         }
         ended
@@ -107,15 +114,31 @@ impl Applies {
     }
 
     fn give_up(&mut self, tree: &TreeName, wall: u64, why: &str) -> Vec<Span> {
-        let Some(mut apply) = self.open.remove(tree) else { return Vec::new() };
+        let Some(mut apply) = self.open.remove(tree) else {
+            return Vec::new();
+        };
         let missing: BTreeMap<Path, Child> = std::mem::take(&mut apply.awaited).into_iter().collect();
         let mut ended = Vec::new();
         for (path, child) in &missing {
             ended.push(child.step(apply.context, wall, Some(why.to_owned())));
-            ended.push(child.end(apply.context, apply.began, path, wall, Some(format!("it is not ready: {why}"))));
+            ended.push(child.end(
+                apply.context,
+                apply.began,
+                path,
+                wall,
+                Some(format!("it is not ready: {why}")),
+            ));
         }
-        let first = missing.keys().next().map(|path| format!(", {path} first")).unwrap_or_default();
-        let error = format!("{why}, and {} of {} children are not ready{first}", missing.len(), apply.children);
+        let first = missing
+            .keys()
+            .next()
+            .map(|path| format!(", {path} first"))
+            .unwrap_or_default();
+        let error = format!(
+            "{why}, and {} of {} children are not ready{first}",
+            missing.len(),
+            apply.children
+        );
         ended.push(apply.end(tree, wall, Some(error)));
         ended
     }
@@ -137,16 +160,35 @@ impl TracedApply {
         let child = |row: TreeRow| {
             let context = context.child_of(row.path.as_str());
             let (marks, attributes) = (Vec::new(), vec![("pando.path", Value::from(row.path.to_string()))]);
-            (row.path, Child { context, step: "place", since: event.wall, steps: 0, marks, attributes })
+            (
+                row.path,
+                Child {
+                    context,
+                    step: "place",
+                    since: event.wall,
+                    steps: 0,
+                    marks,
+                    attributes,
+                },
+            )
         };
         let awaited: HashMap<Path, Child> = rows.map(child).collect();
         let children = awaited.len() as u64;
-        Self { context, at: event.at, began: event.wall, text: event.sentence().into_owned(), awaited, children }
+        Self {
+            context,
+            at: event.at,
+            began: event.wall,
+            text: event.sentence().into_owned(),
+            awaited,
+            children,
+        }
     }
 
     fn handle_event(&mut self, event: &Event, path: &Path) -> Vec<Span> {
         let mut ended = Vec::new();
-        let Some(child) = self.awaited.get_mut(path) else { return ended };
+        let Some(child) = self.awaited.get_mut(path) else {
+            return ended;
+        };
         let next = match event.kind {
             EventKind::ChildAssigned => "start",
             EventKind::ChildStarted => "become ready",
@@ -229,5 +271,9 @@ impl Child {
 }
 
 fn mark_of(event: &Event) -> Mark {
-    Mark { at: moment(event.wall), name: event.kind.as_str().to_owned(), text: event.sentence().into_owned() }
+    Mark {
+        at: moment(event.wall),
+        name: event.kind.as_str().to_owned(),
+        text: event.sentence().into_owned(),
+    }
 }

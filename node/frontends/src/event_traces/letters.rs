@@ -20,7 +20,10 @@ pub struct TracedDeadLetters {
 impl TracedDeadLetters {
     /// Starts with the dead letters of a state. They get no spans.
     pub fn of(state: &Cluster) -> Self {
-        let known = state.mail.iter().map(|(path, mailbox)| (path.clone(), mailbox.dead.clone()));
+        let known = state
+            .mail
+            .iter()
+            .map(|(path, mailbox)| (path.clone(), mailbox.dead.clone()));
         Self { known: known.collect() }
     }
 
@@ -34,7 +37,9 @@ impl TracedDeadLetters {
         let new = known.diff(&mailbox.dead).filter_map(|item| match item {
             DiffItem::Add(number, letter) => Some((number, letter)),
             // It was redriven, and died again.
-            DiffItem::Update { new: (number, letter), .. } => Some((number, letter)),
+            DiffItem::Update {
+                new: (number, letter), ..
+            } => Some((number, letter)),
             DiffItem::Remove(..) => None,
         });
         new.filter_map(|(number, letter)| span(at, *number, letter)).collect()
@@ -42,7 +47,14 @@ impl TracedDeadLetters {
 }
 
 fn span(at: &Path, number: u64, letter: &DeadLetter) -> Option<Span> {
-    let DeadLetter { content, failure_record: trouble, kind, why, wall, .. } = letter;
+    let DeadLetter {
+        content,
+        failure_record: trouble,
+        kind,
+        why,
+        wall,
+        ..
+    } = letter;
     let sent = TraceContext::parse(content.label().headers.get(TRACEPARENT)?).filter(|sent| sent.sampled)?;
     Some(Span {
         context: sent.child_of(("dead letter", trouble.life)),
@@ -66,7 +78,19 @@ fn span(at: &Path, number: u64, letter: &DeadLetter) -> Option<Span> {
 }
 
 fn mark(attempt: &Attempt) -> Mark {
-    let Attempt { life, worker, node, incarnation, ended, why, .. } = attempt;
+    let Attempt {
+        life,
+        worker,
+        node,
+        incarnation,
+        ended,
+        why,
+        ..
+    } = attempt;
     let text = format!("life {life}, {worker} on {node}, incarnation {incarnation}: {why}");
-    Mark { at: moment(*ended), name: "attempt".into(), text }
+    Mark {
+        at: moment(*ended),
+        name: "attempt".into(),
+        text,
+    }
 }

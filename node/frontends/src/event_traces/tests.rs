@@ -12,7 +12,10 @@ use pando_supervision::{Cluster, Command, Event, Stamp, apply};
 use super::*;
 
 fn tree(children: &[&str], argument: &str) -> Change {
-    let program = |id: &str| Program { program: id.into(), args: vec![argument.into()] };
+    let program = |id: &str| Program {
+        program: id.into(),
+        args: vec![argument.into()],
+    };
     let child = |id: &&str| ChildSpec {
         id: id.parse().unwrap(),
         restart: Restart::Permanent,
@@ -40,8 +43,12 @@ struct Scenario {
 
 impl Scenario {
     fn new() -> Self {
-        let mut scenario =
-            Self { cluster: Cluster::default(), applies: Applies::new("c".into()), client: 0, wall: 1_700_000_000_000 };
+        let mut scenario = Self {
+            cluster: Cluster::default(),
+            applies: Applies::new("c".into()),
+            client: 0,
+            wall: 1_700_000_000_000,
+        };
         scenario.step(Command::RaiseRules(pando_supervision::RULES));
         scenario.step(Command::GrantSession(SessionRequest {
             node: "n1".parse().unwrap(),
@@ -67,7 +74,10 @@ impl Scenario {
     }
 
     fn handle_event(&mut self, events: &[Event]) -> Vec<Span> {
-        events.iter().flat_map(|event| self.applies.handle_event(event, &self.cluster)).collect()
+        events
+            .iter()
+            .flat_map(|event| self.applies.handle_event(event, &self.cluster))
+            .collect()
     }
 
     fn write(&mut self, change: Change) -> Vec<Span> {
@@ -90,11 +100,21 @@ impl Scenario {
         let run = self.cluster.run(&path).expect("a run");
         let (node, session, incarnation) = (run.node.clone(), run.session, run.incarnation);
         let number = self.cluster.session(&node, session).unwrap().observed + 1;
-        self.step(Command::Observe { node, session, number, observation: of(path, incarnation) })
+        self.step(Command::Observe {
+            node,
+            session,
+            number,
+            observation: of(path, incarnation),
+        })
     }
 
     fn started(&mut self, path: &str) -> Vec<Span> {
-        self.observe(path, |path, incarnation| Observation::Started { path, incarnation, pid: 7, is_ready: false })
+        self.observe(path, |path, incarnation| Observation::Started {
+            path,
+            incarnation,
+            pid: 7,
+            is_ready: false,
+        })
     }
 
     fn ready(&mut self, path: &str) -> Vec<Span> {
@@ -147,7 +167,10 @@ fn only_what_an_apply_changes_is_part_of_it_and_one_that_changes_nothing_that_ru
     scenario.write(tree(&["a", "b"], ""));
     scenario.started("/t/b");
     let spans = scenario.ready("/t/b");
-    assert_eq!(names(&spans), [("become ready", 100), ("child /t/b", 200), ("apply t", 200)]);
+    assert_eq!(
+        names(&spans),
+        [("become ready", 100), ("child /t/b", 200), ("apply t", 200)]
+    );
     let spans = scenario.write(tree(&["a"], ""));
     assert_eq!(names(&spans), [("apply t", 0)]);
 }
@@ -158,21 +181,34 @@ fn what_does_not_become_ready_is_told_with_the_reason() {
     scenario.write(tree(&["a"], ""));
     scenario.started("/t/a");
     let spans = scenario.write(tree(&["a"], "changed"));
-    let names: Vec<_> = spans.iter().map(|span| (span.name.as_str(), span.error.is_some())).collect();
+    let names: Vec<_> = spans
+        .iter()
+        .map(|span| (span.name.as_str(), span.error.is_some()))
+        .collect();
     assert_eq!(names, [("become ready", true), ("child /t/a", true), ("apply t", true)]);
     let why = spans[2].error.as_deref().unwrap();
-    assert_eq!(why, "another spec was applied, and 1 of 1 children are not ready, /t/a first");
+    assert_eq!(
+        why,
+        "another spec was applied, and 1 of 1 children are not ready, /t/a first"
+    );
 }
 
 #[test]
 fn the_first_trees_of_two_clusters_of_one_name_are_two_traces() {
     let first = |wall| {
-        let mut scenario = Scenario { wall, ..Scenario::new() };
+        let mut scenario = Scenario {
+            wall,
+            ..Scenario::new()
+        };
         scenario.write(tree(&["a"], ""));
         scenario.started("/t/a");
         scenario.ready("/t/a").last().unwrap().context.trace
     };
-    assert_eq!(first(1_700_000_000_000), first(1_700_000_000_000), "all voters of one make the same");
+    assert_eq!(
+        first(1_700_000_000_000),
+        first(1_700_000_000_000),
+        "all voters of one make the same"
+    );
     assert_ne!(first(1_700_000_000_000), first(1_700_000_001_000));
 }
 
@@ -180,14 +216,30 @@ fn the_first_trees_of_two_clusters_of_one_name_are_two_traces() {
 fn a_new_leader_tells_what_the_former_one_would_have_told() {
     let mut one = Scenario::new();
     one.write(tree(&["a"], ""));
-    let mut other = Scenario { applies: Applies::new("c".into()), cluster: one.cluster.clone(), ..one };
-    let events: Vec<Event> = other.cluster.events.values().map(|event| event.as_ref().clone()).collect();
+    let mut other = Scenario {
+        applies: Applies::new("c".into()),
+        cluster: one.cluster.clone(),
+        ..one
+    };
+    let events: Vec<Event> = other
+        .cluster
+        .events
+        .values()
+        .map(|event| event.as_ref().clone())
+        .collect();
     let late = other.handle_event(&events);
-    let mut again = Scenario { applies: Applies::new("c".into()), cluster: other.cluster.clone(), ..other };
+    let mut again = Scenario {
+        applies: Applies::new("c".into()),
+        cluster: other.cluster.clone(),
+        ..other
+    };
     assert_eq!(again.handle_event(&events), late);
     again.started("/t/a");
     let spans = again.ready("/t/a");
-    assert_eq!(names(&spans), [("become ready", 100), ("child /t/a", 200), ("apply t", 200)]);
+    assert_eq!(
+        names(&spans),
+        [("become ready", 100), ("child /t/a", 200), ("apply t", 200)]
+    );
 }
 
 #[test]
@@ -196,18 +248,40 @@ fn what_is_not_ready_after_ten_minutes_is_told_though_nothing_else_happens() {
         let plane = FakeControlPlane::start();
         let sink = RecordingSink::default();
         tokio::spawn(follow(plane.control.clone(), sink.traces(1.0), "c".into()));
-        plane.control.propose(Command::RaiseRules(pando_supervision::RULES)).await.unwrap().unwrap();
-        let write =
-            Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change: tree(&["a"], ""), by: None };
+        plane
+            .control
+            .propose(Command::RaiseRules(pando_supervision::RULES))
+            .await
+            .unwrap()
+            .unwrap();
+        let write = Write {
+            client: ClientId(1),
+            sequence: 1,
+            lowest_unanswered: 1,
+            change: tree(&["a"], ""),
+            by: None,
+        };
         plane.control.propose(Command::Write(write)).await.unwrap().unwrap();
-        let events = plane.control.cluster().events.values().map(|event| event.as_ref().clone()).collect();
+        let events = plane
+            .control
+            .cluster()
+            .events
+            .values()
+            .map(|event| event.as_ref().clone())
+            .collect();
         plane.control.events.publish(events);
         tokio::time::sleep(Duration::from_secs(599)).await;
         assert_eq!(names(&sink.0.lock().unwrap()), []);
         tokio::time::sleep(Duration::from_secs(2)).await;
         let spans = sink.0.lock().unwrap().clone();
-        assert_eq!(names(&spans), [("place", 600_000), ("child /t/a", 600_000), ("apply t", 600_000)]);
+        assert_eq!(
+            names(&spans),
+            [("place", 600_000), ("child /t/a", 600_000), ("apply t", 600_000)]
+        );
         let why = spans[2].error.as_deref().unwrap();
-        assert_eq!(why, "ten minutes have passed, and 1 of 1 children are not ready, /t/a first");
+        assert_eq!(
+            why,
+            "ten minutes have passed, and 1 of 1 children are not ready, /t/a first"
+        );
     });
 }

@@ -30,11 +30,18 @@ impl ViewerCheck {
             return Err(ProblemKind::TlsRequired.because(why));
         }
         // A token costs a question to the leader.
-        if let Some(peer) = parts.extensions.get::<HttpPeer>().filter(|_| parts.headers.contains_key(AUTHORIZATION)) {
+        if let Some(peer) = parts
+            .extensions
+            .get::<HttpPeer>()
+            .filter(|_| parts.headers.contains_key(AUTHORIZATION))
+        {
             self.rate.admit(peer)?;
         }
         let caller = Box::pin(authenticate(parts, &self.api)).await?;
-        Ok(caller.may(&Call::Read { query, freshness: Freshness::Stale })?)
+        Ok(caller.may(&Call::Read {
+            query,
+            freshness: Freshness::Stale,
+        })?)
     }
 }
 
@@ -47,10 +54,19 @@ pub(super) async fn authenticate(parts: &Parts, api: &Arc<Api>) -> Result<Caller
     };
     if let Some(header) = parts.headers.get(AUTHORIZATION) {
         let words = header.to_str().ok().and_then(|text| text.split_once(' '));
-        let (_, secret) = words.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")).ok_or_else(missing)?;
-        return Ok(api.authenticate(secret).await?.ok_or(Rejection::Token(TokenRefusal::Invalid))?);
+        let (_, secret) = words
+            .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"))
+            .ok_or_else(missing)?;
+        return Ok(api
+            .authenticate(secret)
+            .await?
+            .ok_or(Rejection::Token(TokenRefusal::Invalid))?);
     }
-    let holder = parts.extensions.get::<HttpPeer>().and_then(|peer| peer.certificate.clone()).ok_or_else(missing)?;
+    let holder = parts
+        .extensions
+        .get::<HttpPeer>()
+        .and_then(|peer| peer.certificate.clone())
+        .ok_or_else(missing)?;
     // A browser adds its certificate to the requests of any site.
     if parts.headers.contains_key(ORIGIN) {
         return Err(ProblemKind::Forbidden.because("a web page cannot use a certificate for the API: send a token"));

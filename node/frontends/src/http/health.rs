@@ -93,8 +93,12 @@ async fn ready(
     Extension(check): Extension<ViewerCheck>,
     parts: Parts,
 ) -> Response {
-    let voting = node_state.voting().filter(|(control, _)| !control.is_left_behind(&node_state.troubles.detours));
-    let Some((control, freshness)) = voting else { return holds_a_session(&node_state) };
+    let voting = node_state
+        .voting()
+        .filter(|(control, _)| !control.is_left_behind(&node_state.troubles.detours));
+    let Some((control, freshness)) = voting else {
+        return holds_a_session(&node_state);
+    };
     let is_stalled = |trouble: &Trouble| TroubleKind::of(trouble) == Some(TroubleKind::LogStalled);
     if let Some(stalled) = node_state.troubles.all().into_iter().find(is_stalled) {
         return not_ready(&stalled.message);
@@ -119,16 +123,20 @@ async fn lines_for(
 ) -> Vec<String> {
     let has_causes = reasons.iter().any(|reason| !reason.cause.is_empty());
     let shows_causes = has_causes && check.allows(parts, Query::Tree(at)).await.is_ok();
-    reasons.iter().map(|Unreadiness { status, cause }| status.clone() + if shows_causes { cause } else { "" }).collect()
+    reasons
+        .iter()
+        .map(|Unreadiness { status, cause }| status.clone() + if shows_causes { cause } else { "" })
+        .collect()
 }
 
 /// What a node without a state knows is whether the cluster lets it run anything.
 fn holds_a_session(node_state: &HttpState) -> Response {
     match node_state.children.presence().session {
         Some(session) => format!("ok: {} holds session {session}\n", node_state.node).into_response(),
-        None => {
-            not_ready(&format!("{} holds no session, so nothing runs here: no leader has granted one", node_state.node))
-        }
+        None => not_ready(&format!(
+            "{} holds no session, so nothing runs here: no leader has granted one",
+            node_state.node
+        )),
     }
 }
 
@@ -146,7 +154,10 @@ async fn tree_ready(
     let ready = match confirmed(&node_state.node, &freshness.view().await) {
         Ok(_) if is_large(control, &tree) => {
             let control = control.clone();
-            let ready = node_state.scrapes.alone(move || metrics::tree_ready(&control, &tree)).await;
+            let ready = node_state
+                .scrapes
+                .alone(move || metrics::tree_ready(&control, &tree))
+                .await;
             ready.unwrap_or_else(|busy| Err(node_state.busy(busy).into()))
         }
         Ok(_) => metrics::tree_ready(control, &tree),
@@ -159,7 +170,9 @@ async fn tree_ready(
 }
 
 fn is_large(control: &Control, tree: &str) -> bool {
-    format!("/{tree}").parse().is_ok_and(|root| reports::is_long(&control.cluster(), &Query::Settled(root)))
+    format!("/{tree}")
+        .parse()
+        .is_ok_and(|root| reports::is_long(&control.cluster(), &Query::Settled(root)))
 }
 
 async fn metrics(
@@ -197,7 +210,8 @@ async fn metrics(
                 if fits.is_ok() {
                     here.problems = problems.list(None);
                     // The rest of the list may be out of date, like the other metrics of the cluster.
-                    here.problems.retain(|problem| view.leader.is_some() || problem.kind == NO_LEADER);
+                    here.problems
+                        .retain(|problem| view.leader.is_some() || problem.kind == NO_LEADER);
                 }
                 Ok(metrics::metrics(fits.ok().map(|()| (&control, &view)), &here).into())
             };
@@ -218,7 +232,9 @@ async fn metrics(
 
 /// The confirmed leader; else the sentence for the body.
 fn confirmed<'a>(node: &NodeName, view: &'a FreshnessView) -> Result<&'a NodeName, String> {
-    view.leader.as_ref().ok_or_else(|| format!("no leader; view of {node}, {} s old", view.age().as_secs()))
+    view.leader
+        .as_ref()
+        .ok_or_else(|| format!("no leader; view of {node}, {} s old", view.age().as_secs()))
 }
 
 fn not_ready(why: &str) -> Response {

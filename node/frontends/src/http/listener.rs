@@ -67,12 +67,24 @@ async fn connection(stream: TcpStream, address: SocketAddr, tls: Option<Arc<Http
     _ = sockopt::set_tcp_keepidle(&stream, STALL_LIMIT).and(sockopt::set_socket_keepalive(&stream, true));
     let (mut stream, certificate) = match &tls {
         None => (Either::Left(stream), None),
-        Some(tls) => match timeout(HANDSHAKE_LIMIT, tls.accept(stream)).await.unwrap_or_else(|late| Err(late.into())) {
+        Some(tls) => match timeout(HANDSHAKE_LIMIT, tls.accept(stream))
+            .await
+            .unwrap_or_else(|late| Err(late.into()))
+        {
             Ok((stream, certificate)) => (Either::Right(stream), certificate),
             Err(error) => return tracing::debug!(%address, %error, "a TLS handshake failed"),
         },
     };
-    let served = requests(&mut stream, HttpPeer { address, is_tls: tls.is_some(), certificate }, routes).await;
+    let served = requests(
+        &mut stream,
+        HttpPeer {
+            address,
+            is_tls: tls.is_some(),
+            certificate,
+        },
+        routes,
+    )
+    .await;
     // Proxies often speak HTTP/1.0, in which a close is the regular end of a stream. Only a reset says that it broke off.
     if served.is_err_and(|error| error.is_user()) {
         let socket = match &stream {
@@ -86,11 +98,19 @@ async fn connection(stream: TcpStream, address: SocketAddr, tls: Option<Arc<Http
 /// The same URI without the slashes that joining URLs leaves in front of a route of the API, or behind it.
 fn tidied(uri: &Uri) -> Option<Uri> {
     let path = uri.path().trim_start_matches('/');
-    let path = path.strip_suffix('/').filter(|rest| !rest.ends_with('/')).unwrap_or(path);
+    let path = path
+        .strip_suffix('/')
+        .filter(|rest| !rest.ends_with('/'))
+        .unwrap_or(path);
     if !path.starts_with("v1/") || path.len() + 1 == uri.path().len() {
         return None;
     }
-    format!("/{path}{}", uri.query().map(|query| format!("?{query}")).unwrap_or_default()).parse().ok()
+    format!(
+        "/{path}{}",
+        uri.query().map(|query| format!("?{query}")).unwrap_or_default()
+    )
+    .parse()
+    .ok()
 }
 
 async fn requests(
@@ -107,7 +127,9 @@ async fn requests(
         routes.call(request)
     });
     let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(IDLE_LIMIT).max_buf_size(MAX_HEAD);
+    http.timer(TokioTimer::new())
+        .header_read_timeout(IDLE_LIMIT)
+        .max_buf_size(MAX_HEAD);
     http.serve_connection(TokioIo::new(&mut stream), service).await?;
     _ = timeout(LINGER, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
     Ok(())
@@ -129,8 +151,16 @@ mod tests {
             async || Body::from_stream(futures_util::stream::iter([Ok("half"), Err(io::Error::other("lost"))]));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        tokio::spawn(accept(listener, None, Router::new().route("/", get(broken)), CancellationToken::new()));
+        tokio::spawn(accept(
+            listener,
+            None,
+            Router::new().route("/", get(broken)),
+            CancellationToken::new(),
+        ));
         client.write_all(b"GET / HTTP/1.0\r\n\r\n").await.unwrap();
-        assert_eq!(client.read_to_end(&mut Vec::new()).await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
+        assert_eq!(
+            client.read_to_end(&mut Vec::new()).await.unwrap_err().kind(),
+            io::ErrorKind::ConnectionReset
+        );
     }
 }

@@ -95,7 +95,14 @@ problem_kinds! {
 impl ProblemKind {
     pub(super) fn because(self, detail: impl Display) -> HttpProblem {
         let (status, r#type, title) = PROBLEMS[self as usize];
-        HttpProblem { r#type, title, status, detail: detail.to_string(), mistakes: Vec::new(), fate: None }
+        HttpProblem {
+            r#type,
+            title,
+            status,
+            detail: detail.to_string(),
+            mistakes: Vec::new(),
+            fate: None,
+        }
     }
 }
 
@@ -110,7 +117,10 @@ impl HttpProblem {
     }
 
     pub(super) fn with_fate(self, fate: MessageFate) -> Self {
-        Self { fate: Some(fate), ..self }
+        Self {
+            fate: Some(fate),
+            ..self
+        }
     }
 
     /// Whether the same request may succeed in a moment.
@@ -160,7 +170,10 @@ impl From<SpecFileError> for HttpProblem {
             column: one.column,
             what: one.what.clone(),
         });
-        Self { mistakes: mistakes.collect(), ..ProblemKind::BadSpec.because(&error) }
+        Self {
+            mistakes: mistakes.collect(),
+            ..ProblemKind::BadSpec.because(&error)
+        }
     }
 }
 
@@ -171,7 +184,9 @@ impl IntoResponse for HttpProblem {
         if self.is_passing() {
             response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(1));
         } else if status == StatusCode::UNAUTHORIZED {
-            response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+            response
+                .headers_mut()
+                .insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
         response
     }

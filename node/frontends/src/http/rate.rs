@@ -22,7 +22,10 @@ pub(super) struct RequestRate {
 
 impl RequestRate {
     pub(super) fn new(limit: u32) -> Self {
-        Self { limit, second: Mutex::new((Instant::now(), HashMap::new())) }
+        Self {
+            limit,
+            second: Mutex::new((Instant::now(), HashMap::new())),
+        }
     }
 
     /// Counts a request, and refuses it if its address has made too many.
@@ -67,6 +70,9 @@ mod tests {
         let rate = RequestRate::new(2);
         let begun = rate.second.lock().unwrap().0;
         let admits = |(host, ms)| rate.admits([127, 0, 0, host].into(), begun + Duration::from_millis(ms));
-        assert_eq!([(1, 0), (1, 1), (1, 999), (2, 999), (1, 1_000)].map(admits), [true, true, false, true, true]);
+        assert_eq!(
+            [(1, 0), (1, 1), (1, 999), (2, 999), (1, 1_000)].map(admits),
+            [true, true, false, true, true]
+        );
     }
 }

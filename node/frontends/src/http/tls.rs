@@ -45,8 +45,16 @@ impl HttpsAcceptor {
         roots.add(certificates(&identity.join(CA_FILE))?.remove(0))?;
         let clients = WebPkiClientVerifier::builder_with_provider(roots.into(), provider().into());
         let clients = clients.allow_unauthenticated().build()?;
-        let files = HttpsFiles { certificate: https.certificate.clone(), key: https.key.clone(), clients };
-        Ok(Self { cluster: cluster.into(), current: Mutex::new((Instant::now(), files.load()?)), files })
+        let files = HttpsFiles {
+            certificate: https.certificate.clone(),
+            key: https.key.clone(),
+            clients,
+        };
+        Ok(Self {
+            cluster: cluster.into(),
+            current: Mutex::new((Instant::now(), files.load()?)),
+            files,
+        })
     }
 
     /// Makes a handshake, and names the holder of the client's certificate. Nodes talk to each other only over QUIC.
@@ -83,7 +91,11 @@ impl HttpsAcceptor {
 
 impl HttpsFiles {
     fn load(&self) -> Result<Arc<ServerConfig>> {
-        let Self { certificate, key, clients } = self;
+        let Self {
+            certificate,
+            key,
+            clients,
+        } = self;
         // The cause is left out, because it may quote the key.
         let secret = PrivateKeyDer::from_pem_slice(&read(key)?)
             .map_err(|_| anyhow!("{} holds no unencrypted private key in PEM", key.display()))?;
@@ -92,7 +104,11 @@ impl HttpsFiles {
             .with_client_cert_verifier(clients.clone())
             .with_single_cert(certificates(certificate)?, secret)
             .with_context(|| {
-                format!("the key in {} does not fit the certificate in {}", key.display(), certificate.display())
+                format!(
+                    "the key in {} does not fit the certificate in {}",
+                    key.display(),
+                    certificate.display()
+                )
             })?;
         config.alpn_protocols = vec![b"http/1.1".into()];
         config.send_tls13_tickets = 0;
@@ -102,11 +118,18 @@ impl HttpsFiles {
 
 /// The certificates in a file. There is at least one.
 fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>> {
-    let chain = CertificateDer::pem_slice_iter(&read(file)?).collect::<Result<Vec<_>, _>>().ok();
-    chain.filter(|chain| !chain.is_empty()).with_context(|| format!("{} holds no certificate in PEM", file.display()))
+    let chain = CertificateDer::pem_slice_iter(&read(file)?)
+        .collect::<Result<Vec<_>, _>>()
+        .ok();
+    chain
+        .filter(|chain| !chain.is_empty())
+        .with_context(|| format!("{} holds no certificate in PEM", file.display()))
 }
 
-#[expect(clippy::disallowed_methods, reason = "at the start of a node, and then on the disk threads")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "at the start of a node, and then on the disk threads"
+)]
 fn read(file: &Path) -> Result<Vec<u8>> {
     let bytes = std::fs::read(file).with_context(|| format!("{} cannot be read", file.display()))?;
     Ok(without_bom(&bytes).to_vec())

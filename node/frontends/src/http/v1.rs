@@ -52,8 +52,9 @@ pub(super) fn router(api: Arc<Api>) -> Router {
     let no_route =
         any(async || ProblemKind::NoRoute.because("there is no such route: GET /v1/openapi.json lists the routes"));
     let wrong_method = async |method: Method| {
-        ProblemKind::WrongMethod
-            .because(format!("this route does not take {method}: the header Allow lists its methods"))
+        ProblemKind::WrongMethod.because(format!(
+            "this route does not take {method}: the header Allow lists its methods"
+        ))
     };
     Router::from(described())
         .method_not_allowed_fallback(wrong_method)
@@ -95,5 +96,8 @@ async fn guarded(request: Request, next: Next) -> impl IntoResponse {
     let answer = async { ApiResult::Ok(next.run(without_unread_body(request).await?).await) };
     let answered = AssertUnwindSafe(answer).catch_unwind().await;
     let bug = |_| ProblemKind::Internal.because("internal error: please report this with the log of the node");
-    ([(CACHE_CONTROL, "no-store"), (X_CONTENT_TYPE_OPTIONS, "nosniff")], answered.map_err(bug))
+    (
+        [(CACHE_CONTROL, "no-store"), (X_CONTENT_TYPE_OPTIONS, "nosniff")],
+        answered.map_err(bug),
+    )
 }

@@ -11,18 +11,24 @@ use super::OfPath;
 
 pub(super) fn of_jobs(registry: &mut Registry, cluster: &Cluster) {
     let jobs = report::jobs(cluster, None);
-    let label = |job: &JobRow| OfPath { path: job.path.to_string() };
+    let label = |job: &JobRow| OfPath {
+        path: job.path.to_string(),
+    };
     let gauge = |value: &dyn Fn(&JobRow) -> u64| {
         let family = Family::<OfPath, Gauge>::default();
         for job in &jobs {
-            family.get_or_create(&label(job)).set(i64::try_from(value(job)).unwrap_or(i64::MAX));
+            family
+                .get_or_create(&label(job))
+                .set(i64::try_from(value(job)).unwrap_or(i64::MAX));
         }
         family
     };
     let is_wanted = |job: &JobRow| !job.paused && !pando_supervision::check::is_held_or_removed(cluster, &job.path);
     let expected_since = |job: &JobRow| {
         let state = cluster.process(&job.path).and_then(|process| process.job.as_ref());
-        state.filter(|_| is_wanted(job)).map_or(0, |state| state.last_times[0] / 1_000)
+        state
+            .filter(|_| is_wanted(job))
+            .map_or(0, |state| state.last_times[0] / 1_000)
     };
     registry.register_with_unit(
         "job_last_success",
@@ -43,7 +49,8 @@ pub(super) fn of_jobs(registry: &mut Registry, cluster: &Cluster) {
         gauge(&|job| u64::from(report::has_job_failed(cluster, &job.path))),
     );
     let skipped = Family::<OfPath, Counter>::default();
-    jobs.iter().for_each(|job| _ = skipped.get_or_create(&label(job)).inc_by(job.skipped));
+    jobs.iter()
+        .for_each(|job| _ = skipped.get_or_create(&label(job)).inc_by(job.skipped));
     registry.register(
         "job_skipped",
         "Times that a cron job has skipped, for example because it was still running",

@@ -42,45 +42,81 @@ type SecondsTotal = Family<OfMailbox, Counter<f64, AtomicU64>>;
 /// Registers the metrics of every mailbox.
 pub(super) fn of_mailboxes(registry: &mut Registry, cluster: &Cluster) {
     let gauges: [Metric<Mailbox>; 10] = [
-        ("mailbox_waiting", "Messages that wait for a worker, including delayed ones", Mailbox::waiting),
+        (
+            "mailbox_waiting",
+            "Messages that wait for a worker, including delayed ones",
+            Mailbox::waiting,
+        ),
         ("mailbox_in_flight", "Messages that workers hold", Mailbox::in_flight),
-        ("mailbox_undecided", "Messages that are held back until a worker is known to be well or sick", |mailbox| {
-            mailbox.queues.undecided.len() as u64
-        }),
+        (
+            "mailbox_undecided",
+            "Messages that are held back until a worker is known to be well or sick",
+            |mailbox| mailbox.queues.undecided.len() as u64,
+        ),
         (
             "mailbox_messages_limit",
             "Limit on the number of messages, including dead letters (max_messages)",
             |mailbox| u64::from(mailbox.spec.max_messages),
         ),
-        ("mailbox_scheduled", "Messages that are not due yet", |mailbox| mailbox.scheduled.count()),
-        ("mailbox_paused", "1 while an operator has paused the mailbox", |mailbox| u64::from(mailbox.paused)),
+        ("mailbox_scheduled", "Messages that are not due yet", |mailbox| {
+            mailbox.scheduled.count()
+        }),
+        (
+            "mailbox_paused",
+            "1 while an operator has paused the mailbox",
+            |mailbox| u64::from(mailbox.paused),
+        ),
         (
             "mailbox_paused_for_room",
             "1 while the mailbox pauses because its follow-ups or its state have overfilled a mailbox",
             |mailbox| u64::from(!mailbox.overfull_targets.is_empty()),
         ),
-        ("mailbox_keys_with_state", "Keys that have state", |mailbox| mailbox.key_summary().states),
-        ("mailbox_held_keys", "Keys that dead letters hold", |mailbox| mailbox.key_summary().held),
-        ("mailbox_sick_workers", "Workers that are considered sick: alert on it", |mailbox| {
-            mailbox.workers.values().filter(|worker| worker.is_sick()).count() as u64
+        ("mailbox_keys_with_state", "Keys that have state", |mailbox| {
+            mailbox.key_summary().states
         }),
+        ("mailbox_held_keys", "Keys that dead letters hold", |mailbox| {
+            mailbox.key_summary().held
+        }),
+        (
+            "mailbox_sick_workers",
+            "Workers that are considered sick: alert on it",
+            |mailbox| mailbox.workers.values().filter(|worker| worker.is_sick()).count() as u64,
+        ),
     ];
     for (name, help, value) in gauges {
         registry.register(name, help, now(cluster, value));
     }
     let bytes: [Metric<Mailbox>; 3] = [
-        ("mailbox", "Bytes that count against max_bytes, dead letters and state included", |mailbox| mailbox.bytes),
-        ("mailbox_state", "Bytes of state that count against max_bytes", |mailbox| mailbox.key_summary().state_bytes),
-        ("mailbox_limit", "Limit on the bytes in the mailbox (max_bytes)", |mailbox| mailbox.spec.max_bytes),
+        (
+            "mailbox",
+            "Bytes that count against max_bytes, dead letters and state included",
+            |mailbox| mailbox.bytes,
+        ),
+        (
+            "mailbox_state",
+            "Bytes of state that count against max_bytes",
+            |mailbox| mailbox.key_summary().state_bytes,
+        ),
+        (
+            "mailbox_limit",
+            "Limit on the bytes in the mailbox (max_bytes)",
+            |mailbox| mailbox.spec.max_bytes,
+        ),
     ];
     for (name, help, value) in bytes {
         registry.register_with_unit(name, help, Unit::Bytes, now(cluster, value));
     }
     let counters: [Metric<MailboxCounters>; 6] = [
-        ("mailbox_enqueued", "Messages that the mailbox accepted", |ledger| ledger.enqueued),
+        ("mailbox_enqueued", "Messages that the mailbox accepted", |ledger| {
+            ledger.enqueued
+        }),
         ("mailbox_done", "Messages handled", |ledger| ledger.done),
-        ("mailbox_purged", "Messages that operators purged", |ledger| ledger.purged),
-        ("mailbox_hand_outs", "Messages handed to workers", |ledger| ledger.delivered),
+        ("mailbox_purged", "Messages that operators purged", |ledger| {
+            ledger.purged
+        }),
+        ("mailbox_hand_outs", "Messages handed to workers", |ledger| {
+            ledger.delivered
+        }),
         (
             "mailbox_ids_forgotten",
             "Message ids that were forgotten for lack of room less than ten minutes after their message was done or \
@@ -97,7 +133,11 @@ pub(super) fn of_mailboxes(registry: &mut Registry, cluster: &Cluster) {
         let family = Counters::default();
         registry.register(name, help, family.clone());
         for (path, mailbox) in &cluster.mail {
-            family.get_or_create(&OfMailbox { mailbox: path.to_string() }).inc_by(value(&mailbox.counters));
+            family
+                .get_or_create(&OfMailbox {
+                    mailbox: path.to_string(),
+                })
+                .inc_by(value(&mailbox.counters));
         }
     }
     deaths(registry, cluster);
@@ -109,15 +149,26 @@ pub(super) fn of_mailboxes(registry: &mut Registry, cluster: &Cluster) {
 fn now(cluster: &Cluster, value: Read<Mailbox>) -> Gauges {
     let family = Gauges::default();
     for (path, mailbox) in &cluster.mail {
-        let of = OfMailbox { mailbox: path.to_string() };
-        family.get_or_create(&of).set(i64::try_from(value(mailbox)).unwrap_or(i64::MAX));
+        let of = OfMailbox {
+            mailbox: path.to_string(),
+        };
+        family
+            .get_or_create(&of)
+            .set(i64::try_from(value(mailbox)).unwrap_or(i64::MAX));
     }
     family
 }
 
 fn deaths(registry: &mut Registry, cluster: &Cluster) {
-    let (dead, died) = (Family::<OfDeath, Gauge>::default(), Family::<OfDeath, Counter>::default());
-    registry.register("mailbox_dead_letters", "Dead letters that are kept, by cause", dead.clone());
+    let (dead, died) = (
+        Family::<OfDeath, Gauge>::default(),
+        Family::<OfDeath, Counter>::default(),
+    );
+    registry.register(
+        "mailbox_dead_letters",
+        "Dead letters that are kept, by cause",
+        dead.clone(),
+    );
     registry.register(
         "mailbox_deaths",
         "Messages that were set aside as dead letters, by cause: alert when it rises",
@@ -129,9 +180,13 @@ fn deaths(registry: &mut Registry, cluster: &Cluster) {
             *kept.entry(letter.kind).or_default() += 1;
         }
         for &kind in DeathKind::KNOWN {
-            let of = OfDeath { mailbox: path.to_string(), cause: kind.as_str().to_owned() };
+            let of = OfDeath {
+                mailbox: path.to_string(),
+                cause: kind.as_str().to_owned(),
+            };
             dead.get_or_create(&of).set(kept.get(&kind).copied().unwrap_or(0));
-            died.get_or_create(&of).inc_by(mailbox.counters.died.get(&kind).copied().unwrap_or(0));
+            died.get_or_create(&of)
+                .inc_by(mailbox.counters.died.get(&kind).copied().unwrap_or(0));
         }
     }
 }
@@ -152,7 +207,10 @@ fn attempts(registry: &mut Registry, cluster: &Cluster) {
     );
     for (path, mailbox) in &cluster.mail {
         for (payer, value) in payers {
-            let of = OfPayer { mailbox: path.to_string(), payer: payer.to_owned() };
+            let of = OfPayer {
+                mailbox: path.to_string(),
+                payer: payer.to_owned(),
+            };
             family.get_or_create(&of).inc_by(value(&mailbox.counters));
         }
     }
@@ -182,9 +240,16 @@ fn times(registry: &mut Registry, cluster: &Cluster) {
         worked.clone(),
     );
     for (path, mailbox) in &cluster.mail {
-        let of = OfMailbox { mailbox: path.to_string() };
-        let waiting = mailbox.messages.values().find(|message| !matches!(message.state, State::Held(_)));
-        let age = waiting.map_or(0.0, |message| cluster.head.now.saturating_sub(message.content.at).as_secs_f64());
+        let of = OfMailbox {
+            mailbox: path.to_string(),
+        };
+        let waiting = mailbox
+            .messages
+            .values()
+            .find(|message| !matches!(message.state, State::Held(_)));
+        let age = waiting.map_or(0.0, |message| {
+            cluster.head.now.saturating_sub(message.content.at).as_secs_f64()
+        });
         oldest.get_or_create(&of).set(age);
         waited.get_or_create(&of).inc_by(mailbox.counters.waited.as_secs_f64());
         worked.get_or_create(&of).inc_by(mailbox.counters.worked.as_secs_f64());

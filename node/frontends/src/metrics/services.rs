@@ -10,17 +10,31 @@ use crate::services::{ResetReason, ServiceFigures};
 type Labels<const N: usize> = [(&'static str, String); N];
 
 pub(super) fn of_services(registry: &mut Registry, services: &[ServiceFigures]) {
-    let (clients, limits) = (Family::<Labels<2>, Gauge>::default(), Family::<Labels<1>, Gauge>::default());
-    let (accepted, resets) = (Family::<Labels<1>, Counter>::default(), Family::<Labels<2>, Counter>::default());
+    let (clients, limits) = (
+        Family::<Labels<2>, Gauge>::default(),
+        Family::<Labels<1>, Gauge>::default(),
+    );
+    let (accepted, resets) = (
+        Family::<Labels<1>, Counter>::default(),
+        Family::<Labels<2>, Counter>::default(),
+    );
     for service in services {
         let path = || ("path", service.path.to_string());
-        for (state, count) in [("open", service.open), ("waiting", service.waiting), ("queued", service.queued)] {
-            clients.get_or_create(&[path(), ("state", state.into())]).set(count.cast_signed());
+        for (state, count) in [
+            ("open", service.open),
+            ("waiting", service.waiting),
+            ("queued", service.queued),
+        ] {
+            clients
+                .get_or_create(&[path(), ("state", state.into())])
+                .set(count.cast_signed());
         }
         limits.get_or_create(&[path()]).set(service.limit.cast_signed());
         accepted.get_or_create(&[path()]).inc_by(service.accepted);
         for (reason, count) in ResetReason::ALL.into_iter().zip(service.resets) {
-            resets.get_or_create(&[path(), ("reason", reason.as_str().into())]).inc_by(count);
+            resets
+                .get_or_create(&[path(), ("reason", reason.as_str().into())])
+                .inc_by(count);
         }
     }
     let help = "Clients of a service on this node: open, waiting for a worker, or queued because of the limit";
@@ -30,6 +44,14 @@ pub(super) fn of_services(registry: &mut Registry, services: &[ServiceFigures]) 
         "The most open and waiting clients of a service on this node",
         limits,
     );
-    registry.register("service_accepted", "Clients of a service that have connected to this node", accepted);
-    registry.register("service_resets", "Clients of a service that this node has reset, by reason", resets);
+    registry.register(
+        "service_accepted",
+        "Clients of a service that have connected to this node",
+        accepted,
+    );
+    registry.register(
+        "service_resets",
+        "Clients of a service that this node has reset, by reason",
+        resets,
+    );
 }

@@ -15,12 +15,24 @@ pub(super) fn of_strain(registry: &mut Registry, here: &Here) {
         let count = here.presence.losses.get(&reason).copied().unwrap_or_default();
         losses.get_or_create(&[("reason", reason.as_str())]).inc_by(count);
     }
-    registry.register("lease_losses", "Leases that this node process lost while it ran, by reason", losses);
+    registry.register(
+        "lease_losses",
+        "Leases that this node process lost while it ran, by reason",
+        losses,
+    );
 
     let memory = here.memory.reading();
     for (name, help, bytes) in [
-        ("memory_limit", "Memory that the tightest of its limits leaves to this node process", memory.usable),
-        ("memory_used", "Memory that this node process uses, without its program", memory.used),
+        (
+            "memory_limit",
+            "Memory that the tightest of its limits leaves to this node process",
+            memory.usable,
+        ),
+        (
+            "memory_used",
+            "Memory that this node process uses, without its program",
+            memory.used,
+        ),
     ] {
         let gauge: Gauge = Gauge::default();
         gauge.set(i64::try_from(bytes).unwrap_or(i64::MAX));

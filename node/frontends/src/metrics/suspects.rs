@@ -22,8 +22,19 @@ pub(super) fn of_suspects(registry: &mut Registry, cluster: &Cluster) {
             (None, Some(evidence)) => ("suspected", evidence),
             (None, None) => continue,
         };
-        let nodes = evidence.nodes().into_iter().map(NodeName::as_str).collect::<Vec<_>>().join(",");
-        losses.get_or_create(&OfSuspect { path: path.to_string(), verdict, nodes }).set(evidence.runs.len() as i64);
+        let nodes = evidence
+            .nodes()
+            .into_iter()
+            .map(NodeName::as_str)
+            .collect::<Vec<_>>()
+            .join(",");
+        losses
+            .get_or_create(&OfSuspect {
+                path: path.to_string(),
+                verdict,
+                nodes,
+            })
+            .set(evidence.runs.len() as i64);
     }
     let help = "Node losses in a row under a child that is suspected of them, or quarantined for them";
     registry.register("child_node_losses", help, losses);

@@ -26,20 +26,51 @@ pub(super) fn of_runs(registry: &mut Registry, runs: &[RunFigures], abilities: N
             cpu_limit.get_or_create(&path).set(f64::from(millicores) / 1e3);
         }
     }
-    registry.register_with_unit("child_memory", "Memory of all processes of a child on this node", Unit::Bytes, memory);
+    registry.register_with_unit(
+        "child_memory",
+        "Memory of all processes of a child on this node",
+        Unit::Bytes,
+        memory,
+    );
     registry.register_with_unit(
         "child_memory_limit",
         "The key memory of a child on this node",
         Unit::Bytes,
         memory_limit,
     );
-    registry.register_with_unit("child_cpu", "CPU time of the current run of a child on this node", Unit::Seconds, cpu);
-    registry.register("child_cpu_limit_cores", "The key cpu of a child on this node", cpu_limit);
+    registry.register_with_unit(
+        "child_cpu",
+        "CPU time of the current run of a child on this node",
+        Unit::Seconds,
+        cpu,
+    );
+    registry.register(
+        "child_cpu_limit_cores",
+        "The key cpu of a child on this node",
+        cpu_limit,
+    );
 
-    let NodeAbilities { memory, cpu, processes, user, images, open_files: _ } = abilities;
+    let NodeAbilities {
+        memory,
+        cpu,
+        processes,
+        user,
+        images,
+        open_files: _,
+    } = abilities;
     let enforces = Family::<[(&str, &str); 1], Gauge>::default();
-    for (key, can) in [("memory", memory), ("cpu", cpu), ("processes", processes), ("user", user), ("image", images)] {
+    for (key, can) in [
+        ("memory", memory),
+        ("cpu", cpu),
+        ("processes", processes),
+        ("user", user),
+        ("image", images),
+    ] {
         enforces.get_or_create(&[("key", key)]).set(can.into());
     }
-    registry.register("node_enforces", "1 if this node can run children that have this spec key", enforces);
+    registry.register(
+        "node_enforces",
+        "1 if this node can run children that have this spec key",
+        enforces,
+    );
 }

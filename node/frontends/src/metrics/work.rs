@@ -13,9 +13,21 @@ pub(super) fn of_work(registry: &mut Registry, control: &Control) {
             "Time from proposing an entry to Raft until its outcome is known, on the leader",
             &instruments.commit,
         ),
-        ("log_sync", "Time from an append to the log to the end of the fsync that covers it", &instruments.sync),
-        ("apply", "Time to apply all commands of an entry to the state", &instruments.apply),
-        ("snapshot", "Time to write and verify a snapshot in the background", &instruments.snapshot),
+        (
+            "log_sync",
+            "Time from an append to the log to the end of the fsync that covers it",
+            &instruments.sync,
+        ),
+        (
+            "apply",
+            "Time to apply all commands of an entry to the state",
+            &instruments.apply,
+        ),
+        (
+            "snapshot",
+            "Time to write and verify a snapshot in the background",
+            &instruments.snapshot,
+        ),
     ];
     for (name, help, durations) in durations {
         registry.register_with_unit(name, help, Unit::Seconds, durations.histogram());
@@ -29,9 +41,19 @@ pub(super) fn of_work(registry: &mut Registry, control: &Control) {
         }
     };
     let term = control.leadership.borrow().term;
-    gauge("raft_term", "The term of Raft that this voter knows: it rises with each election", None, term);
+    gauge(
+        "raft_term",
+        "The term of Raft that this voter knows: it rises with each election",
+        None,
+        term,
+    );
     let (waiting, mail) = control.waiting();
-    gauge("proposals_waiting", "Commands that wait for the proposer, not counting messages", None, waiting);
+    gauge(
+        "proposals_waiting",
+        "Commands that wait for the proposer, not counting messages",
+        None,
+        waiting,
+    );
     gauge(
         "mail_on_its_way",
         "Bytes of messages and of reports about them that are waiting to enter the log; at most 8 MiB",
@@ -39,6 +61,16 @@ pub(super) fn of_work(registry: &mut Registry, control: &Control) {
         mail,
     );
     let on_disk = *control.on_disk.borrow();
-    gauge("log", "Size of the Raft log on disk, updated every second", Some(Unit::Bytes), on_disk.log);
-    gauge("last_snapshot", "Size of the newest snapshot on disk", Some(Unit::Bytes), on_disk.snapshot);
+    gauge(
+        "log",
+        "Size of the Raft log on disk, updated every second",
+        Some(Unit::Bytes),
+        on_disk.log,
+    );
+    gauge(
+        "last_snapshot",
+        "Size of the newest snapshot on disk",
+        Some(Unit::Bytes),
+        on_disk.snapshot,
+    );
 }

@@ -27,7 +27,12 @@ pub struct LentBuffer {
 
 impl LentBuffer {
     pub fn take() -> Self {
-        Self { bytes: SPARE.with_borrow_mut(Vec::pop).unwrap_or_else(|| vec![0; BUFFER_BYTES].into()), filled: 0..0 }
+        Self {
+            bytes: SPARE
+                .with_borrow_mut(Vec::pop)
+                .unwrap_or_else(|| vec![0; BUFFER_BYTES].into()),
+            filled: 0..0,
+        }
     }
 
     /// Reads into a buffer from `offset` on. No data means the end of the stream.

@@ -102,7 +102,11 @@ impl ServiceCounts {
     /// Keeps counters for exactly the services in these routes.
     pub(super) fn follow(&self, routes: &ServiceRoutes, limit: usize) {
         let mut services = self.services();
-        services.retain(|port, counters| routes.service(*port).is_some_and(|service| service.path == counters.path));
+        services.retain(|port, counters| {
+            routes
+                .service(*port)
+                .is_some_and(|service| service.path == counters.path)
+        });
         for service in &routes.services {
             services.entry(service.address.port()).or_insert_with(|| {
                 Arc::new(ClientCounters {

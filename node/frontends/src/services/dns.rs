@@ -48,7 +48,11 @@ impl DnsSockets {
     pub fn open(address: SocketAddr) -> anyhow::Result<Self> {
         use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, listen, socket_with, sockopt};
         let open = |kind| {
-            let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
+            let family = if address.is_ipv4() {
+                AddressFamily::INET
+            } else {
+                AddressFamily::INET6
+            };
             let socket = socket_with(family, kind, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK, None)?;
             sockopt::set_socket_reuseport(&socket, true)?;
             bind(&socket, &address)?;
@@ -60,22 +64,34 @@ impl DnsSockets {
             io::Result::Ok(socket)
         };
         let open = |kind| open(kind).with_context(|| format!("cannot listen on {address} for --dns"));
-        Ok(Self { udp: open(SocketType::DGRAM)?.into(), tcp: open(SocketType::STREAM)?.into() })
+        Ok(Self {
+            udp: open(SocketType::DGRAM)?.into(),
+            tcp: open(SocketType::STREAM)?.into(),
+        })
     }
 
     /// Makes a second handle to the same sockets.
     pub fn try_clone(&self) -> io::Result<Self> {
-        Ok(Self { udp: self.udp.try_clone()?, tcp: self.tcp.try_clone()? })
+        Ok(Self {
+            udp: self.udp.try_clone()?,
+            tcp: self.tcp.try_clone()?,
+        })
     }
 
     /// Saves the sockets for the node's next program.
     pub fn save(self, kept: &mut KeptDescriptors) -> SavedDns {
-        SavedDns { udp: kept.keep(self.udp), tcp: kept.keep(self.tcp) }
+        SavedDns {
+            udp: kept.keep(self.udp),
+            tcp: kept.keep(self.tcp),
+        }
     }
 
     /// Takes over the sockets of the node's previous program.
     pub fn resume(saved: SavedDns, inherited: &mut InheritedDescriptors) -> io::Result<Self> {
-        Ok(Self { udp: inherited.take(saved.udp)?.into(), tcp: inherited.take(saved.tcp)?.into() })
+        Ok(Self {
+            udp: inherited.take(saved.udp)?.into(),
+            tcp: inherited.take(saved.tcp)?.into(),
+        })
     }
 
     /// Answers until `stop`. `advertise` is the address of this node.
@@ -84,16 +100,25 @@ impl DnsSockets {
     }
 
     async fn answer_queries(self, api: Arc<Api>, advertise: String, stop: CancellationToken) {
-        let listens_on = self.udp.local_addr().ok().map(|address| address.ip()).filter(|ip| !ip.is_unspecified());
-        if let Some(Err(error)) =
-            stop.run_until_cancelled(self.accept(Arc::new(ClusterZone::new(api, advertise, listens_on)))).await
+        let listens_on = self
+            .udp
+            .local_addr()
+            .ok()
+            .map(|address| address.ip())
+            .filter(|ip| !ip.is_unspecified());
+        if let Some(Err(error)) = stop
+            .run_until_cancelled(self.accept(Arc::new(ClusterZone::new(api, advertise, listens_on))))
+            .await
         {
             tracing::error!(%error, "cannot answer DNS queries");
         }
     }
 
     async fn accept(self, zone: Arc<ClusterZone>) -> io::Result<()> {
-        let (udp, tcp) = (Arc::new(UdpSocket::from_std(self.udp)?), TcpListener::from_std(self.tcp)?);
+        let (udp, tcp) = (
+            Arc::new(UdpSocket::from_std(self.udp)?),
+            TcpListener::from_std(self.tcp)?,
+        );
         let (mut queries, mut connections, mut query) = (JoinSet::new(), JoinSet::new(), vec![0; QUERY_BYTES.into()]);
         loop {
             let (zone, socket) = (zone.clone(), udp.clone());
@@ -118,8 +143,10 @@ impl DnsSockets {
 
 /// The next datagram, if it is a query.
 async fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> Option<(DnsQuery, ReturnPath)> {
-    let (length, path) =
-        socket.async_io(Interest::READABLE, || ReturnPath::receive(socket.as_fd(), buffer)).await.ok()?;
+    let (length, path) = socket
+        .async_io(Interest::READABLE, || ReturnPath::receive(socket.as_fd(), buffer))
+        .await
+        .ok()?;
     Some((DnsQuery::read(&buffer[..length])?, path))
 }
 
@@ -132,7 +159,10 @@ async fn exchange(client: &mut TcpStream, zone: &ClusterZone) -> Option<()> {
     let mut query = vec![0; client.read_u16().await.ok()?.into()];
     client.read_exact(&mut query).await.ok()?;
     let reply = reply(&DnsQuery::read(&query)?, u16::MAX, zone).await;
-    client.write_all(&[&u16::try_from(reply.len()).ok()?.to_be_bytes()[..], &reply].concat()).await.ok()
+    client
+        .write_all(&[&u16::try_from(reply.len()).ok()?.to_be_bytes()[..], &reply].concat())
+        .await
+        .ok()
 }
 
 async fn reply(query: &DnsQuery, limit: u16, zone: &ClusterZone) -> Vec<u8> {

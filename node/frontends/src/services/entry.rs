@@ -41,12 +41,18 @@ enum WorkerLink {
 pub async fn serve(forwarder: Arc<Forwarder>, address: SocketAddr, inherited: Option<OwnedFd>) {
     let handover = &forwarder.handover;
     let acquiring = ServiceListener::acquire(&forwarder, address, inherited);
-    let Some(mut listener) = handover.begun.run_until_cancelled(acquiring).await else { return };
+    let Some(mut listener) = handover.begun.run_until_cancelled(acquiring).await else {
+        return;
+    };
     let own_places = Arc::new(forwarder.places_of_one_service());
     let (port, mut next_warning) = (address.port(), Instant::now());
     // Each node begins with another worker.
     let mut turn = usize::from(rand::random::<u16>());
-    while let Some((client, source)) = handover.begun.run_until_cancelled(listener.accept(&forwarder.advertise)).await {
+    while let Some((client, source)) = handover
+        .begun
+        .run_until_cancelled(listener.accept(&forwarder.advertise))
+        .await
+    {
         // Until a worker has it, every way to drop the client must look like an error to it.
         pump::reset(&client);
         let routes = forwarder.routes.borrow().clone();
@@ -83,7 +89,9 @@ pub async fn serve(forwarder: Arc<Forwarder>, address: SocketAddr, inherited: Op
         let shared = forwarder.clone();
         let busy = handover.busy.token();
         forwarder.clients.spawn(async move {
-            shared.forward(client, ClientAddresses { source, destination }, turn, &counters).await;
+            shared
+                .forward(client, ClientAddresses { source, destination }, turn, &counters)
+                .await;
             drop((places, busy));
         });
     }
@@ -105,9 +113,19 @@ impl Forwarder {
         let (shared, busy) = (self.clone(), self.handover.busy.token());
         let serving = async move {
             let _held = (busy, shared.client_places.try_acquire());
-            let ends = ClientAddresses { source: client.peer_addr().ok()?, destination: client.local_addr().ok()? };
+            let ends = ClientAddresses {
+                source: client.peer_addr().ok()?,
+                destination: client.local_addr().ok()?,
+            };
             let counters = shared.counts.of(ends.destination.port())?;
-            shared.forward(TcpStream::from_std(client).ok()?, ends, ends.source.port().into(), &counters).await;
+            shared
+                .forward(
+                    TcpStream::from_std(client).ok()?,
+                    ends,
+                    ends.source.port().into(),
+                    &counters,
+                )
+                .await;
             Some(())
         };
         self.clients.spawn_on(serving, &forwarding());
@@ -116,11 +134,18 @@ impl Forwarder {
     async fn forward(&self, mut client: TcpStream, ends: ClientAddresses, turn: usize, counters: &ClientCounters) {
         _ = client.set_nodelay(true).and_then(|()| enable_keepalive(&client));
         let (port, waiting) = (ends.destination.port(), Counted::new(&counters.waiting));
-        let Some(link) = self.handover.begun.run_until_cancelled(self.find_worker(ends, turn)).await else {
+        let Some(link) = self
+            .handover
+            .begun
+            .run_until_cancelled(self.find_worker(ends, turn))
+            .await
+        else {
             return self.handover.keep_client(client);
         };
         drop(waiting);
-        let Some(link) = link else { return counters.note_reset(ResetReason::NoWorker, ends.source) };
+        let Some(link) = link else {
+            return counters.note_reset(ResetReason::NoWorker, ends.source);
+        };
         let _open = Counted::new(&counters.open);
         match link {
             WorkerLink::Local(child) => pump::directly(&mut client, child).await,
@@ -163,9 +188,18 @@ impl Forwarder {
             let left = || (service.wait + excused).saturating_sub(began.elapsed());
             let (later, first) = service.workers.split_at(turn % service.workers.len().max(1));
             let mut failed_nodes = Vec::new();
-            let is_failing =
-                |at: u32| routes.nodes.get(at as usize).is_some_and(|node| self.troubles.failing.contains(&node.name));
-            let in_turn = |failing: bool| first.iter().chain(later).filter(move |(_, at)| is_failing(*at) == failing);
+            let is_failing = |at: u32| {
+                routes
+                    .nodes
+                    .get(at as usize)
+                    .is_some_and(|node| self.troubles.failing.contains(&node.name))
+            };
+            let in_turn = |failing: bool| {
+                first
+                    .iter()
+                    .chain(later)
+                    .filter(move |(_, at)| is_failing(*at) == failing)
+            };
             for worker @ (run, at) in in_turn(false).chain(in_turn(true)) {
                 let Some(node) = routes.nodes.get(*at as usize).filter(|_| !failed_nodes.contains(at)) else {
                     continue;
@@ -233,7 +267,11 @@ impl Forwarder {
         client: Option<ClientAddresses>,
     ) -> io::Result<Option<WorkerLink>> {
         if node.name == self.own {
-            return Ok(self.children.connect(run, &service.to, client).await.map(WorkerLink::Local));
+            return Ok(self
+                .children
+                .connect(run, &service.to, client)
+                .await
+                .map(WorkerLink::Local));
         }
         loop {
             let (mut tunnel, is_new) = self.tunnel_to(node).await?;
@@ -259,9 +297,15 @@ impl Forwarder {
         if let Some(tunnel) = self.spare.take(&node.name) {
             return Ok((tunnel, false));
         }
-        let tunnel =
-            Box::pin(tunnel::dial(node, &self.credentials.now(), self.credentials.cluster_id_check().id())).await?;
-        self.credentials.revoked_nodes().check_tls(&node.name, tunnel.get_ref().1)?;
+        let tunnel = Box::pin(tunnel::dial(
+            node,
+            &self.credentials.now(),
+            self.credentials.cluster_id_check().id(),
+        ))
+        .await?;
+        self.credentials
+            .revoked_nodes()
+            .check_tls(&node.name, tunnel.get_ref().1)?;
         Ok((tunnel, true))
     }
 

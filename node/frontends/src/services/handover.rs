@@ -45,11 +45,17 @@ impl ServiceHandover {
         self.begun.cancel();
         self.busy.close();
         if timeout(DRAIN_LIMIT, self.busy.wait()).await.is_err() {
-            tracing::warn!(connections = self.busy.len(), "the handover resets the open connections of services");
+            tracing::warn!(
+                connections = self.busy.len(),
+                "the handover resets the open connections of services"
+            );
         }
         let WaitingSockets { listeners, clients } = self.take_sockets();
         SavedServices {
-            listeners: listeners.into_iter().map(|(address, socket)| (address, kept.keep(socket))).collect(),
+            listeners: listeners
+                .into_iter()
+                .map(|(address, socket)| (address, kept.keep(socket)))
+                .collect(),
             clients: clients.into_iter().map(|socket| kept.keep(socket)).collect(),
         }
     }
@@ -67,7 +73,9 @@ impl ServiceHandover {
     }
 
     pub(super) fn keep_listener(&self, address: SocketAddr, listener: TcpListener) {
-        self.lock().listeners.extend(listener.into_std().map(|listener| (address, listener.into())));
+        self.lock()
+            .listeners
+            .extend(listener.into_std().map(|listener| (address, listener.into())));
     }
 
     pub(super) fn keep_client(&self, client: TcpStream) {

@@ -49,7 +49,11 @@ impl ServiceListener {
                     Ok(clients) => {
                         report(forwarder, address, None);
                         tracing::info!(%address, "this node accepts the clients of a service");
-                        return Self { clients, name, standbys: JoinSet::new() };
+                        return Self {
+                            clients,
+                            name,
+                            standbys: JoinSet::new(),
+                        };
                     }
                     Err(error) => error,
                 },
@@ -100,11 +104,20 @@ impl ServiceListener {
     }
 
     fn share(&mut self, standby: UnixStream, own: &str) {
-        let (sockets, mut space) = ([self.clients.as_fd()], [MaybeUninit::uninit(); cmsg_space!(ScmRights(1))]);
+        let (sockets, mut space) = (
+            [self.clients.as_fd()],
+            [MaybeUninit::uninit(); cmsg_space!(ScmRights(1))],
+        );
         let mut attached = SendAncillaryBuffer::new(&mut space);
         attached.push(SendAncillaryMessage::ScmRights(&sockets));
         if is_same_user(&standby)
-            && sendmsg(&standby, &[IoSlice::new(own.as_bytes())], &mut attached, SendFlags::NOSIGNAL).is_ok()
+            && sendmsg(
+                &standby,
+                &[IoSlice::new(own.as_bytes())],
+                &mut attached,
+                SendFlags::NOSIGNAL,
+            )
+            .is_ok()
         {
             self.standbys.spawn(until_closed(standby));
         }
@@ -115,7 +128,11 @@ fn listen(address: SocketAddr, copy: Option<OwnedFd>) -> io::Result<TcpListener>
     if let Some(copy) = copy {
         return TcpListener::from_std(copy.into());
     }
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    let socket = if address.is_ipv4() {
+        TcpSocket::new_v4()
+    } else {
+        TcpSocket::new_v6()
+    }?;
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
     socket.listen(BACKLOG)
@@ -127,9 +144,19 @@ async fn stand_by(forwarder: &Forwarder, name: &str) -> Option<(OwnedFd, UnixStr
     let receive = || {
         let (mut address, mut space) = ([0; 512], [MaybeUninit::uninit(); cmsg_space!(ScmRights(1))]);
         let mut attached = RecvAncillaryBuffer::new(&mut space);
-        let length =
-            recvmsg(&holder, &mut [IoSliceMut::new(&mut address)], &mut attached, RecvFlags::CMSG_CLOEXEC)?.bytes;
-        let is_known = forwarder.routes.borrow().nodes.iter().any(|node| node.address.as_bytes() == &address[..length]);
+        let length = recvmsg(
+            &holder,
+            &mut [IoSliceMut::new(&mut address)],
+            &mut attached,
+            RecvFlags::CMSG_CLOEXEC,
+        )?
+        .bytes;
+        let is_known = forwarder
+            .routes
+            .borrow()
+            .nodes
+            .iter()
+            .any(|node| node.address.as_bytes() == &address[..length]);
         Ok(match attached.drain().next() {
             Some(RecvAncillaryMessage::ScmRights(mut sockets)) if is_known => sockets.next(),
             _ => None,
@@ -141,7 +168,8 @@ async fn stand_by(forwarder: &Forwarder, name: &str) -> Option<(OwnedFd, UnixStr
 
 /// An abstract socket has no permissions of its own.
 fn is_same_user(peer: &UnixStream) -> bool {
-    peer.peer_cred().is_ok_and(|peer| peer.uid() == rustix::process::geteuid().as_raw())
+    peer.peer_cred()
+        .is_ok_and(|peer| peer.uid() == rustix::process::geteuid().as_raw())
 }
 
 async fn until_closed(mut peer: UnixStream) {
@@ -149,7 +177,11 @@ async fn until_closed(mut peer: UnixStream) {
 }
 
 fn report(forwarder: &Forwarder, address: SocketAddr, error: Option<&io::Error>) {
-    let path = forwarder.routes.borrow().service(address.port()).map(|service| service.path.clone());
+    let path = forwarder
+        .routes
+        .borrow()
+        .service(address.port())
+        .map(|service| service.path.clone());
     let Some((path, error)) = path.zip(error) else {
         return forwarder.unserved.send_modify(|all| _ = all.remove(&address.port()));
     };
@@ -159,7 +191,11 @@ fn report(forwarder: &Forwarder, address: SocketAddr, error: Option<&io::Error>)
         io::ErrorKind::PermissionDenied => "the node needs CAP_NET_BIND_SERVICE for a port below 1024".into(),
         _ => error.to_string(),
     };
-    let problem = UnservedAddress { path, address: address.to_string(), why };
+    let problem = UnservedAddress {
+        path,
+        address: address.to_string(),
+        why,
+    };
     forwarder.unserved.send_modify(|all| {
         if all.insert(address.port(), problem.clone()).is_none() {
             tracing::warn!(%problem, "a service address is not served here; the node keeps trying");

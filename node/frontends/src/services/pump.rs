@@ -106,7 +106,11 @@ async fn both(one: impl Future<Output = Delivered>, other: impl Future<Output = 
         Either::Left((first, rest)) => (first?, Either::Left(rest)),
         Either::Right((first, rest)) => (first?, Either::Right(rest)),
     };
-    if first { rest.await } else { timeout(AFTER_FAILED_WRITE, rest).await?.map(|_| false) }
+    if first {
+        rest.await
+    } else {
+        timeout(AFTER_FAILED_WRITE, rest).await?.map(|_| false)
+    }
 }
 
 fn close_normally(socket: &TcpStream) {
@@ -177,6 +181,9 @@ mod tests {
             Ok(true)
         };
         assert!(both(slow(), async { Ok(true) }).await.unwrap());
-        assert_eq!(both(slow(), async { Ok(false) }).await.unwrap_err().kind(), io::ErrorKind::TimedOut);
+        assert_eq!(
+            both(slow(), async { Ok(false) }).await.unwrap_err().kind(),
+            io::ErrorKind::TimedOut
+        );
     }
 }

@@ -36,10 +36,18 @@ pub async fn derive_routes(mut control: Control) {
 fn update(control: &mut Control, is_new_epoch: bool) -> Duration {
     let (cluster, index) = {
         let published = control.published.borrow_and_update();
-        (published.cluster.clone(), published.applied.map_or(0, |applied| applied.index))
+        (
+            published.cluster.clone(),
+            published.applied.map_or(0, |applied| applied.index),
+        )
     };
     let (old, new) = (control.routes.borrow().clone(), routing_table(&cluster, index));
-    let size = new.nodes.len() + new.services.iter().map(|service| 1 + service.workers.len()).sum::<usize>();
+    let size = new.nodes.len()
+        + new
+            .services
+            .iter()
+            .map(|service| 1 + service.workers.len())
+            .sum::<usize>();
     let mut work = size * 10;
     if is_new_epoch || (&old.services, &old.nodes, &old.terms) != (&new.services, &new.nodes, &new.terms) {
         work += size * new.nodes.len();

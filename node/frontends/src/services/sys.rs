@@ -26,8 +26,11 @@ pub fn backlog(listener: BorrowedFd<'_>) -> u32 {
 
 /// Has the kernel say to which address each datagram was sent.
 pub fn report_destinations(socket: BorrowedFd<'_>, is_ipv4: bool) -> io::Result<()> {
-    let (level, name) =
-        if is_ipv4 { (libc::IPPROTO_IP, libc::IP_PKTINFO) } else { (libc::IPPROTO_IPV6, libc::IPV6_RECVPKTINFO) };
+    let (level, name) = if is_ipv4 {
+        (libc::IPPROTO_IP, libc::IP_PKTINFO)
+    } else {
+        (libc::IPPROTO_IPV6, libc::IPV6_RECVPKTINFO)
+    };
     let on: libc::c_int = 1;
     let length = size_of_val(&on) as libc::socklen_t;
     // SAFETY: the kernel reads `length` bytes from `on`.
@@ -52,7 +55,10 @@ impl ReturnPath {
         let mut path: Self = unsafe { zeroed() };
         path.client_length = size_of_val(&path.client) as libc::socklen_t;
         path.control_length = size_of_val(&path.control);
-        let mut data = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
+        let mut data = libc::iovec {
+            iov_base: buffer.as_mut_ptr().cast(),
+            iov_len: buffer.len(),
+        };
         let mut message = path.message(&mut data);
         // SAFETY: all pointers in `message` are valid for the lengths beside them.
         let length = checked(unsafe { libc::recvmsg(socket.as_raw_fd(), &raw mut message, 0) })?;
@@ -79,7 +85,10 @@ impl ReturnPath {
 
     /// Sends a reply.
     pub fn send(&mut self, socket: BorrowedFd<'_>, reply: &[u8]) -> io::Result<()> {
-        let mut data = libc::iovec { iov_base: reply.as_ptr().cast_mut().cast(), iov_len: reply.len() };
+        let mut data = libc::iovec {
+            iov_base: reply.as_ptr().cast_mut().cast(),
+            iov_len: reply.len(),
+        };
         let message = self.message(&mut data);
         // SAFETY: all pointers in `message` are valid for the lengths beside them, and the kernel only reads them.
         checked(unsafe { libc::sendmsg(socket.as_raw_fd(), &raw const message, 0) }).map(drop)

@@ -55,13 +55,19 @@ async fn carry(forwarder: Arc<Forwarder>, places: Arc<ServicePlaces>, socket: st
     let (mut tunnel, peer) = timeout(SETUP_LIMIT, handshake).await??;
     loop {
         let (run, port, client) = timeout(SPARE_FOR * 3, tunnel::next_request(&mut tunnel)).await??;
-        forwarder.credentials.revoked_nodes().check_tls(&peer, tunnel.get_ref().1)?;
+        forwarder
+            .credentials
+            .revoked_nodes()
+            .check_tls(&peer, tunnel.get_ref().1)?;
         // A node that was removed may still have a valid certificate.
         if forwarder.routes.borrow().node(&peer).is_none() {
             return Err(io::Error::other(format!("{peer} is not a node of the cluster")));
         }
         let _busy = forwarder.handover.busy.token();
-        let Some(_place) = places.take(&forwarder, run).filter(|_| !forwarder.handover.begun.is_cancelled()) else {
+        let Some(_place) = places
+            .take(&forwarder, run)
+            .filter(|_| !forwarder.handover.begun.is_cancelled())
+        else {
             tunnel::answer(&mut tunnel, false).await?;
             // The waiting clients try again and again, so their tunnels would fill the places of other services.
             if places.tunnels.load(Ordering::Relaxed) > forwarder.limit * 7 / 8 {
@@ -98,10 +104,14 @@ impl ServicePlaces {
     /// The runs that are missing in this node's routes count as one service.
     fn take(&self, forwarder: &Forwarder, run: Incarnation) -> Option<OwnedSemaphorePermit> {
         let routes = forwarder.routes.borrow().clone();
-        let service = routes.services.iter().find(|service| service.workers.iter().any(|(worker, _)| *worker == run));
+        let service = routes
+            .services
+            .iter()
+            .find(|service| service.workers.iter().any(|(worker, _)| *worker == run));
         let mut services = self.services.lock().unwrap_or_else(PoisonError::into_inner);
-        let ServiceQuota { places, next_warning } =
-            services.entry(service.map(|service| service.address.port())).or_insert_with(|| ServiceQuota {
+        let ServiceQuota { places, next_warning } = services
+            .entry(service.map(|service| service.address.port()))
+            .or_insert_with(|| ServiceQuota {
                 places: Arc::new(forwarder.places_of_one_service()),
                 next_warning: Instant::now(),
             });

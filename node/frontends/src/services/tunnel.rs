@@ -41,8 +41,9 @@ pub async fn dial(node: &RouteNode, identity: &Identity, cluster: Option<Cluster
     enable_keepalive(&socket)?;
     socket.write_u8(TUNNEL_MARK).await?;
     let name = ServerName::try_from(identity.server_name(&node.name)).map_err(io::Error::other)?;
-    let stream =
-        TlsConnector::from(handshake_id::client(identity, cluster)).connect(name, BufferedSocket::new(socket)).await?;
+    let stream = TlsConnector::from(handshake_id::client(identity, cluster))
+        .connect(name, BufferedSocket::new(socket))
+        .await?;
     Ok(Box::new(stream.into()))
 }
 
@@ -69,15 +70,19 @@ pub async fn request(
     let port = client.map_or_else(|| port.to_owned(), |client| format!("{port} {client}"));
     let run = run.0.to_be_bytes();
     let length = u16::try_from(run.len() + port.len()).map_err(io::Error::other)?;
-    tunnel.write_all(&[&length.to_be_bytes()[..], &run, port.as_bytes()].concat()).await?;
+    tunnel
+        .write_all(&[&length.to_be_bytes()[..], &run, port.as_bytes()].concat())
+        .await?;
     tunnel.flush().await?;
     Ok(tunnel.read_u8().await? == 1)
 }
 
 pub async fn next_request(tunnel: &mut Tunnel) -> io::Result<(Incarnation, String, Option<ClientAddresses>)> {
     let chunk = read_chunk(tunnel).await?;
-    let (run, port) =
-        chunk.as_ref().and_then(|chunk| chunk.data().split_first_chunk()).ok_or(io::ErrorKind::InvalidData)?;
+    let (run, port) = chunk
+        .as_ref()
+        .and_then(|chunk| chunk.data().split_first_chunk())
+        .ok_or(io::ErrorKind::InvalidData)?;
     let (run, text) = (Incarnation(u64::from_be_bytes(*run)), String::from_utf8_lossy(port));
     Ok(match text.split_once(' ') {
         Some((port, client)) => (run, port.into(), Some(ClientAddresses::parse(client)?)),
@@ -100,12 +105,18 @@ pub struct HandshakeTurns {
 impl HandshakeTurns {
     /// A slow network, which has a long time to `dial`, needs more handshakes under way: 8 in a LAN, and 53 in a WAN.
     pub fn new(dial: Duration) -> Self {
-        Self { nodes: Mutex::default(), at_once: (dial.as_millis() as usize / 75).max(1) }
+        Self {
+            nodes: Mutex::default(),
+            at_once: (dial.as_millis() as usize / 75).max(1),
+        }
     }
 
     pub fn with(&self, node: &NodeName) -> Arc<Semaphore> {
         let mut nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
-        nodes.entry(node.clone()).or_insert_with(|| Arc::new(Semaphore::new(self.at_once))).clone()
+        nodes
+            .entry(node.clone())
+            .or_insert_with(|| Arc::new(Semaphore::new(self.at_once)))
+            .clone()
     }
 }
 
@@ -123,7 +134,10 @@ struct SpareTunnel {
 
 impl SpareTunnels {
     pub fn new(most: usize) -> Self {
-        Self { tunnels: Mutex::default(), most: most.min(MOST_SPARE) }
+        Self {
+            tunnels: Mutex::default(),
+            most: most.min(MOST_SPARE),
+        }
     }
 
     pub fn take(&self, node: &NodeName) -> Option<Tunnel> {
@@ -134,7 +148,11 @@ impl SpareTunnels {
 
     pub fn put(&self, node: &NodeName, tunnel: Tunnel) {
         let mut tunnels = self.tunnels();
-        tunnels.push(SpareTunnel { node: node.clone(), since: Instant::now(), tunnel });
+        tunnels.push(SpareTunnel {
+            node: node.clone(),
+            since: Instant::now(),
+            tunnel,
+        });
         if tunnels.len() > self.most {
             tunnels.remove(0);
         }

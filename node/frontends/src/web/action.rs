@@ -117,24 +117,39 @@ impl PageAction {
             Self::Stop(path) => Change::Stop(path),
             Self::Restart(path) => Change::Restart(path),
             Self::Scale(pool) => Change::Scale { pool, count: target },
-            Self::Revert(root) => {
-                Change::Revert { tree: root.tree(), to: Some(target.into()), leftover: Leftover::Refuse }
-            }
+            Self::Revert(root) => Change::Revert {
+                tree: root.tree(),
+                to: Some(target.into()),
+                leftover: Leftover::Refuse,
+            },
             Self::Drain(node) => Change::Drain(node),
             Self::Undrain(node) => Change::Undrain(node),
             Self::Pause(path) => Change::Pause(path),
             Self::Resume(path) => Change::Resume(path),
-            Self::Redrive(from) => Change::Redrive { from, letters, rate: None },
+            Self::Redrive(from) => Change::Redrive {
+                from,
+                letters,
+                rate: None,
+            },
             Self::PurgeDead(from) => Change::PurgeDead { from, letters },
             Self::PurgeWaiting(path) => Change::PurgeWaiting(path),
-            Self::DeleteState(from, key) => Change::DeleteStates { from, keys: Some(vec![key]) },
+            Self::DeleteState(from, key) => Change::DeleteStates {
+                from,
+                keys: Some(vec![key]),
+            },
             Self::Job(path, action) => Change::Job(path, action),
         }
     }
 
     fn check_permission(&self, caller: &Caller) -> Result<(), Rejection> {
         let change = self.change(1, Letters::default());
-        caller.may(&Call::Write(Write { client: ClientId(0), sequence: 1, lowest_unanswered: 1, change, by: None }))
+        caller.may(&Call::Write(Write {
+            client: ClientId(0),
+            sequence: 1,
+            lowest_unanswered: 1,
+            change,
+            by: None,
+        }))
     }
 
     pub fn is_allowed(&self, caller: &Caller) -> bool {
@@ -168,27 +183,40 @@ impl PageAction {
 
 /// Does what a submitted form says, unless that affects more than the user was told.
 pub async fn submit(api: &Arc<Api>, inspection: &Inspection<'_>, visit: &PageVisit) -> Result<Submitted, Rejection> {
-    let PageVisit { address: form, caller, .. } = visit;
+    let PageVisit {
+        address: form, caller, ..
+    } = visit;
     let action = PageAction::parse(form)?;
     action.check_permission(caller)?;
     if !inspection.view.confirmed {
-        return Ok(Submitted::Again("Nothing was changed, because no leader answers.".into()));
+        return Ok(Submitted::Again(
+            "Nothing was changed, because no leader answers.".into(),
+        ));
     }
-    let (shown, until) = (form.required::<u64>("affected")?, Duration::from_nanos(form.required("until")?));
+    let (shown, until) = (
+        form.required::<u64>("affected")?,
+        Duration::from_nanos(form.required("until")?),
+    );
     let (asked, seen) = (action.clone(), visit.clone());
-    let effect = inspection.report(move || confirmation::effect(&asked, &seen, until)).await??;
+    let effect = inspection
+        .report(move || confirmation::effect(&asked, &seen, until))
+        .await??;
     if effect.affected > shown {
-        return Ok(Submitted::Again("Nothing was changed, because this now affects more than you were shown.".into()));
+        return Ok(Submitted::Again(
+            "Nothing was changed, because this now affects more than you were shown.".into(),
+        ));
     }
     if let PageAction::Scale(pool) = &action
         && confirmation::pool_size(pool, &visit.survey)? != form.required::<usize>("size")?
     {
-        return Ok(Submitted::Again("Nothing was changed, because the pool has another size now.".into()));
+        return Ok(Submitted::Again(
+            "Nothing was changed, because the pool has another size now.".into(),
+        ));
     }
     let changes: Vec<Change> = match action {
-        PageAction::Redrive(_) | PageAction::PurgeDead(_) => {
-            letters::batches(&effect.letters).map(|batch| action.change(0, batch)).collect()
-        }
+        PageAction::Redrive(_) | PageAction::PurgeDead(_) => letters::batches(&effect.letters)
+            .map(|batch| action.change(0, batch))
+            .collect(),
         PageAction::Scale(_) => vec![action.change(form.required("workers")?, Letters::default())],
         PageAction::Revert(_) => vec![action.change(form.required("spec")?, Letters::default())],
         _ => vec![action.change(0, Letters::default())],
@@ -196,7 +224,10 @@ pub async fn submit(api: &Arc<Api>, inspection: &Inspection<'_>, visit: &PageVis
     let mut moved = 0;
     for change in changes {
         match api.change(caller, change).await {
-            Ok(Changed { mail: Some(MailChanged::Moved(count)), .. }) => moved += count,
+            Ok(Changed {
+                mail: Some(MailChanged::Moved(count)),
+                ..
+            }) => moved += count,
             Ok(_) => {}
             Err(refusal) if moved == 0 => return Err(refusal),
             Err(refusal) => {
@@ -204,13 +235,18 @@ pub async fn submit(api: &Arc<Api>, inspection: &Inspection<'_>, visit: &PageVis
                     "had {} moved, and the rest failed: {refusal}",
                     counted(moved, "dead letter", "dead letters")
                 );
-                return Err(Rejection::WrongState { path: form.path()?, why });
+                return Err(Rejection::WrongState {
+                    path: form.path()?,
+                    why,
+                });
             }
         }
     }
     // The next page should show the change. If this node is too far behind for that, the page catches up by itself.
     _ = api.inspect(caller, Freshness::Linearizable).await;
-    Ok(Submitted::Done(action.subject().with("done", format!("{}.{moved}", action.names().0))))
+    Ok(Submitted::Done(
+        action.subject().with("done", format!("{}.{moved}", action.names().0)),
+    ))
 }
 
 /// Tells the user that the last action was done.
@@ -229,7 +265,10 @@ pub fn receipt(address: &PageAddress) -> Markup {
         "resume-job" => "The schedule has resumed.".into(),
         "redrive" => format!("{} redriven.", counted(moved, "dead letter was", "dead letters were")),
         "purge" => format!("{} purged.", counted(moved, "dead letter was", "dead letters were")),
-        "purge-waiting" => format!("{} purged.", counted(moved, "waiting message was", "waiting messages were")),
+        "purge-waiting" => format!(
+            "{} purged.",
+            counted(moved, "waiting message was", "waiting messages were")
+        ),
         _ => return html! {},
     };
     html! { p #receipt .banner.good role="status" { (text) } }

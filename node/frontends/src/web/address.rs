@@ -22,9 +22,16 @@ impl PageAddress {
         for (name, value) in form_urlencoded::parse(query.as_bytes()).filter(|(_, value)| !value.is_empty()) {
             let known = parameters.entry(name.to_string()).or_default();
             // Each ticked box of a list of dead letters sends this parameter.
-            *known = if name == "number" && !known.is_empty() { format!("{known},{value}") } else { value.into() };
+            *known = if name == "number" && !known.is_empty() {
+                format!("{known},{value}")
+            } else {
+                value.into()
+            };
         }
-        Self { page: page.into(), parameters }
+        Self {
+            page: page.into(),
+            parameters,
+        }
     }
 
     pub fn of(page: &str) -> Self {
@@ -61,12 +68,16 @@ impl PageAddress {
     }
 
     pub fn optional<T: FromStr<Err: fmt::Display>>(&self, name: &str) -> Result<Option<T>, Rejection> {
-        let parsed = Some(self.text(name)).filter(|text| !text.is_empty()).map(str::parse).transpose();
+        let parsed = Some(self.text(name))
+            .filter(|text| !text.is_empty())
+            .map(str::parse)
+            .transpose();
         parsed.map_err(|error| Rejection::BadRequest(format!("the parameter `{name}` is not valid: {error}")))
     }
 
     pub fn required<T: FromStr<Err: fmt::Display>>(&self, name: &str) -> Result<T, Rejection> {
-        self.optional(name)?.ok_or_else(|| Rejection::BadRequest(format!("the parameter `{name}` is missing")))
+        self.optional(name)?
+            .ok_or_else(|| Rejection::BadRequest(format!("the parameter `{name}` is missing")))
     }
 
     /// The parameter `key`. Spaces around it belong to it.
@@ -78,14 +89,22 @@ impl PageAddress {
     /// The parameter `path`, with or without slashes around it.
     pub fn path(&self) -> Result<Path, Rejection> {
         let text = format!("/{}", self.required::<String>("path")?.trim_matches('/'));
-        text.parse::<Path>().map_err(|error| Rejection::BadRequest(error.to_string()))
+        text.parse::<Path>()
+            .map_err(|error| Rejection::BadRequest(error.to_string()))
     }
 }
 
 impl fmt::Display for PageAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let page: String = form_urlencoded::byte_serialize(self.page.as_bytes()).collect();
-        let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(&self.parameters).finish();
-        write!(f, "./{page}{}{}", if query.is_empty() { "" } else { "?" }, query.replace("%2F", "/"))
+        let query = form_urlencoded::Serializer::new(String::new())
+            .extend_pairs(&self.parameters)
+            .finish();
+        write!(
+            f,
+            "./{page}{}{}",
+            if query.is_empty() { "" } else { "?" },
+            query.replace("%2F", "/")
+        )
     }
 }

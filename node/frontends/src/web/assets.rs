@@ -11,7 +11,12 @@ const FILES: [(&str, &str, &str); 3] = [
 ];
 
 static CHECKSUM: LazyLock<String> = LazyLock::new(|| {
-    format!("{:08x}", FILES.iter().fold(0, |sum, (_, _, text)| crc32c::crc32c_append(sum, text.as_bytes())))
+    format!(
+        "{:08x}",
+        FILES
+            .iter()
+            .fold(0, |sum, (_, _, text)| crc32c::crc32c_append(sum, text.as_bytes()))
+    )
 });
 
 /// The address of a file. It changes with the content, so browsers may keep the file forever.
@@ -23,6 +28,10 @@ pub fn address(name: &str) -> String {
 pub fn find(request: &PageRequest) -> Option<PageResponse> {
     let (_, media_type, text) = FILES.into_iter().find(|(name, ..)| *name == request.page)?;
     // During an upgrade, the page may have come from another build.
-    let cache = if request.query == *CHECKSUM { "max-age=31536000, immutable" } else { "no-store" };
+    let cache = if request.query == *CHECKSUM {
+        "max-age=31536000, immutable"
+    } else {
+        "no-store"
+    };
     Some(PageResponse::new(200, media_type, text.into()).with("cache-control", cache))
 }

@@ -28,7 +28,10 @@ const FORM_LIMIT: Duration = Duration::from_secs(10);
 /// The routes of the web page.
 pub fn router(dashboard: Arc<Dashboard>) -> Router {
     let paths = ["/", "/ui", "/ui/", "/ui/{*page}"];
-    paths.into_iter().fold(Router::new(), |router, path| router.route(path, any(serve))).with_state(dashboard)
+    paths
+        .into_iter()
+        .fold(Router::new(), |router, path| router.route(path, any(serve)))
+        .with_state(dashboard)
 }
 
 async fn serve(
@@ -44,9 +47,14 @@ async fn serve(
         Ok(request) => request,
         Err(response) => return response.into_http(),
     };
-    let peer = HttpPeer { is_tls: peer.is_tls || page::came_over_https(&head.headers), ..peer };
+    let peer = HttpPeer {
+        is_tls: peer.is_tls || page::came_over_https(&head.headers),
+        ..peer
+    };
     let response = dashboard.respond_to_browser(&request, &head.headers, peer).await;
-    response.unwrap_or_else(|refusal| dashboard.notice(None, pages::refusal(&refusal))).into_http()
+    response
+        .unwrap_or_else(|refusal| dashboard.notice(None, pages::refusal(&refusal)))
+        .into_http()
 }
 
 /// The token of Pando in the header `Authorization`. A login proxy may pass on credentials of its own there.
@@ -82,10 +90,14 @@ impl Dashboard {
         // A login form would not help, because the header counts before the cookie.
         if holder.is_none() && bearer(headers).is_some() {
             let refusal = pages::refusal(&TokenRefusal::Invalid.into());
-            return Ok(self.notice(None, PageContent { status: 401, ..refusal }).with("www-authenticate", "Bearer"));
+            return Ok(self
+                .notice(None, PageContent { status: 401, ..refusal })
+                .with("www-authenticate", "Bearer"));
         }
         let Some(caller) = holder.or(peer.certificate) else {
-            let login = PageAddress::of("login").with("page", &request.page).with("query", &request.query);
+            let login = PageAddress::of("login")
+                .with("page", &request.page)
+                .with("query", &request.query);
             return Ok(PageResponse::redirect(&login.to_string()));
         };
         Ok(self.respond(&caller, request).await)

@@ -41,17 +41,30 @@ impl Dashboard {
         let caller = Caller::from(&*stream);
         let response = self.respond(&caller, &request).await;
         let body = codec::encode::<ANSWER_LIMIT>(&response)?;
-        stream.writer.traffic().unless_stalled(SILENCE_LIMIT, stream.writer.send_answer(body.into())).await?
+        stream
+            .writer
+            .traffic()
+            .unless_stalled(SILENCE_LIMIT, stream.writer.send_answer(body.into()))
+            .await?
     }
 
     fn admit(&self, length: usize, stream: &IncomingStream) -> Result<(PageReceipt, Reserved), Rejection> {
         if length > 3 * MAX_FORM {
-            return Err(Rejection::BadRequest(format!("a request for a page has {length} bytes, which is too many")));
+            return Err(Rejection::BadRequest(format!(
+                "a request for a page has {length} bytes, which is too many"
+            )));
         }
         if let Some(node) = stream.peer.node().filter(|node| !self.api.knows(node)) {
             return Err(Rejection::NoSuchNode(node.clone()));
         }
         let reserved = self.api.reserve_answer(PAGE_BYTES)?;
-        Ok((if self.api.is_current()? { PageReceipt::Current } else { PageReceipt::Stale }, reserved))
+        Ok((
+            if self.api.is_current()? {
+                PageReceipt::Current
+            } else {
+                PageReceipt::Stale
+            },
+            reserved,
+        ))
     }
 }

@@ -60,7 +60,12 @@ pub struct PageContent {
 
 impl PageContent {
     pub fn new(section: &'static str, title: impl ToString, body: Markup) -> Self {
-        Self { status: 200, section, title: title.to_string(), body }
+        Self {
+            status: 200,
+            section,
+            title: title.to_string(),
+            body,
+        }
     }
 }
 
@@ -103,10 +108,16 @@ pub fn remote_query(address: &PageAddress, survey: &StateSurvey) -> Option<Query
     let cluster = &survey.cluster;
     match address.page() {
         "nodes" | "node" => Some(Query::Cluster),
-        "tree" => address.path().ok().filter(|path| is_small(cluster, path)).map(|path| Query::Usage(Some(path))),
+        "tree" => address
+            .path()
+            .ok()
+            .filter(|path| is_small(cluster, path))
+            .map(|path| Query::Usage(Some(path))),
         "trees" => {
-            let is_small =
-                survey.within.as_ref().map_or(cluster.members.len() <= PAGE_ROWS, |top| is_small(cluster, top));
+            let is_small = survey
+                .within
+                .as_ref()
+                .map_or(cluster.members.len() <= PAGE_ROWS, |top| is_small(cluster, top));
             is_small.then(|| Query::Usage(survey.within.clone()))
         }
         _ => None,
@@ -122,7 +133,9 @@ pub fn has_plots(address: &PageAddress) -> bool {
 fn is_small(cluster: &Cluster, path: &Path) -> bool {
     let (mut count, mut open) = (0, vec![path.clone()]);
     while let Some(next) = open.pop() {
-        let Some(supervisor) = cluster.supervisor(&next) else { continue };
+        let Some(supervisor) = cluster.supervisor(&next) else {
+            continue;
+        };
         count += supervisor.children.len();
         if count > PAGE_ROWS {
             return false;
@@ -150,7 +163,10 @@ pub fn refusal(rejection: &Rejection) -> PageContent {
 fn dead_end(status: u16, title: &str, why: &str) -> PageContent {
     let body =
         html! { div.card.dialog { h1 { (title) } p { (sentence(why)) } a.button href="./" { "Go to the overview" } } };
-    PageContent { status, ..PageContent::new("", title, body) }
+    PageContent {
+        status,
+        ..PageContent::new("", title, body)
+    }
 }
 
 /// The form that asks for a token.
@@ -168,5 +184,8 @@ pub fn login(address: &PageAddress, error_banner: Option<&str>) -> PageContent {
             button.primary { "Log in" }
         }
     };
-    PageContent { status: if error_banner.is_some() { 403 } else { 200 }, ..PageContent::new("", "Log in", body) }
+    PageContent {
+        status: if error_banner.is_some() { 403 } else { 200 },
+        ..PageContent::new("", "Log in", body)
+    }
 }

@@ -54,7 +54,10 @@ impl Unit {
 impl TimeAxis {
     /// The hour that ends with this slot.
     pub fn hour_until(slot: u64) -> Self {
-        Self { start: (slot + 1).saturating_sub(SLOTS as u64) * SLOT_MS, end: (slot + 1) * SLOT_MS }
+        Self {
+            start: (slot + 1).saturating_sub(SLOTS as u64) * SLOT_MS,
+            end: (slot + 1) * SLOT_MS,
+        }
     }
 
     /// How far `at` is from the left edge, from 0 to 100.
@@ -94,13 +97,20 @@ impl TimeAxis {
 
 /// The time of day in UTC, such as `14:05:09`.
 pub fn clock(at: u64) -> String {
-    timestamp::to_second(at).rsplit('T').next().unwrap_or_default().trim_end_matches('Z').to_owned()
+    timestamp::to_second(at)
+        .rsplit('T')
+        .next()
+        .unwrap_or_default()
+        .trim_end_matches('Z')
+        .to_owned()
 }
 
 impl Plot {
     pub fn draw(&self, axis: TimeAxis, marks: &[TimeMark]) -> Markup {
         let values = || self.lines.iter().flat_map(|(_, values)| values.iter().enumerate());
-        let peak = values().filter_map(|(slot, value)| Some((*value.as_ref()?, std::cmp::Reverse(slot)))).max();
+        let peak = values()
+            .filter_map(|(slot, value)| Some((*value.as_ref()?, std::cmp::Reverse(slot))))
+            .max();
         let (peak, peak_at) = peak.map_or((0, 0), |(value, slot)| (value, axis.start + slot.0 as u64 * SLOT_MS));
         let summary = match peak {
             0 => "always 0".to_owned(),
@@ -169,6 +179,9 @@ mod tests {
     #[test]
     fn an_hour_has_labels_at_the_quarters() {
         let axis = TimeAxis::hour_until((10 * 60 + 7) * 4 - 1);
-        assert_eq!(Vec::from_iter(axis.ticks().map(clock)), ["09:15:00", "09:30:00", "09:45:00", "10:00:00"]);
+        assert_eq!(
+            Vec::from_iter(axis.ticks().map(clock)),
+            ["09:15:00", "09:30:00", "09:45:00", "10:00:00"]
+        );
     }
 }

@@ -56,7 +56,14 @@ pub fn show(survey: &StateSurvey, all: Vec<Problem>) -> ProblemList {
         for path in std::iter::successors(problem.path(), Path::parent) {
             let is_above_failed = problem.kind == "failed" && path.as_str() != problem.subject;
             worst.entry(path).or_insert_with(|| {
-                (tone(problem), if is_above_failed { "failed child".into() } else { label(problem) })
+                (
+                    tone(problem),
+                    if is_above_failed {
+                        "failed child".into()
+                    } else {
+                        label(problem)
+                    },
+                )
             });
         }
     }
@@ -85,12 +92,23 @@ fn label(problem: &Problem) -> String {
 
 /// Begins a sentence with a capital letter, unless its first word may be a name.
 fn capitalized(text: &str) -> String {
-    text.strip_prefix("the ").map_or_else(|| text.to_owned(), |rest| format!("The {rest}"))
+    text.strip_prefix("the ")
+        .map_or_else(|| text.to_owned(), |rest| format!("The {rest}"))
 }
 
 fn card(cluster: &Cluster, problem: &Problem) -> ProblemCard {
-    let Problem { kind, subject, title, cause, action, .. } = problem;
-    let node = subject.parse().ok().filter(|node: &pando_protocol::ids::NodeName| cluster.nodes.contains_key(node));
+    let Problem {
+        kind,
+        subject,
+        title,
+        cause,
+        action,
+        ..
+    } = problem;
+    let node = subject
+        .parse()
+        .ok()
+        .filter(|node: &pando_protocol::ids::NodeName| cluster.nodes.contains_key(node));
     let address = match (problem.path(), node) {
         (Some(path), _) if problem.id.starts_with("mailbox:") => PageAddress::at("mailbox", &path),
         (Some(path), _) => PageAddress::at("tree", &path),
@@ -100,7 +118,11 @@ fn card(cluster: &Cluster, problem: &Problem) -> ProblemCard {
     ProblemCard {
         tone: tone(problem),
         label: label(problem),
-        title: if title == cause { format!("{subject}: {}", label(problem)) } else { title.clone() },
+        title: if title == cause {
+            format!("{subject}: {}", label(problem))
+        } else {
+            title.clone()
+        },
         address,
         facts: vec![("Why", cause.clone()), ("To do", action.clone())],
         since: Some(problem.since),
@@ -110,7 +132,9 @@ fn card(cluster: &Cluster, problem: &Problem) -> ProblemCard {
 }
 
 fn button(cluster: &Cluster, kind: &str, path: Path) -> Option<PageAction> {
-    let is_pool = cluster.supervisor(&path).is_some_and(|pool| pool.is_pool && pool.is_up());
+    let is_pool = cluster
+        .supervisor(&path)
+        .is_some_and(|pool| pool.is_pool && pool.is_up());
     Some(match kind {
         "failed" if is_pool => PageAction::Start(path),
         "failed" | "crashing" => PageAction::Restart(path),
@@ -143,41 +167,77 @@ fn planned_for_node(row: &NodeRow) -> Option<ProblemCard> {
         NodeState::Leaving => None,
         NodeState::Draining | NodeState::Drained => Some(PageAction::Undrain(name.clone())),
     };
-    let facts = Vec::from_iter(
-        (row.children > 0).then(|| ("Now", format!("It still has {}.", counted(row.children, "child", "children")))),
-    );
+    let facts = Vec::from_iter((row.children > 0).then(|| {
+        (
+            "Now",
+            format!("It still has {}.", counted(row.children, "child", "children")),
+        )
+    }));
     Some(ProblemCard {
         facts,
-        ..quiet(state.clone(), format!("Node {name} is {state}"), PageAddress::of_node(name), action)
+        ..quiet(
+            state.clone(),
+            format!("Node {name} is {state}"),
+            PageAddress::of_node(name),
+            action,
+        )
     })
 }
 
 fn planned_for_member(cluster: &Cluster, row: &TreeRow) -> Option<ProblemCard> {
     let path = &row.path;
     let (label, phrase, action) = match row.verdict {
-        _ if cluster.rollouts.scopes().get(path).is_some_and(|rollout| rollout.halted.is_none()) => {
+        _ if cluster
+            .rollouts
+            .scopes()
+            .get(path)
+            .is_some_and(|rollout| rollout.halted.is_none()) =>
+        {
             ("updating", "is being updated", None)
         }
         Verdict::Short if row.state == State::Running && cluster.is_job(path) => {
             ("running", "is a job that has not ended yet", None)
         }
         Verdict::Short if row.kind == Kind::Process => ("starting", "is not ready yet", None),
-        Verdict::Stopped if row.state == State::Waiting => {
-            ("paused", "is paused", Some(PageAction::Job(cluster.owner_of_schedule(path), JobAction::Resume)))
-        }
-        Verdict::Stopped if cluster.member(path).is_some_and(Member::is_held) => {
-            ("stopped", "was stopped by an operator", Some(PageAction::Start(path.clone())))
-        }
+        Verdict::Stopped if row.state == State::Waiting => (
+            "paused",
+            "is paused",
+            Some(PageAction::Job(cluster.owner_of_schedule(path), JobAction::Resume)),
+        ),
+        Verdict::Stopped if cluster.member(path).is_some_and(Member::is_held) => (
+            "stopped",
+            "was stopped by an operator",
+            Some(PageAction::Start(path.clone())),
+        ),
         _ => return None,
     };
-    let facts = Vec::from_iter(row.waiting.clone().filter(|_| label == "updating").map(|progress| ("Now", progress)));
+    let facts = Vec::from_iter(
+        row.waiting
+            .clone()
+            .filter(|_| label == "updating")
+            .map(|progress| ("Now", progress)),
+    );
     Some(ProblemCard {
         facts,
-        ..quiet(label.into(), format!("{path} {phrase}"), PageAddress::at("tree", path), action)
+        ..quiet(
+            label.into(),
+            format!("{path} {phrase}"),
+            PageAddress::at("tree", path),
+            action,
+        )
     })
 }
 
 fn paused_mailbox(row: &MailboxRow) -> ProblemCard {
-    let title = format!("{} is paused with {}", row.path, counted(row.waiting, "waiting message", "waiting messages"));
-    quiet("paused".into(), title, PageAddress::at("mailbox", &row.path), Some(PageAction::Resume(row.path.clone())))
+    let title = format!(
+        "{} is paused with {}",
+        row.path,
+        counted(row.waiting, "waiting message", "waiting messages")
+    );
+    quiet(
+        "paused".into(),
+        title,
+        PageAddress::at("mailbox", &row.path),
+        Some(PageAction::Resume(row.path.clone())),
+    )
 }

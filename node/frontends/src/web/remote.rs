@@ -45,7 +45,12 @@ impl RemoteReports {
                 return None;
             }
             let (answer, first) = watch::channel(None);
-            let mut report = RemoteReport { query, asked: Instant::now(), answer, task: JoinSet::new() };
+            let mut report = RemoteReport {
+                query,
+                asked: Instant::now(),
+                answer,
+                task: JoinSet::new(),
+            };
             report.ask(api.clone(), caller.clone());
             reports.push(report);
             first
@@ -59,13 +64,22 @@ impl RemoteReport {
     fn ask(&mut self, api: Arc<Api>, caller: Caller) {
         let (query, answer) = (self.query.clone(), self.answer.clone());
         // Only the leader knows how far the voters are.
-        let freshness = if query == Query::Cluster { Freshness::Linearizable } else { Freshness::Stale };
+        let freshness = if query == Query::Cluster {
+            Freshness::Linearizable
+        } else {
+            Freshness::Stale
+        };
         (self.asked, self.task) = (Instant::now(), JoinSet::new());
         self.task.spawn(async move {
-            let found = timeout(REUSED_FOR / 2, api.query(&caller, query, freshness)).await.ok().and_then(Result::ok);
+            let found = timeout(REUSED_FOR / 2, api.query(&caller, query, freshness))
+                .await
+                .ok()
+                .and_then(Result::ok);
             let before = answer.borrow().clone();
             answer.send_replace(found.map(|(found, _)| {
-                before.filter(|(_, known)| **known == found).unwrap_or_else(|| (rand::random(), Arc::new(found)))
+                before
+                    .filter(|(_, known)| **known == found)
+                    .unwrap_or_else(|| (rand::random(), Arc::new(found)))
             }));
         });
     }

@@ -40,12 +40,19 @@ fn order(address: &PageAddress) -> (&str, bool) {
 
 /// The heading of a column. With an address, clicks sort by it, reverse the order, and return to the usual order.
 pub fn heading(address: Option<&PageAddress>, title: &str, class: Option<&str>) -> Markup {
-    let Some(address) = address else { return html! { th scope="col" class=[class] { (title) } } };
-    let (name, begins_with_largest) = (title.to_lowercase(), class.is_some_and(|class| class.contains("number")));
-    let is_descending =
-        Some(order(address)).filter(|(column, _)| *column == name).map(|(_, is_descending)| is_descending);
-    let next = match is_descending.map_or(Some(begins_with_largest), |now| (now == begins_with_largest).then_some(!now))
-    {
+    let Some(address) = address else {
+        return html! { th scope="col" class=[class] { (title) } };
+    };
+    let (name, begins_with_largest) = (
+        title.to_lowercase(),
+        class.is_some_and(|class| class.contains("number")),
+    );
+    let is_descending = Some(order(address))
+        .filter(|(column, _)| *column == name)
+        .map(|(_, is_descending)| is_descending);
+    let next = match is_descending.map_or(Some(begins_with_largest), |now| {
+        (now == begins_with_largest).then_some(!now)
+    }) {
         Some(true) => format!("-{name}"),
         Some(false) => name,
         None => String::new(),

@@ -35,12 +35,29 @@ pub struct StoredLines {
 pub async fn search(api: &Arc<Api>, caller: &Caller, address: &PageAddress) -> Result<StoredLines, Rejection> {
     let (path, text) = (address.path()?, address.text("text").to_lowercase());
     let end = address.optional("end")?.unwrap_or(usize::MAX);
-    let options = LogReadOptions { recursive: true, ..LogReadOptions::default() };
-    let mut stream = api.items(caller, LogRequest { path, tail: u32::MAX, follow: false, options }.into()).await?;
+    let options = LogReadOptions {
+        recursive: true,
+        ..LogReadOptions::default()
+    };
+    let mut stream = api
+        .items(
+            caller,
+            LogRequest {
+                path,
+                tail: u32::MAX,
+                follow: false,
+                options,
+            }
+            .into(),
+        )
+        .await?;
     let search = async move {
         let (mut found, limit) = (StoredLines::default(), Instant::now() + SEARCH_LIMIT);
         loop {
-            let next = timeout_at(limit, stream.next()).await.ok().filter(|_| Instant::now() < limit);
+            let next = timeout_at(limit, stream.next())
+                .await
+                .ok()
+                .filter(|_| Instant::now() < limit);
             let Some(next) = next else {
                 found.notes.push(
                     "The search took too long, so the newest lines are missing. Open one child, or use `pando logs`."
@@ -64,7 +81,9 @@ pub async fn search(api: &Arc<Api>, caller: &Caller, address: &PageAddress) -> R
 
 impl StoredLines {
     fn take(&mut self, mut line: LogLine, text: &str, end: usize) {
-        let Some(at) = line.line.to_lowercase().find(text) else { return };
+        let Some(at) = line.line.to_lowercase().find(text) else {
+            return;
+        };
         self.matches += 1;
         if self.matches > end {
             return;

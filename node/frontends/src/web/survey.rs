@@ -66,13 +66,19 @@ impl StateSurvey {
 
     /// The events, the oldest first.
     pub fn events(&self) -> impl DoubleEndedIterator<Item = &Event> {
-        let is_shown = |event: &&Event| event.path.as_ref().map_or(self.within.is_none(), |path| self.shows(path));
+        let is_shown = |event: &&Event| {
+            event
+                .path
+                .as_ref()
+                .map_or(self.within.is_none(), |path| self.shows(path))
+        };
         self.cluster.events.values().map(|event| &**event).filter(is_shown)
     }
 
     /// All members, in tree order.
     pub fn rows(&self) -> &[TreeRow] {
-        self.rows.get_or_init(|| report::tree(&self.cluster, self.within.as_ref()))
+        self.rows
+            .get_or_init(|| report::tree(&self.cluster, self.within.as_ref()))
     }
 
     /// The member at `path` and those below it.
@@ -83,24 +89,38 @@ impl StateSurvey {
     }
 
     pub fn nodes(&self) -> &[NodeRow] {
-        self.nodes.get_or_init(|| if self.within.is_some() { Vec::new() } else { report::nodes(&self.cluster) })
+        self.nodes.get_or_init(|| {
+            if self.within.is_some() {
+                Vec::new()
+            } else {
+                report::nodes(&self.cluster)
+            }
+        })
     }
 
     pub fn node(&self, name: &NodeName) -> Result<&NodeRow, Rejection> {
-        self.nodes().iter().find(|row| row.name == *name).ok_or_else(|| Rejection::NoSuchNode(name.clone()))
+        self.nodes()
+            .iter()
+            .find(|row| row.name == *name)
+            .ok_or_else(|| Rejection::NoSuchNode(name.clone()))
     }
 
     pub fn mailboxes(&self) -> &[MailboxRow] {
-        self.mailboxes.get_or_init(|| mail::report::mailboxes(&self.cluster, self.within.as_ref()).unwrap_or_default())
+        self.mailboxes
+            .get_or_init(|| mail::report::mailboxes(&self.cluster, self.within.as_ref()).unwrap_or_default())
     }
 
     pub fn mailbox(&self, path: &Path) -> Result<&MailboxRow, Rejection> {
         let found = self.mailboxes().iter().find(|row| row.path == *path);
-        found.ok_or_else(|| Rejection::NoMailbox { path: path.clone(), nearest: None })
+        found.ok_or_else(|| Rejection::NoMailbox {
+            path: path.clone(),
+            nearest: None,
+        })
     }
 
     pub fn problems(&self) -> &ProblemList {
-        self.problems.get_or_init(|| problems::show(self, self.source.list(self.within.as_ref())))
+        self.problems
+            .get_or_init(|| problems::show(self, self.source.list(self.within.as_ref())))
     }
 
     pub fn explain(&self, path: &Path) -> Result<Arc<Explanation>, Rejection> {
@@ -109,7 +129,10 @@ impl StateSurvey {
             return Ok(explanation.clone());
         }
         let nearest = || specs::nearest(&self.cluster, path).filter(|nearest| self.shows(nearest));
-        let missing = || Rejection::NoSuchPath { path: path.clone(), nearest: nearest() };
+        let missing = || Rejection::NoSuchPath {
+            path: path.clone(),
+            nearest: nearest(),
+        };
         let explanation = Arc::new(report::explain(&self.cluster, path).ok_or_else(missing)?);
         known.insert(path.clone(), explanation.clone());
         Ok(explanation)
@@ -119,7 +142,15 @@ impl StateSurvey {
     fn still_shows(&self, later: &Cluster) -> bool {
         let is_calm = |row: &TreeRow| !matches!(row.verdict, Verdict::Churning | Verdict::Looping);
         let is_idle = |row: &MailboxRow| row.enqueued_per_minute + row.done_per_minute + row.in_flight == 0;
-        let Cluster { head, members, nodes, mail, rollouts, timetable, .. } = &self.cluster;
+        let Cluster {
+            head,
+            members,
+            nodes,
+            mail,
+            rollouts,
+            timetable,
+            ..
+        } = &self.cluster;
         self.id_since.elapsed() < RENDERED_EVERY
             && (head.next_event, &head.leadership) == (later.head.next_event, &later.head.leadership)
             && members.ptr_eq(&later.members)
@@ -150,11 +181,18 @@ impl SurveyCache {
         may_lag: bool,
     ) -> Arc<StateSurvey> {
         let (applied, leader) = (inspection.applied(), inspection.view.leader.clone());
-        let troubles = if within.is_some() { Vec::new() } else { inspection.troubles() };
+        let troubles = if within.is_some() {
+            Vec::new()
+        } else {
+            inspection.troubles()
+        };
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|_, (survey, _)| survey.strong_count() > 0);
         let newest = all.entry(within.cloned()).or_default();
-        let previous = newest.0.upgrade().filter(|survey| survey.leader == leader && survey.troubles == troubles);
+        let previous = newest
+            .0
+            .upgrade()
+            .filter(|survey| survey.leader == leader && survey.troubles == troubles);
         if let Some(survey) = previous.clone() {
             let shared_for = SHARED_FOR + SHARED_PER_MEMBER.mul_f64(survey.cluster.members.len() as f64);
             let age = survey.taken.elapsed();

@@ -54,7 +54,9 @@ impl LogTails {
             followers.retain(|_, follower| follower.tail.has_changed().is_ok());
             let key = (path.clone(), caller.role == Role::Admin);
             let is_new = !followers.contains_key(&key);
-            let follower = followers.entry(key).or_insert_with(|| start(api.clone(), caller.clone(), path));
+            let follower = followers
+                .entry(key)
+                .or_insert_with(|| start(api.clone(), caller.clone(), path));
             follower.used.notify_one();
             (follower.tail.clone(), is_new)
         };
@@ -66,7 +68,10 @@ impl LogTails {
 }
 
 fn start(api: Arc<Api>, caller: Caller, path: Path) -> TailFollower {
-    let (sender, tail) = watch::channel(LogTail { version: rand::random::<u32>().into(), ..LogTail::default() });
+    let (sender, tail) = watch::channel(LogTail {
+        version: rand::random::<u32>().into(),
+        ..LogTail::default()
+    });
     let (used, mut task) = (Arc::new(Notify::new()), JoinSet::new());
     let uses = used.clone();
     let follow = async move {
@@ -77,12 +82,31 @@ fn start(api: Arc<Api>, caller: Caller, path: Path) -> TailFollower {
         sender.send_replace(LogTail::default());
     };
     task.spawn_on(follow, &Pool::Read.handle());
-    TailFollower { tail, used, _task: task }
+    TailFollower {
+        tail,
+        used,
+        _task: task,
+    }
 }
 
 async fn read(api: &Arc<Api>, caller: &Caller, path: Path, tail: &watch::Sender<LogTail>) {
-    let options = LogReadOptions { recursive: true, ..LogReadOptions::default() };
-    match api.items(caller, LogRequest { path, tail: LINES_KEPT as u32, follow: true, options }.into()).await {
+    let options = LogReadOptions {
+        recursive: true,
+        ..LogReadOptions::default()
+    };
+    match api
+        .items(
+            caller,
+            LogRequest {
+                path,
+                tail: LINES_KEPT as u32,
+                follow: true,
+                options,
+            }
+            .into(),
+        )
+        .await
+    {
         Ok(mut stream) => {
             while let Some(items) = stream.next().await {
                 tail.send_modify(|tail| items.into_iter().for_each(|item| tail.push(item)));
@@ -101,7 +125,8 @@ impl LogTail {
             _ => return,
         }
         self.version += 1;
-        self.items.push_back((key_of(&item).unwrap_or(self.version), Arc::new(item)));
+        self.items
+            .push_back((key_of(&item).unwrap_or(self.version), Arc::new(item)));
         if self.items.len() > LINES_KEPT {
             self.items.pop_front();
         }

@@ -63,7 +63,11 @@ pub fn verdict_badge(verdict: Verdict) -> Markup {
 
 /// The name that a variant has in JSON, with spaces.
 pub fn variant_name(variant: impl Serialize) -> String {
-    serde_json::to_value(variant).unwrap_or_default().as_str().unwrap_or_default().replace('_', " ")
+    serde_json::to_value(variant)
+        .unwrap_or_default()
+        .as_str()
+        .unwrap_or_default()
+        .replace('_', " ")
 }
 
 /// A number with commas between the thousands.
@@ -89,7 +93,11 @@ pub fn size(bytes: u64) -> String {
 }
 
 pub fn shortened(text: &str, bytes: usize) -> Cow<'_, str> {
-    if text.len() <= bytes { text.into() } else { format!("{}…", &text[..text.floor_char_boundary(bytes)]).into() }
+    if text.len() <= bytes {
+        text.into()
+    } else {
+        format!("{}…", &text[..text.floor_char_boundary(bytes)]).into()
+    }
 }
 
 /// A sentence of Pando, whose commands stand in backticks. It may quote a child.

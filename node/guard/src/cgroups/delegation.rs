@@ -23,15 +23,19 @@ pub(super) fn delegated_cgroup() -> Result<PathBuf, String> {
         return Err("its cgroup is not delegated: run it in a systemd unit with Delegate=yes".into());
     }
     if access(top.join("cgroup.subtree_control"), Access::WRITE_OK).is_err() {
-        return Err(format!("its cgroup is read-only: allow it to write to {}", top.display()));
+        return Err(format!(
+            "its cgroup is read-only: allow it to write to {}",
+            top.display()
+        ));
     }
     // Look for processes in the cgroup that do not belong to Pando. In a container, a process without a parent is its
     // init or comes from `docker exec`, and the node tolerates both.
     let is_foreign = |process: &Stat| !(is_of_pando(process) || (is_container && process.parent.is_none()));
     match members(&top).into_iter().filter_map(stat).find(is_foreign) {
-        Some(other) => {
-            Err(format!("it shares its cgroup with {:?}: give it a unit or container of its own", other.name))
-        }
+        Some(other) => Err(format!(
+            "it shares its cgroup with {:?}: give it a unit or container of its own",
+            other.name
+        )),
         None => Ok(top),
     }
 }
@@ -39,7 +43,10 @@ pub(super) fn delegated_cgroup() -> Result<PathBuf, String> {
 /// The cgroup in which this node was started, even if it has since moved into the child cgroup `pando-node`. Returns
 /// `None` without cgroup v2.
 pub(super) fn own_cgroup() -> Option<PathBuf> {
-    let membership = Membership::own().ok()?.into_iter().find(|membership| membership.controllers.is_empty())?;
+    let membership = Membership::own()
+        .ok()?
+        .into_iter()
+        .find(|membership| membership.controllers.is_empty())?;
     let path = Some(membership.path).filter(|path| !path.starts_with(".."))?;
     let mut own = Path::new(MOUNT).join(path);
     if own.ends_with(LEAF) {

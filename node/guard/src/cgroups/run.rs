@@ -60,22 +60,35 @@ impl RunCgroup {
 
     /// The memory limit or the process limit of the run, if the cgroup's event counters show that the run has hit it.
     pub(crate) fn reached(&self, limits: ResourceLimits) -> Option<ReachedLimit> {
-        let memory = limits.memory.filter(|_| self.had_oom_kill() && self.counter("memory.events", "oom") > Some(0));
-        let processes = limits.processes.filter(|_| self.counter("pids.events", "max") > Some(0));
-        memory.map(ReachedLimit::Memory).or(processes.map(ReachedLimit::Processes))
+        let memory = limits
+            .memory
+            .filter(|_| self.had_oom_kill() && self.counter("memory.events", "oom") > Some(0));
+        let processes = limits
+            .processes
+            .filter(|_| self.counter("pids.events", "max") > Some(0));
+        memory
+            .map(ReachedLimit::Memory)
+            .or(processes.map(ReachedLimit::Processes))
     }
 
     /// The memory that the processes of this cgroup use, in bytes and without inactive page cache, and the CPU time
     /// that they have used so far.
     pub fn usage(&self) -> Option<(u64, Duration)> {
-        let current: u64 = fs::read_to_string(self.0.join("memory.current")).ok()?.trim().parse().ok()?;
+        let current: u64 = fs::read_to_string(self.0.join("memory.current"))
+            .ok()?
+            .trim()
+            .parse()
+            .ok()?;
         let memory = current.saturating_sub(self.counter("memory.stat", "inactive_file")?);
         Some((memory, Duration::from_micros(self.counter("cpu.stat", "usage_usec")?)))
     }
 
     /// The processes in this cgroup and in its descendants.
     pub fn processes(&self) -> Vec<Pid> {
-        members(&self.0).into_iter().chain(self.below().flat_map(|below| below.processes())).collect()
+        members(&self.0)
+            .into_iter()
+            .chain(self.below().flat_map(|below| below.processes()))
+            .collect()
     }
 
     /// Sends SIGKILL to all processes in this cgroup and in its descendants.
@@ -108,7 +121,9 @@ impl RunCgroup {
 
     fn below(&self) -> impl Iterator<Item = Self> {
         let entries = fs::read_dir(&self.0).into_iter().flatten().flatten();
-        entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).map(|entry| Self(entry.path()))
+        entries
+            .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
+            .map(|entry| Self(entry.path()))
     }
 
     fn set(&self, file: &str, value: impl ToString) -> io::Result<()> {
@@ -117,7 +132,8 @@ impl RunCgroup {
 
     fn counter(&self, file: &str, name: &str) -> Option<u64> {
         let text = fs::read_to_string(self.0.join(file)).ok()?;
-        text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+        text.lines()
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
     }
 }
 

@@ -26,7 +26,9 @@ impl Account {
     pub fn look_up(root: &Path, RunAs { user, group }: &RunAs, default: &str) -> Result<Self, String> {
         let (default_user, default_group) = default.split_once(':').unwrap_or((default, ""));
         let default_group = Some(default_group).filter(|name| user.is_none() && !name.is_empty());
-        let name = user.as_deref().unwrap_or(if default_user.is_empty() { "0" } else { default_user });
+        let name = user
+            .as_deref()
+            .unwrap_or(if default_user.is_empty() { "0" } else { default_user });
         let [users, groups] = ["etc/passwd", "etc/group"].map(|file| read(root, file).unwrap_or_default());
         let unknown = |kind, name: &str| format!("its image has no {kind} {name:?}: use one that it has, or a number");
         let entry = find(&users, name);
@@ -35,12 +37,24 @@ impl Account {
         let gid = match group.as_deref().or(default_group) {
             Some(group) => id_of(group, find(&groups, group).as_deref()).ok_or_else(|| unknown("group", group))?,
             // Without an account, the image's user has group 0 as in Docker, and the spec's user as on a node.
-            None => field(3).and_then(|gid| gid.parse().ok()).unwrap_or(if user.is_some() { uid } else { 0 }),
+            None => field(3)
+                .and_then(|gid| gid.parse().ok())
+                .unwrap_or(if user.is_some() { uid } else { 0 }),
         };
-        let has_user =
-            |fields: &Vec<&str>| fields.get(3).is_some_and(|all| all.split(',').any(|one| Some(one) == field(0)));
-        let further = rows(&groups).filter(has_user).filter_map(|fields| fields.get(2)?.parse().ok());
-        Ok(Self { uid, gid, groups: [gid].into_iter().chain(further).collect(), home: field(5).unwrap_or("/").into() })
+        let has_user = |fields: &Vec<&str>| {
+            fields
+                .get(3)
+                .is_some_and(|all| all.split(',').any(|one| Some(one) == field(0)))
+        };
+        let further = rows(&groups)
+            .filter(has_user)
+            .filter_map(|fields| fields.get(2)?.parse().ok());
+        Ok(Self {
+            uid,
+            gid,
+            groups: [gid].into_iter().chain(further).collect(),
+            home: field(5).unwrap_or("/").into(),
+        })
     }
 }
 
@@ -60,7 +74,10 @@ fn find<'f>(file: &'f str, name: &str) -> Option<Vec<&'f str>> {
 
 /// The numeric id of a user or group. The name `root` is 0 even in an image without accounts.
 fn id_of(name: &str, row: Option<&[&str]>) -> Option<u32> {
-    name.parse().ok().or_else(|| row?.get(2)?.parse().ok()).or((name == "root").then_some(0))
+    name.parse()
+        .ok()
+        .or_else(|| row?.get(2)?.parse().ok())
+        .or((name == "root").then_some(0))
 }
 
 #[cfg(test)]
@@ -75,7 +92,14 @@ mod tests {
         fs::write(root.path().join("users"), b"app:x:7:8:Ren\xe9:/home/app:/bin/sh\n").unwrap();
         fs::write(root.path().join("etc/group"), "app:x:8:\nmedia:x:9:other,app\n").unwrap();
         let look_up = |user: Option<&str>, default| {
-            let account = Account::look_up(root.path(), &RunAs { user: user.map(Into::into), group: None }, default)?;
+            let account = Account::look_up(
+                root.path(),
+                &RunAs {
+                    user: user.map(Into::into),
+                    group: None,
+                },
+                default,
+            )?;
             Ok::<_, String>((account.uid, account.groups, account.home))
         };
         assert_eq!(look_up(None, ""), Ok((0, vec![0], "/".into())));

@@ -36,14 +36,24 @@ pub(super) fn process(
     command: &[String],
     is_probe: bool,
 ) -> Result<Value, String> {
-    let mut env = BTreeMap::from([("PATH".to_owned(), USUAL_PATH.to_owned()), ("HOME".into(), account.home.clone())]);
+    let mut env = BTreeMap::from([
+        ("PATH".to_owned(), USUAL_PATH.to_owned()),
+        ("HOME".into(), account.home.clone()),
+    ]);
     env.extend(
-        image.env.iter().filter_map(|entry| entry.split_once('=')).map(|(name, value)| (name.into(), value.into())),
+        image
+            .env
+            .iter()
+            .filter_map(|entry| entry.split_once('='))
+            .map(|(name, value)| (name.into(), value.into())),
     );
     for (name, value) in std::env::vars_os() {
-        let Some(name) = name.to_string_lossy().strip_prefix(INSIDE).map(str::to_owned) else { continue };
-        let value =
-            value.into_string().map_err(|_| format!("runc cannot pass on {name}, because its value is not UTF-8"))?;
+        let Some(name) = name.to_string_lossy().strip_prefix(INSIDE).map(str::to_owned) else {
+            continue;
+        };
+        let value = value
+            .into_string()
+            .map_err(|_| format!("runc cannot pass on {name}, because its value is not UTF-8"))?;
         env.insert(name, value);
     }
     let mut arguments = image.command.clone();
@@ -54,7 +64,11 @@ pub(super) fn process(
     }
     for word in command {
         let value_of = |name: &str| env.get(name).map(String::as_str);
-        arguments.push(if plan.expands_command { expand_variables(word, value_of)? } else { word.clone() });
+        arguments.push(if plan.expands_command {
+            expand_variables(word, value_of)?
+        } else {
+            word.clone()
+        });
     }
     if arguments.is_empty() {
         return Err("its image names no program: add the key command".into());
@@ -64,7 +78,11 @@ pub(super) fn process(
         None => Path::new("/").join(&image.cwd),
     };
     // File capabilities have no effect here, so another user gets the one that images grant with `setcap`.
-    let ambient: &[&str] = if account.uid == 0 { &[] } else { &["CAP_NET_BIND_SERVICE"] };
+    let ambient: &[&str] = if account.uid == 0 {
+        &[]
+    } else {
+        &["CAP_NET_BIND_SERVICE"]
+    };
     let held = if account.uid == 0 { &CAPABILITIES } else { ambient };
     Ok(json!({
         "args": arguments,
@@ -99,7 +117,11 @@ pub(super) fn container(
     let special = [
         ("/proc", "proc", "nosuid,noexec,nodev"),
         ("/dev", "tmpfs", "nosuid,mode=755,size=65536k"),
-        ("/dev/pts", "devpts", "nosuid,noexec,newinstance,ptmxmode=0666,mode=0620"),
+        (
+            "/dev/pts",
+            "devpts",
+            "nosuid,noexec,newinstance,ptmxmode=0666,mode=0620",
+        ),
         ("/dev/shm", "tmpfs", "nosuid,noexec,nodev,mode=1777"),
         ("/sys", "sysfs", "nosuid,noexec,nodev,ro"),
         // Show the container its cgroup, because runtimes such as the JVM size their heap by its memory limit.
@@ -109,14 +131,26 @@ pub(super) fn container(
         json!({ "destination": to, "type": kind, "source": kind, "options": Vec::from_iter(options.split(',')) })
     });
     let mut mounts = Vec::from(special);
-    let of_network = ["/etc/resolv.conf", "/etc/hosts"].map(Path::new).into_iter().filter(|file| file.exists());
+    let of_network = ["/etc/resolv.conf", "/etc/hosts"]
+        .map(Path::new)
+        .into_iter()
+        .filter(|file| file.exists());
     mounts.extend(of_network.map(|file| bind(file, file, true)));
-    mounts.push(bind(&plan.work.join(&plan.own_folder), OWN_FOLDER_IN_CONTAINER.as_ref(), false));
+    mounts.push(bind(
+        &plan.work.join(&plan.own_folder),
+        OWN_FOLDER_IN_CONTAINER.as_ref(),
+        false,
+    ));
     mounts.extend(plan.worker_socket.iter().map(|socket| bind(socket, socket, false)));
     // A mount must come after the mount that contains its target, so shorter paths go first.
     chosen.sort_by_key(|mount| Path::new(&mount.to).components().count());
-    for Mount { from, to, read_only, .. } in &chosen {
-        Path::new(from).metadata().map_err(|error| format!("cannot mount {from:?} of this node: {error}"))?;
+    for Mount {
+        from, to, read_only, ..
+    } in &chosen
+    {
+        Path::new(from)
+            .metadata()
+            .map_err(|error| format!("cannot mount {from:?} of this node: {error}"))?;
         mounts.push(bind(from.as_ref(), to.as_ref(), *read_only));
     }
     let pids = json!({ "type": "pid", "path": first.map(|pid| format!("/proc/{}/ns/pid", pid.as_raw_nonzero())) });

@@ -28,8 +28,11 @@ pub(super) fn resolve(plan: &ContainerPlan, image: &ImageSettings, private: &Pat
     let mut mounts = plan.mounts.clone();
     for volume in uncovered_volumes(&root, &image.volumes, &plan.mounts) {
         let mut mount = Mount::default();
-        (mount.from, mount.to, mount.is_own) =
-            (format!("{VOLUMES}/{}", volume.display()), format!("/{}", volume.display()), true);
+        (mount.from, mount.to, mount.is_own) = (
+            format!("{VOLUMES}/{}", volume.display()),
+            format!("/{}", volume.display()),
+            true,
+        );
         if !plan.is_guest {
             create_volume(plan, &mount.from, &root.join(volume))
                 .map_err(|error| format!("cannot create its volume {:?}: {error}", mount.to))?;
@@ -47,7 +50,10 @@ pub(super) fn resolve(plan: &ContainerPlan, image: &ImageSettings, private: &Pat
 /// The volumes that lie neither in a mount nor in another volume.
 fn uncovered_volumes(root: &Path, volumes: &[String], mounts: &[Mount]) -> Vec<PathBuf> {
     let targets =
-        mounts.iter().map(|mount| mount.to.as_str()).chain([OWN_FOLDER_IN_CONTAINER, "/dev", "/proc", "/sys"]);
+        mounts
+            .iter()
+            .map(|mount| mount.to.as_str())
+            .chain([OWN_FOLDER_IN_CONTAINER, "/dev", "/proc", "/sys"]);
     let targets = Vec::from_iter(targets.filter_map(|to| image_paths::resolve(root, to)));
     let mut uncovered = Vec::new();
     for volume in BTreeSet::from_iter(volumes.iter().filter_map(|volume| image_paths::resolve(root, volume))) {
@@ -117,7 +123,11 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
 /// Mounts a path of the own folder at `pinned`, so that nobody can replace it with a link before runc uses it.
 fn pin(plan: &ContainerPlan, path: &str, pinned: &Path) -> io::Result<()> {
     let source = open_below(&plan.work, &plan.own_folder, path)?;
-    if source.metadata()?.is_dir() { fs::create_dir(pinned) } else { fs::write(pinned, "") }?;
+    if source.metadata()?.is_dir() {
+        fs::create_dir(pinned)
+    } else {
+        fs::write(pinned, "")
+    }?;
     Ok(rustix::mount::mount_bind_recursive(path_of(&source), pinned)?)
 }
 
@@ -136,6 +146,9 @@ mod tests {
         let mut mount = Mount::default();
         mount.to = "/srv/".into();
         let volumes = ["/a/b", "/a/", "/ab", "/srv", "/link/db", "/pando/x", "/", "../c"].map(String::from);
-        assert_eq!(uncovered_volumes(root.path(), &volumes, &[mount]), ["a", "ab", "c"].map(PathBuf::from));
+        assert_eq!(
+            uncovered_volumes(root.path(), &volumes, &[mount]),
+            ["a", "ab", "c"].map(PathBuf::from)
+        );
     }
 }

@@ -26,23 +26,36 @@ pub(crate) struct StartedContainer {
 impl StartedContainer {
     /// Reads the report that [`Self::attend`] has written.
     pub fn from_report(report: &[u8]) -> Option<Self> {
-        let [STARTED_TAG, signal, pid @ ..] = report else { return None };
+        let [STARTED_TAG, signal, pid @ ..] = report else {
+            return None;
+        };
         let pid: i32 = u32::from_ne_bytes(pid.try_into().ok()?).try_into().ok()?;
-        Some(Self { program: Pid::from_raw(pid)?, stop_signal: Signal(*signal) })
+        Some(Self {
+            program: Pid::from_raw(pid)?,
+            stop_signal: Signal(*signal),
+        })
     }
 
     /// Reports the start to the reaper, and returns the exit code when the program has ended.
     pub(super) fn attend(self, reaper: Option<OwnedFd>) -> i32 {
-        let Ok(signals) = sys::signal_descriptor(&Vec::from_iter(1..=64)) else { return CANNOT_START };
-        let report =
-            [&[STARTED_TAG, self.stop_signal.0][..], &self.program.as_raw_nonzero().get().to_ne_bytes()].concat();
+        let Ok(signals) = sys::signal_descriptor(&Vec::from_iter(1..=64)) else {
+            return CANNOT_START;
+        };
+        let report = [
+            &[STARTED_TAG, self.stop_signal.0][..],
+            &self.program.as_raw_nonzero().get().to_ne_bytes(),
+        ]
+        .concat();
         reaper.into_iter().for_each(|pipe| _ = rustix::io::write(pipe, &report));
         loop {
             if let Some(code) = exit_code(self.program) {
                 return code;
             }
             _ = poll(&mut [PollFd::new(&signals, PollFlags::IN)], None);
-            for signal in sys::take_signals(&signals).into_iter().filter(|signal| *signal != libc::SIGCHLD) {
+            for signal in sys::take_signals(&signals)
+                .into_iter()
+                .filter(|signal| *signal != libc::SIGCHLD)
+            {
                 _ = sys::signal_process(self.program, signal);
             }
         }
@@ -51,10 +64,15 @@ impl StartedContainer {
 
 /// The exit code of a child that has ended, or 128 plus its signal. The child stays a zombie.
 pub(super) fn exit_code(child: Pid) -> Option<i32> {
-    match waitid(WaitId::Pid(child), WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT) {
-        Ok(status) => {
-            status.and_then(|status| status.exit_status().or(status.terminating_signal().map(|signal| 128 + signal)))
-        }
+    match waitid(
+        WaitId::Pid(child),
+        WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT,
+    ) {
+        Ok(status) => status.and_then(|status| {
+            status
+                .exit_status()
+                .or(status.terminating_signal().map(|signal| 128 + signal))
+        }),
         Err(_) => Some(CANNOT_START),
     }
 }

@@ -33,7 +33,10 @@ pub(super) struct Runc {
 
 impl Runc {
     pub fn find() -> Result<Self, String> {
-        Ok(Self { program: find_runc()?, mark: std::env::var(MARK_VARIABLE).unwrap_or_default() })
+        Ok(Self {
+            program: find_runc()?,
+            mark: std::env::var(MARK_VARIABLE).unwrap_or_default(),
+        })
     }
 
     /// Starts the container in the folder `bundle`, and returns when its program runs. The result is a child of this
@@ -44,7 +47,9 @@ impl Runc {
         let log = std::path::absolute(LOG_FILE).map_err(cannot("find its folder"))?;
         command.arg("--log").arg(log).args(["--log-format", "json"]);
         command.args(["run", "--no-new-keyring", "--bundle", "bundle", "--pid-file", PID_FILE]);
-        command.args((!plan.has_terminal).then_some("--detach")).arg(name(self.mark.as_bytes(), plan.run));
+        command
+            .args((!plan.has_terminal).then_some("--detach"))
+            .arg(name(self.mark.as_bytes(), plan.run));
         let mut runc = command.spawn().map_err(cannot("start runc"))?;
         let program = || procfs::parse_pid(&fs::read_to_string(PID_FILE).ok()?);
         if plan.has_terminal && comes_true(Pid::from_child(&runc), || program().is_some()) {
@@ -66,7 +71,10 @@ impl Runc {
             let mut file = File::from(memfd_create("process", MemfdFlags::empty())?);
             file.write_all(process.to_string().as_bytes())?;
             let described = format!("/proc/self/fd/{}", file.as_raw_fd());
-            Err(self.command().args(["exec", "--process", &described, &name(self.mark.as_bytes(), run)]).exec())
+            Err(self
+                .command()
+                .args(["exec", "--process", &described, &name(self.mark.as_bytes(), run)])
+                .exec())
         };
         let Err(error) = exec();
         format!("cannot start the probe: {error}")
@@ -76,7 +84,11 @@ impl Runc {
     pub fn forget_ended(&self, plan: &ContainerPlan) {
         let prefix = name(self.mark.as_bytes(), "");
         for entry in fs::read_dir(RECORDS).into_iter().flatten().flatten() {
-            let run = entry.file_name().to_string_lossy().strip_prefix(&prefix).and_then(|run| run.parse().ok());
+            let run = entry
+                .file_name()
+                .to_string_lossy()
+                .strip_prefix(&prefix)
+                .and_then(|run| run.parse().ok());
             if let Some(run) = run.filter(|run| !plan.work.join(changes_folder(*run)).exists()) {
                 forget(self.mark.as_bytes(), run);
             }
@@ -87,7 +99,10 @@ impl Runc {
     /// Only `PANDO_MARK` is set, so that a leftover runc can be found and killed.
     fn command(&self) -> Command {
         let mut command = Command::new(&self.program);
-        command.env_clear().env(MARK_VARIABLE, &self.mark).args(["--root", RECORDS]);
+        command
+            .env_clear()
+            .env(MARK_VARIABLE, &self.mark)
+            .args(["--root", RECORDS]);
         command
     }
 }
@@ -100,8 +115,9 @@ pub(crate) fn forget(mark: &[u8], run: u64) {
     let mut is_in_use = false;
     // If the node has no cgroups of its own, runc creates one in each hierarchy, below or beside that of its caller.
     for Membership { controllers, path } in memberships {
-        let hierarchies =
-            [controllers.trim_start_matches("name=")].into_iter().chain(controllers.is_empty().then_some("unified"));
+        let hierarchies = [controllers.trim_start_matches("name=")]
+            .into_iter()
+            .chain(controllers.is_empty().then_some("unified"));
         for hierarchy in hierarchies.map(|folder| Path::new("/sys/fs/cgroup").join(folder)) {
             for parent in path.ancestors() {
                 let removed = fs::remove_dir(hierarchy.join(parent).join(&name));
@@ -134,9 +150,10 @@ fn reason(status: ExitStatus) -> String {
     let mut entries = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
     let last = entries.rfind(|entry| entry["level"] != "warning").unwrap_or_default();
     match last["msg"].as_str() {
-        Some(why) => {
-            why.trim_start_matches("runc run failed: ").trim_start_matches("unable to start container process: ").into()
-        }
+        Some(why) => why
+            .trim_start_matches("runc run failed: ")
+            .trim_start_matches("unable to start container process: ")
+            .into(),
         None => format!("runc has ended with {status}"),
     }
 }

@@ -32,7 +32,10 @@ impl Membership {
         let mut fields = line.splitn(3, |byte| *byte == b':').skip(1);
         let controllers: String = String::from_utf8_lossy(fields.next()?).into_owned();
         let path: PathBuf = OsStr::from_bytes(fields.next()?).into();
-        Some(Self { controllers, path: path.strip_prefix("/").ok()?.to_owned() })
+        Some(Self {
+            controllers,
+            path: path.strip_prefix("/").ok()?.to_owned(),
+        })
     }
 }
 

@@ -12,10 +12,14 @@ pub fn ensure_no_mount_in(folder: &Path) -> io::Result<()> {
         resolved => resolved?,
     };
     let table: Vec<u8> = fs::read("/proc/self/mounts").map_err(|error| {
-        io::Error::other(format!("the node cannot read /proc/self/mounts to look for mounts in it: {error}"))
+        io::Error::other(format!(
+            "the node cannot read /proc/self/mounts to look for mounts in it: {error}"
+        ))
     })?;
     if lists_mount_in(&table, &folder) {
-        return Err(io::Error::other("another file system is mounted in it: unmount that first"));
+        return Err(io::Error::other(
+            "another file system is mounted in it: unmount that first",
+        ));
     }
     Ok(())
 }
@@ -32,9 +36,13 @@ fn unescaped(mut text: &[u8]) -> PathBuf {
     let mut bytes: Vec<u8> = Vec::new();
     loop {
         let (byte, rest) = match text {
-            [b'\\', high @ b'0'..=b'3', middle @ b'0'..=b'7', low @ b'0'..=b'7', rest @ ..] => {
-                ((high - b'0') * 64 + (middle - b'0') * 8 + (low - b'0'), rest)
-            }
+            [
+                b'\\',
+                high @ b'0'..=b'3',
+                middle @ b'0'..=b'7',
+                low @ b'0'..=b'7',
+                rest @ ..,
+            ] => ((high - b'0') * 64 + (middle - b'0') * 8 + (low - b'0'), rest),
             [byte, rest @ ..] => (*byte, rest),
             [] => return OsString::from_vec(bytes).into(),
         };
@@ -58,7 +66,12 @@ mod tests {
             (b"donn\xe9es", b"donn\xe9es"),
         ];
         for (name, listed) in names {
-            let table = [b"/dev/a / ext4 rw 0 0\n/dev/b /", listed, b"/work/db/disk ext4 rw 0 0\n"].concat();
+            let table = [
+                b"/dev/a / ext4 rw 0 0\n/dev/b /",
+                listed,
+                b"/work/db/disk ext4 rw 0 0\n",
+            ]
+            .concat();
             let data = Path::new("/").join(OsString::from_vec(name.into()));
             let found = ["work/db", "work/db/disk", "work/d"].map(|child| lists_mount_in(&table, &data.join(child)));
             assert_eq!(found, [true, true, false], "{data:?}");

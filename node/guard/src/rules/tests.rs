@@ -11,7 +11,10 @@ fn at(milliseconds: u64) -> BootTime {
 }
 
 fn run(number: u64) -> RunId {
-    RunId { incarnation: Incarnation(number), probe: 0 }
+    RunId {
+        incarnation: Incarnation(number),
+        probe: 0,
+    }
 }
 
 fn order(number: u64, session: SessionId) -> StartOrder {
@@ -32,13 +35,19 @@ fn start(number: u64, session: SessionId) -> GuardInput {
 }
 
 fn renew(session: SessionId, kill_at: u64) -> GuardInput {
-    let renewal =
-        Renewal { sent: at(kill_at.saturating_sub(1850)), beat: Duration::from_millis(200), kill_at: at(kill_at) };
+    let renewal = Renewal {
+        sent: at(kill_at.saturating_sub(1850)),
+        beat: Duration::from_millis(200),
+        kill_at: at(kill_at),
+    };
     GuardInput::Node(ToGuard::Renew { session, renewal })
 }
 
 fn ended(number: u64, how: EndedHow, killed: bool) -> FromGuard {
-    FromGuard::Ended { run: run(number), ending: RunEnding::without_details(how, killed) }
+    FromGuard::Ended {
+        run: run(number),
+        ending: RunEnding::without_details(how, killed),
+    }
 }
 
 fn final_report(number: u64) -> GuardInput {
@@ -50,12 +59,18 @@ fn final_report(number: u64) -> GuardInput {
 fn guarded() -> GuardRules {
     let mut rules = GuardRules::default();
     rules.step(at(0), renew(SESSION, 1000));
-    assert_eq!(rules.step(at(0), start(1, SESSION)), [GuardAction::Fork(order(1, SESSION))]);
+    assert_eq!(
+        rules.step(at(0), start(1, SESSION)),
+        [GuardAction::Fork(order(1, SESSION))]
+    );
     rules
 }
 
 fn refused(number: u64) -> [GuardAction; 2] {
-    [GuardAction::Refuse(run(number)), GuardAction::NotifyNode(FromGuard::NotStarted { run: run(number) })]
+    [
+        GuardAction::Refuse(run(number)),
+        GuardAction::NotifyNode(FromGuard::NotStarted { run: run(number) }),
+    ]
 }
 
 #[test]
@@ -65,8 +80,15 @@ fn nothing_starts_without_a_session_or_for_one_that_is_not_the_newest() {
     rules.step(at(0), renew(SESSION, 1000));
     rules.step(at(0), renew(SessionId(4), 1000));
     assert_eq!(rules.step(at(0), start(2, SESSION)), refused(2));
-    assert_eq!(rules.step(at(0), start(3, SessionId(4))), [GuardAction::Fork(order(3, SessionId(4)))]);
-    assert_eq!(rules.step(at(0), start(3, SessionId(4))), refused(3), "a run starts once");
+    assert_eq!(
+        rules.step(at(0), start(3, SessionId(4))),
+        [GuardAction::Fork(order(3, SessionId(4)))]
+    );
+    assert_eq!(
+        rules.step(at(0), start(3, SessionId(4))),
+        refused(3),
+        "a run starts once"
+    );
 }
 
 #[test]
@@ -83,7 +105,10 @@ fn a_renewal_that_comes_at_the_kill_time_is_too_late() {
     let actions = rules.step(at(1000), renew(SESSION, 9000));
     assert_eq!(
         actions,
-        [GuardAction::NotifyNode(FromGuard::Fenced { session: SESSION }), GuardAction::Order(run(1), ToReaper::Kill)]
+        [
+            GuardAction::NotifyNode(FromGuard::Fenced { session: SESSION }),
+            GuardAction::Order(run(1), ToReaper::Kill)
+        ]
     );
     assert_eq!(rules.step(at(1000), start(2, SESSION)), refused(2));
     let actions = rules.step(at(1001), final_report(1));
@@ -94,15 +119,25 @@ fn a_renewal_that_comes_at_the_kill_time_is_too_late() {
             GuardAction::NotifyNode(FromGuard::Gone { session: SESSION })
         ]
     );
-    assert_eq!(rules.step(at(1002), renew(SESSION, 9000)), [], "what is over stays over");
+    assert_eq!(
+        rules.step(at(1002), renew(SESSION, 9000)),
+        [],
+        "what is over stays over"
+    );
     assert_eq!(rules.step(at(1002), start(2, SESSION)), refused(2));
 }
 
 #[test]
 fn a_renewal_that_was_overtaken_takes_nothing_back() {
     let mut rules = guarded();
-    let renewed = FromGuard::Renewed { session: SESSION, kill_at: at(1000) };
-    assert_eq!(rules.step(at(1), renew(SESSION, 500)), [GuardAction::NotifyNode(renewed)]);
+    let renewed = FromGuard::Renewed {
+        session: SESSION,
+        kill_at: at(1000),
+    };
+    assert_eq!(
+        rules.step(at(1), renew(SESSION, 500)),
+        [GuardAction::NotifyNode(renewed)]
+    );
     assert_eq!(rules.next_deadline(), Some(at(1000)));
     assert_eq!(rules.step(at(999), GuardInput::Tick), []);
 }
@@ -114,42 +149,75 @@ fn a_reaper_that_does_not_obey_is_killed_and_its_run_counts_as_killed() {
     assert_eq!(rules.step(at(10), kill), [GuardAction::Order(run(1), ToReaper::Kill)]);
     let deadline = at(10).plus(REAPER_KILL_TIMEOUT);
     assert_eq!(rules.next_deadline(), Some(deadline));
-    assert_eq!(rules.step(deadline, GuardInput::Tick), [GuardAction::KillReaper(run(1))]);
-    assert_eq!(rules.step(deadline, GuardInput::ReaperGone(run(1))), [GuardAction::EndOrphans]);
+    assert_eq!(
+        rules.step(deadline, GuardInput::Tick),
+        [GuardAction::KillReaper(run(1))]
+    );
+    assert_eq!(
+        rules.step(deadline, GuardInput::ReaperGone(run(1))),
+        [GuardAction::EndOrphans]
+    );
     let actions = rules.step(deadline, GuardInput::OrphansGone);
-    assert_eq!(actions, [GuardAction::NotifyNode(ended(1, EndedHow::Signal(Signal::KILL), true))]);
+    assert_eq!(
+        actions,
+        [GuardAction::NotifyNode(ended(1, EndedHow::Signal(Signal::KILL), true))]
+    );
 }
 
 #[test]
 fn a_stop_ends_after_its_grace_also_where_the_program_never_began_to_run() {
     let stop = || {
-        GuardInput::Node(ToGuard::Stop { run: run(1), signal: Signal::TERM, grace: Some(Duration::from_millis(50)) })
+        GuardInput::Node(ToGuard::Stop {
+            run: run(1),
+            signal: Signal::TERM,
+            grace: Some(Duration::from_millis(50)),
+        })
     };
     let mut hangs = guarded();
     hangs.step(at(10), stop());
     assert_eq!(hangs.next_deadline(), Some(at(60)));
-    assert_eq!(hangs.step(at(60), GuardInput::Tick), [GuardAction::Order(run(1), ToReaper::Kill)]);
+    assert_eq!(
+        hangs.step(at(60), GuardInput::Tick),
+        [GuardAction::Order(run(1), ToReaper::Kill)]
+    );
     let mut runs = guarded();
     runs.step(at(10), stop());
     runs.step(at(11), GuardInput::Reaper(run(1), FromReaper::Started { pid: 7 }));
-    assert_eq!(runs.step(at(60), GuardInput::Tick), [], "its reaper has heard of it and counts");
+    assert_eq!(
+        runs.step(at(60), GuardInput::Tick),
+        [],
+        "its reaper has heard of it and counts"
+    );
 }
 
 #[test]
 fn a_reaper_that_is_gone_without_a_final_report_is_lost_once_its_orphans_are_gone() {
     let mut rules = guarded();
-    assert_eq!(rules.step(at(10), GuardInput::ReaperGone(run(1))), [GuardAction::EndOrphans]);
+    assert_eq!(
+        rules.step(at(10), GuardInput::ReaperGone(run(1))),
+        [GuardAction::EndOrphans]
+    );
     let actions = rules.step(at(11), GuardInput::OrphansGone);
-    assert_eq!(actions, [GuardAction::NotifyNode(ended(1, EndedHow::ReaperLost, false))]);
+    assert_eq!(
+        actions,
+        [GuardAction::NotifyNode(ended(1, EndedHow::ReaperLost, false))]
+    );
     let mut rules = guarded();
     rules.step(at(10), final_report(1));
-    assert_eq!(rules.step(at(10), GuardInput::ReaperGone(run(1))), [], "after its last word it may go");
+    assert_eq!(
+        rules.step(at(10), GuardInput::ReaperGone(run(1))),
+        [],
+        "after its last word it may go"
+    );
 }
 
 #[test]
 fn the_death_of_the_node_is_reported_when_the_last_run_is_gone() {
     let mut rules = guarded();
-    assert_eq!(rules.step(at(10), GuardInput::NodeGone), [GuardAction::Order(run(1), ToReaper::Kill)]);
+    assert_eq!(
+        rules.step(at(10), GuardInput::NodeGone),
+        [GuardAction::Order(run(1), ToReaper::Kill)]
+    );
     let actions = rules.step(at(11), final_report(1));
     assert_eq!(actions.last(), Some(&GuardAction::End(vec![SESSION])));
     assert_eq!(rules.step(at(12), GuardInput::Tick), [], "once");
@@ -161,7 +229,10 @@ fn a_node_that_left_or_ended_its_session_gets_no_obituary() {
     rules.step(at(10), GuardInput::Node(ToGuard::Leave));
     assert_eq!(rules.step(at(10), start(2, SESSION)), refused(2));
     rules.step(at(11), GuardInput::NodeGone);
-    assert_eq!(rules.step(at(12), final_report(1)).last(), Some(&GuardAction::End(vec![])));
+    assert_eq!(
+        rules.step(at(12), final_report(1)).last(),
+        Some(&GuardAction::End(vec![]))
+    );
 
     let mut rules = guarded();
     let over = GuardInput::Node(ToGuard::EndSession { session: SESSION });
@@ -175,19 +246,28 @@ fn a_fenced_session_is_still_named_since_the_cluster_may_wait_for_its_lease() {
     let mut rules = guarded();
     rules.step(at(1000), GuardInput::Tick);
     rules.step(at(1001), final_report(1));
-    assert_eq!(rules.step(at(1002), GuardInput::NodeGone), [GuardAction::End(vec![SESSION])]);
+    assert_eq!(
+        rules.step(at(1002), GuardInput::NodeGone),
+        [GuardAction::End(vec![SESSION])]
+    );
 }
 
 /// A guard with two runs under [`SESSION`], which expires at 1000 ms. Only run 2 survives a disconnect.
 fn with_survivor() -> GuardRules {
     let mut rules = guarded();
     let order = surviving(2);
-    assert_eq!(rules.step(at(0), GuardInput::Node(ToGuard::Start(order.clone()))), [GuardAction::Fork(order)]);
+    assert_eq!(
+        rules.step(at(0), GuardInput::Node(ToGuard::Start(order.clone()))),
+        [GuardAction::Fork(order)]
+    );
     rules
 }
 
 fn surviving(number: u64) -> StartOrder {
-    StartOrder { outlives: Outlives::Always, ..order(number, SESSION) }
+    StartOrder {
+        outlives: Outlives::Always,
+        ..order(number, SESSION)
+    }
 }
 
 #[test]
@@ -201,12 +281,33 @@ fn a_surviving_run_outlives_its_session_and_ends_by_an_order_of_its_own() {
         };
         let actions = rules.step(at(now), event);
         assert_eq!(actions.last(), Some(&GuardAction::Order(run(1), ToReaper::Kill)));
-        assert!(!actions.contains(&GuardAction::Order(run(2), ToReaper::Kill)), "{actions:?}");
+        assert!(
+            !actions.contains(&GuardAction::Order(run(2), ToReaper::Kill)),
+            "{actions:?}"
+        );
         let gone = GuardAction::NotifyNode(FromGuard::Gone { session: SESSION });
-        assert_eq!(rules.step(at(now), final_report(1)).last(), Some(&gone), "nothing else is left");
-        assert_eq!(rules.step(at(now), start(3, SESSION)), refused(3), "what is over stays over");
-        let stop = ToGuard::Stop { run: run(2), signal: Signal::TERM, grace: None };
-        let ordered = GuardAction::Order(run(2), ToReaper::Stop { signal: Signal::TERM, grace: None });
+        assert_eq!(
+            rules.step(at(now), final_report(1)).last(),
+            Some(&gone),
+            "nothing else is left"
+        );
+        assert_eq!(
+            rules.step(at(now), start(3, SESSION)),
+            refused(3),
+            "what is over stays over"
+        );
+        let stop = ToGuard::Stop {
+            run: run(2),
+            signal: Signal::TERM,
+            grace: None,
+        };
+        let ordered = GuardAction::Order(
+            run(2),
+            ToReaper::Stop {
+                signal: Signal::TERM,
+                grace: None,
+            },
+        );
         assert_eq!(rules.step(at(60_000), GuardInput::Node(stop)), [ordered]);
         let ended = GuardAction::NotifyNode(ended(2, EndedHow::Code(0), false));
         assert_eq!(rules.step(at(60_001), final_report(2)), [ended]);
@@ -217,9 +318,14 @@ fn a_surviving_run_outlives_its_session_and_ends_by_an_order_of_its_own() {
 fn a_probe_of_a_surviving_run_starts_after_its_session_while_the_child_runs() {
     let mut rules = with_survivor();
     rules.step(at(1000), GuardInput::Tick);
-    let probe = |number, probe| StartOrder { run: RunId { probe, ..run(number) }, ..surviving(number) };
+    let probe = |number, probe| StartOrder {
+        run: RunId { probe, ..run(number) },
+        ..surviving(number)
+    };
     let starts = |rules: &mut GuardRules, order: StartOrder| {
-        rules.step(at(1010), GuardInput::Node(ToGuard::Start(order.clone()))).contains(&GuardAction::Fork(order))
+        rules
+            .step(at(1010), GuardInput::Node(ToGuard::Start(order.clone())))
+            .contains(&GuardAction::Fork(order))
     };
     assert!(starts(&mut rules, probe(2, 1)));
     assert!(!starts(&mut rules, probe(1, 1)), "run 1 is not kept");
@@ -233,18 +339,34 @@ fn the_death_of_the_node_kills_surviving_runs_and_names_every_session_they_may_b
     rules.step(at(1000), GuardInput::Tick);
     rules.step(at(1001), final_report(1));
     rules.step(at(1002), renew(SessionId(5), 3000));
-    rules.step(at(1003), GuardInput::Node(ToGuard::EndSession { session: SessionId(5) }));
-    assert_eq!(rules.step(at(2000), GuardInput::NodeGone), [GuardAction::Order(run(2), ToReaper::Kill)]);
+    rules.step(
+        at(1003),
+        GuardInput::Node(ToGuard::EndSession { session: SessionId(5) }),
+    );
+    assert_eq!(
+        rules.step(at(2000), GuardInput::NodeGone),
+        [GuardAction::Order(run(2), ToReaper::Kill)]
+    );
     let end = GuardAction::End(vec![SessionId(5), SESSION]);
-    assert_eq!(rules.step(at(2001), final_report(2)).last(), Some(&end), "the newest first");
+    assert_eq!(
+        rules.step(at(2001), final_report(2)).last(),
+        Some(&end),
+        "the newest first"
+    );
 }
 
-const LIMIT: StopLimit =
-    StopLimit { after: Duration::from_secs(30), signal: Signal::TERM, grace: Duration::from_secs(5) };
+const LIMIT: StopLimit = StopLimit {
+    after: Duration::from_secs(30),
+    signal: Signal::TERM,
+    grace: Duration::from_secs(5),
+};
 const NEXT: SessionId = SessionId(4);
 
 fn limited(limit: StopLimit) -> StartOrder {
-    StartOrder { outlives: Outlives::Until(limit), ..order(1, SESSION) }
+    StartOrder {
+        outlives: Outlives::Until(limit),
+        ..order(1, SESSION)
+    }
 }
 
 /// A guard whose run 1 has `limit` as its `stop_after` setting. The lease of 2 s was last renewed at 1000 ms.
@@ -256,27 +378,63 @@ fn with_limit(limit: StopLimit) -> GuardRules {
 }
 
 fn overdue() -> [GuardAction; 2] {
-    let stop = ToReaper::Stop { signal: Signal::TERM, grace: Some(LIMIT.grace) };
-    [GuardAction::NotifyNode(FromGuard::Overdue { run: run(1) }), GuardAction::Order(run(1), stop)]
+    let stop = ToReaper::Stop {
+        signal: Signal::TERM,
+        grace: Some(LIMIT.grace),
+    };
+    [
+        GuardAction::NotifyNode(FromGuard::Overdue { run: run(1) }),
+        GuardAction::Order(run(1), stop),
+    ]
 }
 
 fn adopt() -> GuardInput {
-    GuardInput::Node(ToGuard::Limit { run: run(1), session: NEXT, limit: LIMIT })
+    GuardInput::Node(ToGuard::Limit {
+        run: run(1),
+        session: NEXT,
+        limit: LIMIT,
+    })
 }
 
 #[test]
 fn a_limit_counts_from_the_last_renewal_and_nothing_postpones_the_kill_after_it() {
     let mut rules = with_limit(LIMIT);
-    let gone = [FromGuard::Fenced { session: SESSION }, FromGuard::Gone { session: SESSION }];
-    assert_eq!(rules.step(at(2850), GuardInput::Tick), gone.map(GuardAction::NotifyNode));
+    let gone = [
+        FromGuard::Fenced { session: SESSION },
+        FromGuard::Gone { session: SESSION },
+    ];
+    assert_eq!(
+        rules.step(at(2850), GuardInput::Tick),
+        gone.map(GuardAction::NotifyNode)
+    );
     assert_eq!(rules.next_deadline(), Some(at(31_000)));
-    assert_eq!(rules.step(at(32_000), GuardInput::Tick), overdue(), "the guard wakes up late");
+    assert_eq!(
+        rules.step(at(32_000), GuardInput::Tick),
+        overdue(),
+        "the guard wakes up late"
+    );
     rules.step(at(33_000), renew(NEXT, 90_000));
     rules.step(at(33_000), adopt());
-    rules.step(at(33_000), GuardInput::Node(ToGuard::Extend { run: run(1), time: Duration::from_secs(60) }));
-    rules.step(at(33_000), GuardInput::Node(ToGuard::Stop { run: run(1), signal: Signal::TERM, grace: None }));
+    rules.step(
+        at(33_000),
+        GuardInput::Node(ToGuard::Extend {
+            run: run(1),
+            time: Duration::from_secs(60),
+        }),
+    );
+    rules.step(
+        at(33_000),
+        GuardInput::Node(ToGuard::Stop {
+            run: run(1),
+            signal: Signal::TERM,
+            grace: None,
+        }),
+    );
     assert_eq!(rules.next_deadline(), Some(at(36_000)));
-    assert_eq!(rules.step(at(36_000), GuardInput::Tick), [GuardAction::Order(run(1), ToReaper::Kill)]);
+    assert_eq!(
+        rules.step(at(36_000), GuardInput::Tick),
+        [GuardAction::Order(run(1), ToReaper::Kill)]
+    );
     rules.step(at(36_001), final_report(1));
     assert!(rules.deadlines.is_empty() && rules.sessions.len() == 1 && rules.surviving_runs == 0);
 }
@@ -291,14 +449,20 @@ fn a_new_session_extends_a_limited_run_only_once_it_has_adopted_it() {
         }
         rules.step(at(21_000), renew(NEXT, 22_850));
         rules.step(at(22_850), GuardInput::Tick);
-        assert_eq!(rules.next_deadline(), Some(at(if is_adopted { 51_000 } else { 31_000 })));
+        assert_eq!(
+            rules.next_deadline(),
+            Some(at(if is_adopted { 51_000 } else { 31_000 }))
+        );
     }
 }
 
 #[test]
 fn a_limit_may_be_shorter_than_the_lease_but_not_than_two_beats() {
     for (after, due) in [(1_000, 2_000), (1, 1_400)] {
-        let mut rules = with_limit(StopLimit { after: Duration::from_millis(after), ..LIMIT });
+        let mut rules = with_limit(StopLimit {
+            after: Duration::from_millis(after),
+            ..LIMIT
+        });
         assert_eq!(rules.next_deadline(), Some(at(due)));
         assert_eq!(rules.step(at(due), GuardInput::Tick), overdue());
     }
@@ -308,8 +472,14 @@ fn a_limit_may_be_shorter_than_the_lease_but_not_than_two_beats() {
 fn only_a_run_that_may_run_twice_starts_without_a_session() {
     let mut rules = with_limit(LIMIT);
     rules.step(at(3000), final_report(1));
-    assert_eq!(rules.step(at(3000), GuardInput::Node(ToGuard::Start(limited(LIMIT)))), refused(1));
-    let again = StartOrder { outlives: Outlives::AndRestarts, ..order(2, SESSION) };
+    assert_eq!(
+        rules.step(at(3000), GuardInput::Node(ToGuard::Start(limited(LIMIT)))),
+        refused(1)
+    );
+    let again = StartOrder {
+        outlives: Outlives::AndRestarts,
+        ..order(2, SESSION)
+    };
     for _ in 0..2 {
         let actions = rules.step(at(3000), GuardInput::Node(ToGuard::Start(again.clone())));
         assert_eq!(actions, [GuardAction::Fork(again.clone())]);
@@ -321,8 +491,18 @@ fn only_a_run_that_may_run_twice_starts_without_a_session() {
 fn a_longer_lease_does_not_postpone_a_limit_and_a_renewal_within_it_does() {
     let mut rules = with_limit(LIMIT);
     for sent in [2_000, 3_000] {
-        let renewal = Renewal { sent: at(sent), beat: Duration::from_millis(200), kill_at: at(61_850) };
-        rules.step(at(sent), GuardInput::Node(ToGuard::Renew { session: SESSION, renewal }));
+        let renewal = Renewal {
+            sent: at(sent),
+            beat: Duration::from_millis(200),
+            kill_at: at(61_850),
+        };
+        rules.step(
+            at(sent),
+            GuardInput::Node(ToGuard::Renew {
+                session: SESSION,
+                renewal,
+            }),
+        );
         assert_eq!(rules.next_deadline(), Some(at(sent).plus(LIMIT.after)));
     }
 }

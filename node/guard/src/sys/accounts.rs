@@ -28,7 +28,12 @@ pub fn user(name: &str) -> Option<UserEntry> {
     })?;
     // SAFETY: each non-null string pointer of the entry points to a C string in the buffer, which still exists.
     let copy = |text: *mut c_char| (!text.is_null()).then(|| unsafe { CStr::from_ptr(text) }.to_owned());
-    Some(UserEntry { name: copy(entry.pw_name)?, uid: entry.pw_uid, gid: entry.pw_gid, home: copy(entry.pw_dir)? })
+    Some(UserEntry {
+        name: copy(entry.pw_name)?,
+        uid: entry.pw_uid,
+        gid: entry.pw_gid,
+        home: copy(entry.pw_dir)?,
+    })
 }
 
 /// The id of the group with this name.

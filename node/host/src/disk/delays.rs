@@ -47,7 +47,11 @@ impl Delays {
         operations.begun += 1;
         let number = operations.begun;
         operations.running.insert(number, Instant::now());
-        DiskOperation { delays: self.clone(), number, is_sync: false }
+        DiskOperation {
+            delays: self.clone(),
+            number,
+            is_sync: false,
+        }
     }
 
     pub(super) fn begin_sync(&self) -> DiskOperation {
@@ -65,18 +69,31 @@ impl Delays {
         let mut operations = self.lock();
         operations.forget_old();
         let running = operations.running.first_key_value().map(|(_, began)| began.elapsed());
-        running.max(operations.finished.front().map(|(_, took)| *took)).unwrap_or_default()
+        running
+            .max(operations.finished.front().map(|(_, took)| *took))
+            .unwrap_or_default()
     }
 
     pub(super) fn longest_running(&self) -> Duration {
-        self.lock().running.first_key_value().map_or(Duration::ZERO, |(_, began)| began.elapsed())
+        self.lock()
+            .running
+            .first_key_value()
+            .map_or(Duration::ZERO, |(_, began)| began.elapsed())
     }
 
     pub(super) fn slowness(&self) -> Option<Duration> {
         let stall = Some(self.longest()).filter(|longest| *longest >= STALL);
         let syncs = &self.lock().slow_syncs;
-        let is_recent = syncs.back().is_some_and(|(ended, _)| ended.elapsed() <= SYNCS_REMEMBERED_FOR);
-        stall.max(syncs.iter().map(|(_, took)| *took).max().filter(|_| is_recent && syncs.len() == SYNCS_IN_A_ROW))
+        let is_recent = syncs
+            .back()
+            .is_some_and(|(ended, _)| ended.elapsed() <= SYNCS_REMEMBERED_FOR);
+        stall.max(
+            syncs
+                .iter()
+                .map(|(_, took)| *took)
+                .max()
+                .filter(|_| is_recent && syncs.len() == SYNCS_IN_A_ROW),
+        )
     }
 
     fn lock(&self) -> MutexGuard<'_, Operations> {
@@ -86,15 +103,25 @@ impl Delays {
 
 impl Operations {
     fn forget_old(&mut self) {
-        while self.finished.pop_front_if(|(ended, _)| ended.elapsed() > REMEMBERED_FOR).is_some() {}
+        while self
+            .finished
+            .pop_front_if(|(ended, _)| ended.elapsed() > REMEMBERED_FOR)
+            .is_some()
+        {}
     }
 }
 
 impl Drop for DiskOperation {
     fn drop(&mut self) {
         let mut operations = self.delays.lock();
-        let Some(took) = operations.running.remove(&self.number).map(|began| began.elapsed()) else { return };
-        while operations.finished.pop_back_if(|(_, earlier)| *earlier <= took).is_some() {}
+        let Some(took) = operations.running.remove(&self.number).map(|began| began.elapsed()) else {
+            return;
+        };
+        while operations
+            .finished
+            .pop_back_if(|(_, earlier)| *earlier <= took)
+            .is_some()
+        {}
         operations.finished.push_back((Instant::now(), took));
         operations.forget_old();
         if self.is_sync {

@@ -1,5 +1,8 @@
 //! Creates and syncs folders, so that they survive a power failure.
-#![expect(clippy::disallowed_methods, reason = "at the start of a node, and for snapshots on the disk threads")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "at the start of a node, and for snapshots on the disk threads"
+)]
 
 use std::fs::{DirBuilder, File};
 use std::io;
@@ -26,5 +29,8 @@ pub fn sync(folder: &Path) -> io::Result<()> {
 }
 
 fn above(folder: &Path) -> &Path {
-    folder.parent().filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new("."))
+    folder
+        .parent()
+        .filter(|above| !above.as_os_str().is_empty())
+        .unwrap_or(Path::new("."))
 }

@@ -27,7 +27,10 @@ impl Reserve {
 
     /// Creates the missing pieces in this data folder, as far as they leave the margin free.
     pub fn fill(self, data: &Path) -> io::Result<()> {
-        for piece in self.pieces(data).filter(|piece| !piece.metadata().is_ok_and(|found| found.len() > 0)) {
+        for piece in self
+            .pieces(data)
+            .filter(|piece| !piece.metadata().is_ok_and(|found| found.len() > 0))
+        {
             let Some(space) = DiskSpace::of_folder(data) else { break };
             let bytes = match self {
                 Self::Log => (space.size / 160).min(4 << 20),

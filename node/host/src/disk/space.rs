@@ -66,7 +66,10 @@ impl DiskSpace {
     /// The space after a write of this many bytes.
     #[must_use]
     pub fn after(self, bytes: u64) -> Self {
-        Self { free: self.free.saturating_sub(bytes), ..self }
+        Self {
+            free: self.free.saturating_sub(bytes),
+            ..self
+        }
     }
 
     /// Whether this percentage of the margin is free, both in bytes and in inodes.
@@ -94,7 +97,11 @@ impl DiskSpace {
         }
         let part = if before == Fullness::Roomy { 10 } else { 9 };
         let is_short = self.free < self.size / part || self.free_inodes < self.inodes / part;
-        if is_short { Fullness::NearlyFull } else { Fullness::Roomy }
+        if is_short {
+            Fullness::NearlyFull
+        } else {
+            Fullness::Roomy
+        }
     }
 }
 
@@ -117,12 +124,35 @@ mod tests {
 
     #[test]
     fn a_level_ends_only_well_above_its_beginning_for_bytes_and_for_inodes() {
-        let steps =
-            [(100, Roomy), (99, NearlyFull), (50, NearlyFull), (49, Full), (99, Full), (105, NearlyFull), (111, Roomy)];
+        let steps = [
+            (100, Roomy),
+            (99, NearlyFull),
+            (50, NearlyFull),
+            (49, Full),
+            (99, Full),
+            (105, NearlyFull),
+            (111, Roomy),
+        ];
         let mut level = Roomy;
         for (free, expected) in steps {
-            assert_eq!(DiskSpace { free, size: 1_000, free_inodes: 0, inodes: 0 }.fullness(level), expected, "{free}");
-            level = DiskSpace { free: 1_000, size: 1_000, free_inodes: free, inodes: 1_000 }.fullness(level);
+            assert_eq!(
+                DiskSpace {
+                    free,
+                    size: 1_000,
+                    free_inodes: 0,
+                    inodes: 0
+                }
+                .fullness(level),
+                expected,
+                "{free}"
+            );
+            level = DiskSpace {
+                free: 1_000,
+                size: 1_000,
+                free_inodes: free,
+                inodes: 1_000,
+            }
+            .fullness(level);
             assert_eq!(level, expected, "{free}");
         }
     }

@@ -23,7 +23,11 @@ impl Capacity {
         // Specs, and small messages with ids and headers, take several times their weight. So the state may grow only
         // by a quarter of what the process has to spare, and has to shrink if it has nothing.
         let now = (weight + memory.usable / 16 * 3).saturating_sub(memory.used / 4);
-        Self { planned, now: planned.min(now), limit: memory.to_string() }
+        Self {
+            planned,
+            now: planned.min(now),
+            limit: memory.to_string(),
+        }
     }
 }
 
@@ -37,7 +41,15 @@ mod tests {
     #[test]
     fn the_state_gets_a_third_of_the_limit_and_stops_growing_if_the_process_is_nearly_full() {
         let at = |used: u64, weight: u64| {
-            Capacity::of(MemoryReading { usable: 1_024 << 20, used: used << 20, source: "" }, weight << 20).now >> 20
+            Capacity::of(
+                MemoryReading {
+                    usable: 1_024 << 20,
+                    used: used << 20,
+                    source: "",
+                },
+                weight << 20,
+            )
+            .now >> 20
         };
         assert_eq!(at(400, 300), 320);
         assert_eq!(at(768, 100), 100);

@@ -29,7 +29,11 @@ impl fmt::Display for MemoryReading {
 /// Reads all limits and returns the tightest. A limit that cannot be read is ignored.
 pub fn read(flag: Option<u64>) -> MemoryReading {
     if crate::simulated::simulator().is_some() {
-        return MemoryReading { usable: flag.unwrap_or(UNLIMITED), used: 0, source: "the simulator" };
+        return MemoryReading {
+            usable: flag.unwrap_or(UNLIMITED),
+            used: 0,
+            source: "the simulator",
+        };
     }
     let text = |file: &str| String::from_utf8_lossy(&fs::read(file).unwrap_or_default()).into_owned();
     let status = text("/proc/self/status");
@@ -38,10 +42,21 @@ pub fn read(flag: Option<u64>) -> MemoryReading {
     let stacks = own("Threads:") * STACK;
     let program = own("VmSize:").saturating_sub(own("VmData:")) << 10;
     // The allocator takes address space in large steps, and leaves gaps in it.
-    let ulimit = |resource, taken| getrlimit(resource).current.map(|limit| limit.saturating_sub(taken) / 4 * 3);
+    let ulimit = |resource, taken| {
+        getrlimit(resource)
+            .current
+            .map(|limit| limit.saturating_sub(taken) / 4 * 3)
+    };
     let limits = [
         (flag, "--memory-limit"),
-        (of_cgroups(&Membership::own().unwrap_or_default(), Path::new("/sys/fs/cgroup"), used), "its cgroup"),
+        (
+            of_cgroups(
+                &Membership::own().unwrap_or_default(),
+                Path::new("/sys/fs/cgroup"),
+                used,
+            ),
+            "its cgroup",
+        ),
         (ulimit(Resource::As, program + stacks), "ulimit -v"),
         (ulimit(Resource::Data, stacks), "ulimit -d"),
         (
@@ -49,7 +64,10 @@ pub fn read(flag: Option<u64>) -> MemoryReading {
             "the free memory of its machine",
         ),
     ];
-    let tightest = limits.into_iter().filter_map(|(limit, source)| Some((limit?, source))).min();
+    let tightest = limits
+        .into_iter()
+        .filter_map(|(limit, source)| Some((limit?, source)))
+        .min();
     let (usable, source) = tightest.unwrap_or((UNLIMITED, "nothing"));
     MemoryReading { usable, used, source }
 }
@@ -63,7 +81,9 @@ fn of_cgroups(memberships: &[Membership], root: &Path, own: u64) -> Option<u64> 
             _ if controllers.split(',').any(|name| name == "memory") => (root.join(controllers), &VERSION_1),
             _ => return None,
         };
-        path.ancestors().filter_map(|group| files.left_to(own, &top.join(group))).min()
+        path.ancestors()
+            .filter_map(|group| files.left_to(own, &top.join(group)))
+            .min()
     };
     memberships.iter().filter_map(of_hierarchy).min()
 }
@@ -76,8 +96,10 @@ struct CgroupFiles {
 
 impl CgroupFiles {
     fn left_to(&self, own: u64, folder: &Path) -> Option<u64> {
-        let limits =
-            self.limits.iter().filter_map(|file| read_to_string(folder.join(file)).ok()?.trim().parse::<u64>().ok());
+        let limits = self
+            .limits
+            .iter()
+            .filter_map(|file| read_to_string(folder.join(file)).ok()?.trim().parse::<u64>().ok());
         let limit = limits.min().filter(|limit| *limit < UNLIMITED)?;
         let stat = read_to_string(folder.join("memory.stat")).unwrap_or_default();
         let taken: u64 = self.taken.iter().filter_map(|key| number(&stat, key)).sum();
@@ -93,9 +115,15 @@ fn number(text: &str, key: &str) -> Option<u64> {
     })
 }
 
-const VERSION_1: CgroupFiles = CgroupFiles { limits: &["memory.limit_in_bytes"], taken: ["total_rss", "total_shmem"] };
+const VERSION_1: CgroupFiles = CgroupFiles {
+    limits: &["memory.limit_in_bytes"],
+    taken: ["total_rss", "total_shmem"],
+};
 /// Above `memory.high` the kernel slows a process down so much that it would lose its lease.
-const VERSION_2: CgroupFiles = CgroupFiles { limits: &["memory.max", "memory.high"], taken: ["anon", "shmem"] };
+const VERSION_2: CgroupFiles = CgroupFiles {
+    limits: &["memory.max", "memory.high"],
+    taken: ["anon", "shmem"],
+};
 /// The address space of a thread's stack.
 const STACK: u64 = 2 << 20;
 const UNLIMITED: u64 = 1 << 56;
@@ -130,7 +158,16 @@ mod tests {
     #[test]
     fn a_container_with_cgroup_v1_finds_its_limit_in_the_top_folder() {
         let memberships = "5:cpu:/docker/1\n4:memory:/docker/1\n0::/\n";
-        assert_eq!(left(memberships, &[("memory/memory.limit_in_bytes", "1000\n")]), Some(1000));
-        assert_eq!(left(memberships, &[("memory/memory.limit_in_bytes", "9223372036854771712\n")]), None);
+        assert_eq!(
+            left(memberships, &[("memory/memory.limit_in_bytes", "1000\n")]),
+            Some(1000)
+        );
+        assert_eq!(
+            left(
+                memberships,
+                &[("memory/memory.limit_in_bytes", "9223372036854771712\n")]
+            ),
+            None
+        );
     }
 }

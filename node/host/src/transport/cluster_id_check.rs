@@ -124,7 +124,10 @@ impl ClusterIdCheck {
     /// The recently refused nodes of other clusters, each with such a message.
     pub fn foreign_nodes(&self) -> Vec<(NodeName, String)> {
         let others = self.others();
-        let recent = others.foreign.iter().filter(|(_, node)| node.last_seen.elapsed() < FOREIGN_NODE_EXPIRY);
+        let recent = others
+            .foreign
+            .iter()
+            .filter(|(_, node)| node.last_seen.elapsed() < FOREIGN_NODE_EXPIRY);
         recent.map(|(name, node)| (name.clone(), node.why.clone())).collect()
     }
 
@@ -159,7 +162,11 @@ impl ClusterIdCheck {
     /// Waits until another cluster claims this node, and returns the reason.
     pub async fn superseded(&self) -> String {
         let mut superseded = self.0.superseded.subscribe();
-        let why = superseded.wait_for(Option::is_some).await.ok().and_then(|why| why.clone());
+        let why = superseded
+            .wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|why| why.clone());
         why.unwrap_or_default()
     }
 
@@ -167,7 +174,12 @@ impl ClusterIdCheck {
     pub(super) fn addresses(&self, node: &NodeName, stored: &str) -> Vec<String> {
         let others = self.others();
         let mut addresses = vec![stored.to_owned()];
-        for address in others.advertised.get(node).into_iter().chain(others.configured.get(node)) {
+        for address in others
+            .advertised
+            .get(node)
+            .into_iter()
+            .chain(others.configured.get(node))
+        {
             if !addresses.contains(address) {
                 addresses.push(address.clone());
             }
@@ -216,9 +228,14 @@ impl ClusterIdCheck {
         let mut others = self.others();
         others.foreign.retain(|_, node| node.warned.elapsed() < WARN_EVERY);
         let warned = others.foreign.get(peer).map(|node| node.warned);
-        others
-            .foreign
-            .insert(peer.clone(), ForeignNode { why: why.clone(), last_seen: now, warned: warned.unwrap_or(now) });
+        others.foreign.insert(
+            peer.clone(),
+            ForeignNode {
+                why: why.clone(),
+                last_seen: now,
+                warned: warned.unwrap_or(now),
+            },
+        );
         drop(others);
         if warned.is_none() {
             tracing::warn!(%peer, why, "refused a node of another cluster");
@@ -233,7 +250,10 @@ impl ClusterIdCheck {
 
 /// Decides whether two nodes belong to the same cluster. The decision uses neither clocks nor the length of a log.
 fn compare(ends: &ConnectionEnds, ours: &Handshake, theirs: &Handshake) -> Verdict {
-    let share_a_member = ours.members.iter().any(|our| theirs.members.iter().any(|their| their.raft_id == our.raft_id));
+    let share_a_member = ours
+        .members
+        .iter()
+        .any(|our| theirs.members.iter().any(|their| their.raft_id == our.raft_id));
     let know_other_members = !share_a_member && !ours.members.is_empty() && !theirs.members.is_empty();
     match (ours.cluster, theirs.cluster) {
         (Some(our_id), Some(their_id)) if our_id == their_id => Verdict::Accept,
@@ -258,7 +278,10 @@ fn is_superseded(ConnectionEnds { own, peer, .. }: &ConnectionEnds, ours: &Hands
 }
 
 fn describe_id(id: Option<ClusterId>) -> String {
-    id.map_or_else(|| "no cluster id and other voters".to_owned(), |id| format!("the cluster id {id}"))
+    id.map_or_else(
+        || "no cluster id and other voters".to_owned(),
+        |id| format!("the cluster id {id}"),
+    )
 }
 
 #[cfg(test)]
@@ -278,13 +301,29 @@ mod tests {
         };
         let members = members.iter().map(member).collect();
         let address = Some(format!("{name}:1"));
-        (name.parse().unwrap(), Handshake { cluster: id.map(ClusterId), address, members, is_confirmed })
+        (
+            name.parse().unwrap(),
+            Handshake {
+                cluster: id.map(ClusterId),
+                address,
+                members,
+                is_confirmed,
+            },
+        )
     }
 
     /// The verdicts of the node that dials and of the node that accepts.
     fn verdicts(dials: &(NodeName, Handshake), accepts: &(NodeName, Handshake)) -> [Verdict; 2] {
         [(dials, accepts, true), (accepts, dials, false)].map(|((own, ours), (peer, theirs), has_dialled)| {
-            compare(&ConnectionEnds { own: own.clone(), peer: peer.clone(), has_dialled }, ours, theirs)
+            compare(
+                &ConnectionEnds {
+                    own: own.clone(),
+                    peer: peer.clone(),
+                    has_dialled,
+                },
+                ours,
+                theirs,
+            )
         })
     }
 
@@ -301,7 +340,10 @@ mod tests {
         let both_go_on = [Verdict::Foreign, Verdict::Foreign];
         let mut founder = node("n1", Some(2), &NEW[..1], true);
         assert_eq!(verdicts(&node("n3", Some(1), &OLD, false), &founder), both_go_on);
-        assert_eq!(verdicts(&node("n1", Some(2), &NEW, true), &node("n3", Some(1), &OLD, true)), both_go_on);
+        assert_eq!(
+            verdicts(&node("n1", Some(2), &NEW, true), &node("n3", Some(1), &OLD, true)),
+            both_go_on
+        );
         founder.1.address = Some("elsewhere:1".into());
         assert_eq!(verdicts(&node("n3", Some(1), &OLD, true), &founder), both_go_on);
     }
@@ -311,7 +353,10 @@ mod tests {
         let upgraded = node("n4", None, &OLD, false);
         let adopts = [Verdict::Adopt(ClusterId(1)), Verdict::Accept];
         assert_eq!(verdicts(&upgraded, &node("n2", Some(1), &OLD[1..], false)), adopts);
-        assert_eq!(verdicts(&upgraded, &node("n2", Some(2), &NEW, true)), [Verdict::Foreign, Verdict::Foreign]);
+        assert_eq!(
+            verdicts(&upgraded, &node("n2", Some(2), &NEW, true)),
+            [Verdict::Foreign, Verdict::Foreign]
+        );
         let empty = node("n4", None, &[], false);
         let undecided = [Verdict::Accept, Verdict::Accept];
         assert_eq!(verdicts(&empty, &node("n2", Some(1), &OLD, true)), adopts);

@@ -97,7 +97,15 @@ impl Credentials {
         };
         let last_error = None;
         let expiry_warned_at = None;
-        let renewal = Renewal { folder, endpoint, tuning, current, current_files: files, last_error, expiry_warned_at };
+        let renewal = Renewal {
+            folder,
+            endpoint,
+            tuning,
+            current,
+            current_files: files,
+            last_error,
+            expiry_warned_at,
+        };
         (credentials, renewal)
     }
 
@@ -136,12 +144,20 @@ impl Credentials {
         let own = self.now();
         let store = move || {
             let files = IdentityFiles::read(&folder).map(|files| files.with_certificate(&certificate));
-            let identity = files.map_err(UnusableFiles::from).and_then(|files| check_replacement(&files, &own));
+            let identity = files
+                .map_err(UnusableFiles::from)
+                .and_then(|files| check_replacement(&files, &own));
             let identity = identity.map_err(|why| format!("cannot use the new certificate: {why}"))?;
             let file = folder.join(CERTIFICATE_FILE);
-            FileReplacement::of(&file).keeping_access(0o644).write(certificate.as_bytes()).map_err(|error| {
-                format!("cannot write {}: {error}; let its user write there, or copy new files by hand", file.display())
-            })?;
+            FileReplacement::of(&file)
+                .keeping_access(0o644)
+                .write(certificate.as_bytes())
+                .map_err(|error| {
+                    format!(
+                        "cannot write {}: {error}; let its user write there, or copy new files by hand",
+                        file.display()
+                    )
+                })?;
             Ok::<_, String>(identity)
         };
         let new = DiskThreads::Bulk.run(store).await?;
@@ -158,7 +174,10 @@ impl Credentials {
 fn check_replacement(files: &IdentityFiles, current: &Identity) -> Result<Identity, UnusableFiles> {
     let identity = Identity::from_files(files)?;
     if identity.own() != current.own() {
-        return Err(UnusableFiles::OtherHolder { found: identity.own().clone(), own: current.own().clone() });
+        return Err(UnusableFiles::OtherHolder {
+            found: identity.own().clone(),
+            own: current.own().clone(),
+        });
     }
     if !identity.has_the_authority_of(current) {
         return Err(UnusableFiles::OtherAuthority);
@@ -188,7 +207,10 @@ impl Renewal {
                     "new certificate files cannot be used: the node keeps its former certificate until they are \
                      fixed; a restart of this node would fail"
                 ),
-                Reload::Unusable { why, should_warn: false } => debug!(%folder, why, "certificate files do not match"),
+                Reload::Unusable {
+                    why,
+                    should_warn: false,
+                } => debug!(%folder, why, "certificate files do not match"),
             }
         }
     }
@@ -199,7 +221,10 @@ impl Renewal {
             return Reload::Unchanged;
         }
         let current = self.current.borrow().clone();
-        match read.map_err(UnusableFiles::from).and_then(|files| Ok((check_replacement(&files, &current)?, files))) {
+        match read
+            .map_err(UnusableFiles::from)
+            .and_then(|files| Ok((check_replacement(&files, &current)?, files)))
+        {
             Ok((identity, files)) => {
                 // Switch the accepting side first, so that a peer that has seen the new certificate never gets the old
                 // one afterwards.
@@ -217,7 +242,10 @@ impl Renewal {
                     _ => 1,
                 };
                 self.last_error = Some((why.clone(), times));
-                Reload::Unusable { why, should_warn: times == 2 }
+                Reload::Unusable {
+                    why,
+                    should_warn: times == 2,
+                }
             }
         }
     }
@@ -248,7 +276,11 @@ impl Renewal {
 
     /// The time until the certificate expires, or `None` if it has expired.
     fn left(&self) -> Option<Duration> {
-        self.current.borrow().valid_until().duration_since(SystemTime::now()).ok()
+        self.current
+            .borrow()
+            .valid_until()
+            .duration_since(SystemTime::now())
+            .ok()
     }
 
     fn days_left(&self) -> u64 {
@@ -286,7 +318,9 @@ mod tests {
         let folder = cluster.folder("n1", Role::Node);
         let files = read(&folder).unwrap();
         let identity = Identity::from_files(&files).unwrap();
-        let endpoint = quic::bind(&identity, "127.0.0.1:0".parse().unwrap(), &LAN()).unwrap().endpoint;
+        let endpoint = quic::bind(&identity, "127.0.0.1:0".parse().unwrap(), &LAN())
+            .unwrap()
+            .endpoint;
         let (credentials, renewal) = Credentials::renewable(folder.clone(), (files, identity), endpoint, Tuning::lan());
         (folder, credentials, renewal)
     }
@@ -300,7 +334,11 @@ mod tests {
         let name = near.identity.server_name(&"n1".parse().unwrap());
         let connection = quic::dial(&near.endpoint, &address, &name, LIMIT).await.unwrap();
         accepted.await.unwrap().unwrap();
-        let chain = connection.peer_identity().unwrap().downcast::<Vec<CertificateDer<'static>>>().unwrap();
+        let chain = connection
+            .peer_identity()
+            .unwrap()
+            .downcast::<Vec<CertificateDer<'static>>>()
+            .unwrap();
         chain[0].to_vec()
     }
 
@@ -331,12 +369,19 @@ mod tests {
         };
         for (file, broken, because) in [
             (KEY_FILE, &other_key[..], "does not match the certificate"),
-            (CERTIFICATE_FILE, &certificate[..certificate.len() / 2], "no certificate in PEM"),
+            (
+                CERTIFICATE_FILE,
+                &certificate[..certificate.len() / 2],
+                "no certificate in PEM",
+            ),
         ] {
             fs::write(folder.join(file), broken).unwrap();
             let warnings: Vec<(String, bool)> = (0..3).map(|_| warning(renewal.reload(read(&folder)))).collect();
             assert!(warnings.iter().all(|(why, _)| why.contains(because)), "{warnings:?}");
-            assert_eq!(warnings.iter().map(|(_, should_warn)| *should_warn).collect::<Vec<_>>(), [false, true, false]);
+            assert_eq!(
+                warnings.iter().map(|(_, should_warn)| *should_warn).collect::<Vec<_>>(),
+                [false, true, false]
+            );
             assert_eq!(presented_by(&renewal, &cluster).await, before);
             fs::write(folder.join(KEY_FILE), &key).unwrap();
             fs::write(folder.join(CERTIFICATE_FILE), &certificate).unwrap();

@@ -58,7 +58,12 @@ pub async fn open(
     let opening = async {
         let (mut writer, mut reader) = peers.open(Lane::Session, Channel::Forward, via, address, limit).await?;
         writer.rank(channel);
-        writer.send(&Hop::To { voter: voter.clone(), channel: channel as u8 }).await?;
+        writer
+            .send(&Hop::To {
+                voter: voter.clone(),
+                channel: channel as u8,
+            })
+            .await?;
         reader.expect::<()>().await?;
         Ok((writer, reader))
     };
@@ -81,7 +86,11 @@ pub async fn serve(
         _ => return Err(io::Error::other(format!("channel {channel} is not forwarded"))),
     };
     let members = directory.members();
-    let address_of = |name: &NodeName| members.get(name).ok_or_else(|| io::Error::other(format!("{name} is no voter")));
+    let address_of = |name: &NodeName| {
+        members
+            .get(name)
+            .ok_or_else(|| io::Error::other(format!("{name} is no voter")))
+    };
     match hop {
         Hop::From { node, .. } => {
             address_of(&stream.peer.name)?;
@@ -91,11 +100,17 @@ pub async fn serve(
             Ok(Some(stream))
         }
         Hop::To { voter, .. } => {
-            let (mut writer, reader) =
-                peers.open(lane, Channel::Forward, &voter, address_of(&voter)?, SETUP_LIMIT).await?;
+            let (mut writer, reader) = peers
+                .open(lane, Channel::Forward, &voter, address_of(&voter)?, SETUP_LIMIT)
+                .await?;
             writer.rank(channel);
             stream.writer.rank(channel);
-            writer.send(&Hop::From { node: stream.peer.name, channel: channel as u8 }).await?;
+            writer
+                .send(&Hop::From {
+                    node: stream.peer.name,
+                    channel: channel as u8,
+                })
+                .await?;
             tokio::try_join!(copy(stream.reader, writer), copy(reader, stream.writer))?;
             Ok(None)
         }
@@ -142,13 +157,24 @@ pub struct DetourInUse<'a>(&'a Detours, &'a NodeName);
 impl Detours {
     /// Notes that `voter` is reached through `via`.
     pub fn begin<'a>(&'a self, voter: &'a NodeName, via: NodeName) -> DetourInUse<'a> {
-        self.detours().insert(voter.clone(), Detour { via, since: Instant::now(), leads_until: Instant::now() });
+        self.detours().insert(
+            voter.clone(),
+            Detour {
+                via,
+                since: Instant::now(),
+                leads_until: Instant::now(),
+            },
+        );
         DetourInUse(self, voter)
     }
 
     /// Records that `voter` has answered a beat. It counts as the leader for `valid_for`.
     pub fn note_answer(&self, voter: &NodeName, valid_for: Duration) {
-        let answer = BeatAnswer { leader: voter.clone(), at: Instant::now(), valid_for };
+        let answer = BeatAnswer {
+            leader: voter.clone(),
+            at: Instant::now(),
+            valid_for,
+        };
         *self.last_answer.lock().unwrap_or_else(PoisonError::into_inner) = Some(answer);
         if let Some(detour) = self.detours().get_mut(voter) {
             detour.leads_until = Instant::now() + valid_for;
@@ -168,7 +194,9 @@ impl Detours {
 
     /// Whether the leader answers only over a detour. A voter then gets no log, and its state is out of date.
     pub fn is_leader_indirect(&self) -> bool {
-        self.detours().values().any(|detour| detour.leads_until > Instant::now())
+        self.detours()
+            .values()
+            .any(|detour| detour.leads_until > Instant::now())
     }
 
     /// The detours that have lasted for at least `age`. Each is a pair of the target voter and the voter in the middle.

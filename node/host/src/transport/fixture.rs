@@ -45,7 +45,10 @@ pub struct Node {
 
 impl Cluster {
     pub fn new(name: &'static str) -> Self {
-        Self { folder: TempDir::new().unwrap(), name }
+        Self {
+            folder: TempDir::new().unwrap(),
+            name,
+        }
     }
 
     pub fn folder(&self, name: &str, role: Role) -> PathBuf {
@@ -72,7 +75,11 @@ impl Cluster {
         let identity = self.identity(name, Role::Node);
         let tuning = Tuning::lan();
         let endpoint = quic::bind_dialler(&identity, &tuning).unwrap().endpoint;
-        Dialler { identity, endpoint, tuning }
+        Dialler {
+            identity,
+            endpoint,
+            tuning,
+        }
     }
 
     pub fn node(&self, name: &str) -> Node {
@@ -81,14 +88,28 @@ impl Cluster {
 
     pub fn node_at(&self, name: &str, address: &str) -> Node {
         let identity = self.identity(name, Role::Node);
-        let endpoint = quic::bind(&identity, address.parse().unwrap(), &Tuning::lan()).unwrap().endpoint;
+        let endpoint = quic::bind(&identity, address.parse().unwrap(), &Tuning::lan())
+            .unwrap()
+            .endpoint;
         let address = endpoint.local_addr().unwrap().to_string();
         let (sender, streams) = mpsc::channel(4);
         let stop = CancellationToken::new();
         let credentials = Credentials::fixed(identity);
         let peers = Peers::new(endpoint.clone(), credentials.clone(), &Tuning::lan());
-        let serving = tokio::spawn(server::serve(endpoint, credentials, Tuning::lan(), sender, stop.clone()));
-        Node { address, streams, stop, serving, peers }
+        let serving = tokio::spawn(server::serve(
+            endpoint,
+            credentials,
+            Tuning::lan(),
+            sender,
+            stop.clone(),
+        ));
+        Node {
+            address,
+            streams,
+            stop,
+            serving,
+            peers,
+        }
     }
 }
 
@@ -99,5 +120,8 @@ pub fn reusable_address() -> SocketAddr {
     let [_, high, middle, low] = std::process::id().to_be_bytes();
     let next = || SocketAddr::from(([127, high + 1, middle, low], NEXT_PORT.fetch_add(1, Ordering::Relaxed)));
     let is_free = |address: &SocketAddr| UdpSocket::bind(address).is_ok() && TcpListener::bind(address).is_ok();
-    std::iter::repeat_with(next).take(1_000).find(is_free).expect("a free port on loopback")
+    std::iter::repeat_with(next)
+        .take(1_000)
+        .find(is_free)
+        .expect("a free port on loopback")
 }

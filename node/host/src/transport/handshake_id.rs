@@ -18,14 +18,22 @@ const PREFIX: &str = "cluster/";
 pub fn client(identity: &Identity, cluster: Option<ClusterId>) -> Arc<ClientConfig> {
     let mut config = tls::client(identity);
     if let Some(id) = cluster {
-        Arc::make_mut(&mut config).alpn_protocols.push(format!("{PREFIX}{id}").into_bytes());
+        Arc::make_mut(&mut config)
+            .alpn_protocols
+            .push(format!("{PREFIX}{id}").into_bytes());
     }
     config
 }
 
 /// Refuses a caller that states another cluster id than `own`.
 pub fn check(hello: &ClientHello<'_>, own: Option<ClusterId>) -> io::Result<()> {
-    let stated = |offer: &[u8]| str::from_utf8(offer).ok()?.strip_prefix(PREFIX)?.parse::<ClusterId>().ok();
+    let stated = |offer: &[u8]| {
+        str::from_utf8(offer)
+            .ok()?
+            .strip_prefix(PREFIX)?
+            .parse::<ClusterId>()
+            .ok()
+    };
     match hello.alpn().into_iter().flatten().find_map(stated) {
         Some(theirs) if Some(theirs) != own => Err(io::Error::new(
             io::ErrorKind::PermissionDenied,

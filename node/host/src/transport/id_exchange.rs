@@ -183,7 +183,11 @@ impl IdExchange {
     async fn follow(&mut self, mut theirs: Handshake, record: impl Fn(PeerCluster)) -> Result<(), String> {
         loop {
             let checked = self.cluster_id_check.check_peer(&self.ends, &theirs);
-            record(if checked.is_ok() { PeerCluster::Cluster(theirs.cluster) } else { PeerCluster::Foreign });
+            record(if checked.is_ok() {
+                PeerCluster::Cluster(theirs.cluster)
+            } else {
+                PeerCluster::Foreign
+            });
             let before = self.sent.clone();
             self.send_if_changed().await;
             checked?;

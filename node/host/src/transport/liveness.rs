@@ -109,10 +109,14 @@ async fn connection(
         enable_keepalive(&real)?;
         real.set_nodelay(true)?;
         let mut first = [0];
-        timeout(SETUP, real.peek(&mut first)).await.map_err(|_| late("handshake", SETUP))??;
+        timeout(SETUP, real.peek(&mut first))
+            .await
+            .map_err(|_| late("handshake", SETUP))??;
         if first == [TUNNEL_MARK] {
             // If the queue is full, the other node tries again.
-            return tunnels.try_send(real.into_std()?).map_err(|error| io::Error::other(error.to_string()));
+            return tunnels
+                .try_send(real.into_std()?)
+                .map_err(|error| io::Error::other(error.to_string()));
         }
         socket = Either::Left(real);
     }
@@ -124,14 +128,20 @@ async fn connection(
         Ok::<_, io::Error>((stream, peer, request))
     });
     let (mut stream, peer, request) = opened.await.map_err(|_| late("handshake", SETUP))??;
-    let is_revoked = credentials.revoked_nodes().check_tls(&peer, stream.get_ref().1).is_err();
+    let is_revoked = credentials
+        .revoked_nodes()
+        .check_tls(&peer, stream.get_ref().1)
+        .is_err();
     match request {
         // The peer dials again as soon as the connection closes, so the refusal is delayed.
         FirstWord::Hold if is_revoked => _ = timeout(SETUP, until_closed(&mut stream)).await,
         FirstWord::Hold => until_closed(&mut stream).await,
         FirstWord::Obituary(obituary) => {
-            let reply =
-                if is_revoked { ObituaryReply::Refused } else { forward_obituary(obituary, &peer, &obituaries).await };
+            let reply = if is_revoked {
+                ObituaryReply::Refused
+            } else {
+                forward_obituary(obituary, &peer, &obituaries).await
+            };
             let frame = codec::frame(&reply).map_err(io::Error::other)?;
             let answered = timeout(SETUP, async {
                 stream.write_all(&frame).await?;
@@ -151,11 +161,18 @@ pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
 ) -> io::Result<server::TlsStream<S>> {
     let begun = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
     handshake_id::check(&begun.client_hello(), cluster)?;
-    let offered = begun.client_hello().alpn().map(|versions| versions.map(String::from_utf8_lossy).collect::<Vec<_>>());
+    let offered = begun
+        .client_hello()
+        .alpn()
+        .map(|versions| versions.map(String::from_utf8_lossy).collect::<Vec<_>>());
     let offered = offered.map_or_else(|| "an unnamed version".into(), |versions| versions.join(", "));
     begun.into_stream(tls::server(identity)).await.map_err(|error| {
         let worded = tls::in_words(error);
-        if worded.kind() == io::ErrorKind::PermissionDenied { unwelcome(tls::versions_meet(&offered)) } else { worded }
+        if worded.kind() == io::ErrorKind::PermissionDenied {
+            unwelcome(tls::versions_meet(&offered))
+        } else {
+            worded
+        }
     })
 }
 
@@ -186,7 +203,9 @@ pub fn verified<S>(stream: &server::TlsStream<S>, cluster: &str) -> io::Result<N
     let chain = session.peer_certificates().unwrap_or_default();
     let peer = PeerName::from_certificates(chain).map_err(|nameless| unwelcome(nameless.to_string()))?;
     if peer.cluster != cluster || peer.role != Role::Node {
-        return Err(unwelcome(format!("{peer} is refused: only nodes of cluster {cluster} may connect here")));
+        return Err(unwelcome(format!(
+            "{peer} is refused: only nodes of cluster {cluster} may connect here"
+        )));
     }
     Ok(peer.name)
 }
@@ -247,7 +266,13 @@ async fn connect(credentials: &Credentials, name: &NodeName, address: &str) -> i
     };
     let (socket, peer, rtt) = tcp::connect_with(address, timed).await?;
     let stream = open_hold(&credentials.now(), name, socket).await?;
-    Ok(HeldConnection { credentials: credentials.clone(), name: name.clone(), stream, peer, rtt })
+    Ok(HeldConnection {
+        credentials: credentials.clone(),
+        name: name.clone(),
+        stream,
+        peer,
+        rtt,
+    })
 }
 
 async fn open_hold(
@@ -256,12 +281,16 @@ async fn open_hold(
     socket: NodeStream,
 ) -> io::Result<client::TlsStream<NodeStream>> {
     let server_name = ServerName::try_from(identity.server_name(name)).map_err(io::Error::other)?;
-    let mut stream =
-        TlsConnector::from(tls::client(identity)).connect(server_name, socket).await.map_err(tls::in_words)?;
+    let mut stream = TlsConnector::from(tls::client(identity))
+        .connect(server_name, socket)
+        .await
+        .map_err(tls::in_words)?;
     if !tls::is_our_protocol(stream.get_ref().1.alpn_protocol()) {
         return Err(unwelcome(tls::another_version()));
     }
-    stream.write_all(&codec::frame(&FirstWord::Hold).map_err(io::Error::other)?).await?;
+    stream
+        .write_all(&codec::frame(&FirstWord::Hold).map_err(io::Error::other)?)
+        .await?;
     stream.flush().await?;
     Ok(stream)
 }
@@ -346,11 +375,20 @@ mod tests {
             mpsc::channel(1).0,
             stop.clone(),
         ));
-        Voter { address, notices, stop, serving }
+        Voter {
+            address,
+            notices,
+            stop,
+            serving,
+        }
     }
 
     fn obituary_of(name: &str) -> Obituary {
-        Obituary { node: name.parse().unwrap(), session: SessionId(3), how: "signal 9".to_owned() }
+        Obituary {
+            node: name.parse().unwrap(),
+            session: SessionId(3),
+            how: "signal 9".to_owned(),
+        }
     }
 
     async fn send(identity: Identity, address: String, obituary: Obituary) -> io::Result<ObituaryReply> {
@@ -369,7 +407,10 @@ mod tests {
         assert!(open.is_err(), "a living process was taken for dead");
         voter.stop.cancel();
         voter.serving.await.unwrap();
-        timeout(Duration::from_secs(1), holding).await.expect("the close was not seen").unwrap();
+        timeout(Duration::from_secs(1), holding)
+            .await
+            .expect("the close was not seen")
+            .unwrap();
     }
 
     #[tokio::test]
@@ -386,8 +427,11 @@ mod tests {
                 let (mut near, _) = cutter.accept().await.unwrap();
                 let mut far = TcpStream::connect(&target).await.unwrap();
                 if turn == 0 {
-                    let _ =
-                        timeout(Duration::from_millis(200), tokio::io::copy_bidirectional(&mut near, &mut far)).await;
+                    let _ = timeout(
+                        Duration::from_millis(200),
+                        tokio::io::copy_bidirectional(&mut near, &mut far),
+                    )
+                    .await;
                 } else {
                     again.send(()).await.unwrap();
                     let _ = tokio::io::copy_bidirectional(&mut near, &mut far).await;
@@ -429,7 +473,12 @@ mod tests {
 
         let foreign = send(identity, voter.address.clone(), obituary_of("n3")).await.unwrap();
         assert_eq!(foreign, ObituaryReply::Refused);
-        let admin = send(cluster.identity("n2", Role::Admin), voter.address.clone(), obituary_of("n2")).await;
+        let admin = send(
+            cluster.identity("n2", Role::Admin),
+            voter.address.clone(),
+            obituary_of("n2"),
+        )
+        .await;
         assert!(admin.is_err());
         let outsider = Cluster::new("grove").identity("n2", Role::Node);
         assert!(send(outsider, voter.address.clone(), obituary_of("n2")).await.is_err());
@@ -466,7 +515,9 @@ mod tests {
         newer.alpn_protocols = vec![b"pando/3".to_vec()];
         let server_name = ServerName::try_from(near.server_name(&name)).unwrap();
         let [accepted, _] = handshake(async { accept(&far, None, listener.accept().await?.0).await }, async {
-            TlsConnector::from(Arc::new(newer)).connect(server_name, TcpStream::connect(address).await?).await
+            TlsConnector::from(Arc::new(newer))
+                .connect(server_name, TcpStream::connect(address).await?)
+                .await
         })
         .await;
         assert!(
@@ -493,7 +544,11 @@ mod tests {
     async fn a_voter_that_drops_a_notice_does_not_lead() {
         let cluster = Cluster::new("grove");
         let mut voter = voter(&cluster, "n1").await;
-        let sending = tokio::spawn(send(cluster.identity("n2", Role::Node), voter.address.clone(), obituary_of("n2")));
+        let sending = tokio::spawn(send(
+            cluster.identity("n2", Role::Node),
+            voter.address.clone(),
+            obituary_of("n2"),
+        ));
         drop(timeout(LIMIT, voter.notices.recv()).await.unwrap());
         assert_eq!(sending.await.unwrap().unwrap(), ObituaryReply::NotLeader);
     }

@@ -35,7 +35,10 @@ impl NodeListener {
     /// The next connection. This is cancel-safe.
     pub(super) async fn accept(&mut self) -> io::Result<(NodeStream, SocketAddr)> {
         match self {
-            Self::Real(listener) => listener.accept().await.map(|(socket, peer)| (Either::Left(socket), peer)),
+            Self::Real(listener) => listener
+                .accept()
+                .await
+                .map(|(socket, peer)| (Either::Left(socket), peer)),
             Self::Simulated(connections) => {
                 let (stream, peer) = connections.recv().await.ok_or(io::ErrorKind::NotConnected)?;
                 Ok((Either::Right(stream), peer))
@@ -46,7 +49,9 @@ impl NodeListener {
 
 /// Opens the QUIC endpoint of a node.
 pub fn bind(identity: &Identity, address: SocketAddr, tuning: &Tuning) -> io::Result<Bound> {
-    let Some(simulator) = simulated::simulator() else { return quic::bind(identity, address, tuning) };
+    let Some(simulator) = simulated::simulator() else {
+        return quic::bind(identity, address, tuning);
+    };
     let bound = quic::bind(identity, (Ipv4Addr::LOCALHOST, 0).into(), tuning)?;
     bound.endpoint.rebind_abstract(simulator.udp_socket())?;
     Ok(bound)

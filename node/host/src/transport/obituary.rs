@@ -34,18 +34,27 @@ pub fn send(
     limit: Duration,
 ) -> io::Result<ObituaryReply> {
     let end = Instant::now() + limit;
-    let socket = Timed { socket: connect(address, end)?, end };
+    let socket = Timed {
+        socket: connect(address, end)?,
+        end,
+    };
     let server_name = ServerName::try_from(identity.server_name(voter)).map_err(io::Error::other)?;
     let session =
         ClientConnection::new(handshake_id::client(identity, cluster), server_name).map_err(io::Error::other)?;
     let mut stream = StreamOwned::new(session, socket);
     let frame = codec::frame(&FirstWord::Obituary(obituary.clone())).map_err(io::Error::other)?;
-    stream.write_all(&frame).and_then(|()| stream.flush()).map_err(tls::in_words)?;
+    stream
+        .write_all(&frame)
+        .and_then(|()| stream.flush())
+        .map_err(tls::in_words)?;
     receive(&mut stream).map_err(tls::in_words)
 }
 
 fn connect(address: &str, end: Instant) -> io::Result<TcpStream> {
-    let mut last = io::Error::new(io::ErrorKind::NotFound, format!("{address} does not resolve to an address"));
+    let mut last = io::Error::new(
+        io::ErrorKind::NotFound,
+        format!("{address} does not resolve to an address"),
+    );
     let peers: Vec<_> = address.to_socket_addrs()?.collect();
     for (turn, peer) in peers.iter().enumerate() {
         let share = left(end)? / u32::try_from(peers.len() - turn).unwrap_or(u32::MAX);
@@ -105,7 +114,11 @@ fn left(end: Instant) -> io::Result<Duration> {
 
 /// A blocking socket says "would block" when its time-out is over.
 fn in_time(error: io::Error) -> io::Error {
-    if error.kind() == io::ErrorKind::WouldBlock { late() } else { error }
+    if error.kind() == io::ErrorKind::WouldBlock {
+        late()
+    } else {
+        error
+    }
 }
 
 fn late() -> io::Error {
@@ -126,10 +139,21 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let identity = cluster.identity("n2", Role::Node);
-        let obituary = Obituary { node: "n2".parse().unwrap(), session: SessionId(1), how: "exit 70".to_owned() };
+        let obituary = Obituary {
+            node: "n2".parse().unwrap(),
+            session: SessionId(1),
+            how: "exit 70".to_owned(),
+        };
         let begun = Instant::now();
-        let error =
-            send(&identity, None, &address, &"n1".parse().unwrap(), &obituary, Duration::from_millis(200)).unwrap_err();
+        let error = send(
+            &identity,
+            None,
+            &address,
+            &"n1".parse().unwrap(),
+            &obituary,
+            Duration::from_millis(200),
+        )
+        .unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
         assert!(begun.elapsed() < Duration::from_secs(2));
     }

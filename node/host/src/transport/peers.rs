@@ -190,10 +190,16 @@ impl Peers {
     ) -> io::Result<(FrameWriter, FrameReader)> {
         let end = Instant::now() + limit;
         let connection = self.connection(lane, name, address, limit).await?;
-        if matches!(channel, Channel::Session | Channel::Lease | Channel::Mail | Channel::Forward)
-            && self.is_too_old_to_vote(lane, name)
+        if matches!(
+            channel,
+            Channel::Session | Channel::Lease | Channel::Mail | Channel::Forward
+        ) && self.is_too_old_to_vote(lane, name)
         {
-            return Err(refused(name, address, "its build has no cluster id, so it is not a voter of this cluster"));
+            return Err(refused(
+                name,
+                address,
+                "its build has no cluster id, so it is not a voter of this cluster",
+            ));
         }
         let opened = timeout_at(end, frames::open(&connection, channel)).await;
         Ok(opened.map_err(|_| late(name, address, limit))??)
@@ -228,17 +234,30 @@ impl Peers {
     /// Waits until that factor has doubled or halved since the session's connection to a node was dialled. QUIC fixes
     /// the timeouts in the handshake, so only a new connection can follow.
     pub async fn until_session_is_outdated(&self, name: &NodeName) {
-        let dialled = self.slots().get(&(Lane::Session, name.clone())).map_or(1, |slot| slot.stretch);
-        _ = self.0.stretch.subscribe().wait_for(|now| *now >= dialled * 2 || now * 2 <= dialled).await;
+        let dialled = self
+            .slots()
+            .get(&(Lane::Session, name.clone()))
+            .map_or(1, |slot| slot.stretch);
+        _ = self
+            .0
+            .stretch
+            .subscribe()
+            .wait_for(|now| *now >= dialled * 2 || now * 2 <= dialled)
+            .await;
     }
 
     /// Makes the next caller dial anew. The old connection closes when its last stream has ended.
     pub fn retire(&self, lane: Lane, name: &NodeName) {
-        self.slots().retain(|key, slot| (key.0, &key.1) != (lane, name) || !matches!(slot.state, DialState::Up(_)));
+        self.slots()
+            .retain(|key, slot| (key.0, &key.1) != (lane, name) || !matches!(slot.state, DialState::Up(_)));
     }
 
     fn stretch_of(&self, lane: Lane) -> u32 {
-        if lane == Lane::Session { *self.0.stretch.borrow() } else { 1 }
+        if lane == Lane::Session {
+            *self.0.stretch.borrow()
+        } else {
+            1
+        }
     }
 
     /// Closes every connection; later requests dial anew.
@@ -274,7 +293,10 @@ impl Peers {
                 }
                 DialState::Dialling(dialled) => return DialStep::Wait(dialled.clone()),
                 DialState::BackingOff { until, why } if Instant::now() < *until => {
-                    return DialStep::BackOff { until: *until, why: why.clone() };
+                    return DialStep::BackOff {
+                        until: *until,
+                        why: why.clone(),
+                    };
                 }
                 DialState::Up(_) | DialState::BackingOff { .. } => {}
             }
@@ -293,7 +315,11 @@ impl Peers {
                 id_updates: None,
             },
         );
-        let runtime = if lane.purpose().is_urgent() { self.0.urgent.clone() } else { threads::Pool::Work.handle() };
+        let runtime = if lane.purpose().is_urgent() {
+            self.0.urgent.clone()
+        } else {
+            threads::Pool::Work.handle()
+        };
         runtime.spawn(self.clone().dial(lane, name.clone(), address.to_owned(), sender));
         DialStep::Wait(receiver)
     }
@@ -304,7 +330,11 @@ impl Peers {
             Ok((connection, id_updates)) => (Ok(connection), id_updates),
             Err(why) => (Err(why), None),
         };
-        if let Some(slot) = self.slots().get_mut(&(lane, name.clone())).filter(|slot| slot.address == address) {
+        if let Some(slot) = self
+            .slots()
+            .get_mut(&(lane, name.clone()))
+            .filter(|slot| slot.address == address)
+        {
             slot.record_dial(&dialled);
             slot.id_updates = id_updates;
         }
@@ -314,7 +344,12 @@ impl Peers {
         let id = dialled.as_ref().map(Connection::stable_id).ok();
         sender.send_replace(Some(dialled));
         if let Some(id) = id.filter(|_| !lane.purpose().is_urgent()) {
-            tokio::spawn(forget_unused(Arc::downgrade(pool), (lane, name), id, pool.tuning.idle * 2));
+            tokio::spawn(forget_unused(
+                Arc::downgrade(pool),
+                (lane, name),
+                id,
+                pool.tuning.idle * 2,
+            ));
         }
     }
 
@@ -326,7 +361,16 @@ impl Peers {
         let mut endpoint = pool.endpoint.clone();
         let [idle, keep_alive, dial] =
             [pool.tuning.idle, pool.tuning.keep_alive, pool.tuning.dial].map(|time| time * self.stretch_of(lane));
-        quic::dial_for(lane.purpose(), &mut endpoint, &identity, &Tuning { idle, keep_alive, ..pool.tuning });
+        quic::dial_for(
+            lane.purpose(),
+            &mut endpoint,
+            &identity,
+            &Tuning {
+                idle,
+                keep_alive,
+                ..pool.tuning
+            },
+        );
         let identity = &identity;
         let endpoint = &endpoint;
         let attempt = |address: String| async move {
@@ -336,14 +380,31 @@ impl Peers {
             let checked = async {
                 let dialled = quic::dial(endpoint, &address, &identity.server_name(name), dial).await;
                 let connection = dialled.map_err(|error| error.to_string())?;
-                pool.credentials.revoked_nodes().check(name, || peer_made_at(&connection))?;
-                let ends = ConnectionEnds { own: identity.name().clone(), peer: name.clone(), has_dialled: true };
-                id_exchange::initiate(cluster_id_check, ends, &connection).await.map(|updates| (connection, updates))
+                pool.credentials
+                    .revoked_nodes()
+                    .check(name, || peer_made_at(&connection))?;
+                let ends = ConnectionEnds {
+                    own: identity.name().clone(),
+                    peer: name.clone(),
+                    has_dialled: true,
+                };
+                id_exchange::initiate(cluster_id_check, ends, &connection)
+                    .await
+                    .map(|updates| (connection, updates))
             };
-            checked.await.map_err(|why| if address == stored { why } else { format!("at {address}: {why}") })
+            checked.await.map_err(|why| {
+                if address == stored {
+                    why
+                } else {
+                    format!("at {address}: {why}")
+                }
+            })
         };
-        let addresses =
-            if lane == Lane::Probe { vec![stored.to_owned()] } else { cluster_id_check.addresses(name, stored) };
+        let addresses = if lane == Lane::Probe {
+            vec![stored.to_owned()]
+        } else {
+            cluster_id_check.addresses(name, stored)
+        };
         let mut attempts = addresses.into_iter().map(attempt).collect::<FuturesUnordered<_>>();
         let mut failures = Vec::new();
         while let Some(attempt) = attempts.next().await {
@@ -366,13 +427,18 @@ impl Slot {
     /// another version.
     fn back_off_if_refused(&mut self, name: &NodeName) {
         let DialState::Up(connection) = &self.state else { return };
-        let Some(lost) = connection.close_reason().filter(quic::is_refusal) else { return };
+        let Some(lost) = connection.close_reason().filter(quic::is_refusal) else {
+            return;
+        };
         let why = quic::describe(&lost);
         if self.refused.as_ref() != Some(&why) {
             warn!(%name, address = self.address, why, "a peer refuses this node");
             self.refused = Some(why.clone());
         }
-        self.state = DialState::BackingOff { until: Instant::now() + LONGEST_BACKOFF, why };
+        self.state = DialState::BackingOff {
+            until: Instant::now() + LONGEST_BACKOFF,
+            why,
+        };
     }
 
     fn record_dial(&mut self, dialled: &Dialled) {
@@ -384,7 +450,10 @@ impl Slot {
             Err(why) => {
                 let until = Instant::now() + backoff(self.failures);
                 self.failures = self.failures.saturating_add(1);
-                self.state = DialState::BackingOff { until, why: why.clone() };
+                self.state = DialState::BackingOff {
+                    until,
+                    why: why.clone(),
+                };
             }
         }
     }
@@ -398,7 +467,9 @@ async fn forget_unused(pool: Weak<ConnectionPool>, key: (Lane, NodeName), id: us
         let Some(peers) = pool.upgrade().map(Peers) else { return };
         let mut slots = peers.slots();
         let is_ours = |slot: &&Slot| matches!(&slot.state, DialState::Up(connection) if connection.stable_id() == id);
-        let Some(slot) = slots.get(&key).filter(is_ours) else { return };
+        let Some(slot) = slots.get(&key).filter(is_ours) else {
+            return;
+        };
         if slot.used.elapsed() >= unused {
             slots.remove(&key);
             return;
@@ -408,15 +479,23 @@ async fn forget_unused(pool: Weak<ConnectionPool>, key: (Lane, NodeName), id: us
 
 /// The pause after a failed dial. `failures` is the number of failures before it.
 fn backoff(failures: u32) -> Duration {
-    SHORTEST_BACKOFF.saturating_mul(1 << failures.min(10)).min(LONGEST_BACKOFF)
+    SHORTEST_BACKOFF
+        .saturating_mul(1 << failures.min(10))
+        .min(LONGEST_BACKOFF)
 }
 
 fn refused(name: &NodeName, address: &str, why: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::ConnectionRefused, format!("node {name} at {address}: {why}"))
+    io::Error::new(
+        io::ErrorKind::ConnectionRefused,
+        format!("node {name} at {address}: {why}"),
+    )
 }
 
 fn late(name: &NodeName, address: &str, limit: Duration) -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, format!("node {name} at {address}: no answer within {limit:?}"))
+    io::Error::new(
+        io::ErrorKind::TimedOut,
+        format!("node {name} at {address}: no answer within {limit:?}"),
+    )
 }
 
 /// The other addresses of a node wait for the dial timeout divided by this number, so the stored address wins if it
@@ -450,14 +529,29 @@ mod tests {
             }
         });
         for request in 0..3u32 {
-            let answer: u32 =
-                near.peers.call(Lane::Call, Channel::Peer, &named("n2"), &far.address, &request, LIMIT).await.unwrap();
+            let answer: u32 = near
+                .peers
+                .call(Lane::Call, Channel::Peer, &named("n2"), &far.address, &request, LIMIT)
+                .await
+                .unwrap();
             assert_eq!(answer, request + 1);
         }
-        let kept = near.peers.connection(Lane::Call, &named("n2"), &far.address, LIMIT).await.unwrap();
-        let again = near.peers.connection(Lane::Call, &named("n2"), &far.address, LIMIT).await.unwrap();
+        let kept = near
+            .peers
+            .connection(Lane::Call, &named("n2"), &far.address, LIMIT)
+            .await
+            .unwrap();
+        let again = near
+            .peers
+            .connection(Lane::Call, &named("n2"), &far.address, LIMIT)
+            .await
+            .unwrap();
         assert_eq!(kept.stable_id(), again.stable_id());
-        let other = near.peers.connection(Lane::Heartbeat, &named("n2"), &far.address, LIMIT).await.unwrap();
+        let other = near
+            .peers
+            .connection(Lane::Heartbeat, &named("n2"), &far.address, LIMIT)
+            .await
+            .unwrap();
         assert_ne!(kept.stable_id(), other.stable_id());
         answering.abort();
     }
@@ -467,7 +561,11 @@ mod tests {
         let cluster = Cluster::new("grove");
         let near = cluster.node("n1");
         let far = cluster.node("n2");
-        let error = near.peers.connection(Lane::Raft, &named("n3"), &far.address, LIMIT).await.unwrap_err();
+        let error = near
+            .peers
+            .connection(Lane::Raft, &named("n3"), &far.address, LIMIT)
+            .await
+            .unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
         assert!(error.to_string().contains("not valid"), "{error}");
     }
@@ -477,13 +575,19 @@ mod tests {
         let cluster = Cluster::new("grove");
         let near = cluster.node("n1");
         let far = cluster.node("n2");
-        let hasty = near.peers.connection(Lane::Heartbeat, &named("n2"), &far.address, Duration::ZERO).await;
+        let hasty = near
+            .peers
+            .connection(Lane::Heartbeat, &named("n2"), &far.address, Duration::ZERO)
+            .await;
         assert_eq!(hasty.unwrap_err().kind(), io::ErrorKind::TimedOut);
         assert!(matches!(
             near.peers.step(Lane::Heartbeat, &named("n2"), &far.address),
             DialStep::Wait(_) | DialStep::Take(_)
         ));
-        near.peers.connection(Lane::Heartbeat, &named("n2"), &far.address, LIMIT).await.unwrap();
+        near.peers
+            .connection(Lane::Heartbeat, &named("n2"), &far.address, LIMIT)
+            .await
+            .unwrap();
     }
 
     #[tokio::test]
@@ -491,7 +595,11 @@ mod tests {
         let cluster = Cluster::new("grove");
         let near = cluster.node("n1");
         let far = cluster.node("n2");
-        let first = near.peers.connection(Lane::Raft, &named("n2"), &far.address, LIMIT).await.unwrap();
+        let first = near
+            .peers
+            .connection(Lane::Raft, &named("n2"), &far.address, LIMIT)
+            .await
+            .unwrap();
         let address = far.address.clone();
         far.stop.cancel();
         far.serving.await.unwrap();
@@ -499,7 +607,11 @@ mod tests {
         drop((far.peers, far.streams));
         free(&address).await;
         let _again = cluster.node_at("n2", &address);
-        let second = near.peers.connection(Lane::Raft, &named("n2"), &address, LIMIT).await.unwrap();
+        let second = near
+            .peers
+            .connection(Lane::Raft, &named("n2"), &address, LIMIT)
+            .await
+            .unwrap();
         assert_ne!(first.stable_id(), second.stable_id());
     }
 
@@ -514,7 +626,11 @@ mod tests {
         });
         let far = far.await.unwrap();
         let address = far.address.clone();
-        let first = near.peers.connection(Lane::Heartbeat, &named("n2"), &address, LIMIT).await.unwrap();
+        let first = near
+            .peers
+            .connection(Lane::Heartbeat, &named("n2"), &address, LIMIT)
+            .await
+            .unwrap();
         life.shutdown_background(); // Like kill -9: nobody closes anything.
         drop(far);
         free(&address).await;
@@ -522,7 +638,10 @@ mod tests {
         let _ = frames::open(&first, Channel::Peer).await;
         let end = tokio::time::timeout(LIMIT, first.closed()).await.unwrap();
         assert_eq!(end, quinn::ConnectionError::Reset);
-        near.peers.connection(Lane::Heartbeat, &named("n2"), &address, LIMIT).await.unwrap();
+        near.peers
+            .connection(Lane::Heartbeat, &named("n2"), &address, LIMIT)
+            .await
+            .unwrap();
     }
 
     /// Waits until the port is free. A task of quinn releases it after the last handle of the old endpoint is dropped.
@@ -536,7 +655,11 @@ mod tests {
 
     #[test]
     fn pauses_grow_to_their_bound() {
-        let pauses: Vec<u128> = [0, 1, 2, 3, u32::MAX].map(backoff).iter().map(Duration::as_millis).collect();
+        let pauses: Vec<u128> = [0, 1, 2, 3, u32::MAX]
+            .map(backoff)
+            .iter()
+            .map(Duration::as_millis)
+            .collect();
         assert_eq!(pauses, [50, 100, 200, 200, 200]);
     }
 }

@@ -36,7 +36,9 @@ impl RevokedNodes {
     /// Refuses a certificate of `node` if it is revoked. `made` says when the certificate was made.
     pub fn check(&self, node: &NodeName, made: impl FnOnce() -> u64) -> Result<(), String> {
         let until = self.0.borrow().until.get(node).copied();
-        let Some(until) = until.filter(|until| made() <= *until) else { return Ok(()) };
+        let Some(until) = until.filter(|until| made() <= *until) else {
+            return Ok(());
+        };
         Err(format!(
             "the certificate of node {node} was revoked at {}: to let it join again, give it a new one with `pando setup`",
             timestamp::to_second(until)
@@ -77,7 +79,10 @@ mod tests {
         for (index, until) in [(5, 900), (7, 300), (6, 900)] {
             revoked.learn(index, [(node.clone(), until)].into());
         }
-        assert_eq!([300, 301].map(|made| revoked.check(&node, || made).is_ok()), [false, true]);
+        assert_eq!(
+            [300, 301].map(|made| revoked.check(&node, || made).is_ok()),
+            [false, true]
+        );
     }
 
     #[tokio::test]
@@ -85,8 +90,15 @@ mod tests {
         let cluster = Cluster::new("grove");
         let (own, gone) = (cluster.node("n1"), cluster.node("n4"));
         let [n1, n4] = ["n1", "n4"].map(|name| name.parse::<NodeName>().unwrap());
-        let open = gone.peers.connection(Lane::Call, &n1, &own.address, LIMIT).await.unwrap();
-        own.peers.credentials().revoked_nodes().learn(1, [(n4.clone(), pando_protocol::human::now())].into());
+        let open = gone
+            .peers
+            .connection(Lane::Call, &n1, &own.address, LIMIT)
+            .await
+            .unwrap();
+        own.peers
+            .credentials()
+            .revoked_nodes()
+            .learn(1, [(n4.clone(), pando_protocol::human::now())].into());
         assert!(quic::describe(&timeout(LIMIT, open.closed()).await.unwrap()).contains("n4 was revoked"));
         let dialled = own.peers.connection(Lane::Call, &n4, &gone.address, LIMIT).await;
         assert!(dialled.unwrap_err().to_string().contains("n4 was revoked"));

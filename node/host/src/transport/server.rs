@@ -72,7 +72,13 @@ pub async fn serve(
     stop: CancellationToken,
 ) {
     let tasks = TaskTracker::new();
-    let server = Server { credentials, tuning, streams, stop: stop.clone(), tasks: tasks.clone() };
+    let server = Server {
+        credentials,
+        tuning,
+        streams,
+        stop: stop.clone(),
+        tasks: tasks.clone(),
+    };
     let handshakes = HandshakeLimiter::default();
     let mut pacer = SessionPacer::default();
     loop {
@@ -82,9 +88,15 @@ pub async fn serve(
             incoming = endpoint.accept() => incoming,
         };
         let Some(incoming) = incoming else { break };
-        let Some((incoming, permit)) = handshakes.admit(incoming) else { continue };
+        let Some((incoming, permit)) = handshakes.admit(incoming) else {
+            continue;
+        };
         let purpose = Purpose::of(&incoming);
-        let wait = if purpose == Some(Purpose::Session) { pacer.take(Instant::now()) } else { Some(Duration::ZERO) };
+        let wait = if purpose == Some(Purpose::Session) {
+            pacer.take(Instant::now())
+        } else {
+            Some(Duration::ZERO)
+        };
         let Some(wait) = wait else {
             // QUIC repeats the packet. After a refusal, the runner would look for a detour at once.
             incoming.ignore();
@@ -93,8 +105,15 @@ pub async fn serve(
         let span = debug_span!("connection", peer = %incoming.remote_address());
         // Quinn drives a connection on the runtime that accepts it.
         let is_urgent = purpose.is_some_and(Purpose::is_urgent);
-        let threads = if is_urgent { Handle::current() } else { Pool::Work.handle() };
-        tasks.spawn_on(server.clone().connection(incoming, permit, wait).instrument(span), &threads);
+        let threads = if is_urgent {
+            Handle::current()
+        } else {
+            Pool::Work.handle()
+        };
+        tasks.spawn_on(
+            server.clone().connection(incoming, permit, wait).instrument(span),
+            &threads,
+        );
     }
     endpoint.close((CloseCode::Stopping as u32).into(), STOPPING.as_bytes());
     tasks.close();
@@ -129,16 +148,31 @@ impl<S: Streams> Server<S> {
         let purpose = Purpose::of(&incoming);
         let identity = self.credentials.now();
         // The runner chooses the timeouts of its session, because they follow its lease. QUIC takes the shorter idle time.
-        let of_session = Tuning { idle: MAX_STORED_LEASE, keep_alive: MAX_STORED_LEASE, ..self.tuning };
-        let tuning = if purpose == Some(Purpose::Session) { &of_session } else { &self.tuning };
-        let Some(connection) = handshake(incoming, &identity, tuning).await else { return };
+        let of_session = Tuning {
+            idle: MAX_STORED_LEASE,
+            keep_alive: MAX_STORED_LEASE,
+            ..self.tuning
+        };
+        let tuning = if purpose == Some(Purpose::Session) {
+            &of_session
+        } else {
+            &self.tuning
+        };
+        let Some(connection) = handshake(incoming, &identity, tuning).await else {
+            return;
+        };
         drop(permit);
-        let Some(peer) = authenticate(&connection, purpose, identity.cluster()) else { return };
+        let Some(peer) = authenticate(&connection, purpose, identity.cluster()) else {
+            return;
+        };
         if peer.node().is_none() {
             connection.set_send_window(CLIENT_SEND_WINDOW);
         }
         let peer_cluster = watch::Sender::<PeerCluster>::default();
-        let revoked = self.credentials.revoked_nodes().until_revoked(&peer.name, || peer_made_at(&connection));
+        let revoked = self
+            .credentials
+            .revoked_nodes()
+            .until_revoked(&peer.name, || peer_made_at(&connection));
         let mut revoked = std::pin::pin!(revoked);
         loop {
             let opened = tokio::select! {
@@ -162,18 +196,31 @@ impl<S: Streams> Server<S> {
                 peer_cluster: peer_cluster.clone(),
             };
             let dispatching = self.clone().dispatch(caller, stream);
-            self.tasks.spawn(self.stop.clone().run_until_cancelled_owned(dispatching).in_current_span());
+            self.tasks.spawn(
+                self.stop
+                    .clone()
+                    .run_until_cancelled_owned(dispatching)
+                    .in_current_span(),
+            );
         }
     }
 
     async fn dispatch(self, caller: Caller, (writer, mut reader): (FrameWriter, FrameReader)) {
-        let Caller { peer, purpose, connection, peer_cluster } = caller;
+        let Caller {
+            peer,
+            purpose,
+            connection,
+            peer_cluster,
+        } = caller;
         let cluster_id_check = self.credentials.cluster_id_check();
         let channel = match timeout(FIRST_BYTE, reader.channel()).await {
             Ok(Ok(channel)) => channel,
             Ok(Err(FrameError::UnknownChannel(id_exchange::MARK))) if peer.node().is_some() => {
-                let ends =
-                    ConnectionEnds { own: self.credentials.now().name().clone(), peer: peer.name, has_dialled: false };
+                let ends = ConnectionEnds {
+                    own: self.credentials.now().name().clone(),
+                    peer: peer.name,
+                    has_dialled: false,
+                };
                 return Box::pin(id_exchange::respond(
                     cluster_id_check,
                     ends,
@@ -187,7 +234,16 @@ impl<S: Streams> Server<S> {
             Err(_) => return debug!(%peer, "a stream sent no request"),
         };
         if id_exchange::admit(cluster_id_check, channel, &connection, &peer_cluster).await {
-            self.streams.serve(IncomingStream { peer, channel, purpose, reader, writer, connection }).await;
+            self.streams
+                .serve(IncomingStream {
+                    peer,
+                    channel,
+                    purpose,
+                    reader,
+                    writer,
+                    connection,
+                })
+                .await;
         }
     }
 }
@@ -257,11 +313,16 @@ mod tests {
         let mut node = cluster.node("n1");
         let near = cluster.dialler("n2");
         let server_name = near.identity.server_name(&"n1".parse().unwrap());
-        let connection = quic::dial(&near.endpoint, &node.address, &server_name, LIMIT).await.unwrap();
+        let connection = quic::dial(&near.endpoint, &node.address, &server_name, LIMIT)
+            .await
+            .unwrap();
         let (mut writer, mut reader) = frames::open(&connection, Channel::Peer).await.unwrap();
         writer.send(&7u32).await.unwrap();
         let mut stream = timeout(LIMIT, node.streams.recv()).await.unwrap().unwrap();
-        assert_eq!((stream.peer.to_string().as_str(), stream.channel), ("node n2 of cluster grove", Channel::Peer));
+        assert_eq!(
+            (stream.peer.to_string().as_str(), stream.channel),
+            ("node n2 of cluster grove", Channel::Peer)
+        );
         assert_eq!(stream.reader.expect::<u32>().await.unwrap(), 7);
         node.stop.cancel();
         timeout(LIMIT, node.serving).await.unwrap().unwrap();
@@ -279,13 +340,22 @@ mod tests {
         let address = bound.endpoint.local_addr().unwrap().to_string();
         let (streams, _queue) = mpsc::channel(1);
         let stop = CancellationToken::new();
-        let serving = tokio::spawn(serve(bound.endpoint, elsewhere, near.tuning.clone(), streams, stop.clone()));
+        let serving = tokio::spawn(serve(
+            bound.endpoint,
+            elsewhere,
+            near.tuning.clone(),
+            streams,
+            stop.clone(),
+        ));
         let server_name = near.identity.server_name(&"n2".parse().unwrap());
         let mut endpoint = near.endpoint.clone();
         quic::dial_for(Purpose::Cluster, &mut endpoint, &near.identity, &near.tuning);
         let connection = quic::dial(&endpoint, &address, &server_name, LIMIT).await.unwrap();
         let closed = timeout(LIMIT, connection.closed()).await.unwrap();
-        assert!(quic::is_refusal(&closed) && quic::describe(&closed).contains("this is cluster wood"), "{closed}");
+        assert!(
+            quic::is_refusal(&closed) && quic::describe(&closed).contains("this is cluster wood"),
+            "{closed}"
+        );
         stop.cancel();
         timeout(LIMIT, serving).await.unwrap().unwrap();
     }
@@ -337,7 +407,9 @@ mod tests {
         let mut node = cluster.node("n1");
         let near = cluster.dialler("n2");
         let server_name = near.identity.server_name(&"n1".parse().unwrap());
-        let connection = quic::dial(&near.endpoint, &node.address, &server_name, LIMIT).await.unwrap();
+        let connection = quic::dial(&near.endpoint, &node.address, &server_name, LIMIT)
+            .await
+            .unwrap();
         let mut open = Vec::new();
         for number in 0..20u32 {
             let (mut writer, reader) = frames::open(&connection, Channel::Peer).await.unwrap();

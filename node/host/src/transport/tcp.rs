@@ -14,7 +14,11 @@ const BACKLOG: u32 = 1_024;
 
 /// Listens on an address. `[::]` includes IPv4, whatever the default of the machine is.
 pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
-    let socket = if address.is_ipv6() { TcpSocket::new_v6()? } else { TcpSocket::new_v4()? };
+    let socket = if address.is_ipv6() {
+        TcpSocket::new_v6()?
+    } else {
+        TcpSocket::new_v4()?
+    };
     if address.is_ipv6() {
         sockopt::set_ipv6_v6only(&socket, false)?;
     }
@@ -42,7 +46,15 @@ pub(super) async fn connect_with<T, F: Future<Output = io::Result<T>>>(
 /// If nothing listens on a port of this machine, Linux may choose that same port as the source. The socket then
 /// receives what it sends, and keeps the port from the server that is about to listen there.
 pub async fn connect_to(address: SocketAddr) -> io::Result<TcpStream> {
-    connect_from(if address.is_ipv6() { TcpSocket::new_v6()? } else { TcpSocket::new_v4()? }, address).await
+    connect_from(
+        if address.is_ipv6() {
+            TcpSocket::new_v6()?
+        } else {
+            TcpSocket::new_v4()?
+        },
+        address,
+    )
+    .await
 }
 
 async fn connect_from(socket: TcpSocket, address: SocketAddr) -> io::Result<TcpStream> {
@@ -71,7 +83,10 @@ mod tests {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let own = socket.local_addr().unwrap();
-        assert_eq!(connect_from(socket, own).await.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
+        assert_eq!(
+            connect_from(socket, own).await.unwrap_err().kind(),
+            io::ErrorKind::ConnectionRefused
+        );
         // Without SO_REUSEADDR, this fails if the old socket lingers.
         let server = TcpSocket::new_v4().unwrap();
         server.bind(own).unwrap();

@@ -56,10 +56,19 @@ impl RunBoard {
         let read = move || {
             let _turn = turn;
             let processes = ProcessTable::default();
-            let asked = runs.iter().filter(|(_, run)| below.as_ref().is_none_or(|top| run.path.is_within(top)));
+            let asked = runs
+                .iter()
+                .filter(|(_, run)| below.as_ref().is_none_or(|top| run.path.is_within(top)));
             let figures = asked.map(|(incarnation, run)| {
                 let usage = with_usage.then(|| run.meter.read(&processes)).flatten();
-                (run.path.clone(), *incarnation, LiveRun { usage, ..run.notices.shown() })
+                (
+                    run.path.clone(),
+                    *incarnation,
+                    LiveRun {
+                        usage,
+                        ..run.notices.shown()
+                    },
+                )
             });
             figures.filter(|(_, _, live)| *live != LiveRun::default()).collect()
         };
@@ -69,15 +78,21 @@ impl RunBoard {
     /// The runs that have a process, with their children.
     pub fn paths(&self) -> Vec<(Incarnation, Path)> {
         let runs = self.runs().clone();
-        runs.iter().map(|(incarnation, run)| (*incarnation, run.path.clone())).collect()
+        runs.iter()
+            .map(|(incarnation, run)| (*incarnation, run.path.clone()))
+            .collect()
     }
 
     /// Whether the main process at `path` is known to have no handler for this signal, and not to block it.
     pub fn lacks_handler(&self, path: &Path, signal: Signal) -> bool {
         let runs = self.runs().clone();
-        let Some(run) = runs.values().rfind(|run| run.path == *path) else { return false };
+        let Some(run) = runs.values().rfind(|run| run.path == *path) else {
+            return false;
+        };
         let mask = |key: &str| u64::from_str_radix(&procfs::status(run.main, key)?, 16).ok();
-        ["SigCgt:", "SigBlk:"].into_iter().all(|key| mask(key).is_some_and(|mask| mask & (1 << (signal.0 - 1)) == 0))
+        ["SigCgt:", "SigBlk:"]
+            .into_iter()
+            .all(|key| mask(key).is_some_and(|mask| mask & (1 << (signal.0 - 1)) == 0))
     }
 
     /// Adds a run to the list until the returned value is dropped.

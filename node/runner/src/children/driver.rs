@@ -77,12 +77,14 @@ impl ChildDriver {
         events: mpsc::Sender<ChildEvent>,
     ) -> Result<Self, ChildrenError> {
         let cannot = |what| move |source| ChildrenError::Io { what, source };
-        let sockets = clear_folders(&options).await.map_err(cannot("make the folder of the sockets of workers"))?;
+        let sockets = clear_folders(&options)
+            .await
+            .map_err(cannot("make the folder of the sockets of workers"))?;
         let mut handed_over = options.handed_over.take();
         let (ours, guard) = match &mut handed_over {
-            Some((saved, inherited)) => {
-                saved.adopt_guard(&options, inherited).map_err(cannot("take over the guard"))?
-            }
+            Some((saved, inherited)) => saved
+                .adopt_guard(&options, inherited)
+                .map_err(cannot("take over the guard"))?,
             None => {
                 let (ours, theirs) = socket::pair().map_err(cannot("make a socket for the guard"))?;
                 (ours, options.machine.start_guard(&options, theirs)?)
@@ -111,7 +113,9 @@ impl ChildDriver {
             killed_guard: false,
         };
         match handed_over {
-            Some((saved, inherited)) => runs.resume(saved, inherited).map_err(cannot("take over the children"))?,
+            Some((saved, inherited)) => runs
+                .resume(saved, inherited)
+                .map_err(cannot("take over the children"))?,
             None => runs.introduce(lock).await?,
         }
         Ok(runs)
@@ -119,8 +123,10 @@ impl ChildDriver {
 
     async fn introduce(&mut self, lock: OwnedFd) -> Result<(), ChildrenError> {
         let message = ToGuard::Configure(self.configuration.clone());
-        let parcel = Parcel::with(&message, vec![lock])
-            .map_err(|error| ChildrenError::Io { what: "write to the guard", source: io::Error::other(error) })?;
+        let parcel = Parcel::with(&message, vec![lock]).map_err(|error| ChildrenError::Io {
+            what: "write to the guard",
+            source: io::Error::other(error),
+        })?;
         let mut buffer = Buffer::default();
         let answer = timeout(GUARD_START_LIMIT, async {
             self.link.send(Some(&parcel)).await?;
@@ -186,7 +192,9 @@ impl ChildDriver {
     /// Kills processes in the place of a late guard. Nothing else is handled meanwhile, so that no run of a later
     /// session can be hit.
     async fn fence(&mut self, scope: FenceScope) {
-        let Some(victims) = self.table.victims(scope) else { return };
+        let Some(victims) = self.table.victims(scope) else {
+            return;
+        };
         if let Err(error) = self.guard.kill_below(victims).await {
             tracing::error!(%error, "the node cannot kill the children of its late guard, so it kills the guard");
             self.handle_order(ChildOrder::KillGuard);
@@ -197,7 +205,11 @@ impl ChildDriver {
         match input {
             DriverInput::Guard(Ok(Some(message))) => self.table.handle_guard_message(message, &mut self.outbox),
             DriverInput::Guard(Ok(None) | Err(_)) => {
-                return Some(if self.left && !self.killed_guard { DriverEnd::Goes } else { DriverEnd::GuardGone });
+                return Some(if self.left && !self.killed_guard {
+                    DriverEnd::Goes
+                } else {
+                    DriverEnd::GuardGone
+                });
             }
             DriverInput::Sent(Ok(())) => self.outbox.sent(),
             // The guard is gone. The next read from its socket reports that.
@@ -233,11 +245,17 @@ impl ChildDriver {
 
     fn handle_order(&mut self, order: ChildOrder) {
         let is_new_here = matches!(&order, ChildOrder::Start(start) if !self.table.knows(&start.path));
-        let Some(order) = self.preparing.filter(order, is_new_here, &mut self.table.events) else { return };
+        let Some(order) = self.preparing.filter(order, is_new_here, &mut self.table.events) else {
+            return;
+        };
         match order {
             ChildOrder::Start(start) => self.table.start(start, None, &mut self.outbox),
             ChildOrder::Adapt(incarnation, spec) => {
-                if let Some((path, _)) = self.table.running(incarnation).filter(|(_, old)| old.files != spec.files) {
+                if let Some((path, _)) = self
+                    .table
+                    .running(incarnation)
+                    .filter(|(_, old)| old.files != spec.files)
+                {
                     self.reloads.begin(path.clone(), incarnation, spec.clone());
                 }
                 self.table.adapt(incarnation, spec);
@@ -283,7 +301,9 @@ impl ChildDriver {
     /// Handles the end of an attempt to update the files of a running child. If the new files were installed, this
     /// sends the spec's `reload_signal`, if any. Otherwise it tries the installation again.
     fn finish_reload(&mut self, run: Incarnation, has_files: bool) {
-        let Some((path, spec)) = self.table.running(run) else { return };
+        let Some((path, spec)) = self.table.running(run) else {
+            return;
+        };
         match spec.reload_signal.filter(|_| has_files) {
             Some(signal) => _ = self.table.signal(run, signal, &mut self.outbox),
             None if has_files => {}

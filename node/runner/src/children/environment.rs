@@ -71,10 +71,15 @@ impl BaseEnvironment {
     /// Copies the inherited variables from the node. `programs` is the folder of the node's program, or `None` if that
     /// is unknown.
     pub fn of_node(node: &NodeName, mark: &str, programs: Option<&FilePath>) -> Self {
-        let mut variables: BTreeMap<OsString, OsString> =
-            PASSED_ON.iter().filter_map(|name| Some((OsString::from(name), std::env::var_os(name)?))).collect();
+        let mut variables: BTreeMap<OsString, OsString> = PASSED_ON
+            .iter()
+            .filter_map(|name| Some((OsString::from(name), std::env::var_os(name)?)))
+            .collect();
         let path = variables.remove(OsStr::new("PATH")).filter(|path| !path.is_empty());
-        variables.insert("PATH".into(), append(path.unwrap_or_else(|| DEFAULT_PATH.into()), programs));
+        variables.insert(
+            "PATH".into(),
+            append(path.unwrap_or_else(|| DEFAULT_PATH.into()), programs),
+        );
         variables.insert("PANDO_NODE".into(), node.as_str().into());
         variables.insert(MARK_VARIABLE.into(), mark.into());
         Self { variables }
@@ -90,7 +95,12 @@ impl BaseEnvironment {
         // Remove the values inherited from the node for the variables that the reaper sets later. Those are the
         // variables that come from files, and `HOME` if the child runs as another user. The reaper never overwrites a
         // variable, so an inherited value would otherwise win.
-        for name in spec.env_files.keys().map(String::as_str).chain(spec.run_as.as_ref().map(|_| "HOME")) {
+        for name in spec
+            .env_files
+            .keys()
+            .map(String::as_str)
+            .chain(spec.run_as.as_ref().map(|_| "HOME"))
+        {
             variables.remove(OsStr::new(name));
         }
         for (key, value) in &spec.env {
@@ -119,13 +129,19 @@ impl BaseEnvironment {
         }
         let sets_port = spec.env.contains_key("PORT") || spec.env_files.contains_key("PORT");
         let numbers = [
-            ("PANDO_INDEX", run.path.index().filter(|_| spec.parameters().is_none()).map(u128::from)),
+            (
+                "PANDO_INDEX",
+                run.path.index().filter(|_| spec.parameters().is_none()).map(u128::from),
+            ),
             ("PORT", port(None).filter(|_| !sets_port).map(u128::from)),
             // `WATCHDOG_PID` stays unset, so that any process of the run may send `WATCHDOG=1`.
             ("WATCHDOG_USEC", spec.watchdog().map(|every| every.as_micros())),
         ];
-        variables
-            .extend(numbers.into_iter().filter_map(|(key, number)| Some((key.into(), number?.to_string().into()))));
+        variables.extend(
+            numbers
+                .into_iter()
+                .filter_map(|(key, number)| Some((key.into(), number?.to_string().into()))),
+        );
         if let Some(time) = spec.job.as_ref().and_then(|job| job.scheduled_for) {
             variables.insert(SCHEDULED_FOR_VARIABLE.into(), timestamp::to_second(time).into());
         }
@@ -146,11 +162,17 @@ impl BaseEnvironment {
 /// The names of the variables that a run only inherits from its node, so that an `env_file` may override them.
 pub fn inherited(spec: &ProcessSpec) -> Vec<String> {
     let is_own = |name: &str| spec.env.contains_key(name) || spec.env_files.contains_key(name);
-    PASSED_ON.into_iter().filter(|name| !is_own(name) && !spec.variable_files.is_empty()).map(String::from).collect()
+    PASSED_ON
+        .into_iter()
+        .filter(|name| !is_own(name) && !spec.variable_files.is_empty())
+        .map(String::from)
+        .collect()
 }
 
 fn append(path: OsString, folder: Option<&FilePath>) -> OsString {
-    let Some(folder) = folder.filter(|folder| !folder.as_os_str().as_bytes().contains(&b':')) else { return path };
+    let Some(folder) = folder.filter(|folder| !folder.as_os_str().as_bytes().contains(&b':')) else {
+        return path;
+    };
     if std::env::split_paths(&path).any(|known| known == folder) {
         return path;
     }
@@ -172,7 +194,10 @@ mod tests {
     use super::*;
 
     fn process() -> ProcessSpec {
-        ProcessSpec::new(pando_protocol::spec::Command { program: "true".into(), args: Vec::new() })
+        ProcessSpec::new(pando_protocol::spec::Command {
+            program: "true".into(),
+            args: Vec::new(),
+        })
     }
 
     #[test]
@@ -181,15 +206,22 @@ mod tests {
         let mut spec = process();
         spec.env = [("HOME".into(), "/there".into()), ("COLOUR".into(), "red".into())].into();
         let path = "/shop/web".parse().unwrap();
-        let run = RunIdentity { path: &path, incarnation: Incarnation(7), session: SessionId(3) };
+        let run = RunIdentity {
+            path: &path,
+            incarnation: Incarnation(7),
+            session: SessionId(3),
+        };
         let sockets = Sockets {
             node: Some(("@n", "word")),
             notify: Some("@x"),
             worker: Some(FilePath::new("/run/s")),
             ports: None,
         };
-        let environment: Vec<String> =
-            base.of_run(run, &spec, sockets).into_iter().map(|entry| String::from_utf8(entry).unwrap()).collect();
+        let environment: Vec<String> = base
+            .of_run(run, &spec, sockets)
+            .into_iter()
+            .map(|entry| String::from_utf8(entry).unwrap())
+            .collect();
         for expected in [
             "COLOUR=red",
             "HOME=/there",
@@ -204,7 +236,10 @@ mod tests {
             "PANDO_SOCKET=/run/s",
             "PANDO_TREE=shop",
         ] {
-            assert!(environment.contains(&expected.to_owned()), "{expected} is missing in {environment:?}");
+            assert!(
+                environment.contains(&expected.to_owned()),
+                "{expected} is missing in {environment:?}"
+            );
         }
         let path = environment.iter().find(|entry| entry.starts_with("PATH=")).unwrap();
         assert!(path.ends_with(":/opt/pando"), "{path}");

@@ -19,7 +19,9 @@ pub struct GuardLink {
 impl GuardLink {
     /// Takes over one end of a [`socket::pair`].
     pub fn new(socket: OwnedFd) -> io::Result<Self> {
-        Ok(Self { socket: UnixDatagram::from_std(socket.into())? })
+        Ok(Self {
+            socket: UnixDatagram::from_std(socket.into())?,
+        })
     }
 
     /// Receives the next message, or `None` if the guard is gone. This is cancel-safe. It fails if the message cannot
@@ -27,8 +29,9 @@ impl GuardLink {
     pub async fn receive(&self, buffer: &mut Buffer) -> io::Result<Option<FromGuard>> {
         loop {
             self.socket.readable().await?;
-            let received =
-                self.socket.try_io(Interest::READABLE, || socket::receive::<FromGuard>(&self.socket, &mut buffer.0));
+            let received = self.socket.try_io(Interest::READABLE, || {
+                socket::receive::<FromGuard>(&self.socket, &mut buffer.0)
+            });
             match received {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 received => return Ok(received?.map(|(message, _)| message)),
@@ -39,10 +42,15 @@ impl GuardLink {
     /// Sends a message to the guard, or waits forever if `parcel` is `None`. If the future is dropped before it
     /// completes, the message was not sent. An error means that the guard is gone.
     pub async fn send(&self, parcel: Option<&Parcel>) -> io::Result<()> {
-        let Some(parcel) = parcel else { return std::future::pending().await };
+        let Some(parcel) = parcel else {
+            return std::future::pending().await;
+        };
         loop {
             self.socket.writable().await?;
-            match self.socket.try_io(Interest::WRITABLE, || socket::send(&self.socket, parcel)) {
+            match self
+                .socket
+                .try_io(Interest::WRITABLE, || socket::send(&self.socket, parcel))
+            {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 sent => return sent,
             }

@@ -26,7 +26,10 @@ pub enum LossError {
 
 /// Waits until the reapers of a dead guard are gone, and kills those that take too long. Then it kills all leftover
 /// processes of children. Returns the lock of the data folder, which it has acquired again. Blocks the calling thread.
-#[expect(clippy::disallowed_methods, reason = "on a spare thread, after the children were killed")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "on a spare thread, after the children were killed"
+)]
 pub fn clean_up(data: &Path, mark: &str, reapers: &[u32]) -> Result<GuardLock, LossError> {
     let lock = match GuardLock::acquire_existing(data, REAPERS_LIMIT) {
         Ok(lock) => lock,
@@ -43,7 +46,10 @@ pub fn clean_up(data: &Path, mark: &str, reapers: &[u32]) -> Result<GuardLock, L
 /// Kills those of `reapers` that have become children of this process since the guard died. An id that is not a child
 /// is skipped, because it may belong to an unrelated process by now.
 fn kill_adopted(reapers: &[u32]) {
-    for pid in reapers.iter().filter_map(|pid| Pid::from_raw(i32::try_from(*pid).ok()?)) {
+    for pid in reapers
+        .iter()
+        .filter_map(|pid| Pid::from_raw(i32::try_from(*pid).ok()?))
+    {
         if tree::is_child(pid) {
             let _ = sys::signal_process(pid, libc::SIGKILL);
         }
@@ -51,7 +57,10 @@ fn kill_adopted(reapers: &[u32]) {
 }
 
 fn wait_for_adopted(reapers: &[u32]) {
-    for pid in reapers.iter().filter_map(|pid| Pid::from_raw(i32::try_from(*pid).ok()?)) {
+    for pid in reapers
+        .iter()
+        .filter_map(|pid| Pid::from_raw(i32::try_from(*pid).ok()?))
+    {
         // Reap a reaper that this process inherited when the guard died. Ignore an error, which means that the reaper
         // ended before the guard and so was never inherited.
         let _ = rustix::process::waitpid(Some(pid), WaitOptions::NOHANG);

@@ -58,7 +58,11 @@ impl GuardQueue {
         if tag == Some(Replaced::Call) {
             self.parcels.retain(|(waiting, _)| *waiting != tag);
         }
-        match self.parcels.iter_mut().find(|(waiting, _)| tag.is_some() && *waiting == tag) {
+        match self
+            .parcels
+            .iter_mut()
+            .find(|(waiting, _)| tag.is_some() && *waiting == tag)
+        {
             Some(waiting) => waiting.1 = parcel,
             None => self.parcels.push_back((tag, parcel)),
         }
@@ -79,7 +83,12 @@ impl GuardQueue {
 
     /// The next parcel to send.
     pub fn front(&self) -> Option<&Parcel> {
-        let start = || self.starts.front().filter(|_| self.starting.len() < STARTS_AT_ONCE).map(|(_, parcel)| parcel);
+        let start = || {
+            self.starts
+                .front()
+                .filter(|_| self.starting.len() < STARTS_AT_ONCE)
+                .map(|(_, parcel)| parcel)
+        };
         self.parcels.front().map(|(_, parcel)| parcel).or_else(start)
     }
 
@@ -120,7 +129,10 @@ mod tests {
     use super::*;
 
     fn run(number: u64) -> RunId {
-        RunId { incarnation: Incarnation(number), probe: 0 }
+        RunId {
+            incarnation: Incarnation(number),
+            probe: 0,
+        }
     }
 
     fn with_starts(count: u64) -> GuardQueue {

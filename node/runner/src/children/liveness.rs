@@ -17,19 +17,30 @@ const REPEAT_AFTER: Duration = Duration::from_secs(30);
 
 /// Repeats the liveness check and reports its results, until the future is dropped.
 pub async fn watch_liveness(spec: LivenessSpec, headers: CheckHeaders, prober: Prober, notices: NoticeWatch) {
-    let mut reports = CheckReports { prober: &prober, last: None };
+    let mut reports = CheckReports {
+        prober: &prober,
+        last: None,
+    };
     let mut failed = 0_u32;
     loop {
         let result = match &spec.check {
             LivenessCheck::Notify => return watchdog(&spec, notices, reports).await,
             LivenessCheck::Exec(command) => after(spec.every, prober.exec(command, spec.timeout)).await,
             LivenessCheck::Network(check) => {
-                after(spec.every, network_check::run(check, &headers, &prober.ports, spec.timeout)).await
+                after(
+                    spec.every,
+                    network_check::run(check, &headers, &prober.ports, spec.timeout),
+                )
+                .await
             }
         };
         let state = notices.now();
         let is_excused = state.excused_until().is_some_and(|until| until > Instant::now());
-        failed = if result.is_ok() || is_excused { 0 } else { failed.saturating_add(1) };
+        failed = if result.is_ok() || is_excused {
+            0
+        } else {
+            failed.saturating_add(1)
+        };
         if state.is_triggered {
             reports.send(Err(TRIGGERED.into()));
         } else if result.is_ok() || failed >= spec.failures {
@@ -57,7 +68,11 @@ async fn watchdog(spec: &LivenessSpec, mut notices: NoticeWatch, mut reports: Ch
         let state = notices.now();
         let now = Instant::now();
         let silence = state.watchdog_interval.unwrap_or(spec.every) * spec.failures + spec.timeout;
-        let since = state.pinged_at.into_iter().chain(state.reset_at).fold(began, Instant::max);
+        let since = state
+            .pinged_at
+            .into_iter()
+            .chain(state.reset_at)
+            .fold(began, Instant::max);
         let end = state.excused_until().into_iter().fold(since + silence, Instant::max);
         if state.is_triggered {
             reports.send(Err(TRIGGERED.into()));
@@ -83,7 +98,10 @@ struct CheckReports<'a> {
 
 impl CheckReports<'_> {
     fn send(&mut self, result: CheckResult) {
-        if self.last.is_none_or(|(passed, at)| passed != result.is_ok() || (!passed && at.elapsed() >= REPEAT_AFTER)) {
+        if self
+            .last
+            .is_none_or(|(passed, at)| passed != result.is_ok() || (!passed && at.elapsed() >= REPEAT_AFTER))
+        {
             self.last = Some((result.is_ok(), Instant::now()));
             self.prober.report(RunReport::Checked(result.err()));
         }

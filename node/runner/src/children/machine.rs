@@ -107,7 +107,9 @@ impl Machine for ThisMachine {
         let (watched, held) = io::pipe().map_err(cannot("make a pipe for the sentinel"))?;
         let process = spawn_guard(options, socket, held)?;
         raise_open_files();
-        Ok(Box::new(RealGuard::watched(options, process, watched, None).map_err(cannot("start the sentinel"))?))
+        Ok(Box::new(
+            RealGuard::watched(options, process, watched, None).map_err(cannot("start the sentinel"))?,
+        ))
     }
 
     fn adopt_guard(
@@ -117,7 +119,12 @@ impl Machine for ThisMachine {
         inherited: &mut InheritedDescriptors,
     ) -> io::Result<Box<dyn GuardProcess>> {
         let (guard, pipe) = saved.guard.zip(saved.sentinel_pipe).ok_or(io::ErrorKind::NotFound)?;
-        Ok(Box::new(RealGuard::watched(options, OwnChild::adopt(guard), inherited.take(pipe)?.into(), saved.sentinel)?))
+        Ok(Box::new(RealGuard::watched(
+            options,
+            OwnChild::adopt(guard),
+            inherited.take(pipe)?.into(),
+            saved.sentinel,
+        )?))
     }
 }
 
@@ -137,10 +144,29 @@ impl RealGuard {
         pipe: io::PipeReader,
         running: Option<u32>,
     ) -> io::Result<Self> {
-        let ChildOptions { program, data, mark, lock, .. } = options;
-        let sentinel =
-            Sentinel::start(program, data, mark, pipe.try_clone()?, lock.share()?, running, &Pool::Work.handle());
-        Ok(Self { process, sentinel, sentinel_pipe: pipe, data: data.clone(), mark: mark.clone() })
+        let ChildOptions {
+            program,
+            data,
+            mark,
+            lock,
+            ..
+        } = options;
+        let sentinel = Sentinel::start(
+            program,
+            data,
+            mark,
+            pipe.try_clone()?,
+            lock.share()?,
+            running,
+            &Pool::Work.handle(),
+        );
+        Ok(Self {
+            process,
+            sentinel,
+            sentinel_pipe: pipe,
+            data: data.clone(),
+            mark: mark.clone(),
+        })
     }
 }
 
@@ -189,7 +215,13 @@ impl GuardProcess for RealGuard {
     fn clean_up(mut self: Box<Self>, lock: GuardLock, reapers: Vec<u32>) -> BoxFuture<'static, Option<GuardLock>> {
         // The guard may still be alive although its socket has closed.
         self.kill();
-        let Self { mut process, sentinel, data, mark, .. } = *self;
+        let Self {
+            mut process,
+            sentinel,
+            data,
+            mark,
+            ..
+        } = *self;
         Box::pin(async move {
             _ = process.wait().await;
             // Kill the leftover processes now, without waiting for the lock of the data folder. A reaper that hangs on
@@ -203,7 +235,9 @@ impl GuardProcess for RealGuard {
                 Err(_) => sentinel.end().await,
             }
             drop(lock);
-            let cleaned = Pool::Work.blocking(move || guard_loss::clean_up(&data, &mark, &reapers)).await;
+            let cleaned = Pool::Work
+                .blocking(move || guard_loss::clean_up(&data, &mark, &reapers))
+                .await;
             cleaned
                 .inspect_err(|error| tracing::error!(%error, "the processes that the guard left could not be removed"))
                 .ok()
@@ -219,9 +253,20 @@ fn spawn_guard(options: &ChildOptions, socket: OwnedFd, sentinel: io::PipeWriter
     // Start the guard from `/proc/self/exe` if it is this program. The guard must be of the same build, and an upgrade
     // may have replaced the program's file since this process started.
     let is_own = pando_node_host::builds::own_path().is_ok_and(|own| own == options.program);
-    let mut guard = Command::new(if is_own { "/proc/self/exe".as_ref() } else { options.program.as_os_str() });
-    guard.arg0(&options.program).arg("guard").stdin(Stdio::from(socket)).stdout(sentinel);
-    OwnChild::spawn(&mut guard).map_err(|source| ChildrenError::Guard { program: options.program.clone(), source })
+    let mut guard = Command::new(if is_own {
+        "/proc/self/exe".as_ref()
+    } else {
+        options.program.as_os_str()
+    });
+    guard
+        .arg0(&options.program)
+        .arg("guard")
+        .stdin(Stdio::from(socket))
+        .stdout(sentinel);
+    OwnChild::spawn(&mut guard).map_err(|source| ChildrenError::Guard {
+        program: options.program.clone(),
+        source,
+    })
 }
 
 /// Raises the node's limit of open files, because each run takes two descriptors for its output. Call this only after
@@ -229,6 +274,9 @@ fn spawn_guard(options: &ChildOptions, socket: OwnedFd, sentinel: io::PipeWriter
 /// original one.
 fn raise_open_files() {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
-    let raised = rustix::process::Rlimit { current: limit.maximum, maximum: limit.maximum };
+    let raised = rustix::process::Rlimit {
+        current: limit.maximum,
+        maximum: limit.maximum,
+    };
     let _ = rustix::process::setrlimit(rustix::process::Resource::Nofile, raised);
 }

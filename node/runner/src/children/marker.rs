@@ -22,14 +22,22 @@ pub fn write(work: &Path, own: &str, number: u64) -> io::Result<()> {
     writeln!(file, "{number}")?;
     file.sync_all()?;
     renameat(&folder, UNFINISHED, &folder, NAME)?;
-    Path::new(own).ancestors().try_for_each(|above| File::open(work.join(above))?.sync_all())
+    Path::new(own)
+        .ancestors()
+        .try_for_each(|above| File::open(work.join(above))?.sync_all())
 }
 
 /// Says what is wrong, unless the folder has this marker.
 pub fn mismatch(folder: &Path, number: u64) -> Option<String> {
     let (path, mut text) = (folder.join(NAME), String::new());
-    let file = open(&path, OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty());
-    let what = match file.map_err(io::Error::from).and_then(|file| File::from(file).take(64).read_to_string(&mut text))
+    let file = open(
+        &path,
+        OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC,
+        Mode::empty(),
+    );
+    let what = match file
+        .map_err(io::Error::from)
+        .and_then(|file| File::from(file).take(64).read_to_string(&mut text))
     {
         Ok(_) if text.trim().parse() == Ok(number) => return None,
         Ok(_) => "belongs to another folder".into(),

@@ -37,21 +37,36 @@ pub async fn run(check: &NetworkCheck, headers: &CheckHeaders, ports: &RunPorts,
     let Some(path) = &check.path else { return Ok(()) };
 
     let broken = |error: hyper::Error| format!("got no HTTP answer from {address}: {error}");
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
+        .await
+        .map_err(broken)?;
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
-    let defaults = [("host", &*address), ("user-agent", "pando-check"), ("accept", "*/*"), ("connection", "close")];
-    let defaults = defaults.into_iter().filter(|(name, _)| !headers.keys().any(|own| own.eq_ignore_ascii_case(name)));
+    let defaults = [
+        ("host", &*address),
+        ("user-agent", "pando-check"),
+        ("accept", "*/*"),
+        ("connection", "close"),
+    ];
+    let defaults = defaults
+        .into_iter()
+        .filter(|(name, _)| !headers.keys().any(|own| own.eq_ignore_ascii_case(name)));
     let all = defaults.chain(headers.iter().map(|(name, value)| (name.as_str(), value.as_str())));
     let request = all.fold(Request::get(path), |request, (name, value)| request.header(name, value));
     let request = request.body(Empty::<Bytes>::new());
     let request = request.map_err(|error| format!("has a URL or a header that is not valid: {error}"))?;
-    let response = timeout_at(end, sender.send_request(request)).await.map_err(late)?.map_err(broken)?;
+    let response = timeout_at(end, sender.send_request(request))
+        .await
+        .map_err(late)?
+        .map_err(broken)?;
     let status = response.status();
     let body = beginning(response.into_body()).await;
     if status.is_success() || status.is_redirection() {
         return Ok(());
     }
-    Err(format!("got HTTP {status} from {address}{}{body}", if body.is_empty() { "" } else { ": " }))
+    Err(format!(
+        "got HTTP {status} from {address}{}{body}",
+        if body.is_empty() { "" } else { ": " }
+    ))
 }
 
 /// Opens the connection for a health check. For one of the child's own ports, it connects in the same way as forwarded
@@ -62,7 +77,10 @@ async fn connect(host: &str, port: u16, ports: &RunPorts) -> io::Result<TcpStrea
         false => tcp::connect(&format!("{host}:{port}")).await?,
     };
     if let Some(version) = ports.proxy_protocol(port) {
-        let ends = ClientAddresses { source: stream.local_addr()?, destination: stream.peer_addr()? };
+        let ends = ClientAddresses {
+            source: stream.local_addr()?,
+            destination: stream.peer_addr()?,
+        };
         // Send the PROXY header only if the check connects to this machine. `ports` matches just the port number, and
         // on another machine that number belongs to some other server, which does not expect the header.
         if ends.source.ip() == ends.destination.ip() || ends.destination.ip().is_loopback() {

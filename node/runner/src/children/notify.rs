@@ -62,7 +62,10 @@ pub struct Notices {
 impl Notices {
     /// The time until which failed liveness checks do not count.
     pub fn excused_until(&self) -> Option<Instant> {
-        self.reloading_since.max(self.stopping_since).map(|since| since + EXCUSED_FOR).max(self.extended_until)
+        self.reloading_since
+            .max(self.stopping_since)
+            .map(|since| since + EXCUSED_FOR)
+            .max(self.extended_until)
     }
 
     /// Applies one notification, and returns the extra time that it requests with `EXTEND_TIMEOUT_USEC=`, if any.
@@ -86,7 +89,11 @@ impl Notices {
                 ("WATCHDOG", "1", _) => self.pinged_at = Some(now),
                 ("WATCHDOG", "trigger", _) => self.is_triggered = true,
                 ("WATCHDOG_USEC", _, Ok(time)) => {
-                    let time = if time.is_zero() { MAX_TIME } else { time.clamp(MIN_BACKOFF, MAX_TIME) };
+                    let time = if time.is_zero() {
+                        MAX_TIME
+                    } else {
+                        time.clamp(MIN_BACKOFF, MAX_TIME)
+                    };
                     self.watchdog_interval = Some(time);
                     self.reset_at = Some(now);
                 }
@@ -107,7 +114,10 @@ pub struct NoticeWatch(Option<watch::Receiver<Notices>>);
 impl NoticeWatch {
     /// The state after the notifications so far.
     pub fn now(&self) -> Notices {
-        self.0.as_ref().map(|notices| notices.borrow().clone()).unwrap_or_default()
+        self.0
+            .as_ref()
+            .map(|notices| notices.borrow().clone())
+            .unwrap_or_default()
     }
 
     /// Waits for a notification that came after the last call.
@@ -122,10 +132,22 @@ impl NoticeWatch {
 
     /// The part of the state that users see.
     pub fn shown(&self) -> LiveRun {
-        let Notices { status, reloading_since, stopping_since, reloads, .. } = self.now();
+        let Notices {
+            status,
+            reloading_since,
+            stopping_since,
+            reloads,
+            ..
+        } = self.now();
         let reloading = reloading_since.is_some();
         let stopping = stopping_since.is_some();
-        LiveRun { status, reloading, stopping, reloads: self.0.as_ref().map(|_| reloads), usage: None }
+        LiveRun {
+            status,
+            reloading,
+            stopping,
+            reloads: self.0.as_ref().map(|_| reloads),
+            usage: None,
+        }
     }
 }
 
@@ -181,7 +203,8 @@ impl NotifySocket {
                 None | Some(false) => continue,
             }
             let mut extension = None;
-            self.notices.send_modify(|notices| extension = notices.take(&text, Instant::now()));
+            self.notices
+                .send_modify(|notices| extension = notices.take(&text, Instant::now()));
             if let Some(time) = extension {
                 prober.report(RunReport::Extend(time));
                 sleep(EXTENSION_PAUSE).await;
@@ -196,7 +219,9 @@ fn descends_from(mut pid: Pid, tree: [Pid; 2]) -> Option<bool> {
         if tree.contains(&pid) {
             return Some(true);
         }
-        let Some(parent) = Stat::of(pid).ok()??.parent else { break };
+        let Some(parent) = Stat::of(pid).ok()??.parent else {
+            break;
+        };
         pid = parent;
     }
     Some(false)
@@ -229,7 +254,11 @@ mod tests {
 
     #[test]
     fn a_notification_counts_only_from_the_tree_it_is_about() {
-        let mut child = Command::new("cat").stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
+        let mut child = Command::new("cat")
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .spawn()
+            .unwrap();
         let own = rustix::process::getpid();
         let below = Pid::from_child(&child);
         assert_eq!(descends_from(below, [own; 2]), Some(true));
@@ -243,9 +272,16 @@ mod tests {
     fn a_child_cannot_excuse_itself_without_bounds() {
         let mut notices = Notices::default();
         let now = Instant::now();
-        assert_eq!(notices.take(&format!("EXTEND_TIMEOUT_USEC={}\nX=1\n\n=", u64::MAX), now), Some(MAX_EXTENSION));
+        assert_eq!(
+            notices.take(&format!("EXTEND_TIMEOUT_USEC={}\nX=1\n\n=", u64::MAX), now),
+            Some(MAX_EXTENSION)
+        );
         notices.take("READY=1\nEXTEND_TIMEOUT_USEC=-1", now);
-        assert_eq!(notices.excused_until(), None, "time for the start does not excuse the running child");
+        assert_eq!(
+            notices.excused_until(),
+            None,
+            "time for the start does not excuse the running child"
+        );
         notices.take("RELOADING=1", now);
         notices.take(&format!("RELOADING=1\nSTATUS={}", "ä".repeat(999)), now + EXCUSED_FOR);
         assert_eq!(notices.excused_until(), Some(now + EXCUSED_FOR));

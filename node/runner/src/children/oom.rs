@@ -24,7 +24,11 @@ impl KernelLog {
         if fs::metadata("/proc/self/ns/pid").ok()?.ino() != FIRST_PID_NAMESPACE {
             return None;
         }
-        let mut file = File::options().read(true).custom_flags(libc::O_NONBLOCK).open("/dev/kmsg").ok()?;
+        let mut file = File::options()
+            .read(true)
+            .custom_flags(libc::O_NONBLOCK)
+            .open("/dev/kmsg")
+            .ok()?;
         file.seek(SeekFrom::End(0)).ok()?;
         Some(Self(file))
     }
@@ -60,8 +64,14 @@ mod tests {
     #[test]
     fn only_the_kernels_record_of_a_kill_names_a_victim() {
         for (record, expected) in [
-            ("3,901,77,-;Out of memory: Killed process 42 (web) total-vm:9kB\n", Some(42)),
-            ("3,902,78,-,caller=T7;Memory cgroup out of memory: Killed process 43 (a b) total-vm:9kB\n", Some(43)),
+            (
+                "3,901,77,-;Out of memory: Killed process 42 (web) total-vm:9kB\n",
+                Some(42),
+            ),
+            (
+                "3,902,78,-,caller=T7;Memory cgroup out of memory: Killed process 43 (a b) total-vm:9kB\n",
+                Some(43),
+            ),
             ("11,903,79,-;Out of memory: Killed process 44 (web)\n", None),
             ("4,904,80,-;web invoked oom-killer: order=0\n", None),
             ("3,905,81,-;driver: Killed process 45 (web)\n", None),

@@ -64,13 +64,18 @@ pub struct SavedPorts {
 impl RunPorts {
     /// Gives each port of the spec a number. The error says why the run cannot start.
     pub fn assign(path: &Path, spec: &ProcessSpec) -> Result<Self, String> {
-        let mut ports = Self { proxy_protocol: spec.proxy_protocol, ..Self::default() };
+        let mut ports = Self {
+            proxy_protocol: spec.proxy_protocol,
+            ..Self::default()
+        };
         for port in spec.all_ports() {
             let number = match port.number {
                 Some(_) => spec
                     .port_at(&port, path)
                     .ok_or("its port would be above 65535: lower the port or the count of its pool")?,
-                None => ports.reserve().map_err(|error| format!("cannot find a free port for it: {error}"))?,
+                None => ports
+                    .reserve()
+                    .map_err(|error| format!("cannot find a free port for it: {error}"))?,
             };
             ports.numbers.insert(port.name, number);
         }
@@ -101,14 +106,31 @@ impl RunPorts {
             main: self.main,
             served: self.served,
             proxy_protocol: self.proxy_protocol,
-            reservations: self.reservations.iter().map(|socket| kept.keep(socket.clone())).collect(),
+            reservations: self
+                .reservations
+                .iter()
+                .map(|socket| kept.keep(socket.clone()))
+                .collect(),
             is_closed: self.connections.is_closed(),
         }
     }
 
     pub fn resume(saved: SavedPorts, inherited: &mut InheritedDescriptors) -> io::Result<Self> {
-        let SavedPorts { numbers, main, served, proxy_protocol, reservations, is_closed } = saved;
-        let mut ports = Self { numbers, main, served, proxy_protocol, ..Self::default() };
+        let SavedPorts {
+            numbers,
+            main,
+            served,
+            proxy_protocol,
+            reservations,
+            is_closed,
+        } = saved;
+        let mut ports = Self {
+            numbers,
+            main,
+            served,
+            proxy_protocol,
+            ..Self::default()
+        };
         for socket in reservations {
             ports.reservations.push(Arc::new(inherited.take(socket)?.into()));
         }
@@ -193,13 +215,19 @@ impl PortBoard {
         let mut socket = timeout(ACCEPT_LIMIT, connect_to_loopback(port)).await.ok()?.ok()?;
         socket.set_nodelay(true).ok()?;
         socket.write_all(&header).await.ok()?;
-        Some(ChildConnection { socket, traffic: ConnectionTraffic::new(ports.traffic.clone()), _open: open })
+        Some(ChildConnection {
+            socket,
+            traffic: ConnectionTraffic::new(ports.traffic.clone()),
+            _open: open,
+        })
     }
 
     /// The ports of all runs.
     pub fn numbers(&self) -> Vec<(Incarnation, PortNumbers)> {
         let runs = self.runs().clone();
-        runs.iter().map(|(run, (_, ports))| (*run, ports.numbers.clone())).collect()
+        runs.iter()
+            .map(|(run, (_, ports))| (*run, ports.numbers.clone()))
+            .collect()
     }
 
     pub(super) fn show(&self, run: Incarnation, main: Pid, ports: &Arc<RunPorts>) {
@@ -239,7 +267,9 @@ impl PortBoard {
 pub(super) async fn connect_to_loopback(port: u16) -> io::Result<TcpStream> {
     match tcp::connect_to(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await {
         Ok(socket) => Ok(socket),
-        Err(error) => tcp::connect_to(SocketAddr::from((Ipv6Addr::LOCALHOST, port))).await.map_err(|_| error),
+        Err(error) => tcp::connect_to(SocketAddr::from((Ipv6Addr::LOCALHOST, port)))
+            .await
+            .map_err(|_| error),
     }
 }
 

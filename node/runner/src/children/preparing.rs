@@ -49,7 +49,13 @@ impl PreparingRuns {
         let (report_marker, marker_reports) = mpsc::unbounded_channel();
         Self {
             marker_reports,
-            sources: Arc::new(RunSources { files, sockets, disk, folders, report_marker }),
+            sources: Arc::new(RunSources {
+                files,
+                sockets,
+                disk,
+                folders,
+                report_marker,
+            }),
             waiting: BTreeMap::new(),
             tasks: JoinSet::new(),
         }
@@ -79,7 +85,9 @@ impl PreparingRuns {
                 return None;
             }
             ChildOrder::Adapt(run, spec) => {
-                self.waiting.entry(*run).and_modify(|(start, _)| start.spec = spec.clone());
+                self.waiting
+                    .entry(*run)
+                    .and_modify(|(start, _)| start.spec = spec.clone());
                 Vec::new()
             }
             ChildOrder::Stop(run) | ChildOrder::Kill(run) | ChildOrder::Withdraw(run) => {
@@ -110,7 +118,9 @@ impl PreparingRuns {
                 finished = self.tasks.join_next() => finished?,
             };
             let Ok((run, result)) = finished else { continue };
-            let Some((start, _)) = self.waiting.remove(&run) else { continue };
+            let Some((start, _)) = self.waiting.remove(&run) else {
+                continue;
+            };
             let why = match result {
                 Ok(socket) => return Some(Ok((start, socket))),
                 Err(why) => why,
@@ -119,7 +129,10 @@ impl PreparingRuns {
             return Some(Err(Box::new(ChildEvent::Exited {
                 path: start.path,
                 incarnation: run,
-                exit: Exit { stderr: Some(String::new()), ..Exit::new(ExitHow::StartFailed(why), Duration::ZERO) },
+                exit: Exit {
+                    stderr: Some(String::new()),
+                    ..Exit::new(ExitHow::StartFailed(why), Duration::ZERO)
+                },
                 started: Vec::new(),
                 age: Duration::ZERO,
                 may_be_service_stop: false,
@@ -144,7 +157,15 @@ impl PreparingRuns {
     }
 
     fn begin(&mut self, start: RunStart, waits_for_disk: bool) {
-        let (sources, RunStart { path, incarnation, spec, .. }) = (self.sources.clone(), start.clone());
+        let (
+            sources,
+            RunStart {
+                path,
+                incarnation,
+                spec,
+                ..
+            },
+        ) = (self.sources.clone(), start.clone());
         let folder = own_folder::name(&path, incarnation, &spec);
         let prepare = async move {
             if let Some(FolderMarker::Expect(number)) = spec.place.marker {
@@ -154,9 +175,13 @@ impl PreparingRuns {
                 sources.admit(&path, &folder, &spec).await;
             }
             sources.folders.deleted(incarnation).await;
-            (incarnation, sources.prepare_when_room((&path, incarnation), &folder, spec).await)
+            (
+                incarnation,
+                sources.prepare_when_room((&path, incarnation), &folder, spec).await,
+            )
         };
-        self.waiting.insert(incarnation, (start, self.tasks.spawn_on(prepare, &Pool::Work.handle())));
+        self.waiting
+            .insert(incarnation, (start, self.tasks.spawn_on(prepare, &Pool::Work.handle())));
     }
 }
 
@@ -169,7 +194,11 @@ impl RunSources {
             let failure = self.disk.run(move || marker::mismatch(&folder, number)).await;
             if failure != reported {
                 reported.clone_from(&failure);
-                _ = self.report_marker.send(Observation::Rechecked { path: path.clone(), incarnation, failure });
+                _ = self.report_marker.send(Observation::Rechecked {
+                    path: path.clone(),
+                    incarnation,
+                    failure,
+                });
             }
             if reported.is_none() {
                 return;
@@ -188,7 +217,10 @@ impl RunSources {
         {
             return;
         }
-        let traces = [self.disk.folder().join("work").join(folder), log_folder(self.disk.folder(), path)];
+        let traces = [
+            self.disk.folder().join("work").join(folder),
+            log_folder(self.disk.folder(), path),
+        ];
         if self.disk.is_full() && !self.disk.run(move || traces.iter().any(|trace| trace.is_dir())).await {
             self.disk.until_room().await;
         }
@@ -237,6 +269,8 @@ impl RunSources {
             (Some(_), None) => self.sockets.listen(&self.disk).await,
             (Some(_), Some(_)) => SocketFolder::listen_for_other_user().await,
         };
-        socket.map(Some).map_err(|error| format!("cannot make the socket for its messages: {error}"))
+        socket
+            .map(Some)
+            .map_err(|error| format!("cannot make the socket for its messages: {error}"))
     }
 }

@@ -83,9 +83,20 @@ impl Probe {
         let threads = Pool::Work.handle();
         let _on_them = threads.enter();
         let (read, write) = rustix::pipe::pipe_with(PipeFlags::CLOEXEC)?;
-        let output = Arc::new(ProbeOutput { pipe: Receiver::from_owned_fd(read)?, tail: Mutex::default() });
+        let output = Arc::new(ProbeOutput {
+            pipe: Receiver::from_owned_fd(read)?,
+            tail: Mutex::default(),
+        });
         let reader = AbortOnDropHandle::new(tokio::spawn(output.clone().follow()));
-        Ok((Self { number, reply, output, _reader: reader }, vec![write.try_clone()?, write]))
+        Ok((
+            Self {
+                number,
+                reply,
+                output,
+                _reader: reader,
+            },
+            vec![write.try_clone()?, write],
+        ))
     }
 
     /// Why the check command failed, or `None` if it succeeded. The text is a sentence without its subject, such as
@@ -100,7 +111,11 @@ impl Probe {
             EndedHow::ReaperLost => "lost its reaper".to_owned(),
         };
         let output = self.output.last_lines();
-        Some(if output.is_empty() { how } else { format!("{how}: {output}") })
+        Some(if output.is_empty() {
+            how
+        } else {
+            format!("{how}: {output}")
+        })
     }
 }
 
@@ -143,6 +158,10 @@ impl ProbeOutput {
 /// The output of a check as one line of text.
 pub fn in_one_line(output: &[u8]) -> String {
     let text = String::from_utf8_lossy(output);
-    let lines: Vec<&str> = text.split(['\n', '\r']).map(str::trim).filter(|line| !line.is_empty()).collect();
+    let lines: Vec<&str> = text
+        .split(['\n', '\r'])
+        .map(str::trim)
+        .filter(|line| !line.is_empty())
+        .collect();
     lines.join(" | ").replace(char::is_control, " ")
 }

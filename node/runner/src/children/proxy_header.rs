@@ -26,7 +26,10 @@ impl ClientAddresses {
     pub fn parse(text: &str) -> io::Result<Self> {
         let parse = || {
             let (source, destination) = text.split_once(' ')?;
-            Some(Self { source: source.parse().ok()?, destination: destination.parse().ok()? })
+            Some(Self {
+                source: source.parse().ok()?,
+                destination: destination.parse().ok()?,
+            })
         };
         parse().ok_or_else(|| io::ErrorKind::InvalidData.into())
     }
@@ -45,7 +48,13 @@ impl ClientAddresses {
             IpAddr::V4(ip) => ip.octets().to_vec(),
             IpAddr::V6(ip) => ip.octets().to_vec(),
         };
-        let body = [&octets(from)[..], &octets(to), &from_port.to_be_bytes(), &to_port.to_be_bytes()].concat();
+        let body = [
+            &octets(from)[..],
+            &octets(to),
+            &from_port.to_be_bytes(),
+            &to_port.to_be_bytes(),
+        ]
+        .concat();
         let start = [V2_PROXY, if is_v4 { V2_TCP4 } else { V2_TCP6 }, 0, body.len() as u8];
         [V2_SIGNATURE, &start, &body].concat()
     }
@@ -72,8 +81,14 @@ mod tests {
     fn both_versions_name_both_ends_in_the_family_of_the_client() {
         let header = |ends, version| ClientAddresses::parse(ends).unwrap().header(version);
         let mapped = "[::ffff:10.0.0.1]:258 [::ffff:10.0.0.2]:80";
-        assert_eq!(header(mapped, ProxyProtocol::V1), b"PROXY TCP4 10.0.0.1 10.0.0.2 258 80\r\n");
-        assert_eq!(header("[fe80::1%2]:1 [::1]:2", ProxyProtocol::V1), b"PROXY TCP6 fe80::1 ::1 1 2\r\n");
+        assert_eq!(
+            header(mapped, ProxyProtocol::V1),
+            b"PROXY TCP4 10.0.0.1 10.0.0.2 258 80\r\n"
+        );
+        assert_eq!(
+            header("[fe80::1%2]:1 [::1]:2", ProxyProtocol::V1),
+            b"PROXY TCP6 fe80::1 ::1 1 2\r\n"
+        );
         let binary = header(mapped, ProxyProtocol::V2);
         assert_eq!(binary[..12], [13, 10, 13, 10, 0, 13, 10, 0x51, 0x55, 0x49, 0x54, 10]);
         assert_eq!(binary[12..], [0x21, 0x11, 0, 12, 10, 0, 0, 1, 10, 0, 0, 2, 1, 2, 0, 80]);

@@ -19,7 +19,9 @@ const LEAST_PROBE_LIMIT: Duration = Duration::from_secs(1);
 
 /// Waits until the run is ready or its readiness timeout expires, and reports which of the two happened.
 pub async fn await_readiness(ready: Ready, options: ReadyOptions, prober: Prober, notices: NoticeWatch) {
-    let (Ready::Exec { within, .. } | Ready::Network { within, .. } | Ready::Notify { within }) = ready else { return };
+    let (Ready::Exec { within, .. } | Ready::Network { within, .. } | Ready::Notify { within }) = ready else {
+        return;
+    };
     let mut failure = None;
     let late = tokio::select! {
         biased;
@@ -76,7 +78,9 @@ pub async fn recheck_readiness(ready: Ready, options: ReadyOptions, prober: Prob
 
 async fn probe(ready: &Ready, options: &ReadyOptions, prober: &Prober) -> CheckResult {
     let limit = |interval: &Duration| {
-        options.timeout.unwrap_or_else(|| interval.saturating_mul(PROBE_INTERVALS).max(LEAST_PROBE_LIMIT))
+        options
+            .timeout
+            .unwrap_or_else(|| interval.saturating_mul(PROBE_INTERVALS).max(LEAST_PROBE_LIMIT))
     };
     match ready {
         Ready::Started | Ready::Notify { .. } => Ok(()),
@@ -94,7 +98,11 @@ async fn until_too_late(within: Duration, notices: &NoticeWatch) -> Duration {
     let mut end = began + within;
     loop {
         sleep_until(end).await;
-        match notices.now().extended_until.map(|until| until.min(began + within + MAX_EXTENSION)) {
+        match notices
+            .now()
+            .extended_until
+            .map(|until| until.min(began + within + MAX_EXTENSION))
+        {
             Some(until) if until > end => end = until,
             _ => return end - began,
         }

@@ -24,14 +24,21 @@ pub struct Reloads {
 
 impl Reloads {
     pub fn new(files: NodeFiles) -> Self {
-        Self { files, in_progress: BTreeMap::new(), tasks: JoinSet::new() }
+        Self {
+            files,
+            in_progress: BTreeMap::new(),
+            tasks: JoinSet::new(),
+        }
     }
 
     /// Begins to install the files of `spec`, and cancels the installation for an earlier spec.
     pub fn begin(&mut self, path: Path, run: Incarnation, spec: Arc<ProcessSpec>) {
         let files = self.files.clone();
         let install = async move {
-            let Err(why) = files.install((&path, run), &own_folder::name(&path, run, &spec), spec).await else {
+            let Err(why) = files
+                .install((&path, run), &own_folder::name(&path, run, &spec), spec)
+                .await
+            else {
                 return (run, true);
             };
             tracing::warn!(%path, why, "a child cannot get its new files yet, so it runs on with the old ones");
@@ -39,7 +46,8 @@ impl Reloads {
             (run, false)
         };
         self.cancel(run);
-        self.in_progress.insert(run, self.tasks.spawn_on(install, &Pool::Work.handle()));
+        self.in_progress
+            .insert(run, self.tasks.spawn_on(install, &Pool::Work.handle()));
     }
 
     /// Cancels the installation of files for a run that is ending. Otherwise it could overwrite the files of the

@@ -178,14 +178,24 @@ impl LocalRun {
     /// Starts to read the run's `sd_notify` socket. Also adds the run to `board`, the shared list from which the rest
     /// of the node reads the ports, status and resource usage of runs.
     pub fn begin_watching(&mut self, incarnation: Incarnation, reporter: &Reporter, board: &RunBoard) {
-        let Some((main, reaper)) = self.main_and_reaper() else { return };
-        self.listener =
-            self.notify.clone().map(|socket| spawn(socket.listen(main, reaper, self.prober(incarnation, reporter))));
+        let Some((main, reaper)) = self.main_and_reaper() else {
+            return;
+        };
+        self.listener = self
+            .notify
+            .clone()
+            .map(|socket| spawn(socket.listen(main, reaper, self.prober(incarnation, reporter))));
         board.ports.show(incarnation, main, &self.ports);
         let meter = UsageMeter::new(self.setup.cgroup(), reaper, self.spec.resource_limits());
-        self.shown = Some(
-            board.show(incarnation, ShownRun { path: self.path.clone(), main, notices: self.notices.clone(), meter }),
-        );
+        self.shown = Some(board.show(
+            incarnation,
+            ShownRun {
+                path: self.path.clone(),
+                main,
+                notices: self.notices.clone(),
+                meter,
+            },
+        ));
     }
 
     /// Starts the checks that apply now, and cancels earlier ones. A run is checked for readiness first, and for
@@ -229,7 +239,12 @@ impl LocalRun {
 
     /// Starts to wait for the open connections of the run's service, unless the spec allows no time for that.
     pub fn drain(&mut self, incarnation: Incarnation, reporter: &Reporter, board: &RunBoard) {
-        let Some(service) = self.spec.service.as_ref().filter(|_| self.spec.shutdown != Shutdown::BrutalKill) else {
+        let Some(service) = self
+            .spec
+            .service
+            .as_ref()
+            .filter(|_| self.spec.shutdown != Shutdown::BrutalKill)
+        else {
             return;
         };
         let limit = service.drain;
@@ -253,19 +268,29 @@ impl LocalRun {
         {
             let spared = SparedProcesses::new(main, reaper, self.spec.stop_signal, machine.now());
             let grace = self.spec.shutdown.limit().into_iter().chain(most).min();
-            self.subprocess_stop =
-                Some(spawn(stop_subprocesses(machine.clone(), spared, worker.watch_handling(), grace)));
+            self.subprocess_stop = Some(spawn(stop_subprocesses(
+                machine.clone(),
+                spared,
+                worker.watch_handling(),
+                grace,
+            )));
         }
         worker.stop(most);
     }
 
     fn main_and_reaper(&self) -> Option<(Pid, Pid)> {
         let pid = |number: u32| Pid::from_raw(number.try_into().ok()?);
-        self.process.and_then(|process| pid(process.pid).zip(pid(process.reaper)))
+        self.process
+            .and_then(|process| pid(process.pid).zip(pid(process.reaper)))
     }
 
     fn prober(&self, incarnation: Incarnation, reporter: &Reporter) -> Prober {
-        Prober { incarnation, reporter: reporter.clone(), ports: self.ports.clone(), turn: Arc::default() }
+        Prober {
+            incarnation,
+            reporter: reporter.clone(),
+            ports: self.ports.clone(),
+            turn: Arc::default(),
+        }
     }
 
     /// How long to delay the report of this exit, or `None` to report it at once. A service manager that stops the node
@@ -308,8 +333,14 @@ impl LocalRun {
     /// The delivery numbers of the messages that may have caused the worker's exit. These are all messages that it was
     /// handling, or only those to blame if the node killed it, for example for a hang.
     pub fn accused(&self, ending: &RunEnding) -> Vec<u64> {
-        let Some(Remains { started, blamed, .. }) = self.remains.clone() else { return Vec::new() };
-        if self.was_killed_for_verdict(ending) { blamed } else { started }
+        let Some(Remains { started, blamed, .. }) = self.remains.clone() else {
+            return Vec::new();
+        };
+        if self.was_killed_for_verdict(ending) {
+            blamed
+        } else {
+            started
+        }
     }
 
     /// Converts the guard's report of the run's end into the cause that is reported to the cluster. If this node killed

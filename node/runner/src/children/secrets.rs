@@ -50,7 +50,9 @@ impl SecretBoard {
 
     /// Accepts the secret with this hash until the returned entry is dropped.
     pub(super) fn admit(&self, hash: TokenHash, path: &Path, spec: &ProcessSpec) -> SecretEntry {
-        let pool = path.parent().filter(|_| path.index().is_some() && spec.parameters().is_none());
+        let pool = path
+            .parent()
+            .filter(|_| path.index().is_some() && spec.parameters().is_none());
         let run = KnownRun {
             path: path.clone(),
             asks_as: pool.unwrap_or_else(|| path.clone()),

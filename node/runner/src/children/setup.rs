@@ -41,7 +41,10 @@ impl RunSetup {
     ) -> Self {
         let own_folder = match spec.exec.as_deref() {
             None => own_folder::name(run.path, run.incarnation, spec),
-            Some(ExecTarget { folder_of_run: Some(run), .. }) => format!("{}/{}", own_folder::OF_RUNS, run.0),
+            Some(ExecTarget {
+                folder_of_run: Some(run),
+                ..
+            }) => format!("{}/{}", own_folder::OF_RUNS, run.0),
             Some(ExecTarget { child, .. }) => child.as_str()[1..].into(),
         };
         let (folder, make_folder) = working_folder(work.join(&own_folder), spec);
@@ -100,7 +103,8 @@ impl RunSetup {
         let has = |entry: &[u8], start: &str| entry.starts_with(start.as_bytes());
         for start in ["PORT=", "PANDO_PORT_", "PANDO_PARAM_", "PANDO_INDEX="] {
             if !self.environment.iter().any(|entry| has(entry, start)) {
-                self.environment.extend(child.environment.iter().filter(|entry| has(entry, start)).cloned());
+                self.environment
+                    .extend(child.environment.iter().filter(|entry| has(entry, start)).cloned());
             }
         }
     }
@@ -134,7 +138,10 @@ impl RunSetup {
             .chain(self.image_args.iter().filter(|_| probe == 0))
             .cloned();
         StartOrder {
-            run: RunId { incarnation: self.incarnation, probe },
+            run: RunId {
+                incarnation: self.incarnation,
+                probe,
+            },
             session: self.session,
             command: match &self.container {
                 Some(plan) => plan.command(probe > 0, arguments.skip(command.program.is_empty().into())),

@@ -30,7 +30,11 @@ pub async fn stop_subprocesses(
             Err(_) => {}
         }
         let machine = machine.clone();
-        let signal = move || machine.signal_next_level(&mut spared).map(|has_more| has_more.then_some(spared));
+        let signal = move || {
+            machine
+                .signal_next_level(&mut spared)
+                .map(|has_more| has_more.then_some(spared))
+        };
         match Pool::Work.blocking(signal).await {
             Ok(Some(rest)) => spared = rest,
             Ok(None) => return,

@@ -128,13 +128,19 @@ impl RunTable {
 
     /// The reapers of all runs.
     pub fn reapers(&self) -> Vec<u32> {
-        self.runs.values().filter_map(|run| run.process.map(|process| process.reaper)).collect()
+        self.runs
+            .values()
+            .filter_map(|run| run.process.map(|process| process.reaper))
+            .collect()
     }
 
     /// The processes that the node must kill if its guard is late. It is `None` if the runs have ended.
     pub fn victims(&self, scope: FenceScope) -> Option<Victims> {
         let started = |(incarnation, run): (&Incarnation, &LocalRun)| {
-            Some(StartedRun { incarnation: *incarnation, reaper: run.process.filter(|_| run.end.is_none())?.reaper })
+            Some(StartedRun {
+                incarnation: *incarnation,
+                reaper: run.process.filter(|_| run.end.is_none())?.reaper,
+            })
         };
         match scope {
             FenceScope::Runs(overdue) => {
@@ -174,18 +180,32 @@ impl RunTable {
 
     /// Queues the guard's order to start a run. `socket` is required if the run is a worker with a mailbox.
     pub fn start(&mut self, start: RunStart, socket: Option<WorkerSocket>, outbox: &mut GuardQueue) {
-        let RunStart { path, incarnation, session, spec } = start;
-        let newest = self.memory_of_paths.get(&path).map(|memory| memory.newest).unwrap_or_default();
+        let RunStart {
+            path,
+            incarnation,
+            session,
+            spec,
+        } = start;
+        let newest = self
+            .memory_of_paths
+            .get(&path)
+            .map(|memory| memory.newest)
+            .unwrap_or_default();
         if self.runs.contains_key(&incarnation) {
             return;
         }
         let restarts = incarnation == newest && spec.on_disconnect == OnDisconnect::Continue;
         if self.stopping || (incarnation <= newest && !restarts) {
             self.folders.discard(incarnation, &spec);
-            self.events.push_back(ChildEvent::Observed(Observation::NeverStarted { path, incarnation }));
+            self.events
+                .push_back(ChildEvent::Observed(Observation::NeverStarted { path, incarnation }));
             return;
         }
-        let memory = PathMemory { newest: incarnation, ended: None, is_on_demand: spec.is_transitory() };
+        let memory = PathMemory {
+            newest: incarnation,
+            ended: None,
+            is_on_demand: spec.is_transitory(),
+        };
         self.memory_of_paths.insert(path.clone(), memory);
         self.forget_old_paths();
         // Read the new OOM kills from the kernel's log before the process starts, and match them to runs by PID. The
@@ -215,17 +235,27 @@ impl RunTable {
         let notify = notify.map_err(|error| format!("cannot make its notify socket: {error}"))?;
         let (pipes, ends) = self.open_streams(path, incarnation, spec)?;
         let mail = spec.mailbox.as_ref().zip(socket);
-        let (secret, entry) = self.node_socket.as_ref().map(|_| self.board.secrets.issue(path, spec)).unzip();
+        let (secret, entry) = self
+            .node_socket
+            .as_ref()
+            .map(|_| self.board.secrets.issue(path, spec))
+            .unzip();
         let sockets = Sockets {
             node: self.node_socket.as_deref().zip(secret.as_deref()),
             notify: notify.as_ref().map(NotifySocket::name),
             worker: mail.as_ref().map(|(_, socket)| socket.path()),
             ports: Some(&ports),
         };
-        let run = RunIdentity { path, incarnation, session };
+        let run = RunIdentity {
+            path,
+            incarnation,
+            session,
+        };
         let mut setup = RunSetup::of(&self.base, &self.work, &self.cgroups, run, spec, sockets);
-        if let Some(child) =
-            spec.exec.as_ref().and_then(|exec| self.runs.get(&self.memory_of_paths.get(&exec.child)?.newest))
+        if let Some(child) = spec
+            .exec
+            .as_ref()
+            .and_then(|exec| self.runs.get(&self.memory_of_paths.get(&exec.child)?.newest))
         {
             setup.borrow_variables(&child.setup);
         }
@@ -234,7 +264,12 @@ impl RunTable {
             return Err(format!("its command and environment cannot be handed over: {error}"));
         }
         let log = Arc::new(LogSettings::of(spec));
-        let output = self.capture(pipes.awaited(spec.abandon_after().is_some()), path, incarnation, log.clone());
+        let output = self.capture(
+            pipes.awaited(spec.abandon_after().is_some()),
+            path,
+            incarnation,
+            log.clone(),
+        );
         let worker = mail.map(|(mailbox, socket)| {
             let limits = WorkerLimits::of(path, mailbox, spec);
             let handling = Handling::new(self.traces.clone());
@@ -259,11 +294,16 @@ impl RunTable {
     fn open_streams(&self, path: &Path, run: Incarnation, spec: &ProcessSpec) -> Result<(Pipes, Vec<OwnedFd>), String> {
         let (pipes, mut ends) =
             Pipes::make(spec.redirect_stderr).map_err(|error| format!("cannot make pipes for its output: {error}"))?;
-        let Some(abandon_after) = spec.abandon_after().filter(|_| spec.is_attached) else { return Ok((pipes, ends)) };
+        let Some(abandon_after) = spec.abandon_after().filter(|_| spec.is_attached) else {
+            return Ok((pipes, ends));
+        };
         let pipes = pipes.stored(spec.exec.is_none());
         if let Some(size) = spec.exec.as_ref().and_then(|exec| exec.terminal) {
             let terminal = Terminal::open(size).map_err(|error| format!("cannot make a terminal for it: {error}"))?;
-            let output = self.board.tasks.attach(path, run, abandon_after, terminal.keyboard, Some(terminal.window));
+            let output = self
+                .board
+                .tasks
+                .attach(path, run, abandon_after, terminal.keyboard, Some(terminal.window));
             return Ok((pipes.on_terminal(terminal.screen).attached(output), terminal.ends));
         }
         let attached = self.board.tasks.open(path, run, abandon_after);
@@ -305,7 +345,9 @@ impl RunTable {
     /// Replaces the spec of a run without restarting it. The new spec may differ only in settings that the node applies
     /// from outside the process, such as health checks.
     pub fn adapt(&mut self, incarnation: Incarnation, spec: Arc<ProcessSpec>) {
-        let Some(run) = self.runs.get_mut(&incarnation) else { return };
+        let Some(run) = self.runs.get_mut(&incarnation) else {
+            return;
+        };
         if let (Some(worker), Some(mailbox)) = (&run.worker, &spec.mailbox) {
             worker.change(WorkerLimits::of(&run.path, mailbox, &spec));
         }
@@ -329,7 +371,10 @@ impl RunTable {
                     had_liveness.then_some(RunReport::Checked(None)),
                     had_recheck.then_some(RunReport::Rechecked(None)),
                 ];
-                verdicts.into_iter().flatten().for_each(|verdict| _ = self.report.send((incarnation, verdict)));
+                verdicts
+                    .into_iter()
+                    .flatten()
+                    .for_each(|verdict| _ = self.report.send((incarnation, verdict)));
             }
             _ = self.report.send((incarnation, RunReport::KillProbe));
             run.fails_recheck = false;
@@ -339,23 +384,39 @@ impl RunTable {
 
     /// The path and the spec of a run, if it has a process and is not being stopped.
     pub fn running(&self, incarnation: Incarnation) -> Option<(&Path, &Arc<ProcessSpec>)> {
-        let run =
-            self.runs.get(&incarnation).filter(|run| run.process.is_some() && run.end.is_none() && !run.stopping)?;
+        let run = self
+            .runs
+            .get(&incarnation)
+            .filter(|run| run.process.is_some() && run.end.is_none() && !run.stopping)?;
         Some((&run.path, &run.spec))
     }
 
     fn note_end(&mut self, path: &Path, incarnation: Incarnation, spec: &ProcessSpec) {
         self.folders.discard(incarnation, spec);
-        if let Some(memory) = self.memory_of_paths.get_mut(path).filter(|memory| memory.newest == incarnation) {
+        if let Some(memory) = self
+            .memory_of_paths
+            .get_mut(path)
+            .filter(|memory| memory.newest == incarnation)
+        {
             memory.ended = Some(Instant::now());
         }
     }
 
     fn refuse_start(&mut self, path: Path, incarnation: Incarnation, why: String) {
-        let exit = Exit { stderr: Some(String::new()), ..Exit::new(ExitHow::StartFailed(why), Duration::ZERO) };
+        let exit = Exit {
+            stderr: Some(String::new()),
+            ..Exit::new(ExitHow::StartFailed(why), Duration::ZERO)
+        };
         let started = Vec::new();
         let age = Duration::ZERO;
-        self.events.push_back(ChildEvent::Exited { path, incarnation, exit, started, age, may_be_service_stop: false });
+        self.events.push_back(ChildEvent::Exited {
+            path,
+            incarnation,
+            exit,
+            started,
+            age,
+            may_be_service_stop: false,
+        });
     }
 
     /// Passes each delivery to its worker.
@@ -379,7 +440,9 @@ impl RunTable {
     /// Begins to stop a run. If `most` is set, it caps the grace period before SIGKILL. A worker gets a `stop` message
     /// on its socket before the stop signal.
     pub fn stop(&mut self, incarnation: Incarnation, most: Option<Duration>, outbox: &mut GuardQueue) {
-        let Some(run) = self.runs.get_mut(&incarnation) else { return };
+        let Some(run) = self.runs.get_mut(&incarnation) else {
+            return;
+        };
         // Cancel the health checks. The `sd_notify` socket stays open, because the child may still send `STOPPING=1`.
         run.checks = None;
         run.draining = None;
@@ -393,7 +456,9 @@ impl RunTable {
     }
 
     fn begin_stop(&mut self, incarnation: Incarnation, most: Option<Duration>, outbox: &mut GuardQueue) {
-        let Some(run) = self.runs.get_mut(&incarnation) else { return };
+        let Some(run) = self.runs.get_mut(&incarnation) else {
+            return;
+        };
         if run.worker.is_some() && run.end.is_none() && run.spec.shutdown != Shutdown::BrutalKill {
             run.stop_worker(most, &self.machine);
         } else {
@@ -402,13 +467,17 @@ impl RunTable {
     }
 
     fn send_stop(&mut self, incarnation: Incarnation, most: Option<Duration>, outbox: &mut GuardQueue) {
-        let Some(run) = self.runs.get_mut(&incarnation) else { return };
+        let Some(run) = self.runs.get_mut(&incarnation) else {
+            return;
+        };
         let grace = match run.spec.shutdown {
             Shutdown::BrutalKill => return self.kill(incarnation, outbox),
             Shutdown::Grace(grace) => Some(most.map_or(grace, |most| grace.min(most))),
             Shutdown::Infinity => most,
         };
-        run.latest_kill = grace.filter(|_| most.is_none()).map(|grace| Instant::now() + grace + MAX_EXTENSION);
+        run.latest_kill = grace
+            .filter(|_| most.is_none())
+            .map(|grace| Instant::now() + grace + MAX_EXTENSION);
         let (run, signal) = (RunId { incarnation, probe: 0 }, run.spec.stop_signal);
         if outbox.withdraw(run) {
             return self.not_started(incarnation);
@@ -450,11 +519,19 @@ impl RunTable {
     ) -> io::Result<Signalled> {
         let run = self.runs.get_mut(&incarnation).filter(|run| run.end.is_none());
         let (process, run) = run.and_then(|run| Some((run.process?, run))).ok_or_else(|| {
-            io::Error::other(format!("run {incarnation} has no process here: it has not started yet, or it has ended"))
+            io::Error::other(format!(
+                "run {incarnation} has no process here: it has not started yet, or it has ended"
+            ))
         })?;
         run.terminated_by_operator |= signal == Signal::TERM;
-        outbox.push_small(&ToGuard::Signal { run: RunId { incarnation, probe: 0 }, signal });
-        Ok(Signalled { incarnation, pid: process.pid })
+        outbox.push_small(&ToGuard::Signal {
+            run: RunId { incarnation, probe: 0 },
+            signal,
+        });
+        Ok(Signalled {
+            incarnation,
+            pid: process.pid,
+        })
     }
 
     /// Handles a message from the guard.
@@ -477,7 +554,9 @@ impl RunTable {
                 self.events.push_back(ChildEvent::Guard(message));
             }
             FromGuard::Overdue { run } => {
-                self.runs.entry(run.incarnation).and_modify(LocalRun::note_stop_by_guard);
+                self.runs
+                    .entry(run.incarnation)
+                    .and_modify(LocalRun::note_stop_by_guard);
                 self.events.push_back(ChildEvent::Guard(message));
             }
             FromGuard::Gone { session } => {
@@ -499,13 +578,19 @@ impl RunTable {
     }
 
     fn started(&mut self, incarnation: Incarnation, pid: u32, reaper: u32) {
-        let Some(run) = self.runs.get_mut(&incarnation) else { return };
+        let Some(run) = self.runs.get_mut(&incarnation) else {
+            return;
+        };
         debug_assert!(
             run.process.is_none() && run.end.is_none(),
             "run {incarnation} must get at most one process for each start order"
         );
         let at = Instant::now();
-        run.process = Some(MainProcess { pid, reaper, started: at });
+        run.process = Some(MainProcess {
+            pid,
+            reaper,
+            started: at,
+        });
         // With `Ready::Started`, a run is ready as soon as it has started. A worker is the exception, because it
         // declares on its socket when it is ready.
         let is_ready = !run.stopping && run.worker.is_none() && run.spec.ready == Ready::Started;
@@ -527,29 +612,42 @@ impl RunTable {
     /// Reports the readiness of a worker, but only after the start of its process was reported. A fast worker may
     /// declare its readiness before the guard reports the start.
     fn report_worker_ready(&mut self, incarnation: Incarnation) {
-        let Some(run) = self.runs.get_mut(&incarnation) else { return };
+        let Some(run) = self.runs.get_mut(&incarnation) else {
+            return;
+        };
         if run.process.is_none() || run.end.is_some() || run.stopping {
             return;
         }
-        let Some(readiness) = run.worker_ready.take() else { return };
+        let Some(readiness) = run.worker_ready.take() else {
+            return;
+        };
         let path = run.path.clone();
         let makes_ready = run.spec.ready == Ready::Started;
         if makes_ready && run.ready_at.is_none() {
             self.ready(incarnation);
         }
-        self.events.push_back(ChildEvent::Observed(Observation::WorkerReady { path, incarnation, readiness }));
+        self.events.push_back(ChildEvent::Observed(Observation::WorkerReady {
+            path,
+            incarnation,
+            readiness,
+        }));
     }
 
     fn not_started(&mut self, incarnation: Incarnation) {
         if let Some(run) = self.runs.remove(&incarnation) {
             self.note_end(&run.path, incarnation, &run.spec);
-            self.events.push_back(ChildEvent::Observed(Observation::NeverStarted { path: run.path, incarnation }));
+            self.events.push_back(ChildEvent::Observed(Observation::NeverStarted {
+                path: run.path,
+                incarnation,
+            }));
         }
     }
 
     /// Stops the processes that have outlived the main process.
     fn main_ended(&mut self, incarnation: Incarnation, outbox: &mut GuardQueue) {
-        let Some(run) = self.runs.get_mut(&incarnation) else { return };
+        let Some(run) = self.runs.get_mut(&incarnation) else {
+            return;
+        };
         run.ports.close();
         if run.draining.take().is_some() || !run.stopping {
             self.begin_stop(incarnation, None, outbox);
@@ -558,7 +656,9 @@ impl RunTable {
 
     fn ended(&mut self, incarnation: Incarnation, ending: RunEnding, outbox: &mut GuardQueue) {
         self.note_oom_victims();
-        let Some(run) = self.runs.get_mut(&incarnation) else { return };
+        let Some(run) = self.runs.get_mut(&incarnation) else {
+            return;
+        };
         run.checks = None;
         run.output = None;
         run.secret = None;
@@ -589,7 +689,9 @@ impl RunTable {
     }
 
     fn probe_ended(&mut self, run: RunId, ending: Option<&RunEnding>) {
-        let Some(owner) = self.runs.get_mut(&run.incarnation) else { return };
+        let Some(owner) = self.runs.get_mut(&run.incarnation) else {
+            return;
+        };
         if let Some(probe) = owner.probe.take_if(|probe| probe.number == run.probe) {
             // If the run is being killed because it was not ready in time, the kill also makes this health check fail.
             // Keep the error of the previous check then, which says why the run was not ready.
@@ -622,7 +724,9 @@ impl RunTable {
 
     /// Handles a report from one of the tasks of a run.
     pub fn take_report(&mut self, incarnation: Incarnation, report: RunReport, outbox: &mut GuardQueue) {
-        let Some(run) = self.runs.get_mut(&incarnation) else { return };
+        let Some(run) = self.runs.get_mut(&incarnation) else {
+            return;
+        };
         match report {
             RunReport::Ready => self.ready(incarnation),
             RunReport::Unready(within, failure) => {
@@ -635,20 +739,31 @@ impl RunTable {
             RunReport::Checked(failure) => {
                 if run.end.is_none() && !run.stopping {
                     let path = run.path.clone();
-                    self.events.push_back(ChildEvent::Observed(Observation::Checked { path, incarnation, failure }));
+                    self.events.push_back(ChildEvent::Observed(Observation::Checked {
+                        path,
+                        incarnation,
+                        failure,
+                    }));
                 }
             }
             RunReport::Rechecked(failure) => {
                 run.fails_recheck = failure.is_some();
                 if run.end.is_none() && !run.stopping {
                     let path = run.path.clone();
-                    self.events.push_back(ChildEvent::Observed(Observation::Rechecked { path, incarnation, failure }));
+                    self.events.push_back(ChildEvent::Observed(Observation::Rechecked {
+                        path,
+                        incarnation,
+                        failure,
+                    }));
                 }
             }
             RunReport::Extend(time) => {
                 if let Some(latest) = run.latest_kill {
                     let time = time.min(latest.saturating_duration_since(Instant::now()));
-                    outbox.push_small(&ToGuard::Extend { run: RunId { incarnation, probe: 0 }, time });
+                    outbox.push_small(&ToGuard::Extend {
+                        run: RunId { incarnation, probe: 0 },
+                        time,
+                    });
                 }
             }
             // Nobody waits for the result of this health check any more, so do not start its command.
@@ -673,7 +788,10 @@ impl RunTable {
                 self.report_worker_ready(incarnation);
             }
             RunReport::Settled(settlements) => {
-                self.events.push_back(ChildEvent::Settled { incarnation, settlements });
+                self.events.push_back(ChildEvent::Settled {
+                    incarnation,
+                    settlements,
+                });
             }
             RunReport::Kill(verdict) => {
                 if run.end.is_none() && !run.stopping {
@@ -690,12 +808,19 @@ impl RunTable {
     }
 
     fn ready(&mut self, incarnation: Incarnation) {
-        let Some(run) = self.runs.get_mut(&incarnation).filter(|run| run.end.is_none() && !run.stopping) else {
+        let Some(run) = self
+            .runs
+            .get_mut(&incarnation)
+            .filter(|run| run.end.is_none() && !run.stopping)
+        else {
             return;
         };
         run.ready_at = Some(Instant::now());
         run.start_checks(incarnation, &self.report);
-        self.events.push_back(ChildEvent::Observed(Observation::Ready { path: run.path.clone(), incarnation }));
+        self.events.push_back(ChildEvent::Observed(Observation::Ready {
+            path: run.path.clone(),
+            incarnation,
+        }));
     }
 
     fn probe(
@@ -705,7 +830,11 @@ impl RunTable {
         reply: oneshot::Sender<CheckResult>,
         outbox: &mut GuardQueue,
     ) {
-        let Some(run) = self.runs.get_mut(&incarnation).filter(|run| run.end.is_none() && !run.stopping) else {
+        let Some(run) = self
+            .runs
+            .get_mut(&incarnation)
+            .filter(|run| run.end.is_none() && !run.stopping)
+        else {
             return;
         };
         run.probes = run.probes.checked_add(1).unwrap_or(1);
@@ -724,21 +853,33 @@ impl RunTable {
         if run.end.is_none() || run.stderr.is_none() || run.remains.is_none() || run.probe.is_some() || run.is_delayed {
             return;
         }
-        let Some(run) = self.runs.remove(&incarnation) else { return };
+        let Some(run) = self.runs.remove(&incarnation) else {
+            return;
+        };
         self.note_end(&run.path, incarnation, &run.spec);
-        let (Some((ending, at)), Some(stderr)) = (run.end.clone(), run.stderr.clone()) else { return };
+        let (Some((ending, at)), Some(stderr)) = (run.end.clone(), run.stderr.clone()) else {
+            return;
+        };
         let started = run.accused(&ending);
         let age = at.elapsed();
         let may_be_service_stop = ending.may_be_service_stop();
         let exit = Exit {
             ran: run.ran(&ending, at),
             healthy: run.healthy(&ending, at),
-            out_of_memory: if run.is_oom_victim || ending.out_of_memory { OutOfMemory::Yes } else { OutOfMemory::No },
+            out_of_memory: if run.is_oom_victim || ending.out_of_memory {
+                OutOfMemory::Yes
+            } else {
+                OutOfMemory::No
+            },
             left_behind: ending.left_behind,
             limit: ending.limit,
             probe_failure: run.unready.and(run.probe_failure.clone()),
             refused_line: run.remains.as_ref().and_then(|remains| remains.refused.clone()),
-            unstarted: run.remains.as_ref().map(|remains| remains.unstarted.clone()).unwrap_or_default(),
+            unstarted: run
+                .remains
+                .as_ref()
+                .map(|remains| remains.unstarted.clone())
+                .unwrap_or_default(),
             stderr: Some(stderr),
             how: run.how(ending),
         };
@@ -773,12 +914,24 @@ mod tests {
         let lock = GuardLock::acquire(data.path(), Duration::ZERO).unwrap();
         let options = ChildOptions::new("n1".parse().unwrap(), data.path().into(), "mark".into(), lock).unwrap();
         let mut table = RunTable::new(&options, tokio::sync::mpsc::unbounded_channel().0).unwrap();
-        let spec = Arc::new(ProcessSpec::new(Command { program: "true".into(), args: Vec::new() }));
+        let spec = Arc::new(ProcessSpec::new(Command {
+            program: "true".into(),
+            args: Vec::new(),
+        }));
         let mut outbox = GuardQueue::default();
         let mut start = |table: &mut RunTable, path: &str, number| {
             let path = path.parse().unwrap();
             let incarnation = Incarnation(number);
-            table.start(RunStart { path, incarnation, session: SessionId(1), spec: spec.clone() }, None, &mut outbox);
+            table.start(
+                RunStart {
+                    path,
+                    incarnation,
+                    session: SessionId(1),
+                    spec: spec.clone(),
+                },
+                None,
+                &mut outbox,
+            );
         };
         let paths = |table: &RunTable| table.memory_of_paths.keys().map(Path::to_string).collect::<Vec<_>>();
         start(&mut table, "/deleted/a", 1);

@@ -27,7 +27,11 @@ pub struct RunTraffic {
 
 impl Default for RunTraffic {
     fn default() -> Self {
-        Self { began: Instant::now(), last: AtomicU64::new(0), busy: AtomicUsize::new(0) }
+        Self {
+            began: Instant::now(),
+            last: AtomicU64::new(0),
+            busy: AtomicUsize::new(0),
+        }
     }
 }
 
@@ -44,7 +48,8 @@ impl RunTraffic {
     }
 
     fn note_activity(&self) {
-        self.last.store(self.began.elapsed().as_millis() as u64, Ordering::SeqCst);
+        self.last
+            .store(self.began.elapsed().as_millis() as u64, Ordering::SeqCst);
     }
 }
 
@@ -58,7 +63,10 @@ pub struct ConnectionTraffic {
 impl ConnectionTraffic {
     pub(super) fn new(run: Arc<RunTraffic>) -> Self {
         run.note_activity();
-        Self { run, state: AtomicU8::new(0) }
+        Self {
+            run,
+            state: AtomicU8::new(0),
+        }
     }
 
     /// Notes that bytes of the client are about to go to the child.

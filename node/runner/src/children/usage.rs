@@ -30,7 +30,12 @@ pub struct UsageMeter {
 impl UsageMeter {
     /// The meter of a run that has just started.
     pub fn new(cgroup: Option<RunCgroup>, reaper: Pid, limits: ResourceLimits) -> Self {
-        Self { cgroup, reaper, limits, last: Mutex::new((Instant::now(), None)) }
+        Self {
+            cgroup,
+            reaper,
+            limits,
+            last: Mutex::new((Instant::now(), None)),
+        }
     }
 
     /// The current usage, or `None` if the run is gone. This reads files of the kernel.
@@ -46,8 +51,18 @@ impl UsageMeter {
         // The CPU time of a process can vanish from `/proc` when it exits, but the reported counter must never fall.
         let earlier = before.map_or(0, |before| before.cpu_ms);
         let cpu_ms = u64::try_from(cpu.as_millis()).ok()?.max(earlier);
-        let cpu_percent = (u128::from(cpu_ms - earlier) * 100 / passed.max(FRESH_FOR).as_millis()).try_into().ok()?;
-        *last = (Instant::now(), Some(ResourceUsage { memory_bytes, cpu_ms, cpu_percent, limits: self.limits }));
+        let cpu_percent = (u128::from(cpu_ms - earlier) * 100 / passed.max(FRESH_FOR).as_millis())
+            .try_into()
+            .ok()?;
+        *last = (
+            Instant::now(),
+            Some(ResourceUsage {
+                memory_bytes,
+                cpu_ms,
+                cpu_percent,
+                limits: self.limits,
+            }),
+        );
         last.1
     }
 }
@@ -71,12 +86,20 @@ impl ProcessTable {
         let mut ticks = Stat::of(reaper).ok()??.cpu_ticks;
         let mut parents = vec![reaper];
         while let Some(parent) = parents.pop() {
-            for process in children.get(&Some(parent)).into_iter().flatten().filter(|process| process.pid != reaper) {
+            for process in children
+                .get(&Some(parent))
+                .into_iter()
+                .flatten()
+                .filter(|process| process.pid != reaper)
+            {
                 pages += process.pages;
                 ticks += process.cpu_ticks;
                 parents.push(process.pid);
             }
         }
-        Some((pages * page_size() as u64, Duration::from_millis(ticks * 1_000 / clock_ticks_per_second())))
+        Some((
+            pages * page_size() as u64,
+            Duration::from_millis(ticks * 1_000 / clock_ticks_per_second()),
+        ))
     }
 }

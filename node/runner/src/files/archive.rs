@@ -63,7 +63,14 @@ pub(super) struct Unpacker {
 impl Unpacker {
     pub fn new(folder: &Path, kind: PackageKind) -> io::Result<Self> {
         let writer = FolderWriter::create(folder)?;
-        Ok(Self { writer, kind, layer: Layer::default(), bytes: 0, entries: 0, findings: Findings::default() })
+        Ok(Self {
+            writer,
+            kind,
+            layer: Layer::default(),
+            bytes: 0,
+            entries: 0,
+            findings: Findings::default(),
+        })
     }
 
     /// Unpacks an archive, whose format is detected from its first bytes. For a layer, it returns the checksums by
@@ -99,12 +106,19 @@ impl Unpacker {
     fn tar(&mut self, source: &mut dyn Read) -> io::Result<Vec<Checksum>> {
         let digest = self.has_layers().then(|| Context::new(&SHA256));
         let room = Cell::new(MAX_HEADERS);
-        let mut stream = TarStream { source, digest, length: 0, has_ended: false, room: &room };
+        let mut stream = TarStream {
+            source,
+            digest,
+            length: 0,
+            has_ended: false,
+            room: &room,
+        };
         for entry in tar::Archive::new(&mut stream).entries()? {
             let mut entry = entry?;
             room.set(u64::MAX);
             let name = entry.path()?.into_owned();
-            self.tar_entry(&name, &mut entry).map_err(|error| in_entry(&name, &error))?;
+            self.tar_entry(&name, &mut entry)
+                .map_err(|error| in_entry(&name, &error))?;
             // Unused content must not count as headers of the next entry.
             self.count_bytes(io::copy(&mut entry.take(MAX_BYTES + 1), &mut io::sink())?)?;
             room.set(MAX_HEADERS);
@@ -127,7 +141,9 @@ impl Unpacker {
             self.count_bytes(BLOCK)?;
             let is_header = block[0] != 0 && matches!(ArchiveFormat::of(&*block), Ok(ArchiveFormat::Tar));
             if is_header && !self.has_layers() {
-                return Err(io::Error::other("the archive has more entries after its end: pack them as one archive"));
+                return Err(io::Error::other(
+                    "the archive has more entries after its end: pack them as one archive",
+                ));
             }
             block.clear();
         }
@@ -151,7 +167,9 @@ impl Unpacker {
         if records.may_have_wrong_name {
             self.note_flaw_in(name, "its pax header has a line break: pack it with `tar --format=gnu`");
         }
-        let Some(path) = self.admit(records.name.as_deref().unwrap_or(name))? else { return Ok(()) };
+        let Some(path) = self.admit(records.name.as_deref().unwrap_or(name))? else {
+            return Ok(());
+        };
         let size = entry.size();
         let target = entry.link_name()?.unwrap_or_default().into_owned();
         let opened = match kind {
@@ -178,7 +196,11 @@ impl Unpacker {
             _ => return Err(io::Error::other(OTHER_TYPE)),
         };
         if self.has_layers() {
-            let id = |id: io::Result<u64>| id.ok().and_then(|id| u32::try_from(id).ok()).filter(|id| *id != u32::MAX);
+            let id = |id: io::Result<u64>| {
+                id.ok()
+                    .and_then(|id| u32::try_from(id).ok())
+                    .filter(|id| *id != u32::MAX)
+            };
             let uid = id(header.uid()).unwrap_or(0);
             let gid = id(header.gid()).unwrap_or(0);
             self.writer.set_owner(&path, Uid::from_raw(uid), Gid::from_raw(gid))?;
@@ -202,11 +224,18 @@ impl Unpacker {
             let is_folder = name.ends_with('/');
             let is_link = entry.is_symlink();
             let size = entry.size();
-            let mode =
-                entry.unix_mode().filter(|mode| mode & 0o777 != 0).unwrap_or(if is_folder { 0o755 } else { 0o644 });
+            let mode = entry
+                .unix_mode()
+                .filter(|mode| mode & 0o777 != 0)
+                .unwrap_or(if is_folder { 0o755 } else { 0o644 });
             let mut write = || {
-                let Some(path) = self.admit(name.as_ref())? else { return Ok(()) };
-                if seen.insert(path.clone(), is_folder).is_some_and(|was_folder| !was_folder || !is_folder) {
+                let Some(path) = self.admit(name.as_ref())? else {
+                    return Ok(());
+                };
+                if seen
+                    .insert(path.clone(), is_folder)
+                    .is_some_and(|was_folder| !was_folder || !is_folder)
+                {
                     self.note_flaw_in(&path, "another entry has the same path: rename one");
                 }
                 if is_link {
@@ -240,7 +269,9 @@ impl Unpacker {
     fn count_entry(&mut self) -> io::Result<()> {
         self.entries += 1;
         if self.entries > MAX_ENTRIES {
-            return Err(io::Error::other(format!("the archive has more than {MAX_ENTRIES} entries")));
+            return Err(io::Error::other(format!(
+                "the archive has more than {MAX_ENTRIES} entries"
+            )));
         }
         Ok(())
     }
@@ -248,7 +279,10 @@ impl Unpacker {
     fn count_bytes(&mut self, size: u64) -> io::Result<()> {
         self.bytes = self.bytes.saturating_add(size);
         if self.bytes > MAX_BYTES {
-            return Err(io::Error::other(format!("the archive holds more than {} GiB", MAX_BYTES >> 30)));
+            return Err(io::Error::other(format!(
+                "the archive holds more than {} GiB",
+                MAX_BYTES >> 30
+            )));
         }
         Ok(())
     }
@@ -271,7 +305,11 @@ impl Unpacker {
     /// Sets the permissions of an entry. Except in images, it adds the bits that let the node read the files and
     /// replace the content of folders.
     fn set_mode(&self, opened: &File, mode: u32, is_folder: bool) -> io::Result<()> {
-        let mode = if self.has_layers() { mode & 0o7777 } else { mode & 0o777 | if is_folder { 0o700 } else { 0o400 } };
+        let mode = if self.has_layers() {
+            mode & 0o7777
+        } else {
+            mode & 0o777 | if is_folder { 0o700 } else { 0o400 }
+        };
         opened.set_permissions(Permissions::from_mode(mode))
     }
 }
@@ -300,7 +338,13 @@ impl TarStream<'_> {
 
 impl Read for TarStream<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let explain = |error: io::Error| if error.kind() == io::ErrorKind::UnexpectedEof { damaged() } else { error };
+        let explain = |error: io::Error| {
+            if error.kind() == io::ErrorKind::UnexpectedEof {
+                damaged()
+            } else {
+                error
+            }
+        };
         let length = self.source.read(buffer).map_err(explain)?;
         let Some(room) = self.room.get().checked_sub(length as u64) else {
             return Err(io::Error::other(format!(
@@ -319,7 +363,11 @@ impl Read for TarStream<'_> {
 }
 
 fn copy_exactly(size: u64, content: impl Read, target: &mut impl Write) -> io::Result<()> {
-    if io::copy(&mut content.take(size + 1), target)? == size { Ok(()) } else { Err(damaged()) }
+    if io::copy(&mut content.take(size + 1), target)? == size {
+        Ok(())
+    } else {
+        Err(damaged())
+    }
 }
 
 fn damaged() -> io::Error {

@@ -28,8 +28,13 @@ impl AwaitedFiles {
     /// status.
     pub fn statuses(&self, below: Option<&Path>) -> Vec<(Incarnation, LiveRun)> {
         let runs = self.runs();
-        let asked = runs.iter().filter(|(_, (child, _))| below.is_none_or(|top| child.is_within(top)));
-        let status = |text: &String| LiveRun { status: Some(text.clone()), ..LiveRun::default() };
+        let asked = runs
+            .iter()
+            .filter(|(_, (child, _))| below.is_none_or(|top| child.is_within(top)));
+        let status = |text: &String| LiveRun {
+            status: Some(text.clone()),
+            ..LiveRun::default()
+        };
         asked.map(|(run, (_, text))| (*run, status(text))).collect()
     }
 

@@ -47,10 +47,12 @@ impl<'p> PlannedPaths<'p> {
     /// A planned path that cannot be written, and the entry of the child that is in its way. The update removes or
     /// replaces the paths in `leaving`.
     pub fn obstacle(&self, leaving: &BTreeSet<PathBuf>, child: &mut FolderWriter) -> Option<(&'p Path, PathBuf)> {
-        self.0.iter().find_map(|(path, planned)| match (planned, child.metadata(path)?.is_dir()) {
-            (Planned::File, true) | (Planned::Above, false) => Some((*path, staying_file(path, leaving, child)?)),
-            _ => None,
-        })
+        self.0
+            .iter()
+            .find_map(|(path, planned)| match (planned, child.metadata(path)?.is_dir()) {
+                (Planned::File, true) | (Planned::Above, false) => Some((*path, staying_file(path, leaving, child)?)),
+                _ => None,
+            })
     }
 }
 
@@ -61,9 +63,9 @@ fn staying_file(path: &Path, leaving: &BTreeSet<PathBuf>, child: &mut FolderWrit
     }
     match child.names_in(path) {
         Ok(_) if path.ends_with(BYTECODE) => None,
-        Ok(names) if path.iter().count() < MAX_DEPTH => {
-            names.iter().find_map(|name| staying_file(&path.join(name), leaving, child))
-        }
+        Ok(names) if path.iter().count() < MAX_DEPTH => names
+            .iter()
+            .find_map(|name| staying_file(&path.join(name), leaving, child)),
         _ => Some(path.into()),
     }
 }

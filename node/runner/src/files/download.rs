@@ -29,7 +29,11 @@ pub(super) struct Downloads {
 
 impl Downloads {
     pub fn new(cache: FileFolder) -> Self {
-        Self { cache, in_progress: SharedWork::default(), turns: Arc::new(Semaphore::new(AT_ONCE)) }
+        Self {
+            cache,
+            in_progress: SharedWork::default(),
+            turns: Arc::new(Semaphore::new(AT_ONCE)),
+        }
     }
 
     /// Downloads a file into the node's cache unless it is there already. The download continues if this future is
@@ -59,16 +63,20 @@ impl Downloads {
 fn download(file: Checksum, url: &str, headers: &CheckHeaders, cache: &FileFolder) -> Result<(), String> {
     let mut pauses = PAUSES.into_iter();
     while !cache.renew(file) {
-        let Err(error) = request(file, url, headers, cache) else { break };
+        let Err(error) = request(file, url, headers, cache) else {
+            break;
+        };
         let (may_pass, why) = match error {
-            ureq::Error::StatusCode(code) => {
-                (code >= 500 || matches!(code, 408 | 429), format!("the server answered with {code}"))
-            }
+            ureq::Error::StatusCode(code) => (
+                code >= 500 || matches!(code, 408 | 429),
+                format!("the server answered with {code}"),
+            ),
             ureq::Error::Io(error) => (error.kind() != io::ErrorKind::InvalidData, error.to_string()),
             ureq::Error::BodyExceedsLimit(_) => (false, format!("it is larger than {} GiB", MAX_DOWNLOAD >> 30)),
-            ureq::Error::Timeout(ureq::Timeout::Global) => {
-                (false, format!("it takes longer than {} minutes", DOWNLOAD_LIMIT.as_secs() / 60))
-            }
+            ureq::Error::Timeout(ureq::Timeout::Global) => (
+                false,
+                format!("it takes longer than {} minutes", DOWNLOAD_LIMIT.as_secs() / 60),
+            ),
             ureq::Error::Timeout(_) => (true, format!("the server was silent for {SILENCE_LIMIT:?}")),
             ureq::Error::ConnectionFailed => (true, "no connection could be made".into()),
             other => (false, other.to_string()),

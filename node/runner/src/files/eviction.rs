@@ -25,9 +25,14 @@ impl NodeFiles {
     /// Deletes data until `has_room` returns true. What was written or used longest ago goes first. `running` is `None`
     /// if the children may not be back yet. Any log or unpacked copy may then be needed in a moment.
     pub fn evict(&self, running: Option<&BTreeSet<Path>>, has_room: &dyn Fn() -> bool) {
-        let logs = expiry::list(&self.data, running).into_iter().filter(StoredLog::is_evictable);
+        let logs = expiry::list(&self.data, running)
+            .into_iter()
+            .filter(StoredLog::is_evictable);
         let mut all: Vec<_> = logs.map(|log| (log.written, Evictable::Log(log))).collect();
-        all.extend(self.unnamed_in_cache().map(|(used, file)| (used, Evictable::Cached(file))));
+        all.extend(
+            self.unnamed_in_cache()
+                .map(|(used, file)| (used, Evictable::Cached(file))),
+        );
         all.extend(
             self.all_unpacked()
                 .filter(|_| running.is_some())
@@ -50,22 +55,35 @@ impl NodeFiles {
 
     /// Notes what the specs named at the time `asked`, and deletes other copies that were not used for an hour.
     pub fn keep_only(&self, named: NamedContent, asked: SystemTime) {
-        let kept: BTreeSet<_> = named.packages.iter().map(|package| unpacked_folder(&self.data, package)).collect();
+        let kept: BTreeSet<_> = named
+            .packages
+            .iter()
+            .map(|package| unpacked_folder(&self.data, package))
+            .collect();
         self.cache.named.set(named, asked);
-        self.unnamed_in_cache().for_each(|(_, file)| _ = self.cache.remove_unused(file, UNUSED));
+        self.unnamed_in_cache()
+            .for_each(|(_, file)| _ = self.cache.remove_unused(file, UNUSED));
         for folder in self.all_unpacked().filter(|folder| !kept.contains(folder)) {
             unpacked::remove_if_unused(&folder, UNUSED);
         }
     }
 
     fn unnamed_in_cache(&self) -> impl Iterator<Item = (SystemTime, Checksum)> {
-        let all = self.cache.list().into_iter().filter_map(|file| Some((last_use(&self.cache.path_of(file))?, file)));
+        let all = self
+            .cache
+            .list()
+            .into_iter()
+            .filter_map(|file| Some((last_use(&self.cache.path_of(file))?, file)));
         // A deploy fetches its files before it applies its spec.
         all.filter(|(used, file)| self.cache.named.lacks_file(*file, *used + IN_USE))
     }
 
     fn all_unpacked(&self) -> impl Iterator<Item = PathBuf> {
-        fs::read_dir(self.data.join("files/unpacked")).into_iter().flatten().flatten().map(|entry| entry.path())
+        fs::read_dir(self.data.join("files/unpacked"))
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path())
     }
 }
 
@@ -88,18 +106,33 @@ mod tests {
             fs::write(&path, "line").unwrap();
             path
         });
-        let by_age = [files.cache.path_of(named), quiet, gone, files.cache.path_of(unnamed), rotated];
+        let by_age = [
+            files.cache.path_of(named),
+            quiet,
+            gone,
+            files.cache.path_of(unnamed),
+            rotated,
+        ];
         for (path, age) in by_age.iter().zip([9, 8, 7, 6, 5]) {
-            fs::File::open(path).unwrap().set_modified(SystemTime::now() - IN_USE * age).unwrap();
+            fs::File::open(path)
+                .unwrap()
+                .set_modified(SystemTime::now() - IN_USE * age)
+                .unwrap();
         }
         let mut content = NamedContent::default();
         content.files.insert(named);
         files.keep_only(content, SystemTime::now());
         let running = BTreeSet::from(["/t/a".parse().unwrap()]);
         files.evict(Some(&running), &|| !by_age[3].exists());
-        assert_eq!(by_age.each_ref().map(|path| path.exists()), [true, true, false, false, true]);
+        assert_eq!(
+            by_age.each_ref().map(|path| path.exists()),
+            [true, true, false, false, true]
+        );
         files.evict(Some(&running), &|| false);
-        assert_eq!(by_age.each_ref().map(|path| path.exists()), [true, true, false, false, false]);
+        assert_eq!(
+            by_age.each_ref().map(|path| path.exists()),
+            [true, true, false, false, false]
+        );
         assert!(!data.path().join("logs/u").exists());
     }
 }

@@ -1,7 +1,10 @@
 //! What the unpacking of an archive has found that makes only some specs refuse it. All functions block.
 //!
 //! Specs share an unpacked archive, so the findings are stored beside its content.
-#![expect(clippy::disallowed_methods, reason = "on the disk threads, or on a thread of its own")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "on the disk threads, or on a thread of its own"
+)]
 
 use std::fmt::Display;
 use std::path::Path;

@@ -36,11 +36,19 @@ pub struct FileFolder {
 impl FileFolder {
     /// The files that a voter stores for the cluster.
     pub fn stored(data: &Path) -> Self {
-        Self { path: data.join("files/stored"), capacity: None, named: Arc::default() }
+        Self {
+            path: data.join("files/stored"),
+            capacity: None,
+            named: Arc::default(),
+        }
     }
 
     pub(super) fn cache(data: &Path) -> Self {
-        Self { path: data.join("files/cache"), capacity: Some(CACHE_BYTES), named: Arc::default() }
+        Self {
+            path: data.join("files/cache"),
+            capacity: Some(CACHE_BYTES),
+            named: Arc::default(),
+        }
     }
 
     /// Writes a file and syncs it. Fails if the disk is almost full.
@@ -79,7 +87,9 @@ impl FileFolder {
 
     /// Marks a file as used now, and returns whether it exists.
     pub(super) fn renew(&self, file: Checksum) -> bool {
-        File::open(self.path_of(file)).inspect(|open| _ = open.set_modified(SystemTime::now())).is_ok()
+        File::open(self.path_of(file))
+            .inspect(|open| _ = open.set_modified(SystemTime::now()))
+            .is_ok()
     }
 
     /// Deletes a file if it has not been used for `time`, and returns whether it did.
@@ -101,7 +111,11 @@ impl FileFolder {
     }
 
     fn trim(&self, capacity: u64) {
-        let describe = |file| fs::metadata(self.path_of(file)).ok().map(|it| (it.modified().ok(), it.len(), file));
+        let describe = |file| {
+            fs::metadata(self.path_of(file))
+                .ok()
+                .map(|it| (it.modified().ok(), it.len(), file))
+        };
         let mut files: Vec<_> = self.list().into_iter().filter_map(describe).collect();
         files.sort();
         let mut total: u64 = files.iter().map(|(_, bytes, _)| bytes).sum();
@@ -133,7 +147,10 @@ pub(super) fn copy_checked(expected: Checksum, mut from: impl Read, to: &mut imp
     }
     match Checksum::from(digest.finish()) {
         found if found == expected => Ok(()),
-        found => Err(io::Error::new(io::ErrorKind::InvalidData, format!("its sha256 is {found}, not {expected}"))),
+        found => Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("its sha256 is {found}, not {expected}"),
+        )),
     }
 }
 
@@ -158,10 +175,16 @@ mod tests {
     #[test]
     fn a_full_cache_drops_the_file_that_was_not_used_for_the_longest_time() {
         let data = tempfile::tempdir().unwrap();
-        let cache = FileFolder { capacity: Some(8), ..FileFolder::cache(data.path()) };
+        let cache = FileFolder {
+            capacity: Some(8),
+            ..FileFolder::cache(data.path())
+        };
         let files = [(b"aaaa", 4), (b"bbbb", 3), (b"cccc", 2)].map(|(content, age)| {
             let file = cache.put(content).unwrap();
-            File::open(cache.path_of(file)).unwrap().set_modified(SystemTime::now() - IN_USE * age).unwrap();
+            File::open(cache.path_of(file))
+                .unwrap()
+                .set_modified(SystemTime::now() - IN_USE * age)
+                .unwrap();
             file
         });
         cache.renew(files[0]);

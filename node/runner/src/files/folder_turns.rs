@@ -24,7 +24,10 @@ pub(super) struct FolderTurns {
 
 impl Default for FolderTurns {
     fn default() -> Self {
-        Self { locks: Default::default(), threads: [AT_ONCE; 2].map(|count| Arc::new(Semaphore::new(count))) }
+        Self {
+            locks: Default::default(),
+            threads: [AT_ONCE; 2].map(|count| Arc::new(Semaphore::new(count))),
+        }
     }
 }
 

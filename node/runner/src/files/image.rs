@@ -44,12 +44,19 @@ pub(super) fn unpack(archive: File, folder: &Path) -> io::Result<Findings> {
     let checksums = config.rootfs.and_then(|layers| layers.diff_ids).unwrap_or_default();
     if !checksums.is_empty() && checksums.len() != files.layers.len() {
         let (found, stated) = (files.layers.len(), checksums.len());
-        root.findings.note_flaw(format!("it has {found} layers instead of {stated}: save the image again"));
+        root.findings.note_flaw(format!(
+            "it has {found} layers instead of {stated}: save the image again"
+        ));
     }
     for (number, layer) in files.layers.iter().enumerate() {
         let found = root.unpack(parts.open(layer)?)?;
-        if checksums.get(number).is_some_and(|stated| found.iter().all(|one| *stated != format!("sha256:{one}"))) {
-            root.findings.note_flaw(format!("its layer {layer:?} has a wrong checksum: save the image again"));
+        if checksums
+            .get(number)
+            .is_some_and(|stated| found.iter().all(|one| *stated != format!("sha256:{one}")))
+        {
+            root.findings.note_flaw(format!(
+                "its layer {layer:?} has a wrong checksum: save the image again"
+            ));
         }
     }
     let settings = config.config.unwrap_or_default().resolve(&mut root.findings);
@@ -63,8 +70,13 @@ type ListedImage = (Platform, io::Result<ImageFiles>);
 
 fn wrong_platform(images: &[ListedImage]) -> io::Error {
     // An attestation has the platform unknown/unknown.
-    let real = images.iter().map(|(platform, _)| platform).filter(|platform| platform.os != "unknown");
-    let names: BTreeSet<_> = real.map(|platform| format!("{}/{}", platform.os, platform.architecture)).collect();
+    let real = images
+        .iter()
+        .map(|(platform, _)| platform)
+        .filter(|platform| platform.os != "unknown");
+    let names: BTreeSet<_> = real
+        .map(|platform| format!("{}/{}", platform.os, platform.architecture))
+        .collect();
     if names.is_empty() {
         return io::Error::other("it has no image: save exactly one");
     }
@@ -79,7 +91,11 @@ impl Parts {
     /// The image for this machine. Of several variants it takes the lowest, so that all nodes run the same one.
     fn only_image(&self) -> io::Result<ImageFiles> {
         let (own, others): (Vec<_>, Vec<_>) = self.images()?.into_iter().partition(|(platform, _)| platform.is_own());
-        let lowest = own.iter().map(|(platform, _)| platform.level().to_owned()).min().unwrap_or_default();
+        let lowest = own
+            .iter()
+            .map(|(platform, _)| platform.level().to_owned())
+            .min()
+            .unwrap_or_default();
         // Several tags may name one image.
         let mut images = BTreeMap::new();
         for (_, files) in own.into_iter().filter(|(platform, _)| platform.level() == lowest) {
@@ -88,11 +104,17 @@ impl Parts {
         }
         if images.len() > 1 {
             let (count, own) = (images.len(), own_architecture());
-            return Err(io::Error::other(format!("it has {count} images for linux/{own}: save exactly one")));
+            return Err(io::Error::other(format!(
+                "it has {count} images for linux/{own}: save exactly one"
+            )));
         }
         // The configuration may contradict the index.
         let image = self.with_platform(images.into_values().next().ok_or_else(|| wrong_platform(&others))?)?;
-        if image.0.is_own() { image.1 } else { Err(wrong_platform(&[image])) }
+        if image.0.is_own() {
+            image.1
+        } else {
+            Err(wrong_platform(&[image]))
+        }
     }
 
     fn images(&self) -> io::Result<Vec<ListedImage>> {
@@ -102,9 +124,9 @@ impl Parts {
                 listed.into_iter().map(|files| self.with_platform(files)).collect()
             }
             [false, true] => self.images_of_index(),
-            [false, false] => {
-                Err(io::Error::other("it is not an image: make the archive with `docker save`, not `docker export`"))
-            }
+            [false, false] => Err(io::Error::other(
+                "it is not an image: make the archive with `docker save`, not `docker export`",
+            )),
         }
     }
 
@@ -113,7 +135,9 @@ impl Parts {
         let (mut images, mut listed) = (Vec::new(), open.len());
         while let Some(entry) = open.pop() {
             if listed > MAX_LISTED {
-                return Err(io::Error::other(format!("it lists more than {MAX_LISTED} images: save exactly one")));
+                return Err(io::Error::other(format!(
+                    "it lists more than {MAX_LISTED} images: save exactly one"
+                )));
             }
             let is_index = entry.media_type.contains("index") || entry.media_type.contains("list");
             if is_index && entry.platform.as_ref().is_none_or(Platform::is_own) {

@@ -38,12 +38,18 @@ pub(super) struct ChildFolder {
 
 impl ChildFolder {
     pub fn new(data: &FilePath, own_folder: &str) -> Self {
-        Self { work: data.join("work"), child: format!("/{own_folder}"), lists: data.join("files/installed") }
+        Self {
+            work: data.join("work"),
+            child: format!("/{own_folder}"),
+            lists: data.join("files/installed"),
+        }
     }
 
     /// Whether the packages of a spec are installed, and need not be copied again.
     pub fn has_packages(&self, spec: &ProcessSpec) -> bool {
-        let Ok(mut child) = self.writer(false) else { return spec.packages.is_empty() };
+        let Ok(mut child) = self.writer(false) else {
+            return spec.packages.is_empty();
+        };
         // A small file that leaves may have covered a file of a package.
         let dropped = self.dropped(&spec.files);
         release::is_installed(&spec.packages, &mut child)
@@ -54,14 +60,20 @@ impl ChildFolder {
     /// stay as they are.
     pub fn check(&self, files: &[ChildFile], release: Option<&Release>) -> Result<(), String> {
         let planned = PlannedPaths::new(release, files)?;
-        let Ok(mut child) = self.writer(false) else { return Ok(()) };
+        let Ok(mut child) = self.writer(false) else {
+            return Ok(());
+        };
         let mut leaving = self.dropped(files);
         if release.is_some() {
             leaving.append(&mut release::earlier_paths(&mut child));
         }
-        let Some((path, obstacle)) = planned.obstacle(&leaving, &mut child) else { return Ok(()) };
+        let Some((path, obstacle)) = planned.obstacle(&leaving, &mut child) else {
+            return Ok(());
+        };
         let folder = format!("{}{}", self.work.display(), self.child);
-        Err(format!("cannot write {path:?} in {folder}, because {obstacle:?} is in the way: move or remove it there"))
+        Err(format!(
+            "cannot write {path:?} in {folder}, because {obstacle:?} is in the way: move or remove it there"
+        ))
     }
 
     /// Removes what only the previous spec had, and installs the packages if they have changed.
@@ -75,7 +87,11 @@ impl ChildFolder {
         let mut child = self.writer(true).map_err(cannot_write)?;
         let Some(release) = release else { return Ok(()) };
         release.install(&mut child).map_err(cannot_write)?;
-        if spec.is_transitory() { Ok(()) } else { self.note_unpacked(release, &mut child).map_err(cannot_write) }
+        if spec.is_transitory() {
+            Ok(())
+        } else {
+            self.note_unpacked(release, &mut child).map_err(cannot_write)
+        }
     }
 
     /// The small files that only the previous spec had. One that the child has changed is the child's data instead.
@@ -83,7 +99,11 @@ impl ChildFolder {
         let old = fs::read_to_string(self.list()).unwrap_or_default();
         (old.lines().filter_map(|line| line.split_once(' ')))
             .filter(|(_, path)| files.iter().all(|file| file.to != *path))
-            .filter(|(checksum, path)| checksum.parse().is_ok_and(|checksum| self.mode_of(path, checksum).is_some()))
+            .filter(|(checksum, path)| {
+                checksum
+                    .parse()
+                    .is_ok_and(|checksum| self.mode_of(path, checksum).is_some())
+            })
             .map(|(_, path)| path.into())
             .collect()
     }
@@ -92,10 +112,15 @@ impl ChildFolder {
     fn update_list(&self, files: &[ChildFile]) -> Result<(), String> {
         let list = self.list();
         let old = fs::read_to_string(&list).unwrap_or_default();
-        let new: String = files.iter().map(|file| format!("{} {}\n", file.checksum, file.to)).collect();
+        let new: String = files
+            .iter()
+            .map(|file| format!("{} {}\n", file.checksum, file.to))
+            .collect();
         if old != new {
             for path in self.dropped(files) {
-                _ = self.writer(false).and_then(|mut child| remove_bytecode_of(&path, &mut child));
+                _ = self
+                    .writer(false)
+                    .and_then(|mut child| remove_bytecode_of(&path, &mut child));
                 _ = self.remove(&path.to_string_lossy(), AtFlags::empty());
             }
             let written = match files {
@@ -133,9 +158,14 @@ impl ChildFolder {
         child.remove(release::LIST.as_ref())?;
         self.update_list(&[]).map_err(io::Error::other)?;
         for entry in record.rsplit(|byte| *byte == 0) {
-            let Some(space) = entry.iter().position(|byte| *byte == b' ') else { continue };
+            let Some(space) = entry.iter().position(|byte| *byte == b' ') else {
+                continue;
+            };
             let path = below(OsStr::from_bytes(&entry[space + 1..]).as_ref())?;
-            if child.fingerprint(&path).is_ok_and(|now| now.as_bytes() == &entry[..space]) {
+            if child
+                .fingerprint(&path)
+                .is_ok_and(|now| now.as_bytes() == &entry[..space])
+            {
                 _ = remove_bytecode_of(&path, &mut child);
                 // This fails for a folder that holds files of the child.
                 _ = child.remove(&path);
@@ -156,7 +186,11 @@ impl ChildFolder {
 
     /// The files that are missing or differ.
     pub fn missing(&self, files: &[ChildFile]) -> Vec<ChildFile> {
-        files.iter().filter(|file| self.mode_of(&file.to, file.checksum) != Some(file.mode)).cloned().collect()
+        files
+            .iter()
+            .filter(|file| self.mode_of(&file.to, file.checksum) != Some(file.mode))
+            .cloned()
+            .collect()
     }
 
     pub fn copy(&self, file: &ChildFile, from: &FileFolder) -> Result<(), String> {
@@ -181,7 +215,14 @@ impl ChildFolder {
                 .and_then(|()| Ok(renameat(&folder, PARTIAL, &folder, name)?))
                 .inspect_err(|_| remove_partial())
         });
-        copied.map_err(|error| format!("cannot write {:?} in {}{}: {error}", file.to, self.work.display(), self.child))
+        copied.map_err(|error| {
+            format!(
+                "cannot write {:?} in {}{}: {error}",
+                file.to,
+                self.work.display(),
+                self.child
+            )
+        })
     }
 
     /// The mode of the file at `path`, if that is a regular file with this checksum.
@@ -197,7 +238,8 @@ impl ChildFolder {
     fn remove(&self, path: &str, flags: AtFlags) -> io::Result<()> {
         let (folder, name) = self.parent(path, false)?;
         unlinkat(folder, name, flags)?;
-        path.rsplit_once('/').map_or(Ok(()), |(above, _)| self.remove(above, AtFlags::REMOVEDIR))
+        path.rsplit_once('/')
+            .map_or(Ok(()), |(above, _)| self.remove(above, AtFlags::REMOVEDIR))
     }
 
     /// Opens the folder that holds `path`, and also returns the last part of `path`.
@@ -206,19 +248,31 @@ impl ChildFolder {
             fs::create_dir_all(&self.work)?;
         }
         let (above, name) = path.rsplit_once('/').unwrap_or(("", path));
-        let mut parts = self.child.split('/').chain(above.split('/')).filter(|part| !part.is_empty());
+        let mut parts = self
+            .child
+            .split('/')
+            .chain(above.split('/'))
+            .filter(|part| !part.is_empty());
         let work = OwnedFd::from(File::open(&self.work)?);
-        Ok((parts.try_fold(work, |folder, part| enter(&folder, part.as_ref(), creates))?, name))
+        Ok((
+            parts.try_fold(work, |folder, part| enter(&folder, part.as_ref(), creates))?,
+            name,
+        ))
     }
 
     fn writer(&self, creates: bool) -> io::Result<FolderWriter> {
-        self.parent("", creates).map(|(folder, _)| FolderWriter::of_child(folder))
+        self.parent("", creates)
+            .map(|(folder, _)| FolderWriter::of_child(folder))
     }
 }
 
 /// Other files than Python's leave the bytecode alone, because it may belong to a package that stays.
 fn remove_bytecode_of(path: &FilePath, child: &mut FolderWriter) -> io::Result<()> {
-    if path.extension().is_some_and(|ending| ending == "py") { child.remove_bytecode_beside(path) } else { Ok(()) }
+    if path.extension().is_some_and(|ending| ending == "py") {
+        child.remove_bytecode_beside(path)
+    } else {
+        Ok(())
+    }
 }
 
 #[cfg(test)]
@@ -231,10 +285,17 @@ mod tests {
         let stored = FileFolder::stored(data);
         let folder = ChildFolder::new(data, "t/a");
         let checksum = stored.put(b"sent").unwrap();
-        let files =
-            Vec::from_iter(paths.iter().map(|to| ChildFile { to: (*to).into(), checksum, mode: 0o640, url: None }));
+        let files = Vec::from_iter(paths.iter().map(|to| ChildFile {
+            to: (*to).into(),
+            checksum,
+            mode: 0o640,
+            url: None,
+        }));
         folder.update_list(&files)?;
-        folder.missing(&files).iter().try_for_each(|file| folder.copy(file, &stored))
+        folder
+            .missing(&files)
+            .iter()
+            .try_for_each(|file| folder.copy(file, &stored))
     }
 
     #[test]
@@ -259,7 +320,11 @@ mod tests {
             symlink(outside.path().join(target), data.path().join("work/t/a").join(link)).unwrap();
         }
         install(data.path(), &["file"]).unwrap();
-        assert!(install(data.path(), &["folder/file"]).unwrap_err().contains("symbolic link"));
+        assert!(
+            install(data.path(), &["folder/file"])
+                .unwrap_err()
+                .contains("symbolic link")
+        );
         assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
     }
 }

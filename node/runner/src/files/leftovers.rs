@@ -30,7 +30,9 @@ impl RecentStarts {
     /// Whether a child at, below or above `top` was started at or after this time.
     pub fn has_since(&self, top: &Path, time: Instant) -> bool {
         let starts = self.lock();
-        let near = starts.range(top.clone()..).take_while(|(path, _)| path.as_str().starts_with(top.as_str()));
+        let near = starts
+            .range(top.clone()..)
+            .take_while(|(path, _)| path.as_str().starts_with(top.as_str()));
         let below = near.filter(|(path, _)| path.is_within(top)).map(|(_, at)| at);
         let above = std::iter::successors(top.parent(), Path::parent).filter_map(|path| starts.get(&path));
         below.chain(above).any(|at| *at >= time)
@@ -84,7 +86,10 @@ impl NodeFiles {
         on_own_thread(move || {
             // A mounted file system does not count in the size that the operator has confirmed.
             ensure_no_mount_in(&folder).map_err(|error| error.to_string())?;
-            match is_gone().and_then(|()| fs::rename(&folder, &aside)).and_then(|()| fs::remove_dir_all(&aside)) {
+            match is_gone()
+                .and_then(|()| fs::rename(&folder, &aside))
+                .and_then(|()| fs::remove_dir_all(&aside))
+            {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.to_string()),
                 _ => Ok(()),
             }
@@ -94,7 +99,13 @@ impl NodeFiles {
 
     fn still_gone(&self, gone: &Path, asked: Instant) -> impl Fn() -> io::Result<()> + use<> {
         let (starts, gone) = (self.starts.clone(), gone.clone());
-        move || if starts.has_since(&gone, asked) { Err(io::Error::other("a child has started there")) } else { Ok(()) }
+        move || {
+            if starts.has_since(&gone, asked) {
+                Err(io::Error::other("a child has started there"))
+            } else {
+                Ok(())
+            }
+        }
     }
 }
 
@@ -117,7 +128,12 @@ fn only_folders(top: PathBuf) -> Option<Vec<PathBuf>> {
     let mut open = vec![top];
     while let Some(folder) = open.pop() {
         for entry in fs::read_dir(&folder).ok()? {
-            open.push(entry.ok().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))?.path());
+            open.push(
+                entry
+                    .ok()
+                    .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))?
+                    .path(),
+            );
         }
         found.push(folder);
     }

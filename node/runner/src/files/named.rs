@@ -17,12 +17,16 @@ impl NamedFiles {
 
     /// Whether a spec is known to name this file.
     pub fn has_file(&self, file: Checksum) -> bool {
-        self.lock().as_ref().is_some_and(|(content, _)| content.files.contains(&file))
+        self.lock()
+            .as_ref()
+            .is_some_and(|(content, _)| content.files.contains(&file))
     }
 
     /// Whether it is known that no spec names this file. If it was `used` after the last question, a new spec may name it.
     pub fn lacks_file(&self, file: Checksum, used: SystemTime) -> bool {
-        self.lock().as_ref().is_some_and(|(content, asked)| used < *asked && !content.files.contains(&file))
+        self.lock()
+            .as_ref()
+            .is_some_and(|(content, asked)| used < *asked && !content.files.contains(&file))
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<(NamedContent, SystemTime)>> {

@@ -55,7 +55,11 @@ impl NodeFiles {
                 Ok(Arc::new(release))
             };
             let release = on_own_thread(list).await?;
-            let length = if spec.packages.is_empty() { StepLength::Short } else { StepLength::Long };
+            let length = if spec.packages.is_empty() {
+                StepLength::Short
+            } else {
+                StepLength::Long
+            };
             for child in children {
                 let (spec, release) = (spec.clone(), release.clone());
                 let check = move |folder: super::ChildFolder| {
@@ -82,10 +86,16 @@ impl NodeFiles {
         spec: &Arc<ProcessSpec>,
     ) -> Result<(), String> {
         let known = spec.clone();
-        let are_installed =
-            self.in_folder(child, StepLength::Short, move |folder| Ok(folder.has_packages(&known))).await?;
-        for package in spec.all_packages().filter(|package| !are_installed || package.kind == PackageKind::Image) {
-            shown.during_download(name_of(package), self.unpack(package, spec)).await?;
+        let are_installed = self
+            .in_folder(child, StepLength::Short, move |folder| Ok(folder.has_packages(&known)))
+            .await?;
+        for package in spec
+            .all_packages()
+            .filter(|package| !are_installed || package.kind == PackageKind::Image)
+        {
+            shown
+                .during_download(name_of(package), self.unpack(package, spec))
+                .await?;
         }
         let data = self.data.clone();
         let spec = spec.clone();
@@ -93,15 +103,29 @@ impl NodeFiles {
             let release = (!are_installed).then(|| Release::open(&data, &spec.packages));
             folder.update(&spec, release.transpose().map_err(cannot_read)?.as_ref())
         };
-        self.in_folder(child, if are_installed { StepLength::Short } else { StepLength::Long }, update).await
+        self.in_folder(
+            child,
+            if are_installed {
+                StepLength::Short
+            } else {
+                StepLength::Long
+            },
+            update,
+        )
+        .await
     }
 
     /// Makes sure that an archive or image is unpacked, and that this spec may use it.
     async fn unpack(&self, package: &Package, spec: &Arc<ProcessSpec>) -> Result<(), String> {
         self.unpack_once(package, spec).await?;
         let folder = unpacked_folder(&self.data, package);
-        let findings = DiskThreads::Bulk.run(move || Findings::load(&folder)).await.map_err(cannot_read)?;
-        findings.admit(spec).map_err(|error| format!("cannot unpack {:?}: {error}", name_of(package)))
+        let findings = DiskThreads::Bulk
+            .run(move || Findings::load(&folder))
+            .await
+            .map_err(cannot_read)?;
+        findings
+            .admit(spec)
+            .map_err(|error| format!("cannot unpack {:?}: {error}", name_of(package)))
     }
 
     /// Fetches and unpacks an archive or image, unless this node has done so already. Concurrent calls for the same one
@@ -120,7 +144,12 @@ impl NodeFiles {
             let name = name_of(&package).to_owned();
             let mut pieces = Vec::new();
             for checksum in package.pieces {
-                let piece = ChildFile { to: name.clone(), checksum, mode: 0, url: package.url.clone() };
+                let piece = ChildFile {
+                    to: name.clone(),
+                    checksum,
+                    mode: 0,
+                    url: package.url.clone(),
+                };
                 pieces.push((checksum, files.source(&piece, &spec).await?));
             }
             let _turn = files.unpacking_turn.lock().await;

@@ -12,7 +12,9 @@ pub type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 /// connection. An error never quotes a variable's value, which may hold a password.
 pub fn proxy_for(url: &Uri, variables: Variables<'_>) -> Result<Option<Proxy>, String> {
     let first_set = |names: &[&'static str]| {
-        names.iter().find_map(|name| Some((*name, variables(name).filter(|value| !value.trim().is_empty())?)))
+        names
+            .iter()
+            .find_map(|name| Some((*name, variables(name).filter(|value| !value.trim().is_empty())?)))
     };
     let (own, usual_port) = match url.scheme_str() {
         Some("https") => (["https_proxy", "HTTPS_PROXY"], 443),
@@ -21,18 +23,26 @@ pub fn proxy_for(url: &Uri, variables: Variables<'_>) -> Result<Option<Proxy>, S
     let Some((name, value)) = first_set(&own).or_else(|| first_set(&["all_proxy", "ALL_PROXY"])) else {
         return Ok(None);
     };
-    let host = url.host().unwrap_or_default().trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase();
-    let exceptions =
-        first_set(&["no_proxy", "NO_PROXY"]).map(|(_, list)| list.to_ascii_lowercase()).unwrap_or_default();
-    let mut entries = exceptions.split([',', ' ', '\t']).chain(["localhost", "127.0.0.0/8", "::1"]);
+    let host = url
+        .host()
+        .unwrap_or_default()
+        .trim_matches(['[', ']'])
+        .trim_end_matches('.')
+        .to_ascii_lowercase();
+    let exceptions = first_set(&["no_proxy", "NO_PROXY"])
+        .map(|(_, list)| list.to_ascii_lowercase())
+        .unwrap_or_default();
+    let mut entries = exceptions
+        .split([',', ' ', '\t'])
+        .chain(["localhost", "127.0.0.0/8", "::1"]);
     if entries.any(|entry| covers(entry, &host, url.port_u16().unwrap_or(usual_port))) {
         return Ok(None);
     }
     let proxy = Proxy::new(value.trim()).ok();
     match proxy.filter(|proxy| matches!(proxy.protocol(), ProxyProtocol::Http | ProxyProtocol::Https)) {
-        None => {
-            Err(format!("the node's {name} names no HTTP proxy: write http://HOST:PORT, or add the host to no_proxy"))
-        }
+        None => Err(format!(
+            "the node's {name} names no HTTP proxy: write http://HOST:PORT, or add the host to no_proxy"
+        )),
         proxy => Ok(proxy),
     }
 }
@@ -54,18 +64,24 @@ fn covers(entry: &str, host: &str, port: u16) -> bool {
     let Ok(address) = host.parse::<IpAddr>() else {
         let domain = entry.trim_start_matches(['*', '.']).trim_end_matches('.');
         return !domain.is_empty()
-            && host.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
+            && host
+                .strip_suffix(domain)
+                .is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
     };
     if entry.ends_with('.') {
         return host.starts_with(entry);
     }
-    let (network, length) = entry.split_once('/').map_or((entry, None), |(network, length)| (network, Some(length)));
+    let (network, length) = entry
+        .split_once('/')
+        .map_or((entry, None), |(network, length)| (network, Some(length)));
     let (equal_bits, all) = match (address, network.trim_matches(['[', ']']).parse()) {
         (IpAddr::V4(one), Ok(IpAddr::V4(other))) => ((one.to_bits() ^ other.to_bits()).leading_zeros(), 32),
         (IpAddr::V6(one), Ok(IpAddr::V6(other))) => ((one.to_bits() ^ other.to_bits()).leading_zeros(), 128),
         _ => return false,
     };
-    length.map_or(Ok(all), str::parse).is_ok_and(|length| equal_bits >= length)
+    length
+        .map_or(Ok(all), str::parse)
+        .is_ok_and(|length| equal_bits >= length)
 }
 
 #[cfg(test)]
@@ -73,8 +89,12 @@ mod tests {
     use super::*;
 
     fn chosen(url: &str, environment: &[(&str, &str)]) -> Result<Option<String>, String> {
-        let variables =
-            |name: &str| environment.iter().find(|(set, _)| *set == name).map(|(_, value)| (*value).to_owned());
+        let variables = |name: &str| {
+            environment
+                .iter()
+                .find(|(set, _)| *set == name)
+                .map(|(_, value)| (*value).to_owned())
+        };
         Ok(proxy_for(&url.parse().unwrap(), &variables)?.map(|proxy| proxy.host().to_owned()))
     }
 
@@ -82,11 +102,19 @@ mod tests {
     fn each_scheme_has_its_own_variable() {
         assert_eq!(chosen("http://a.test/", &[("HTTPS_PROXY", "secure")]), Ok(None));
         assert_eq!(chosen("https://a.test/", &[("http_proxy", "plain")]), Ok(None));
-        let all = [("ALL_PROXY", "any"), ("HTTPS_PROXY", "upper"), ("https_proxy", "lower"), ("http_proxy", "")];
+        let all = [
+            ("ALL_PROXY", "any"),
+            ("HTTPS_PROXY", "upper"),
+            ("https_proxy", "lower"),
+            ("http_proxy", ""),
+        ];
         assert_eq!(chosen("https://a.test/", &all), Ok(Some("lower".into())));
         assert_eq!(chosen("http://a.test/", &all), Ok(Some("any".into())));
         let refusal = chosen("http://a.test/", &[("all_proxy", "socks5://me:secret@p")]).unwrap_err();
-        assert!(refusal.contains("all_proxy names no HTTP proxy") && !refusal.contains("secret"), "{refusal}");
+        assert!(
+            refusal.contains("all_proxy names no HTTP proxy") && !refusal.contains("secret"),
+            "{refusal}"
+        );
     }
 
     #[test]
@@ -108,6 +136,9 @@ mod tests {
                 |host| chosen(&format!("http://{host}/"), &[("http_proxy", "p"), ("NO_PROXY", list)]) == Ok(None);
             assert_eq!([direct, proxied].map(is_direct), [true, false], "{list}");
         }
-        assert_eq!(chosen("http://a.test/", &[("http_proxy", "p"), ("no_proxy", "*")]), Ok(None));
+        assert_eq!(
+            chosen("http://a.test/", &[("http_proxy", "p"), ("no_proxy", "*")]),
+            Ok(None)
+        );
     }
 }

@@ -38,7 +38,11 @@ pub(super) struct Release {
 impl Release {
     /// Lists packages that this node has unpacked.
     pub fn open(data: &Path, packages: &[Package]) -> io::Result<Self> {
-        let mut release = Self { entries: BTreeMap::new(), heading: heading(packages), held: Vec::new() };
+        let mut release = Self {
+            entries: BTreeMap::new(),
+            heading: heading(packages),
+            held: Vec::new(),
+        };
         for package in packages {
             let folder = unpacked_folder(data, package);
             release.held.push(hold(&folder)?);
@@ -63,7 +67,9 @@ impl Release {
 
     /// Each path, and whether it is a folder. A folder comes before its content.
     pub fn paths(&self) -> impl Iterator<Item = (&Path, bool)> {
-        self.entries.iter().map(|(path, (_, kind))| (path.as_path(), kind.is_dir()))
+        self.entries
+            .iter()
+            .map(|(path, (_, kind))| (path.as_path(), kind.is_dir()))
     }
 
     /// Copies the content into the folder of a child, and removes the files that only earlier packages had.
@@ -83,20 +89,29 @@ impl Release {
             if is_unchanged(from, *kind, path, child).unwrap_or(false) {
                 unchanged.insert(path);
             } else {
-                child.remove_bytecode_beside(path).and_then(|()| child.remove_hollow_folder(path)).map_err(at(path))?;
+                child
+                    .remove_bytecode_beside(path)
+                    .and_then(|()| child.remove_hollow_folder(path))
+                    .map_err(at(path))?;
             }
         }
         for (path, (from, _)) in &self.entries {
             copy(from, path, unchanged.contains(path), child).map_err(at(path))?;
         }
-        if self.held.is_empty() { child.remove(LIST.as_ref()) } else { list.write_all_at(self.heading.as_bytes(), 0) }
+        if self.held.is_empty() {
+            child.remove(LIST.as_ref())
+        } else {
+            list.write_all_at(self.heading.as_bytes(), 0)
+        }
     }
 
     /// Writes [`LIST`] with dashes in place of its checksum.
     fn begin_list<'p>(&self, paths: impl Iterator<Item = &'p PathBuf>, child: &mut FolderWriter) -> io::Result<File> {
         let mut list = child.file(LIST.as_ref())?;
         let names = paths.flat_map(|path| path.as_os_str().as_bytes().iter().copied().chain([0]));
-        list.write_all(&Vec::from_iter("-".repeat(self.heading.len() - 1).bytes().chain([0]).chain(names)))?;
+        list.write_all(&Vec::from_iter(
+            "-".repeat(self.heading.len() - 1).bytes().chain([0]).chain(names),
+        ))?;
         Ok(list)
     }
 }
@@ -117,19 +132,31 @@ pub(super) fn earlier_paths(child: &mut FolderWriter) -> BTreeSet<PathBuf> {
 
 /// Reads the paths in a file `.pando-packages`. Each returned path is relative, and has no `..`.
 pub fn installed_paths(list: impl Read) -> BTreeSet<PathBuf> {
-    let names = BufReader::new(list.take(MAX_LIST)).split(0).skip(1).map_while(Result::ok);
-    names.filter_map(|name| below(OsStr::from_bytes(&name).as_ref()).ok()).collect()
+    let names = BufReader::new(list.take(MAX_LIST))
+        .split(0)
+        .skip(1)
+        .map_while(Result::ok);
+    names
+        .filter_map(|name| below(OsStr::from_bytes(&name).as_ref()).ok())
+        .collect()
 }
 
 /// The time for a file that replaces one of the time `old`. Many caches compare only whole seconds.
 pub(super) fn time_after(old: SystemTime) -> SystemTime {
     let now = SystemTime::now();
-    if old < now + MAX_LEAD { now.max(old + Duration::from_secs(1)) } else { now }
+    if old < now + MAX_LEAD {
+        now.max(old + Duration::from_secs(1))
+    } else {
+        now
+    }
 }
 
 /// The hashed text is a stored format. If it changed, an upgrade would restore all packages.
 fn heading(packages: &[Package]) -> String {
-    let named: String = packages.iter().map(|one| format!("Some(\"{}\"){}\0", identity(one), one.to)).collect();
+    let named: String = packages
+        .iter()
+        .map(|one| format!("Some(\"{}\"){}\0", identity(one), one.to))
+        .collect();
     format!("{}\0", Checksum::of(named.as_bytes()))
 }
 
@@ -137,7 +164,9 @@ fn is_unchanged(from: &Path, kind: FileType, path: &Path, child: &mut FolderWrit
     if kind.is_symlink() {
         return Ok(child.target_of(path) == Some(from.read_link()?));
     }
-    let Some(found) = child.metadata(path).filter(fs::Metadata::is_file) else { return Ok(false) };
+    let Some(found) = child.metadata(path).filter(fs::Metadata::is_file) else {
+        return Ok(false);
+    };
     if found.len() != from.metadata()?.len() {
         return Ok(false);
     }

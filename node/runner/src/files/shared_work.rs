@@ -30,7 +30,8 @@ impl<K: Ord + Clone + Send + 'static> SharedWork<K> {
         key: K,
         work: impl Future<Output = Result<(), String>> + Send + 'static,
     ) -> Result<(), String> {
-        self.finish_and_keep(key, work, |has_succeeded, _| (!has_succeeded).then_some(QUESTION_LIMIT)).await
+        self.finish_and_keep(key, work, |has_succeeded, _| (!has_succeeded).then_some(QUESTION_LIMIT))
+            .await
     }
 
     /// Works like [`Self::finish`]. `kept_for` learns whether the work succeeded and how long it took, and says for how
@@ -58,7 +59,11 @@ impl<K: Ord + Clone + Send + 'static> SharedWork<K> {
             outcome
         };
         let mut outcome = self.in_progress().entry(key.clone()).or_insert_with(begin).clone();
-        let result = outcome.wait_for(Option::is_some).await.ok().and_then(|result| result.clone());
+        let result = outcome
+            .wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|result| result.clone());
         result.unwrap_or_else(|| Err("the node is stopping".into()))
     }
 

@@ -18,17 +18,35 @@ struct Child {
 impl Child {
     fn new() -> Self {
         let data = tempfile::tempdir().unwrap();
-        Self { files: NodeFiles::new(data.path()), data }
+        Self {
+            files: NodeFiles::new(data.path()),
+            data,
+        }
     }
 
     async fn deploy(&self, packed: &[(&str, EntryType, &str)], small: &[(&str, &str)]) -> Result<(), String> {
         let store = |content: &[u8]| self.files.stored.put(content).unwrap();
-        let mut spec = ProcessSpec::new(Command { program: "app".into(), args: Vec::new() });
-        spec.packages = [Package::new(String::new(), PackageKind::Archive, [store(&tar(packed))].into())].into();
+        let mut spec = ProcessSpec::new(Command {
+            program: "app".into(),
+            args: Vec::new(),
+        });
+        spec.packages = [Package::new(
+            String::new(),
+            PackageKind::Archive,
+            [store(&tar(packed))].into(),
+        )]
+        .into();
         spec.files = (small.iter())
-            .map(|(to, text)| ChildFile { to: (*to).into(), checksum: store(text.as_bytes()), mode: 0o644, url: None })
+            .map(|(to, text)| ChildFile {
+                to: (*to).into(),
+                checksum: store(text.as_bytes()),
+                mode: 0o644,
+                url: None,
+            })
             .collect();
-        self.files.install((&"/t/a".parse().unwrap(), Incarnation(1)), "t/a", spec.into()).await
+        self.files
+            .install((&"/t/a".parse().unwrap(), Incarnation(1)), "t/a", spec.into())
+            .await
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -44,7 +62,11 @@ impl Child {
 #[tokio::test]
 async fn only_changed_files_get_a_new_second_and_lose_their_bytecode() {
     let child = Child::new();
-    let first = [("new/a.py", Regular, "1"), ("same/a.py", Regular, "1"), ("gone/a.py", Regular, "1")];
+    let first = [
+        ("new/a.py", Regular, "1"),
+        ("same/a.py", Regular, "1"),
+        ("gone/a.py", Regular, "1"),
+    ];
     child.deploy(&first, &[("small/a.py", "1")]).await.unwrap();
     for folder in ["new", "same", "gone", "small"] {
         child.write(&format!("{folder}/__pycache__/a.pyc"));
@@ -52,26 +74,51 @@ async fn only_changed_files_get_a_new_second_and_lose_their_bytecode() {
     child.write("new/data");
     let time = |name| child.path(name).metadata().unwrap().modified().unwrap();
     let [new, same, small] = ["new/a.py", "same/a.py", "small/a.py"].map(time);
-    let second = [("new/a.py", Regular, "2"), ("same/a.py", Regular, "1"), ("new/__pycache__/sent.pyc", Regular, "")];
+    let second = [
+        ("new/a.py", Regular, "2"),
+        ("same/a.py", Regular, "1"),
+        ("new/__pycache__/sent.pyc", Regular, ""),
+    ];
     child.deploy(&second, &[("small/a.py", "2")]).await.unwrap();
     assert!(time("new/a.py") >= new + Duration::from_secs(1) && time("small/a.py") >= small + Duration::from_secs(1));
     assert_eq!(time("same/a.py"), same);
     let exists = |name| child.path(name).exists();
-    assert_eq!(["new/data", "new/__pycache__/sent.pyc", "same/__pycache__/a.pyc"].map(exists), [true; 3]);
-    assert_eq!(["new/__pycache__/a.pyc", "small/__pycache__", "gone"].map(exists), [false; 3]);
+    assert_eq!(
+        ["new/data", "new/__pycache__/sent.pyc", "same/__pycache__/a.pyc"].map(exists),
+        [true; 3]
+    );
+    assert_eq!(
+        ["new/__pycache__/a.pyc", "small/__pycache__", "gone"].map(exists),
+        [false; 3]
+    );
 }
 
 #[tokio::test]
 async fn a_link_replaces_a_folder_only_if_the_child_has_no_data_there() {
     let child = Child::new();
-    child.deploy(&[("log/packed", Regular, "")], &[("log/small", "")]).await.unwrap();
+    child
+        .deploy(&[("log/packed", Regular, "")], &[("log/small", "")])
+        .await
+        .unwrap();
     child.write("log/old/__pycache__/a.pyc");
     child.write("log/old/data");
     let link = [("log", Symlink, "elsewhere")];
-    assert!(child.deploy(&link, &[]).await.unwrap_err().contains("\"log/old/data\" is in the way"));
+    assert!(
+        child
+            .deploy(&link, &[])
+            .await
+            .unwrap_err()
+            .contains("\"log/old/data\" is in the way")
+    );
     assert!(child.path("log/packed").exists() && child.path("log/small").exists());
     fs::remove_file(child.path("log/old/data")).unwrap();
-    assert!(child.deploy(&link, &[("log/small", "")]).await.unwrap_err().contains("both a folder and a file"));
+    assert!(
+        child
+            .deploy(&link, &[("log/small", "")])
+            .await
+            .unwrap_err()
+            .contains("both a folder and a file")
+    );
     child.deploy(&link, &[]).await.unwrap();
     assert!(child.path("log").is_symlink());
 }
@@ -91,7 +138,10 @@ async fn a_run_that_waits_for_its_folder_says_so() {
     let turn = child.files.turns.take("t/a", StepLength::Long).await;
     let mut deploy = Box::pin(child.deploy(&[], &[]));
     assert!(futures_util::FutureExt::now_or_never(&mut deploy).is_none());
-    assert_eq!(child.files.awaited.statuses(None)[0].1.status.as_deref(), Some("writes its files"));
+    assert_eq!(
+        child.files.awaited.statuses(None)[0].1.status.as_deref(),
+        Some("writes its files")
+    );
     drop(turn);
     deploy.await.unwrap();
     assert!(child.files.awaited.statuses(None).is_empty());

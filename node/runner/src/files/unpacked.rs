@@ -29,7 +29,8 @@ static BOOT: LazyLock<Vec<u8>> = LazyLock::new(|| fs::read("/proc/sys/kernel/ran
 
 /// The folder below the node's data folder `data` into which this archive or image is unpacked.
 pub fn unpacked_folder(data: &Path, package: &Package) -> PathBuf {
-    data.join("files/unpacked").join(format!("{}-{FORMAT}", identity(package)))
+    data.join("files/unpacked")
+        .join(format!("{}-{FORMAT}", identity(package)))
 }
 
 /// Identifies the content of a package until the next reboot.
@@ -41,7 +42,9 @@ pub(super) fn identity(package: &Package) -> Checksum {
 
 /// Marks the folder of an unpacked archive or image as used now, and returns whether it exists.
 pub(super) fn renew(folder: &Path) -> bool {
-    File::open(folder).inspect(|open| _ = open.set_modified(SystemTime::now())).is_ok()
+    File::open(folder)
+        .inspect(|open| _ = open.set_modified(SystemTime::now()))
+        .is_ok()
 }
 
 /// Unpacks an archive or image into `target`. It is stored as several files, which are concatenated first. `pieces` has
@@ -53,12 +56,16 @@ pub(super) fn unpack(kind: PackageKind, pieces: &[(Checksum, FileFolder)], targe
     remove_unused(all);
     _ = fs::remove_dir_all(&partial);
     let archive = tempfile::tempfile_in(all)?;
-    pieces.iter().try_for_each(|(piece, folder)| folder.copy_to(*piece, &mut SparingWriter(&archive)))?;
+    pieces
+        .iter()
+        .try_for_each(|(piece, folder)| folder.copy_to(*piece, &mut SparingWriter(&archive)))?;
     fs::create_dir(&partial)?;
     let held = hold(&partial)?;
     let unpacked = unpack_into(kind, archive, &partial);
     _ = held.set_modified(SystemTime::now());
-    unpacked.and_then(|()| fs::rename(&partial, target)).inspect_err(|_| _ = fs::remove_dir_all(&partial))
+    unpacked
+        .and_then(|()| fs::rename(&partial, target))
+        .inspect_err(|_| _ = fs::remove_dir_all(&partial))
 }
 
 /// Writes the content of an archive or image into `folder`, with its findings and settings beside it.
@@ -72,7 +79,11 @@ pub fn unpack_into(kind: PackageKind, archive: File, folder: &Path) -> io::Resul
 }
 
 fn remove_unused(all: &Path) {
-    fs::read_dir(all).into_iter().flatten().flatten().for_each(|entry| remove_if_unused(&entry.path(), UNUSED));
+    fs::read_dir(all)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .for_each(|entry| remove_if_unused(&entry.path(), UNUSED));
 }
 
 /// Deletes an unpacked archive or image that was not used for `time`, unless a container or a copy is using it.

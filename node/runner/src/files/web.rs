@@ -29,14 +29,23 @@ pub fn get(url: &str, headers: &CheckHeaders, variables: Variables<'_>) -> Resul
     let mut first_server = None;
     let none = CheckHeaders::new();
     for _ in 0..=MAX_REDIRECTS {
-        let uri: Uri = url.parse().map_err(|_| unusable("its URL, or one to which it redirects, is not valid"))?;
+        let uri: Uri = url
+            .parse()
+            .map_err(|_| unusable("its URL, or one to which it redirects, is not valid"))?;
         let server = (uri.scheme().cloned(), uri.host().map(str::to_owned), uri.port_u16());
-        let headers = if *first_server.get_or_insert_with(|| server.clone()) == server { headers } else { &none };
+        let headers = if *first_server.get_or_insert_with(|| server.clone()) == server {
+            headers
+        } else {
+            &none
+        };
         let response = request(&uri, headers, proxy_for(&uri, variables).map_err(unusable)?, end)?;
         if !response.status().is_redirection() {
             return Ok(response.into_body());
         }
-        let location = response.headers().get("location").ok_or(Error::StatusCode(response.status().as_u16()))?;
+        let location = response
+            .headers()
+            .get("location")
+            .ok_or(Error::StatusCode(response.status().as_u16()))?;
         url = joined(&uri, &String::from_utf8_lossy(location.as_bytes()));
     }
     Err(Error::TooManyRedirects)
@@ -61,10 +70,17 @@ fn request(uri: &Uri, headers: &CheckHeaders, proxy: Option<Proxy>, end: Instant
         .timeout_per_read(Some(SILENCE_LIMIT))
         .timeout_global(Some(end.saturating_duration_since(Instant::now())));
     let authority = uri.authority().map_or("", |authority| authority.as_str());
-    let (login, host) = authority.rsplit_once('@').map_or((None, authority), |(login, host)| (Some(login), host));
-    let login = login.filter(|_| !headers.contains_key("authorization")).map(|login| ("authorization", basic(login)));
+    let (login, host) = authority
+        .rsplit_once('@')
+        .map_or((None, authority), |(login, host)| (Some(login), host));
+    let login = login
+        .filter(|_| !headers.contains_key("authorization"))
+        .map(|login| ("authorization", basic(login)));
     let with_headers = |request: RequestBuilder<WithoutBody>| {
-        let all = headers.iter().map(|(name, value)| (name.as_str(), value.clone())).chain(login.clone());
+        let all = headers
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.clone()))
+            .chain(login.clone());
         all.fold(request, |request, (name, value)| request.header(name, value))
     };
     let proxy = match proxy {
@@ -77,7 +93,12 @@ fn request(uri: &Uri, headers: &CheckHeaders, proxy: Option<Proxy>, end: Instant
     let agent = Agent::with_parts(config.proxy(None).build(), connector, DefaultResolver::default());
     let scheme = proxy.uri().scheme_str().unwrap_or("http");
     let query = query_of(uri);
-    let mut request = agent.get(format!("{scheme}://{}:{}{}{query}", proxy.host(), proxy.port(), uri.path()));
+    let mut request = agent.get(format!(
+        "{scheme}://{}:{}{}{query}",
+        proxy.host(),
+        proxy.port(),
+        uri.path()
+    ));
     if let Some(user) = proxy.username() {
         let secret = BASE64_STANDARD.encode(format!("{user}:{}", proxy.password().unwrap_or_default()));
         request = request.header("proxy-authorization", format!("Basic {secret}"));
@@ -100,7 +121,12 @@ fn query_of(uri: &Uri) -> String {
 /// Resolves a `Location` header against the URL of its request (RFC 3986, section 5.2). The password of that URL is
 /// kept only if the location names no host.
 fn joined(base: &Uri, location: &str) -> String {
-    let location = location.trim().split('#').next().unwrap_or_default().replace(' ', "%20");
+    let location = location
+        .trim()
+        .split('#')
+        .next()
+        .unwrap_or_default()
+        .replace(' ', "%20");
     let (path, query) = location.split_at(location.find('?').unwrap_or(location.len()));
     let scheme = base.scheme_str().unwrap_or_default();
     let authority = base.authority().map_or("", |one| one.as_str());
@@ -109,7 +135,10 @@ fn joined(base: &Uri, location: &str) -> String {
         _ if path.starts_with("//") => return format!("{scheme}:{location}"),
         _ if path.starts_with('/') => path.to_owned(),
         "" => base.path().to_owned(),
-        _ => format!("{}/{path}", base.path().rsplit_once('/').map_or("", |(folder, _)| folder)),
+        _ => format!(
+            "{}/{path}",
+            base.path().rsplit_once('/').map_or("", |(folder, _)| folder)
+        ),
     };
     let mut parts = Vec::new();
     for part in whole.split('/').skip(1) {
@@ -143,7 +172,10 @@ impl Connector<Box<dyn Transport>> for WholeUrl {
         _: &ConnectionDetails<'_>,
         inner: Option<Box<dyn Transport>>,
     ) -> Result<Option<Self::Out>, Error> {
-        Ok(inner.map(|inner| ProxyConnection { inner, origin: Some(self.0.clone()) }))
+        Ok(inner.map(|inner| ProxyConnection {
+            inner,
+            origin: Some(self.0.clone()),
+        }))
     }
 }
 
@@ -153,11 +185,16 @@ impl Transport for ProxyConnection {
     }
 
     fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), Error> {
-        let Some(origin) = self.origin.take() else { return self.inner.transmit_output(amount, timeout) };
+        let Some(origin) = self.origin.take() else {
+            return self.inner.transmit_output(amount, timeout);
+        };
         let output = self.inner.buffers().output();
         let (method, rest) = output[..amount].split_at("GET ".len().min(amount));
         let head = [method, origin.as_bytes(), rest].concat();
-        output.get_mut(..head.len()).ok_or_else(|| unusable("its URL is too long"))?.copy_from_slice(&head);
+        output
+            .get_mut(..head.len())
+            .ok_or_else(|| unusable("its URL is too long"))?
+            .copy_from_slice(&head);
         self.inner.transmit_output(head.len(), timeout)
     }
 
@@ -188,12 +225,18 @@ mod tests {
         let address = listener.local_addr().unwrap().to_string();
         let answer = move |answer: String| {
             let (mut stream, _) = listener.accept().unwrap();
-            let lines = BufReader::new(&stream).lines().map(Result::unwrap).take_while(|line| !line.is_empty());
+            let lines = BufReader::new(&stream)
+                .lines()
+                .map(Result::unwrap)
+                .take_while(|line| !line.is_empty());
             let head = lines.collect::<Vec<_>>().join("\n");
             write!(stream, "HTTP/1.1 {answer}\r\nContent-Length: 2\r\n\r\nok").unwrap();
             head
         };
-        (address, std::thread::spawn(move || answers.into_iter().map(answer).collect()))
+        (
+            address,
+            std::thread::spawn(move || answers.into_iter().map(answer).collect()),
+        )
     }
 
     #[test]
@@ -213,21 +256,31 @@ mod tests {
         let at_proxy = at_proxy.join().unwrap();
         let at_server = at_server.join().unwrap();
         for (head, path) in at_proxy.iter().zip(["dir/a", "b?x=1"]) {
-            assert!(head.starts_with(&format!("GET http://files.test:8080/{path} HTTP/1.1\n")), "{head}");
-            for line in
-                ["host: files.test:8080", "proxy-authorization: Basic cHJvOnhAeQ==", "authorization: Basic bWU6cHc="]
-            {
+            assert!(
+                head.starts_with(&format!("GET http://files.test:8080/{path} HTTP/1.1\n")),
+                "{head}"
+            );
+            for line in [
+                "host: files.test:8080",
+                "proxy-authorization: Basic cHJvOnhAeQ==",
+                "authorization: Basic bWU6cHc=",
+            ] {
                 assert!(head.lines().any(|sent| sent == line), "{head}");
             }
         }
-        assert!(at_server[0].starts_with("GET /c ") && !at_server[0].contains("authorization"), "{at_server:?}");
+        assert!(
+            at_server[0].starts_with("GET /c ") && !at_server[0].contains("authorization"),
+            "{at_server:?}"
+        );
     }
 
     #[test]
     fn an_https_url_gets_a_tunnel() {
         let (proxy, at_proxy) = serve(vec!["403 Forbidden".into()]);
-        get("https://files.test/a", &CheckHeaders::new(), &|name| (name == "HTTPS_PROXY").then(|| proxy.clone()))
-            .unwrap_err();
+        get("https://files.test/a", &CheckHeaders::new(), &|name| {
+            (name == "HTTPS_PROXY").then(|| proxy.clone())
+        })
+        .unwrap_err();
         assert!(at_proxy.join().unwrap()[0].starts_with("CONNECT files.test:443 "));
     }
 

@@ -43,19 +43,32 @@ pub(super) fn below(name: &Path) -> io::Result<PathBuf> {
     if name.components().count() > MAX_DEPTH {
         return Err(io::Error::other(format!("its path has more than {MAX_DEPTH} parts")));
     }
-    Ok(name.components().filter(|part| matches!(part, Component::Normal(_))).collect())
+    Ok(name
+        .components()
+        .filter(|part| matches!(part, Component::Normal(_)))
+        .collect())
 }
 
 impl FolderWriter {
     /// Creates a folder that only the node uses.
     pub fn create(root: &Path) -> io::Result<Self> {
         fs::create_dir_all(root)?;
-        Ok(Self { root: File::open(root)?, last: None, replaces_folders: true, lost_folder: None })
+        Ok(Self {
+            root: File::open(root)?,
+            last: None,
+            replaces_folders: true,
+            lost_folder: None,
+        })
     }
 
     /// Writes into the own folder of a child.
     pub fn of_child(root: OwnedFd) -> Self {
-        Self { root: root.into(), last: None, replaces_folders: false, lost_folder: None }
+        Self {
+            root: root.into(),
+            last: None,
+            replaces_folders: false,
+            lost_folder: None,
+        }
     }
 
     /// Makes a folder unless it is there, and opens it.
@@ -73,7 +86,8 @@ impl FolderWriter {
     /// Makes a new, empty file that only its owner can read.
     pub fn file(&mut self, path: &Path) -> io::Result<File> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-        self.replace(path, |above, name| openat(above, name, flags, Mode::RUSR | Mode::WUSR)).map(File::from)
+        self.replace(path, |above, name| openat(above, name, flags, Mode::RUSR | Mode::WUSR))
+            .map(File::from)
     }
 
     /// Makes a named pipe, and opens it.
@@ -102,7 +116,13 @@ impl FolderWriter {
     /// Opens a file for reading.
     pub fn read(&mut self, path: &Path) -> io::Result<File> {
         let (above, name) = self.parent(path, false)?;
-        Ok(openat(above, name, OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?.into())
+        Ok(openat(
+            above,
+            name,
+            OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC,
+            Mode::empty(),
+        )?
+        .into())
     }
 
     /// Makes a symbolic link. It may point anywhere, because nothing is written through it.
@@ -118,7 +138,9 @@ impl FolderWriter {
         }
         let (source, source_name) = self.parent(first, false)?;
         let source = source.try_clone()?;
-        self.replace(path, |above, name| linkat(&source, source_name, above, name, AtFlags::empty()))
+        self.replace(path, |above, name| {
+            linkat(&source, source_name, above, name, AtFlags::empty())
+        })
     }
 
     /// Changes the owner of an entry.
@@ -135,13 +157,18 @@ impl FolderWriter {
         if FileType::from_raw_mode(found.st_mode) == FileType::Directory {
             return Ok(found.st_ino.to_string());
         }
-        Ok(format!("{}:{}:{}.{}", found.st_ino, found.st_size, found.st_mtime, found.st_mtime_nsec))
+        Ok(format!(
+            "{}:{}:{}.{}",
+            found.st_ino, found.st_size, found.st_mtime, found.st_mtime_nsec
+        ))
     }
 
     /// The names in a folder.
     pub fn names_in(&mut self, folder: &Path) -> io::Result<Vec<PathBuf>> {
         let pinned = pinned(self.open(folder, true)?);
-        fs::read_dir(pinned)?.map(|entry| Ok(entry?.file_name().into())).collect()
+        fs::read_dir(pinned)?
+            .map(|entry| Ok(entry?.file_name().into()))
+            .collect()
     }
 
     /// Removes an entry if it is there.
@@ -149,26 +176,36 @@ impl FolderWriter {
         let replaces_folders = self.replaces_folders;
         let mut had_content = false;
         let removed =
-            self.parent(path, false).and_then(|(above, name)| match unlinkat(above, name, AtFlags::empty()) {
-                Err(Errno::ISDIR) => match unlinkat(above, name, AtFlags::REMOVEDIR) {
-                    Err(Errno::NOTEMPTY | Errno::EXIST) if replaces_folders => {
-                        had_content = true;
-                        fs::remove_dir_all(pinned(above).join(name))
-                    }
+            self.parent(path, false)
+                .and_then(|(above, name)| match unlinkat(above, name, AtFlags::empty()) {
+                    Err(Errno::ISDIR) => match unlinkat(above, name, AtFlags::REMOVEDIR) {
+                        Err(Errno::NOTEMPTY | Errno::EXIST) if replaces_folders => {
+                            had_content = true;
+                            fs::remove_dir_all(pinned(above).join(name))
+                        }
+                        other => Ok(other?),
+                    },
                     other => Ok(other?),
-                },
-                other => Ok(other?),
-            });
+                });
         if had_content {
             self.lost_folder = Some(path.into());
         }
-        removed.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+        removed.or_else(|error| {
+            if error.kind() == io::ErrorKind::NotFound {
+                Ok(())
+            } else {
+                Err(error)
+            }
+        })
     }
 
     /// Removes Python's bytecode beside a file. Python compares only the size and the second of a source file, and for
     /// some bytecode nothing at all.
     pub fn remove_bytecode_beside(&mut self, path: &Path) -> io::Result<()> {
-        if self.metadata(&path.with_file_name(BYTECODE)).is_some_and(|found| found.is_dir()) {
+        if self
+            .metadata(&path.with_file_name(BYTECODE))
+            .is_some_and(|found| found.is_dir())
+        {
             fs::remove_dir_all(pinned(self.parent(path, false)?.0).join(BYTECODE))?;
         }
         Ok(())
@@ -200,7 +237,10 @@ impl FolderWriter {
 
     /// Opens the folder that holds `path`, and also returns the last part of `path`.
     fn parent<'p>(&mut self, path: &'p Path, creates: bool) -> io::Result<(&OwnedFd, &'p OsStr)> {
-        let (above, name) = path.parent().zip(path.file_name()).ok_or_else(|| io::Error::other("it has no name"))?;
+        let (above, name) = path
+            .parent()
+            .zip(path.file_name())
+            .ok_or_else(|| io::Error::other("it has no name"))?;
         Ok((self.open(above, creates)?, name))
     }
 
@@ -211,7 +251,9 @@ impl FolderWriter {
                 folder.into(),
                 folder
                     .iter()
-                    .try_fold(OwnedFd::from(self.root.try_clone()?), |above, part| enter(&above, part, creates))?,
+                    .try_fold(OwnedFd::from(self.root.try_clone()?), |above, part| {
+                        enter(&above, part, creates)
+                    })?,
             ),
         };
         Ok(&self.last.insert(opened).1)
@@ -225,9 +267,9 @@ pub(super) fn enter(above: &OwnedFd, name: &OsStr, creates: bool) -> io::Result<
             Ok(()) | Err(Errno::EXIST) => enter(above, name, false),
             Err(error) => Err(error.into()),
         },
-        Err(Errno::NOTDIR | Errno::LOOP) => {
-            Err(io::Error::other(format!("{name:?} is a file or a symbolic link: remove it")))
-        }
+        Err(Errno::NOTDIR | Errno::LOOP) => Err(io::Error::other(format!(
+            "{name:?} is a file or a symbolic link: remove it"
+        ))),
         opened => Ok(opened?),
     }
 }

@@ -74,7 +74,15 @@ impl LeaseLoss {
 impl Circumstances {
     /// The reason for the loss, and a sentence for the log that tells the operator what to check.
     pub fn diagnose(&self) -> (LeaseLoss, String) {
-        let Self { lease, pause, ran_out, is_guard_late, unreachable, voters, disk } = self;
+        let Self {
+            lease,
+            pause,
+            ran_out,
+            is_guard_late,
+            unreachable,
+            voters,
+            disk,
+        } = self;
         if *pause > *lease / 2 {
             let why = format!(
                 "this node did not run for {pause:.1?}: check its CPU limit, swapping, and pauses of the machine"
@@ -86,7 +94,10 @@ impl Circumstances {
             return (LeaseLoss::GuardLate, why.into());
         }
         if !ran_out {
-            return (LeaseLoss::EndedByLeader, "the leader ended the session: `pando events` says why".into());
+            return (
+                LeaseLoss::EndedByLeader,
+                "the leader ended the session: `pando events` says why".into(),
+            );
         }
         if unreachable.len() * 2 >= *voters {
             let names = unreachable.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ");
@@ -118,9 +129,17 @@ mod tests {
             let unreachable = unreachable.iter().map(|name| name.parse().unwrap()).collect();
             let lease = Duration::from_secs(2);
             let pause = Duration::from_millis(pause);
-            Circumstances { lease, pause, ran_out, is_guard_late: false, unreachable, voters: 3, disk: None }
-                .diagnose()
-                .0
+            Circumstances {
+                lease,
+                pause,
+                ran_out,
+                is_guard_late: false,
+                unreachable,
+                voters: 3,
+                disk: None,
+            }
+            .diagnose()
+            .0
         };
         assert_eq!(reason(1_900, true, &["n2", "n3"]), LeaseLoss::NodeStalled);
         assert_eq!(reason(200, true, &["n2", "n3"]), LeaseLoss::MajorityUnreachable);
@@ -145,7 +164,10 @@ mod tests {
             .diagnose()
         };
         let (reason, why) = diagnose(200, 1_500);
-        assert!(reason == LeaseLoss::DiskStalled && why.contains("an operation in /data took 1.5s"), "{why}");
+        assert!(
+            reason == LeaseLoss::DiskStalled && why.contains("an operation in /data took 1.5s"),
+            "{why}"
+        );
         assert_eq!(diagnose(200, 20).0, LeaseLoss::LeaderSilent);
         assert_eq!(diagnose(900, 900).0, LeaseLoss::LeaderSilent);
     }

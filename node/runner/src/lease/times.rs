@@ -21,7 +21,11 @@ impl LeaseTimes {
         if !self.may_grow || advised <= self.lease {
             return self;
         }
-        Self { beat: self.beat * self.factor(advised), lease: advised, ..self }
+        Self {
+            beat: self.beat * self.factor(advised),
+            lease: advised,
+            ..self
+        }
     }
 
     /// How many of these leases fit into a longer one.

@@ -71,8 +71,15 @@ impl Pipes {
     pub fn make(redirect_stderr: bool) -> io::Result<(Self, Vec<OwnedFd>)> {
         let (stdout, write_stdout) = pipe()?;
         let (stderr, write_stderr) = pipe()?;
-        let write_stderr = if redirect_stderr { write_stdout.try_clone()? } else { write_stderr };
-        Ok((Self::new(stdout, stderr, redirect_stderr), vec![write_stdout, write_stderr]))
+        let write_stderr = if redirect_stderr {
+            write_stdout.try_clone()?
+        } else {
+            write_stderr
+        };
+        Ok((
+            Self::new(stdout, stderr, redirect_stderr),
+            vec![write_stdout, write_stderr],
+        ))
     }
 
     /// Sets whether a client waits for the whole output. If so, a slow disk slows the run down instead of losing lines.
@@ -87,13 +94,20 @@ impl Pipes {
 
     /// Reads all output from a terminal instead.
     pub fn on_terminal(self, screen: Receiver) -> Self {
-        Self { stdout: screen, redirect_stderr: true, ..self }
+        Self {
+            stdout: screen,
+            redirect_stderr: true,
+            ..self
+        }
     }
 
     /// Also forwards all output to a client that is connected to the standard streams of this one-off process. If that
     /// client reads slowly, the process is slowed down.
     pub fn attached(self, output: AttachedOutput) -> Self {
-        Self { attached: Some(output), ..self }
+        Self {
+            attached: Some(output),
+            ..self
+        }
     }
 
     /// Drops the pipes of a run that will not start. If a client is waiting for its output, the client sees the end of
@@ -139,7 +153,11 @@ pub async fn capture(
     _ = ended.await;
     attached.iter().for_each(AttachedOutput::note_end_of_run);
     _ = timeout(if is_awaited { AWAITED_LIMIT } else { DRAIN_LIMIT }, copying).await;
-    if is_stored { reported.borrow().text() } else { String::new() }
+    if is_stored {
+        reported.borrow().text()
+    } else {
+        String::new()
+    }
 }
 
 /// Why the reading of a run's pipes has ended.
@@ -183,13 +201,19 @@ impl RunOutput {
             let last = self.streams[usize::from(is_stderr)].finish();
             self.write(is_stderr, last.into_iter().collect()).await;
         }
-        _ = timeout(if self.is_awaited { AWAITED_LIMIT } else { LINGER }, self.writer.flush()).await;
+        _ = timeout(
+            if self.is_awaited { AWAITED_LIMIT } else { LINGER },
+            self.writer.flush(),
+        )
+        .await;
         self.report_lost().await;
     }
 
     async fn read_to_the_end(&mut self, pipes: &mut Pipes) -> ReadingEnd {
         let redirect_stderr = pipes.redirect_stderr;
-        let Pipes { stdout, stderr, pause, .. } = pipes;
+        let Pipes {
+            stdout, stderr, pause, ..
+        } = pipes;
         let (mut from_stdout, mut from_stderr) = ([0; READ_BYTES], [0; READ_BYTES]);
         let mut stdout_open = true;
         let mut stderr_open = !redirect_stderr;
@@ -199,7 +223,12 @@ impl RunOutput {
             sleep(LINGER).await;
         });
         while stdout_open || stderr_open {
-            let oldest = self.streams.iter().filter_map(Splitter::waiting_since).chain(self.lost_at).min();
+            let oldest = self
+                .streams
+                .iter()
+                .filter_map(Splitter::waiting_since)
+                .chain(self.lost_at)
+                .min();
             tokio::select! {
                 biased;
                 () = &mut abandoned => return ReadingEnd::Abandoned,
@@ -256,7 +285,10 @@ impl RunOutput {
     async fn flush_overdue(&mut self) {
         for is_stderr in [false, true] {
             let stream = &mut self.streams[usize::from(is_stderr)];
-            if stream.waiting_since().is_some_and(|since| since.elapsed() >= FLUSH_AFTER) {
+            if stream
+                .waiting_since()
+                .is_some_and(|since| since.elapsed() >= FLUSH_AFTER)
+            {
                 let part = stream.flush();
                 self.write(is_stderr, part.into_iter().collect()).await;
             }
@@ -284,7 +316,14 @@ impl RunOutput {
         }
         let path = self.path.clone();
         let at = SystemTime::now();
-        let batch = LogBatch { path, incarnation: self.incarnation, at, is_stderr, lost: self.lost, lines };
+        let batch = LogBatch {
+            path,
+            incarnation: self.incarnation,
+            at,
+            is_stderr,
+            lost: self.lost,
+            lines,
+        };
         self.lost = self.writer.write(batch).await.err().unwrap_or(0);
         self.lost_at = (self.lost > 0).then(Instant::now);
     }
@@ -308,7 +347,10 @@ mod tests {
         pipes.stderr.readable().await.unwrap();
         let began = Instant::now();
         let ended = oneshot::channel().1;
-        assert_eq!(capture(pipes, path, Incarnation(1), ended, writer).await, "first\nlast, cut");
+        assert_eq!(
+            capture(pipes, path, Incarnation(1), ended, writer).await,
+            "first\nlast, cut"
+        );
         assert!(began.elapsed() < DRAIN_LIMIT * 3 / 2);
         sleep(LINGER * 3).await;
         assert_eq!(unwritten::count(&folder), 3);

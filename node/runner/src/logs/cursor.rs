@@ -53,7 +53,11 @@ pub struct LogCursor {
 
 impl LogCursor {
     pub fn new(folder: PathBuf, position: Option<LogPosition>) -> Self {
-        Self { folder, position, ..Self::default() }
+        Self {
+            folder,
+            position,
+            ..Self::default()
+        }
     }
 
     /// Moves the cursor back so that it reads the last `tail` lines that are not older than `since`. If `all_from` is
@@ -76,7 +80,11 @@ impl LogCursor {
         let mut is_unwanted = |record: &LogRecord<'_>| {
             let rest =
                 later.filter(|&(run, is_stderr, length)| record.continues && record.joins(run, is_stderr, length));
-            later = Some((record.incarnation, record.is_stderr, record.text.len() + rest.map_or(0, |rest| rest.2)));
+            later = Some((
+                record.incarnation,
+                record.is_stderr,
+                record.text.len() + rest.map_or(0, |rest| rest.2),
+            ));
             older = if Some(record.at) < since { older + 1 } else { 0 };
             found += u64::from(rest.is_none() && older == 0);
             older > OLDER_LINES || (found > tail.into() && all_from.is_none_or(|from| record.at < from))
@@ -97,7 +105,10 @@ impl LogCursor {
     /// Checks for new lines. This takes one system call if there are none.
     pub fn refresh(&mut self) -> io::Result<()> {
         let name = file::name(&self.folder, 0);
-        let seen = Some(name.metadata().map_or((0, 0, 0), |file| (file.ino(), file.len(), file.mtime_nsec())));
+        let seen = Some(
+            name.metadata()
+                .map_or((0, 0, 0), |file| (file.ino(), file.len(), file.mtime_nsec())),
+        );
         if std::mem::replace(&mut self.seen, seen) != seen {
             self.end = LogFile::open(&name)?.map(|newest| newest.at(newest.end));
         }
@@ -127,11 +138,28 @@ impl LogCursor {
         while let Some(length) = self.fill()? {
             match (LogRecord::parse(&self.block[self.next..][..length]), &mut joined) {
                 (None, _) => {}
-                (Some(LogRecord { at, incarnation, is_stderr, continues, text }), None) => {
+                (
+                    Some(LogRecord {
+                        at,
+                        incarnation,
+                        is_stderr,
+                        continues,
+                        text,
+                    }),
+                    None,
+                ) => {
                     let node = node.clone();
                     let line = String::from_utf8_lossy(text).into_owned();
-                    joined =
-                        Some(LogLine { node, incarnation, at, is_stderr, line, path: None, continues, position: None });
+                    joined = Some(LogLine {
+                        node,
+                        incarnation,
+                        at,
+                        is_stderr,
+                        line,
+                        path: None,
+                        continues,
+                        position: None,
+                    });
                 }
                 (Some(part), Some(line)) => {
                     if !self.remarks.is_empty() || !part.joins(line.incarnation, line.is_stderr, line.line.len()) {
@@ -257,8 +285,12 @@ impl LogCursor {
 
     /// Moves the cursor to `to`. If that skips a known number of bytes, it adds a notice about them and returns true.
     fn jump(&mut self, to: LogPosition) -> bool {
-        let from = self.position.replace(to).filter(|from| from.series == to.series && from.offset < to.offset);
-        self.remarks.extend(from.map(|from| LogRemark::Overtaken(to.offset - from.offset)));
+        let from = self
+            .position
+            .replace(to)
+            .filter(|from| from.series == to.series && from.offset < to.offset);
+        self.remarks
+            .extend(from.map(|from| LogRemark::Overtaken(to.offset - from.offset)));
         from.is_some()
     }
 }

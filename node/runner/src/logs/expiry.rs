@@ -34,7 +34,12 @@ impl StoredLog {
     pub fn remove(&self, data: &FilePath) {
         _ = fs::remove_file(&self.path);
         let root = data.join("logs");
-        for folder in self.path.ancestors().skip(1).take_while(|folder| !self.is_running && *folder != root) {
+        for folder in self
+            .path
+            .ancestors()
+            .skip(1)
+            .take_while(|folder| !self.is_running && *folder != root)
+        {
             let is_empty = |entries: fs::ReadDir| entries.flatten().all(|entry| entry.file_name() == TASK_MARK);
             if !fs::read_dir(folder).is_ok_and(is_empty) {
                 return;
@@ -74,7 +79,10 @@ pub fn list(data: &FilePath, running: Option<&BTreeSet<Path>>) -> Vec<StoredLog>
 pub fn remove_expired(data: &FilePath, running: &BTreeSet<Path>) {
     unwritten::retain(&data.join("logs"), &folders_of(data, running));
     let is_expired = |log: &StoredLog| !log.is_running && log.written.elapsed().is_ok_and(|age| age > LOGS_KEPT_FOR);
-    list(data, Some(running)).into_iter().filter(is_expired).for_each(|log| log.remove(data));
+    list(data, Some(running))
+        .into_iter()
+        .filter(is_expired)
+        .for_each(|log| log.remove(data));
 }
 
 fn folders_of(data: &FilePath, children: &BTreeSet<Path>) -> BTreeSet<PathBuf> {

@@ -81,14 +81,24 @@ pub fn header(LogPosition { series, offset }: LogPosition) -> String {
 }
 
 fn parse_header(line: &[u8]) -> Option<LogPosition> {
-    let (series, offset) = std::str::from_utf8(line).ok()?.strip_prefix("# series ")?.split_once(" offset ")?;
+    let (series, offset) = std::str::from_utf8(line)
+        .ok()?
+        .strip_prefix("# series ")?
+        .split_once(" offset ")?;
     // Reject a huge offset from a damaged header, because adding the file's length to it could overflow.
-    Some(LogPosition { series: series.parse().ok()?, offset: offset.parse().ok().filter(|at| *at < u64::MAX / 2)? })
+    Some(LogPosition {
+        series: series.parse().ok()?,
+        offset: offset.parse().ok().filter(|at| *at < u64::MAX / 2)?,
+    })
 }
 
 /// The name of a file of the log in `folder`. Number 0 is the newest.
 pub fn name(folder: &Path, number: u32) -> PathBuf {
-    if number == 0 { folder.join(LOG_FILE) } else { folder.join(format!("{LOG_FILE}.{number}")) }
+    if number == 0 {
+        folder.join(LOG_FILE)
+    } else {
+        folder.join(format!("{LOG_FILE}.{number}"))
+    }
 }
 
 /// An open log file. It stays readable if the log is rotated meanwhile.
@@ -117,18 +127,30 @@ impl LogFile {
             None if head.len() as u64 == HEAD => {}
             None => return Ok(None),
         }
-        let LogPosition { series, offset } =
-            parse_header(&head).unwrap_or_else(|| LogPosition { series: crc32c::crc32c(&head), offset: 0 });
-        Ok(Some(Self { segment_chain: series, start: offset, end: offset + file.metadata()?.len(), file }))
+        let LogPosition { series, offset } = parse_header(&head).unwrap_or_else(|| LogPosition {
+            series: crc32c::crc32c(&head),
+            offset: 0,
+        });
+        Ok(Some(Self {
+            segment_chain: series,
+            start: offset,
+            end: offset + file.metadata()?.len(),
+            file,
+        }))
     }
 
     /// Opens all files of the log in `folder`, the oldest first.
     pub fn open_all(folder: &Path) -> io::Result<Vec<Self>> {
         let mut files: Vec<Self> = Vec::new();
         for number in 0..LOG_FILES {
-            let Some(file) = Self::open(&name(folder, number))? else { continue };
+            let Some(file) = Self::open(&name(folder, number))? else {
+                continue;
+            };
             // A concurrent rotation can show the same file under two names, so skip duplicates.
-            if files.iter().all(|newer| newer.segment_chain != file.segment_chain || newer.start > file.start) {
+            if files
+                .iter()
+                .all(|newer| newer.segment_chain != file.segment_chain || newer.start > file.start)
+            {
                 files.insert(0, file);
             }
         }
@@ -136,7 +158,10 @@ impl LogFile {
     }
 
     pub fn at(&self, offset: u64) -> LogPosition {
-        LogPosition { series: self.segment_chain, offset }
+        LogPosition {
+            series: self.segment_chain,
+            offset,
+        }
     }
 
     pub fn contains(&self, position: LogPosition) -> bool {
@@ -165,7 +190,11 @@ impl LogFile {
                 if end - line.len() as u64 == from && from > self.start && line.len() < block.len() {
                     break;
                 }
-                if line.strip_suffix(b"\n").and_then(LogRecord::parse).is_some_and(|record| stop(&record)) {
+                if line
+                    .strip_suffix(b"\n")
+                    .and_then(LogRecord::parse)
+                    .is_some_and(|record| stop(&record))
+                {
                     return Ok(Some(end));
                 }
                 end -= line.len() as u64;

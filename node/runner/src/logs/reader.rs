@@ -56,13 +56,27 @@ impl LogReader {
         let span = (request.options.since, request.options.until);
         let is_resumed = resumed.is_some();
         let (logs, known, waiting, open, hidden, items) = Default::default();
-        let mut reader = Self { data: data.into(), node, request, logs, known, waiting, open, hidden, items };
+        let mut reader = Self {
+            data: data.into(),
+            node,
+            request,
+            logs,
+            known,
+            waiting,
+            open,
+            hidden,
+            items,
+        };
         let mut positions = resumed.unwrap_or_default();
         reader.discover(reader.request.path.clone())?;
         for index in 0..reader.logs.len() {
             let (path, cursor) = &mut reader.logs[index];
             cursor.position = positions.get(path).copied();
-            let found = if is_resumed { cursor.refresh() } else { cursor.seek(tail, span, all_from) };
+            let found = if is_resumed {
+                cursor.refresh()
+            } else {
+                cursor.seek(tail, span, all_from)
+            };
             positions.extend(cursor.position.map(|position| (path.clone(), position)));
             reader.queue(index, found);
         }
@@ -73,7 +87,9 @@ impl LogReader {
     /// How long to wait before reading again if there were no new lines, or `None` if the request does not follow the
     /// logs.
     pub fn poll_interval(&self) -> Option<Duration> {
-        self.request.follow.then(|| POLL + POLL_PER_LOG * self.logs.len() as u32)
+        self.request
+            .follow
+            .then(|| POLL + POLL_PER_LOG * self.logs.len() as u32)
     }
 
     /// Reads the next batch of log lines and notices. A batch is never empty, and `None` means that there is nothing
@@ -156,7 +172,9 @@ impl LogReader {
             Ok(Some(_)) if self.request.options.hides_tasks && is_of_task(&self.data, path) => {
                 cursor.finish();
                 if self.hidden.insert(index) {
-                    self.items.push(PeerItem::Missing(format!("{path} is a task, so only an admin may read its log")));
+                    self.items.push(PeerItem::Missing(format!(
+                        "{path} is a task, so only an admin may read its log"
+                    )));
                 }
             }
             Ok(Some(at)) => {

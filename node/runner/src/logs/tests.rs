@@ -14,15 +14,29 @@ use super::*;
 
 /// A batch with these lines. A trailing backslash marks an unfinished line, which the next one continues.
 fn batch(lines: &[&str]) -> LogBatch {
-    let part = |line: &&str| LinePart { bytes: line.trim_end_matches('\\').into(), continues: line.ends_with('\\') };
+    let part = |line: &&str| LinePart {
+        bytes: line.trim_end_matches('\\').into(),
+        continues: line.ends_with('\\'),
+    };
     let path = "/shop/web".parse().unwrap();
     let lines = lines.iter().map(part).collect();
-    LogBatch { path, incarnation: Incarnation(3), at: SystemTime::now(), is_stderr: false, lost: 0, lines }
+    LogBatch {
+        path,
+        incarnation: Incarnation(3),
+        at: SystemTime::now(),
+        is_stderr: false,
+        lost: 0,
+        lines,
+    }
 }
 
 fn line_at(seconds: u64, path: &str) -> LogBatch {
     let at = UNIX_EPOCH + Duration::from_secs(seconds);
-    LogBatch { at, path: path.parse().unwrap(), ..batch(&[&seconds.to_string()]) }
+    LogBatch {
+        at,
+        path: path.parse().unwrap(),
+        ..batch(&[&seconds.to_string()])
+    }
 }
 
 fn texts(lines: Vec<LogLine>) -> Vec<String> {
@@ -45,8 +59,16 @@ fn follow(data: &TempDir, tail: u32) -> LogReader {
 }
 
 fn follow_with(data: &TempDir, tail: u32, options: LogReadOptions) -> LogReader {
-    let options = LogReadOptions { recursive: true, ..options };
-    let request = LogRequest { path: "/shop".parse().unwrap(), tail, follow: true, options };
+    let options = LogReadOptions {
+        recursive: true,
+        ..options
+    };
+    let request = LogRequest {
+        path: "/shop".parse().unwrap(),
+        tail,
+        follow: true,
+        options,
+    };
     LogReader::open(data.path(), "n1".parse().unwrap(), request).unwrap()
 }
 
@@ -57,7 +79,10 @@ fn read(reader: &mut LogReader) -> Vec<String> {
         PeerItem::Missing(text) | PeerItem::Note(text) | PeerItem::Failed(text) => Some(text),
         PeerItem::Start(_) => None,
     };
-    std::iter::from_fn(|| reader.next_block().unwrap()).flatten().filter_map(text).collect()
+    std::iter::from_fn(|| reader.next_block().unwrap())
+        .flatten()
+        .filter_map(text)
+        .collect()
 }
 
 #[tokio::test]
@@ -76,7 +101,10 @@ async fn a_follower_reads_every_file_and_says_how_much_was_deleted_before_that()
         write(&writer, batch(&[line])).await;
     }
     let lines = read(&mut reader);
-    assert!(lines[0].starts_with(&format!("lines are missing here: {bytes} bytes")), "{lines:?}");
+    assert!(
+        lines[0].starts_with(&format!("lines are missing here: {bytes} bytes")),
+        "{lines:?}"
+    );
     assert_eq!(lines[1..], ["h", "i", "j"]);
     assert!(read(&mut follow(&data, 9))[0].contains("no longer kept"));
 }
@@ -94,7 +122,10 @@ async fn a_log_that_is_removed_or_emptied_begins_again() {
         }
         write(&writer, batch(&[line])).await;
         let lines = read(&mut reader);
-        assert!(lines[0].contains("removed or truncated") && lines[1..] == [line], "{lines:?}");
+        assert!(
+            lines[0].contains("removed or truncated") && lines[1..] == [line],
+            "{lines:?}"
+        );
     }
 }
 
@@ -104,7 +135,11 @@ async fn files_without_headers_and_with_damage_stay_readable() {
     let folder = data.path().join("logs/shop/web");
     fs::create_dir_all(&folder).unwrap();
     fs::write(folder.join("output.log.2"), "1 1 o a\n").unwrap();
-    fs::write(folder.join("output.log.1"), format!("2 1 e b\n{}\n3 1 o c\n", "\0".repeat(100_000))).unwrap();
+    fs::write(
+        folder.join("output.log.1"),
+        format!("2 1 e b\n{}\n3 1 o c\n", "\0".repeat(100_000)),
+    )
+    .unwrap();
     fs::write(folder.join("output.log"), "4 1 o d\n5 1 o ha").unwrap();
     let mut reader = follow(&data, 9);
     assert_eq!(read(&mut reader), ["a", "b", "c", "d"]);
@@ -120,7 +155,10 @@ async fn the_logs_of_many_children_are_merged_by_time() {
         write(&writer, line_at(second, &format!("/shop/pool/{}", second % 40))).await;
     }
     let mut reader = follow(&data, 2);
-    assert_eq!(read(&mut reader), (40..120).map(|second| second.to_string()).collect::<Vec<_>>());
+    assert_eq!(
+        read(&mut reader),
+        (40..120).map(|second| second.to_string()).collect::<Vec<_>>()
+    );
     write(&writer, line_at(200, "/shop/new")).await;
     write(&writer, line_at(201, "/shop-two/other")).await;
     assert_eq!(read(&mut reader), ["200"]);
@@ -130,18 +168,40 @@ async fn the_logs_of_many_children_are_merged_by_time() {
 async fn a_clock_that_goes_back_hides_and_reorders_nothing() {
     let (data, writer) = start(1 << 20);
     write(&writer, line_at(50, "/shop/web")).await;
-    let PeerItem::Start(positions) = follow(&data, 0).next_block().unwrap().unwrap().remove(0) else { panic!() };
+    let PeerItem::Start(positions) = follow(&data, 0).next_block().unwrap().unwrap().remove(0) else {
+        panic!()
+    };
     for second in [60, 10, 70] {
         write(&writer, line_at(second, "/shop/web")).await;
     }
-    let resume =
-        Some(LogResume { positions: [("n1".parse().unwrap(), positions)].into(), began: Duration::MAX, tail: 0 });
+    let resume = Some(LogResume {
+        positions: [("n1".parse().unwrap(), positions)].into(),
+        began: Duration::MAX,
+        tail: 0,
+    });
     assert_eq!(
-        read(&mut follow_with(&data, 0, LogReadOptions { resume, ..LogReadOptions::default() })),
+        read(&mut follow_with(
+            &data,
+            0,
+            LogReadOptions {
+                resume,
+                ..LogReadOptions::default()
+            }
+        )),
         ["60", "10", "70"]
     );
     let since = Some(Duration::from_secs(60));
-    assert_eq!(read(&mut follow_with(&data, 9, LogReadOptions { since, ..LogReadOptions::default() })), ["60", "70"]);
+    assert_eq!(
+        read(&mut follow_with(
+            &data,
+            9,
+            LogReadOptions {
+                since,
+                ..LogReadOptions::default()
+            }
+        )),
+        ["60", "70"]
+    );
 }
 
 #[tokio::test]
@@ -166,7 +226,10 @@ async fn lines_come_back_from_all_files_and_the_oldest_file_is_dropped() {
     assert_eq!(all.last().unwrap(), "line 11");
     let expected: Vec<String> = (12 - all.len()..12).map(|number| format!("line {number}")).collect();
     assert_eq!(all, expected);
-    assert_eq!(texts(tail(data.path(), &node, &path, 5).unwrap()), expected[expected.len() - 5..]);
+    assert_eq!(
+        texts(tail(data.path(), &node, &path, 5).unwrap()),
+        expected[expected.len() - 5..]
+    );
 }
 
 #[tokio::test]
@@ -175,16 +238,37 @@ async fn logs_of_children_that_are_gone_are_removed_a_week_after_their_last_line
     let path = |text: &str| text.parse::<Path>().unwrap();
     let paths = ["/shop/web", "/shop/web/below", "/shop/new", "/gone/web"].map(path);
     for path in &paths {
-        write(&writer, LogBatch { path: path.clone(), ..batch(&["a line"]) }).await;
-        let file = File::options().append(true).open(log_folder(data.path(), path).join(LOG_FILE)).unwrap();
-        let age = if path.name() == "new" { LOGS_KEPT_FOR / 2 } else { LOGS_KEPT_FOR * 2 };
+        write(
+            &writer,
+            LogBatch {
+                path: path.clone(),
+                ..batch(&["a line"])
+            },
+        )
+        .await;
+        let file = File::options()
+            .append(true)
+            .open(log_folder(data.path(), path).join(LOG_FILE))
+            .unwrap();
+        let age = if path.name() == "new" {
+            LOGS_KEPT_FOR / 2
+        } else {
+            LOGS_KEPT_FOR * 2
+        };
         file.set_modified(SystemTime::now() - age).unwrap();
     }
     expiry::remove_expired(data.path(), &BTreeSet::from([path("/shop/web")]));
     let left = paths.map(|path| log_folder(data.path(), &path).join(LOG_FILE).exists());
     assert_eq!(left, [true, false, true, false]);
     assert!(!data.path().join("logs/gone").exists());
-    write(&writer, LogBatch { path: path("/gone/web"), ..batch(&["it is back"]) }).await;
+    write(
+        &writer,
+        LogBatch {
+            path: path("/gone/web"),
+            ..batch(&["it is back"])
+        },
+    )
+    .await;
     assert!(data.path().join("logs/gone/web").join(LOG_FILE).exists());
 }
 
@@ -211,9 +295,17 @@ async fn the_tail_ends_at_the_time_that_is_asked_for() {
     for second in 11..20 {
         write(&writer, line_at(second, "/shop/web")).await;
     }
-    for (until, expected) in [(12, vec!["11", "12"]), (17, vec!["16", "17"]), (99, vec!["18", "19"]), (5, vec![])] {
+    for (until, expected) in [
+        (12, vec!["11", "12"]),
+        (17, vec!["16", "17"]),
+        (99, vec!["18", "19"]),
+        (5, vec![]),
+    ] {
         let mut request = LogRequest::below("/shop".parse().unwrap(), Some(2), false, None);
         request.options.until = Some(Duration::from_secs(until));
-        assert_eq!(read(&mut LogReader::open(data.path(), "n1".parse().unwrap(), request).unwrap()), expected);
+        assert_eq!(
+            read(&mut LogReader::open(data.path(), "n1".parse().unwrap(), request).unwrap()),
+            expected
+        );
     }
 }

@@ -32,8 +32,11 @@ pub fn subtract(folder: &Path, lines: u64) {
 /// and those that still exist. This blocks.
 #[expect(clippy::disallowed_methods, reason = "on the thread that removes old logs")]
 pub fn retain(root: &Path, alive: &BTreeSet<PathBuf>) {
-    let known: Vec<PathBuf> =
-        counts().iter().filter(|(_, lines)| **lines > 0).map(|(folder, _)| folder.clone()).collect();
+    let known: Vec<PathBuf> = counts()
+        .iter()
+        .filter(|(_, lines)| **lines > 0)
+        .map(|(folder, _)| folder.clone())
+        .collect();
     let existing: BTreeSet<PathBuf> = known.into_iter().filter(|folder| folder.exists()).collect();
     counts().retain(|folder, _| !folder.starts_with(root) || alive.contains(folder) || existing.contains(folder));
 }

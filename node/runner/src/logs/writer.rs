@@ -73,7 +73,10 @@ pub struct LogSettings {
 
 impl LogSettings {
     pub fn of(spec: &ProcessSpec) -> Self {
-        Self { size: spec.log_size.unwrap_or(0).into(), is_task: spec.abandon_after().is_some() }
+        Self {
+            size: spec.log_size.unwrap_or(0).into(),
+            is_task: spec.abandon_after().is_some(),
+        }
     }
 
     pub fn adapt(&self, spec: &ProcessSpec) {
@@ -104,10 +107,20 @@ impl LogWriter {
                     thread.take(job);
                 }
             });
-            return Ok(Self { queue, data, settings: Arc::default() });
+            return Ok(Self {
+                queue,
+                data,
+                settings: Arc::default(),
+            });
         }
-        std::thread::Builder::new().name("pando-logs".into()).spawn(move || thread.run(jobs))?;
-        Ok(Self { queue, data, settings: Arc::default() })
+        std::thread::Builder::new()
+            .name("pando-logs".into())
+            .spawn(move || thread.run(jobs))?;
+        Ok(Self {
+            queue,
+            data,
+            settings: Arc::default(),
+        })
     }
 
     /// Creates a writer that behaves as if its disk hung: its queue stays full until the second returned value is
@@ -116,7 +129,14 @@ impl LogWriter {
     pub(super) fn hung(data: PathBuf) -> (Self, impl Sized) {
         let (queue, jobs) = channel(1);
         queue.try_send(LogJob::Flush(oneshot::channel().0)).unwrap();
-        (Self { queue, data, settings: Arc::default() }, jobs)
+        (
+            Self {
+                queue,
+                data,
+                settings: Arc::default(),
+            },
+            jobs,
+        )
     }
 
     /// Queues lines, and waits a moment if the queue is full. It does not wait if lines were lost just before, because
@@ -150,7 +170,10 @@ impl LogWriter {
 
     /// A handle that writes with the settings of one run.
     pub fn with(&self, settings: Arc<LogSettings>) -> Self {
-        Self { settings, ..self.clone() }
+        Self {
+            settings,
+            ..self.clone()
+        }
     }
 
     /// Returns when all queued lines are written or lost. Call it with a timeout, because the disk may hang.
@@ -228,7 +251,13 @@ impl LogThread {
 
 #[expect(clippy::disallowed_methods, reason = "on the thread `pando-logs`")]
 fn open_newest(folder: &FilePath) -> io::Result<File> {
-    let open = || File::options().create(true).read(true).append(true).open(file::name(folder, 0));
+    let open = || {
+        File::options()
+            .create(true)
+            .read(true)
+            .append(true)
+            .open(file::name(folder, 0))
+    };
     open().or_else(|_| fs::create_dir_all(folder).and_then(|()| open()))
 }
 
@@ -249,10 +278,24 @@ fn records(batch: &LogBatch, lost: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     if lost > 0 {
         let note = format!("pando: {lost} lines are missing here: the disk was full or too slow");
-        LogRecord { at, incarnation, is_stderr: true, continues: false, text: note.as_bytes() }.append_to(&mut bytes);
+        LogRecord {
+            at,
+            incarnation,
+            is_stderr: true,
+            continues: false,
+            text: note.as_bytes(),
+        }
+        .append_to(&mut bytes);
     }
     for LinePart { bytes: text, continues } in &batch.lines {
-        LogRecord { at, incarnation, is_stderr: batch.is_stderr, continues: *continues, text }.append_to(&mut bytes);
+        LogRecord {
+            at,
+            incarnation,
+            is_stderr: batch.is_stderr,
+            continues: *continues,
+            text,
+        }
+        .append_to(&mut bytes);
     }
     bytes
 }

@@ -47,7 +47,9 @@ impl ProcessScope {
     /// holds.
     pub fn here(lock: &GuardLock) -> io::Result<Self> {
         let lock = lock.metadata()?;
-        let machine = fs::read_to_string("/etc/machine-id").ok().map(|id| id.trim().to_owned());
+        let machine = fs::read_to_string("/etc/machine-id")
+            .ok()
+            .map(|id| id.trim().to_owned());
         Ok(Self {
             boot: fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned(),
             device: lock.dev(),
@@ -61,7 +63,14 @@ impl ProcessScope {
     /// Whether a node in this environment can be sure that an earlier node process in the environment `former` has left
     /// no children. This assumes that the node holds the guard's lock and has found no leftover processes.
     pub fn proves_over(&self, former: &Self) -> bool {
-        let Self { boot, device, inode, pid_namespace, user, machine } = self;
+        let Self {
+            boot,
+            device,
+            inode,
+            pid_namespace,
+            user,
+            machine,
+        } = self;
         if *boot == former.boot {
             return (device, inode, pid_namespace, user)
                 == (&former.device, &former.inode, &former.pid_namespace, &former.user);
@@ -73,7 +82,14 @@ impl ProcessScope {
 
     /// Encodes all fields as one text without spaces, which [`Self::from_str`] parses.
     pub fn encode(&self) -> String {
-        let Self { boot, device, inode, pid_namespace, user, machine } = self;
+        let Self {
+            boot,
+            device,
+            inode,
+            pid_namespace,
+            user,
+            machine,
+        } = self;
         let machine = machine.as_deref().unwrap_or(NO_MACHINE);
         format!("{boot},{device},{inode},{pid_namespace},{user},{machine}")
     }
@@ -84,7 +100,9 @@ impl FromStr for ProcessScope {
 
     fn from_str(text: &str) -> Result<Self, ()> {
         let parts: Vec<&str> = text.split(',').collect();
-        let [boot, device, inode, pid_namespace, user, machine] = parts[..] else { return Err(()) };
+        let [boot, device, inode, pid_namespace, user, machine] = parts[..] else {
+            return Err(());
+        };
         let number = |text: &str| text.parse::<u64>().map_err(|_| ());
         if boot.is_empty() || !(machine == NO_MACHINE || is_machine_id(machine)) {
             return Err(());
@@ -126,10 +144,22 @@ pub(crate) mod tests {
         let here = example_scope();
         assert!(here.proves_over(&here));
         for other in [
-            ProcessScope { device: 9, ..example_scope() },
-            ProcessScope { inode: 78, ..example_scope() },
-            ProcessScope { pid_namespace: 1, ..example_scope() },
-            ProcessScope { user: 0, ..example_scope() },
+            ProcessScope {
+                device: 9,
+                ..example_scope()
+            },
+            ProcessScope {
+                inode: 78,
+                ..example_scope()
+            },
+            ProcessScope {
+                pid_namespace: 1,
+                ..example_scope()
+            },
+            ProcessScope {
+                user: 0,
+                ..example_scope()
+            },
         ] {
             assert!(!here.proves_over(&other), "{other:?}");
         }
@@ -137,7 +167,12 @@ pub(crate) mod tests {
 
     #[test]
     fn a_new_boot_proves_only_on_a_machine_that_is_known_to_be_the_same() {
-        let here = ProcessScope { boot: "next".into(), device: 9, user: 0, ..example_scope() };
+        let here = ProcessScope {
+            boot: "next".into(),
+            device: 9,
+            user: 0,
+            ..example_scope()
+        };
         assert!(here.proves_over(&example_scope()));
         let same_but = |change: fn(&mut ProcessScope)| {
             let mut here = here.clone();
@@ -146,18 +181,45 @@ pub(crate) mod tests {
             change(&mut former);
             here.proves_over(&former)
         };
-        assert!(!same_but(|scope| scope.machine = None), "two machines without an id are not the same");
-        assert!(!same_but(|scope| scope.pid_namespace = 1), "a container has the machine id of its image");
-        assert!(!here.proves_over(&ProcessScope { inode: 78, ..example_scope() }), "a copy of the folder");
-        assert!(!here.proves_over(&ProcessScope { machine: Some("f".repeat(32)), ..example_scope() }));
+        assert!(
+            !same_but(|scope| scope.machine = None),
+            "two machines without an id are not the same"
+        );
+        assert!(
+            !same_but(|scope| scope.pid_namespace = 1),
+            "a container has the machine id of its image"
+        );
+        assert!(
+            !here.proves_over(&ProcessScope {
+                inode: 78,
+                ..example_scope()
+            }),
+            "a copy of the folder"
+        );
+        assert!(!here.proves_over(&ProcessScope {
+            machine: Some("f".repeat(32)),
+            ..example_scope()
+        }));
     }
 
     #[test]
     fn an_encoded_scope_parses_again_and_invalid_text_is_refused() {
-        for scope in [example_scope(), ProcessScope { machine: None, ..example_scope() }] {
+        for scope in [
+            example_scope(),
+            ProcessScope {
+                machine: None,
+                ..example_scope()
+            },
+        ] {
             assert_eq!(scope.encode().parse(), Ok(scope));
         }
-        for text in ["", "b,8,77,1,0", "b,8,77,1,0,uninitialized", ",8,77,1,0,-", "b,8,x,1,0,-"] {
+        for text in [
+            "",
+            "b,8,77,1,0",
+            "b,8,77,1,0,uninitialized",
+            ",8,77,1,0,-",
+            "b,8,x,1,0,-",
+        ] {
             assert_eq!(text.parse::<ProcessScope>(), Err(()), "{text}");
         }
     }

@@ -26,7 +26,9 @@ const START_REPORTED_AT_LATEST: Duration = Duration::from_millis(100);
 impl<P: Processes> Runner<P> {
     /// Starts and stops runs so that they match `desired`.
     pub(super) fn act(&mut self, desired: &Desired) {
-        let SessionState::Held(session) = &mut self.state else { return };
+        let SessionState::Held(session) = &mut self.state else {
+            return;
+        };
         if !session.runs.admit(desired) {
             return;
         }
@@ -46,9 +48,15 @@ impl<P: Processes> Runner<P> {
     /// Starts and stops runs after the leader has sent changes to its list of what should run here. If all other runs
     /// are known to match, only the changed ones are compared. Otherwise this compares the whole list `all`.
     pub(super) fn act_on_changes(&mut self, changes: &DesiredChanges, all: &Assignments) {
-        let SessionState::Held(session) = &mut self.state else { return };
+        let SessionState::Held(session) = &mut self.state else {
+            return;
+        };
         let changed = &changes.changed;
-        let touched = if session.adoption.is_none() { session.runs.step(changes, all.count()) } else { None };
+        let touched = if session.adoption.is_none() {
+            session.runs.step(changes, all.count())
+        } else {
+            None
+        };
         match touched {
             Some(touched) => self.carry_out(plan(changed, &touched), changed),
             None => self.act(&all.whole(changed.session, changed.index)),
@@ -56,12 +64,18 @@ impl<P: Processes> Runner<P> {
     }
 
     fn carry_out(&mut self, actions: Vec<Action>, desired: &Desired) {
-        let SessionState::Held(session) = &mut self.state else { return };
+        let SessionState::Held(session) = &mut self.state else {
+            return;
+        };
         let now = self.processes.now();
         session.runs.set_slots(self.facts.slots);
         for (incarnation, limit) in session.runs.confirm(desired) {
             let run = RunId { incarnation, probe: 0 };
-            self.processes.order(ChildOrder::SendToGuard(ToGuard::Limit { run, session: session.id, limit }));
+            self.processes.order(ChildOrder::SendToGuard(ToGuard::Limit {
+                run,
+                session: session.id,
+                limit,
+            }));
         }
         let asked_for: BTreeSet<Incarnation> = desired.end.iter().map(|ending| ending.incarnation).collect();
         for action in actions {
@@ -71,7 +85,10 @@ impl<P: Processes> Runner<P> {
                     // session. Otherwise the cluster could assume that it never started, and start a second copy. Any
                     // report under the session tells the cluster, so send an empty one if there was none yet.
                     if wanted.spec.on_disconnect.delays_replacement() && !session.outbox.has_observed() {
-                        let begun = Observation::Kept { sessions: Vec::new(), runs: Vec::new() };
+                        let begun = Observation::Kept {
+                            sessions: Vec::new(),
+                            runs: Vec::new(),
+                        };
                         session.observe(&self.voters, now, begun);
                     }
                     session.runs.schedule_start(wanted, Instant::now());
@@ -95,7 +112,8 @@ impl<P: Processes> Runner<P> {
             }
         }
         for wanted in session.runs.adapt(desired) {
-            self.processes.order(ChildOrder::Adapt(wanted.incarnation, wanted.spec.clone()));
+            self.processes
+                .order(ChildOrder::Adapt(wanted.incarnation, wanted.spec.clone()));
         }
         self.give_back_dropped_runs(desired);
     }
@@ -103,7 +121,9 @@ impl<P: Processes> Runner<P> {
     /// Compares the runs with the leader's newest list once more, after the cluster has confirmed that this session
     /// took over the runs of an older one. Any of those runs that the list lacks is stopped now.
     pub(super) fn act_again(&mut self) {
-        let SessionState::Held(session) = &mut self.state else { return };
+        let SessionState::Held(session) = &mut self.state else {
+            return;
+        };
         if let Some(newest) = session.newest.take() {
             self.act(&newest);
         }
@@ -111,45 +131,77 @@ impl<P: Processes> Runner<P> {
 
     /// Starts the runs whose delay is over.
     pub(super) fn start_due(&mut self) {
-        let SessionState::Held(session) = &mut self.state else { return self.supervise_alone() };
+        let SessionState::Held(session) = &mut self.state else {
+            return self.supervise_alone();
+        };
         // Start nothing during a shutdown, because the cluster will withdraw the runs that still wait. Also start
         // nothing before the session is recorded on disk.
         if session.leaving.is_some() || !self.record.is_saved() {
             return;
         }
-        for Wanted { path, incarnation, spec, .. } in session.runs.take_due(Instant::now(), session.is_known) {
+        for Wanted {
+            path,
+            incarnation,
+            spec,
+            ..
+        } in session.runs.take_due(Instant::now(), session.is_known)
+        {
             debug_assert!(
                 session.is_known || !spec.on_disconnect.delays_replacement(),
                 "{path} starts before the log shows that its session was begun"
             );
-            self.processes.order(ChildOrder::Start(RunStart { path, incarnation, session: session.id, spec }));
+            self.processes.order(ChildOrder::Start(RunStart {
+                path,
+                incarnation,
+                session: session.id,
+                spec,
+            }));
         }
     }
 
     /// While the node has no session, this restarts the children with `on_disconnect = "continue"` that have ended or
     /// are unhealthy.
     fn supervise_alone(&mut self) {
-        let Some(session) = self.survivors.sessions().last().copied().filter(|_| self.leaves_since.is_none()) else {
+        let Some(session) = self
+            .survivors
+            .sessions()
+            .last()
+            .copied()
+            .filter(|_| self.leaves_since.is_none())
+        else {
             return;
         };
         for incarnation in self.survivors.runs.take_unhealthy() {
             tracing::warn!(%incarnation, "stopping a child that fails its liveness check while this node is cut off");
             self.processes.order(ChildOrder::Stop(incarnation));
         }
-        for Wanted { path, incarnation, spec, .. } in self.survivors.runs.take_due(Instant::now(), false) {
+        for Wanted {
+            path,
+            incarnation,
+            spec,
+            ..
+        } in self.survivors.runs.take_due(Instant::now(), false)
+        {
             debug_assert!(
                 spec.on_disconnect == pando_protocol::spec::OnDisconnect::Continue,
                 "{path} starts without a lease, but must not run twice"
             );
             tracing::warn!(%path, %incarnation, "restarting a child while this node is cut off");
-            self.processes.order(ChildOrder::Start(RunStart { path, incarnation, session, spec }));
+            self.processes.order(ChildOrder::Start(RunStart {
+                path,
+                incarnation,
+                session,
+                spec,
+            }));
         }
     }
 
     /// Reports that the guard is stopping a run because the lease was not renewed within the run's `stop_after`. The
     /// cluster must learn that before the exit, or it would count a crash.
     fn overdue(&mut self, incarnation: Incarnation) {
-        let Some(path) = self.runs().path_of(incarnation).cloned() else { return };
+        let Some(path) = self.runs().path_of(incarnation).cloned() else {
+            return;
+        };
         tracing::warn!(%path, %incarnation, "the lease was not renewed within stop_after: the guard stops this child");
         if self.runs().state_of(incarnation) == Some(Local::Running) {
             self.runs().stopping(incarnation);
@@ -161,7 +213,9 @@ impl<P: Processes> Runner<P> {
     pub(super) fn handle_child_event(&mut self, event: ChildEvent) -> Result<(), RunnerError> {
         match event {
             ChildEvent::GuardLost { nothing_left: true } => {
-                return Err(RunnerError::GuardLost { over: self.own_sessions() });
+                return Err(RunnerError::GuardLost {
+                    over: self.own_sessions(),
+                });
             }
             ChildEvent::GuardLost { nothing_left: false } => return Err(RunnerError::NotCleanedUp(Silence::Dead)),
             ChildEvent::Guard(FromGuard::Overdue { run }) => self.overdue(run.incarnation),
@@ -171,7 +225,11 @@ impl<P: Processes> Runner<P> {
             ChildEvent::Observed(observation) => match observation {
                 Observation::Started { incarnation, .. } => self.started(incarnation, observation),
                 Observation::NeverStarted { path, incarnation } => self.never_started(path, incarnation),
-                Observation::Checked { incarnation, ref failure, .. } => {
+                Observation::Checked {
+                    incarnation,
+                    ref failure,
+                    ..
+                } => {
                     self.runs().checked(incarnation, failure.as_ref());
                     self.observe_alive(incarnation, observation);
                 }
@@ -182,16 +240,34 @@ impl<P: Processes> Runner<P> {
                 }
                 _ => self.observe(observation),
             },
-            ChildEvent::Settled { incarnation, settlements } => self.settled(incarnation, settlements),
-            ChildEvent::Exited { path, incarnation, mut exit, started, age, may_be_service_stop } => {
+            ChildEvent::Settled {
+                incarnation,
+                settlements,
+            } => self.settled(incarnation, settlements),
+            ChildEvent::Exited {
+                path,
+                incarnation,
+                mut exit,
+                started,
+                age,
+                may_be_service_stop,
+            } => {
                 if may_be_service_stop {
                     self.count_as_stopped(&path, incarnation);
                 }
-                if self.runs().exited(&path, incarnation, Instant::now() - age, Some(&mut exit)) {
+                if self
+                    .runs()
+                    .exited(&path, incarnation, Instant::now() - age, Some(&mut exit))
+                {
                     // Send the worker's pending message results first, because the cluster ignores results that follow
                     // its exit.
                     self.flush_settlements();
-                    let mut observation = Observation::Exited { path, incarnation, exit, started };
+                    let mut observation = Observation::Exited {
+                        path,
+                        incarnation,
+                        exit,
+                        started,
+                    };
                     if matches!(self.state, SessionState::Asking(_)) || self.runs().was_unhealthy(incarnation) {
                         observation = self.runs().restart_after(observation);
                     }
@@ -228,7 +304,10 @@ impl<P: Processes> Runner<P> {
 
     fn never_started(&mut self, path: Path, incarnation: Incarnation) {
         let stood = self.runs().state_of(incarnation);
-        let withdrawn = self.runs().withdrawn(incarnation).filter(|_| stood == Some(Local::Running));
+        let withdrawn = self
+            .runs()
+            .withdrawn(incarnation)
+            .filter(|_| stood == Some(Local::Running));
         if self.runs().exited(&path, incarnation, Instant::now(), None) {
             self.observe(match withdrawn {
                 Some(why) => given_back(path, incarnation, why),

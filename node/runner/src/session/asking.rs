@@ -101,7 +101,9 @@ impl<P: Processes> Runner<P> {
             return;
         }
         let (left, times) = (self.left(), self.times_in_use());
-        let SessionState::Asking(asking) = &mut self.state else { return };
+        let SessionState::Asking(asking) = &mut self.state else {
+            return;
+        };
         let is_killed = now >= asking.not_before && self.guard.has_answered_after(asking.after_ping);
         if self.leaves_since.is_some() || !(self.lingering.is_empty() || is_killed) {
             return;
@@ -116,11 +118,32 @@ impl<P: Processes> Runner<P> {
         asking.next = Some(now.plus(asking.pause / 2 + jitter));
         asking.replace_old_nonce(now, times.lease, self.random);
         asking.first.get_or_insert(now);
-        let proven_over = self.record.sessions().into_iter().filter(|session| !left.contains(session)).collect();
+        let proven_over = self
+            .record
+            .sessions()
+            .into_iter()
+            .filter(|session| !left.contains(session))
+            .collect();
         let stopped = self.record.stopped();
-        let Facts { node, address, role, labels, slots, pid } = self.facts.clone();
-        let request =
-            SessionRequest { node, nonce: asking.nonce, address, role, labels, slots, pid, proven_over, stopped };
+        let Facts {
+            node,
+            address,
+            role,
+            labels,
+            slots,
+            pid,
+        } = self.facts.clone();
+        let request = SessionRequest {
+            node,
+            nonce: asking.nonce,
+            address,
+            role,
+            labels,
+            slots,
+            pid,
+            proven_over,
+            stopped,
+        };
         match &asking.leader {
             Some(leader) => self.voters.send_to(leader, &RunnerWord::Ask(request)),
             None => self.voters.broadcast(&RunnerWord::Ask(request)),
@@ -130,15 +153,29 @@ impl<P: Processes> Runner<P> {
     /// If a session was granted too late to use at once, this asks the leader to renew its lease, and returns true.
     /// After a whole lease without an answer, or during a shutdown, it declines that session instead.
     fn beat_for_late_grant(&mut self, now: BootTime) -> bool {
-        let SessionState::Asking(asking) = &mut self.state else { return false };
-        if let Some(late) = asking.late.take_if(|late| late.lease.is_over(now) || self.leaves_since.is_some()) {
+        let SessionState::Asking(asking) = &mut self.state else {
+            return false;
+        };
+        if let Some(late) = asking
+            .late
+            .take_if(|late| late.lease.is_over(now) || self.leaves_since.is_some())
+        {
             self.decline(late.nonce, late.id);
             return false;
         }
         let Some(late) = &mut asking.late else { return false };
         if late.lease.is_beat_due(now) {
-            let SentBeat { number, answered, answered_age } = late.lease.beat(now);
-            self.voters.broadcast(&RunnerWord::Beat { session: late.id, number, answered, answered_age });
+            let SentBeat {
+                number,
+                answered,
+                answered_age,
+            } = late.lease.beat(now);
+            self.voters.broadcast(&RunnerWord::Beat {
+                session: late.id,
+                number,
+                answered,
+                answered_age,
+            });
         }
         true
     }
@@ -147,7 +184,9 @@ impl<P: Processes> Runner<P> {
     /// other event is returned unhandled.
     pub(super) fn handle_late_grant_event(&mut self, event: VoterEvent) -> Result<Option<VoterEvent>, RunnerError> {
         let now = self.processes.now();
-        let SessionState::Asking(PendingSession { late: slot, .. }) = &mut self.state else { return Ok(Some(event)) };
+        let SessionState::Asking(PendingSession { late: slot, .. }) = &mut self.state else {
+            return Ok(Some(event));
+        };
         let Some(late) = slot else { return Ok(Some(event)) };
         match event {
             VoterEvent::Message(_, LeaderWord::Granted { session, .. } | LeaderWord::GrantedFor { session, .. })
@@ -158,7 +197,9 @@ impl<P: Processes> Runner<P> {
                 let has_time = late.lease.answered(number).is_some() && now < late.lease.kill_at();
                 if let Some(late) = slot.take_if(|_| has_time && self.leaves_since.is_none()) {
                     self.begin(late.id, late.lease);
-                    late.orders.into_iter().try_for_each(|order| self.handle_voter_event(order))?;
+                    late.orders
+                        .into_iter()
+                        .try_for_each(|order| self.handle_voter_event(order))?;
                 }
             }
             other => return Ok(Some(other)),
@@ -191,17 +232,24 @@ impl<P: Processes> Runner<P> {
             // placeholder lease to track that renewal. It begins 1 ms in the past, because the renewal request is sent
             // right now, and counts only if it is later than the lease's start.
             let lease = Lease::granted(self.times, stored, now.minus(Duration::from_millis(1)));
-            asking.late = Some(Box::new(LateGrant { nonce, id, lease, orders: Vec::new() }));
+            asking.late = Some(Box::new(LateGrant {
+                nonce,
+                id,
+                lease,
+                orders: Vec::new(),
+            }));
             self.beat_for_late_grant(now);
             return;
         }
         let asked = match &self.state {
-            SessionState::Asking(asking) => {
-                asking.first.filter(|_| asking.nonce == nonce && self.leaves_since.is_none())
-            }
+            SessionState::Asking(asking) => asking
+                .first
+                .filter(|_| asking.nonce == nonce && self.leaves_since.is_none()),
             SessionState::Held(_) => None,
         };
-        let lease = asked.map(|asked| Lease::granted(self.times, stored, asked)).filter(|lease| !lease.is_over(now));
+        let lease = asked
+            .map(|asked| Lease::granted(self.times, stored, asked))
+            .filter(|lease| !lease.is_over(now));
         match lease {
             Some(lease) => self.begin(id, lease),
             None => self.decline(nonce, id),
@@ -210,7 +258,10 @@ impl<P: Processes> Runner<P> {
 
     fn begin(&mut self, id: SessionId, lease: Lease) {
         // If a held session were replaced without being ended, its runs would never be stopped.
-        assert!(matches!(self.state, SessionState::Asking(_)), "{id} begins while another session is held");
+        assert!(
+            matches!(self.state, SessionState::Asking(_)),
+            "{id} begins while another session is held"
+        );
         debug_assert!(self.leaves_since.is_none(), "{id} begins during a shutdown");
         // Record the session on disk, so that the node can report it as over after a restart. The write runs in the
         // background. No run starts under the session until it is done, but the lease is already renewed.
@@ -225,7 +276,9 @@ impl<P: Processes> Runner<P> {
         let (runs, adoption) = std::mem::take(&mut self.survivors).hand_over();
         self.state = SessionState::Held(Box::new(HeldSession::begun(id, lease, runs, adoption)));
         debug_assert!(
-            self.own_sessions().iter().all(|session| self.record.sessions().contains(session)),
+            self.own_sessions()
+                .iter()
+                .all(|session| self.record.sessions().contains(session)),
             "the record must name every session that may still have processes"
         );
         self.report_adoption();
@@ -235,7 +288,10 @@ impl<P: Processes> Runner<P> {
     /// Handles the result of writing the session to disk. After that write, runs may start under the session, and it
     /// may take over the runs that outlived an older one.
     pub(super) fn recorded(&mut self, saved: std::io::Result<()>) -> Result<(), RunnerError> {
-        saved.map_err(|source| RunnerError::Record { path: self.record.path(), source })?;
+        saved.map_err(|source| RunnerError::Record {
+            path: self.record.path(),
+            source,
+        })?;
         self.report_adoption();
         Ok(())
     }
@@ -265,6 +321,10 @@ impl<P: Processes> Runner<P> {
             }
         }
         tracing::info!(session = %id, "a session was granted too late or during shutdown: the node does not use it");
-        self.voters.broadcast(&RunnerWord::Observe { session: id, number: 1, observation: Observation::Left });
+        self.voters.broadcast(&RunnerWord::Observe {
+            session: id,
+            number: 1,
+            observation: Observation::Left,
+        });
     }
 }

@@ -35,7 +35,9 @@ impl<P: Processes> Runner<P> {
     /// Gives back the runs whose start is overdue. This is called with each beat.
     pub(super) fn give_back_late_runs(&mut self) {
         let obstacle = self.obstacle();
-        let SessionState::Held(session) = &mut self.state else { return };
+        let SessionState::Held(session) = &mut self.state else {
+            return;
+        };
         let Some(why) = obstacle.filter(|_| self.rules >= SUSPECT_NODES.since && session.leaving.is_none()) else {
             if !session.given_back.0.is_empty() && session.runs.unstarted().next().is_none() {
                 session.given_back.0.clear();
@@ -43,7 +45,11 @@ impl<P: Processes> Runner<P> {
             return;
         };
         let is_late = |(_, path, due): &(Incarnation, &Path, Instant)| due.elapsed() >= session.given_back.limit(path);
-        let late = session.runs.unstarted().filter(is_late).map(|(incarnation, path, _)| (incarnation, path.clone()));
+        let late = session
+            .runs
+            .unstarted()
+            .filter(is_late)
+            .map(|(incarnation, path, _)| (incarnation, path.clone()));
         let late = Vec::from_iter(late);
         for (_, path) in &late {
             *session.given_back.0.entry(path.clone()).or_default() += 1;
@@ -55,15 +61,25 @@ impl<P: Processes> Runner<P> {
 
     /// Gives back the runs of jobs whose time the cluster has dropped, unless they have started.
     pub(super) fn give_back_dropped_runs(&mut self, desired: &Desired) {
-        for wanted in desired.run.iter().filter(|wanted| wanted.spec.job.as_ref().is_some_and(|job| job.is_dropped)) {
-            if self.runs().unstarted().any(|(incarnation, ..)| incarnation == wanted.incarnation) {
+        for wanted in desired
+            .run
+            .iter()
+            .filter(|wanted| wanted.spec.job.as_ref().is_some_and(|job| job.is_dropped))
+        {
+            if self
+                .runs()
+                .unstarted()
+                .any(|(incarnation, ..)| incarnation == wanted.incarnation)
+            {
                 self.give_back(wanted.incarnation, wanted.path.clone(), "its time is skipped");
             }
         }
     }
 
     fn give_back(&mut self, incarnation: Incarnation, path: Path, why: &'static str) {
-        let SessionState::Held(session) = &mut self.state else { return };
+        let SessionState::Held(session) = &mut self.state else {
+            return;
+        };
         if session.runs.state_of(incarnation) == Some(Local::Waiting) {
             session.runs.promise(&path, incarnation);
             session.observe(&self.voters, self.processes.now(), given_back(path, incarnation, why));
@@ -95,5 +111,9 @@ impl<P: Processes> Runner<P> {
 /// The report with which this node gives a run back.
 pub(super) fn given_back(path: Path, incarnation: Incarnation, why: &str) -> Observation {
     tracing::warn!(%path, %incarnation, why, "this node cannot start a child in time, and gives it back");
-    Observation::GivenBack { path, incarnation, why: why.into() }
+    Observation::GivenBack {
+        path,
+        incarnation,
+        why: why.into(),
+    }
 }

@@ -63,7 +63,10 @@ impl<P: Processes> Runner<P> {
         let overdue = self.runs().take_overdue(due);
         if !overdue.is_empty() {
             let children = overdue.len();
-            tracing::error!(children, "the guard is late: the node kills each child whose stop_after has passed");
+            tracing::error!(
+                children,
+                "the guard is late: the node kills each child whose stop_after has passed"
+            );
             self.processes.order(ChildOrder::Fence(FenceScope::Runs(overdue)));
         }
         self.guard.hangs(now).map(Silence::Unanswered)
@@ -102,6 +105,9 @@ impl<P: Processes> Runner<P> {
         if !lost.await.unwrap_or(false) {
             return RunnerError::NotCleanedUp(silence);
         }
-        RunnerError::GuardSilent { silence, over: self.own_sessions() }
+        RunnerError::GuardSilent {
+            silence,
+            over: self.own_sessions(),
+        }
     }
 }

@@ -74,7 +74,8 @@ impl GuardWatch {
         while self.pings.front().is_some_and(|(ping, _)| *ping <= number) {
             self.pings.pop_front();
         }
-        self.fence.take_if(|fence| fence.ended_after.is_some_and(|ping| number > ping));
+        self.fence
+            .take_if(|fence| fence.ended_after.is_some_and(|ping| number > ping));
     }
 
     /// Continues the numbers of the previous program, whose last pings may still be answered.
@@ -111,13 +112,20 @@ impl GuardWatch {
 
     /// Expects the guard to fence a session at this time.
     pub fn expect_fence(&mut self, session: SessionId, kill_at: BootTime) {
-        self.fence = Some(ExpectedFence { session, kill_at, noticed: None, ended_after: None });
+        self.fence = Some(ExpectedFence {
+            session,
+            kill_at,
+            noticed: None,
+            ended_after: None,
+        });
     }
 
     /// Notes that the node has ordered the guard to end the current session.
     pub fn session_ended(&mut self) {
         self.unconfirmed_since = None;
-        self.fence.iter_mut().for_each(|fence| fence.ended_after = Some(self.last_ping));
+        self.fence
+            .iter_mut()
+            .for_each(|fence| fence.ended_after = Some(self.last_ping));
     }
 
     /// Notes that the guard has killed the runs of a session.
@@ -141,7 +149,11 @@ impl GuardWatch {
 
     /// How long the node waits for the guard's report of a kill. It does not wait for a guard that is late already.
     pub fn kill_report_timeout(&self, now: BootTime) -> Duration {
-        if self.is_late(now) { Duration::ZERO } else { KILL_REPORT_TIMEOUT }
+        if self.is_late(now) {
+            Duration::ZERO
+        } else {
+            KILL_REPORT_TIMEOUT
+        }
     }
 
     /// For how long the guard has owed an answer, if that shows that it hangs for good.
@@ -152,12 +164,18 @@ impl GuardWatch {
 
     fn silence(&self, now: BootTime) -> Duration {
         let oldest = self.pings.front().map(|(_, since)| *since);
-        self.unconfirmed_since.into_iter().chain(oldest).min().map_or(Duration::ZERO, |since| now.since(since))
+        self.unconfirmed_since
+            .into_iter()
+            .chain(oldest)
+            .min()
+            .map_or(Duration::ZERO, |since| now.since(since))
     }
 
     /// When the node must next call [`Self::missed_fence`].
     pub fn next_check(&self) -> Option<BootTime> {
-        self.fence.as_ref().map(|fence| fence.noticed.map_or(fence.kill_at, |at| at.plus(KILL_REPORT_TIMEOUT)))
+        self.fence
+            .as_ref()
+            .map(|fence| fence.noticed.map_or(fence.kill_at, |at| at.plus(KILL_REPORT_TIMEOUT)))
     }
 
     /// The session that the guard has failed to fence in time, if any. It is returned only once. Call this only after
@@ -203,7 +221,10 @@ mod tests {
         watch.sent_kill_time(at(100));
         watch.sent_kill_time(at(900));
         assert_eq!(late(&mut watch, 100), Some(1_100));
-        assert_eq!(first(&mut watch, 1_200, |watch, now| watch.hangs(now).is_some()), Some(32_100));
+        assert_eq!(
+            first(&mut watch, 1_200, |watch, now| watch.hangs(now).is_some()),
+            Some(32_100)
+        );
         watch.confirmed(SESSION, at(34_000));
         assert_eq!(late(&mut watch, 32_200), None);
     }
@@ -235,7 +256,11 @@ mod tests {
         watch.fenced(SessionId(1));
         assert_eq!(missed(&mut watch, 0), Some(5_100));
         watch.confirmed(SESSION, at(7_000));
-        assert_eq!(missed(&mut watch, 60_000), Some(60_100), "the report may wait to be read");
+        assert_eq!(
+            missed(&mut watch, 60_000),
+            Some(60_100),
+            "the report may wait to be read"
+        );
         assert_eq!(watch.next_check(), None);
     }
 

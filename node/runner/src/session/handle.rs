@@ -52,7 +52,15 @@ impl RunnerHandle {
     pub(super) fn new() -> (Self, mpsc::Receiver<SignalRequest>, watch::Sender<Presence>) {
         let (requests, asked) = mpsc::channel(REQUESTS_WAITING);
         let (sender, presence) = watch::channel(Presence::default());
-        (Self { requests, presence, handover: HandoverControl::default() }, asked, sender)
+        (
+            Self {
+                requests,
+                presence,
+                handover: HandoverControl::default(),
+            },
+            asked,
+            sender,
+        )
     }
 
     /// The current session, and the number of running children.
@@ -65,7 +73,9 @@ impl RunnerHandle {
     pub async fn signal(&self, path: Path, signal: Signal) -> io::Result<Signalled> {
         let (reply, answer) = oneshot::channel();
         _ = self.requests.send(SignalRequest { path, signal, reply }).await;
-        answer.await.unwrap_or_else(|_| Err(io::Error::other("the node is stopping")))
+        answer
+            .await
+            .unwrap_or_else(|_| Err(io::Error::other("the node is stopping")))
     }
 
     /// A handle without a runner, for tests that send no requests.
@@ -101,7 +111,10 @@ impl<P: Processes> Runner<P> {
         match self.runs().running(&path) {
             Some(incarnation) => self.processes.order(ChildOrder::Signal(incarnation, signal, reply)),
             None => {
-                _ = reply.send(Err(io::Error::new(io::ErrorKind::NotFound, format!("nothing runs here at {path}"))));
+                _ = reply.send(Err(io::Error::new(
+                    io::ErrorKind::NotFound,
+                    format!("nothing runs here at {path}"),
+                )));
             }
         }
     }

@@ -73,13 +73,19 @@ impl HandoverControl {
     /// Ends a handover that has not replaced the program.
     pub fn cancel(&self, why: &str) {
         tracing::warn!(why, "the handover is cancelled");
-        self.stage.send_replace(HandoverStage::Failed(format!("it keeps its old program, because {why}")));
+        self.stage.send_replace(HandoverStage::Failed(format!(
+            "it keeps its old program, because {why}"
+        )));
     }
 
     /// Asks the runner to freeze, after [`Self::claim`]. This returns only if the runner cancels the handover.
     pub async fn freeze_runner(&self) {
         self.request.notify_one();
-        _ = self.stage.subscribe().wait_for(|stage| !matches!(stage, HandoverStage::Busy(_))).await;
+        _ = self
+            .stage
+            .subscribe()
+            .wait_for(|stage| !matches!(stage, HandoverStage::Busy(_)))
+            .await;
     }
 }
 
@@ -143,10 +149,14 @@ impl Step {
 impl<P: Processes> Runner<P> {
     pub(super) fn begin_handover(&mut self) {
         let Some(session) = self.session() else {
-            return self.handover_control.cancel("it has no session: try again when it is up");
+            return self
+                .handover_control
+                .cancel("it has no session: try again when it is up");
         };
         if self.rules < HANDOVER.since {
-            return self.handover_control.cancel("the cluster uses older rules: upgrade it with --restart");
+            return self
+                .handover_control
+                .cancel("the cluster uses older rules: upgrade it with --restart");
         }
         tracing::info!(%session, lease = ?HANDOVER_LEASE, "extending the lease for a handover");
         self.extend_lease(Some(HANDOVER_LEASE));
@@ -159,13 +169,20 @@ impl<P: Processes> Runner<P> {
             Step::StoppingWorkers => PausedStarts::Workers,
             Step::Settling => PausedStarts::All,
         });
-        self.handover =
-            Some(HandoverProgress { session, step, since: self.processes.now(), next_check: Instant::now() });
+        self.handover = Some(HandoverProgress {
+            session,
+            step,
+            since: self.processes.now(),
+            next_check: Instant::now(),
+        });
     }
 
     /// Takes the next step of a handover, if one is under way. Returns the children once they are frozen.
     pub(super) async fn advance_handover(&mut self) -> Option<FrozenChildren> {
-        let progress = self.handover.as_mut().filter(|progress| progress.next_check <= Instant::now())?;
+        let progress = self
+            .handover
+            .as_mut()
+            .filter(|progress| progress.next_check <= Instant::now())?;
         progress.next_check = Instant::now() + CHECK_EVERY;
         let (session, step) = (progress.session, progress.step.clone());
         let is_late = self.processes.now().since(progress.since) > step.limit();
@@ -191,7 +208,11 @@ impl<P: Processes> Runner<P> {
             (None, _) => {
                 self.enter(
                     session,
-                    if matches!(step, Step::ExtendingLease) { Step::StoppingWorkers } else { Step::Settling },
+                    if matches!(step, Step::ExtendingLease) {
+                        Step::StoppingWorkers
+                    } else {
+                        Step::Settling
+                    },
                 );
                 return None;
             }
@@ -217,7 +238,9 @@ impl<P: Processes> Runner<P> {
     /// Does the work of a step, and says what is still missing.
     fn prepare(&mut self, step: &Step) -> Option<String> {
         let now = self.processes.now();
-        let SessionState::Held(session) = &mut self.state else { return Some("it has no session".into()) };
+        let SessionState::Held(session) = &mut self.state else {
+            return Some("it has no session".into());
+        };
         if self.guard.kill_time() < Some(now.plus(LEAST_TIME_LEFT)) {
             return Some("no leader has extended its lease".into());
         }
@@ -248,7 +271,8 @@ impl<P: Processes> Runner<P> {
         self.handover = None;
         self.runs().pause_starts(PausedStarts::None);
         self.extend_lease(None);
-        self.handover_control.cancel(&format!("{why}: check `pando status`, and try again"));
+        self.handover_control
+            .cancel(&format!("{why}: check `pando status`, and try again"));
     }
 
     fn finish_handover(&mut self, id: SessionId, takeover: &Takeover) {
@@ -257,10 +281,15 @@ impl<P: Processes> Runner<P> {
                 if session.renewed_at.is_none() || !self.guard.has_answered_after(takeover.last_ping) {
                     return;
                 }
-                let kept =
-                    takeover.running.iter().filter(|run| session.runs.state_of(**run) == Some(Local::Running)).count()
-                        as u64;
-                takeover.failure.clone().map_or(HandoverStage::Done { kept }, HandoverStage::Failed)
+                let kept = takeover
+                    .running
+                    .iter()
+                    .filter(|run| session.runs.state_of(**run) == Some(Local::Running))
+                    .count() as u64;
+                takeover
+                    .failure
+                    .clone()
+                    .map_or(HandoverStage::Done { kept }, HandoverStage::Failed)
             }
             _ => HandoverStage::Failed(
                 "its new program has lost the lease, so its children restart: read the node's log".into(),
@@ -275,7 +304,9 @@ impl<P: Processes> Runner<P> {
     }
 
     pub(super) fn into_frozen(self, children: FrozenChildren) -> Option<FrozenRunner> {
-        let SessionState::Held(session) = self.state else { return None };
+        let SessionState::Held(session) = self.state else {
+            return None;
+        };
         tracing::info!(session = %session.id, children = session.runs.count(), "handing the children over");
         self.handover_control.wait_for(FROZEN.into());
         let session = SavedSession {
@@ -305,12 +336,20 @@ impl<P: Processes> Runner<P> {
         session.outbox = Outbox::after(saved.last_report);
         session.is_known = saved.last_report > 0;
         session.mail = SessionMail::after(saved.last_delivery, rules);
-        let running = session.runs.alive().into_iter().filter(|(.., state)| *state == Local::Running);
-        let takeover =
-            Takeover { running: running.map(|(_, run, _)| run).collect(), last_ping: saved.last_ping, failure };
+        let running = session
+            .runs
+            .alive()
+            .into_iter()
+            .filter(|(.., state)| *state == Local::Running);
+        let takeover = Takeover {
+            running: running.map(|(_, run, _)| run).collect(),
+            last_ping: saved.last_ping,
+            failure,
+        };
         self.state = SessionState::Held(Box::new(session));
         self.extend_lease(None);
-        self.handover_control.wait_for("its new program has not renewed the lease".into());
+        self.handover_control
+            .wait_for("its new program has not renewed the lease".into());
         self.enter(id, Step::Renewing(Arc::new(takeover)));
     }
 }

@@ -44,7 +44,9 @@ impl<P: Processes> Runner<P> {
     pub(super) fn times_in_use(&self) -> LeaseTimes {
         match &self.state {
             SessionState::Held(session) => session.lease.times(),
-            SessionState::Asking(_) => self.times.grown_to(self.advice.map_or(Duration::ZERO, |(_, lease)| lease)),
+            SessionState::Asking(_) => self
+                .times
+                .grown_to(self.advice.map_or(Duration::ZERO, |(_, lease)| lease)),
         }
     }
 }

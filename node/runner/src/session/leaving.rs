@@ -45,7 +45,9 @@ impl<P: Processes> Runner<P> {
     pub(super) fn leave(&mut self) {
         let now = self.processes.now();
         self.leaves_since = Some(now);
-        let SessionState::Held(session) = &mut self.state else { return };
+        let SessionState::Held(session) = &mut self.state else {
+            return;
+        };
         self.left_under = Some(session.id);
         let leaving_number = session.observe(&self.voters, now, Observation::Leaving);
         session.leaving = Some(ShutdownProgress {
@@ -62,7 +64,10 @@ impl<P: Processes> Runner<P> {
     /// looks like the result of a SIGTERM, which the service manager may have sent to all processes of the node.
     pub(super) fn count_as_stopped(&mut self, path: &Path, incarnation: Incarnation) {
         if self.leaves_since.is_some() && self.runs().state_of(incarnation) == Some(Local::Running) {
-            self.observe(Observation::Stopping { path: path.clone(), incarnation });
+            self.observe(Observation::Stopping {
+                path: path.clone(),
+                incarnation,
+            });
         }
     }
 
@@ -70,7 +75,9 @@ impl<P: Processes> Runner<P> {
     /// for half a lease or [`LEAVE_LIMIT`] is near. Each child gets its grace period, as far as the time allows.
     pub(super) fn stop_alone(&mut self) {
         let now = self.processes.now();
-        let SessionState::Held(session) = &mut self.state else { return };
+        let SessionState::Held(session) = &mut self.state else {
+            return;
+        };
         let Some(leaving) = &mut session.leaving else { return };
         let took = now.since(leaving.since);
         let timeout = session.lease.times().lease / 2;
@@ -100,8 +107,12 @@ impl<P: Processes> Runner<P> {
     /// the time is up. A node without a session waits for no confirmation.
     pub(super) fn has_left(&mut self) -> bool {
         let now = self.processes.now();
-        let SessionState::Held(session) = &mut self.state else { return self.has_left_without_session(now) };
-        let Some(leaving) = &mut session.leaving else { return false };
+        let SessionState::Held(session) = &mut self.state else {
+            return self.has_left_without_session(now);
+        };
+        let Some(leaving) = &mut session.leaving else {
+            return false;
+        };
         let mut alive = session.runs.alive();
         // If the node stops its children without the leader's orders, do not wait for runs that have not started. They
         // will never start, and no leader may be there to withdraw them.
@@ -112,7 +123,9 @@ impl<P: Processes> Runner<P> {
             let took = now.since(leaving.since);
             if took >= LEAVE_LIMIT && !leaving.has_killed_all {
                 leaving.has_killed_all = true;
-                alive.iter().for_each(|(_, incarnation, _)| self.processes.order(ChildOrder::Kill(*incarnation)));
+                alive
+                    .iter()
+                    .for_each(|(_, incarnation, _)| self.processes.order(ChildOrder::Kill(*incarnation)));
             }
             return took >= LEAVE_LIMIT + CONFIRMATION_LIMIT;
         }

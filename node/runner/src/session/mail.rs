@@ -53,7 +53,11 @@ pub(super) struct SessionMail {
 impl SessionMail {
     /// Continues after the delivery `newest`, with no result left to report.
     pub(super) fn after(newest: u64, rules: u32) -> Self {
-        Self { newest, rules, ..Self::default() }
+        Self {
+            newest,
+            rules,
+            ..Self::default()
+        }
     }
 
     /// Filters out the deliveries that were passed on before.
@@ -92,7 +96,11 @@ impl SessionMail {
     /// Decides whether reading from the workers must pause, because too many bytes of their results are unconfirmed.
     /// Returns the decision only if it has changed.
     pub(super) fn holds_workers(&mut self) -> Option<bool> {
-        let most = if self.holds_workers { MOST_UNCONFIRMED / 2 } else { MOST_UNCONFIRMED };
+        let most = if self.holds_workers {
+            MOST_UNCONFIRMED / 2
+        } else {
+            MOST_UNCONFIRMED
+        };
         let holds = self.bytes + self.unconfirmed_bytes > most;
         (std::mem::replace(&mut self.holds_workers, holds) != holds).then_some(holds)
     }
@@ -104,7 +112,9 @@ impl SessionMail {
 
     fn gather(&mut self, mut settlements: Vec<Settlement>) {
         if self.rules < KEYS.since {
-            settlements.iter_mut().for_each(|settlement| fit_to_old_rules(&mut settlement.word));
+            settlements
+                .iter_mut()
+                .for_each(|settlement| fit_to_old_rules(&mut settlement.word));
         }
         self.bytes += settlements.iter().map(Settlement::weight).sum::<usize>();
         self.gathered.extend(settlements);
@@ -135,15 +145,23 @@ impl SessionMail {
 fn fit_to_old_rules(result: &mut Word) {
     let error = match result {
         Word::DoneWith(_) => {
-            format!("state and follow-ups need the rules of version {}: upgrade all nodes", KEYS.since)
+            format!(
+                "state and follow-ups need the rules of version {}: upgrade all nodes",
+                KEYS.since
+            )
         }
         Word::RetryAfter { error, .. } => {
-            format!("the usual delay applies, because a chosen one needs the rules of version {}; {error}", KEYS.since)
+            format!(
+                "the usual delay applies, because a chosen one needs the rules of version {}; {error}",
+                KEYS.since
+            )
         }
         Word::Hung { error } => error.clone(),
         Word::Done { .. } | Word::Failed { .. } | Word::Rejected { .. } | Word::Returned | Word::Untouched => return,
     };
-    *result = Word::Failed { error: shortened(error) };
+    *result = Word::Failed {
+        error: shortened(error),
+    };
 }
 
 impl<P: Processes> Runner<P> {
@@ -151,7 +169,9 @@ impl<P: Processes> Runner<P> {
     /// the worker's session is over.
     pub(super) fn settled(&mut self, incarnation: Incarnation, settlements: Vec<Settlement>) {
         let now = self.processes.now();
-        let SessionState::Held(session) = &mut self.state else { return };
+        let SessionState::Held(session) = &mut self.state else {
+            return;
+        };
         if session.runs.is_alive(incarnation) {
             session.mail.gather(settlements);
             session.send_settlements(&self.voters, now);
@@ -164,7 +184,9 @@ impl<P: Processes> Runner<P> {
     /// Sends all queued results of workers to the leader, even if earlier batches are unconfirmed.
     pub(super) fn flush_settlements(&mut self) {
         let now = self.processes.now();
-        let SessionState::Held(session) = &mut self.state else { return };
+        let SessionState::Held(session) = &mut self.state else {
+            return;
+        };
         while !session.mail.gathered.is_empty() {
             session.send_batch(&self.voters, now);
         }

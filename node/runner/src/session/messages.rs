@@ -41,7 +41,11 @@ impl<P: Processes> Runner<P> {
                         .filter(|voter| session.is_for(&observation, voter, now))
                         .cloned()
                         .collect::<Vec<_>>();
-                    let message = RunnerWord::Observe { session: session.id, number, observation };
+                    let message = RunnerWord::Observe {
+                        session: session.id,
+                        number,
+                        observation,
+                    };
                     to.iter().for_each(|voter| self.voters.send_to(voter, &message));
                 }
             }
@@ -49,7 +53,9 @@ impl<P: Processes> Runner<P> {
     }
 
     pub(super) fn handle_voter_event(&mut self, event: VoterEvent) -> Result<(), RunnerError> {
-        let Some(event) = self.handle_late_grant_event(event)? else { return Ok(()) };
+        let Some(event) = self.handle_late_grant_event(event)? else {
+            return Ok(());
+        };
         match event {
             VoterEvent::Connected(voter) => {
                 match &mut self.state {
@@ -80,7 +86,11 @@ impl<P: Processes> Runner<P> {
             if self.is_granted_again(nonce, session) {
                 return Err(RunnerError::WentBack("it grants a session number for the second time"));
             }
-            let stored = if let LeaderWord::GrantedFor { lease, .. } = message { lease } else { Duration::ZERO };
+            let stored = if let LeaderWord::GrantedFor { lease, .. } = message {
+                lease
+            } else {
+                Duration::ZERO
+            };
             self.granted(nonce, session, stored);
             return Ok(());
         }
@@ -104,7 +114,8 @@ impl<P: Processes> Runner<P> {
             return Ok(());
         }
         if let LeaderWord::Routes(routes) = message {
-            self.voters.learn_routes(pando_protocol::service::RoutingTable::new((*routes).clone()).into());
+            self.voters
+                .learn_routes(pando_protocol::service::RoutingTable::new((*routes).clone()).into());
             return Ok(());
         }
         if let LeaderWord::Routing(routes) = message {
@@ -127,7 +138,9 @@ impl<P: Processes> Runner<P> {
             }
             return Ok(());
         }
-        let SessionState::Held(session) = &mut self.state else { return Ok(()) };
+        let SessionState::Held(session) = &mut self.state else {
+            return Ok(());
+        };
         // Treat the sender as the leader only if it renews the lease (`Answer`) or assigns runs (`Desired`). Other
         // messages may come from a former leader, such as a late confirmation, or a delivery on its separate stream.
         if matches!(message, LeaderWord::Answer { .. } | LeaderWord::Desired(_)) {
@@ -137,7 +150,9 @@ impl<P: Processes> Runner<P> {
             LeaderWord::Answer { session: id, number } if id == session.id => {
                 if session.lease.answered(number).is_some() {
                     if session.is_led_from_the_past(&voter, self.processes.now(), session.lease.times().lease) {
-                        return Err(RunnerError::WentBack("the leader's log ends before an order that this node has"));
+                        return Err(RunnerError::WentBack(
+                            "the leader's log ends before an order that this node has",
+                        ));
                     }
                     session.renewed_at = Some(self.processes.now());
                     self.guard.sent_kill_time(self.processes.now());
@@ -159,7 +174,11 @@ impl<P: Processes> Runner<P> {
                 if let Some(holds) = session.mail.holds_workers() {
                     self.processes.order(ChildOrder::HoldWorkers(holds));
                 }
-                if session.adoption.take_if(|adoption| adoption.is_applied(through)).is_some() {
+                if session
+                    .adoption
+                    .take_if(|adoption| adoption.is_applied(through))
+                    .is_some()
+                {
                     self.act_again();
                 }
             }
@@ -171,7 +190,11 @@ impl<P: Processes> Runner<P> {
                 session.note_list(&voter, desired.index);
                 self.act(&desired);
             }
-            LeaderWord::Lacks { session: id, refused, expected } if id == session.id => {
+            LeaderWord::Lacks {
+                session: id,
+                refused,
+                expected,
+            } if id == session.id => {
                 if session.outbox.was_confirmed_before(expected, refused) {
                     return Err(RunnerError::WentBack("it lacks a report that it had confirmed"));
                 }
@@ -227,7 +250,9 @@ impl HeldSession {
     /// list. A former leader renews nothing, and one that is elected again sends a new list.
     fn is_led_from_the_past(&mut self, voter: &NodeName, now: BootTime, lease: Duration) -> bool {
         self.outdated.take_if(|(from, _)| from != voter);
-        self.outdated.as_mut().is_some_and(|(_, first)| first.get_or_insert(now).plus(lease) <= now)
+        self.outdated
+            .as_mut()
+            .is_some_and(|(_, first)| first.get_or_insert(now).plus(lease) <= now)
     }
 
     /// Notes which voter is the leader. A new leader is sent all unconfirmed reports, because the old one may have lost
@@ -243,8 +268,17 @@ impl HeldSession {
     /// nodes cost the other voters little.
     fn send_beat(&mut self, voters: &Voters, now: BootTime) {
         let leader = self.leads(now).cloned();
-        let SentBeat { number, answered, answered_age } = self.lease.beat(now);
-        let message = RunnerWord::Beat { session: self.id, number, answered, answered_age };
+        let SentBeat {
+            number,
+            answered,
+            answered_age,
+        } = self.lease.beat(now);
+        let message = RunnerWord::Beat {
+            session: self.id,
+            number,
+            answered,
+            answered_age,
+        };
         let is_for_all = number % BROADCAST_EVERY == 0;
         match leader {
             Some(leader) if !is_for_all => voters.send_to(&leader, &message),
@@ -268,7 +302,11 @@ impl HeldSession {
     /// While the leader answers, only the leader gets the report. A new leader is sent all unconfirmed reports as soon
     /// as this node learns of it.
     pub(super) fn observe(&mut self, voters: &Voters, now: BootTime, observation: Observation) -> u64 {
-        if self.adoption.as_mut().is_some_and(|adoption| adoption.holds_back(&observation)) {
+        if self
+            .adoption
+            .as_mut()
+            .is_some_and(|adoption| adoption.holds_back(&observation))
+        {
             return 0;
         }
         self.send_delayed(voters, now);
@@ -295,7 +333,11 @@ impl HeldSession {
 
     fn send_observation(&self, voters: &Voters, now: BootTime, number: u64, observation: Observation) {
         let leader = self.receiver(&observation, now);
-        let message = RunnerWord::Observe { session: self.id, number, observation };
+        let message = RunnerWord::Observe {
+            session: self.id,
+            number,
+            observation,
+        };
         match leader {
             Some(leader) => voters.send_to(leader, &message),
             None => voters.broadcast(&message),
@@ -315,7 +357,11 @@ impl HeldSession {
     /// The voter to which a report goes, or `None` to send it to all voters because the leader is unknown or silent.
     /// Workers' results can be large, so they go only to the last known leader even if it is silent.
     fn receiver(&self, observation: &Observation, now: BootTime) -> Option<&NodeName> {
-        if is_large(observation) { self.leader.as_ref() } else { self.leads(now) }
+        if is_large(observation) {
+            self.leader.as_ref()
+        } else {
+            self.leads(now)
+        }
     }
 
     /// Whether to repeat an observation to this voter.
@@ -326,14 +372,25 @@ impl HeldSession {
     /// Builds the message that tells a voter this node's session, and the number of the newest mailbox delivery that
     /// the node has received.
     fn holds(&self) -> RunnerWord {
-        RunnerWord::Holds { session: self.id, hand: self.mail.newest(), window: None }
+        RunnerWord::Holds {
+            session: self.id,
+            hand: self.mail.newest(),
+            window: None,
+        }
     }
 
     /// Sends the session's id and all unconfirmed reports to a voter that may have missed them.
     fn resend_unconfirmed(&self, voters: &Voters, to: &NodeName) {
         voters.send_to(to, &self.holds());
         for (number, observation) in self.outbox.unconfirmed() {
-            voters.send_to(to, &RunnerWord::Observe { session: self.id, number, observation: observation.clone() });
+            voters.send_to(
+                to,
+                &RunnerWord::Observe {
+                    session: self.id,
+                    number,
+                    observation: observation.clone(),
+                },
+            );
         }
     }
 }

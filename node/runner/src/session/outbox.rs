@@ -44,7 +44,10 @@ struct SentObservation {
 impl Outbox {
     /// An empty outbox whose numbers continue after `last`.
     pub fn after(last: u64) -> Self {
-        Self { last, ..Self::default() }
+        Self {
+            last,
+            ..Self::default()
+        }
     }
 
     /// The number of the newest report.
@@ -56,7 +59,9 @@ impl Outbox {
     /// sending.
     pub fn push(&mut self, observation: Observation, now: BootTime) -> (u64, Observation) {
         debug_assert!(
-            self.waiting.front().is_none_or(|oldest| oldest.number + self.waiting.len() as u64 == self.last + 1),
+            self.waiting
+                .front()
+                .is_none_or(|oldest| oldest.number + self.waiting.len() as u64 == self.last + 1),
             "the numbers of the unconfirmed observations must rise one by one, up to the newest"
         );
         self.last += 1;
@@ -85,9 +90,12 @@ impl Outbox {
 
     /// Returns the reports that were held back for batching, in order. They count as sent from now on.
     pub fn release(&mut self) -> Vec<(u64, Observation)> {
-        let Some((first, _)) = self.held.take() else { return Vec::new() };
+        let Some((first, _)) = self.held.take() else {
+            return Vec::new();
+        };
         let held = self.unconfirmed().skip_while(|(number, _)| *number < first);
-        held.map(|(number, observation)| (number, observation.clone())).collect()
+        held.map(|(number, observation)| (number, observation.clone()))
+            .collect()
     }
 
     /// Drops the reports with sequence numbers up to `through`, which the cluster has applied.
@@ -107,7 +115,9 @@ impl Outbox {
     pub fn overdue(&mut self, now: BootTime, after: Duration) -> Vec<(u64, Observation)> {
         let mut bytes = 0;
         let overdue = self.waiting.iter_mut().take(MAX_RESENDS_AT_ONCE).filter(|sent| {
-            let Observation::Settled(results) = &sent.observation else { return now.since(sent.at) >= after };
+            let Observation::Settled(results) = &sent.observation else {
+                return now.since(sent.at) >= after;
+            };
             bytes += results.iter().map(Settlement::weight).sum::<usize>();
             let transfer_time = TRANSFER_TIME * (bytes / TRANSFER_BYTES) as u32 * (1 << sent.repeats.min(8));
             now.since(sent.at) >= after + transfer_time.min(MAX_TRANSFER_TIME)
@@ -164,10 +174,15 @@ mod tests {
     #[test]
     fn a_large_result_has_time_to_travel_before_it_is_sent_again() {
         let mut outbox = Outbox::default();
-        let message = pando_protocol::mail::Word::Done { reply: Some(vec![0; 1 << 20].into()) };
+        let message = pando_protocol::mail::Word::Done {
+            reply: Some(vec![0; 1 << 20].into()),
+        };
         outbox.push(Observation::Settled(vec![Settlement { hand: 1, word: message }]), at(0));
         let is_repeated = |ms: &u64| !outbox.overdue(at(*ms), Duration::from_millis(200)).is_empty();
-        assert_eq!((0..50_000).step_by(200).filter(is_repeated).collect::<Vec<_>>(), [4_200, 12_400, 28_600, 48_800]);
+        assert_eq!(
+            (0..50_000).step_by(200).filter(is_repeated).collect::<Vec<_>>(),
+            [4_200, 12_400, 28_600, 48_800]
+        );
     }
 
     #[test]

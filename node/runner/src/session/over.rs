@@ -21,7 +21,9 @@ pub(super) const LINGER_LIMIT: Duration = Duration::from_secs(2);
 impl<P: Processes> Runner<P> {
     /// Ends the session if its lease has run out.
     pub(super) fn end_lease(&mut self) {
-        let SessionState::Held(session) = &self.state else { return };
+        let SessionState::Held(session) = &self.state else {
+            return;
+        };
         let now = self.processes.now();
         if session.lease.is_over(now) {
             tracing::warn!(session = %session.id, "the lease has ended: killing the children of this session");
@@ -47,10 +49,19 @@ impl<P: Processes> Runner<P> {
             if session.mail.is_holding_workers() {
                 self.processes.order(ChildOrder::HoldWorkers(false));
             }
-            let HeldSession { id, lease, mut runs, outbox, adoption, .. } = *session;
+            let HeldSession {
+                id,
+                lease,
+                mut runs,
+                outbox,
+                adoption,
+                ..
+            } = *session;
             runs.note_last_renewal(lease.renewal());
-            let unconfirmed: Vec<Observation> =
-                outbox.unconfirmed().map(|(_, observation)| observation.clone()).collect();
+            let unconfirmed: Vec<Observation> = outbox
+                .unconfirmed()
+                .map(|(_, observation)| observation.clone())
+                .collect();
             self.survivors = SurvivingRuns::of(id, runs, adoption, unconfirmed.into_iter());
         }
     }
@@ -63,9 +74,16 @@ impl<P: Processes> Runner<P> {
         let disk = self.record.disk();
         let disk = (self.facts.role == NodeRole::Voter).then(|| (disk.folder().into(), disk.delay()));
         let is_guard_late = self.guard.is_late(now);
-        let (reason, why) =
-            Circumstances { lease: session.lease.length(), pause, ran_out, is_guard_late, unreachable, voters, disk }
-                .diagnose();
+        let (reason, why) = Circumstances {
+            lease: session.lease.length(),
+            pause,
+            ran_out,
+            is_guard_late,
+            unreachable,
+            voters,
+            disk,
+        }
+        .diagnose();
         tracing::error!(session = %session.id, reason = reason.as_str(), why, "this node lost its lease");
         *self.losses.entry(reason).or_default() += 1;
     }
@@ -74,8 +92,12 @@ impl<P: Processes> Runner<P> {
     /// recorded on disk and all other processes of the older sessions are gone.
     pub(super) fn report_adoption(&mut self) {
         let now = self.processes.now();
-        let SessionState::Held(session) = &mut self.state else { return };
-        let Some(adoption) = session.adoption.as_mut().filter(|_| self.record.is_saved()) else { return };
+        let SessionState::Held(session) = &mut self.state else {
+            return;
+        };
+        let Some(adoption) = session.adoption.as_mut().filter(|_| self.record.is_saved()) else {
+            return;
+        };
         debug_assert!(
             session.outbox.held_until().is_none(),
             "observations must be sent in the order of their numbers, so none may be delayed during an adoption"
@@ -85,7 +107,11 @@ impl<P: Processes> Runner<P> {
             if at == 0 {
                 adoption.set_report_number(number);
             }
-            self.voters.broadcast(&RunnerWord::Observe { session: session.id, number, observation });
+            self.voters.broadcast(&RunnerWord::Observe {
+                session: session.id,
+                number,
+                observation,
+            });
         }
     }
 

@@ -125,8 +125,9 @@ impl SessionRuns {
     pub fn step(&mut self, changes: &DesiredChanges, named: usize) -> Option<BTreeMap<Incarnation, (Path, Local)>> {
         let DesiredChanges { since, changed, gone } = changes;
         let wanted = changed.run.iter().map(|wanted| (&wanted.path, wanted.incarnation));
-        let runs: BTreeMap<&Path, Incarnation> =
-            wanted.chain(changed.end.iter().map(|ending| (&ending.path, ending.incarnation))).collect();
+        let runs: BTreeMap<&Path, Incarnation> = wanted
+            .chain(changed.end.iter().map(|ending| (&ending.path, ending.incarnation)))
+            .collect();
         let states =
             |(path, number): (&&Path, &Incarnation)| Some((*number, ((*path).clone(), self.state_of(*number)?)));
         let touched: BTreeMap<_, _> = runs.iter().filter_map(states).collect();
@@ -147,17 +148,25 @@ impl SessionRuns {
     /// The path and local state of each run, which `plan` compares with the leader's list to decide what to start or
     /// stop.
     pub fn states(&self) -> BTreeMap<Incarnation, (Path, Local)> {
-        self.runs.iter().map(|(number, held)| (*number, (held.path.clone(), held.state))).collect()
+        self.runs
+            .iter()
+            .map(|(number, held)| (*number, (held.path.clone(), held.state)))
+            .collect()
     }
 
     /// Forgets the ended runs that the leader no longer lists in `desired`, because it will never list them again. Also
     /// forgets the last exit of each path that has no further run on this node.
     pub fn forget(&mut self, desired: &Desired) {
         let wanted = desired.run.iter().map(|wanted| (wanted.incarnation, &wanted.path));
-        let named: BTreeMap<Incarnation, &Path> =
-            wanted.chain(desired.end.iter().map(|ending| (ending.incarnation, &ending.path))).collect();
-        self.runs.retain(|number, held| held.state != Local::Over || named.contains_key(number));
-        let paths: BTreeSet<&Path> = named.into_values().chain(self.runs.values().map(|held| &held.path)).collect();
+        let named: BTreeMap<Incarnation, &Path> = wanted
+            .chain(desired.end.iter().map(|ending| (ending.incarnation, &ending.path)))
+            .collect();
+        self.runs
+            .retain(|number, held| held.state != Local::Over || named.contains_key(number));
+        let paths: BTreeSet<&Path> = named
+            .into_values()
+            .chain(self.runs.values().map(|held| &held.path))
+            .collect();
         self.exits.retain(|path, _| paths.contains(path));
     }
 
@@ -180,7 +189,15 @@ impl SessionRuns {
         self.delayed.insert(number);
         self.runs.insert(
             number,
-            SessionRun { after, delay, spec, outlives, start, due: Some(due), ..SessionRun::new(path, Local::Waiting) },
+            SessionRun {
+                after,
+                delay,
+                spec,
+                outlives,
+                start,
+                due: Some(due),
+                ..SessionRun::new(path, Local::Waiting)
+            },
         );
     }
 
@@ -188,14 +205,20 @@ impl SessionRuns {
     pub fn spec_for_stop(&self, ending: &Ending) -> Option<Arc<ProcessSpec>> {
         let (stop_signal, shutdown) = ending.stop?;
         let spec = self.runs.get(&ending.incarnation)?.spec.as_deref()?.clone();
-        Some(Arc::new(ProcessSpec { stop_signal, shutdown, ..spec }))
+        Some(Arc::new(ProcessSpec {
+            stop_signal,
+            shutdown,
+            ..spec
+        }))
     }
 
     /// Stores the specs of `desired`, and returns the running processes whose spec has changed.
     pub fn adapt<'d>(&mut self, desired: &'d Desired) -> Vec<&'d Wanted> {
         let mut changed = Vec::new();
         for wanted in &desired.run {
-            let Some(held) = self.runs.get_mut(&wanted.incarnation) else { continue };
+            let Some(held) = self.runs.get_mut(&wanted.incarnation) else {
+                continue;
+            };
             if held.spec.as_ref() == Some(&wanted.spec) {
                 continue;
             }
@@ -213,12 +236,18 @@ impl SessionRuns {
     /// Until it does, runs with `on_disconnect = "keep"` or `stop_after` may not start, and are left out.
     pub fn next_start(&self, is_session_known: bool) -> Option<Instant> {
         let taken = self.taken_by_orphans();
-        let waiting =
-            self.delayed.iter().filter_map(|number| self.runs.get(number)).filter(|held| self.paused.allows(held));
+        let waiting = self
+            .delayed
+            .iter()
+            .filter_map(|number| self.runs.get(number))
+            .filter(|held| self.paused.allows(held));
         let starts = waiting
             .filter(|held| is_session_known || !held.needs_known_session())
             .filter_map(|held| held.start.as_ref());
-        starts.filter(|(_, wanted)| taken.as_ref().is_none_or(|taken| taken.admits(wanted))).map(|(at, _)| *at).min()
+        starts
+            .filter(|(_, wanted)| taken.as_ref().is_none_or(|taken| taken.admits(wanted)))
+            .map(|(at, _)| *at)
+            .min()
     }
 
     /// Takes the runs whose start is due, and marks them as running. Runs with `on_disconnect = "keep"` or `stop_after`
@@ -227,14 +256,19 @@ impl SessionRuns {
         let mut due = Vec::new();
         let mut taken = self.taken_by_orphans();
         self.delayed.retain(|number| {
-            let Some(held) = self.runs.get_mut(number) else { return false };
+            let Some(held) = self.runs.get_mut(number) else {
+                return false;
+            };
             if (is_session_known || !held.needs_known_session())
                 && self.paused.allows(held)
                 && let Some((_, wanted)) = held
                     .start
                     .take_if(|(at, wanted)| *at <= now && taken.as_mut().is_none_or(|taken| taken.admit(wanted)))
             {
-                debug_assert!(held.state == Local::Waiting, "run {number} may start only while it waits for its start");
+                debug_assert!(
+                    held.state == Local::Waiting,
+                    "run {number} may start only while it waits for its start"
+                );
                 held.state = Local::Running;
                 due.push(wanted);
             }
@@ -261,7 +295,10 @@ impl SessionRuns {
     /// The runs that should start and have no process yet, each with the time at which its start is due.
     pub fn unstarted(&self) -> impl Iterator<Item = (Incarnation, &Path, Instant)> {
         let is_wanted = |held: &SessionRun| matches!(held.state, Local::Waiting | Local::Running);
-        let runs = self.runs.iter().filter(move |(_, held)| is_wanted(held) && held.withdrawn.is_none());
+        let runs = self
+            .runs
+            .iter()
+            .filter(move |(_, held)| is_wanted(held) && held.withdrawn.is_none());
         runs.filter_map(|(number, held)| Some((*number, &held.path, held.due?)))
     }
 
@@ -289,7 +326,9 @@ impl SessionRuns {
     /// has the same standard error as the child's previous run, that text is removed, because the cluster has it
     /// already.
     pub fn exited(&mut self, path: &Path, number: Incarnation, at: Instant, exit: Option<&mut Exit>) -> bool {
-        let Some(held) = self.runs.get_mut(&number) else { return false };
+        let Some(held) = self.runs.get_mut(&number) else {
+            return false;
+        };
         held.restarts.is_wanted = held.state == Local::Running;
         held.state = Local::Over;
         held.start = None;
@@ -298,7 +337,14 @@ impl SessionRuns {
         held.restarts.failure = self.health.ended(number);
         self.orphaned.remove(&number);
         let stderr = exit.as_ref().and_then(|exit| exit.stderr.clone());
-        let before = self.exits.insert(path.clone(), LastExit { incarnation: number, at, stderr: stderr.clone() });
+        let before = self.exits.insert(
+            path.clone(),
+            LastExit {
+                incarnation: number,
+                at,
+                stderr: stderr.clone(),
+            },
+        );
         let is_same = before.is_some_and(|before| Some(before.incarnation) == held.after && before.stderr == stderr);
         if let Some(exit) = exit.filter(|_| is_same) {
             exit.stderr = None;
@@ -346,7 +392,10 @@ impl SessionRuns {
 
     /// All known runs.
     pub fn listed(&self) -> BTreeMap<Incarnation, Path> {
-        self.runs.iter().map(|(number, held)| (*number, held.path.clone())).collect()
+        self.runs
+            .iter()
+            .map(|(number, held)| (*number, held.path.clone()))
+            .collect()
     }
 
     /// The local state of a run.
@@ -371,19 +420,27 @@ impl SessionRuns {
 
     /// The number of runs that are running or stopping.
     pub fn count(&self) -> usize {
-        self.runs.values().filter(|held| matches!(held.state, Local::Running | Local::Stopping)).count()
+        self.runs
+            .values()
+            .filter(|held| matches!(held.state, Local::Running | Local::Stopping))
+            .count()
     }
 
     /// The run of a path that is running or stopping.
     pub fn running(&self, path: &Path) -> Option<Incarnation> {
         let is_there = |held: &SessionRun| held.path == *path && matches!(held.state, Local::Running | Local::Stopping);
-        self.runs.iter().find(|(_, held)| is_there(held)).map(|(number, _)| *number)
+        self.runs
+            .iter()
+            .find(|(_, held)| is_there(held))
+            .map(|(number, _)| *number)
     }
 
     /// The runs that wait, run or stop, newest first.
     pub fn alive(&self) -> Vec<(Path, Incarnation, Local)> {
         let alive = self.runs.iter().rev().filter(|(_, held)| held.state != Local::Over);
-        alive.map(|(number, held)| (held.path.clone(), *number, held.state)).collect()
+        alive
+            .map(|(number, held)| (held.path.clone(), *number, held.state))
+            .collect()
     }
 }
 
@@ -398,7 +455,10 @@ mod tests {
     use super::*;
 
     fn wanted(number: u64, after: Option<u64>, delay: u64) -> Wanted {
-        let command = Command { program: "true".into(), args: vec![] };
+        let command = Command {
+            program: "true".into(),
+            args: vec![],
+        };
         Wanted {
             path: "/t/a".parse().unwrap(),
             incarnation: Incarnation(number),
@@ -414,9 +474,17 @@ mod tests {
         let start = Instant::now();
         runs.schedule_start(wanted(1, None, 0), start);
         assert_eq!(runs.take_due(start, false).len(), 1);
-        runs.exited(&"/t/a".parse().unwrap(), Incarnation(1), start + Duration::from_millis(40), None);
+        runs.exited(
+            &"/t/a".parse().unwrap(),
+            Incarnation(1),
+            start + Duration::from_millis(40),
+            None,
+        );
         runs.schedule_start(wanted(2, Some(1), 100), start + Duration::from_millis(60));
-        assert_eq!(runs.next_start(false), Some(start + Duration::from_millis(140) - STARTS_TAKE));
+        assert_eq!(
+            runs.next_start(false),
+            Some(start + Duration::from_millis(140) - STARTS_TAKE)
+        );
     }
 
     #[test]
@@ -424,7 +492,12 @@ mod tests {
         let mut runs = SessionRuns::default();
         runs.schedule_start(wanted(1, None, 0), Instant::now());
         runs.exited(&"/t/a".parse().unwrap(), Incarnation(1), Instant::now(), None);
-        let mut desired = Desired { session: SessionId(1), index: 5, run: vec![wanted(1, None, 0)], end: vec![] };
+        let mut desired = Desired {
+            session: SessionId(1),
+            index: 5,
+            run: vec![wanted(1, None, 0)],
+            end: vec![],
+        };
         runs.forget(&desired);
         assert_eq!(runs.states().len(), 1);
         desired.run.clear();
@@ -437,9 +510,20 @@ mod tests {
         let mut runs = SessionRuns::default();
         let desired = |prefetch| {
             let mut one = wanted(1, None, 0);
-            let mailbox = MailboxSpec { prefetch, ..MailboxSpec::default() };
-            one.spec = Arc::new(ProcessSpec { mailbox: Some(mailbox), ..one.spec.as_ref().clone() });
-            Desired { session: SessionId(1), index: 5, run: vec![one], end: vec![] }
+            let mailbox = MailboxSpec {
+                prefetch,
+                ..MailboxSpec::default()
+            };
+            one.spec = Arc::new(ProcessSpec {
+                mailbox: Some(mailbox),
+                ..one.spec.as_ref().clone()
+            });
+            Desired {
+                session: SessionId(1),
+                index: 5,
+                run: vec![one],
+                end: vec![],
+            }
         };
         runs.schedule_start(desired(1).run.remove(0), Instant::now());
         assert!(runs.adapt(&desired(2)).is_empty());
@@ -452,7 +536,12 @@ mod tests {
     #[test]
     fn older_states_are_ignored() {
         let mut runs = SessionRuns::default();
-        let desired = |index| Desired { session: SessionId(1), index, run: vec![], end: vec![] };
+        let desired = |index| Desired {
+            session: SessionId(1),
+            index,
+            run: vec![],
+            end: vec![],
+        };
         assert!(runs.admit(&desired(7)) && runs.admit(&desired(7)) && !runs.admit(&desired(6)));
     }
 
@@ -461,7 +550,12 @@ mod tests {
         let mut runs = SessionRuns::default();
         runs.schedule_start(wanted(1, None, 0), Instant::now());
         runs.exited(&"/t/a".parse().unwrap(), Incarnation(1), Instant::now(), None);
-        let mut desired = Desired { session: SessionId(1), index: 5, run: vec![wanted(2, Some(1), 0)], end: vec![] };
+        let mut desired = Desired {
+            session: SessionId(1),
+            index: 5,
+            run: vec![wanted(2, Some(1), 0)],
+            end: vec![],
+        };
         runs.forget(&desired);
         assert_eq!(runs.exits.len(), 1);
         desired.run.clear();

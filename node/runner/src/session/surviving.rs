@@ -44,7 +44,9 @@ impl SurvivingRuns {
         adoption: Option<Adoption>,
         unconfirmed: impl Iterator<Item = Observation>,
     ) -> Self {
-        let (former, waiting) = adoption.map(|adoption| (adoption.sessions, adoption.unreported)).unwrap_or_default();
+        let (former, waiting) = adoption
+            .map(|adoption| (adoption.sessions, adoption.unreported))
+            .unwrap_or_default();
         let about = |observation: &Observation| run_of(observation).map(|(_, incarnation)| incarnation);
         let mut unreported: Vec<Observation> = unconfirmed.chain(waiting).collect();
         let observed: BTreeSet<Incarnation> = unreported.iter().filter_map(about).collect();
@@ -53,9 +55,16 @@ impl SurvivingRuns {
             return Self::default();
         }
         unreported.retain(|observation| about(observation).is_some_and(|incarnation| runs.holds(incarnation)));
-        let unreported = unreported.into_iter().map(|observation| runs.restart_after(observation)).collect();
+        let unreported = unreported
+            .into_iter()
+            .map(|observation| runs.restart_after(observation))
+            .collect();
         let sessions = former.into_iter().chain([session]).collect();
-        Self { runs, unreported, sessions }
+        Self {
+            runs,
+            unreported,
+            sessions,
+        }
     }
 
     /// The ended sessions under which the cluster may still list a run that has outlived them.
@@ -80,7 +89,8 @@ impl SurvivingRuns {
             Observation::Restarted(restart) => {
                 // The run has restarted, so drop the stored reports about its previous process. Only its earlier
                 // restarts still need to be reported.
-                self.unreported.retain(|earlier| !is_about_it(earlier) || is_restart(earlier));
+                self.unreported
+                    .retain(|earlier| !is_about_it(earlier) || is_restart(earlier));
                 if self.unreported.iter().filter(|earlier| is_about_it(earlier)).count() >= MAX_RESTART_REPORTS
                     && let Some(newest) = self.unreported.iter().rposition(is_about_it)
                     && let Observation::Restarted(former) = self.unreported.remove(newest)
@@ -98,11 +108,22 @@ impl SurvivingRuns {
     /// the new session must report to the cluster, or `None` if there are no such runs.
     pub fn hand_over(self) -> (SessionRuns, Option<Adoption>) {
         if self.sessions.is_empty() {
-            debug_assert!(self.runs.is_empty(), "a run passes to a new session only through an adoption");
+            debug_assert!(
+                self.runs.is_empty(),
+                "a run passes to a new session only through an adoption"
+            );
             return (self.runs, None);
         }
         let runs = self.runs.listed();
-        (self.runs, Some(Adoption { sessions: self.sessions, runs, unreported: self.unreported, report_number: None }))
+        (
+            self.runs,
+            Some(Adoption {
+                sessions: self.sessions,
+                runs,
+                unreported: self.unreported,
+                report_number: None,
+            }),
+        )
     }
 }
 
@@ -215,5 +236,10 @@ pub fn never_started(path: Path, incarnation: Incarnation, stood: Option<Local>)
     }
     let how = ExitHow::StartFailed("the guard of the node did not accept it".into());
     let exit = Exit::new(how, Duration::ZERO);
-    Observation::Exited { path, incarnation, exit, started: Vec::new() }
+    Observation::Exited {
+        path,
+        incarnation,
+        exit,
+        started: Vec::new(),
+    }
 }

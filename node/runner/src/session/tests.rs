@@ -79,7 +79,9 @@ impl SimulatedProcesses {
         if matches!(*self.guard.lock().unwrap(), Guard::Ignores | Guard::Hangs) {
             return;
         }
-        self.events.try_send(ChildEvent::Guard(FromGuard::Renewed { session, kill_at })).unwrap();
+        self.events
+            .try_send(ChildEvent::Guard(FromGuard::Renewed { session, kill_at }))
+            .unwrap();
         *self.kill_at.lock().unwrap() = Some((session, kill_at));
         let guard = self.guard.clone();
         let current = self.kill_at.clone();
@@ -119,7 +121,9 @@ impl Processes for SimulatedProcesses {
             }
             ChildOrder::PingGuard(_) if *self.guard.lock().unwrap() == Guard::Hangs => {}
             ChildOrder::PingGuard(number) => {
-                self.events.try_send(ChildEvent::Guard(FromGuard::Here { number })).unwrap();
+                self.events
+                    .try_send(ChildEvent::Guard(FromGuard::Here { number }))
+                    .unwrap();
             }
             ChildOrder::Fence(scope) => self.note(Order::Fence(scope)),
             ChildOrder::Withdraw(incarnation) => self.note(Order::Withdraw(incarnation.0)),
@@ -175,12 +179,24 @@ fn simulate_with_beat(beat: Duration, guard: Guard, test: impl AsyncFnOnce(&mut 
             pid: 1,
         };
         let (to_follower, at_follower) = mpsc::channel(1_000);
-        let voters = Voters::new(BTreeMap::from([(leader(), to_leader), ("n8".parse().unwrap(), to_follower)]));
+        let voters = Voters::new(BTreeMap::from([
+            (leader(), to_leader),
+            ("n8".parse().unwrap(), to_follower),
+        ]));
         let record = SessionRecord::open(folder.path(), scope::tests::example_scope()).unwrap();
-        let pace = LeaseTimes { beat, lease: LEASE, may_grow: true };
+        let pace = LeaseTimes {
+            beat,
+            lease: LEASE,
+            may_grow: true,
+        };
         let (runner, _handle) = Runner::new(facts, pace, voters, processes, record, another);
         let stop = CancellationToken::new();
-        let feeds = Feeds { voter_events, children, stop_requested: stop.clone(), stop: stop.clone() };
+        let feeds = Feeds {
+            voter_events,
+            children,
+            stop_requested: stop.clone(),
+            stop: stop.clone(),
+        };
         let running = Some(tokio::spawn(async { runner.run(feeds).await.map(drop) }));
         let answers = true;
         test(&mut World {
@@ -214,18 +230,37 @@ fn path() -> Path {
 }
 
 fn wanted(number: u64) -> Wanted {
-    let spec = Arc::new(ProcessSpec::new(Command { program: "true".into(), args: vec![] }));
-    Wanted { path: path(), incarnation: Incarnation(number), after: None, delay: Duration::ZERO, spec }
+    let spec = Arc::new(ProcessSpec::new(Command {
+        program: "true".into(),
+        args: vec![],
+    }));
+    Wanted {
+        path: path(),
+        incarnation: Incarnation(number),
+        after: None,
+        delay: Duration::ZERO,
+        spec,
+    }
 }
 
 fn surviving(number: u64) -> Wanted {
-    let mut spec = ProcessSpec::new(Command { program: "true".into(), args: vec![] });
+    let mut spec = ProcessSpec::new(Command {
+        program: "true".into(),
+        args: vec![],
+    });
     spec.on_disconnect = OnDisconnect::Keep;
-    Wanted { spec: Arc::new(spec), ..wanted(number) }
+    Wanted {
+        spec: Arc::new(spec),
+        ..wanted(number)
+    }
 }
 
 fn ending(number: u64) -> Ending {
-    Ending { path: path(), incarnation: Incarnation(number), stop: None }
+    Ending {
+        path: path(),
+        incarnation: Incarnation(number),
+        stop: None,
+    }
 }
 
 fn started(number: u64) -> ChildEvent {
@@ -258,7 +293,10 @@ fn gone(session: SessionId) -> ChildEvent {
 
 impl World {
     async fn leader_sends(&self, message: LeaderWord) {
-        self.from_voters.send(VoterEvent::Message(leader(), message)).await.unwrap();
+        self.from_voters
+            .send(VoterEvent::Message(leader(), message))
+            .await
+            .unwrap();
     }
 
     async fn applied(&self, session: SessionId, through: u64) {
@@ -271,7 +309,13 @@ impl World {
 
     async fn desire(&self, session: SessionId, index: u64, run: Vec<Wanted>, end: Vec<u64>) {
         let end = end.into_iter().map(ending).collect();
-        self.leader_sends(LeaderWord::Desired(Desired { session, index, run, end })).await;
+        self.leader_sends(LeaderWord::Desired(Desired {
+            session,
+            index,
+            run,
+            end,
+        }))
+        .await;
     }
 
     /// Waits for the node's next message to the leader, skipping `Beat`, `Holds` and `Build`. If `self.answers` is set,
@@ -313,20 +357,30 @@ impl World {
     }
 
     async fn asked(&mut self) -> SessionRequest {
-        let RunnerWord::Ask(request) = self.message().await else { panic!("it does not ask") };
+        let RunnerWord::Ask(request) = self.message().await else {
+            panic!("it does not ask")
+        };
         request
     }
 
     async fn granted(&self, request: &SessionRequest, session: SessionId) {
-        self.leader_sends(LeaderWord::Granted { nonce: request.nonce, session }).await;
+        self.leader_sends(LeaderWord::Granted {
+            nonce: request.nonce,
+            session,
+        })
+        .await;
     }
 
     /// Grants [`FIRST`], and starts these runs under it.
     async fn runs(&mut self, numbers: &[u64]) {
         self.grant(FIRST).await;
-        self.desire(FIRST, 5, numbers.iter().copied().map(wanted).collect(), vec![]).await;
+        self.desire(FIRST, 5, numbers.iter().copied().map(wanted).collect(), vec![])
+            .await;
         self.pass(BEAT).await;
-        assert_eq!(self.orders(), numbers.iter().copied().map(Order::Start).collect::<Vec<_>>());
+        assert_eq!(
+            self.orders(),
+            numbers.iter().copied().map(Order::Start).collect::<Vec<_>>()
+        );
     }
 
     /// Asks the runner to shut down, and expects its report `Leaving`.
@@ -337,7 +391,11 @@ impl World {
 
     async fn observed(&mut self) -> (SessionId, u64, Observation) {
         match self.message().await {
-            RunnerWord::Observe { session, number, observation } => (session, number, observation),
+            RunnerWord::Observe {
+                session,
+                number,
+                observation,
+            } => (session, number, observation),
             other => panic!("{other:?} instead of an observation"),
         }
     }
@@ -359,7 +417,10 @@ impl World {
 
     async fn ended(&mut self) -> Result<(), RunnerError> {
         let running = self.running.take().unwrap();
-        tokio::time::timeout(Duration::from_secs(60), running).await.expect("it does not end").unwrap()
+        tokio::time::timeout(Duration::from_secs(60), running)
+            .await
+            .expect("it does not end")
+            .unwrap()
     }
 
     /// Simulates that the guard and all children are gone. The runner must then end with an error, and this returns the

@@ -45,6 +45,14 @@ pub(crate) struct Window(OwnedFd);
 impl Window {
     /// The kernel tells the task about the new size with SIGWINCH.
     pub fn resize(&self, WindowSize { rows, columns }: WindowSize) -> io::Result<()> {
-        Ok(tcsetwinsize(&self.0, Winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 })?)
+        Ok(tcsetwinsize(
+            &self.0,
+            Winsize {
+                ws_row: rows,
+                ws_col: columns,
+                ws_xpixel: 0,
+                ws_ypixel: 0,
+            },
+        )?)
     }
 }

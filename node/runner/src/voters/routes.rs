@@ -27,10 +27,25 @@ impl VoterLink {
     pub(super) async fn open(&self, route: &Route, channel: Channel) -> io::Result<Stream> {
         let (mut writer, reader) = match route {
             Route::Direct => {
-                self.peers.open(Lane::Session, channel, &self.name, &self.address, self.stretched(self.dial)).await?
+                self.peers
+                    .open(
+                        Lane::Session,
+                        channel,
+                        &self.name,
+                        &self.address,
+                        self.stretched(self.dial),
+                    )
+                    .await?
             }
             Route::Via(via, address) => {
-                detour::open(&self.peers, (via, address), &self.name, channel, self.stretched(self.dial) * 2).await?
+                detour::open(
+                    &self.peers,
+                    (via, address),
+                    &self.name,
+                    channel,
+                    self.stretched(self.dial) * 2,
+                )
+                .await?
             }
         };
         if channel == Channel::Session && !writer.is_for_version_1() {
@@ -45,7 +60,9 @@ impl VoterLink {
             Route::Direct => (&self.name, &self.address),
             Route::Via(via, address) => (via, address),
         };
-        self.peers.connection(Lane::Session, name, address, self.stretched(self.dial)).await
+        self.peers
+            .connection(Lane::Session, name, address, self.stretched(self.dial))
+            .await
     }
 
     /// Opens the stream for lease renewals to this voter by a detour, which means that another voter relays it. All
@@ -58,7 +75,9 @@ impl VoterLink {
             return None;
         }
         let open = async |route: Route| self.open(&route, Channel::Lease).await.map(|lease| (route, lease));
-        let tries = others.into_iter().map(|(name, address)| Box::pin(open(Route::Via(name, address))));
+        let tries = others
+            .into_iter()
+            .map(|(name, address)| Box::pin(open(Route::Via(name, address))));
         select_ok(tries).await.ok().map(|(found, _)| found)
     }
 
@@ -85,15 +104,22 @@ impl VoterLink {
     /// only slow.
     async fn around_silence(&self) -> Option<(Route, Stream)> {
         self.silence.notified().await;
-        let Ok(connection) = self.first_hop(&Route::Direct).await else { return self.find_detour().await };
+        let Ok(connection) = self.first_hop(&Route::Direct).await else {
+            return self.find_detour().await;
+        };
         let before = acknowledged_packets(&connection);
-        self.find_detour().await.filter(|_| acknowledged_packets(&connection) == before)
+        self.find_detour()
+            .await
+            .filter(|_| acknowledged_packets(&connection) == before)
     }
 
     async fn direct_again(&self) -> (Route, Stream) {
         loop {
             sleep(self.stretched(REDIAL)).await;
-            if self.peers.round_trip(Lane::Session, &self.name, &self.address, self.stretched(self.dial)).await
+            if self
+                .peers
+                .round_trip(Lane::Session, &self.name, &self.address, self.stretched(self.dial))
+                .await
                 && let Ok(lease) = self.open(&Route::Direct, Channel::Lease).await
             {
                 return (Route::Direct, lease);

@@ -12,14 +12,28 @@ use super::*;
 const SESSION: SessionId = SessionId(1);
 
 fn beat() -> RunnerWord {
-    RunnerWord::Beat { session: SESSION, number: 7, answered: 6, answered_age: Duration::ZERO }
+    RunnerWord::Beat {
+        session: SESSION,
+        number: 7,
+        answered: 6,
+        answered_age: Duration::ZERO,
+    }
 }
 
 /// A runner's report with a 2 MiB reply, so that a few of them fill the flow-control window of a stream.
 fn settled(number: u64) -> RunnerWord {
-    let message = Word::Done { reply: Some(vec![0; 2 << 20].into()) };
-    let observation = Observation::Settled(vec![Settlement { hand: number, word: message }]);
-    RunnerWord::Observe { session: SESSION, number, observation }
+    let message = Word::Done {
+        reply: Some(vec![0; 2 << 20].into()),
+    };
+    let observation = Observation::Settled(vec![Settlement {
+        hand: number,
+        word: message,
+    }]);
+    RunnerWord::Observe {
+        session: SESSION,
+        number,
+        observation,
+    }
 }
 
 #[tokio::test]
@@ -30,16 +44,36 @@ async fn neither_unread_messages_nor_a_flood_of_others_delays_a_beat_or_its_answ
     let voter: NodeName = "n2".parse().unwrap();
     let directory = Directory::new(BTreeMap::from([(voter.clone(), far.address.clone())]));
     let stop = CancellationToken::new();
-    let (voters, mut events, _tasks) =
-        connect(None, &pando_node_host::builds::own(1), &near.peers, &directory, &Detours::default(), LIMIT, &stop);
+    let (voters, mut events, _tasks) = connect(
+        None,
+        &pando_node_host::builds::own(1),
+        &near.peers,
+        &directory,
+        &Detours::default(),
+        LIMIT,
+        &stop,
+    );
     let mut streams: Vec<IncomingStream> = Vec::new();
     while streams.len() < 3 {
-        streams.push(timeout(LIMIT, far.streams.recv()).await.expect("three streams").unwrap());
+        streams.push(
+            timeout(LIMIT, far.streams.recv())
+                .await
+                .expect("three streams")
+                .unwrap(),
+        );
     }
     streams.sort_by_key(|stream| stream.channel as u8);
-    let [session, lease, mail] = &mut streams[..] else { unreachable!() };
-    assert_eq!([session.channel, lease.channel, mail.channel], [Channel::Session, Channel::Lease, Channel::Mail]);
-    assert!(matches!(timeout(LIMIT, events.recv()).await, Ok(Some(VoterEvent::Connected(_)))));
+    let [session, lease, mail] = &mut streams[..] else {
+        unreachable!()
+    };
+    assert_eq!(
+        [session.channel, lease.channel, mail.channel],
+        [Channel::Session, Channel::Lease, Channel::Mail]
+    );
+    assert!(matches!(
+        timeout(LIMIT, events.recv()).await,
+        Ok(Some(VoterEvent::Connected(_)))
+    ));
 
     // These messages exceed the window of the stream, and the test reads none of them.
     (1..=16).for_each(|number| voters.broadcast(&settled(number)));
@@ -50,21 +84,46 @@ async fn neither_unread_messages_nor_a_flood_of_others_delays_a_beat_or_its_answ
     };
     timeout(LIMIT, blocked).await.expect("words wait");
     voters.broadcast(&beat());
-    assert_eq!(timeout(LIMIT, lease.reader.expect::<RunnerWord>()).await.expect("a beat").unwrap(), beat());
+    assert_eq!(
+        timeout(LIMIT, lease.reader.expect::<RunnerWord>())
+            .await
+            .expect("a beat")
+            .unwrap(),
+        beat()
+    );
 
     // The runner must still read the session stream, although its own writes on it are blocked. And a flood on the mail
     // stream must not delay the answer to a lease renewal.
-    let flood = LeaderWord::Applied { session: SESSION, through: 1 };
-    session.writer.send(&LeaderWord::Over { session: SESSION }).await.unwrap();
-    let next = timeout(LIMIT, events.recv()).await.expect("a word on a stream that is blocked the other way");
-    assert!(matches!(next, Some(VoterEvent::Message(_, LeaderWord::Over { .. }))), "{next:?}");
-    let answer = LeaderWord::Answer { session: SESSION, number: 7 };
+    let flood = LeaderWord::Applied {
+        session: SESSION,
+        through: 1,
+    };
+    session
+        .writer
+        .send(&LeaderWord::Over { session: SESSION })
+        .await
+        .unwrap();
+    let next = timeout(LIMIT, events.recv())
+        .await
+        .expect("a word on a stream that is blocked the other way");
+    assert!(
+        matches!(next, Some(VoterEvent::Message(_, LeaderWord::Over { .. }))),
+        "{next:?}"
+    );
+    let answer = LeaderWord::Answer {
+        session: SESSION,
+        number: 7,
+    };
     for _ in 0..EVENTS_WAITING / 2 {
         mail.writer.send(&flood).await.unwrap();
     }
     lease.writer.send(&answer).await.unwrap();
-    let answered =
-        async { while !matches!(events.recv().await, Some(VoterEvent::Message(_, LeaderWord::Answer { .. }))) {} };
+    let answered = async {
+        while !matches!(
+            events.recv().await,
+            Some(VoterEvent::Message(_, LeaderWord::Answer { .. }))
+        ) {}
+    };
     timeout(LIMIT, answered).await.expect("an answer");
     stop.cancel();
 }
@@ -77,37 +136,69 @@ async fn a_stream_that_ends_alone_is_made_again_and_the_one_of_beats_stays() {
     let voter: NodeName = "n2".parse().unwrap();
     let directory = Directory::new(BTreeMap::from([(voter, far.address.clone())]));
     let stop = CancellationToken::new();
-    let (voters, mut events, _tasks) =
-        connect(None, &pando_node_host::builds::own(1), &near.peers, &directory, &Detours::default(), LIMIT, &stop);
+    let (voters, mut events, _tasks) = connect(
+        None,
+        &pando_node_host::builds::own(1),
+        &near.peers,
+        &directory,
+        &Detours::default(),
+        LIMIT,
+        &stop,
+    );
     let mut streams: BTreeMap<u8, IncomingStream> = BTreeMap::new();
     while streams.len() < 3 {
-        let stream = timeout(LIMIT, far.streams.recv()).await.expect("three streams").unwrap();
+        let stream = timeout(LIMIT, far.streams.recv())
+            .await
+            .expect("three streams")
+            .unwrap();
         streams.insert(stream.channel as u8, stream);
     }
     let mut connected = async || {
-        assert!(matches!(timeout(LIMIT, events.recv()).await, Ok(Some(VoterEvent::Connected(_)))), "not told");
+        assert!(
+            matches!(timeout(LIMIT, events.recv()).await, Ok(Some(VoterEvent::Connected(_)))),
+            "not told"
+        );
     };
     connected().await;
     for channel in [Channel::Mail, Channel::Session] {
         drop(streams.remove(&(channel as u8)));
-        let again = timeout(LIMIT, far.streams.recv()).await.expect("another stream").unwrap();
+        let again = timeout(LIMIT, far.streams.recv())
+            .await
+            .expect("another stream")
+            .unwrap();
         assert_eq!(again.channel, channel);
         streams.insert(channel as u8, again);
         connected().await;
         voters.broadcast(&beat());
         let lease = streams.get_mut(&(Channel::Lease as u8)).unwrap();
-        assert_eq!(timeout(LIMIT, lease.reader.expect::<RunnerWord>()).await.expect("a beat").unwrap(), beat());
+        assert_eq!(
+            timeout(LIMIT, lease.reader.expect::<RunnerWord>())
+                .await
+                .expect("a beat")
+                .unwrap(),
+            beat()
+        );
     }
     let session = streams.get_mut(&(Channel::Session as u8)).unwrap();
     assert_eq!(
         session.reader.expect::<RunnerWord>().await.unwrap(),
         RunnerWord::Build(pando_node_host::builds::own(1))
     );
-    let holds = RunnerWord::Holds { session: SESSION, hand: 3, window: None };
+    let holds = RunnerWord::Holds {
+        session: SESSION,
+        hand: 3,
+        window: None,
+    };
     voters.broadcast(&holds);
     for channel in [Channel::Mail, Channel::Session] {
         let stream = streams.get_mut(&(channel as u8)).unwrap();
-        assert_eq!(timeout(LIMIT, stream.reader.expect::<RunnerWord>()).await.expect("a word").unwrap(), holds);
+        assert_eq!(
+            timeout(LIMIT, stream.reader.expect::<RunnerWord>())
+                .await
+                .expect("a word")
+                .unwrap(),
+            holds
+        );
     }
     stop.cancel();
 }

@@ -41,7 +41,11 @@ impl SocketFolder {
         let below = data.join("sockets");
         let fits = below.as_os_str().as_bytes().len() + 1 + NAME <= MAX_SOCKET_PATH;
         let name = mark.get(..NAME).unwrap_or(mark);
-        let path = if fits { below } else { std::env::temp_dir().join(format!("pando-{name}")) };
+        let path = if fits {
+            below
+        } else {
+            std::env::temp_dir().join(format!("pando-{name}"))
+        };
         match DirBuilder::new().mode(0o700).create(&path) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => claim(&path)?,
@@ -82,7 +86,10 @@ fn bind(path: PathBuf) -> io::Result<(OwnedFd, SocketName)> {
 fn claim(path: &Path) -> io::Result<()> {
     let found = fs::symlink_metadata(path)?;
     if !found.is_dir() || found.uid() != rustix::process::geteuid().as_raw() {
-        let what = format!("{} exists but is not a folder owned by this user: remove it", path.display());
+        let what = format!(
+            "{} exists but is not a folder owned by this user: remove it",
+            path.display()
+        );
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, what));
     }
     fs::set_permissions(path, fs::Permissions::from_mode(0o700))?;
@@ -101,7 +108,10 @@ pub struct WorkerSocket {
 
 impl WorkerSocket {
     fn register((socket, name): (OwnedFd, SocketName)) -> io::Result<Self> {
-        Ok(Self { listener: UnixListener::from_std(socket.into())?, name })
+        Ok(Self {
+            listener: UnixListener::from_std(socket.into())?,
+            name,
+        })
     }
 
     /// The value of `$PANDO_SOCKET`.

@@ -170,7 +170,18 @@ impl WorkerState {
 
     /// Queues deliveries for the worker, and ignores repeated ones.
     pub fn deliver(&mut self, deliveries: Vec<Hand>, now: Instant) {
-        for Hand { number, worker: _, incarnation: _, id, attempt, life, asks, headers, payload } in deliveries {
+        for Hand {
+            number,
+            worker: _,
+            incarnation: _,
+            id,
+            attempt,
+            life,
+            asks,
+            headers,
+            payload,
+        } in deliveries
+        {
             if number <= self.newest {
                 continue;
             }
@@ -179,7 +190,17 @@ impl WorkerState {
             if asks {
                 self.asked.insert(number);
             }
-            self.waiting.push_back((number, now, Message { id, attempt, life, payload, headers }));
+            self.waiting.push_back((
+                number,
+                now,
+                Message {
+                    id,
+                    attempt,
+                    life,
+                    payload,
+                    headers,
+                },
+            ));
         }
         self.update_idle_timer(now);
         self.update_window(now);
@@ -205,8 +226,10 @@ impl WorkerState {
         self.idle_since = self.idle_since.map(later);
         self.last_sign_of_life = self.last_sign_of_life.map(later);
         self.waiting.iter_mut().for_each(|(_, since, _)| *since = later(*since));
-        self.last_progress =
-            std::mem::take(&mut self.last_progress).into_iter().map(|(at, number)| (later(at), number)).collect();
+        self.last_progress = std::mem::take(&mut self.last_progress)
+            .into_iter()
+            .map(|(at, number)| (later(at), number))
+            .collect();
         for (at, number) in &self.last_progress {
             if let Some(DeliveryStage::Started { progress_at, .. }) = self.held.get_mut(number) {
                 *progress_at = *at;
@@ -229,7 +252,9 @@ impl WorkerState {
     pub fn handle_line(&mut self, line: Line<'_>, now: Instant, outputs: &mut Outputs) {
         self.last_sign_of_life = Some(now);
         let result = match line {
-            Line::Whole(line) => self.parse(line).and_then(|message| self.handle_message(message, now, outputs)),
+            Line::Whole(line) => self
+                .parse(line)
+                .and_then(|message| self.handle_message(message, now, outputs)),
             Line::TooLong => Err(format!("a line of more than {MAX_LINE} bytes")),
         };
         match result {
@@ -268,14 +293,22 @@ impl WorkerState {
         if self.stopping || self.held_up.is_some() || self.verdict.is_some() {
             return None;
         }
-        let back = self.waiting.get(self.prefetch_left()).map(|(_, since, _)| *since + QUEUED_TIMEOUT);
+        let back = self
+            .waiting
+            .get(self.prefetch_left())
+            .map(|(_, since, _)| *since + QUEUED_TIMEOUT);
         let growth = self.window.as_ref().and_then(DeliveryWindow::deadline);
-        [self.verdict_at(), back, self.stalls_at(), growth, self.batches_at()].into_iter().flatten().min()
+        [self.verdict_at(), back, self.stalls_at(), growth, self.batches_at()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// When a failing worker that starts nothing is taken to collect a batch. It then gets its whole prefetch again.
     fn batches_at(&self) -> Option<Instant> {
-        self.idle_since.filter(|_| self.failed.len() > 1).map(|since| since + BATCH_AFTER)
+        self.idle_since
+            .filter(|_| self.failed.len() > 1)
+            .map(|since| since + BATCH_AFTER)
     }
 
     /// When the first timeout expires that would get the worker killed.
@@ -284,10 +317,19 @@ impl WorkerState {
         if let Some(since) = self.closed_since {
             return Some(since + CLOSED_TIMEOUT);
         }
-        let unready = self.began.filter(|_| self.readiness.is_none()).zip(self.limits.ready_within);
-        let hung = self.last_progress.first().map(|(at, _)| *at + self.limits.handling_timeout);
+        let unready = self
+            .began
+            .filter(|_| self.readiness.is_none())
+            .zip(self.limits.ready_within);
+        let hung = self
+            .last_progress
+            .first()
+            .map(|(at, _)| *at + self.limits.handling_timeout);
         let idle = self.idle_since.map(|since| since + self.limits.handling_timeout);
-        [unready.map(|(began, within)| began + within), hung, idle].into_iter().flatten().min()
+        [unready.map(|(began, within)| began + within), hung, idle]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Checks all timeouts of the worker. Messages that have waited too long on this node go back to the mailbox, and a
@@ -316,7 +358,10 @@ impl WorkerState {
         } else if !deliveries.is_empty() && self.extensions.cancels && self.cancelled.is_disjoint(&deliveries) {
             return self.cancel(&deliveries, now);
         } else if !deliveries.is_empty() {
-            KillReason::Hung { limit, deliveries: self.suspects_of_hang(deliveries, now) }
+            KillReason::Hung {
+                limit,
+                deliveries: self.suspects_of_hang(deliveries, now),
+            }
         } else if is_over(self.idle_since, limit) {
             KillReason::Idle(limit)
         } else {
@@ -327,9 +372,14 @@ impl WorkerState {
 
     /// Asks the worker to end the handlers of hung messages. It is killed if one still runs after another timeout.
     fn cancel(&mut self, deliveries: &BTreeSet<u64>, now: Instant) {
-        let mut ids: Vec<_> = self.numbers.iter().filter(|(_, number)| deliveries.contains(number)).collect();
+        let mut ids: Vec<_> = self
+            .numbers
+            .iter()
+            .filter(|(_, number)| deliveries.contains(number))
+            .collect();
         ids.sort();
-        self.lines.extend(ids.into_iter().map(|(id, _)| ToWorker::Cancel { id: id.clone() }));
+        self.lines
+            .extend(ids.into_iter().map(|(id, _)| ToWorker::Cancel { id: id.clone() }));
         for number in deliveries {
             self.start(*number, now, true);
             self.cancelled.insert(*number);
@@ -339,7 +389,10 @@ impl WorkerState {
     /// One handler may block the whole worker. So the overdue messages are blamed alone only if the worker has shown
     /// that it still works, both after its latest start and in the last half of the timeout.
     fn suspects_of_hang(&self, overdue: BTreeSet<u64>, now: Instant) -> BTreeSet<u64> {
-        if self.last_sign_of_life.is_some_and(|at| now <= at + self.limits.handling_timeout / 2) {
+        if self
+            .last_sign_of_life
+            .is_some_and(|at| now <= at + self.limits.handling_timeout / 2)
+        {
             return overdue;
         }
         self.last_progress.iter().map(|(_, number)| *number).collect()
@@ -384,22 +437,42 @@ impl WorkerState {
     /// end.
     pub fn remains(&self) -> Remains {
         let is_started = |stage: &DeliveryStage| matches!(stage, DeliveryStage::Started { .. });
-        let started: Vec<u64> =
-            self.held.iter().filter(|(_, stage)| is_started(stage)).map(|(number, _)| *number).collect();
+        let started: Vec<u64> = self
+            .held
+            .iter()
+            .filter(|(_, stage)| is_started(stage))
+            .map(|(number, _)| *number)
+            .collect();
         let blamed = match &self.verdict {
-            Some(KillReason::Hung { deliveries, .. }) => {
-                started.iter().copied().filter(|number| deliveries.contains(number)).collect()
-            }
+            Some(KillReason::Hung { deliveries, .. }) => started
+                .iter()
+                .copied()
+                .filter(|number| deliveries.contains(number))
+                .collect(),
             Some(KillReason::Closed) => started.clone(),
             Some(KillReason::Unready(_) | KillReason::Idle(_) | KillReason::InvalidLines(_)) | None => Vec::new(),
         };
         // Report the last invalid line, unless the worker is killed for invalid lines. That kill reason already
         // describes it.
-        let refused = self.refused.clone().filter(|_| !matches!(self.verdict, Some(KillReason::InvalidLines(_))));
+        let refused = self
+            .refused
+            .clone()
+            .filter(|_| !matches!(self.verdict, Some(KillReason::InvalidLines(_))));
         let may_be_the_cause = started.len() < self.concurrency
-            && !matches!(self.verdict, Some(KillReason::Hung { .. } | KillReason::InvalidLines(_)));
-        let given = self.held.iter().filter(|(_, stage)| may_be_the_cause && **stage == DeliveryStage::Given);
-        Remains { started, blamed, unstarted: given.map(|(number, _)| *number).collect(), refused }
+            && !matches!(
+                self.verdict,
+                Some(KillReason::Hung { .. } | KillReason::InvalidLines(_))
+            );
+        let given = self
+            .held
+            .iter()
+            .filter(|(_, stage)| may_be_the_cause && **stage == DeliveryStage::Given);
+        Remains {
+            started,
+            blamed,
+            unstarted: given.map(|(number, _)| *number).collect(),
+            refused,
+        }
     }
 
     fn reports_starts(&self) -> bool {
@@ -414,7 +487,9 @@ impl WorkerState {
     /// The most messages that the worker may hold: the lower of its own prefetch and that of its mailbox. There is no
     /// limit before the worker has sent `ready`.
     fn prefetch(&self) -> usize {
-        self.readiness.map_or(usize::MAX, |readiness| readiness.prefetch.min(self.limits.prefetch).max(1) as usize)
+        self.readiness.map_or(usize::MAX, |readiness| {
+            readiness.prefetch.min(self.limits.prefetch).max(1) as usize
+        })
     }
 
     fn prefetch_left(&self) -> usize {
@@ -423,20 +498,33 @@ impl WorkerState {
 
     /// The number of further messages that the worker may get now.
     fn free_capacity(&self) -> usize {
-        self.window_size().min(self.prefetch()).saturating_sub(self.numbers.len())
+        self.window_size()
+            .min(self.prefetch())
+            .saturating_sub(self.numbers.len())
     }
 
     /// The most messages that the worker may hold, apart from its prefetch. A message that was written to the worker cannot
     /// be taken back, so a worker that keeps failing gets only what it can start.
     fn window_size(&self) -> usize {
         let window = self.window.as_ref().map_or(usize::MAX, DeliveryWindow::size);
-        if self.failed.len() > 1 { window.min(self.concurrency) } else { window }
+        if self.failed.len() > 1 {
+            window.min(self.concurrency)
+        } else {
+            window
+        }
     }
 
     fn update_window(&mut self, now: Instant) {
         let has_backlog = !self.waiting.is_empty() || self.lowered.is_some();
         if let Some(window) = &mut self.window {
-            window.update(Load { given: self.numbers.len(), started: self.last_progress.len(), has_backlog }, now);
+            window.update(
+                Load {
+                    given: self.numbers.len(),
+                    started: self.last_progress.len(),
+                    has_backlog,
+                },
+                now,
+            );
         }
     }
 
@@ -456,23 +544,39 @@ impl WorkerState {
     /// worker can take right now stay.
     fn give_back(&mut self, now: Instant, outputs: &mut Outputs) {
         let is_stalled = self.stalls_at().is_some_and(|at| at <= now);
-        let staying = if is_stalled { self.free_capacity() } else { self.prefetch_left() };
-        while self.waiting.get(staying).is_some_and(|(_, since, _)| is_stalled || *since + QUEUED_TIMEOUT <= now) {
-            let Some((number, ..)) = self.waiting.remove(staying) else { return };
+        let staying = if is_stalled {
+            self.free_capacity()
+        } else {
+            self.prefetch_left()
+        };
+        while self
+            .waiting
+            .get(staying)
+            .is_some_and(|(_, since, _)| is_stalled || *since + QUEUED_TIMEOUT <= now)
+        {
+            let Some((number, ..)) = self.waiting.remove(staying) else {
+                return;
+            };
             self.return_untouched(number, outputs);
         }
         if is_stalled {
             // Ask the cluster to lower this worker's prefetch. Otherwise it would deliver the returned messages here
             // again.
             self.lowered = Some(self.window_size());
-            outputs.ready = self.lowered.map(|size| Readiness { starts: true, prefetch: size as u32 });
+            outputs.ready = self.lowered.map(|size| Readiness {
+                starts: true,
+                prefetch: size as u32,
+            });
         }
     }
 
     fn return_untouched(&mut self, number: u64, outputs: &mut Outputs) {
         self.held.remove(&number);
         self.asked.remove(&number);
-        outputs.settlements.push(Settlement { hand: number, word: Word::Untouched });
+        outputs.settlements.push(Settlement {
+            hand: number,
+            word: Word::Untouched,
+        });
     }
 
     /// Counts the failures in a row. If they make the worker sick, the messages that wait for it go back to the mailbox.
@@ -513,7 +617,11 @@ impl WorkerState {
             return Err("the first line must be \"ready\"".into());
         }
         match message {
-            FromWorker::Ready { starts, prefetch, concurrency } => {
+            FromWorker::Ready {
+                starts,
+                prefetch,
+                concurrency,
+            } => {
                 if self.readiness.is_some() {
                     return Err("\"ready\" was said already".into());
                 }
@@ -559,7 +667,9 @@ impl WorkerState {
             FromWorker::DoneWith { id, mut effects } => {
                 // Drop a reply that no sender waits for, so that it cannot make the result too large in the check
                 // below.
-                effects.reply.take_if(|_| !self.numbers.get(&id).is_some_and(|number| self.asked.contains(number)));
+                effects
+                    .reply
+                    .take_if(|_| !self.numbers.get(&id).is_some_and(|number| self.asked.contains(number)));
                 let outcome = match effects.check_size() {
                     Ok(()) => Word::DoneWith(effects),
                     Err(error) => Word::Rejected { error },
@@ -568,11 +678,23 @@ impl WorkerState {
             }
             FromWorker::Failed { id, error, retry } => {
                 let error = shortened(error);
-                let outcome = if retry { Word::Failed { error } } else { Word::Rejected { error } };
+                let outcome = if retry {
+                    Word::Failed { error }
+                } else {
+                    Word::Rejected { error }
+                };
                 return self.settle(vec![id], &outcome, now, outputs);
             }
             FromWorker::RetryAfter { id, error, after } => {
-                return self.settle(vec![id], &Word::RetryAfter { error: shortened(error), after }, now, outputs);
+                return self.settle(
+                    vec![id],
+                    &Word::RetryAfter {
+                        error: shortened(error),
+                        after,
+                    },
+                    now,
+                    outputs,
+                );
             }
             FromWorker::Returned { ids } => return self.settle(ids, &Word::Returned, now, outputs),
         }
@@ -586,15 +708,22 @@ impl WorkerState {
     /// Marks a delivery as started. If it was started before and `again` is true, this records progress. Returns
     /// whether the delivery was newly started.
     fn start(&mut self, number: u64, now: Instant, again: bool) -> bool {
-        let Some(stage) = self.held.get_mut(&number) else { return false };
+        let Some(stage) = self.held.get_mut(&number) else {
+            return false;
+        };
         let begins = !matches!(stage, DeliveryStage::Started { .. });
         match stage {
             DeliveryStage::Started { .. } if !again => return false,
             DeliveryStage::Started { progress_at, .. } => {
-                _ = self.last_progress.remove(&(std::mem::replace(progress_at, now), number));
+                _ = self
+                    .last_progress
+                    .remove(&(std::mem::replace(progress_at, now), number));
             }
             DeliveryStage::Waiting | DeliveryStage::Given => {
-                *stage = DeliveryStage::Started { since: now, progress_at: now }
+                *stage = DeliveryStage::Started {
+                    since: now,
+                    progress_at: now,
+                }
             }
         }
         self.last_progress.insert((now, number));
@@ -682,10 +811,15 @@ impl WorkerState {
 /// ended.
 fn refusal(line: &Line<'_>, why: &str) -> String {
     let why = &why[..why.floor_char_boundary(2 * QUOTED_BYTES)];
-    let Line::Whole(line) = line else { return format!("the node refused {why}") };
+    let Line::Whole(line) = line else {
+        return format!("the node refused {why}");
+    };
     let quoted = String::from_utf8_lossy(&line[..line.len().min(QUOTED_BYTES)]);
     let rest = if line.len() > QUOTED_BYTES { "…" } else { "" };
-    format!("the node refused the line `{}{rest}`: {why}", quoted.trim_end().replace(char::is_control, "\u{fffd}"))
+    format!(
+        "the node refused the line `{}{rest}`: {why}",
+        quoted.trim_end().replace(char::is_control, "\u{fffd}")
+    )
 }
 
 /// Cuts an error text to the length that the cluster accepts.

@@ -48,7 +48,15 @@ impl SimulatedWorker {
         handle.begun();
         let stream = UnixStream::connect(&path).await.unwrap();
         let lines = Lines::of(MAX_LINE_TO_WORKER);
-        let mut worker = Self { handle, reports, held_up, stream, lines, path, _data: data };
+        let mut worker = Self {
+            handle,
+            reports,
+            held_up,
+            stream,
+            lines,
+            path,
+            _data: data,
+        };
         worker.send(sent).await;
         worker
     }
@@ -116,18 +124,28 @@ fn hand(number: u64, bytes: usize) -> Hand {
 #[tokio::test]
 async fn many_messages_go_to_a_worker_and_their_settlements_come_back_in_order() {
     let mut worker = SimulatedWorker::ready().await;
-    worker.handle.deliver((1..=5_000).map(|number| hand(number, 100)).collect());
+    worker
+        .handle
+        .deliver((1..=5_000).map(|number| hand(number, 100)).collect());
     let mut sent = Vec::new();
     for number in 1..=5_000 {
-        let ToWorker::Message(message) = worker.receive().await else { panic!("no message") };
+        let ToWorker::Message(message) = worker.receive().await else {
+            panic!("no message")
+        };
         assert_eq!(message.id, format!("m{number}"));
-        FromWorker::Done { ids: vec![message.id], reply: None }.write(&mut sent);
+        FromWorker::Done {
+            ids: vec![message.id],
+            reply: None,
+        }
+        .write(&mut sent);
     }
     worker.stream.write_all(&sent).await.unwrap();
     let mut settled = Vec::new();
     let mut reports = 0;
     while settled.len() < 5_000 {
-        let RunReport::Settled(batch) = worker.next_report().await else { panic!("no settlements") };
+        let RunReport::Settled(batch) = worker.next_report().await else {
+            panic!("no settlements")
+        };
         settled.extend(batch.into_iter().map(|settlement| settlement.hand));
         reports += 1;
     }
@@ -144,9 +162,13 @@ async fn megabytes_without_an_end_of_line_are_dropped_and_end_in_a_verdict() {
         worker.stream.write_all(&megabyte).await.unwrap();
         sent += 1;
     }
-    let RunReport::Kill(KillReason::InvalidLines(why)) = worker.next_report().await else { panic!("no verdict") };
+    let RunReport::Kill(KillReason::InvalidLines(why)) = worker.next_report().await else {
+        panic!("no verdict")
+    };
     assert!(why.contains("a line of more than"), "{why}");
-    let ToWorker::Error { error } = worker.receive().await else { panic!("no error") };
+    let ToWorker::Error { error } = worker.receive().await else {
+        panic!("no error")
+    };
     assert_eq!(error, why);
 }
 
@@ -159,7 +181,9 @@ async fn nonsense_and_what_is_not_held_are_answered() {
         (r#"{"type":"done","id":"m1"}"#, "not held"),
     ] {
         worker.send(line).await;
-        let ToWorker::Error { error } = worker.receive().await else { panic!("no error") };
+        let ToWorker::Error { error } = worker.receive().await else {
+            panic!("no error")
+        };
         assert!(error.contains(expected), "{error}");
     }
 }
@@ -175,10 +199,14 @@ async fn a_hung_worker_and_an_idle_one_are_reported_in_time() {
             worker.receive().await;
             worker.send(r#"{"type":"started","id":"m1"}"#).await;
         }
-        let RunReport::Kill(verdict) = worker.next_report().await else { panic!("no verdict") };
+        let RunReport::Kill(verdict) = worker.next_report().await else {
+            panic!("no verdict")
+        };
         assert!(format!("{verdict:?}").starts_with(expected), "{verdict:?}");
         worker.handle.ended();
-        let RunReport::Closed(remains) = worker.next_report().await else { panic!("not closed") };
+        let RunReport::Closed(remains) = worker.next_report().await else {
+            panic!("not closed")
+        };
         assert_eq!(remains.blamed, if started { vec![1] } else { vec![] });
     }
 }
@@ -190,18 +218,35 @@ async fn a_worker_that_closes_its_socket_is_reported_with_its_started_messages()
     worker.receive().await;
     worker.send(r#"{"type":"started","id":"m1"}"#).await;
     worker.stream.shutdown().await.unwrap();
-    assert!(matches!(worker.next_report().await, RunReport::Kill(KillReason::Closed)));
+    assert!(matches!(
+        worker.next_report().await,
+        RunReport::Kill(KillReason::Closed)
+    ));
     worker.handle.ended();
-    let RunReport::Closed(remains) = worker.next_report().await else { panic!("not closed") };
-    assert_eq!(remains, Remains { started: vec![1], blamed: vec![1], unstarted: vec![], refused: None });
+    let RunReport::Closed(remains) = worker.next_report().await else {
+        panic!("not closed")
+    };
+    assert_eq!(
+        remains,
+        Remains {
+            started: vec![1],
+            blamed: vec![1],
+            unstarted: vec![],
+            refused: None
+        }
+    );
 }
 
 #[tokio::test]
 async fn the_stop_line_comes_before_the_signal_and_settlements_count_until_the_end() {
     let mut worker = SimulatedWorker::ready().await;
     worker.handle.deliver(vec![hand(1, 1), hand(2, 1)]);
-    let ToWorker::Message(_) = worker.receive().await else { panic!("no message") };
-    let ToWorker::Message(_) = worker.receive().await else { panic!("no message") };
+    let ToWorker::Message(_) = worker.receive().await else {
+        panic!("no message")
+    };
+    let ToWorker::Message(_) = worker.receive().await else {
+        panic!("no message")
+    };
     let grace = Some(SOON);
     worker.handle.stop(grace);
     assert!(matches!(worker.next_report().await, RunReport::StopSent(most) if most == grace));
@@ -209,7 +254,12 @@ async fn the_stop_line_comes_before_the_signal_and_settlements_count_until_the_e
     worker.send(r#"{"type":"done","id":"m1"}"#).await;
     worker.send(r#"{"type":"returned","id":"m2"}"#).await;
     // The worker's processes are gone before the node has read these lines.
-    let SimulatedWorker { handle, mut reports, stream, .. } = worker;
+    let SimulatedWorker {
+        handle,
+        mut reports,
+        stream,
+        ..
+    } = worker;
     drop(stream);
     handle.ended();
     let mut settled = Vec::new();
@@ -223,19 +273,33 @@ async fn the_stop_line_comes_before_the_signal_and_settlements_count_until_the_e
             other => panic!("{other:?}"),
         }
     }
-    let outcomes: Vec<_> = settled.into_iter().map(|settlement| (settlement.hand, settlement.word)).collect();
+    let outcomes: Vec<_> = settled
+        .into_iter()
+        .map(|settlement| (settlement.hand, settlement.word))
+        .collect();
     assert_eq!(outcomes, [(1, Word::Done { reply: None }), (2, Word::Returned)]);
 }
 
 #[tokio::test]
 async fn a_worker_that_does_not_read_holds_up_neither_its_stop_nor_its_end() {
     let mut worker = SimulatedWorker::ready().await;
-    worker.handle.deliver((1..=100).map(|number| hand(number, 1 << 20)).collect());
+    worker
+        .handle
+        .deliver((1..=100).map(|number| hand(number, 1 << 20)).collect());
     worker.handle.stop(None);
     assert!(matches!(worker.next_report().await, RunReport::StopSent(None)));
     worker.handle.ended();
-    let RunReport::Closed(remains) = worker.next_report().await else { panic!("not closed") };
-    assert_eq!(remains, Remains { unstarted: vec![1], ..Remains::default() }, "it started nothing");
+    let RunReport::Closed(remains) = worker.next_report().await else {
+        panic!("not closed")
+    };
+    assert_eq!(
+        remains,
+        Remains {
+            unstarted: vec![1],
+            ..Remains::default()
+        },
+        "it started nothing"
+    );
 }
 
 #[tokio::test]
@@ -290,7 +354,12 @@ async fn the_rust_client_works_through_what_it_is_given() {
         Handling::new(Traces::off()),
     );
     handle.begun();
-    let worker = Worker::connect_to(&path).await.unwrap().starts(true).prefetch(50).concurrency(4);
+    let worker = Worker::connect_to(&path)
+        .await
+        .unwrap()
+        .starts(true)
+        .prefetch(50)
+        .concurrency(4);
     let working = tokio::spawn(worker.run(async |message| match message.id.as_str() {
         "m3" => Err(Failure::retry("three")),
         "m4" => Err(Failure::reject("four")),
@@ -298,19 +367,39 @@ async fn the_rust_client_works_through_what_it_is_given() {
         id => Ok(format!("did {id}")),
     }));
     let mut next_report = async || timeout(SOON, reports.recv()).await.expect("a word").expect("the task");
-    assert!(matches!(next_report().await, (RUN, RunReport::WorkerReady(Readiness { starts: true, prefetch: 50 }))));
+    assert!(matches!(
+        next_report().await,
+        (
+            RUN,
+            RunReport::WorkerReady(Readiness {
+                starts: true,
+                prefetch: 50
+            })
+        )
+    ));
     handle.deliver((1..=1_000).map(|number| hand(number, 10)).collect());
     let mut settled = std::collections::BTreeMap::new();
     while settled.len() < 1_000 {
-        let (_, RunReport::Settled(batch)) = next_report().await else { panic!("no settlements") };
+        let (_, RunReport::Settled(batch)) = next_report().await else {
+            panic!("no settlements")
+        };
         settled.extend(batch.into_iter().map(|settlement| (settlement.hand, settlement.word)));
     }
-    assert_eq!(settled[&1], Word::Done { reply: Some("did m1".into()) });
+    assert_eq!(
+        settled[&1],
+        Word::Done {
+            reply: Some("did m1".into())
+        }
+    );
     assert_eq!(settled[&3], Word::Failed { error: "three".into() });
     assert_eq!(settled[&4], Word::Rejected { error: "four".into() });
     assert!(matches!(&settled[&5], Word::Failed { error } if error.contains("invalid digit")));
     handle.stop(None);
-    timeout(SOON, working).await.expect("it ends when it is outputs to").unwrap().unwrap();
+    timeout(SOON, working)
+        .await
+        .expect("it ends when it is outputs to")
+        .unwrap()
+        .unwrap();
 }
 
 #[tokio::test]
@@ -328,29 +417,59 @@ async fn a_handler_that_says_progress_and_ends_at_once_costs_its_worker_nothing(
         async { Ok::<(), Failure>(()) }
     }));
     let (mut stream, _) = node.accept().await.unwrap();
-    let Hand { id, attempt, life, headers, payload, .. } = hand(1, 1);
-    let message = ToWorker::Message(Message { id: id.clone(), attempt, life, payload, headers });
+    let Hand {
+        id,
+        attempt,
+        life,
+        headers,
+        payload,
+        ..
+    } = hand(1, 1);
+    let message = ToWorker::Message(Message {
+        id: id.clone(),
+        attempt,
+        life,
+        payload,
+        headers,
+    });
     let mut sent = Vec::new();
     message.write(&mut sent);
     stream.write_all(&sent).await.unwrap();
     let mut lines = BufReader::new(&mut stream).lines();
     for expected in [
-        FromWorker::Ready { starts: true, prefetch: None, concurrency: Some(1) },
+        FromWorker::Ready {
+            starts: true,
+            prefetch: None,
+            concurrency: Some(1),
+        },
         FromWorker::Started { id: id.clone() },
         FromWorker::Progress { id: id.clone() },
-        FromWorker::Done { ids: vec![id], reply: None },
+        FromWorker::Done {
+            ids: vec![id],
+            reply: None,
+        },
     ] {
-        let line = timeout(SOON, lines.next_line()).await.expect("a line").unwrap().expect("a line");
+        let line = timeout(SOON, lines.next_line())
+            .await
+            .expect("a line")
+            .unwrap()
+            .expect("a line");
         assert_eq!(FromWorker::parse(line.as_bytes()).unwrap(), expected);
     }
     drop(stream);
-    timeout(SOON, working).await.expect("it ends with its node").unwrap().unwrap();
+    timeout(SOON, working)
+        .await
+        .expect("it ends with its node")
+        .unwrap()
+        .unwrap();
 }
 
 /// A worker that has received this many messages.
 async fn holding(messages: u64) -> SimulatedWorker {
     let mut worker = SimulatedWorker::ready().await;
-    worker.handle.deliver((1..=messages).map(|number| hand(number, 1)).collect());
+    worker
+        .handle
+        .deliver((1..=messages).map(|number| hand(number, 1)).collect());
     for _ in 0..messages {
         assert!(matches!(worker.receive().await, ToWorker::Message(_)));
     }
@@ -372,7 +491,10 @@ async fn a_worker_that_is_held_up_is_not_read_until_it_may_go_on() {
     // The task notices the pause in reading before it handles this delivery. So once the worker receives the message,
     // the pause is in effect.
     worker.handle.deliver(vec![hand(3, 1)]);
-    assert!(matches!(worker.receive().await, ToWorker::Message(_)), "it is still given what there is");
+    assert!(
+        matches!(worker.receive().await, ToWorker::Message(_)),
+        "it is still given what there is"
+    );
     assert!(worker.reports.try_recv().is_err());
     worker.held_up.send_replace(false);
     assert_eq!(settled_of(worker.next_report().await), [1]);

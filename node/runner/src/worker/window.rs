@@ -106,7 +106,15 @@ impl DeliveryWindow {
     }
 
     /// Records the worker's current load, and adjusts its message limit to how long it has been idle or busy.
-    pub fn update(&mut self, Load { given, started, has_backlog }: Load, now: Instant) {
+    pub fn update(
+        &mut self,
+        Load {
+            given,
+            started,
+            has_backlog,
+        }: Load,
+        now: Instant,
+    ) {
         let passed = now.saturating_duration_since(self.since);
         match (self.phase, self.trial) {
             (Phase::Empty, _) if passed >= SPEED_KNOWN_FOR => self.spare = 0,

@@ -35,12 +35,14 @@ impl Transition<'_> {
             _ if by.is_none() => None,
             Operation::Delete(tree, _) => Some((Path::root(tree), format!("tree {tree} is being deleted"))),
             Operation::PurgeWaiting(at) => Some((at.clone(), format!("the waiting messages of {at} are being purged"))),
-            Operation::DeleteStates { from, keys: None } => {
-                Some((from.clone(), format!("the state of all keys of {from} is being deleted")))
-            }
-            Operation::CancelScheduled { from, ids: None } => {
-                Some((from.clone(), format!("the scheduled messages of {from} are being cancelled")))
-            }
+            Operation::DeleteStates { from, keys: None } => Some((
+                from.clone(),
+                format!("the state of all keys of {from} is being deleted"),
+            )),
+            Operation::CancelScheduled { from, ids: None } => Some((
+                from.clone(),
+                format!("the scheduled messages of {from} are being cancelled"),
+            )),
             _ => None,
         };
         let new_token = match change.operation() {
@@ -55,7 +57,9 @@ impl Transition<'_> {
             self.cluster.records().head.token_creators.insert(hash, by.clone());
         }
         if let Some((path, text)) = slow
-            && !self.events()[first..].iter().any(|event| event.path.as_ref() == Some(&path))
+            && !self.events()[first..]
+                .iter()
+                .any(|event| event.path.as_ref() == Some(&path))
         {
             self.event(EventKind::RemovalRequested, Some(&path), None, text);
         }
@@ -68,7 +72,10 @@ impl Transition<'_> {
             event.by = Some(by.clone());
             event.is_routine = has_classes && (is_routine || is_effect);
         });
-        Ok(Changed { event: self.cluster.last_event(), ..changed })
+        Ok(Changed {
+            event: self.cluster.last_event(),
+            ..changed
+        })
     }
 
     /// Remembers that `by` has stopped, quarantined or restarted a member, if one of the events from index `first` on
@@ -80,7 +87,10 @@ impl Transition<'_> {
             .find(|event| matches!(event.kind, MemberStopped | MemberQuarantined | MemberRestarted));
         if let Some(path) = event.and_then(|event| event.path.clone())
             && self.cluster.follows(RULES_7)
-            && self.cluster.member(&path).is_some_and(|member| member.operator.as_ref() != by)
+            && self
+                .cluster
+                .member(&path)
+                .is_some_and(|member| member.operator.as_ref() != by)
         {
             self.member(&path).operator = by.cloned();
         }
@@ -89,16 +99,33 @@ impl Transition<'_> {
     /// Creates or revokes a token. Like a certificate, a token expires by the wall clock, even while the cluster is down.
     pub(crate) fn change_token(&mut self, change: &TokenChange) -> Result<Vec<Difference>, Rejection> {
         match change.clone() {
-            TokenChange::Create { name, role, path, days, hash } => {
+            TokenChange::Create {
+                name,
+                role,
+                path,
+                days,
+                hash,
+            } => {
                 if !(1..=MAX_TOKEN_DAYS).contains(&days) {
                     let why = format!("a token is valid for 1 to {MAX_TOKEN_DAYS} days, not for {days}");
                     return Err(Rejection::BadRequest(why));
                 }
                 let expires = self.wall().saturating_add(u64::from(days) * DAY_MS);
-                self.create_token(hash, TokenRow { name, role, path, created: self.wall(), expires })?;
+                self.create_token(
+                    hash,
+                    TokenRow {
+                        name,
+                        role,
+                        path,
+                        created: self.wall(),
+                        expires,
+                    },
+                )?;
             }
             TokenChange::Revoke(name) => {
-                let hash = self.token_named(&name).ok_or_else(|| TokenRefusal::Missing(name.clone()))?;
+                let hash = self
+                    .token_named(&name)
+                    .ok_or_else(|| TokenRefusal::Missing(name.clone()))?;
                 self.remove_token(hash);
                 self.event(EventKind::TokenRevoked, None, None, format!("token {name} was revoked"));
             }
@@ -116,7 +143,11 @@ impl Transition<'_> {
             let why = "belongs to the cluster: remove it for good before you revoke it".into();
             return Err(Rejection::WrongNodeState { node: name, why });
         }
-        let (tolerance, in_words) = if covers_nodes { (CLOCK_TOLERANCE_MS, "a minute") } else { (DAY_MS, "a day") };
+        let (tolerance, in_words) = if covers_nodes {
+            (CLOCK_TOLERANCE_MS, "a minute")
+        } else {
+            (DAY_MS, "a day")
+        };
         let latest = wall.saturating_add(tolerance);
         if now > latest {
             return Err(Rejection::BadRequest(format!(
@@ -128,10 +159,16 @@ impl Transition<'_> {
         let revoked = &mut head.revoked;
         if revoked.len() >= MAX_REVOCATIONS && !revoked.contains_key(&name) {
             let what = "too many names are revoked: to lock out another one, replace the CA".into();
-            return Err(Rejection::TooMany { what, limit: MAX_REVOCATIONS as u64 });
+            return Err(Rejection::TooMany {
+                what,
+                limit: MAX_REVOCATIONS as u64,
+            });
         }
         // An earlier revocation that reaches into the future was made with a wrong clock, so this one replaces it.
-        let earlier = revoked.get(&name).copied().filter(|until| !covers_nodes || *until <= latest);
+        let earlier = revoked
+            .get(&name)
+            .copied()
+            .filter(|until| !covers_nodes || *until <= latest);
         let until = now.max(wall).max(earlier.unwrap_or(0));
         revoked.insert(name.clone(), until);
         if covers_nodes {
@@ -150,12 +187,23 @@ impl Transition<'_> {
             Some(_) => return Err(TokenRefusal::Exists(token.name).into()),
             None if self.cluster.tokens.len() >= MAX_TOKENS => {
                 let what = "there are too many tokens, so revoke those that are expired or unused".into();
-                return Err(Rejection::TooMany { what, limit: MAX_TOKENS as u64 });
+                return Err(Rejection::TooMany {
+                    what,
+                    limit: MAX_TOKENS as u64,
+                });
             }
             None => {}
         }
-        let within = token.path.as_ref().map(|path| format!(" for {path}")).unwrap_or_default();
-        let text = format!("token {} was created with the role {}{within}", token.name, Role::from(token.role));
+        let within = token
+            .path
+            .as_ref()
+            .map(|path| format!(" for {path}"))
+            .unwrap_or_default();
+        let text = format!(
+            "token {} was created with the role {}{within}",
+            token.name,
+            Role::from(token.role)
+        );
         self.event(EventKind::TokenCreated, None, None, text);
         self.cluster.records().tokens.insert(hash, Arc::new(token));
         Ok(())
@@ -167,14 +215,23 @@ impl Transition<'_> {
     }
 
     fn token_named(&self, name: &TokenName) -> Option<TokenHash> {
-        self.cluster.tokens.iter().find(|(_, token)| token.name == *name).map(|(hash, _)| *hash)
+        self.cluster
+            .tokens
+            .iter()
+            .find(|(_, token)| token.name == *name)
+            .map(|(hash, _)| *hash)
     }
 }
 
 /// Whether programs request this kind of change in large numbers, as they do with scaling. The cluster keeps only a
 /// limited number of events, and those of such a routine change must not push out those of rarer requests.
 fn is_routine(cluster: &Cluster, change: &Change) -> bool {
-    let is_task = |tree: &TreeName| cluster.trees.get(tree).is_some_and(|spec| spec.abandon_after().is_some());
+    let is_task = |tree: &TreeName| {
+        cluster
+            .trees
+            .get(tree)
+            .is_some_and(|spec| spec.abandon_after().is_some())
+    };
     match change.operation() {
         Operation::Apply(spec, _) => spec.abandon_after().is_some() && spec.exec_target().is_none(),
         Operation::Delete(tree, _) => is_task(tree),

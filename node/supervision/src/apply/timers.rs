@@ -51,7 +51,13 @@ pub(crate) fn run(cluster: &mut Cluster, wall: u64) -> Vec<Event> {
 /// time stands still while the cluster is down. Call this before anything else can start such a run.
 pub(crate) fn drop_missed_runs(cluster: &mut Cluster, wall: u64) -> Vec<Event> {
     let mut schedules = Vec::new();
-    while let Some((_, id)) = cluster.timetable.by_missed.get_min().filter(|(at, _)| *at <= wall).cloned() {
+    while let Some((_, id)) = cluster
+        .timetable
+        .by_missed
+        .get_min()
+        .filter(|(at, _)| *at <= wall)
+        .cloned()
+    {
         cluster.timetable.edit(&id, |schedule| schedule.missed_at = None);
         schedules.push(id);
     }
@@ -178,7 +184,11 @@ impl Transition<'_> {
         if let Some(pending) = self.cluster.pending_at(path) {
             let order = pending.order;
             self.agenda.add(FollowUp::Place(order, path.clone()));
-        } else if let Some(Supervisor { phase: SupervisorPhase::Delayed { .. }, .. }) = self.cluster.supervisor(path) {
+        } else if let Some(Supervisor {
+            phase: SupervisorPhase::Delayed { .. },
+            ..
+        }) = self.cluster.supervisor(path)
+        {
             self.count_work(CHILD * self.cluster.walk(path).len());
             self.start(path);
         } else if let Some(run) = self.cluster.run(path).filter(|run| run.lost_at().is_some()) {

@@ -46,10 +46,22 @@ type NextWakeup = fn(&Cluster) -> Option<(Duration, Wakeup)>;
 /// One function for each kind of timer. If several kinds are due, they run in this order. Do not reorder them, or the
 /// logs of released versions would replay to a different state.
 const WAKEUPS: [NextWakeup; 9] = [
-    |cluster| cluster.head.loss_watch.verdict.as_ref().map(|verdict| (verdict.at, Wakeup::Verdict(verdict.clone()))),
+    |cluster| {
+        cluster
+            .head
+            .loss_watch
+            .verdict
+            .as_ref()
+            .map(|verdict| (verdict.at, Wakeup::Verdict(verdict.clone())))
+    },
     |cluster| Some((cluster.placement.next_offer()?, Wakeup::Placement)),
     |cluster| first(&cluster.timers, Wakeup::Member),
-    |cluster| Some((cluster.head.now, Wakeup::SessionTeardown(cluster.teardowns.first()?.clone()))),
+    |cluster| {
+        Some((
+            cluster.head.now,
+            Wakeup::SessionTeardown(cluster.teardowns.first()?.clone()),
+        ))
+    },
     |cluster| first(cluster.tasks.timers(), Wakeup::Task),
     |cluster| first(cluster.index.turns.timers(), Wakeup::Turn),
     |cluster| first(cluster.rollouts.timers(), Wakeup::Update),
@@ -64,7 +76,10 @@ pub fn next_deadline(cluster: &Cluster) -> Option<Duration> {
 
 /// The wakeups that are due, at most one of each kind, in the order in which they run.
 pub(super) fn due(cluster: &Cluster) -> impl Iterator<Item = (Duration, Wakeup)> {
-    WAKEUPS.iter().filter_map(|next| next(cluster)).filter(|(at, _)| *at <= cluster.head.now)
+    WAKEUPS
+        .iter()
+        .filter_map(|next| next(cluster))
+        .filter(|(at, _)| *at <= cluster.head.now)
 }
 
 fn first(timers: &OrdSet<(Duration, Path)>, kind: fn(Path) -> Wakeup) -> Option<(Duration, Wakeup)> {

@@ -31,24 +31,41 @@ impl Transition<'_> {
     ) -> Result<Vec<Difference>, Rejection> {
         let root = Path::root(tree);
         ensure_absent(&self.cluster, &root)?;
-        let moment = self.cluster.restore.as_ref().and_then(|restore| restore.progress.of_tree).ok_or_else(damaged);
+        let moment = self
+            .cluster
+            .restore
+            .as_ref()
+            .and_then(|restore| restore.progress.of_tree)
+            .ok_or_else(damaged);
         let (pieces, moment, staged) = match step {
             TreeStep::Begin { rules, age_seconds } => {
                 ensure_rules(&self.cluster, *rules)?;
-                let moment = BackupMoment { begun: self.now(), age: Duration::from_secs((*age_seconds).into()) };
+                let moment = BackupMoment {
+                    begun: self.now(),
+                    age: Duration::from_secs((*age_seconds).into()),
+                };
                 (0, moment, Cluster::default())
             }
             TreeStep::Add { after, piece } => {
                 let (staged, moment) = (staged(&self.cluster, backup, *after)?, moment?);
                 let staged = (*after > 0).then_some(staged);
-                (after + 1, moment, with_piece(staged, piece, &root, moment).ok_or_else(damaged)?)
+                (
+                    after + 1,
+                    moment,
+                    with_piece(staged, piece, &root, moment).ok_or_else(damaged)?,
+                )
             }
             TreeStep::Finish { pieces } => {
                 let saved = completed(staged(&self.cluster, backup, *pieces)?).map_err(|_| damaged())?;
                 return self.add_saved_tree(saved, &root, moment?);
             }
         };
-        let progress = RestoreProgress { backup, pieces, at: self.now(), of_tree: Some(moment) };
+        let progress = RestoreProgress {
+            backup,
+            pieces,
+            at: self.now(),
+            of_tree: Some(moment),
+        };
         *self.cluster.records().restore = Some(Arc::new(UnfinishedRestore { progress, staged }));
         Ok(Vec::new())
     }
@@ -93,9 +110,12 @@ impl Transition<'_> {
             };
         }
         let (head, seconds) = (self.cluster.records().head, moment.age.as_secs() + SPARE_SECONDS);
-        head.next_incarnation =
-            head.next_incarnation.max(saved.head.next_incarnation + seconds * INCARNATIONS_A_SECOND);
-        head.message_numbers = head.message_numbers.max(saved.head.message_numbers + seconds * MESSAGES_A_SECOND);
+        head.next_incarnation = head
+            .next_incarnation
+            .max(saved.head.next_incarnation + seconds * INCARNATIONS_A_SECOND);
+        head.message_numbers = head
+            .message_numbers
+            .max(saved.head.message_numbers + seconds * MESSAGES_A_SECOND);
         let (mut messages, mut dead_letters) = (0, 0);
         for (path, mailbox) in saved.mail {
             messages += mailbox.messages.len() as u64 + mailbox.scheduled.count();
@@ -125,8 +145,15 @@ fn ensure_absent(cluster: &Cluster, root: &Path) -> Result<(), Rejection> {
 fn with_piece(staged: Option<Cluster>, piece: &Payload, root: &Path, moment: BackupMoment) -> Option<Cluster> {
     let mut parts = parts_of(piece)?.into_iter();
     let staged = staged.or_else(|| begun_with(parts.by_ref().take(1)).ok())?;
-    let shift = TimeShift { from: staged.head.now + moment.age, to: moment.begun };
-    with_parts(staged, parts.filter(|part| belongs_to(part, root)).map(|part| shift.part(part))).ok()
+    let shift = TimeShift {
+        from: staged.head.now + moment.age,
+        to: moment.begun,
+    };
+    with_parts(
+        staged,
+        parts.filter(|part| belongs_to(part, root)).map(|part| shift.part(part)),
+    )
+    .ok()
 }
 
 /// Whether this record of a backup is needed to restore the tree at `root`.
@@ -190,7 +217,15 @@ impl TimeShift {
     fn content(self, content: &Content) -> Content {
         let at = self.time(content.at);
         let expires = content.expiry().map(|expiry| self.time(expiry).saturating_sub(at));
-        Content::new(content.payload.clone(), MessageLabel { expires, ..content.label().clone() }, at, content.wall)
+        Content::new(
+            content.payload.clone(),
+            MessageLabel {
+                expires,
+                ..content.label().clone()
+            },
+            at,
+            content.wall,
+        )
     }
 
     fn part(self, mut part: Part) -> Part {

@@ -57,7 +57,12 @@ impl Transition<'_> {
                 return Ok(Vec::new());
             }
         };
-        let progress = RestoreProgress { backup: step.backup, pieces, at: self.now(), of_tree: None };
+        let progress = RestoreProgress {
+            backup: step.backup,
+            pieces,
+            at: self.now(),
+            of_tree: None,
+        };
         *self.cluster.records().restore = Some(Arc::new(UnfinishedRestore { progress, staged }));
         Ok(Vec::new())
     }
@@ -81,8 +86,10 @@ impl Transition<'_> {
             saved.head.grown_lease = own.head.grown_lease;
             merged(saved, own)
         });
-        let text =
-            format!("a backup with {} was restored", quantity(&self.cluster, self.cluster.trees.len(), "[tree|trees]"));
+        let text = format!(
+            "a backup with {} was restored",
+            quantity(&self.cluster, self.cluster.trees.len(), "[tree|trees]")
+        );
         self.event(EventKind::BackupRestored, None, None, text);
     }
 }
@@ -100,9 +107,10 @@ pub(crate) fn drop_abandoned_restore(cluster: &mut Cluster) {
 fn ensure_empty(cluster: &Cluster) -> Result<(), Rejection> {
     let (content, remedy) = match (cluster.members.get_min(), cluster.mail.get_min()) {
         (Some((root, _)), _) => (format!("the tree {root}"), "delete all trees"),
-        (None, Some((path, mailbox))) if mailbox.keys.state_count() > 0 => {
-            (format!("the state of keys of {path}"), "delete it with `pando state delete --all`")
-        }
+        (None, Some((path, mailbox))) if mailbox.keys.state_count() > 0 => (
+            format!("the state of keys of {path}"),
+            "delete it with `pando state delete --all`",
+        ),
         (None, Some((mailbox, _))) => (format!("the dead letters of {mailbox}"), "purge them"),
         (None, None) => return Ok(()),
     };
@@ -128,14 +136,22 @@ pub(super) fn staged(cluster: &Cluster, backup: u64, pieces: u64) -> Result<Clus
         Some(UnfinishedRestore { progress, staged }) if (progress.backup, progress.pieces) == (backup, pieces) => {
             Ok(staged.clone())
         }
-        Some(_) => Err(Rejection::NotRestored("another restore has begun meanwhile; run only one at a time".into())),
-        None => Err(Rejection::NotRestored("the restore was interrupted for too long; run it again".into())),
+        Some(_) => Err(Rejection::NotRestored(
+            "another restore has begun meanwhile; run only one at a time".into(),
+        )),
+        None => Err(Rejection::NotRestored(
+            "the restore was interrupted for too long; run it again".into(),
+        )),
     }
 }
 
 fn with_piece(staged: Cluster, is_first: bool, piece: &Payload) -> Option<Cluster> {
     let parts = parts_of(piece)?.into_iter();
-    let staged = if is_first { begun_with(parts) } else { with_parts(staged, parts) };
+    let staged = if is_first {
+        begun_with(parts)
+    } else {
+        with_parts(staged, parts)
+    };
     staged.ok().filter(|staged| staged.nodes.is_empty())
 }
 
@@ -147,8 +163,14 @@ pub(super) fn damaged() -> Rejection {
 
 fn skip_numbers(saved: &mut Cluster, own: &Cluster, seconds: u64) {
     let floor = NumberFloor {
-        incarnation: own.head.next_incarnation.max(saved.head.next_incarnation + seconds * INCARNATIONS_A_SECOND),
-        message: own.head.message_numbers.max(saved.head.message_numbers + seconds * MESSAGES_A_SECOND),
+        incarnation: own
+            .head
+            .next_incarnation
+            .max(saved.head.next_incarnation + seconds * INCARNATIONS_A_SECOND),
+        message: own
+            .head
+            .message_numbers
+            .max(saved.head.message_numbers + seconds * MESSAGES_A_SECOND),
     };
     raise_numbers(saved, floor);
 }
@@ -181,13 +203,18 @@ impl NumberFloor {
 /// Moves this cluster's time forward past `to`, the time of the backup, because the restored budgets and delays refer
 /// to the old cluster's clock. The timestamps of sessions and clients move along, so that they keep their age.
 fn advance_time(own: &mut Cluster, to: Duration) {
-    let Some(behind) = to.checked_sub(own.head.now) else { return };
+    let Some(behind) = to.checked_sub(own.head.now) else {
+        return;
+    };
     // Move the cluster's clock forward by a whole number of seconds. The same amount is added below to the time of each
     // client's last request, which is stored in whole seconds and must stay so.
     let jump = Duration::from_secs(behind.as_secs() + 1);
     own.head.now += jump;
     for (name, mut node) in take(&mut own.nodes) {
-        Arc::make_mut(&mut node).sessions.values_mut().for_each(|session| session.since += jump);
+        Arc::make_mut(&mut node)
+            .sessions
+            .values_mut()
+            .for_each(|session| session.since += jump);
         own.nodes.insert(name, node);
     }
     for (id, mut client) in take(&mut own.clients) {
@@ -202,16 +229,35 @@ fn advance_time(own: &mut Cluster, to: Duration) {
 /// Combines the backup with the fields that this cluster keeps. All fields that are not named here come from the
 /// backup, so new kinds of state are restored too.
 fn merged(mut saved: Cluster, own: Cluster) -> Cluster {
-    let Cluster { head, nodes, events, clients, client_ages, answered, tokens, .. } = own;
+    let Cluster {
+        head,
+        nodes,
+        events,
+        clients,
+        client_ages,
+        answered,
+        tokens,
+        ..
+    } = own;
     // If both have a token of the same name, keep the one of this cluster. The saved token may have been replaced
     // because it had leaked.
     let names: BTreeSet<_> = tokens.values().map(|token| token.name.clone()).collect();
-    saved.tokens = saved.tokens.into_iter().filter(|(_, token)| !names.contains(&token.name)).chain(tokens).collect();
-    let creators = take(&mut saved.head.token_creators).into_iter().chain(head.token_creators);
+    saved.tokens = saved
+        .tokens
+        .into_iter()
+        .filter(|(_, token)| !names.contains(&token.name))
+        .chain(tokens)
+        .collect();
+    let creators = take(&mut saved.head.token_creators)
+        .into_iter()
+        .chain(head.token_creators);
     saved.head.token_creators = creators.filter(|(hash, _)| saved.tokens.contains_key(hash)).collect();
     // A backup must not lock out a node of this cluster.
     let is_member = |name: &NodeName| nodes.contains_key(name) || head.leadership.members.contains_key(name);
-    let gone = take(&mut saved.head.revoked_nodes).into_iter().filter(|(name, _)| !is_member(name)).collect();
+    let gone = take(&mut saved.head.revoked_nodes)
+        .into_iter()
+        .filter(|(name, _)| !is_member(name))
+        .collect();
     saved.head.revoked_nodes = head.revoked_nodes.union_with(gone, u64::max);
     saved.head.now = head.now;
     saved.head.next_session = head.next_session;
@@ -222,5 +268,12 @@ fn merged(mut saved: Cluster, own: Cluster) -> Cluster {
     saved.head.mail_capacity = head.mail_capacity;
     saved.head.commit_time = head.commit_time;
     saved.head.revoked = head.revoked.union_with(take(&mut saved.head.revoked), u64::max);
-    Cluster { nodes, events, clients, client_ages, answered, ..saved }
+    Cluster {
+        nodes,
+        events,
+        clients,
+        client_ages,
+        answered,
+        ..saved
+    }
 }

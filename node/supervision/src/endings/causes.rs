@@ -16,7 +16,11 @@ use crate::versions::{RULES_4, RULES_8};
 /// The cause of the end of a run.
 pub(crate) fn cause_of(cluster: &Cluster, path: &Path, run: &Run, over: &RunEnd, spec: &ProcessSpec) -> Cause {
     let stopped = run.stopping.map(|reason| match reason {
-        StopReason::Operator if cluster.member(path).is_some_and(|member| member.hold == Hold::Quarantined) => {
+        StopReason::Operator
+            if cluster
+                .member(path)
+                .is_some_and(|member| member.hold == Hold::Quarantined) =>
+        {
             "quarantined by operator"
         }
         reason => reason.as_str(),
@@ -37,25 +41,53 @@ pub(crate) fn cause_of(cluster: &Cluster, path: &Path, run: &Run, over: &RunEnd,
                 Some(text) => evidence(text).to_owned(),
                 None => last_stderr(cluster, path, &run.node),
             };
-            let code = if let ExitHow::Code(code) = exit.how { Some(code) } else { None };
-            let signal = if let ExitHow::Signal(signal) = exit.how { Some(signal) } else { None };
+            let code = if let ExitHow::Code(code) = exit.how {
+                Some(code)
+            } else {
+                None
+            };
+            let signal = if let ExitHow::Signal(signal) = exit.how {
+                Some(signal)
+            } else {
+                None
+            };
             // Pando has stopped an unhealthy run itself, so the exit code or signal only shows how the run reacted to
             // that. Leave both out, so that no `on_exit` rule matches them.
-            if class == CauseClass::Unhealthy { (None, None, stderr) } else { (code, signal, stderr) }
+            if class == CauseClass::Unhealthy {
+                (None, None, stderr)
+            } else {
+                (code, signal, stderr)
+            }
         }
     };
     let (incarnation, node) = (Some(run.incarnation), Some(run.node.clone()));
-    Cause { path: path.clone(), class, message, code, signal, incarnation, node, stderr }
+    Cause {
+        path: path.clone(),
+        class,
+        message,
+        code,
+        signal,
+        incarnation,
+        node,
+        stderr,
+    }
 }
 
 /// Extra text for the message that explains an exit. It describes a failed health check, or the leftover subprocesses
 /// that had to be killed.
 fn remark(exit: &Exit, class: CauseClass) -> Option<String> {
-    let killed = || format!("; killed {} process{}", exit.left_behind, if exit.left_behind == 1 { "" } else { "es" });
+    let killed = || {
+        format!(
+            "; killed {} process{}",
+            exit.left_behind,
+            if exit.left_behind == 1 { "" } else { "es" }
+        )
+    };
     match exit.how {
-        _ if exit.left_behind == 0 || exit.probe_failure.is_some() => {
-            Some(format!("; the probe {}", clipped(exit.probe_failure.as_ref()?, MAX_WHY)))
-        }
+        _ if exit.left_behind == 0 || exit.probe_failure.is_some() => Some(format!(
+            "; the probe {}",
+            clipped(exit.probe_failure.as_ref()?, MAX_WHY)
+        )),
         ExitHow::Code(_) if class == CauseClass::Unhealthy => None,
         _ if class == CauseClass::Stopped => Some(killed() + " that did not stop in time"),
         ExitHow::Code(0) => Some(killed() + " that it left behind (a child must stay in the foreground)"),
@@ -71,20 +103,26 @@ fn remark(exit: &Exit, class: CauseClass) -> Option<String> {
 /// because otherwise the node already reports the exit as a stop.
 pub(crate) fn is_service_stop(cluster: &Cluster, path: &Path, run: &Run, exit: &Exit) -> bool {
     let leaves = cluster.follows(RULES_4) && cluster.session(&run.node, run.session).is_some_and(|node| node.leaving);
-    let Some(process) = leaves.then(|| cluster.process(path)).flatten() else { return false };
+    let Some(process) = leaves.then(|| cluster.process(path)).flatten() else {
+        return false;
+    };
     // Shells exit with 128 plus the number of the signal.
     let is_by = |signal: Signal| [ExitHow::Signal(signal), ExitHow::Code(128 | signal.0)].contains(&exit.how);
     // A normal exit code counts as a reaction to the shutdown only for a permanent child. Any other child may have
     // finished its work, and would repeat it if it were restarted as merely stopped.
     let is_clean = matches!(exit.how, ExitHow::Code(code) if process.spec.normal_exit.contains(&code))
-        && cluster.member(path).is_some_and(|member| member.restart == Restart::Permanent);
+        && cluster
+            .member(path)
+            .is_some_and(|member| member.restart == Restart::Permanent);
     is_clean || is_by(Signal::TERM) || is_by(process.spec.stop_signal)
 }
 
 /// The stored standard error of this child's last process that ended on `node`. It is used if a node omits the text
 /// from an exit report, which it does if the text has not changed.
 fn last_stderr(cluster: &Cluster, path: &Path, node: &NodeName) -> String {
-    let Some(member) = cluster.member(path) else { return String::new() };
+    let Some(member) = cluster.member(path) else {
+        return String::new();
+    };
     let causes = member.history.iter().rev().filter_map(|entry| entry.cause.innermost());
     let mut ended_there = causes.filter(|cause| cause.node.as_ref() == Some(node) && had_process(cause));
     ended_there.next().map(|cause| cause.stderr.clone()).unwrap_or_default()
@@ -108,7 +146,9 @@ fn had_process(cause: &Cause) -> bool {
 fn evidence(text: &str) -> &str {
     let text = clipped(text, MAX_STDERR);
     let ends = text.trim_end_matches('\n').rmatch_indices('\n').map(|(at, _)| at + 1);
-    ends.take(MAX_STDERR_LINES).nth(MAX_STDERR_LINES - 1).map_or(text, |from| &text[from..])
+    ends.take(MAX_STDERR_LINES)
+        .nth(MAX_STDERR_LINES - 1)
+        .map_or(text, |from| &text[from..])
 }
 
 /// Classifies the end of a run, for example as a crash, and describes it for users. If Pando asked the run to stop,
@@ -117,7 +157,10 @@ fn classify(run: &Run, stopped: Option<&str>, over: &RunEnd, spec: &ProcessSpec)
     let exit = match over {
         RunEnd::Lost { how, .. } => return (CauseClass::NodeLost, format!("node {} lost: {how}", run.node)),
         RunEnd::NeverStarted => {
-            return (CauseClass::Stopped, format!("{} {UNSTARTED}", stopped.unwrap_or("stopped")));
+            return (
+                CauseClass::Stopped,
+                format!("{} {UNSTARTED}", stopped.unwrap_or("stopped")),
+            );
         }
         RunEnd::Stopped { .. } => return (CauseClass::Stopped, stopped.unwrap_or("stopped").into()),
         RunEnd::Exited { exit, .. } => exit,
@@ -132,7 +175,10 @@ fn classify(run: &Run, stopped: Option<&str>, over: &RunEnd, spec: &ProcessSpec)
     if let Some(ReachedLimit::Memory(bytes)) = exit.limit {
         return (
             CauseClass::Crash,
-            format!("{OVER_MEMORY}: exceeded its limit of {} after {after}", MemorySize(bytes)),
+            format!(
+                "{OVER_MEMORY}: exceeded its limit of {} after {after}",
+                MemorySize(bytes)
+            ),
         );
     }
     let rule = rule_for(&exit.how, spec);
@@ -146,9 +192,10 @@ fn classify(run: &Run, stopped: Option<&str>, over: &RunEnd, spec: &ProcessSpec)
             (CauseClass::Normal, format!("{signal} after {after}"))
         }
         ExitHow::Code(_) | ExitHow::Signal(_) => (CauseClass::Crash, format!("{} after {after}", how(exit))),
-        ExitHow::StartFailed(why) => {
-            (CauseClass::StartFailed, format!("could not be started: {}", clipped(why, MAX_WHY)))
-        }
+        ExitHow::StartFailed(why) => (
+            CauseClass::StartFailed,
+            format!("could not be started: {}", clipped(why, MAX_WHY)),
+        ),
         ExitHow::Unready(within) => (CauseClass::Unhealthy, format!("not ready within {}", human(*within))),
         ExitHow::ReaperLost => (CauseClass::ReaperLost, format!("its reaper was killed after {after}")),
         ExitHow::Hung(_) | ExitHow::Idle(_) | ExitHow::Misbehaved(_) => (CauseClass::Unhealthy, how(exit)),
@@ -178,7 +225,10 @@ pub(crate) fn rule_for(how: &ExitHow, spec: &ProcessSpec) -> Option<ExitAction> 
         ExitMatch::Code(code) => *how == ExitHow::Code(code),
         ExitMatch::Signal(signal) => *how == ExitHow::Signal(signal),
     };
-    spec.on_exit.iter().find(|rule| applies(&rule.when)).map(|rule| rule.action)
+    spec.on_exit
+        .iter()
+        .find(|rule| applies(&rule.when))
+        .map(|rule| rule.action)
 }
 
 /// The action of the `on_exit` rule that matches a cause. It is `None` for `ignore`, which only makes the exit count as

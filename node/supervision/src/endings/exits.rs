@@ -66,7 +66,13 @@ impl Transition<'_> {
         let mut cause = cause_of(&self.cluster, path, &run, &over, &spec);
         job.iter().for_each(|job| job.add_duration(&mut cause));
         if cause.class == CauseClass::Normal && spec.parameters().is_some() && self.cluster.follows(RULES_7) {
-            self.report(path, Some(&run.node), EventFacts::EndedNormally { cause: cause.message.clone() });
+            self.report(
+                path,
+                Some(&run.node),
+                EventFacts::EndedNormally {
+                    cause: cause.message.clone(),
+                },
+            );
         } else {
             let text = format!("{path} ended on {}: {}", run.node, cause.message);
             self.event(EventKind::ChildExited, Some(path), Some(&run.node), text);
@@ -104,7 +110,11 @@ impl Transition<'_> {
         }
         let charged = self.member(path).charged_restarts();
         if let Some(why) = self.unwanted(path, &run) {
-            let why = blame.messages.as_deref().filter(|_| self.cluster.follows(RULES_4)).unwrap_or(&why);
+            let why = blame
+                .messages
+                .as_deref()
+                .filter(|_| self.cluster.follows(RULES_4))
+                .unwrap_or(&why);
             self.stay_down(path, &run, &cause, why, start_delay);
             return self.count_free_restart(path, &run, class, charged);
         }
@@ -118,10 +128,20 @@ impl Transition<'_> {
                 self.restart_worker(path, &run, &cause, payer);
             }
             CauseClass::Normal if blame.is_recycled && is_restarted && !is_ruled => {
-                self.restart_worker(path, &run, &cause, "nobody: it exited normally after it had handled messages");
+                self.restart_worker(
+                    path,
+                    &run,
+                    &cause,
+                    "nobody: it exited normally after it had handled messages",
+                );
             }
             CauseClass::Unhealthy if whole_pool_fails(&self.cluster, path) => {
-                self.restart_uncharged(path, &run, &cause, "nobody: all workers of its pool fail their liveness check");
+                self.restart_uncharged(
+                    path,
+                    &run,
+                    &cause,
+                    "nobody: all workers of its pool fail their liveness check",
+                );
             }
             CauseClass::ReaperLost => self.reaper_lost(path, &run, cause),
             CauseClass::StartFailed => self.start_failed(path, &run, cause),
@@ -157,7 +177,9 @@ impl Transition<'_> {
     /// Resets the backoff of a child if its run was healthy for at least `reset_after`.
     fn reset_backoff_if_healthy(&mut self, path: &Path, exit: &Exit) {
         let member = self.member(path);
-        let healthy = exit.healthy.is_some_and(|healthy| healthy >= member.backoff.reset_after);
+        let healthy = exit
+            .healthy
+            .is_some_and(|healthy| healthy >= member.backoff.reset_after);
         if healthy {
             member.delays = 0;
             member.at_cap = 0;
@@ -208,7 +230,9 @@ impl Transition<'_> {
             false => after_stop(&self.cluster, path),
         };
         self.note(path, cause, false, why.into(), decision.into());
-        let is_lost = cause.outermost().is_some_and(|cause| cause.class == CauseClass::NodeLost);
+        let is_lost = cause
+            .outermost()
+            .is_some_and(|cause| cause.class == CauseClass::NodeLost);
         let may_have_run = !unbegun || (is_lost && !run.awaits_dependency());
         let runs_once = is_temporary && !self.cluster.is_on_every_node(path);
         let member = self.member(path);
@@ -243,11 +267,15 @@ impl Transition<'_> {
     /// A drained node is a special case, because the child returns there only if no other node has room. Its slots are
     /// reserved even after a failed start, and also while the child's supervisor is stopping and may start again.
     fn reserve_with_group(&mut self, path: &Path, run: &Run, cause: &CauseChain) {
-        let refused = cause.innermost().is_some_and(|cause| cause.class == CauseClass::StartFailed);
+        let refused = cause
+            .innermost()
+            .is_some_and(|cause| cause.class == CauseClass::StartFailed);
         let has_finished = self.process(path).has_finished();
         let returns = !has_finished && !is_held_or_removed(&self.cluster, path);
         let with_group = is_taken_down_with(&self.cluster, path);
-        let with_supervisor = path.parent().is_some_and(|parent| self.supervisor(&parent).is_stopping());
+        let with_supervisor = path
+            .parent()
+            .is_some_and(|parent| self.supervisor(&parent).is_stopping());
         if returns && is_drained(&self.cluster, &run.node) && (with_group || with_supervisor) {
             self.reserve_on_drained_node(path, run);
         } else if returns && with_group && !refused {
@@ -271,7 +299,13 @@ impl Transition<'_> {
     }
 
     fn start_again(&mut self, path: &Path, cause: &Arc<CauseChain>, payer: &str, after: Duration) {
-        self.note(path, cause, false, payer.into(), format!("starts again {}", when(after)));
+        self.note(
+            path,
+            cause,
+            false,
+            payer.into(),
+            format!("starts again {}", when(after)),
+        );
         self.wait_for_node(path, after);
     }
 
@@ -340,7 +374,11 @@ impl Transition<'_> {
         if is_temporary(&self.cluster, path) && !was_to_restart && run.dependency_stage != DependencyStage::Waiting {
             return self.cut_short(path, cause);
         }
-        let owed = if was_to_restart { Duration::ZERO } else { owed(&self.cluster, run) };
+        let owed = if was_to_restart {
+            Duration::ZERO
+        } else {
+            owed(&self.cluster, run)
+        };
         self.start_again_as_member(path, run, cause, "nobody: its node was lost", owed.max(start_delay));
     }
 
@@ -421,10 +459,22 @@ impl Transition<'_> {
         let (now, keeps_time) = (self.now(), self.cluster.follows(RULES_4));
         let process = self.process(path);
         process.refusals.retain(|_, refusal| refusal.count_at(now) > 0);
-        let count = process.refusals.get(&run.node).map_or(0, |refusal| refusal.count_at(now)).saturating_add(1);
+        let count = process
+            .refusals
+            .get(&run.node)
+            .map_or(0, |refusal| refusal.count_at(now))
+            .saturating_add(1);
         let earlier = process.refusals.get(&run.node).filter(|_| keeps_time);
         let failing_for = earlier.map_or(Duration::ZERO, |earlier| earlier.failing_for + (now - earlier.at));
-        process.refusals.insert(run.node.clone(), Refusal { count, at: now, why, failing_for });
+        process.refusals.insert(
+            run.node.clone(),
+            Refusal {
+                count,
+                at: now,
+                why,
+                failing_for,
+            },
+        );
         self.cluster.update_refused(path);
     }
 
@@ -471,8 +521,21 @@ impl Transition<'_> {
         let Some(parent) = path.parent() else { return };
         let payer = format!("budget of {parent}: a rule of on_exit spends it");
         self.note(path, &cause, true, payer, format!("escalated to {parent}"));
-        let earlier = self.supervisor(&parent).window.crashes.iter().map(|crash| crash.cause.clone()).collect();
-        self.escalate(&parent, Escalation { message: "a rule of on_exit".into(), cause, earlier });
+        let earlier = self
+            .supervisor(&parent)
+            .window
+            .crashes
+            .iter()
+            .map(|crash| crash.cause.clone())
+            .collect();
+        self.escalate(
+            &parent,
+            Escalation {
+                message: "a rule of on_exit".into(),
+                cause,
+                earlier,
+            },
+        );
     }
 
     /// Marks a child that ended by itself as finished. This may trigger the `auto_shutdown` of its supervisor.
@@ -509,7 +572,12 @@ impl Transition<'_> {
             OwnCharge::Paid(payer) => self.restart_process(path, run, &cause, payer),
             OwnCharge::Passed(cause, own) => match self.charge(&parent, path, cause.clone()) {
                 Ok(payer) => {
-                    self.restart_process(path, run, &cause, own.map_or(payer.clone(), |own| format!("{own}; {payer}")));
+                    self.restart_process(
+                        path,
+                        run,
+                        &cause,
+                        own.map_or(payer.clone(), |own| format!("{own}; {payer}")),
+                    );
                 }
                 Err(escalation) => {
                     let payer = format!("budget of {parent}, which is spent");
@@ -525,9 +593,15 @@ impl Transition<'_> {
 
     pub(super) fn charge_own(&mut self, path: &Path, cause: &Arc<CauseChain>) -> OwnCharge {
         let at = self.now();
-        let Some(intensity) = self.cluster.own_budget(path) else { return OwnCharge::Passed(cause.clone(), None) };
+        let Some(intensity) = self.cluster.own_budget(path) else {
+            return OwnCharge::Passed(cause.clone(), None);
+        };
         let process = self.process(path);
-        let crash = Crash { at, child: path.clone(), cause: cause.clone() };
+        let crash = Crash {
+            at,
+            child: path.clone(),
+            cause: cause.clone(),
+        };
         match process.window.charge(intensity, crash) {
             Budget::Pays { spent } => {
                 OwnCharge::Paid(format!("its own budget: {spent} of {} spent", budget(intensity)))
@@ -573,7 +647,10 @@ pub(super) enum OwnCharge {
 
 /// The history's text for who is charged when a run ends while its supervisor stops.
 fn stop_of_supervisor(cluster: &Cluster, path: &Path) -> String {
-    match cluster.members_above(path).find(|(_, above)| above.is_held() && above.operator.is_some()) {
+    match cluster
+        .members_above(path)
+        .find(|(_, above)| above.is_held() && above.operator.is_some())
+    {
         Some((above, held)) => format!("nobody: {} stopped {above}", held.operator_name()),
         None => "nobody: its supervisor stops".into(),
     }
@@ -602,7 +679,11 @@ fn after_stop(cluster: &Cluster, path: &Path) -> &'static str {
 fn owed(cluster: &Cluster, run: &Run) -> Duration {
     let waited = cluster.head.now.saturating_sub(run.since);
     let waits = matches!(run.stage, Stage::Assigned);
-    if waits { run.delay.saturating_sub(waited) } else { Duration::ZERO }
+    if waits {
+        run.delay.saturating_sub(waited)
+    } else {
+        Duration::ZERO
+    }
 }
 
 /// Whether the start of a run has been reported.

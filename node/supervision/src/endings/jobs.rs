@@ -37,7 +37,11 @@ impl Transition<'_> {
     /// Collects the facts about a job's run before the run is removed, and cancels its timeout. Returns `None` if the
     /// child is not a job.
     pub(super) fn job_ending(&mut self, path: &Path, run: &Run, over: &RunEnd) -> Option<JobEnding> {
-        let occasion = self.cluster.process(path).filter(|process| process.spec.job.is_some())?.occasion();
+        let occasion = self
+            .cluster
+            .process(path)
+            .filter(|process| process.spec.job.is_some())?
+            .occasion();
         self.cancel_timeout(path);
         let ran = match (over, run.stage) {
             (RunEnd::Exited { exit, .. }, _) => Some(exit.ran),
@@ -48,7 +52,11 @@ impl Transition<'_> {
             (_, Stage::Started { at, .. } | Stage::Ready { at, .. }) => Some(self.now().saturating_sub(at)),
         };
         let is_dropped = self.cluster.process(path).is_some_and(Process::has_dropped_run);
-        Some(JobEnding { occasion, ran, is_dropped })
+        Some(JobEnding {
+            occasion,
+            ran,
+            is_dropped,
+        })
     }
 
     /// Records the result of a job's run, and decides whether the job runs again.
@@ -60,7 +68,9 @@ impl Transition<'_> {
         ending: JobEnding,
         start_delay: Duration,
     ) {
-        let Some(Cause { class, message, .. }) = cause.outermost() else { return };
+        let Some(Cause { class, message, .. }) = cause.outermost() else {
+            return;
+        };
         let (retries, has_new_work, is_same_kind) = self.adopt_new_spec(path);
         let unwanted = self.unwanted(path, run);
         let (Some(occasion), Some(ran)) = (ending.occasion, ending.ran) else {
@@ -144,15 +154,30 @@ impl Transition<'_> {
         if !has_succeeded && is_same_kind && !must_not_start && occasion.failures < retries {
             let failures = occasion.failures + 1;
             // A run that has timed out counts as unhealthy, and not as a requested stop.
-            let counted = if run.stopping == Some(StopReason::Timeout) { CauseClass::Unhealthy } else { *class };
+            let counted = if run.stopping == Some(StopReason::Timeout) {
+                CauseClass::Unhealthy
+            } else {
+                *class
+            };
             *self.member(path).free_restarts.entry(counted).or_default() += 1;
             self.job(path).occasion = Some(Occasion { failures, ..occasion });
-            let wait = delay(&self.member(path).backoff, occasion.failures, pseudo_random(path, run.incarnation.0));
+            let wait = delay(
+                &self.member(path).backoff,
+                occasion.failures,
+                pseudo_random(path, run.incarnation.0),
+            );
             let decision = format!("{name} {result}; retry {failures} of {retries} starts");
             return self.run_again(path, cause, &decision, wait.max(start_delay));
         }
         self.note(path, cause, false, PAYER.into(), format!("{name} {result}"));
-        self.set_down(path, if has_succeeded || is_cron { DownReason::Finished } else { DownReason::Failed });
+        self.set_down(
+            path,
+            if has_succeeded || is_cron {
+                DownReason::Finished
+            } else {
+                DownReason::Failed
+            },
+        );
         if has_succeeded {
             self.significant_ended(path);
         } else {
@@ -165,14 +190,23 @@ impl Transition<'_> {
     fn adopt_new_spec(&mut self, path: &Path) -> (u32, bool, bool) {
         let old = self.process(path).spec.clone();
         let is_removed = self.member(path).removed;
-        let new = self.cluster.wanted_spec(path).filter(|_| !is_removed).unwrap_or(&old).clone();
+        let new = self
+            .cluster
+            .wanted_spec(path)
+            .filter(|_| !is_removed)
+            .unwrap_or(&old)
+            .clone();
         if new != old {
             self.release_reservation(path);
             self.process(path).spec = new.clone();
             self.cluster.update_spread(path);
         }
         let retries = new.job.as_ref().map_or(0, |job| job.retries);
-        (retries, has_new_work(&old, &new), old.cron().is_some() == new.cron().is_some())
+        (
+            retries,
+            has_new_work(&old, &new),
+            old.cron().is_some() == new.cron().is_some(),
+        )
     }
 
     /// Records that a node failed to start a job, and returns whether another node may try. That try does not count
@@ -198,7 +232,10 @@ impl Transition<'_> {
 impl JobEnding {
     /// Appends the duration of the job's run to the message of `cause`, unless this class of cause already states it.
     pub(super) fn add_duration(self, cause: &mut Cause) {
-        let lacks_it = matches!(cause.class, CauseClass::Stopped | CauseClass::NodeLost | CauseClass::Unhealthy);
+        let lacks_it = matches!(
+            cause.class,
+            CauseClass::Stopped | CauseClass::NodeLost | CauseClass::Unhealthy
+        );
         if let Some(ran) = self.ran.filter(|ran| lacks_it && !ran.is_zero()) {
             cause.message.push_str(&format!(" after {}", human(ran)));
         }

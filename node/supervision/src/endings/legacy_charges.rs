@@ -23,17 +23,32 @@ impl Transition<'_> {
     /// Applies the decisions that this command has made about who is to blame for earlier crashes of workers. Each
     /// decision updates the worker's history, and charges a restart budget if no message was at fault.
     pub fn apply_deferred_charges(&mut self) {
-        for DeferredCharge { worker, pending, is_for_budget, text } in self.agenda.take_payers() {
+        for DeferredCharge {
+            worker,
+            pending,
+            is_for_budget,
+            text,
+        } in self.agenda.take_payers()
+        {
             while let Some(member) = self.cluster.member(&worker)
                 && let Some(index) = member.history.iter().position(|entry| entry.payer == pending)
             {
                 let mut entry = member.history[index].as_ref().clone();
-                let charges = if is_for_budget && member.restart != Restart::Temporary { entry.count } else { 0 };
-                entry.payer =
-                    if is_for_budget { format!("nobody: it was not to run again, and {text}") } else { text.clone() };
+                let charges = if is_for_budget && member.restart != Restart::Temporary {
+                    entry.count
+                } else {
+                    0
+                };
+                entry.payer = if is_for_budget {
+                    format!("nobody: it was not to run again, and {text}")
+                } else {
+                    text.clone()
+                };
                 let mut escalation = None;
                 for _ in 0..charges {
-                    let Some(charge) = self.pay_late(&worker, &entry.cause) else { break };
+                    let Some(charge) = self.pay_late(&worker, &entry.cause) else {
+                        break;
+                    };
                     (entry.charged, entry.payer) = (true, format!("{}, because {text}", charge.payer));
                     escalation = charge.escalation;
                     if escalation.is_some() {
@@ -51,9 +66,25 @@ impl Transition<'_> {
     /// Charges a restart budget for an earlier crash of a worker, and adds a second history entry for that crash. Only
     /// versions of the state machine before 4 do this.
     pub(super) fn charge_late(&mut self, path: &Path, cause: &Arc<CauseChain>) {
-        let Some(LateCharge { cause, payer, escalation }) = self.pay_late(path, cause) else { return };
-        let rest = escalation.as_ref().map(|(parent, _)| format!("; escalated to {parent}")).unwrap_or_default();
-        self.note(path, &cause, true, payer, format!("none of the messages that it worked on did it{rest}"));
+        let Some(LateCharge {
+            cause,
+            payer,
+            escalation,
+        }) = self.pay_late(path, cause)
+        else {
+            return;
+        };
+        let rest = escalation
+            .as_ref()
+            .map(|(parent, _)| format!("; escalated to {parent}"))
+            .unwrap_or_default();
+        self.note(
+            path,
+            &cause,
+            true,
+            payer,
+            format!("none of the messages that it worked on did it{rest}"),
+        );
         if let Some((parent, escalation)) = escalation {
             self.escalate(&parent, escalation);
         }
@@ -62,13 +93,18 @@ impl Transition<'_> {
     /// Charges a budget for an earlier crash, unless the worker is gone or its supervisor is not up.
     fn pay_late(&mut self, path: &Path, cause: &Arc<CauseChain>) -> Option<LateCharge> {
         let is_there = self.cluster.process(path).is_some() && !self.cluster.member(path)?.removed;
-        let parent = path.parent().filter(|parent| is_there && self.supervisor(parent).is_up())?;
+        let parent = path
+            .parent()
+            .filter(|parent| is_there && self.supervisor(parent).is_up())?;
         let (now, member) = (self.now(), self.member(path));
         if let Some(own) = cause.levels.iter().rfind(|level| level.path == *path) {
             *member.restarts.entry(own.class).or_default() += 1;
         }
         member.rate.count(now);
-        let isolated = self.cluster.is_isolated(path).then(|| self.process(path).window.clone());
+        let isolated = self
+            .cluster
+            .is_isolated(path)
+            .then(|| self.process(path).window.clone());
         let (paid, cause) = match self.charge_own(path, cause) {
             // The charge for this earlier crash exhausts the worker's own budget. The worker is configured to fail
             // alone then, without escalating. But it has restarted since the crash, so let it run. Leave its budget
@@ -82,8 +118,15 @@ impl Transition<'_> {
         };
         let (payer, escalation) = match paid {
             Ok(payer) => (payer, None),
-            Err(escalation) => (format!("budget of {parent}, which is spent"), Some((parent, escalation))),
+            Err(escalation) => (
+                format!("budget of {parent}, which is spent"),
+                Some((parent, escalation)),
+            ),
         };
-        Some(LateCharge { cause, payer, escalation })
+        Some(LateCharge {
+            cause,
+            payer,
+            escalation,
+        })
     }
 }

@@ -29,7 +29,9 @@ impl Transition<'_> {
                 .cluster
                 .process(path)
                 .is_some_and(|process| process.spec.alive.is_none() && process.spec.notifies());
-        let why = failure.filter(|_| is_triggered || is_checked(&self.cluster, path)).map(|why| clipped(why, MAX_WHY));
+        let why = failure
+            .filter(|_| is_triggered || is_checked(&self.cluster, path))
+            .map(|why| clipped(why, MAX_WHY));
         match (&run.failing, why) {
             (None, Some(why)) => {
                 let text = format!("{path} is unhealthy on {}: the liveness check {why}", run.node);
@@ -42,7 +44,13 @@ impl Transition<'_> {
             (None, None) | (Some(_), Some(_)) => {}
         }
         if let ProcessPhase::Assigned(run) = &mut self.process_for_review(path).phase {
-            run.failing = why.map(|why| Box::new(FailingCheck { why: why.into(), since, is_stopped: false }));
+            run.failing = why.map(|why| {
+                Box::new(FailingCheck {
+                    why: why.into(),
+                    since,
+                    is_stopped: false,
+                })
+            });
         }
         if why.is_none() {
             note_passed_check(self, path, run);
@@ -59,29 +67,50 @@ impl Transition<'_> {
 
     /// Handles a runner's report about the repeated readiness check of `run`. A run that fails it keeps running.
     pub fn rechecked(&mut self, path: &Path, run: &Run, failure: Option<&str>) {
-        let is_repeated =
-            self.cluster.process(path).is_some_and(|process| process.spec.checks().ready.recheck.is_some());
+        let is_repeated = self
+            .cluster
+            .process(path)
+            .is_some_and(|process| process.spec.checks().ready.recheck.is_some());
         let why = failure.filter(|_| is_repeated).map(|why| clipped(why, MAX_WHY));
         if run.stopping.is_some() || !matches!(run.stage, Stage::Ready { .. }) || run.unready.is_some() == why.is_some()
         {
             return;
         }
-        let facts = why.map_or(EventFacts::ReadyAgain, |why| EventFacts::NoLongerReady { failure: why.into() });
+        let facts = why.map_or(EventFacts::ReadyAgain, |why| EventFacts::NoLongerReady {
+            failure: why.into(),
+        });
         self.report(path, Some(&run.node), facts);
         let since = self.now();
         if let ProcessPhase::Assigned(run) = &mut self.process_for_review(path).phase {
-            run.unready = why.map(|why| Box::new(FailingCheck { why: why.into(), since, is_stopped: false }));
+            run.unready = why.map(|why| {
+                Box::new(FailingCheck {
+                    why: why.into(),
+                    since,
+                    is_stopped: false,
+                })
+            });
         }
     }
 
     /// Stops the next unhealthy worker in the pool of the `changed` member, unless the pool still waits for another
     /// worker to recover.
     pub fn restart_next_unhealthy(&mut self, changed: &Path) {
-        let Some(pool) = changed.index().map_or_else(|| Some(changed.clone()), |_| changed.parent()) else { return };
+        let Some(pool) = changed
+            .index()
+            .map_or_else(|| Some(changed.clone()), |_| changed.parent())
+        else {
+            return;
+        };
         while let Some(recovery) = self.cluster.supervisor(&pool).and_then(|pool| pool.recovery.as_ref())
-            && !recovery.restarting.as_ref().is_some_and(|worker| will_report(&self.cluster, worker))
+            && !recovery
+                .restarting
+                .as_ref()
+                .is_some_and(|worker| will_report(&self.cluster, worker))
         {
-            let next = recovery.waiting.get_min().map(|(_, index)| pool.child(&ChildId::index(*index)));
+            let next = recovery
+                .waiting
+                .get_min()
+                .map(|(_, index)| pool.child(&ChildId::index(*index)));
             let is_failing = |run: &Run| run.failing.is_some() && run.stopping.is_none();
             let next =
                 next.filter(|next| self.cluster.run(next).is_some_and(is_failing) && will_report(&self.cluster, next));
@@ -111,12 +140,19 @@ impl Transition<'_> {
             && let Some((pool, _)) = place_in_pool(&self.cluster, path)
             && (self.cluster.rollouts.is_unproven(path) || !whole_pool_fails(&self.cluster, path))
         {
-            self.change_recovery(&pool, |recovery| _ = recovery.restarting.take_if(|worker| worker == path));
+            self.change_recovery(&pool, |recovery| {
+                _ = recovery.restarting.take_if(|worker| worker == path)
+            });
         }
     }
 
     fn stop_if_unhealthy(&mut self, path: &Path) {
-        let ProcessPhase::Assigned(Run { failing: Some(failing), node, session, .. }) = &mut self.process(path).phase
+        let ProcessPhase::Assigned(Run {
+            failing: Some(failing),
+            node,
+            session,
+            ..
+        }) = &mut self.process(path).phase
         else {
             return;
         };
@@ -136,23 +172,32 @@ impl Transition<'_> {
 /// Whether this worker is being restarted as unhealthy while all other workers of its pool fail their liveness check
 /// too. Its restarts must not spend the budget then, because an escalation would stop all workers at once.
 pub(super) fn whole_pool_fails(cluster: &Cluster, worker: &Path) -> bool {
-    let Some((pool, at)) = worker.parent().and_then(|at| Some((cluster.supervisor(&at)?, at))) else { return false };
+    let Some((pool, at)) = worker.parent().and_then(|at| Some((cluster.supervisor(&at)?, at))) else {
+        return false;
+    };
     let may_serve = |other: Path| {
         other != *worker && cluster.run(&other).is_none_or(|run| run.failing.is_none()) && is_to_run(cluster, &other)
     };
-    pool.recovery.as_deref().is_some_and(|PoolRecovery { restarting, waiting }| {
-        restarting.as_ref() == Some(worker)
-            && !waiting.is_empty()
-            && (waiting.len() + 1 >= pool.children.len() || !pool.children.iter().map(|id| at.child(id)).any(may_serve))
-    })
+    pool.recovery
+        .as_deref()
+        .is_some_and(|PoolRecovery { restarting, waiting }| {
+            restarting.as_ref() == Some(worker)
+                && !waiting.is_empty()
+                && (waiting.len() + 1 >= pool.children.len()
+                    || !pool.children.iter().map(|id| at.child(id)).any(may_serve))
+        })
 }
 
 fn place_in_pool(cluster: &Cluster, path: &Path) -> Option<(Path, u32)> {
-    path.parent().filter(|pool| cluster.supervisor(pool).is_some_and(|pool| pool.is_pool)).zip(path.index())
+    path.parent()
+        .filter(|pool| cluster.supervisor(pool).is_some_and(|pool| pool.is_pool))
+        .zip(path.index())
 }
 
 fn is_checked(cluster: &Cluster, path: &Path) -> bool {
-    cluster.process(path).is_some_and(|process| process.spec.alive.is_some())
+    cluster
+        .process(path)
+        .is_some_and(|process| process.spec.alive.is_some())
 }
 
 /// Whether this worker runs or will start by itself, and so will report a liveness result. If not, its pool must not

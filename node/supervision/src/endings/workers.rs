@@ -17,7 +17,9 @@ impl Transition<'_> {
     /// is charged for an earlier crash.
     pub fn settled(&mut self, node: &NodeName, session: SessionId, results: Vec<Settlement>) {
         for result in results {
-            let Some(delivery) = self.mail().take_delivery(node, session, &result) else { continue };
+            let Some(delivery) = self.mail().take_delivery(node, session, &result) else {
+                continue;
+            };
             for (worker, cause) in self.agenda.take_late_charges() {
                 self.charge_late(&worker, &cause);
             }
@@ -43,13 +45,18 @@ impl Transition<'_> {
     /// for that. `charged` is the child's number of charged restarts from before the run ended. If that number has
     /// grown since, this restart was charged.
     pub(super) fn count_free_restart(&mut self, path: &Path, run: &Run, class: CauseClass, charged: u64) {
-        let Some(process) = self.cluster.process(path).filter(|_| self.cluster.follows(RULES_7)) else { return };
+        let Some(process) = self.cluster.process(path).filter(|_| self.cluster.follows(RULES_7)) else {
+            return;
+        };
         let is_down = matches!(process.phase, ProcessPhase::Down(_));
         let starts_again = !is_down || (is_taken_down(&self.cluster, path) && !process.has_finished());
         let (now, member) = (self.now(), self.member(path));
         if starts_again && has_begun(run) && member.charged_restarts() == charged {
             *member.free_restarts.entry(class).or_default() += 1;
-            if matches!(class, CauseClass::Crash | CauseClass::Unhealthy | CauseClass::ReaperLost) {
+            if matches!(
+                class,
+                CauseClass::Crash | CauseClass::Unhealthy | CauseClass::ReaperLost
+            ) {
                 member.rate.count(now);
             }
         }

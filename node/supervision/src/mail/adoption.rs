@@ -11,7 +11,10 @@ impl Mail<'_> {
     /// Removes the workers from all mailboxes. Call this only while no worker runs.
     pub fn forget_all_workers(&mut self) {
         let mailboxes = self.cluster.mail.clone();
-        mailboxes.values().flat_map(|mailbox| mailbox.workers.keys()).for_each(|worker| self.worker_gone(worker));
+        mailboxes
+            .values()
+            .flat_map(|mailbox| mailbox.workers.keys())
+            .for_each(|worker| self.worker_gone(worker));
     }
 
     /// Inserts a mailbox from a backup at `path`. The saved mailbox must have no workers. If this cluster already has a
@@ -21,7 +24,12 @@ impl Mail<'_> {
         // values are invalid here.
         saved.wake = self.cluster.mailbox(path).and_then(|empty| empty.wake);
         (saved.summed, saved.ids_summed, saved.scheduled.timer, saved.searcher) = Default::default();
-        (saved.enqueue_rate, saved.done_rate, saved.throttle, saved.next_last_attempt) = Default::default();
+        (
+            saved.enqueue_rate,
+            saved.done_rate,
+            saved.throttle,
+            saved.next_last_attempt,
+        ) = Default::default();
         // The original mailbox may have used more message numbers after the backup was saved, so skip them.
         saved.named = self.cluster.head.message_numbers;
         self.cluster.mail.insert(path.clone(), Arc::new(saved));

@@ -23,8 +23,18 @@ impl Mail<'_> {
         why: &str,
         payer: Payer,
     ) -> Attempt {
-        let Delivery { mailbox, message, worker, incarnation, began, .. } = held;
-        let life = self.cluster.mailbox(mailbox).and_then(|mailbox| Some(mailbox.messages.get(*message)?.life()));
+        let Delivery {
+            mailbox,
+            message,
+            worker,
+            incarnation,
+            began,
+            ..
+        } = held;
+        let life = self
+            .cluster
+            .mailbox(mailbox)
+            .and_then(|mailbox| Some(mailbox.messages.get(*message)?.life()));
         Attempt {
             life: life.unwrap_or(1),
             worker: worker.clone(),
@@ -80,7 +90,11 @@ impl Mail<'_> {
                 failure_record.forget_failures();
             }
             failure_record.last_worker = Some(attempt.worker.clone());
-            failure_record.returns = if attempt.how == AttemptEnd::Returned { failure_record.returns } else { 0 };
+            failure_record.returns = if attempt.how == AttemptEnd::Returned {
+                failure_record.returns
+            } else {
+                0
+            };
             failure_record.make_room();
             failure_record.attempts.push(Arc::new(attempt));
         });
@@ -92,8 +106,14 @@ impl Mail<'_> {
         let message = mailbox.messages.get(number)?;
         let charged = message.charged();
         if mailbox.spec.max_attempts.are_spent(charged) {
-            let attempts = if charged == 1 && self.has_rules_4() { "attempt was" } else { "attempts were" };
-            return Some(format!("{charged} {attempts} charged to it, and max_attempts allows no more"));
+            let attempts = if charged == 1 && self.has_rules_4() {
+                "attempt was"
+            } else {
+                "attempts were"
+            };
+            return Some(format!(
+                "{charged} {attempts} charged to it, and max_attempts allows no more"
+            ));
         }
         mailbox.spec.is_spent(charged, message.crashes()).then(|| {
             let times = quantity(self.cluster, message.crashes(), "time[|s]");
@@ -104,7 +124,8 @@ impl Mail<'_> {
     /// Counts a charged attempt towards `max_crashes` too.
     pub(super) fn count_crash(&mut self, at: &Path, number: u64) {
         if self.has_rules_8() {
-            self.mailbox(at).failure_record(number, |failure_record| failure_record.crashes += 1);
+            self.mailbox(at)
+                .failure_record(number, |failure_record| failure_record.crashes += 1);
         }
     }
 
@@ -120,7 +141,9 @@ impl Mail<'_> {
     pub(super) fn put_back(&mut self, at: &Path, number: u64, delayed: bool) {
         let now = self.now();
         let mailbox = self.mailbox(at);
-        let Some(message) = mailbox.messages.get(number) else { return };
+        let Some(message) = mailbox.messages.get(number) else {
+            return;
+        };
         let wait = mailbox.spec.retry_after(message.counted().max(1));
         let jitter = pseudo_random(at, number.rotate_left(8) ^ u64::from(message.counted()));
         // Add up to 25% of jitter, so that messages that failed together are not retried together.
@@ -132,7 +155,9 @@ impl Mail<'_> {
         let why_spent = self.why_spent(at, number);
         let (has_rules_4, is_legacy, mailbox) = (self.has_rules_4(), self.is_legacy(), self.mailbox(at));
         mailbox.failure_record(number, |failure_record| failure_record.delivered = true);
-        let Some(message) = mailbox.messages.get(number) else { return };
+        let Some(message) = mailbox.messages.get(number) else {
+            return;
+        };
         if let Some(why) = why_spent {
             return self.die(at, number, DeathKind::Attempts, why);
         }
@@ -151,12 +176,18 @@ impl Mail<'_> {
     /// Unlike `put_back_until`, this does not mark the message as delivered. So a message that no worker has seen yet
     /// is not flagged as a redelivery later.
     pub(super) fn requeue(&mut self, path: &Path, number: u64, until: Option<Duration>) {
-        let Some(message) = self.mailbox(path).messages.get(number) else { return };
-        let was_delivered = message.failure_record.as_ref().is_some_and(|failure_record| failure_record.delivered);
+        let Some(message) = self.mailbox(path).messages.get(number) else {
+            return;
+        };
+        let was_delivered = message
+            .failure_record
+            .as_ref()
+            .is_some_and(|failure_record| failure_record.delivered);
         self.put_back_until(path, number, until);
         // `put_back_until` marks the message as delivered. Restore the flag, because no worker may have seen the
         // message since it was sent or redriven.
-        self.mailbox(path).failure_record(number, |failure_record| failure_record.delivered = was_delivered);
+        self.mailbox(path)
+            .failure_record(number, |failure_record| failure_record.delivered = was_delivered);
     }
 }
 
@@ -165,9 +196,14 @@ const ERROR_LINE: usize = 200;
 
 /// Python, Java, Node.js and Rust indent the frames of a trace. The last other line is the error, or a known remark.
 pub fn main_line(text: &str) -> Option<&str> {
-    let is_remark =
-        |line: &str| ["note: ", "Node.js v", "stack backtrace:"].iter().any(|start| line.starts_with(start));
-    text.lines().rev().find(|line| line.starts_with(|first: char| !first.is_whitespace()) && !is_remark(line))
+    let is_remark = |line: &str| {
+        ["note: ", "Node.js v", "stack backtrace:"]
+            .iter()
+            .any(|start| line.starts_with(start))
+    };
+    text.lines()
+        .rev()
+        .find(|line| line.starts_with(|first: char| !first.is_whitespace()) && !is_remark(line))
 }
 
 impl Attempt {
@@ -186,13 +222,20 @@ impl Attempt {
 impl FailureRecord {
     /// The last attempt of this life that has failed or crashed.
     pub(crate) fn last_failure(&self) -> Option<&Attempt> {
-        let mut attempts = self.attempts.iter().rev().map(Arc::as_ref).take_while(|attempt| attempt.life == self.life);
+        let mut attempts = self
+            .attempts
+            .iter()
+            .rev()
+            .map(Arc::as_ref)
+            .take_while(|attempt| attempt.life == self.life);
         attempts.find(|attempt| matches!(attempt.how, AttemptEnd::Failed | AttemptEnd::Crashed))
     }
 
     /// Whether an error or a worker's last output contains this text.
     pub(super) fn mentions(&self, text: &str) -> bool {
-        self.attempts.iter().any(|attempt| attempt.why.contains(text) || attempt.stderr.contains(text))
+        self.attempts
+            .iter()
+            .any(|attempt| attempt.why.contains(text) || attempt.stderr.contains(text))
     }
 
     /// Drops the records of all reported failures.
@@ -217,7 +260,9 @@ impl FailureRecord {
         let first = dispensable.start;
         // Prefer to drop an uncharged attempt, such as one in which the worker gave the message back. It says least
         // about why the message fails.
-        let least = self.attempts[dispensable].iter().position(|kept| kept.payer == Payer::Nobody);
+        let least = self.attempts[dispensable]
+            .iter()
+            .position(|kept| kept.payer == Payer::Nobody);
         self.attempts.remove(first + least.unwrap_or(0));
         self.left_out += 1;
     }

@@ -22,7 +22,12 @@ pub(super) struct Choice {
 
 impl Choice {
     pub fn one(first: u64, worker: Path, company: Company) -> Self {
-        Self { first, more: Vec::new(), worker, company }
+        Self {
+            first,
+            more: Vec::new(),
+            worker,
+            company,
+        }
     }
 }
 
@@ -42,7 +47,12 @@ pub(super) enum Company {
 /// Chooses the next delivery, if any is possible. `elsewhere` lists the nodes on which another mailbox is testing
 /// whether one of its messages kills nodes.
 pub(super) fn choose(mailbox: &Mailbox, elsewhere: &BTreeSet<NodeName>, now: Duration) -> Option<Choice> {
-    let mut chooser = Chooser { mailbox, now, closed_nodes: mailbox.risky.values().collect(), reserved: None };
+    let mut chooser = Chooser {
+        mailbox,
+        now,
+        closed_nodes: mailbox.risky.values().collect(),
+        reserved: None,
+    };
     chooser
         .trial(elsewhere)
         .or_else(|| chooser.for_sick_worker())
@@ -65,10 +75,16 @@ impl<'m> Chooser<'m> {
     /// The workers that can take one more message, ordered by the number of messages that they hold.
     fn free(&self) -> impl Iterator<Item = (&'m Path, &'m Worker)> {
         let mailbox = self.mailbox;
-        let workers =
-            mailbox.free.iter().inspect(|_| count_visit()).map(|(_, path)| (path, mailbox.workers[path].as_ref()));
+        let workers = mailbox
+            .free
+            .iter()
+            .inspect(|_| count_visit())
+            .map(|(_, path)| (path, mailbox.workers[path].as_ref()));
         workers.filter(move |(path, worker)| {
-            let is_closed = worker.run.as_ref().is_some_and(|run| self.closed_nodes.contains(&run.node));
+            let is_closed = worker
+                .run
+                .as_ref()
+                .is_some_and(|run| self.closed_nodes.contains(&run.node));
             !is_closed && self.reserved != Some(*path) && !is_stuck(mailbox, worker, self.now)
         })
     }
@@ -92,7 +108,17 @@ impl<'m> Chooser<'m> {
     /// it is to blame if that node is lost too. While other messages wait, only one such test runs at a time, so that
     /// the remaining nodes can handle those messages.
     fn trial(&mut self, elsewhere: &BTreeSet<NodeName>) -> Option<Choice> {
-        let (mailbox, Queues { fresh, again, risky, suspects, culprits, .. }) = (self.mailbox, &self.mailbox.queues);
+        let (
+            mailbox,
+            Queues {
+                fresh,
+                again,
+                risky,
+                suspects,
+                culprits,
+                ..
+            },
+        ) = (self.mailbox, &self.mailbox.queues);
         let number = risky.first()?;
         let others_wait = !(fresh.is_empty() && again.is_empty() && suspects.is_empty() && culprits.is_empty());
         if others_wait && !mailbox.risky.is_empty() {
@@ -104,8 +130,9 @@ impl<'m> Chooser<'m> {
         }
         let able = self.free().filter(|(_, worker)| self.may_retry(worker, number));
         let places = able.filter_map(|(path, worker)| Some((path, &worker.run.as_ref()?.node)));
-        let (worker, node) =
-            places.filter(|(_, node)| !elsewhere.contains(*node)).min_by_key(|(_, node)| held[node])?;
+        let (worker, node) = places
+            .filter(|(_, node)| !elsewhere.contains(*node))
+            .min_by_key(|(_, node)| held[node])?;
         if held[node] > 0 {
             self.closed_nodes.insert(node);
             return None;
@@ -117,12 +144,26 @@ impl<'m> Chooser<'m> {
     /// has recovered, so it is the one with the fewest attempts. Among untried messages the newest is taken, because
     /// the oldest ones may be a series of bad messages that caused the failures.
     fn for_sick_worker(&self) -> Option<Choice> {
-        let (mailbox, Queues { fresh, suspects, culprits, again_by_attempts, .. }) =
-            (self.mailbox, &self.mailbox.queues);
+        let (
+            mailbox,
+            Queues {
+                fresh,
+                suspects,
+                culprits,
+                again_by_attempts,
+                ..
+            },
+        ) = (self.mailbox, &self.mailbox.queues);
         mailbox.worker_index.sick_and_free.get_min()?;
-        let retries =
-            [again_by_attempts.get_min(), culprits.get_min()].into_iter().flatten().map(|(_, number)| *number);
-        let fewest = || retries.chain(suspects.first()).min_by_key(|number| mailbox.messages[*number].charged());
+        let retries = [again_by_attempts.get_min(), culprits.get_min()]
+            .into_iter()
+            .flatten()
+            .map(|(_, number)| *number);
+        let fewest = || {
+            retries
+                .chain(suspects.first())
+                .min_by_key(|number| mailbox.messages[*number].charged())
+        };
         let number = fresh.last().or_else(fewest)?;
         let may_get = |worker: &Worker| match fresh.is_empty() {
             true => self.may_retry(worker, number),
@@ -145,7 +186,10 @@ impl<'m> Chooser<'m> {
     fn search(&mut self) -> Option<Choice> {
         let mailbox = self.mailbox;
         mailbox.queues.suspects.first()?;
-        let known = mailbox.searcher.as_ref().and_then(|path| mailbox.workers.get_key_value(path));
+        let known = mailbox
+            .searcher
+            .as_ref()
+            .and_then(|path| mailbox.workers.get_key_value(path));
         let known = known.filter(|(_, worker)| !worker.is_sick()).map(|(path, _)| path);
         let path = known.or_else(|| self.free().find(|(_, worker)| !worker.is_sick()).map(|(path, _)| path))?;
         let worker = &mailbox.workers[path];
@@ -157,8 +201,10 @@ impl<'m> Chooser<'m> {
         };
         let (mut round, mut most) = (Vec::new(), mailbox.allowance(run).min(mailbox.credit(worker)));
         for number in mailbox.queues.suspects.iter() {
-            if let Some(Suspicion::Among(limit)) =
-                mailbox.messages[number].failure_record.as_ref().map(|failure_record| failure_record.suspicion)
+            if let Some(Suspicion::Among(limit)) = mailbox.messages[number]
+                .failure_record
+                .as_ref()
+                .map(|failure_record| failure_record.suspicion)
             {
                 most = most.min(limit);
             }
@@ -167,7 +213,12 @@ impl<'m> Chooser<'m> {
             }
             round.push(number);
         }
-        Some(Choice { first: round.remove(0), more: round, worker: path.clone(), company: Company::Suspects })
+        Some(Choice {
+            first: round.remove(0),
+            more: round,
+            worker: path.clone(),
+            company: Company::Suspects,
+        })
     }
 
     /// Chooses an idle worker to retry a message that has been blamed for a crash. The worker must hold no other
@@ -184,19 +235,30 @@ impl<'m> Chooser<'m> {
             }
             return None;
         }
-        let others = self.for_retry(number).skip(1).take_while(|(_, worker)| worker.held() == 0).map(|(path, _)| path);
-        Some(Choice::one(number, another(mailbox, number, first, others), Company::NoneAtWorker))
+        let others = self
+            .for_retry(number)
+            .skip(1)
+            .take_while(|(_, worker)| worker.held() == 0)
+            .map(|(path, _)| path);
+        Some(Choice::one(
+            number,
+            another(mailbox, number, first, others),
+            Company::NoneAtWorker,
+        ))
     }
 
     fn for_retry(&self, number: u64) -> impl Iterator<Item = (&'m Path, &'m Worker)> {
-        self.free().filter(move |(_, worker)| !worker.is_sick() && self.may_retry(worker, number))
+        self.free()
+            .filter(move |(_, worker)| !worker.is_sick() && self.may_retry(worker, number))
     }
 
     /// The workers that are not sick and hold fewer messages than their prefetch, so that their node would not have to
     /// buffer the next one.
     fn with_room(&self) -> impl Iterator<Item = (&'m Path, &'m Worker)> {
         let mailbox = self.mailbox;
-        let emptiest = self.free().take_while(|(_, worker)| worker.held() < mailbox.spec.prefetch.max(1).into());
+        let emptiest = self
+            .free()
+            .take_while(|(_, worker)| worker.held() < mailbox.spec.prefetch.max(1).into());
         emptiest.filter(|(_, worker)| !worker.is_sick() && !has_enough(mailbox, worker))
     }
 
@@ -207,15 +269,26 @@ impl<'m> Chooser<'m> {
     /// the prefetch, and are then buffered on the worker's node. That is suspended while a retry waits. Otherwise a
     /// backlog would keep every worker at its prefetch, and the retry would wait until the backlog ends.
     fn usual(&self) -> Option<Choice> {
-        let Queues { fresh, again, again_by_attempts, .. } = &self.mailbox.queues;
+        let Queues {
+            fresh,
+            again,
+            again_by_attempts,
+            ..
+        } = &self.mailbox.queues;
         let choice = |number: u64, workers: &mut dyn Iterator<Item = (&'m Path, &'m Worker)>| {
             let (first, _) = workers.next()?;
             let worker = another(self.mailbox, number, first, workers.map(|(path, _)| path));
             Some(Choice::one(number, worker, Company::Any))
         };
-        let retry =
-            |number: u64| choice(number, &mut self.with_room().filter(|(_, worker)| self.may_retry(worker, number)));
-        let oldest = again.first().filter(|again| fresh.first().is_none_or(|fresh| *again < fresh));
+        let retry = |number: u64| {
+            choice(
+                number,
+                &mut self.with_room().filter(|(_, worker)| self.may_retry(worker, number)),
+            )
+        };
+        let oldest = again
+            .first()
+            .filter(|again| fresh.first().is_none_or(|fresh| *again < fresh));
         oldest.and_then(retry).or_else(|| match fresh.first() {
             Some(number) if oldest.is_some() => choice(number, &mut self.with_room()),
             Some(number) => choice(number, &mut self.free().filter(|(_, worker)| !worker.is_sick())),
@@ -232,7 +305,10 @@ pub(super) fn is_stuck(mailbox: &Mailbox, worker: &Worker, now: Duration) -> boo
 
 /// Whether a worker holds its whole prefetch, so that its node would have to buffer any further message.
 pub(super) fn has_enough(mailbox: &Mailbox, worker: &Worker) -> bool {
-    worker.run.as_ref().is_some_and(|run| worker.held() >= mailbox.allowance(run).into())
+    worker
+        .run
+        .as_ref()
+        .is_some_and(|run| worker.held() >= mailbox.allowance(run).into())
 }
 
 /// Returns the worker `first`. If that worker had the message last, returns the next of `others` instead, if there is
@@ -243,11 +319,18 @@ pub(super) fn another<'m>(
     first: &Path,
     mut others: impl Iterator<Item = &'m Path>,
 ) -> Path {
-    let other = if had_it_last(mailbox, number, first) { others.next() } else { None };
+    let other = if had_it_last(mailbox, number, first) {
+        others.next()
+    } else {
+        None
+    };
     other.unwrap_or(first).clone()
 }
 
 fn had_it_last(mailbox: &Mailbox, number: u64, worker: &Path) -> bool {
-    mailbox.messages.get(number).and_then(|message| message.failure_record.as_ref()?.last_worker.as_ref())
+    mailbox
+        .messages
+        .get(number)
+        .and_then(|message| message.failure_record.as_ref()?.last_worker.as_ref())
         == Some(worker)
 }

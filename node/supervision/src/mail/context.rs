@@ -47,7 +47,12 @@ impl Mail<'_> {
     /// is no such mailbox.
     pub(super) fn mailbox(&mut self, path: &Path) -> &mut Mailbox {
         self.agenda.mailbox_changed(path);
-        Arc::make_mut(self.cluster.mail.get_mut(path).unwrap_or_else(|| panic!("no mailbox {path}")))
+        Arc::make_mut(
+            self.cluster
+                .mail
+                .get_mut(path)
+                .unwrap_or_else(|| panic!("no mailbox {path}")),
+        )
     }
 
     /// The path of the mailbox that lists this worker, even if the worker's spec no longer has a mailbox.
@@ -55,7 +60,9 @@ impl Mail<'_> {
         let mut mailboxes = std::iter::once(worker.as_str())
             .chain(worker.ancestors().take(1))
             .filter_map(|at| self.cluster.mail.get_key_value(&ByText(at)));
-        mailboxes.find(|(_, mailbox)| mailbox.workers.contains_key(worker)).map(|(at, _)| at.clone())
+        mailboxes
+            .find(|(_, mailbox)| mailbox.workers.contains_key(worker))
+            .map(|(at, _)| at.clone())
     }
 
     pub(super) fn mail_changed(&mut self, path: &Path) {
@@ -63,12 +70,16 @@ impl Mail<'_> {
     }
 
     pub(super) fn event(&mut self, kind: EventKind, path: &Path, text: String) {
-        self.events.push(self.cluster.add_event(kind, Some(path), None, text, None, self.wall));
+        self.events
+            .push(self.cluster.add_event(kind, Some(path), None, text, None, self.wall));
     }
 
     /// Adds an event that stores only `facts`. Its text is formatted from them when somebody reads the event.
     pub(super) fn report(&mut self, path: &Path, facts: EventFacts) {
-        self.events.push(self.cluster.add_event(facts.kind(), Some(path), None, String::new(), Some(facts), self.wall));
+        self.events.push(
+            self.cluster
+                .add_event(facts.kind(), Some(path), None, String::new(), Some(facts), self.wall),
+        );
     }
 
     pub(super) fn is_step_over(&self) -> bool {
@@ -81,6 +92,12 @@ impl Transition<'_> {
     pub fn mail(&mut self) -> Mail<'_> {
         let wall = self.wall();
         let (cluster, events, work, agenda) = self.parts_for_mail();
-        Mail { cluster, wall, events, work, agenda }
+        Mail {
+            cluster,
+            wall,
+            events,
+            work,
+            agenda,
+        }
     }
 }

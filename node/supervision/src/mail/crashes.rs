@@ -57,30 +57,48 @@ impl Mail<'_> {
                 ..Blame::default()
             };
         }
-        let Some(at) = &self.mailbox_with(worker) else { return Blame::default() };
+        let Some(at) = &self.mailbox_with(worker) else {
+            return Blame::default();
+        };
         self.mail_changed(at);
         let class = cause.outermost().map(|cause| cause.class);
-        let excuse = run.stopping.map(StopReason::as_str).or(is_ruled.then_some("a rule of on_exit is for its exit"));
-        if excuse.is_none() && matches!(class, Some(CauseClass::Crash | CauseClass::Normal | CauseClass::Unhealthy)) {
+        let excuse = run
+            .stopping
+            .map(StopReason::as_str)
+            .or(is_ruled.then_some("a rule of on_exit is for its exit"));
+        if excuse.is_none()
+            && matches!(
+                class,
+                Some(CauseClass::Crash | CauseClass::Normal | CauseClass::Unhealthy)
+            )
+        {
             self.fail_quiet(at, worker);
         } else {
             self.call_off_quiet(at, worker);
         }
         let mailbox = self.mailbox(at);
         let was_searching = mailbox.searcher.take_if(|searcher| searcher == worker).is_some();
-        let ended = mailbox.worker(worker, |worker| worker.run.take_if(|known| known.incarnation == run.incarnation));
+        let ended = mailbox.worker(worker, |worker| {
+            worker.run.take_if(|known| known.incarnation == run.incarnation)
+        });
         let Some(ended) = ended else { return Blame::default() };
         let is_recycled = class == Some(CauseClass::Normal) && ended.has_handled;
         // Decide whether the messages that the worker had received but not started may have caused its end. They are
         // not suspected if Pando stopped the worker or an `on_exit` rule explains the exit. If the worker had started
         // no message at all, they are suspected only after a crash or a hang.
         let has_crashed = !is_recycled && class != Some(CauseClass::ReaperLost);
-        let unstarted = if excuse.is_none() && (has_crashed || !started.is_empty()) { unstarted } else { &[] };
+        let unstarted = if excuse.is_none() && (has_crashed || !started.is_empty()) {
+            unstarted
+        } else {
+            &[]
+        };
         let involved: BTreeSet<&u64> = started.iter().chain(unstarted).collect();
         let (mut suspects, mut has_started) = (Vec::new(), false);
         for (delivery, number) in &ended.held {
             let session = self.cluster.session_mut(&run.node, run.session);
-            let Some(held) = session.and_then(|session| session.deliveries.remove(delivery)) else { continue };
+            let Some(held) = session.and_then(|session| session.deliveries.remove(delivery)) else {
+                continue;
+            };
             self.end_trial(at, *number);
             if involved.contains(delivery) && excuse.is_none() {
                 has_started = has_started || started.contains(delivery);
@@ -97,7 +115,10 @@ impl Mail<'_> {
             self.put_back(at, *number, false);
         }
         if suspects.is_empty() {
-            return Blame { is_recycled, ..Blame::default() };
+            return Blame {
+                is_recycled,
+                ..Blame::default()
+            };
         }
         let mailbox = self.mailbox(at);
         if was_searching || mailbox.searcher.is_none() {
@@ -113,7 +134,10 @@ impl Mail<'_> {
             && !ended.readiness.starts
         {
             self.excuse_for_now(held, run, cause);
-            return Blame { is_recycled, ..Blame::default() };
+            return Blame {
+                is_recycled,
+                ..Blame::default()
+            };
         }
         self.accuse(&suspects, has_started, run, cause)
     }
@@ -128,7 +152,12 @@ impl Mail<'_> {
     }
 
     fn accuse(&mut self, suspects: &[Delivery], has_started: bool, run: &Run, cause: &CauseChain) -> Blame {
-        let Delivery { mailbox: at, worker, message: first, .. } = &suspects[0];
+        let Delivery {
+            mailbox: at,
+            worker,
+            message: first,
+            ..
+        } = &suspects[0];
         let mailbox = self.mailbox(at);
         let (message, is_alone) = (&mailbox.messages[*first], suspects.len() == 1);
         let is_evidence_against_worker =
@@ -146,7 +175,9 @@ impl Mail<'_> {
         let messages: Vec<u64> = suspects.iter().map(|held| held.message).collect();
         let payer = if !has_started {
             messages.iter().for_each(|number| self.put_back(at, *number, false));
-            self.mailbox(at).worker(worker, |worker| worker.quiet = Some(Arc::new(Quiet { messages, until: None })));
+            self.mailbox(at).worker(worker, |worker| {
+                worker.quiet = Some(Arc::new(Quiet { messages, until: None }))
+            });
             format!("nobody: it had got {what} and started none, so its next run gets none for a second")
         } else {
             self.convict(at, worker, messages);
@@ -155,7 +186,11 @@ impl Mail<'_> {
                 false => format!("nobody: it worked on {what}, and these are retried in two halves"),
             }
         };
-        Blame { messages: Some(payer), is_evidence_against_worker, is_recycled: false }
+        Blame {
+            messages: Some(payer),
+            is_evidence_against_worker,
+            is_recycled: false,
+        }
     }
 
     /// Blames a worker's crash on these messages. A single message is charged an attempt. Several are retried in two
@@ -163,14 +198,20 @@ impl Mail<'_> {
     fn convict(&mut self, at: &Path, worker: &Path, messages: Vec<u64>) {
         let (payer, suspicion) = match messages.len() {
             1 => (Payer::Message, Suspicion::Culprit),
-            count => (Payer::OneOfSeveral, Suspicion::Among(u32::try_from(count.div_ceil(2)).unwrap_or(u32::MAX))),
+            count => (
+                Payer::OneOfSeveral,
+                Suspicion::Among(u32::try_from(count.div_ceil(2)).unwrap_or(u32::MAX)),
+            ),
         };
         // A worker becomes sick after it fails on `suspect_after` different messages. Count this crash as a failure on
         // just one message, the oldest of the batch. The batch is then retried in ever smaller halves, and a crash on a
         // half with the same oldest message does not count a second time.
         if let Some(oldest) = messages.iter().min() {
-            let failure_record =
-                self.mailbox(at).messages.get(*oldest).and_then(|message| message.failure_record.as_ref());
+            let failure_record = self
+                .mailbox(at)
+                .messages
+                .get(*oldest)
+                .and_then(|message| message.failure_record.as_ref());
             let why = failure_record
                 .and_then(|failure_record| failure_record.attempts.last())
                 .map(|attempt| attempt.why.clone());
@@ -178,7 +219,8 @@ impl Mail<'_> {
         }
         for number in messages {
             if self.settle_doubt(at, number, payer) {
-                self.mailbox(at).failure_record(number, |failure_record| failure_record.suspicion = suspicion);
+                self.mailbox(at)
+                    .failure_record(number, |failure_record| failure_record.suspicion = suspicion);
                 let is_delayed = payer == Payer::Message && self.mailbox(at).spec.max_crashes.is_none();
                 self.put_back(at, number, is_delayed);
             }
@@ -189,12 +231,21 @@ impl Mail<'_> {
     /// counters. Returns `false` if no crash of the message was waiting for that decision.
     pub(super) fn settle_doubt(&mut self, at: &Path, number: u64, payer: Payer) -> bool {
         let (is_legacy, mailbox) = (self.is_legacy(), self.mailbox(at));
-        if is_legacy || mailbox.messages.get(number).is_none_or(|message| message.counted() == message.charged()) {
+        if is_legacy
+            || mailbox
+                .messages
+                .get(number)
+                .is_none_or(|message| message.counted() == message.charged())
+        {
             return false;
         }
         mailbox.failure_record(number, |failure_record| {
             failure_record.undecided = 0;
-            failure_record.attempts.last_mut().into_iter().for_each(|attempt| Arc::make_mut(attempt).payer = payer);
+            failure_record
+                .attempts
+                .last_mut()
+                .into_iter()
+                .for_each(|attempt| Arc::make_mut(attempt).payer = payer);
         });
         match payer {
             Payer::Message => {
@@ -220,7 +271,9 @@ impl Mail<'_> {
     /// worker crashes by itself. So the messages that it held in the earlier crash return to the queue uncharged. The
     /// test is repeated with the worker's next run.
     fn fail_quiet(&mut self, at: &Path, worker: &Path) {
-        let quiet = self.mailbox(at).worker(worker, |worker| worker.quiet.as_mut().map(std::mem::take));
+        let quiet = self
+            .mailbox(at)
+            .worker(worker, |worker| worker.quiet.as_mut().map(std::mem::take));
         self.release(at, quiet, Payer::Worker);
     }
 
@@ -243,7 +296,11 @@ impl Mail<'_> {
     /// fault. This releases that worker from the task once no such message is left. The next worker that crashes can
     /// then take it on.
     pub(super) fn end_search_if_over(&mut self, at: &Path) {
-        let Some(mailbox) = self.cluster.mailbox(at).filter(|mailbox| mailbox.queues.suspects.is_empty()) else {
+        let Some(mailbox) = self
+            .cluster
+            .mailbox(at)
+            .filter(|mailbox| mailbox.queues.suspects.is_empty())
+        else {
             return;
         };
         let Some(searcher) = &mailbox.searcher else { return };
@@ -256,7 +313,9 @@ impl Mail<'_> {
     /// After a crash, the messages involved wait for the next run of the same worker, which tests whether they caused
     /// it. If that run cannot start now and another worker is ready, this releases them to the other workers.
     pub(super) fn stop_waiting_for_absent_workers(&mut self, at: &Path) {
-        let Some(mailbox) = self.cluster.mailbox(at) else { return };
+        let Some(mailbox) = self.cluster.mailbox(at) else {
+            return;
+        };
         let is_absent = |path: &&Path| {
             self.cluster
                 .run(path)
@@ -283,7 +342,10 @@ impl Mailbox {
 
 /// Whether the message has ever been charged for a crash, even before a redrive.
 fn has_crashed_a_worker(message: &Message) -> bool {
-    let mut attempts = message.failure_record.iter().flat_map(|failure_record| &failure_record.attempts);
+    let mut attempts = message
+        .failure_record
+        .iter()
+        .flat_map(|failure_record| &failure_record.attempts);
     message.crashes() > 0
         || attempts.any(|attempt| attempt.how == AttemptEnd::Crashed && attempt.payer == Payer::Message)
 }

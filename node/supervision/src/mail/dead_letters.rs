@@ -25,7 +25,9 @@ pub const MOVED_AT_ONCE: usize = 1_000;
 impl Mail<'_> {
     /// Makes a message a dead letter, and reports that in an event.
     pub(super) fn die(&mut self, at: &Path, number: u64, kind: DeathKind, why: String) {
-        let Some(message) = self.mailbox(at).messages.get(number) else { return };
+        let Some(message) = self.mailbox(at).messages.get(number) else {
+            return;
+        };
         let id = message.content.shown_id(number);
         let text = format!("message {id} of {at} is a dead letter: {why}");
         self.set_aside(at, number, kind, why);
@@ -40,8 +42,13 @@ impl Mail<'_> {
         let is_cluster_full = self.cluster.head.mail_bytes >= self.cluster.mail_capacity();
         let names_error = self.has_rules_8() && matches!(kind, DeathKind::Attempts | DeathKind::Expired);
         let mailbox = self.mailbox(at);
-        let Some(message) = mailbox.take_holding_key(number) else { return };
-        let first_of = message.content.key().filter(|_| !matches!(message.state, State::Behind(_)));
+        let Some(message) = mailbox.take_holding_key(number) else {
+            return;
+        };
+        let first_of = message
+            .content
+            .key()
+            .filter(|_| !matches!(message.state, State::Behind(_)));
         let has_failed = !matches!(kind, DeathKind::Expired | DeathKind::Closed);
         let held = first_of.filter(|_| has_failed && mailbox.spec.hold_failed_keys);
         let (mut state, holds_key) = (mailbox.state_of(first_of.filter(|_| has_failed)), held.is_some());
@@ -57,13 +64,26 @@ impl Mail<'_> {
             Some(key) => mailbox.keys.note_holder(key, number),
             None => mailbox.leave_key(&message),
         }
-        let Message { content, failure_record, state: _ } = message;
+        let Message {
+            content,
+            failure_record,
+            state: _,
+        } = message;
         if let Some(to) = content.label().asks.clone() {
             mailbox.keep_reply(now, number, to, Err(format!("it is a dead letter: {why}")), is_legacy);
         }
         let failure_record = failure_record.unwrap_or_default();
         *mailbox.counters.died.entry(kind).or_default() += 1;
-        let letter = DeadLetter { content, failure_record, kind, why, at: now, wall, state, holds_key };
+        let letter = DeadLetter {
+            content,
+            failure_record,
+            kind,
+            why,
+            at: now,
+            wall,
+            state,
+            holds_key,
+        };
         mailbox.bytes += letter.weight();
         mailbox.dead.insert(number, Arc::new(letter));
     }
@@ -73,14 +93,22 @@ impl Mail<'_> {
         let mailbox = any_mailbox(self.cluster, from)?;
         if mailbox.closed.is_some() {
             let why = "was taken out of its tree: apply a spec that has it, then redrive";
-            return Err(Rejection::WrongState { path: from.clone(), why: why.into() });
+            return Err(Rejection::WrongState {
+                path: from.clone(),
+                why: why.into(),
+            });
         }
         if !mailbox.sweeps.is_empty() {
             let why = "is being swept: what is done with all that is in it takes a moment, so redrive then";
-            return Err(Rejection::WrongState { path: from.clone(), why: why.into() });
+            return Err(Rejection::WrongState {
+                path: from.clone(),
+                why: why.into(),
+            });
         }
         if rate == Some(0) {
-            return Err(Rejection::BadRequest("a rate of 0 redrives nothing: say 1 or more a second".into()));
+            return Err(Rejection::BadRequest(
+                "a rate of 0 redrives nothing: say 1 or more a second".into(),
+            ));
         }
         let chosen = self.chosen(from, letters)?;
         let now = self.now();
@@ -129,7 +157,10 @@ impl Mail<'_> {
                 (chosen.len() + meant.count()).to_string()
             };
             let what = format!("{count} dead letters in one request (say which, by cause or age, in several)");
-            return Err(Rejection::TooMany { what, limit: MOVED_AT_ONCE as u64 });
+            return Err(Rejection::TooMany {
+                what,
+                limit: MOVED_AT_ONCE as u64,
+            });
         }
         Ok(chosen)
     }
@@ -143,7 +174,12 @@ pub fn select<'m>(
     now: Duration,
 ) -> impl Iterator<Item = u64> + 'm {
     // Letters with given ids are looked up directly. Only a selection without ids scans all dead letters.
-    let all = letters.ids.is_empty().then(|| mailbox.dead.range((Excluded(after), Unbounded))).into_iter().flatten();
+    let all = letters
+        .ids
+        .is_empty()
+        .then(|| mailbox.dead.range((Excluded(after), Unbounded)))
+        .into_iter()
+        .flatten();
     let named: BTreeSet<u64> = letters.ids.iter().filter_map(|id| mailbox.number_of(id)).collect();
     let named = named
         .into_iter()
@@ -156,14 +192,23 @@ pub fn select<'m>(
 }
 
 fn is_meant(letter: &DeadLetter, letters: &Letters, now: Duration) -> bool {
-    let Letters { ids: _, cause, worker, older_than, text, key } = letters;
+    let Letters {
+        ids: _,
+        cause,
+        worker,
+        older_than,
+        text,
+        key,
+    } = letters;
     let age = now.saturating_sub(letter.at);
     let says = |text: &String| letter.why.contains(text) || letter.failure_record.mentions(text);
     let last = letter.failure_record.attempts.last().map(|attempt| &attempt.worker);
     cause.is_none_or(|cause| letter.kind == cause)
         && worker.as_ref().is_none_or(|worker| last == Some(worker))
         && older_than.is_none_or(|least| age >= least)
-        && key.as_deref().is_none_or(|key| letter.content.label().key.as_deref() == Some(key))
+        && key
+            .as_deref()
+            .is_none_or(|key| letter.content.label().key.as_deref() == Some(key))
         && text.as_ref().is_none_or(says)
 }
 
@@ -180,12 +225,17 @@ impl FailureRecord {
 impl Mailbox {
     /// Turns a dead letter back into a waiting message, whose attempts count from zero again.
     pub(super) fn revive(&mut self, number: u64, state: State) {
-        let Some(letter) = self.dead.remove(&number) else { return };
+        let Some(letter) = self.dead.remove(&number) else {
+            return;
+        };
         self.bytes -= letter.weight();
         let mut failure_record = letter.failure_record.as_ref().clone();
         failure_record.begin_life();
-        let message =
-            Message { content: letter.content.without_expiry(), failure_record: Some(Arc::new(failure_record)), state };
+        let message = Message {
+            content: letter.content.without_expiry(),
+            failure_record: Some(Arc::new(failure_record)),
+            state,
+        };
         if letter.holds_key {
             self.keys.held -= 1;
             self.put_first(number, message);

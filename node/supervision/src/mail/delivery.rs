@@ -25,16 +25,29 @@ impl Mail<'_> {
             if self.is_legacy() {
                 self.judge(at);
             }
-            let Some(mailbox) = self.cluster.mailbox(at) else { return false };
+            let Some(mailbox) = self.cluster.mailbox(at) else {
+                return false;
+            };
             if mailbox.paused || mailbox.closed.is_some() || !mailbox.sweeps.is_empty() {
                 return false;
             }
-            let choose = if self.is_legacy() { legacy::choice::choose } else { choose };
-            let Some(choice) = choose(mailbox, &self.tried_elsewhere(at), self.now()) else { return false };
+            let choose = if self.is_legacy() {
+                legacy::choice::choose
+            } else {
+                choose
+            };
+            let Some(choice) = choose(mailbox, &self.tried_elsewhere(at), self.now()) else {
+                return false;
+            };
             if self.is_step_over() {
                 return true;
             }
-            let Choice { first, more, worker, company } = choice;
+            let Choice {
+                first,
+                more,
+                worker,
+                company,
+            } = choice;
             let has_key = |number: &u64| mailbox.messages[*number].content.key().is_some();
             let has_keys = mailbox.keys.line_count() > 0 && more.iter().chain([&first]).any(has_key);
             if has_keys && too_old_node(self.cluster, &mailbox.workers[&worker]).is_some() {
@@ -70,7 +83,11 @@ impl Mail<'_> {
         }
         mailbox.counters.delivered += 1;
         let message = mailbox.messages.get(number)?;
-        if message.failure_record.as_ref().is_some_and(|failure_record| failure_record.delivered) {
+        if message
+            .failure_record
+            .as_ref()
+            .is_some_and(|failure_record| failure_record.delivered)
+        {
             mailbox.counters.redelivered += 1;
             return Some(());
         }
@@ -78,8 +95,10 @@ impl Mail<'_> {
             mailbox.counters.waited += now.saturating_sub(message.content.at);
         }
         if is_legacy
-            && let Some(failure_record) =
-                mailbox.messages.get_mut(number).and_then(|message| message.failure_record.as_mut())
+            && let Some(failure_record) = mailbox
+                .messages
+                .get_mut(number)
+                .and_then(|message| message.failure_record.as_mut())
         {
             Arc::make_mut(failure_record).delivered = true;
         }
@@ -89,13 +108,29 @@ impl Mail<'_> {
     /// Records a delivery in the node's session, in the message and in the worker.
     pub(super) fn hand_over(&mut self, at: &Path, number: u64, worker: &Path, is_probe: bool) -> Option<()> {
         let (began, now) = (self.wall, self.now());
-        let run = self.cluster.mailbox(at).and_then(|mailbox| mailbox.workers.get(worker)?.run.clone());
-        let WorkerRun { incarnation, node, session, .. } = run?;
+        let run = self
+            .cluster
+            .mailbox(at)
+            .and_then(|mailbox| mailbox.workers.get(worker)?.run.clone());
+        let WorkerRun {
+            incarnation,
+            node,
+            session,
+            ..
+        } = run?;
         let session = self.cluster.session_mut(&node, session)?;
         session.last_delivery += 1;
         let delivery = session.last_delivery;
         let (mailbox, message) = (at.clone(), number);
-        let held = Delivery { mailbox, message, worker: worker.clone(), incarnation, began, at: now, is_probe };
+        let held = Delivery {
+            mailbox,
+            message,
+            worker: worker.clone(),
+            incarnation,
+            began,
+            at: now,
+            is_probe,
+        };
         session.deliveries.insert(delivery, held);
         let commit_time = self.cluster.head.commit_time;
         let mailbox = self.mailbox(at);
@@ -121,24 +156,42 @@ pub(super) fn too_old_node<'w>(cluster: &Cluster, worker: &'w Worker) -> Option<
 /// The messages that the workers of a node's session hold, in the order of delivery, beginning after the delivery
 /// number `after`. Their total size is at most `bytes`, but the first one is always included.
 pub fn deliveries(cluster: &Cluster, node: &NodeName, session: SessionId, after: u64, bytes: u64) -> Vec<Hand> {
-    let Some(session) = cluster.session(node, session) else { return Vec::new() };
+    let Some(session) = cluster.session(node, session) else {
+        return Vec::new();
+    };
     let (mut found, mut weight) = (Vec::new(), 0);
     for (number, held) in session.deliveries.range(after + 1..) {
-        let Delivery { mailbox, message, worker, incarnation, is_probe, .. } = held;
-        let Some(mailbox) = cluster.mailbox(mailbox) else { continue };
-        let Some(known) = mailbox.messages.get(*message) else { continue };
+        let Delivery {
+            mailbox,
+            message,
+            worker,
+            incarnation,
+            is_probe,
+            ..
+        } = held;
+        let Some(mailbox) = cluster.mailbox(mailbox) else {
+            continue;
+        };
+        let Some(known) = mailbox.messages.get(*message) else {
+            continue;
+        };
         let mut marks = Marks::default();
         marks.key = known.content.key().map(ToString::to_string);
         marks.state = mailbox.state_of(known.content.key());
         // Count the key and its state towards the size of the batch. The state may grow by a third as base64, and 64
         // bytes cover the header names and length prefixes.
-        weight +=
-            marks.key.as_ref().map_or(0, |_| 64 + marks.state.as_ref().map_or(0, |state| state.len() as u64 * 4 / 3));
+        weight += marks.key.as_ref().map_or(0, |_| {
+            64 + marks.state.as_ref().map_or(0, |state| state.len() as u64 * 4 / 3)
+        });
         // Estimate the size of the message on the wire, including the worker's path and the length prefixes of each
         // header.
         let label = known.content.label();
         weight += known.content.weight() + worker.as_str().len() as u64 + 18 * label.headers.len() as u64;
-        weight += if known.failure_record.is_some() { REDELIVERED.len() as u64 + 22 } else { 0 };
+        weight += if known.failure_record.is_some() {
+            REDELIVERED.len() as u64 + 22
+        } else {
+            0
+        };
         if weight > bytes && !found.is_empty() {
             break;
         }

@@ -19,15 +19,28 @@ impl Mail<'_> {
     /// refused, none of it happens, and the message becomes a dead letter.
     pub(super) fn done_with(&mut self, held: &Delivery, node: &NodeName, mut effects: Effects) {
         let at = &held.mailbox;
-        let key = self.mailbox(at).messages.get(held.message).and_then(|message| message.content.key().cloned());
+        let key = self
+            .mailbox(at)
+            .messages
+            .get(held.message)
+            .and_then(|message| message.content.key().cloned());
         let follow_ups = match self.check(held, key.is_some(), &mut effects) {
             Ok(follow_ups) => follow_ups,
             Err(why) => {
-                return self.reject(held, node, &why, format!("the result of {} was refused: {why}", held.worker));
+                return self.reject(
+                    held,
+                    node,
+                    &why,
+                    format!("the result of {} was refused: {why}", held.worker),
+                );
             }
         };
         let stores_state = matches!(effects.state, StateChange::Replace(_));
-        let targets: BTreeSet<_> = follow_ups.iter().map(|(to, ..)| to).chain(stores_state.then_some(at)).collect();
+        let targets: BTreeSet<_> = follow_ups
+            .iter()
+            .map(|(to, ..)| to)
+            .chain(stores_state.then_some(at))
+            .collect();
         // Note the sizes of the mailboxes that this result writes to. They are compared afterwards, because a result
         // that makes a full mailbox grow can pause further deliveries. The stored reply expires by itself and must not
         // count as growth, so add its size in advance.
@@ -63,7 +76,10 @@ impl Mail<'_> {
         if !has_key && effects.state != StateChange::Keep {
             return Err("it changes the state, but the message has no key; send the message with a key".into());
         }
-        let own_id = self.cluster.mail[&held.mailbox].messages.get(held.message).and_then(|own| own.content.id());
+        let own_id = self.cluster.mail[&held.mailbox]
+            .messages
+            .get(held.message)
+            .and_then(|own| own.content.id());
         let mut ids = BTreeMap::<Path, NewIds>::new();
         let check = |(place, follow_up): (u64, FollowUp)| {
             let FollowUp { to, message, delay, .. } = follow_up;
@@ -78,7 +94,10 @@ impl Mail<'_> {
             }
             let message = Accepted::check(message, false).map_err(refused)?;
             if checks_id {
-                ids.entry(to.clone()).or_default().add(&self.cluster.mail[&to], &message).map_err(refused)?;
+                ids.entry(to.clone())
+                    .or_default()
+                    .add(&self.cluster.mail[&to], &message)
+                    .map_err(refused)?;
             }
             Ok((to, message, due))
         };
@@ -94,6 +113,8 @@ fn check_target(cluster: &Cluster, worker: &Path, to: &Path) -> Result<(), Strin
     }
     match cluster.mailbox(to) {
         Some(mailbox) if mailbox.closed.is_none() => Ok(()),
-        _ => Err(format!("there is no mailbox {to}; apply a spec that has it, then redrive this message")),
+        _ => Err(format!(
+            "there is no mailbox {to}; apply a spec that has it, then redrive this message"
+        )),
     }
 }

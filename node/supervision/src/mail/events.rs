@@ -48,10 +48,20 @@ impl Mail<'_> {
             return;
         }
         let throttle = &mut mailbox.throttle;
-        throttle.events = if now >= throttle.next + RESET_AFTER { 1 } else { throttle.events.saturating_add(1) };
-        let seconds = throttle.events.checked_sub(SINGLE_EVENTS).map_or(0, |doublings| 2u64.saturating_pow(doublings));
+        throttle.events = if now >= throttle.next + RESET_AFTER {
+            1
+        } else {
+            throttle.events.saturating_add(1)
+        };
+        let seconds = throttle
+            .events
+            .checked_sub(SINGLE_EVENTS)
+            .map_or(0, |doublings| 2u64.saturating_pow(doublings));
         throttle.next = now + Duration::from_secs(seconds).min(LONGEST_INTERVAL);
-        let text = match (std::mem::take(&mut throttle.unreported), std::mem::take(&mut throttle.last)) {
+        let text = match (
+            std::mem::take(&mut throttle.unreported),
+            std::mem::take(&mut throttle.last),
+        ) {
             (1, last) => last,
             (count, last) => format!("{count} more messages of {at} are dead letters; the last one: {last}"),
         };

@@ -13,12 +13,19 @@ impl Mail<'_> {
         loop {
             let mailbox = self.cluster.mailbox(at).filter(|mailbox| mailbox.sweeps.is_empty());
             let first = mailbox.and_then(|mailbox| mailbox.queues.expiring.get_min().copied());
-            let Some((_, number)) = first.filter(|(time, _)| *time <= self.now()) else { return false };
+            let Some((_, number)) = first.filter(|(time, _)| *time <= self.now()) else {
+                return false;
+            };
             if self.is_step_over() {
                 return true;
             }
             *self.work += CHILD;
-            self.die(at, number, DeathKind::Expired, "it expired while it waited for a worker".into());
+            self.die(
+                at,
+                number,
+                DeathKind::Expired,
+                "it expired while it waited for a worker".into(),
+            );
         }
     }
 }

@@ -25,7 +25,11 @@ impl Mail<'_> {
     /// The first of `count` consecutive numbers that no message in the cluster has ever had.
     pub(super) fn next_number(&self, mailbox: &Mailbox, count: u64) -> u64 {
         let (own, reserved) = (mailbox.named.next_multiple_of(BLOCK), self.cluster.head.message_numbers);
-        1 + if mailbox.named + count > own && own < reserved { reserved } else { mailbox.named }
+        1 + if mailbox.named + count > own && own < reserved {
+            reserved
+        } else {
+            mailbox.named
+        }
     }
 
     pub(super) fn use_numbers(&mut self, at: &Path, last: u64) {
@@ -45,9 +49,17 @@ impl Mail<'_> {
             return;
         }
         let is_all_known = cluster.events.first_number() == Some(1)
-            && cluster.events.values().all(|event| event.kind != EventKind::MailboxClosed);
+            && cluster
+                .events
+                .values()
+                .all(|event| event.kind != EventKind::MailboxClosed);
         let least = if is_all_known { 0 } else { NEVER_REACHED };
-        let used = cluster.mail.values().map(|mailbox| mailbox.named).fold(least, u64::max).next_multiple_of(BLOCK);
+        let used = cluster
+            .mail
+            .values()
+            .map(|mailbox| mailbox.named)
+            .fold(least, u64::max)
+            .next_multiple_of(BLOCK);
         cluster.head.message_numbers = used;
         for path in cluster.mail.clone().keys() {
             self.mailbox(path).named = used;
@@ -67,14 +79,19 @@ impl Mailbox {
     /// The number of the message with this id. `7` also stands for `#7` unless a sender has used it as an id.
     pub fn find(&self, id: &str) -> Option<u64> {
         let is_named = |number: u64| self.content_of(number).is_some_and(|one| one.id().is_some());
-        self.number_of(id).or_else(|| self.number_of(&format!("#{id}")).filter(|number| !is_named(*number)))
+        self.number_of(id)
+            .or_else(|| self.number_of(&format!("#{id}")).filter(|number| !is_named(*number)))
     }
 
     /// The content of a message that is scheduled, waits, is in flight or is dead.
     fn content_of(&self, number: u64) -> Option<&Content> {
         let dead = || self.dead.get(&number).map(|letter| &letter.content);
         let scheduled = || self.scheduled.messages.get(&number).map(|(_, content)| content);
-        self.messages.get(number).map(|message| &message.content).or_else(dead).or_else(scheduled)
+        self.messages
+            .get(number)
+            .map(|message| &message.content)
+            .or_else(dead)
+            .or_else(scheduled)
     }
 
     /// Whether the mailbox knows this id from a message with another key.
@@ -101,15 +118,22 @@ impl Mailbox {
     /// [`IDS_KEPT`] ids always stay.
     pub fn keep_ids_within(&mut self, bytes: u64, now: Duration) {
         while self.id_bytes > bytes && self.ended_ids.len() > IDS_KEPT {
-            let is_early = self.ended_ids.get_min().is_some_and(|((at, _), _)| now.saturating_sub(*at) < IDS_KNOWN_FOR);
+            let is_early = self
+                .ended_ids
+                .get_min()
+                .is_some_and(|((at, _), _)| now.saturating_sub(*at) < IDS_KNOWN_FOR);
             self.counters.ids_forgotten += u64::from(is_early);
             self.forget_oldest_id();
         }
     }
 
     pub(super) fn forget_oldest_id(&mut self) {
-        let Some(oldest) = self.ended_ids.get_min().map(|(key, _)| *key) else { return };
-        let Some(id) = self.ended_ids.remove(&oldest) else { return };
+        let Some(oldest) = self.ended_ids.get_min().map(|(key, _)| *key) else {
+            return;
+        };
+        let Some(id) = self.ended_ids.remove(&oldest) else {
+            return;
+        };
         self.id_bytes -= id_weight(&id);
         self.ended_keys.remove(&oldest.1);
         if self.ids.get(&id) == Some(&oldest.1) {
@@ -122,7 +146,10 @@ impl Mailbox {
 /// the message is, for example with a worker or among the dead letters.
 pub(super) fn not_found(at: &Path, mailbox: &Mailbox, id: &str, consequence: &str) -> Rejection {
     let shown = &id[..id.floor_char_boundary(pando_protocol::mail::MAX_MESSAGE_ID)];
-    let why = match mailbox.find(id).map(|number| (number, mailbox.messages.get(number).map(|one| one.state))) {
+    let why = match mailbox
+        .find(id)
+        .map(|number| (number, mailbox.messages.get(number).map(|one| one.state)))
+    {
         None => format!(
             "{UNKNOWN_MESSAGE} {shown:?}: see `pando mailbox ls {at} --messages` and `pando dead-letters ls {at}`"
         ),
@@ -148,5 +175,7 @@ pub fn id_weight(id: &str) -> u64 {
 /// a message without one. The algorithm must never change, because snapshots contain its results.
 pub(super) fn key_hash(key: Option<&Arc<str>>) -> u64 {
     let bytes = key.into_iter().flat_map(|key| key.bytes());
-    bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3))
+    bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
+    })
 }

@@ -28,7 +28,9 @@ impl Mailbox {
     /// next one can now be delivered.
     pub(super) fn leave_key(&mut self, message: &Message) {
         let Some(key) = message.content.key() else { return };
-        let State::Behind(place) = message.state else { return self.release_key(key) };
+        let State::Behind(place) = message.state else {
+            return self.release_key(key);
+        };
         self.keys.remove_behind(key, place);
     }
 
@@ -48,7 +50,9 @@ impl Mailbox {
 
     /// The bytes by which the mailbox grows if these keys get these states.
     pub fn growth_by(&self, states: &[(String, Payload)]) -> u64 {
-        let old = states.iter().filter_map(|(key, _)| Some(state_weight(key, self.keys.state(key.as_str())?)));
+        let old = states
+            .iter()
+            .filter_map(|(key, _)| Some(state_weight(key, self.keys.state(key.as_str())?)));
         let new = states.iter().map(|(key, state)| state_weight(key, state));
         new.sum::<u64>().saturating_sub(old.sum())
     }
@@ -70,7 +74,8 @@ impl Mailbox {
     /// Any key that has a message in flight.
     fn running_key(&self) -> Option<&Arc<str>> {
         let runs = self.workers.values().filter_map(|worker| worker.run.as_ref());
-        runs.flat_map(|run| run.held.values()).find_map(|number| self.messages.get(*number)?.content.key())
+        runs.flat_map(|run| run.held.values())
+            .find_map(|number| self.messages.get(*number)?.content.key())
     }
 }
 
@@ -80,7 +85,10 @@ impl Mail<'_> {
         let mailbox = open_mailbox(self.cluster, of)?;
         if states.len() > MOVED_AT_ONCE {
             let what = format!("{} keys in one request", states.len());
-            return Err(Rejection::TooMany { what, limit: MOVED_AT_ONCE as u64 });
+            return Err(Rejection::TooMany {
+                what,
+                limit: MOVED_AT_ONCE as u64,
+            });
         }
         if mailbox.sweeps.contains_key(&Chore::DeleteStates) {
             let why = "is still deleting the state of its keys, so nothing was set: try again in a moment".into();
@@ -92,7 +100,10 @@ impl Mail<'_> {
                 |why: String| Rejection::BadRequest(format!("state {place} is refused, so nothing was set: {why}"));
             check_key(key).map_err(refusal)?;
             if state.len() > MAX_STATE {
-                return Err(refusal(format!("it has {} bytes, and at most {MAX_STATE} are allowed", state.len())));
+                return Err(refusal(format!(
+                    "it has {} bytes, and at most {MAX_STATE} are allowed",
+                    state.len()
+                )));
             }
             if !keys.insert(key) {
                 return Err(refusal("its key occurs twice".into()));
@@ -130,7 +141,10 @@ impl Mail<'_> {
         };
         if keys.len() > MOVED_AT_ONCE {
             let what = format!("{} keys in one request", keys.len());
-            return Err(Rejection::TooMany { what, limit: MOVED_AT_ONCE as u64 });
+            return Err(Rejection::TooMany {
+                what,
+                limit: MOVED_AT_ONCE as u64,
+            });
         }
         let stored = |key: &String| match mailbox.keys.state(key) {
             _ if mailbox.is_running(key) => Err(still_runs(from, key, "deleted")),
@@ -139,14 +153,23 @@ impl Mail<'_> {
                 let key = &key[..key.floor_char_boundary(MAX_KEY)];
                 let why =
                     format!("has no state for the key {key:?}, so nothing was deleted: see `pando state ls {from}`");
-                Err(Rejection::WrongState { path: from.clone(), why })
+                Err(Rejection::WrongState {
+                    path: from.clone(),
+                    why,
+                })
             }
         };
         let keys: BTreeSet<_> = keys.iter().map(stored).collect::<Result<_, _>>()?;
         keys.iter().for_each(|key| self.mailbox(from).set_state(key, None));
         let count = keys.len() as u64;
         if let Some(first) = keys.first() {
-            self.report(from, EventFacts::StatesDeleted { count, first: Some(first.to_string()) });
+            self.report(
+                from,
+                EventFacts::StatesDeleted {
+                    count,
+                    first: Some(first.to_string()),
+                },
+            );
         }
         self.mail_changed(from);
         Ok(count)

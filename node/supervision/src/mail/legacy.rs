@@ -48,12 +48,21 @@ impl Mail<'_> {
     pub fn close_legacy_cases(&mut self) {
         let has_cases = |mailbox: &Mailbox| {
             !mailbox.accusations.is_empty()
-                || mailbox.workers.values().any(|worker| !worker.streak.is_empty() || worker.failures.is_some())
+                || mailbox
+                    .workers
+                    .values()
+                    .any(|worker| !worker.streak.is_empty() || worker.failures.is_some())
         };
         let mail = self.cluster.mail.iter().filter(|(_, mailbox)| has_cases(mailbox));
-        for (at, before) in mail.map(|(at, mailbox)| (at.clone(), Arc::clone(mailbox))).collect::<Vec<_>>() {
+        for (at, before) in mail
+            .map(|(at, mailbox)| (at.clone(), Arc::clone(mailbox)))
+            .collect::<Vec<_>>()
+        {
             self.mail_changed(&at);
-            before.workers.keys().for_each(|worker| self.legacy_worker_replaced(worker));
+            before
+                .workers
+                .keys()
+                .for_each(|worker| self.legacy_worker_replaced(worker));
             for case in before.accusations.values() {
                 for number in &case.open {
                     self.absolve(&at, *number, Finding::Unknown);

@@ -43,9 +43,16 @@ impl Mail<'_> {
         if let Some(spec) = spec {
             mailboxes(root, spec, &mut wanted);
         }
-        let holds =
-            |path: &Path| self.cluster.mailbox(path).filter(|mailbox| mailbox.closed.is_none() && !mailbox.is_empty());
-        for path in self.mailboxes_below(root).iter().filter(|path| !wanted.contains_key(path)) {
+        let holds = |path: &Path| {
+            self.cluster
+                .mailbox(path)
+                .filter(|mailbox| mailbox.closed.is_none() && !mailbox.is_empty())
+        };
+        for path in self
+            .mailboxes_below(root)
+            .iter()
+            .filter(|path| !wanted.contains_key(path))
+        {
             if let Some(mailbox) = holds(path) {
                 let mut messages = quantity(self.cluster, mailbox.messages.len(), "message[|s]");
                 if let count @ 1.. = mailbox.scheduled.count() {
@@ -59,18 +66,26 @@ impl Mail<'_> {
                     "would lose its mailbox, which holds {messages} and {dead}: nothing was changed. Say \
                      --dead-letter to keep them all as dead letters, or --purge to forget them"
                 );
-                return Err(Rejection::WrongState { path: path.clone(), why });
+                return Err(Rejection::WrongState {
+                    path: path.clone(),
+                    why,
+                });
             }
         }
         Ok(())
     }
 
     fn mailboxes_below(&self, root: &Path) -> BTreeSet<Path> {
-        entries_within(&self.cluster.mail, root).map(|(path, _)| path.clone()).collect()
+        entries_within(&self.cluster.mail, root)
+            .map(|(path, _)| path.clone())
+            .collect()
     }
 
     fn open(&mut self, path: &Path, spec: &MailboxSpec) {
-        let known = self.cluster.mailbox(path).map(|mailbox| (mailbox.spec.clone(), mailbox.closed));
+        let known = self
+            .cluster
+            .mailbox(path)
+            .map(|mailbox| (mailbox.spec.clone(), mailbox.closed));
         if known == Some((spec.clone(), None)) {
             return;
         }
@@ -118,14 +133,23 @@ impl Mail<'_> {
                 mailbox.sweep_scheduled(Chore::SetAsideScheduled);
             }
         }
-        self.event(EventKind::MailboxClosed, path, format!("the mailbox {path} was taken out of its tree"));
+        self.event(
+            EventKind::MailboxClosed,
+            path,
+            format!("the mailbox {path} was taken out of its tree"),
+        );
         self.sweep(path);
         self.mail_changed(path);
     }
 
     /// Pauses a mailbox, so that it delivers nothing until it is resumed.
     pub fn pause(&mut self, path: &Path) -> Result<Vec<Difference>, Rejection> {
-        self.set_paused(path, true, EventKind::MailboxPaused, "was paused by an operator: nothing is handed out")
+        self.set_paused(
+            path,
+            true,
+            EventKind::MailboxPaused,
+            "was paused by an operator: nothing is handed out",
+        )
     }
 
     /// Resumes the deliveries of a paused mailbox.

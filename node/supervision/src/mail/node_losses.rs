@@ -41,20 +41,36 @@ impl Mail<'_> {
         if self.is_legacy() {
             return self.legacy_mail_lost(node, session, how);
         }
-        let Some(session) = self.cluster.session_mut(node, session) else { return };
+        let Some(session) = self.cluster.session_mut(node, session) else {
+            return;
+        };
         let (deliveries, mut positions) = (std::mem::take(&mut session.deliveries), BTreeMap::new());
         for (delivery, held) in &deliveries {
-            let Delivery { mailbox: at, message: number, worker, .. } = held;
+            let Delivery {
+                mailbox: at,
+                message: number,
+                worker,
+                ..
+            } = held;
             self.mail_changed(at);
             let was_on_trial = self.end_trial(at, *number);
-            self.mailbox(at).worker(worker, |worker| worker.run.as_mut().map(|run| run.held.remove(delivery)));
+            self.mailbox(at).worker(worker, |worker| {
+                worker.run.as_mut().map(|run| run.held.remove(delivery))
+            });
             if held.is_probe {
                 self.put_back(at, *number, false);
                 continue;
             }
             let why = format!("node {node} was lost: {how}");
-            self.note_attempt(at, *number, self.attempt(held, node, AttemptEnd::NodeLost, &why, Payer::NodeLoss));
-            let position = *positions.entry(worker).and_modify(|position| *position += 1).or_insert(0);
+            self.note_attempt(
+                at,
+                *number,
+                self.attempt(held, node, AttemptEnd::NodeLost, &why, Payer::NodeLoss),
+            );
+            let position = *positions
+                .entry(worker)
+                .and_modify(|position| *position += 1)
+                .or_insert(0);
             let (until, mailbox) = (self.now() + OUTAGE_SPREAD, self.mailbox(at));
             let counts = position < mailbox.spec.prefetch.saturating_add(UNREPORTED);
             let losses = mailbox.failure_record(*number, |failure_record| {
@@ -69,7 +85,11 @@ impl Mail<'_> {
                     let verdict_after = self.cluster.head.loss_watch.verdict_after();
                     let is_joint = previous_loss.is_some_and(|loss| held.at <= loss && now < loss + verdict_after);
                     if !is_joint {
-                        self.cluster.head.await_verdict(node).messages.push((at.clone(), *number));
+                        self.cluster
+                            .head
+                            .await_verdict(node)
+                            .messages
+                            .push((at.clone(), *number));
                     }
                     let pause = pause_before_next_trial(&self.cluster.head.loss_watch, at, *number, losses, most);
                     self.put_back_until(at, *number, Some(now + pause));
@@ -103,7 +123,11 @@ impl Mail<'_> {
 
     /// Lets the mailboxes that wait to test a message try to deliver again.
     pub fn resume_trials(&mut self) {
-        let waits = |path: &&Path| self.cluster.mailbox(path).is_some_and(|mailbox| !mailbox.queues.risky.is_empty());
+        let waits = |path: &&Path| {
+            self.cluster
+                .mailbox(path)
+                .is_some_and(|mailbox| !mailbox.queues.risky.is_empty())
+        };
         let waiting: Vec<Path> = self.cluster.index.trials.iter().filter(waits).cloned().collect();
         waiting.iter().for_each(|path| self.mail_changed(path));
     }
@@ -113,8 +137,10 @@ impl Mail<'_> {
     /// for a node that was dead already. Nodes older than version 7 of the state machine cannot answer, and get no
     /// probe.
     pub(super) fn needs_probe(&self, at: &Path, number: u64, worker: &Path) -> bool {
-        let failure_record =
-            self.cluster.mailbox(at).and_then(|mailbox| mailbox.messages.get(number)?.failure_record.as_ref());
+        let failure_record = self
+            .cluster
+            .mailbox(at)
+            .and_then(|mailbox| mailbox.messages.get(number)?.failure_record.as_ref());
         let node = || self.cluster.nodes.get(&self.cluster.run(worker)?.node);
         failure_record.is_some_and(|failure_record| failure_record.node_losses > 0)
             && !self.is_legacy()
@@ -124,7 +150,12 @@ impl Mail<'_> {
     /// Delivers a message after the worker's node has proved that it is alive, by returning the empty delivery `probe`.
     /// Returns `false` if the message can no longer be delivered.
     pub(super) fn deliver_after_probe(&mut self, probe: &Delivery, delivery: u64) -> bool {
-        let Delivery { mailbox: at, message: number, worker, .. } = probe;
+        let Delivery {
+            mailbox: at,
+            message: number,
+            worker,
+            ..
+        } = probe;
         let mailbox = self.mailbox(at);
         let is_open = !mailbox.paused && mailbox.closed.is_none() && mailbox.sweeps.is_empty();
         let message = &mailbox.messages[*number];
@@ -132,7 +163,9 @@ impl Mail<'_> {
         if !is_open || is_spent || !mailbox.workers[worker].is_ready() {
             return false;
         }
-        mailbox.worker(worker, |worker| worker.run.as_mut().map(|run| run.held.remove(&delivery)));
+        mailbox.worker(worker, |worker| {
+            worker.run.as_mut().map(|run| run.held.remove(&delivery))
+        });
         self.hand_over(at, *number, worker, false).is_some()
     }
 
@@ -140,7 +173,10 @@ impl Mail<'_> {
     /// If so, that node is free for another test, and the mailboxes that wait to test a message of their own try to
     /// deliver again.
     pub(super) fn end_trial(&mut self, at: &Path, number: u64) -> bool {
-        let was_tried = self.cluster.mailbox(at).is_some_and(|mailbox| mailbox.risky.contains_key(&number));
+        let was_tried = self
+            .cluster
+            .mailbox(at)
+            .is_some_and(|mailbox| mailbox.risky.contains_key(&number));
         if was_tried {
             self.resume_trials();
         }
@@ -152,7 +188,11 @@ impl Mail<'_> {
     ///
     /// While a verdict is pending, these are all nodes. Another trial could take its node down, and void the verdict.
     pub(super) fn tried_elsewhere(&self, at: &Path) -> BTreeSet<NodeName> {
-        if self.cluster.mailbox(at).is_none_or(|mailbox| mailbox.queues.risky.is_empty()) {
+        if self
+            .cluster
+            .mailbox(at)
+            .is_none_or(|mailbox| mailbox.queues.risky.is_empty())
+        {
             return BTreeSet::new();
         }
         if self.cluster.head.loss_watch.verdict.is_some() {

@@ -36,7 +36,10 @@ impl Size {
     /// Adds `bytes` to a size that was measured before a change, so that a later comparison does not count them as
     /// growth.
     pub fn plus(self, bytes: u64) -> Self {
-        Self { bytes: self.bytes + bytes, ..self }
+        Self {
+            bytes: self.bytes + bytes,
+            ..self
+        }
     }
 }
 
@@ -113,7 +116,10 @@ fn waits_for(cluster: &Cluster, first: &Path, last: &Path) -> bool {
         if path == last {
             return true;
         }
-        let targets = cluster.mailbox(path).into_iter().flat_map(|mailbox| &mailbox.overfull_targets);
+        let targets = cluster
+            .mailbox(path)
+            .into_iter()
+            .flat_map(|mailbox| &mailbox.overfull_targets);
         open.extend(targets.filter(|target| seen.insert(target)));
     }
     false

@@ -24,8 +24,11 @@ impl Mail<'_> {
         }
         let count = chosen.len() as u64;
         if count > 0 {
-            let text =
-                quantity(self.cluster, count, &format!("dead letter[|s] of {from} [was|were] purged by an operator"));
+            let text = quantity(
+                self.cluster,
+                count,
+                &format!("dead letter[|s] of {from} [was|were] purged by an operator"),
+            );
             self.event(EventKind::MailPurged, from, text);
         }
         self.mail_changed(from);
@@ -44,20 +47,37 @@ impl Mail<'_> {
     /// Deletes the messages with these ids. If one of them is not waiting, nothing is deleted.
     pub fn purge_messages(&mut self, from: &Path, ids: &[String]) -> Result<u64, Rejection> {
         let mailbox = any_mailbox(self.cluster, from)?;
-        let waits =
-            |number: &u64| mailbox.messages.get(*number).is_some_and(|one| !matches!(one.state, State::Held(_)));
-        let numbers =
-            numbers_of(from, mailbox, ids, waits, "only waiting messages can be purged, so nothing was changed")?;
+        let waits = |number: &u64| {
+            mailbox
+                .messages
+                .get(*number)
+                .is_some_and(|one| !matches!(one.state, State::Held(_)))
+        };
+        let numbers = numbers_of(
+            from,
+            mailbox,
+            ids,
+            waits,
+            "only waiting messages can be purged, so nothing was changed",
+        )?;
         Ok(self.purge_numbers(from, &numbers))
     }
 
     /// Deletes waiting messages, and returns their number.
     pub(super) fn purge_numbers(&mut self, from: &Path, numbers: &BTreeSet<u64>) -> u64 {
         let mailbox = &self.cluster.mail[from];
-        let names = first_few(numbers.iter().map(|number| mailbox.messages[*number].content.shown_id(*number)));
+        let names = first_few(
+            numbers
+                .iter()
+                .map(|number| mailbox.messages[*number].content.shown_id(*number)),
+        );
         numbers.iter().for_each(|number| self.purge(from, *number));
         if !numbers.is_empty() {
-            self.event(EventKind::MailPurged, from, format!("an operator purged waiting messages of {from}: {names}"));
+            self.event(
+                EventKind::MailPurged,
+                from,
+                format!("an operator purged waiting messages of {from}: {names}"),
+            );
         }
         self.mail_changed(from);
         numbers.len() as u64
@@ -65,7 +85,9 @@ impl Mail<'_> {
 
     pub(super) fn purge_letter(&mut self, at: &Path, number: u64) {
         let (now, is_id_free, mailbox) = (self.now(), self.has_rules_4(), self.mailbox(at));
-        let Some(letter) = mailbox.dead.remove(&number) else { return };
+        let Some(letter) = mailbox.dead.remove(&number) else {
+            return;
+        };
         mailbox.bytes -= letter.weight();
         mailbox.counters.purged += 1;
         if let Some(key) = letter.content.key().filter(|_| letter.holds_key) {
@@ -99,6 +121,11 @@ pub(super) fn numbers_of(
         });
     }
     ids.iter()
-        .map(|id| mailbox.find(id).filter(&is_eligible).ok_or_else(|| not_found(at, mailbox, id, otherwise)))
+        .map(|id| {
+            mailbox
+                .find(id)
+                .filter(&is_eligible)
+                .ok_or_else(|| not_found(at, mailbox, id, otherwise))
+        })
         .collect()
 }

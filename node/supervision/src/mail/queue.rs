@@ -7,7 +7,11 @@ use super::{Content, FailureRecord, Mailbox, Message, Queues, State, Suspicion};
 
 impl Queues {
     fn insert(&mut self, number: u64, message: &Message) {
-        if let Some(time) = message.content.expiry().filter(|_| !matches!(message.state, State::Held(_))) {
+        if let Some(time) = message
+            .content
+            .expiry()
+            .filter(|_| !matches!(message.state, State::Held(_)))
+        {
             self.expiring.insert((time, number));
         }
         match message.state {
@@ -48,7 +52,14 @@ impl Queues {
 impl Mailbox {
     /// Adds a new message to the mailbox, and counts it as enqueued.
     pub(super) fn enqueue(&mut self, number: u64, content: Content) {
-        self.put(number, Message { content, failure_record: None, state: State::Fresh });
+        self.put(
+            number,
+            Message {
+                content,
+                failure_record: None,
+                state: State::Fresh,
+            },
+        );
         self.counters.enqueued += 1;
     }
 
@@ -92,7 +103,9 @@ impl Mailbox {
 
     /// Sets the state of a message, and moves it to the queue for that state.
     pub(super) fn move_to(&mut self, number: u64, state: State) {
-        let Some(message) = self.messages.get_mut(number) else { return };
+        let Some(message) = self.messages.get_mut(number) else {
+            return;
+        };
         self.queues.remove(number, message);
         message.state = state;
         self.queues.insert(number, message);
@@ -118,7 +131,9 @@ impl Message {
     /// The queue in which this message must wait. `delay` is the time at which its retry delay ends. If it is blamed
     /// for at least `trial_at` node losses, it joins the messages that must run alone on a node.
     pub(super) fn place(&self, delay: Option<Duration>, trial_at: u32) -> State {
-        let Some(failure_record) = &self.failure_record else { return State::Fresh };
+        let Some(failure_record) = &self.failure_record else {
+            return State::Fresh;
+        };
         match failure_record.suspicion {
             _ if failure_record.undecided > 0 => State::Undecided,
             _ if let Some(until) = delay => State::Delayed(until),

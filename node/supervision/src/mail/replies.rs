@@ -44,12 +44,16 @@ impl Mailbox {
     /// Follow-up messages and the state of keys can keep a mailbox above `max_bytes` for long. Without this exception,
     /// each new reply would then evict the previous one before its sender could fetch it.
     fn spares_replies(&self, now: Duration) -> bool {
-        self.replies.get_min().is_some_and(|((at, _), _)| now < *at + TIME_TO_FETCH)
+        self.replies
+            .get_min()
+            .is_some_and(|((at, _), _)| now < *at + TIME_TO_FETCH)
             && self.replies.values().map(|reply| reply.weight()).sum::<u64>() <= self.spec.max_bytes / 4
     }
 
     pub(super) fn forget_oldest_reply(&mut self) {
-        let Some(oldest) = self.replies.get_min().map(|(key, _)| *key) else { return };
+        let Some(oldest) = self.replies.get_min().map(|(key, _)| *key) else {
+            return;
+        };
         if let Some(reply) = self.replies.remove(&oldest) {
             self.bytes -= reply.weight();
         }

@@ -38,17 +38,28 @@ const PREVIEW_BYTES: usize = 256;
 /// mailbox at or below it.
 pub fn mailboxes(cluster: &Cluster, from: Option<&Path>) -> Result<Vec<MailboxRow>, Rejection> {
     let is_meant = |path: &Path| from.is_none_or(|from| path.is_within(from));
-    let rows: Vec<_> = cluster.mail.iter().filter(|(path, _)| is_meant(path)).map(|(path, _)| path).collect();
+    let rows: Vec<_> = cluster
+        .mail
+        .iter()
+        .filter(|(path, _)| is_meant(path))
+        .map(|(path, _)| path)
+        .collect();
     if let Some(from) = from.filter(|from| rows.is_empty() && cluster.supervisor(from).is_none()) {
         any_mailbox(cluster, from)?;
     }
-    Ok(rows.into_iter().filter_map(|path| Some(row(cluster, path, cluster.mailbox(path)?))).collect())
+    Ok(rows
+        .into_iter()
+        .filter_map(|path| Some(row(cluster, path, cluster.mailbox(path)?)))
+        .collect())
 }
 
 fn row(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> MailboxRow {
     let now = cluster.head.now;
     let millis = |age: std::time::Duration| u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-    let oldest = mailbox.messages.values().find(|message| !matches!(message.state, State::Held(_)));
+    let oldest = mailbox
+        .messages
+        .values()
+        .find(|message| !matches!(message.state, State::Held(_)));
     MailboxRow {
         path: path.clone(),
         enqueued: mailbox.counters.enqueued,
@@ -74,17 +85,28 @@ fn row(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> MailboxRow {
         blocked: blocked(cluster, path, mailbox),
         workers: workers(cluster, path, mailbox),
         scheduled: mailbox.scheduled.count(),
-        schedules: cluster.timetable.of(path).map(|(_, schedule)| schedule_row(path, schedule)).collect(),
+        schedules: cluster
+            .timetable
+            .of(path)
+            .map(|(_, schedule)| schedule_row(path, schedule))
+            .collect(),
     }
 }
 
 fn schedule_row(mailbox: &Path, schedule: &Schedule) -> ScheduleRow {
-    let Schedule { spec, position, last, lacks_room, .. } = schedule;
+    let Schedule {
+        spec,
+        position,
+        last,
+        lacks_room,
+        ..
+    } = schedule;
     let (next, problem) = match &position.next {
         NextTime::Unplanned => (None, None),
-        NextTime::At(next) => {
-            (Some(*next), lacks_room.then(|| format!("the last time was skipped, because {NO_ROOM}")))
-        }
+        NextTime::At(next) => (
+            Some(*next),
+            lacks_room.then(|| format!("the last time was skipped, because {NO_ROOM}")),
+        ),
         NextTime::Failed(why) => (None, Some(why.clone())),
     };
     ScheduleRow {
@@ -103,17 +125,24 @@ fn schedule_row(mailbox: &Path, schedule: &Schedule) -> ScheduleRow {
 fn blocked(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Option<String> {
     let left: u64 = mailbox.sweeps.values().map(|sweep| sweep.upto - sweep.after).sum();
     if mailbox.sweeps.contains_key(&Chore::DeleteStates) {
-        return Some(format!("the state of its keys is being deleted: {} are left", mailbox.keys.state_count()));
+        return Some(format!(
+            "the state of its keys is being deleted: {} are left",
+            mailbox.keys.state_count()
+        ));
     }
     if left > 0 {
         let left = left.min((mailbox.messages.len() + mailbox.dead.len()) as u64 + mailbox.scheduled.count());
-        return Some(format!("what is in it is purged, set aside or looked at again: at most {left} are left"));
+        return Some(format!(
+            "what is in it is purged, set aside or looked at again: at most {left} are left"
+        ));
     }
     if mailbox.waiting() == 0 || mailbox.closed.is_some() {
         return None;
     }
     if mailbox.paused {
-        return Some(format!("an operator paused it: `pando mailbox resume {path}` lets it flow"));
+        return Some(format!(
+            "an operator paused it: `pando mailbox resume {path}` lets it flow"
+        ));
     }
     if !mailbox.overfull_targets.is_empty() {
         let targets = first_few(&mailbox.overfull_targets);
@@ -122,7 +151,10 @@ fn blocked(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Option<String> 
              there, raise the limit, purge messages or delete state"
         ));
     }
-    let mut old_nodes = mailbox.workers.values().filter_map(|worker| too_old_node(cluster, worker));
+    let mut old_nodes = mailbox
+        .workers
+        .values()
+        .filter_map(|worker| too_old_node(cluster, worker));
     if mailbox.keys.line_count() > 0
         && let Some(node) = old_nodes.next()
     {
@@ -135,12 +167,22 @@ fn blocked(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Option<String> 
             "dead letters hold the keys of all waiting messages: redrive or purge them, see `pando dead-letters ls {path}`"
         ));
     }
-    let ready = mailbox.workers.values().filter(|worker| worker.run.as_ref().is_some_and(|run| !run.stopping)).count();
+    let ready = mailbox
+        .workers
+        .values()
+        .filter(|worker| worker.run.as_ref().is_some_and(|run| !run.stopping))
+        .count();
     if ready == 0 {
-        let why = cluster.supervisor(path).map_or("its worker is not ready", |_| "none of its workers is ready");
+        let why = cluster
+            .supervisor(path)
+            .map_or("its worker is not ready", |_| "none of its workers is ready");
         return Some(format!("{why}: `pando explain {path}` says why"));
     }
-    let sick: Vec<_> = mailbox.workers.iter().filter(|(_, worker)| worker.is_sick() && worker.is_ready()).collect();
+    let sick: Vec<_> = mailbox
+        .workers
+        .iter()
+        .filter(|(_, worker)| worker.is_sick() && worker.is_ready())
+        .collect();
     if sick.len() == ready {
         let who = first_few(sick.iter().map(|(path, _)| path));
         let next = match mailbox.next_last_attempt.checked_sub(cluster.head.now) {
@@ -154,17 +196,32 @@ fn blocked(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Option<String> 
     if mailbox.in_flight() > 0 {
         return None;
     }
-    let next = mailbox.queues.delayed.get_min().map(|(until, _)| human(until.saturating_sub(cluster.head.now)));
+    let next = mailbox
+        .queues
+        .delayed
+        .get_min()
+        .map(|(until, _)| human(until.saturating_sub(cluster.head.now)));
     let next = next.filter(|_| mailbox.waiting() == mailbox.queues.delayed.len() as u64 + mailbox.keys.behind)?;
-    Some(format!("all that wait are in a delay; the next is due in {next}, or now with `pando mailbox retry {path}`"))
+    Some(format!(
+        "all that wait are in a delay; the next is due in {next}, or now with `pando mailbox retry {path}`"
+    ))
 }
 
 /// One status entry for each worker of a mailbox, including workers that were removed from the tree but that the
 /// mailbox still lists.
 fn workers(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Vec<WorkerRow> {
-    let below = cluster.walk(path).into_iter().filter(|path| cluster.process(path).is_some());
+    let below = cluster
+        .walk(path)
+        .into_iter()
+        .filter(|path| cluster.process(path).is_some());
     let mut paths: Vec<Path> = below.collect();
-    paths.extend(mailbox.workers.keys().filter(|path| cluster.process(path).is_none()).cloned());
+    paths.extend(
+        mailbox
+            .workers
+            .keys()
+            .filter(|path| cluster.process(path).is_none())
+            .cloned(),
+    );
     let nobody = Worker::default();
     let rows = paths.into_iter().map(|path| {
         let worker = mailbox.workers.get(&path).map_or(&nobody, AsRef::as_ref);
@@ -206,8 +263,15 @@ pub fn dead_letters(
 ) -> Result<(Vec<DeadLetterRow>, u64), Rejection> {
     let Page { after, limit, whole } = page;
     let mailbox = any_mailbox(cluster, of)?;
-    let exact = |id: &String| mailbox.find(id).map_or_else(|| id.clone(), |number| format!("#{number}"));
-    let letters = &Letters { ids: letters.ids.iter().map(exact).collect(), ..letters.clone() };
+    let exact = |id: &String| {
+        mailbox
+            .find(id)
+            .map_or_else(|| id.clone(), |number| format!("#{number}"))
+    };
+    let letters = &Letters {
+        ids: letters.ids.iter().map(exact).collect(),
+        ..letters.clone()
+    };
     let meant = |after| select(mailbox, letters, after, cluster.head.now);
     let limit = usize::try_from(limit).unwrap_or(LETTERS_SHOWN).min(LETTERS_SHOWN);
     let (mut rows, mut bytes) = (Vec::new(), 0);
@@ -215,20 +279,29 @@ pub fn dead_letters(
         if bytes >= LETTERS_BYTES {
             break;
         }
-        let Some(found) = mailbox.dead.get(&number) else { continue };
+        let Some(found) = mailbox.dead.get(&number) else {
+            continue;
+        };
         let row = letter(of, number, found, whole);
         bytes += size(&row);
         rows.push(row);
     }
     let is_counted = !letters.ids.is_empty() || (after == 0 && *letters != Letters::default());
-    let total = if is_counted { meant(0).count() } else { mailbox.dead.len() };
+    let total = if is_counted {
+        meant(0).count()
+    } else {
+        mailbox.dead.len()
+    };
     Ok((rows, total as u64))
 }
 
 /// The approximate number of bytes that a dead letter takes in an answer.
 fn size(row: &DeadLetterRow) -> usize {
     let headers: usize = row.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
-    let attempts = row.attempts.iter().map(|attempt| attempt.why.len() + attempt.stderr.len() + ROW_OVERHEAD);
+    let attempts = row
+        .attempts
+        .iter()
+        .map(|attempt| attempt.why.len() + attempt.stderr.len() + ROW_OVERHEAD);
     let payload = row.payload.len() + row.payload_base64.as_ref().map_or(0, String::len);
     payload + headers + row.why.len() + attempts.sum::<usize>() + ROW_OVERHEAD
 }
@@ -236,7 +309,9 @@ fn size(row: &DeadLetterRow) -> usize {
 /// One dead letter with its payload. If the id belongs to no dead letter, the rejection says where the message is.
 pub fn dead_letter(cluster: &Cluster, of: &Path, id: &str) -> Result<DeadLetterRow, Rejection> {
     let mailbox = any_mailbox(cluster, of)?;
-    let found = mailbox.find(id).and_then(|number| Some(letter(of, number, mailbox.dead.get(&number)?, true)));
+    let found = mailbox
+        .find(id)
+        .and_then(|number| Some(letter(of, number, mailbox.dead.get(&number)?, true)));
     found.ok_or_else(|| not_found(of, mailbox, id, "it is no dead letter"))
 }
 
@@ -262,10 +337,13 @@ pub fn matching_messages(
 /// `due` and the number `page.after`.
 pub fn scheduled(cluster: &Cluster, of: &Path, due: u64, page: Page) -> Result<Vec<MessageRow>, Rejection> {
     let scheduled = &any_mailbox(cluster, of)?.scheduled;
-    let rows = scheduled.by_time.range((due, page.after.saturating_add(1))..).map(|(_, number)| {
-        let one = &scheduled.messages[number];
-        (one.1.weight(), scheduled_row(of, *number, one, page.whole))
-    });
+    let rows = scheduled
+        .by_time
+        .range((due, page.after.saturating_add(1))..)
+        .map(|(_, number)| {
+            let one = &scheduled.messages[number];
+            (one.1.weight(), scheduled_row(of, *number, one, page.whole))
+        });
     Ok(first_rows(rows, page))
 }
 
@@ -273,18 +351,29 @@ pub fn scheduled(cluster: &Cluster, of: &Path, due: u64, page: Page) -> Result<V
 /// of its message in bytes.
 fn first_rows(rows: impl Iterator<Item = (u64, MessageRow)>, page: Page) -> Vec<MessageRow> {
     let mut bytes = 0;
-    let fitting = rows.take(LETTERS_SHOWN.min(page.limit as usize)).take_while(|(weight, row)| {
-        let has_room = bytes < LETTERS_BYTES as u64;
-        bytes += row.mailbox.as_str().len() as u64 + if page.whole { *weight } else { 0 };
-        has_room
-    });
+    let fitting = rows
+        .take(LETTERS_SHOWN.min(page.limit as usize))
+        .take_while(|(weight, row)| {
+            let has_room = bytes < LETTERS_BYTES as u64;
+            bytes += row.mailbox.as_str().len() as u64 + if page.whole { *weight } else { 0 };
+            has_room
+        });
     fitting.map(|(_, row)| row).collect()
 }
 
 fn scheduled_row(of: &Path, number: u64, (due, content): &(u64, Content), whole: bool) -> MessageRow {
-    let message = Message { content: content.clone(), failure_record: None, state: State::Fresh };
+    let message = Message {
+        content: content.clone(),
+        failure_record: None,
+        state: State::Fresh,
+    };
     let headers = marked_headers(content, whole, None, Some(*due));
-    MessageRow { state: MessageState::Delayed, due: Some(*due), headers, ..message_row(of, number, &message, whole) }
+    MessageRow {
+        state: MessageState::Delayed,
+        due: Some(*due),
+        headers,
+        ..message_row(of, number, &message, whole)
+    }
 }
 
 /// One message that is scheduled, waits or is in flight.
@@ -292,7 +381,12 @@ pub fn message(cluster: &Cluster, of: &Path, id: &str) -> Result<MessageRow, Rej
     let mailbox = any_mailbox(cluster, of)?;
     let found = mailbox.find(id).and_then(|number| match mailbox.messages.get(number) {
         Some(message) => Some(message_row(of, number, message, true)),
-        None => Some(scheduled_row(of, number, mailbox.scheduled.messages.get(&number)?, true)),
+        None => Some(scheduled_row(
+            of,
+            number,
+            mailbox.scheduled.messages.get(&number)?,
+            true,
+        )),
     });
     found.ok_or_else(|| match mailbox.ids.get(id) {
         // The id is still remembered, but its message is gone and is not a dead letter. So the message is done, because
@@ -306,12 +400,23 @@ pub fn message(cluster: &Cluster, of: &Path, id: &str) -> Result<MessageRow, Rej
 }
 
 fn message_row(of: &Path, number: u64, message: &Message, whole: bool) -> MessageRow {
-    let Message { content, failure_record, state } = message;
+    let Message {
+        content,
+        failure_record,
+        state,
+    } = message;
     let start = String::from_utf8_lossy(&content.payload.bytes()[..content.payload.len().min(PREVIEW_BYTES)]);
     let (payload, payload_base64) = if whole { payload(content) } else { (start.into(), None) };
-    let short = |last: &Attempt| AttemptRow { why: last.error_line().into(), ..attempt_row(last, false) };
+    let short = |last: &Attempt| AttemptRow {
+        why: last.error_line().into(),
+        ..attempt_row(last, false)
+    };
     let attempts = match failure_record {
-        Some(record) if whole => record.attempts.iter().map(|attempt| attempt_row(attempt, true)).collect(),
+        Some(record) if whole => record
+            .attempts
+            .iter()
+            .map(|attempt| attempt_row(attempt, true))
+            .collect(),
         Some(record) => record.last_failure().map(short).into_iter().collect(),
         None => Vec::new(),
     };
@@ -338,7 +443,9 @@ fn message_row(of: &Path, number: u64, message: &Message, whole: bool) -> Messag
         payload_base64,
         bytes: content.payload.len() as u64,
         attempts,
-        attempts_left_out: failure_record.as_ref().map_or(0, |failure_record| failure_record.left_out),
+        attempts_left_out: failure_record
+            .as_ref()
+            .map_or(0, |failure_record| failure_record.left_out),
         due: None,
     }
 }
@@ -350,8 +457,9 @@ fn marked_headers(content: &Content, whole: bool, state: Option<Payload>, enqueu
     let mut headers = if whole { label.headers.clone() } else { Headers::new() };
     let mut marks = Marks::default();
     (marks.key, marks.state) = (label.key.as_deref().map(Into::into), state);
-    marks.expires =
-        enqueued.zip(label.expires).map(|(enqueued, time)| enqueued.saturating_add(time.as_millis() as u64));
+    marks.expires = enqueued
+        .zip(label.expires)
+        .map(|(enqueued, time)| enqueued.saturating_add(time.as_millis() as u64));
     marks.put_into(&mut headers);
     headers
 }
@@ -374,14 +482,26 @@ pub fn asked(cluster: &Cluster, of: &Path, number: u64, by: &NodeName) -> Result
         }
         // Leave out the deliveries that a worker gave back. They are not failed attempts, because the worker was
         // stopped or moved, or did not start the message.
-        let attempts = message.failure_record.iter().flat_map(|failure_record| &failure_record.attempts);
+        let attempts = message
+            .failure_record
+            .iter()
+            .flat_map(|failure_record| &failure_record.attempts);
         let tries: Vec<_> = attempts.filter(|attempt| attempt.how != AttemptEnd::Returned).collect();
-        let (ended, last) = (tries.len(), tries.last().map(|last| format!("{}: {}", last.worker, last.why)));
+        let (ended, last) = (
+            tries.len(),
+            tries.last().map(|last| format!("{}: {}", last.worker, last.why)),
+        );
         let last = last.or_else(|| error_ahead(mailbox, message));
-        return Ok(Asked::Open { attempts: u32::try_from(ended).unwrap_or(u32::MAX).max(message.charged()), last });
+        return Ok(Asked::Open {
+            attempts: u32::try_from(ended).unwrap_or(u32::MAX).max(message.charged()),
+            last,
+        });
     }
     // Take the newest reply. A message has several if it became a dead letter, and was then redriven and handled.
-    let kept = mailbox.replied.get(&number).and_then(|at| mailbox.replies.get(&(*at, number)));
+    let kept = mailbox
+        .replied
+        .get(&number)
+        .and_then(|at| mailbox.replies.get(&(*at, number)));
     Ok(match kept.filter(|kept| kept.to == *by).map(|kept| &kept.reply) {
         Some(Ok(reply)) => Asked::Done { reply: reply.clone() },
         Some(Err(why)) => Asked::Dead { why: why.clone() },
@@ -390,7 +510,16 @@ pub fn asked(cluster: &Cluster, of: &Path, number: u64, by: &NodeName) -> Result
 }
 
 fn letter(of: &Path, number: u64, letter: &DeadLetter, whole: bool) -> DeadLetterRow {
-    let DeadLetter { content, failure_record, kind, why, at: _, wall, state, holds_key: _ } = letter;
+    let DeadLetter {
+        content,
+        failure_record,
+        kind,
+        why,
+        at: _,
+        wall,
+        state,
+        holds_key: _,
+    } = letter;
     let (payload, payload_base64) = if whole { payload(content) } else { Default::default() };
     DeadLetterRow {
         id: content.shown_id(number),
@@ -405,13 +534,29 @@ fn letter(of: &Path, number: u64, letter: &DeadLetter, whole: bool) -> DeadLette
         payload,
         payload_base64,
         bytes: content.payload.len() as u64,
-        attempts: failure_record.attempts.iter().map(|attempt| attempt_row(attempt, whole)).collect(),
+        attempts: failure_record
+            .attempts
+            .iter()
+            .map(|attempt| attempt_row(attempt, whole))
+            .collect(),
         attempts_left_out: failure_record.left_out,
     }
 }
 
 fn attempt_row(attempt: &Attempt, whole: bool) -> AttemptRow {
-    let Attempt { life, worker, node, incarnation, began, ended, how, class, why, stderr, payer } = attempt;
+    let Attempt {
+        life,
+        worker,
+        node,
+        incarnation,
+        began,
+        ended,
+        how,
+        class,
+        why,
+        stderr,
+        payer,
+    } = attempt;
     AttemptRow {
         life: *life,
         worker: worker.clone(),
@@ -450,5 +595,8 @@ fn error_ahead(mailbox: &Mailbox, message: &Message) -> Option<String> {
     let number = mailbox.keys.line(message.content.key()?)?.first;
     let first = mailbox.messages.get(number)?;
     let error = first.failure_record.as_ref()?.last_failure()?.error_line();
-    Some(format!("the message {} of its key comes first, and has failed: {error}", first.content.shown_id(number)))
+    Some(format!(
+        "the message {} of its key comes first, and has failed: {error}",
+        first.content.shown_id(number)
+    ))
 }

@@ -24,7 +24,11 @@ impl Mail<'_> {
     /// Removes the delivery that a worker's result refers to from the node's session, and returns it. Returns `None` if
     /// that delivery has already ended.
     pub fn take_delivery(&mut self, node: &NodeName, session: SessionId, result: &Settlement) -> Option<Delivery> {
-        let held = self.cluster.session_mut(node, session)?.deliveries.remove(&result.hand)?;
+        let held = self
+            .cluster
+            .session_mut(node, session)?
+            .deliveries
+            .remove(&result.hand)?;
         if !matches!(result.word, Word::Returned | Word::Untouched) {
             self.legacy_survived(&held.mailbox, held.message);
         }
@@ -34,7 +38,12 @@ impl Mail<'_> {
     /// Applies the result of a delivery.
     pub fn settle(&mut self, node: &NodeName, held: &Delivery, result: Settlement) {
         let Settlement { hand: delivery, word } = result;
-        let Delivery { mailbox: at, message: number, worker, .. } = held;
+        let Delivery {
+            mailbox: at,
+            message: number,
+            worker,
+            ..
+        } = held;
         let (now, is_legacy) = (self.now(), self.is_legacy());
         self.mail_changed(at);
         if held.is_probe && word == Word::Untouched && self.deliver_after_probe(held, delivery) {
@@ -76,9 +85,19 @@ impl Mail<'_> {
                 self.reject(held, node, &error, why);
             }
             Word::Returned => {
-                let attempt = self.attempt(held, node, AttemptEnd::Returned, "the worker gave it back", Payer::Nobody);
+                let attempt = self.attempt(
+                    held,
+                    node,
+                    AttemptEnd::Returned,
+                    "the worker gave it back",
+                    Payer::Nobody,
+                );
                 self.note_attempt(at, *number, attempt);
-                let rest = if is_stopping { Duration::ZERO } else { self.rest(at, *number) };
+                let rest = if is_stopping {
+                    Duration::ZERO
+                } else {
+                    self.rest(at, *number)
+                };
                 let until = Some(now + rest).filter(|until| *until > now);
                 self.put_back_until(at, *number, until);
             }
@@ -95,8 +114,17 @@ impl Mail<'_> {
     /// Charges a failed attempt to the message, and queues its retry. A `delay` from the worker replaces the mailbox's
     /// retry delay.
     fn failed(&mut self, held: &Delivery, node: &NodeName, error: &str, delay: Option<Duration>) {
-        let Delivery { mailbox: at, message: number, worker, .. } = held;
-        self.note_attempt(at, *number, self.attempt(held, node, AttemptEnd::Failed, error, Payer::Message));
+        let Delivery {
+            mailbox: at,
+            message: number,
+            worker,
+            ..
+        } = held;
+        self.note_attempt(
+            at,
+            *number,
+            self.attempt(held, node, AttemptEnd::Failed, error, Payer::Message),
+        );
         self.charge_message(at, *number);
         self.mailbox(at).failure_record(*number, |failure_record| {
             (failure_record.accused, failure_record.suspicion) = (true, Suspicion::None);
@@ -125,11 +153,19 @@ impl Mail<'_> {
     }
 
     pub(super) fn done(&mut self, held: &Delivery, reply: Option<Payload>) {
-        let Delivery { mailbox: at, message: number, worker, at: delivered, .. } = held;
+        let Delivery {
+            mailbox: at,
+            message: number,
+            worker,
+            at: delivered,
+            ..
+        } = held;
         let (number, now) = (*number, self.now());
         let is_dropped = reply.as_ref().is_some_and(|reply| reply.len() > MAX_PAYLOAD);
         let reply = match is_dropped && self.cluster.follows(RULES_4) {
-            true => Err(format!("it is done, but its reply was dropped: it had more than {MAX_PAYLOAD} bytes")),
+            true => Err(format!(
+                "it is done, but its reply was dropped: it had more than {MAX_PAYLOAD} bytes"
+            )),
             false => Ok(reply.filter(|_| !is_dropped)),
         };
         self.legacy_handled(at, number, worker);
@@ -176,5 +212,7 @@ impl Mail<'_> {
 
 /// The delay after a message was given back, or a sick worker has failed, this many `times` in a row.
 pub(super) fn rest_after(times: u32) -> Duration {
-    FIRST_REST.saturating_mul(2u32.saturating_pow(times.saturating_sub(1))).min(LONGEST_REST)
+    FIRST_REST
+        .saturating_mul(2u32.saturating_pow(times.saturating_sub(1)))
+        .min(LONGEST_REST)
 }

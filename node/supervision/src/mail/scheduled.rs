@@ -38,8 +38,12 @@ impl Mail<'_> {
         for (_, path) in timers.iter().take_while(|(due, _)| *due <= wall) {
             self.mail_changed(path);
             *self.work += CHILD;
-            while let Some(&(_, number)) =
-                self.mailbox(path).scheduled.by_time.get_min().filter(|(due, _)| *due <= wall)
+            while let Some(&(_, number)) = self
+                .mailbox(path)
+                .scheduled
+                .by_time
+                .get_min()
+                .filter(|(due, _)| *due <= wall)
             {
                 if self.is_step_over() {
                     return;
@@ -85,8 +89,12 @@ impl Mailbox {
 
     /// Enqueues a scheduled message. Its age counts from now, so that the planned wait does not look like a backlog.
     pub(super) fn release(&mut self, number: u64, now: Duration) {
-        let Some((due, _)) = self.scheduled.messages.get(&number).cloned() else { return };
-        let Some(mut content) = self.unschedule(number) else { return };
+        let Some((due, _)) = self.scheduled.messages.get(&number).cloned() else {
+            return;
+        };
+        let Some(mut content) = self.unschedule(number) else {
+            return;
+        };
         content.at = now;
         if content.expiry().is_some() {
             // A scheduled message expires relative to its due time. Reports compute the expiry from `wall`, so set that
@@ -115,6 +123,8 @@ impl Mailbox {
     }
 
     fn unschedule(&mut self, number: u64) -> Option<Content> {
-        self.scheduled.remove(number).inspect(|content| self.bytes -= content.weight())
+        self.scheduled
+            .remove(number)
+            .inspect(|content| self.bytes -= content.weight())
     }
 }

@@ -18,7 +18,10 @@ impl Mail<'_> {
         let mailbox = open_mailbox(self.cluster, of)?;
         if numbers.len() > MOVED_AT_ONCE {
             let what = format!("{} messages in one request", numbers.len());
-            return Err(Rejection::TooMany { what, limit: MOVED_AT_ONCE as u64 });
+            return Err(Rejection::TooMany {
+                what,
+                limit: MOVED_AT_ONCE as u64,
+            });
         }
         let is_eligible = |message: &Message| match treatment {
             Treatment::Purge => !matches!(message.state, State::Held(_)),
@@ -48,7 +51,10 @@ impl Message {
     pub(super) fn matches(&self, filter: &MessageFilter) -> bool {
         let mentions = |text: &str| self.failure_record.as_ref().is_some_and(|record| record.mentions(text));
         (!filter.awaits_retry || self.awaits_retry())
-            && filter.key.as_deref().is_none_or(|key| self.content.label().key.as_deref() == Some(key))
+            && filter
+                .key
+                .as_deref()
+                .is_none_or(|key| self.content.label().key.as_deref() == Some(key))
             && filter.text.as_deref().is_none_or(mentions)
     }
 

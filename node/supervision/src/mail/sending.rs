@@ -28,13 +28,21 @@ impl Accepted {
     /// Validates a message, and takes its key and expiry out of its headers. With `is_legacy`, for versions of the
     /// state machine before 7, those are ordinary headers and stay. An error is a clause such as "its id is empty".
     pub fn check(mut message: NewMessage, is_legacy: bool) -> Result<Self, String> {
-        let (key, expires) = if is_legacy { (None, None) } else { message.take_key_and_expiry()? };
+        let (key, expires) = if is_legacy {
+            (None, None)
+        } else {
+            message.take_key_and_expiry()?
+        };
         refuse_bad(&message)?;
         // A map from which all entries were removed keeps its allocation, so replace it with a new one.
         if message.headers.is_empty() {
             message.headers = Headers::new();
         }
-        Ok(Self { message, key: key.map(Into::into), expires })
+        Ok(Self {
+            message,
+            key: key.map(Into::into),
+            expires,
+        })
     }
 }
 
@@ -48,7 +56,9 @@ impl NewIds {
         let Some(id) = &message.id else { return Ok(()) };
         let earlier = self.0.insert(id.clone(), key.clone());
         if earlier.is_some_and(|earlier| earlier != *key) || mailbox.knows_with_another_key(id, key.as_ref()) {
-            return Err(format!("its id \"{id}\" belongs to a message with another key: give it an id of its own"));
+            return Err(format!(
+                "its id \"{id}\" belongs to a message with another key: give it an id of its own"
+            ));
         }
         Ok(())
     }
@@ -73,7 +83,8 @@ impl Mail<'_> {
         if self.has_rules_8() {
             let mut ids = NewIds::default();
             for (index, message) in (0..).zip(&messages) {
-                ids.add(mailbox, message).map_err(|why| Rejection::BadMessage { index, why })?;
+                ids.add(mailbox, message)
+                    .map_err(|why| Rejection::BadMessage { index, why })?;
             }
         }
         let (known, weight) = sort_out(mailbox, &messages);
@@ -122,13 +133,27 @@ impl Mail<'_> {
             if is_known.next_if(|known| known.index as usize == index).is_some() {
                 continue;
             }
-            let Accepted { message: NewMessage { id, headers, payload }, key, expires } = message;
+            let Accepted {
+                message: NewMessage { id, headers, payload },
+                key,
+                expires,
+            } = message;
             number += 1;
             if let Some(id) = &id {
                 mailbox.ids.insert(id.clone(), number);
             }
-            let content =
-                Content::new(payload, MessageLabel { id, headers, asks: asks.clone(), key, expires }, at, wall);
+            let content = Content::new(
+                payload,
+                MessageLabel {
+                    id,
+                    headers,
+                    asks: asks.clone(),
+                    key,
+                    expires,
+                },
+                at,
+                wall,
+            );
             match due {
                 Some(due) => mailbox.schedule(number, due, content),
                 None => mailbox.enqueue(number, content),
@@ -148,7 +173,13 @@ impl Mail<'_> {
             }
         }
         self.mail_changed(to);
-        Sent { first, accepted, known, duplicates, due }
+        Sent {
+            first,
+            accepted,
+            known,
+            duplicates,
+            due,
+        }
     }
 }
 
@@ -157,7 +188,10 @@ pub(super) fn open_mailbox<'c>(cluster: &'c Cluster, path: &Path) -> Result<&'c 
     let mailbox = any_mailbox(cluster, path)?;
     if mailbox.closed.is_some() {
         let why = "was taken out of its tree, and only its dead letters are kept: apply a spec that has it, then send";
-        return Err(Rejection::WrongState { path: path.clone(), why: why.into() });
+        return Err(Rejection::WrongState {
+            path: path.clone(),
+            why: why.into(),
+        });
     }
     Ok(mailbox)
 }
@@ -169,48 +203,72 @@ pub fn any_mailbox<'c>(cluster: &'c Cluster, path: &Path) -> Result<&'c Mailbox,
         return Ok(mailbox);
     }
     if cluster.member(path).is_none() {
-        return Err(Rejection::NoSuchPath { path: path.clone(), nearest: nearest(cluster, path) });
+        return Err(Rejection::NoSuchPath {
+            path: path.clone(),
+            nearest: nearest(cluster, path),
+        });
     }
     let of_pool = path.parent().filter(|parent| cluster.mailbox(parent).is_some());
-    Err(Rejection::NoMailbox { path: path.clone(), nearest: of_pool })
+    Err(Rejection::NoMailbox {
+        path: path.clone(),
+        nearest: of_pool,
+    })
 }
 
 fn check(messages: &[NewMessage], asks: bool) -> Result<(), Rejection> {
     let bytes: usize = messages.iter().map(|message| message.payload.len()).sum();
     if messages.len() > MAX_BATCH {
-        return Err(too_many(format!("{} messages in one request", messages.len()), MAX_BATCH));
+        return Err(too_many(
+            format!("{} messages in one request", messages.len()),
+            MAX_BATCH,
+        ));
     }
     if bytes > MAX_BATCH_BYTES {
-        return Err(too_many(format!("{bytes} bytes of messages in one request"), MAX_BATCH_BYTES));
+        return Err(too_many(
+            format!("{bytes} bytes of messages in one request"),
+            MAX_BATCH_BYTES,
+        ));
     }
     if asks && messages.len() != 1 {
-        return Err(Rejection::BadRequest(format!("asking takes one message, and these are {}", messages.len())));
+        return Err(Rejection::BadRequest(format!(
+            "asking takes one message, and these are {}",
+            messages.len()
+        )));
     }
     Ok(())
 }
 
 fn too_many(what: String, limit: usize) -> Rejection {
-    Rejection::TooMany { what, limit: limit as u64 }
+    Rejection::TooMany {
+        what,
+        limit: limit as u64,
+    }
 }
 
 fn refuse_bad(message: &NewMessage) -> Result<(), String> {
     let NewMessage { id, headers, payload } = message;
     if payload.len() > MAX_PAYLOAD {
-        return Err(format!("its payload has {} bytes, and at most {MAX_PAYLOAD} are allowed", payload.len()));
+        return Err(format!(
+            "its payload has {} bytes, and at most {MAX_PAYLOAD} are allowed",
+            payload.len()
+        ));
     }
     let bytes: usize = headers.iter().map(|(name, value)| name.len() + value.len()).sum();
     if bytes > MAX_HEADERS {
-        return Err(format!("its headers have {bytes} bytes, and at most {MAX_HEADERS} are allowed"));
+        return Err(format!(
+            "its headers have {bytes} bytes, and at most {MAX_HEADERS} are allowed"
+        ));
     }
     match id.as_deref() {
         None => Ok(()),
         Some("") => Err("its id is empty: leave the id out, and the mailbox names it".into()),
-        Some(id) if id.len() > MAX_MESSAGE_ID => {
-            Err(format!("its id has {} bytes, and at most {MAX_MESSAGE_ID} are allowed", id.len()))
-        }
-        Some(id) if id.starts_with('#') => {
-            Err(format!("its id {id:?} begins with #: such ids are given by mailboxes to messages without one"))
-        }
+        Some(id) if id.len() > MAX_MESSAGE_ID => Err(format!(
+            "its id has {} bytes, and at most {MAX_MESSAGE_ID} are allowed",
+            id.len()
+        )),
+        Some(id) if id.starts_with('#') => Err(format!(
+            "its id {id:?} begins with #: such ids are given by mailboxes to messages without one"
+        )),
         Some(id) if id.contains(char::is_control) => Err(format!("its id {id:?} has a control character in it")),
         Some(_) => Ok(()),
     }
@@ -222,7 +280,10 @@ fn sort_out(mailbox: &Mailbox, messages: &[Accepted]) -> (Vec<Known>, u64) {
     let (mut known, mut weight, mut next) = (Vec::new(), 0, mailbox.named + 1);
     let mut earlier = BTreeMap::new();
     for (index, Accepted { message, key, .. }) in (0..).zip(messages) {
-        let number = message.id.as_ref().and_then(|id| mailbox.ids.get(id).or_else(|| earlier.get(id)).copied());
+        let number = message
+            .id
+            .as_ref()
+            .and_then(|id| mailbox.ids.get(id).or_else(|| earlier.get(id)).copied());
         if let Some(number) = number {
             known.push(Known { index, number });
             continue;
@@ -239,12 +300,19 @@ fn sort_out(mailbox: &Mailbox, messages: &[Accepted]) -> (Vec<Known>, u64) {
 /// Whether a full mailbox admits these messages all the same. Each key with state may have one waiting message, so that
 /// its handler can clear that state. Such messages can become dead letters, so the exception ends at twice the limits.
 fn may_clear_state(mailbox: &Mailbox, messages: &[Accepted], known: &[Known], weight: u64) -> bool {
-    let has_waiting =
-        |key: &str| mailbox.keys.line(key).is_some_and(|line| line.count_behind() > 0 || !mailbox.is_running(key));
+    let has_waiting = |key: &str| {
+        mailbox
+            .keys
+            .line(key)
+            .is_some_and(|line| line.count_behind() > 0 || !mailbox.is_running(key))
+    };
     let mut keys = BTreeSet::new();
-    let mut new = (0..).zip(messages).filter(|(index, _)| known.binary_search_by_key(index, |one| one.index).is_err());
+    let mut new = (0..)
+        .zip(messages)
+        .filter(|(index, _)| known.binary_search_by_key(index, |one| one.index).is_err());
     let all_have_state = new.all(|(_, Accepted { key, .. })| {
-        key.as_ref().is_some_and(|key| mailbox.keys.state(key).is_some() && !has_waiting(key) && keys.insert(key))
+        key.as_ref()
+            .is_some_and(|key| mailbox.keys.state(key).is_some() && !has_waiting(key) && keys.insert(key))
     });
     all_have_state
         && (mailbox.dead.len() as u64) < 2 * u64::from(mailbox.spec.max_messages)
@@ -258,13 +326,22 @@ pub(super) fn room_for(
     count: u64,
     weight: u64,
 ) -> Result<(), Rejection> {
-    let full = |why: String| Err(Rejection::MailboxFull { path: path.clone(), why });
+    let full = |why: String| {
+        Err(Rejection::MailboxFull {
+            path: path.clone(),
+            why,
+        })
+    };
     let scheduled = mailbox.scheduled.count();
     let held = mailbox.count();
     let most = u64::from(mailbox.spec.max_messages);
     if held + count > most {
         let dead = mailbox.dead.len();
-        let later = if scheduled > 0 { format!(" and {scheduled} scheduled") } else { String::new() };
+        let later = if scheduled > 0 {
+            format!(" and {scheduled} scheduled")
+        } else {
+            String::new()
+        };
         return full(format!(
             "it holds {held} messages, {dead} of them dead letters{later}, and max_messages is {most}"
         ));
@@ -275,12 +352,16 @@ pub(super) fn room_for(
             0 => String::new(),
             bytes => format!(" ({bytes} of them are the state of keys)"),
         };
-        return full(format!("it holds {holds} bytes{state}, the request has {weight}, and max_bytes is {most}"));
+        return full(format!(
+            "it holds {holds} bytes{state}, the request has {weight}, and max_bytes is {most}"
+        ));
     }
     let holds = cluster.head.mail_bytes;
     let capacity = cluster.mail_capacity();
     if holds + weight > capacity {
-        return full(format!("all mailboxes together hold {holds} bytes, and a cluster takes {capacity}"));
+        return full(format!(
+            "all mailboxes together hold {holds} bytes, and a cluster takes {capacity}"
+        ));
     }
     Ok(())
 }

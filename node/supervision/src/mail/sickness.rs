@@ -26,8 +26,16 @@ impl Mail<'_> {
     /// the message becomes a dead letter.
     pub(super) fn note_setback(&mut self, at: &Path, worker: &Path, number: u64, how: AttemptEnd, error: &str) {
         let (now, since, mailbox) = (self.now(), self.wall, self.mailbox(at));
-        let first = || Setbacks { since, spent_before: mailbox.spent(), ..Setbacks::default() };
-        let mut setbacks = mailbox.workers[worker].setbacks.as_deref().cloned().unwrap_or_else(first);
+        let first = || Setbacks {
+            since,
+            spent_before: mailbox.spent(),
+            ..Setbacks::default()
+        };
+        let mut setbacks = mailbox.workers[worker]
+            .setbacks
+            .as_deref()
+            .cloned()
+            .unwrap_or_else(first);
         setbacks.has_crashed |= how == AttemptEnd::Crashed;
         if !setbacks.is_sick {
             setbacks.messages.insert(number);
@@ -44,16 +52,27 @@ impl Mail<'_> {
         if setbacks.is_sick && !setbacks.is_announced && (mailbox.throttle.allows_sick(now) || lasts) {
             setbacks.is_announced = true;
             let (messages, error) = (setbacks.messages.len() as u64, clipped(error, 200).into());
-            self.report(worker, EventFacts::WorkerSick { mailbox: at.clone(), messages, error });
+            self.report(
+                worker,
+                EventFacts::WorkerSick {
+                    mailbox: at.clone(),
+                    messages,
+                    error,
+                },
+            );
         }
-        self.mailbox(at).worker(worker, |worker| worker.setbacks = Some(Arc::new(setbacks)));
+        self.mailbox(at)
+            .worker(worker, |worker| worker.setbacks = Some(Arc::new(setbacks)));
     }
 
     /// Forgets the failures and crashes of a worker that has succeeded or is replaced. If the worker was sick, an event
     /// reports its recovery, unless the sickness was too brief to matter.
     pub(super) fn end_setbacks(&mut self, at: &Path, worker: &Path, recovery: Recovery) {
         let (wall, mailbox) = (self.wall, self.mailbox(at));
-        let Some(own) = mailbox.worker(worker, |worker| worker.setbacks.take()).filter(|own| own.is_sick) else {
+        let Some(own) = mailbox
+            .worker(worker, |worker| worker.setbacks.take())
+            .filter(|own| own.is_sick)
+        else {
             return;
         };
         mailbox.next_last_attempt = Duration::ZERO;
@@ -62,9 +81,19 @@ impl Mail<'_> {
         // restart the other workers' counts of dead letters, so that their events do not include the same ones.
         let (spent, mut first) = (mailbox.spent(), (own.spent_before, own.since));
         let mut is_announced = own.is_announced;
-        let has_unreported =
-            |path: &&Path| mailbox.workers[*path].setbacks.as_ref().is_some_and(|other| other.spent_before < spent);
-        for other in mailbox.watched.iter().filter(has_unreported).cloned().collect::<Vec<_>>() {
+        let has_unreported = |path: &&Path| {
+            mailbox.workers[*path]
+                .setbacks
+                .as_ref()
+                .is_some_and(|other| other.spent_before < spent)
+        };
+        for other in mailbox
+            .watched
+            .iter()
+            .filter(has_unreported)
+            .cloned()
+            .collect::<Vec<_>>()
+        {
             mailbox.worker(&other, |other| {
                 if let Some(setbacks) = other.setbacks.as_mut().map(Arc::make_mut) {
                     first = first.min((setbacks.spent_before, setbacks.since));
@@ -79,7 +108,15 @@ impl Mail<'_> {
         if !is_news {
             return;
         }
-        self.report(worker, EventFacts::WorkerWell { mailbox: at.clone(), recovery, dead_letters: dead, since });
+        self.report(
+            worker,
+            EventFacts::WorkerWell {
+                mailbox: at.clone(),
+                recovery,
+                dead_letters: dead,
+                since,
+            },
+        );
     }
 
     /// Call this before a delivery. If a sick worker gets a message that is on its last attempt, no sick worker of this
@@ -107,14 +144,24 @@ impl Mail<'_> {
     pub(super) fn end_pauses(&mut self, at: &Path) {
         let now = self.now();
         let is_over = |until: Option<Duration>| until.is_some_and(|until| until <= now);
-        let ends = self.mailbox(at).worker_index.pause_ends.iter().take_while(|(end, _)| *end <= now);
+        let ends = self
+            .mailbox(at)
+            .worker_index
+            .pause_ends
+            .iter()
+            .take_while(|(end, _)| *end <= now);
         for path in ends.map(|(_, path)| path.clone()).collect::<BTreeSet<_>>() {
             let worker = Arc::clone(&self.mailbox(at).workers[&path]);
             if worker.quiet.as_ref().is_some_and(|quiet| is_over(quiet.until)) {
                 self.pass_quiet(at, &path);
-            } else if worker.setbacks.as_ref().is_some_and(|setbacks| is_over(setbacks.paused_until)) {
+            } else if worker
+                .setbacks
+                .as_ref()
+                .is_some_and(|setbacks| is_over(setbacks.paused_until))
+            {
                 let end = |setbacks: &mut Arc<Setbacks>| Arc::make_mut(setbacks).paused_until = None;
-                self.mailbox(at).worker(&path, |worker| worker.setbacks.iter_mut().for_each(end));
+                self.mailbox(at)
+                    .worker(&path, |worker| worker.setbacks.iter_mut().for_each(end));
             }
         }
     }
@@ -137,6 +184,10 @@ impl Mailbox {
 
     /// The number of messages that have ever become dead letters by reaching `max_attempts`.
     fn spent(&self) -> u64 {
-        self.counters.died.get(&DeathKind::Attempts).copied().unwrap_or_default()
+        self.counters
+            .died
+            .get(&DeathKind::Attempts)
+            .copied()
+            .unwrap_or_default()
     }
 }

@@ -31,7 +31,11 @@ impl Mail<'_> {
             let Some((chore, sweep)) = mailbox.sweeps.iter().next().map(|(chore, sweep)| (*chore, *sweep)) else {
                 return;
             };
-            let states = if chore == Chore::DeleteStates { mailbox.delete_some_states(left) } else { 0 };
+            let states = if chore == Chore::DeleteStates {
+                mailbox.delete_some_states(left)
+            } else {
+                0
+            };
             let numbers = mailbox.unswept(chore, sweep, left);
             let is_last = numbers.len() + states < left;
             left -= numbers.len() + states;
@@ -78,7 +82,12 @@ impl Mail<'_> {
             Chore::CancelScheduled => self.mailbox(at).cancel(number),
             Chore::SetAsideScheduled => {
                 self.mailbox(at).release(number, now);
-                self.set_aside(at, number, DeathKind::Closed, format!("{CLOSED} before the message was due"));
+                self.set_aside(
+                    at,
+                    number,
+                    DeathKind::Closed,
+                    format!("{CLOSED} before the message was due"),
+                );
             }
             Chore::DeleteStates => return false,
             Chore::PurgeWaiting | Chore::SetAside | Chore::Review => return self.swept_waiting(at, chore, number),
@@ -90,7 +99,9 @@ impl Mail<'_> {
         let now = self.now();
         let mailbox = self.mailbox(at);
         let waits = |message: &&Message| !matches!(message.state, State::Held(_));
-        let Some(message) = mailbox.messages.get(number).filter(waits) else { return false };
+        let Some(message) = mailbox.messages.get(number).filter(waits) else {
+            return false;
+        };
         match chore {
             Chore::PurgeWaiting => self.purge(at, number),
             Chore::SetAside => self.set_aside(at, number, DeathKind::Closed, CLOSED.into()),
@@ -99,7 +110,11 @@ impl Mail<'_> {
                     return false;
                 }
                 if !mailbox.spec.is_spent(message.charged(), message.crashes()) {
-                    let until = if let State::Delayed(until) = message.state { Some(until) } else { None };
+                    let until = if let State::Delayed(until) = message.state {
+                        Some(until)
+                    } else {
+                        None
+                    };
                     // Requeue the message only if the mailbox is open. A closed mailbox is already purging its waiting
                     // messages or making them dead letters.
                     if mailbox.closed.is_none() {
@@ -123,15 +138,27 @@ impl Mail<'_> {
             Chore::DeleteStates => return self.report(at, EventFacts::StatesDeleted { count, first: None }),
             Chore::PurgeWaiting => (
                 EventKind::MailPurged,
-                quantity(self.cluster, count, &format!("waiting message[|s] of {at} [was|were] purged")),
+                quantity(
+                    self.cluster,
+                    count,
+                    &format!("waiting message[|s] of {at} [was|were] purged"),
+                ),
             ),
             Chore::PurgeDead => (
                 EventKind::MailPurged,
-                quantity(self.cluster, count, &format!("dead letter[|s] of {at} [was|were] purged")),
+                quantity(
+                    self.cluster,
+                    count,
+                    &format!("dead letter[|s] of {at} [was|were] purged"),
+                ),
             ),
             Chore::CancelScheduled => (
                 EventKind::MailPurged,
-                quantity(self.cluster, count, &format!("scheduled message[|s] of {at} [was|were] cancelled")),
+                quantity(
+                    self.cluster,
+                    count,
+                    &format!("scheduled message[|s] of {at} [was|were] cancelled"),
+                ),
             ),
             Chore::SetAside | Chore::SetAsideScheduled => (
                 EventKind::MessageDead,
@@ -174,16 +201,24 @@ impl Mailbox {
         let is_meant = |number: &u64| *number <= upto;
         match chore {
             Chore::DeleteStates => Vec::new(),
-            Chore::PurgeDead => {
-                self.dead.range(after + 1..).map(|(number, _)| *number).take_while(is_meant).take(most).collect()
-            }
+            Chore::PurgeDead => self
+                .dead
+                .range(after + 1..)
+                .map(|(number, _)| *number)
+                .take_while(is_meant)
+                .take(most)
+                .collect(),
             Chore::CancelScheduled | Chore::SetAsideScheduled => {
                 let numbers = self.scheduled.messages.range(after + 1..).map(|(number, _)| *number);
                 numbers.take_while(is_meant).take(most).collect()
             }
-            Chore::PurgeWaiting | Chore::Review | Chore::SetAside => {
-                self.messages.range(after + 1..).map(|(number, _)| number).take_while(is_meant).take(most).collect()
-            }
+            Chore::PurgeWaiting | Chore::Review | Chore::SetAside => self
+                .messages
+                .range(after + 1..)
+                .map(|(number, _)| number)
+                .take_while(is_meant)
+                .take(most)
+                .collect(),
         }
     }
 }

@@ -42,8 +42,12 @@ impl Mail<'_> {
     /// Updates the cluster's byte totals and its index of scheduled messages for this mailbox, so that no command has
     /// to scan all mailboxes.
     fn sum_up(&mut self, path: &Path) {
-        let Cluster { head, mail, timetable, .. } = &mut *self.cluster;
-        let Some(mailbox) = mail.get_mut(path).map(Arc::make_mut) else { return };
+        let Cluster {
+            head, mail, timetable, ..
+        } = &mut *self.cluster;
+        let Some(mailbox) = mail.get_mut(path).map(Arc::make_mut) else {
+            return;
+        };
         let others = head.id_bytes - mailbox.ids_summed;
         mailbox.keep_ids_within(IDS_BYTES.saturating_sub(others), head.now);
         mailbox.ids_summed = mailbox.id_bytes;
@@ -73,10 +77,16 @@ impl Mail<'_> {
         *self.work += CHILD + forgotten;
         // Requeue the messages whose retry delay is over. Many can be due at once, so limit their number per log entry.
         // Requeue none during a bulk operation such as a purge, because nothing is delivered then anyway.
-        let most = if self.mailbox(path).sweeps.is_empty() { SWEPT_AT_ONCE } else { 0 };
+        let most = if self.mailbox(path).sweeps.is_empty() {
+            SWEPT_AT_ONCE
+        } else {
+            0
+        };
         for _ in 0..most {
             let first = self.mailbox(path).queues.delayed.get_min().copied();
-            let Some((_, number)) = first.filter(|(until, _)| *until <= now) else { break };
+            let Some((_, number)) = first.filter(|(until, _)| *until <= now) else {
+                break;
+            };
             self.requeue(path, number, None);
             *self.work += 1;
         }
@@ -123,7 +133,11 @@ impl Mailbox {
         let sweep = (is_unfinished || !self.sweeps.is_empty()).then_some(soon);
         // Wake up when the first retry delay ends. If that has passed, this log entry had too much work to requeue the
         // message, so wake up again soon.
-        let retry = self.queues.delayed.get_min().map(|(until, _)| if *until > now { *until } else { soon });
+        let retry = self
+            .queues
+            .delayed
+            .get_min()
+            .map(|(until, _)| if *until > now { *until } else { soon });
         let id = self.ended_ids.get_min().map(|((at, _), _)| *at + IDS_KNOWN_FOR);
         let reply = self.replies.get_min().map(|((at, _), _)| *at + REPLIES_KEPT_FOR);
         let forget = id.into_iter().chain(reply).min().map(|at| at.max(now + FORGET_EVERY));
@@ -132,9 +146,16 @@ impl Mailbox {
         let forget = forget.map(|at| self.wake.filter(|wake| *wake > now && *wake < at).unwrap_or(at));
         let pauses = self.pause_ends(now).chain(self.legacy_pauses().map(|(_, until)| until));
         let pauses = pauses.map(|until| if until > now { until } else { soon });
-        let expiry = self.queues.expiring.get_min().map(|(time, _)| if *time > now { *time } else { soon });
-        let overfull_check =
-            self.wake.filter(|wake| *wake > now).unwrap_or(Duration::MAX).min(now + CHECK_TARGETS_EVERY);
+        let expiry = self
+            .queues
+            .expiring
+            .get_min()
+            .map(|(time, _)| if *time > now { *time } else { soon });
+        let overfull_check = self
+            .wake
+            .filter(|wake| *wake > now)
+            .unwrap_or(Duration::MAX)
+            .min(now + CHECK_TARGETS_EVERY);
         let overfull_check = (!self.overfull_targets.is_empty()).then_some(overfull_check);
         pauses
             .chain(expiry)
@@ -149,12 +170,20 @@ impl Mailbox {
     fn forget_old(&mut self, now: Duration) {
         let is_old = |at: Duration, kept: Duration| now.saturating_sub(at) >= kept;
         for _ in 0..FORGOTTEN_AT_ONCE {
-            if !self.ended_ids.get_min().is_some_and(|((at, _), _)| is_old(*at, IDS_KNOWN_FOR)) {
+            if !self
+                .ended_ids
+                .get_min()
+                .is_some_and(|((at, _), _)| is_old(*at, IDS_KNOWN_FOR))
+            {
                 break;
             }
             self.forget_oldest_id();
         }
-        while self.replies.get_min().is_some_and(|((at, _), _)| is_old(*at, REPLIES_KEPT_FOR)) {
+        while self
+            .replies
+            .get_min()
+            .is_some_and(|((at, _), _)| is_old(*at, REPLIES_KEPT_FOR))
+        {
             self.forget_oldest_reply();
         }
     }

@@ -17,20 +17,44 @@ impl Mail<'_> {
     /// Records that a worker is ready for messages. Its node reports this again to lower or restore the prefetch.
     pub fn worker_ready(&mut self, worker: &Path, run: &Run, readiness: Readiness) {
         let (incarnation, node, session) = (run.incarnation, run.node.clone(), run.session);
-        let leaving = self.cluster.session(&node, session).is_some_and(|session| session.leaving);
-        let Some(at) = self.cluster.mailbox_of(worker).filter(|at| self.cluster.mail.contains_key(at)) else { return };
-        let (stopping, pace) =
-            (run.stopping.is_some() || run.is_stopped_as_unhealthy() || leaving, Pace::new(self.now()));
+        let leaving = self
+            .cluster
+            .session(&node, session)
+            .is_some_and(|session| session.leaving);
+        let Some(at) = self
+            .cluster
+            .mailbox_of(worker)
+            .filter(|at| self.cluster.mail.contains_key(at))
+        else {
+            return;
+        };
+        let (stopping, pace) = (
+            run.stopping.is_some() || run.is_stopped_as_unhealthy() || leaving,
+            Pace::new(self.now()),
+        );
         let (alone, succeeded, held, has_handled) = Default::default();
         let may_change = self.has_rules_4();
-        let new =
-            WorkerRun { incarnation, node, session, readiness, stopping, alone, succeeded, pace, held, has_handled };
+        let new = WorkerRun {
+            incarnation,
+            node,
+            session,
+            readiness,
+            stopping,
+            alone,
+            succeeded,
+            pace,
+            held,
+            has_handled,
+        };
         self.mailbox(&at).worker(worker, |worker| match &mut worker.run {
             Some(known) if known.incarnation == incarnation && may_change => known.readiness = readiness,
             Some(known) if known.incarnation == incarnation => {}
             run => {
                 *run = Some(new);
-                worker.quiet.iter_mut().for_each(|quiet| Arc::make_mut(quiet).until = Some(pace.since + QUIET_FOR));
+                worker
+                    .quiet
+                    .iter_mut()
+                    .for_each(|quiet| Arc::make_mut(quiet).until = Some(pace.since + QUIET_FOR));
             }
         });
         self.mail_changed(&at);
@@ -38,7 +62,9 @@ impl Mail<'_> {
 
     /// Whether this run of a worker has handled a message.
     pub fn has_succeeded(&self, worker: &Path, run: &Run) -> bool {
-        let known = self.mailbox_with(worker).and_then(|at| self.cluster.mailbox(&at)?.workers[worker].run.as_ref());
+        let known = self
+            .mailbox_with(worker)
+            .and_then(|at| self.cluster.mailbox(&at)?.workers[worker].run.as_ref());
         known.is_some_and(|known| known.incarnation == run.incarnation && known.succeeded)
     }
 
@@ -139,7 +165,10 @@ impl Mailbox {
     }
 
     fn worker_limits(&self) -> WorkerLimits {
-        WorkerLimits { prefetch: self.spec.prefetch, is_trusting: self.streaks.is_empty() }
+        WorkerLimits {
+            prefetch: self.spec.prefetch,
+            is_trusting: self.streaks.is_empty(),
+        }
     }
 
     /// Rebuilds the list of free workers. Call this after their limits have changed.
@@ -182,6 +211,10 @@ impl WorkerLimits {
     /// The number of messages that the worker's node may buffer beyond the prefetch. It is zero if the worker has
     /// failed or crashed since its last success.
     fn ahead(self, worker: &Worker, run: &WorkerRun) -> u32 {
-        if self.is_trusting && worker.setbacks.is_none() { run.pace.ahead } else { 0 }
+        if self.is_trusting && worker.setbacks.is_none() {
+            run.pace.ahead
+        } else {
+            0
+        }
     }
 }

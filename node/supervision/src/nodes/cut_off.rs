@@ -56,11 +56,27 @@ pub fn restarts_locally(spec: &ProcessSpec, restart: Restart, exit: &Exit, is_un
 pub(super) fn cut_off_copy(run: &Run, is_by_lease: bool) -> Option<CutOffCopy> {
     let is_wanted = run.stopping.is_none() && !run.is_stopped_as_unhealthy();
     let may_run = run.continues() && is_by_lease && is_wanted && !run.awaits_dependency();
-    let Run { incarnation, since, stage, .. } = *run;
-    let own = may_run.then(|| CutOffCopy { incarnation, node: run.node.clone(), since, stage });
+    let Run {
+        incarnation,
+        since,
+        stage,
+        ..
+    } = *run;
+    let own = may_run.then(|| CutOffCopy {
+        incarnation,
+        node: run.node.clone(),
+        since,
+        stage,
+    });
     let older = run.replaces().cloned();
-    let has_older_served = older.as_ref().is_some_and(|older| matches!(older.stage, Stage::Ready { .. }));
-    if stage == Stage::Assigned || has_older_served { older.or(own) } else { own.or(older) }
+    let has_older_served = older
+        .as_ref()
+        .is_some_and(|older| matches!(older.stage, Stage::Ready { .. }));
+    if stage == Stage::Assigned || has_older_served {
+        older.or(own)
+    } else {
+        own.or(older)
+    }
 }
 
 impl Transition<'_> {
@@ -85,7 +101,9 @@ impl Transition<'_> {
     /// Ends a run. If it was a replacement that never became ready, the child's next run replaces the same copy.
     pub(super) fn end_keeping_copy(&mut self, path: &Path, run: Run, end: RunEnd) {
         let copy = run.replaces().filter(|_| self.cluster.follows(RULES_8)).cloned();
-        let Some(copy) = copy else { return self.run_over(path, run, end) };
+        let Some(copy) = copy else {
+            return self.run_over(path, run, end);
+        };
         let spec_of = |cluster: &Cluster| cluster.process(path).map(|process| process.spec.clone());
         let spec = spec_of(&self.cluster);
         self.run_over(path, run, end);
@@ -101,13 +119,21 @@ impl Transition<'_> {
     /// Reserves slots on a returning node for the children that count as lost but may still be running there. The node
     /// has not reported those processes yet, and other waiting children must not take their slots.
     pub(super) fn reserve_for_copies(&mut self, name: &NodeName, id: SessionId) {
-        if self.cluster.nodes.get(name).is_none_or(|node| node.drained || node.losses == 0) {
+        if self
+            .cluster
+            .nodes
+            .get(name)
+            .is_none_or(|node| node.drained || node.losses == 0)
+        {
             return;
         }
         for path in self.candidates_to_return(name) {
             let is_here = self.cluster.copy_of(&path).is_some_and(|copy| copy.node == *name);
-            let has_no_reservation =
-                || self.cluster.process(&path).is_some_and(|process| process.reservation.is_none());
+            let has_no_reservation = || {
+                self.cluster
+                    .process(&path)
+                    .is_some_and(|process| process.reservation.is_none())
+            };
             if is_here && has_no_reservation() && can_return(self.view(), &path, name, id) {
                 self.reserve_in_turn(&path, name, id);
             }
@@ -139,7 +165,12 @@ impl Transition<'_> {
         let process = self.process_for_review(path);
         let run = continuing_run(&process.spec, *incarnation, name, id);
         let slots = run.slots;
-        process.phase = ProcessPhase::Assigned(Run { since, stage, dependency_stage, ..run });
+        process.phase = ProcessPhase::Assigned(Run {
+            since,
+            stage,
+            dependency_stage,
+            ..run
+        });
         self.cluster.update_spread(path);
         if let Some(session) = self.session(name, id) {
             session.add_run(path, slots);
@@ -149,42 +180,101 @@ impl Transition<'_> {
         // The node survived this run, so the child is not suspected of taking nodes down.
         member.fatal_runs = None;
         let is_its_loss = |entry: &&mut Arc<HistoryEntry>| {
-            entry.cause.innermost().is_some_and(|cause| cause.incarnation == Some(*incarnation))
+            entry
+                .cause
+                .innermost()
+                .is_some_and(|cause| cause.incarnation == Some(*incarnation))
         };
         if let Some(loss) = member.history.iter_mut().rfind(is_its_loss) {
             Arc::make_mut(loss).decision = "the same process went on when its node came back".into();
         }
-        self.report(path, Some(name), EventFacts::TakenBack { incarnation: *incarnation });
+        self.report(
+            path,
+            Some(name),
+            EventFacts::TakenBack {
+                incarnation: *incarnation,
+            },
+        );
     }
 
     /// Records the restarts of a child that a node made by itself while it was cut off from the cluster. They count
     /// even if the cluster has since replaced the child elsewhere.
     pub(super) fn restarted(&mut self, name: &NodeName, id: SessionId, restart: LocalRestart) {
-        let LocalRestart { path, incarnation, exit, failure, delay, count, first, last, .. } = restart;
-        let Some(spec) = self.cluster.process(&path).map(|process| process.spec.clone()) else { return };
+        let LocalRestart {
+            path,
+            incarnation,
+            exit,
+            failure,
+            delay,
+            count,
+            first,
+            last,
+            ..
+        } = restart;
+        let Some(spec) = self.cluster.process(&path).map(|process| process.spec.clone()) else {
+            return;
+        };
         let since = self.now();
-        let failing =
-            failure.map(|why| Box::new(FailingCheck { why: clipped(&why, MAX_WHY).into(), since, is_stopped: true }));
-        let ended = Run { failing, ..continuing_run(&spec, incarnation, name, id) };
-        let cause =
-            cause_of(&self.cluster, &path, &ended, &RunEnd::Exited { exit: exit.clone(), started: Vec::new() }, &spec);
+        let failing = failure.map(|why| {
+            Box::new(FailingCheck {
+                why: clipped(&why, MAX_WHY).into(),
+                since,
+                is_stopped: true,
+            })
+        });
+        let ended = Run {
+            failing,
+            ..continuing_run(&spec, incarnation, name, id)
+        };
+        let cause = cause_of(
+            &self.cluster,
+            &path,
+            &ended,
+            &RunEnd::Exited {
+                exit: exit.clone(),
+                started: Vec::new(),
+            },
+            &spec,
+        );
         let (count, class) = (u64::from(count.max(1)), cause.class);
-        self.report(&path, Some(name), EventFacts::RestartedLocally { count, cause: cause.message.clone() });
+        self.report(
+            &path,
+            Some(name),
+            EventFacts::RestartedLocally {
+                count,
+                cause: cause.message.clone(),
+            },
+        );
         let member = self.member(&path);
         member.rate.count_many(since, count);
         *member.endings.entry(class).or_default() += count;
         *member.free_restarts.entry(class).or_default() += count;
         *member.exits.entry(ExitKind::of(&exit, class, false)).or_default() += count;
-        let (payer, decision) =
-            ("nobody: its node was cut off", format!("restarted by its node after {}", human(delay)));
+        let (payer, decision) = (
+            "nobody: its node was cut off",
+            format!("restarted by its node after {}", human(delay)),
+        );
         let entry = history_entry(&chain(cause), false, payer.into(), decision, last.min(self.wall()));
-        self.record(&path, HistoryEntry { count, first: first.min(entry.last), ..entry });
+        self.record(
+            &path,
+            HistoryEntry {
+                count,
+                first: first.min(entry.last),
+                ..entry
+            },
+        );
 
         let goes_on = |run: &Run| run.continues() && run.stopping.is_none() && !run.is_stopped_as_unhealthy();
-        let Some(run) = run_of(&self.cluster, &path, incarnation, name, id).filter(goes_on) else { return };
+        let Some(run) = run_of(&self.cluster, &path, incarnation, name, id).filter(goes_on) else {
+            return;
+        };
         self.forget_failing(&path, &run);
-        self.process_for_review(&path).phase =
-            ProcessPhase::Assigned(Run { stage: Stage::Assigned, failing: None, unready: None, ..run });
+        self.process_for_review(&path).phase = ProcessPhase::Assigned(Run {
+            stage: Stage::Assigned,
+            failing: None,
+            unready: None,
+            ..run
+        });
     }
 }
 
@@ -204,9 +294,18 @@ impl Cluster {
 /// so of the placement rules only the node's labels and slots are checked. A drained node is refused, because the drain
 /// has already reported it as empty.
 fn may_go_on(cluster: &Cluster, path: &Path, name: &NodeName, id: SessionId) -> bool {
-    let Some((node, process)) = cluster.nodes.get(name).zip(cluster.process(path)) else { return false };
-    let assigned = cluster.run(path).filter(|run| run.node == *name).map_or(0, |run| run.slots);
-    let reserved = process.reservation.as_ref().filter(|place| place.node == *name).map_or(0, |place| place.slots);
+    let Some((node, process)) = cluster.nodes.get(name).zip(cluster.process(path)) else {
+        return false;
+    };
+    let assigned = cluster
+        .run(path)
+        .filter(|run| run.node == *name)
+        .map_or(0, |run| run.slots);
+    let reserved = process
+        .reservation
+        .as_ref()
+        .filter(|place| place.node == *name)
+        .map_or(0, |place| place.slots);
     node.current == Some(id)
         && !is_drained(cluster, name)
         && process.may_run_on(name)

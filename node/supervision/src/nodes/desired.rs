@@ -19,7 +19,11 @@ use crate::state::dependency_waits::DependencyStage;
 /// in the Raft log that `cluster` reflects.
 pub fn desired(cluster: &Cluster, node: &NodeName, session: SessionId, index: u64) -> Option<Desired> {
     let standing = cluster.session(node, session)?;
-    Some(gather(session, index, standing.assigned.iter().filter_map(|path| assignment(cluster, path))))
+    Some(gather(
+        session,
+        index,
+        standing.assigned.iter().filter_map(|path| assignment(cluster, path)),
+    ))
 }
 
 /// The desired state of one run.
@@ -44,16 +48,27 @@ impl Assignment {
 /// Whether the node should keep or end the run at `path`. It is `None` if there is no run, or if the run waits for a
 /// dependency.
 pub fn assignment(cluster: &Cluster, path: &Path) -> Option<Assignment> {
-    let (process, run) = (cluster.process(path)?, cluster.run(path).filter(|run| !run.awaits_dependency())?);
+    let (process, run) = (
+        cluster.process(path)?,
+        cluster.run(path).filter(|run| !run.awaits_dependency())?,
+    );
     let (path, incarnation) = (path.clone(), run.incarnation);
     Some(match run.stopping.is_some() || run.is_stopped_as_unhealthy() {
-        true => Assignment::End(Ending { path, incarnation, stop: run.stop }),
+        true => Assignment::End(Ending {
+            path,
+            incarnation,
+            stop: run.stop,
+        }),
         false => Assignment::Run(Wanted {
             spec: spec_for_node(cluster, &path, &process.spec),
             path,
             incarnation,
             after: run.after,
-            delay: if run.dependency_stage == DependencyStage::Passed { Duration::ZERO } else { run.delay },
+            delay: if run.dependency_stage == DependencyStage::Passed {
+                Duration::ZERO
+            } else {
+                run.delay
+            },
         }),
     })
 }
@@ -80,7 +95,12 @@ fn spec_for_node(cluster: &Cluster, path: &Path, spec: &Arc<ProcessSpec>) -> Arc
 /// Sorts `assignments` into the runs that a node should keep and those that it should end, without changing their
 /// order.
 pub fn gather(session: SessionId, index: u64, assignments: impl IntoIterator<Item = Assignment>) -> Desired {
-    let mut desired = Desired { session, index, run: Vec::new(), end: Vec::new() };
+    let mut desired = Desired {
+        session,
+        index,
+        run: Vec::new(),
+        end: Vec::new(),
+    };
     for assignment in assignments {
         match assignment {
             Assignment::Run(wanted) => desired.run.push(wanted),
@@ -137,12 +157,18 @@ pub fn plan(desired: &Desired, local: &BTreeMap<Incarnation, (Path, Local)>) -> 
         }
     }
     let wanted = desired.run.iter().map(|wanted| wanted.incarnation);
-    let named: BTreeSet<Incarnation> = wanted.chain(desired.end.iter().map(|ending| ending.incarnation)).collect();
+    let named: BTreeSet<Incarnation> = wanted
+        .chain(desired.end.iter().map(|ending| ending.incarnation))
+        .collect();
     for (incarnation, (path, state)) in local {
         if named.contains(incarnation) {
             continue;
         }
-        let ending = Ending { path: path.clone(), incarnation: *incarnation, stop: None };
+        let ending = Ending {
+            path: path.clone(),
+            incarnation: *incarnation,
+            stop: None,
+        };
         match state {
             Local::Running => actions.push(Action::Stop(ending)),
             Local::Waiting => actions.push(Action::Promise(ending)),

@@ -8,8 +8,10 @@ impl Transition<'_> {
     /// and no message is blamed for a node loss.
     pub fn dismiss_all_nodes(&mut self) {
         let nodes = self.cluster.nodes.clone();
-        let sessions: Vec<_> =
-            nodes.iter().flat_map(|(name, node)| node.sessions.keys().map(move |id| (name, *id))).collect();
+        let sessions: Vec<_> = nodes
+            .iter()
+            .flat_map(|(name, node)| node.sessions.keys().map(move |id| (name, *id)))
+            .collect();
         // All sessions close first, so that no child moves to another node.
         for (name, id) in &sessions {
             self.close_session(name, *id);

@@ -26,7 +26,11 @@ impl Transition<'_> {
         let was_drained = known.drained;
         let mut moves: BTreeSet<Path> = runs_on(known).into_iter().collect();
         let reserved = known.sessions.values().flat_map(|session| &session.reserved);
-        moves.extend(reserved.filter(|path| !is_held_or_removed(&self.cluster, path)).cloned());
+        moves.extend(
+            reserved
+                .filter(|path| !is_held_or_removed(&self.cluster, path))
+                .cloned(),
+        );
         // A job finishes where it runs, and a child with `count = "every_node"` is removed, so neither moves.
         let stays = |process: &Process| process.spec.job.is_some() || process.spec.on_every_node;
         moves.retain(|path| !self.cluster.process(path).is_some_and(stays));
@@ -42,10 +46,19 @@ impl Transition<'_> {
             );
             self.event(EventKind::NodeDrained, None, Some(name), text);
         }
-        let ran = self.cluster.members.iter().filter(|(_, member)| !member.history.is_empty()).map(|(path, _)| path);
+        let ran = self
+            .cluster
+            .members
+            .iter()
+            .filter(|(_, member)| !member.history.is_empty())
+            .map(|(path, _)| path);
         let paths = ran.filter(|path| is_missed_since_it_left(&self.cluster, path, name));
         let (cluster, mut pins) = (&*self.cluster, Pins::default());
-        moves.extend(paths.filter(|path| !cluster.follows(RULES_8) || !pins.is_pinned(cluster, path, name)).cloned());
+        moves.extend(
+            paths
+                .filter(|path| !cluster.follows(RULES_8) || !pins.is_pinned(cluster, path, name))
+                .cloned(),
+        );
         let difference = |path| Difference::new(path, DifferenceKind::Moved);
         Ok(moves.into_iter().map(difference).collect())
     }
@@ -65,16 +78,24 @@ impl Transition<'_> {
                 self.reindex_runs(runs.clone());
             }
             let was_to_leave = |run: &Run| run.plan.as_ref().is_some_and(|plan| plan.wish.is_none());
-            let planned = runs.into_iter().filter(|path| self.cluster.run(path).is_some_and(was_to_leave));
+            let planned = runs
+                .into_iter()
+                .filter(|path| self.cluster.run(path).is_some_and(was_to_leave));
             for path in Vec::from_iter(planned) {
                 self.edit_plan(&path, |plan| *plan = RunPlan::default());
             }
             self.node(name).drained = false;
             // Pools may have started extra workers to cover the moves that are now cancelled. Let them check whether
             // they still need those.
-            self.agenda.add_each(FollowUp::OfferTurn, self.cluster.index.turns.spares().iter().cloned());
+            self.agenda
+                .add_each(FollowUp::OfferTurn, self.cluster.index.turns.spares().iter().cloned());
             self.reindex_drained();
-            self.event(EventKind::NodeUndrained, None, Some(name), format!("{name} takes work again"));
+            self.event(
+                EventKind::NodeUndrained,
+                None,
+                Some(name),
+                format!("{name} takes work again"),
+            );
             self.agenda.add(FollowUp::OfferFreeSlots);
         }
         Ok(Vec::new())
@@ -97,11 +118,19 @@ impl Transition<'_> {
                     quantity(&self.cluster, count, "[child counts|children count]")
                 ),
             };
-            return Err(Rejection::WrongNodeState { node: name.clone(), why });
+            return Err(Rejection::WrongNodeState {
+                node: name.clone(),
+                why,
+            });
         }
         self.expect_no_return(name);
         self.forget_node(name);
-        self.event(EventKind::NodeRemoved, None, Some(name), format!("{name} was removed by an operator"));
+        self.event(
+            EventKind::NodeRemoved,
+            None,
+            Some(name),
+            format!("{name} was removed by an operator"),
+        );
         Ok(Vec::new())
     }
 
@@ -116,7 +145,10 @@ impl Transition<'_> {
                          and then say it again"
                     .to_owned(),
             };
-            return Err(Rejection::WrongNodeState { node: name.clone(), why });
+            return Err(Rejection::WrongNodeState {
+                node: name.clone(),
+                why,
+            });
         }
         let sessions: Vec<SessionId> = known.sessions.keys().copied().collect();
         for session in sessions {
@@ -129,7 +161,12 @@ impl Transition<'_> {
         }
         self.expect_no_return(name);
         self.forget_node(name);
-        self.event(EventKind::NodeRemoved, None, Some(name), format!("{name} was removed by an operator, as dead"));
+        self.event(
+            EventKind::NodeRemoved,
+            None,
+            Some(name),
+            format!("{name} was removed by an operator, as dead"),
+        );
         Ok(Vec::new())
     }
 }
@@ -137,7 +174,9 @@ impl Transition<'_> {
 /// Whether a drain must still wait for this child, because it has left the node and is not ready again. A child does
 /// not count if it was lost with the node, or if it waits for labels or slots that this node could not offer either.
 fn is_missed_since_it_left(cluster: &Cluster, path: &Path, name: &NodeName) -> bool {
-    let (Some(member), Some(process)) = (cluster.member(path), cluster.process(path)) else { return false };
+    let (Some(member), Some(process)) = (cluster.member(path), cluster.process(path)) else {
+        return false;
+    };
     let could_run_there = || {
         cluster
             .nodes
@@ -167,5 +206,9 @@ fn is_to_start(cluster: &Cluster, path: &Path) -> bool {
 }
 
 fn known_node<'a>(cluster: &'a Cluster, name: &NodeName) -> Result<&'a Node, Rejection> {
-    cluster.nodes.get(name).map(AsRef::as_ref).ok_or_else(|| Rejection::NoSuchNode(name.clone()))
+    cluster
+        .nodes
+        .get(name)
+        .map(AsRef::as_ref)
+        .ok_or_else(|| Rejection::NoSuchNode(name.clone()))
 }

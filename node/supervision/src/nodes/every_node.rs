@@ -31,8 +31,13 @@ impl Transition<'_> {
 
     /// Matches the pool `at` with the nodes in `only`, or else with all nodes.
     fn match_nodes(&mut self, at: &Path, only: Option<&BTreeSet<NodeName>>) {
-        let is_there = self.cluster.member(at).is_some_and(|member| !member.removed && member.is_template());
-        let Some(child) = self.cluster.child_spec(at).filter(|_| is_there).cloned() else { return };
+        let is_there = self
+            .cluster
+            .member(at)
+            .is_some_and(|member| !member.removed && member.is_template());
+        let Some(child) = self.cluster.child_spec(at).filter(|_| is_there).cloned() else {
+            return;
+        };
         let Some(template) = child.template() else { return };
         let is_wanted = |node: &Node| node.current.is_some() && !node.drained && has_labels(node, &template.process);
         let nodes = self.cluster.nodes.clone();
@@ -42,10 +47,16 @@ impl Transition<'_> {
                 let exists = |id: &ChildId| self.cluster.member(&at.child(id)).is_some_and(|one| !one.removed);
                 (ids.filter(exists).collect(), names.iter().collect())
             }
-            None => (self.cluster.spawned_below(at).cloned().collect(), nodes.keys().collect()),
+            None => (
+                self.cluster.spawned_below(at).cloned().collect(),
+                nodes.keys().collect(),
+            ),
         };
         for id in children {
-            let (path, node) = (at.child(&id), id.as_str().parse().ok().and_then(|name| nodes.get::<NodeName>(&name)));
+            let (path, node) = (
+                at.child(&id),
+                id.as_str().parse().ok().and_then(|name| nodes.get::<NodeName>(&name)),
+            );
             // Keep a child that still has a run on a node without a current session. If the node is shutting down, it
             // stops its runs in order itself. If it is silent, the run may come back.
             let is_up_to_its_node =
@@ -60,22 +71,48 @@ impl Transition<'_> {
                 self.remove(&path, None);
             }
         }
-        for name in names.into_iter().filter(|name| nodes.get(*name).is_some_and(|node| is_wanted(node))) {
-            let Ok(id) = name.as_str().parse::<ChildId>() else { continue };
+        for name in names
+            .into_iter()
+            .filter(|name| nodes.get(*name).is_some_and(|node| is_wanted(node)))
+        {
+            let Ok(id) = name.as_str().parse::<ChildId>() else {
+                continue;
+            };
             let path = at.child(&id);
-            let is_full = self.cluster.supervisor(at).is_none_or(|all| all.children.len() >= template.count as usize);
+            let is_full = self
+                .cluster
+                .supervisor(at)
+                .is_none_or(|all| all.children.len() >= template.count as usize);
             if self.cluster.member(&path).is_none() && !is_full && ensure_room_for(&self.cluster, 1).is_ok() {
                 // During a rolling update, a new node gets the old version, because the new one is not known to work
                 // yet.
                 let old = old_worker(&self.cluster, at).map(|(spec, part)| (spec.clone(), part.clone()));
                 let spec = old.as_ref().map_or(&template.process, |(spec, _)| spec).clone();
                 if let Some((_, Replacement { scope, excused, .. })) = old {
-                    let stage = ReplacementStage::Outdated { is_down: false, is_unproven: false };
-                    let part = Replacement { excused, ..Replacement::new(scope, u32::MAX, stage) };
+                    let stage = ReplacementStage::Outdated {
+                        is_down: false,
+                        is_unproven: false,
+                    };
+                    let part = Replacement {
+                        excused,
+                        ..Replacement::new(scope, u32::MAX, stage)
+                    };
                     self.set_replacement(&path, part);
                 }
-                self.add_spawned(&path, ChildSpec { id, work: Work::Process(spec), ..child });
-                if self.cluster.timetable.of_job(at).is_some_and(|schedule| schedule.is_paused) {
+                self.add_spawned(
+                    &path,
+                    ChildSpec {
+                        id,
+                        work: Work::Process(spec),
+                        ..child
+                    },
+                );
+                if self
+                    .cluster
+                    .timetable
+                    .of_job(at)
+                    .is_some_and(|schedule| schedule.is_paused)
+                {
                     self.job(&path).paused = true;
                 }
             }

@@ -22,13 +22,25 @@ use crate::tree::operators::known;
 impl Transition<'_> {
     /// Lets a child with `place.stay` run in another folder than before.
     pub fn rehome(&mut self, path: &Path, to: &NewHome) -> Result<Vec<Difference>, Rejection> {
-        let refusal = |why: String| Err(Rejection::WrongState { path: path.clone(), why });
+        let refusal = |why: String| {
+            Err(Rejection::WrongState {
+                path: path.clone(),
+                why,
+            })
+        };
         known(&self.cluster, path)?;
         let Some(process) = self.cluster.process(path).filter(|process| process.spec.place.stay) else {
             return refusal("is no single process with place.stay: name one, or one worker of a pool".into());
         };
-        if let Some(run) = self.cluster.run(path).filter(|run| run.stage != Stage::Assigned && run.stopping.is_none()) {
-            return refusal(format!("still has a run on {}: run `pando stop {path}` first", run.node));
+        if let Some(run) = self
+            .cluster
+            .run(path)
+            .filter(|run| run.stage != Stage::Assigned && run.stopping.is_none())
+        {
+            return refusal(format!(
+                "still has a run on {}: run `pando stop {path}` first",
+                run.node
+            ));
         }
         let node = match to {
             NewHome::Same if process.home.is_none() => return refusal("has no node yet: name one with --to".into()),
@@ -38,7 +50,11 @@ impl Transition<'_> {
         };
         let text = if let Some(name) = &node {
             let place = &process.spec.place;
-            let known = self.cluster.nodes.get(name).ok_or_else(|| Rejection::NoSuchNode(name.clone()))?;
+            let known = self
+                .cluster
+                .nodes
+                .get(name)
+                .ok_or_else(|| Rejection::NoSuchNode(name.clone()))?;
             if !place.require.is_subset(&known.labels) || place.node.as_ref().is_some_and(|named| named != name) {
                 return refusal(format!("may not run on {name}: change the key place in its spec first"));
             }
@@ -59,8 +75,14 @@ impl Transition<'_> {
 
     /// Lets the children with `on_disconnect = "keep"` wait for a node that is about to restart.
     pub fn expect_return(&mut self, name: &NodeName) -> Result<Vec<Difference>, Rejection> {
-        let node = self.cluster.nodes.get(name).ok_or_else(|| Rejection::NoSuchNode(name.clone()))?;
-        let Some(session) = node.current.filter(|_| !node.drained) else { return Ok(Vec::new()) };
+        let node = self
+            .cluster
+            .nodes
+            .get(name)
+            .ok_or_else(|| Rejection::NoSuchNode(name.clone()))?;
+        let Some(session) = node.current.filter(|_| !node.drained) else {
+            return Ok(Vec::new());
+        };
         for path in runs_on(node) {
             let waits =
                 |process: &Process| process.spec.on_disconnect == OnDisconnect::Keep && process.home_folder().is_none();
@@ -98,7 +120,10 @@ pub fn staying_runs(cluster: &Cluster, node: &NodeName) -> Vec<Move> {
     let runs = cluster.nodes.get(node).map(|known| runs_on(known)).unwrap_or_default();
     let mut pins = Pins::default();
     let may_stay = |path: &Path| !is_temporary(cluster, path) && !cluster.is_on_every_node(path);
-    let pinned = BTreeSet::from_iter(runs.iter().filter(|path| may_stay(path) && pins.is_pinned(cluster, path, node)));
+    let pinned = BTreeSet::from_iter(
+        runs.iter()
+            .filter(|path| may_stay(path) && pins.is_pinned(cluster, path, node)),
+    );
     // A child leaves only after those that depend on it. If such a dependent can leave, it is itself missing from the list.
     let is_needed = |path: &&Path| {
         !pinned.is_empty()
@@ -115,9 +140,21 @@ pub fn staying_runs(cluster: &Cluster, node: &NodeName) -> Vec<Move> {
         }
 
         let whole = moves_as_one(cluster, path).unwrap_or_else(|| (*path).clone());
-        let takes_one_along = || moving_with(cluster, path).leaving.iter().any(|other| pinned.contains(other));
+        let takes_one_along = || {
+            moving_with(cluster, path)
+                .leaving
+                .iter()
+                .any(|other| pinned.contains(other))
+        };
         group_of(cluster, path).is_some_and(|group| groups.contains(&group))
             && (is_temporary(cluster, path) || *plans.entry(whole).or_insert_with(takes_one_along))
     };
-    runs.iter().filter(stays).map(|path| Move { path: path.clone(), from: node.clone(), to: node.clone() }).collect()
+    runs.iter()
+        .filter(stays)
+        .map(|path| Move {
+            path: path.clone(),
+            from: node.clone(),
+            to: node.clone(),
+        })
+        .collect()
 }

@@ -14,11 +14,25 @@ impl Transition<'_> {
         if before.leader != now.leader
             && let Some(leader) = &now.leader
         {
-            let after = before.leader.as_ref().map(|before| format!(", after {before}")).unwrap_or_default();
-            self.event(EventKind::LeaderElected, None, Some(leader), format!("{leader} leads{after}"));
+            let after = before
+                .leader
+                .as_ref()
+                .map(|before| format!(", after {before}"))
+                .unwrap_or_default();
+            self.event(
+                EventKind::LeaderElected,
+                None,
+                Some(leader),
+                format!("{leader} leads{after}"),
+            );
         }
         let is_first = before.members.is_empty();
-        let names: BTreeSet<_> = before.members.keys().chain(now.members.keys()).filter(|_| !is_first).collect();
+        let names: BTreeSet<_> = before
+            .members
+            .keys()
+            .chain(now.members.keys())
+            .filter(|_| !is_first)
+            .collect();
         for name in names {
             let what = match (before.members.get(name), now.members.get(name)) {
                 (was, is) if was == is => continue,

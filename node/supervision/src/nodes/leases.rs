@@ -28,7 +28,11 @@ impl Transition<'_> {
 
     /// Records whether the beats of a session are late. That is no setback, so it leaves no penalty behind.
     pub fn note_late(&mut self, name: &NodeName, id: SessionId, is_late: bool) {
-        let is_current = self.cluster.nodes.get(name).is_some_and(|node| node.current == Some(id));
+        let is_current = self
+            .cluster
+            .nodes
+            .get(name)
+            .is_some_and(|node| node.current == Some(id));
         if is_current && self.cluster.follows(RULES_8) {
             self.node(name).is_late = is_late;
         }

@@ -41,7 +41,9 @@ impl Transition<'_> {
     }
 
     fn end_session_as(&mut self, name: &NodeName, id: SessionId, kind: TeardownKind) {
-        let Some(ended) = self.cluster.session(name, id).filter(|_| !is_ending(&self.cluster, id)) else { return };
+        let Some(ended) = self.cluster.session(name, id).filter(|_| !is_ending(&self.cluster, id)) else {
+            return;
+        };
         // A session is marked `silent` if its lease has expired earlier. The loss of the node was counted then, so it
         // must not be counted again below.
         let was_silent = ended.silent;
@@ -68,7 +70,9 @@ impl Transition<'_> {
     /// Handles the end of a lease. The runs of the session are lost, except those with `on_disconnect = "keep"` or
     /// `stop_after`, which become unreachable.
     fn lease_expired(&mut self, name: &NodeName, id: SessionId, silent_for: Duration) {
-        let Some(session) = self.cluster.session(name, id).filter(|session| !session.silent) else { return };
+        let Some(session) = self.cluster.session(name, id).filter(|session| !session.silent) else {
+            return;
+        };
         // If the cluster has applied no report from this session, end the session with all its runs. None of them can
         // outlive the lease, because a node starts runs that survive a disconnect only after its first report is
         // applied.
@@ -78,8 +82,10 @@ impl Transition<'_> {
         let runs = if session.assigned.len() > children_per_step(&self.cluster) {
             what_ran(&session.assigned)
         } else {
-            let (kept, lost): (Vec<_>, Vec<_>) =
-                session.assigned.iter().partition(|path| outlives_lease(&self.cluster, path));
+            let (kept, lost): (Vec<_>, Vec<_>) = session
+                .assigned
+                .iter()
+                .partition(|path| outlives_lease(&self.cluster, path));
             if kept.is_empty() {
                 return self.end_session_as(name, id, TeardownKind::LostWithLease);
             }
@@ -90,7 +96,12 @@ impl Transition<'_> {
         if let Some(session) = self.session(name, id) {
             session.silent_for = silent_for;
         }
-        self.event(EventKind::NodeLost, None, Some(name), format!("{name} lost: {LEASE_EXPIRED} · {runs}"));
+        self.event(
+            EventKind::NodeLost,
+            None,
+            Some(name),
+            format!("{name} lost: {LEASE_EXPIRED} · {runs}"),
+        );
         self.begin_teardown(name, id, TeardownKind::LeaseExpired);
     }
 
@@ -115,18 +126,33 @@ impl Transition<'_> {
         let Some(session) = self.session(name, id) else { return };
         session.leaving = true;
         self.begin_teardown(name, id, TeardownKind::Stopped);
-        self.event(EventKind::NodeLeft, None, Some(name), format!("{name} had left: it is back"));
+        self.event(
+            EventKind::NodeLeft,
+            None,
+            Some(name),
+            format!("{name} had left: it is back"),
+        );
     }
 
     fn begin_teardown(&mut self, name: &NodeName, id: SessionId, kind: TeardownKind) {
         self.close_session(name, id);
         self.cluster.records().index.siblings.shutdowns.clear();
-        self.continue_teardown(SessionTeardown { node: name.clone(), session: id, kind, after: None });
+        self.continue_teardown(SessionTeardown {
+            node: name.clone(),
+            session: id,
+            kind,
+            after: None,
+        });
     }
 
     /// Ends or stops the next batch of runs of a session that is over or shutting down.
     pub fn continue_teardown(&mut self, teardown: SessionTeardown) {
-        let SessionTeardown { node: name, session: id, kind, after } = &teardown;
+        let SessionTeardown {
+            node: name,
+            session: id,
+            kind,
+            after,
+        } = &teardown;
         if *kind == TeardownKind::ShuttingDown {
             return self.continue_shutdown(&teardown);
         }
@@ -147,14 +173,27 @@ impl Transition<'_> {
         {
             session.silent = true; // A silent session is removed with its last run.
         }
-        let (kept, ended): (Vec<_>, Vec<_>) =
-            runs.iter().partition(|path| has_expired && outlives_lease(&self.cluster, path));
+        let (kept, ended): (Vec<_>, Vec<_>) = runs
+            .iter()
+            .partition(|path| has_expired && outlives_lease(&self.cluster, path));
         for path in kept {
             self.becomes_unreachable(path, name);
         }
-        let delayed = if *kind == TeardownKind::NeverBegan { 0 } else { ended.len() };
-        let delays = if after.is_none() { start_delays } else { further_start_delays };
-        let pace = if how.is_some() { StartPace::after_loss_of(&self.cluster, name) } else { StartPace::USUAL };
+        let delayed = if *kind == TeardownKind::NeverBegan {
+            0
+        } else {
+            ended.len()
+        };
+        let delays = if after.is_none() {
+            start_delays
+        } else {
+            further_start_delays
+        };
+        let pace = if how.is_some() {
+            StartPace::after_loss_of(&self.cluster, name)
+        } else {
+            StartPace::USUAL
+        };
         let mut delays = delays(self.cluster.records().head, pace, delayed).into_iter();
         if let Some(how) = how.filter(|_| after.is_none()) {
             self.mail().mail_lost(name, *id, how, previous_loss);
@@ -164,8 +203,13 @@ impl Transition<'_> {
         for path in &ended {
             let over = match (how, delays.next()) {
                 (Some(how), Some(start_delay)) => {
-                    let pause = evidence.remove(*path).map(|evidence| self.act_on_evidence(path, name, evidence));
-                    RunEnd::Lost { how: how.to_owned(), start_delay: start_delay.max(pause.unwrap_or_default()) }
+                    let pause = evidence
+                        .remove(*path)
+                        .map(|evidence| self.act_on_evidence(path, name, evidence));
+                    RunEnd::Lost {
+                        how: how.to_owned(),
+                        start_delay: start_delay.max(pause.unwrap_or_default()),
+                    }
                 }
                 (None, Some(start_delay)) => RunEnd::Stopped { start_delay },
                 (_, None) => RunEnd::NeverStarted,
@@ -201,7 +245,10 @@ impl Transition<'_> {
 /// Whether a session is over, and still exists only because its runs are being ended in batches.
 pub(super) fn is_ending(cluster: &Cluster, id: SessionId) -> bool {
     let goes_on = |kind: &TeardownKind| matches!(kind, TeardownKind::ShuttingDown | TeardownKind::LeaseExpired);
-    cluster.teardowns.iter().any(|teardown| teardown.session == id && !goes_on(&teardown.kind))
+    cluster
+        .teardowns
+        .iter()
+        .any(|teardown| teardown.session == id && !goes_on(&teardown.kind))
 }
 
 /// Whether a run still counts as running after its node's lease has ended, and so is not replaced yet. That depends on
@@ -218,5 +265,7 @@ fn outlives_lease(cluster: &Cluster, path: &Path) -> bool {
 
 /// The paths of the first few runs of a lost node and the number of the others, as text for an event.
 fn what_ran<'a>(lost: impl IntoIterator<Item = &'a Path>) -> String {
-    Some(first_few(lost)).filter(|names| !names.is_empty()).unwrap_or_else(|| "nothing ran there".into())
+    Some(first_few(lost))
+        .filter(|names| !names.is_empty())
+        .unwrap_or_else(|| "nothing ran there".into())
 }

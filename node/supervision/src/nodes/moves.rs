@@ -94,7 +94,11 @@ impl Transition<'_> {
         if !is_here || !goes_on(&self.cluster, path) || is_taken_down_with(&self.cluster, path) {
             return;
         }
-        if self.cluster.run(path).is_some_and(|run| leaves_in_turn(&self.cluster, path, run)) || self.is_fetching(path)
+        if self
+            .cluster
+            .run(path)
+            .is_some_and(|run| leaves_in_turn(&self.cluster, path, run))
+            || self.is_fetching(path)
         {
             return;
         }
@@ -104,11 +108,16 @@ impl Transition<'_> {
         }
         if !has_reservation(self.view(), path) && choose(self.view(), path).is_err() {
             // No node can take the child alone. If it is colocated, try to move it together with all its siblings.
-            self.agenda.add_each(FollowUp::Gather, colocated_by(&self.cluster, path));
+            self.agenda
+                .add_each(FollowUp::Gather, colocated_by(&self.cluster, path));
             without_room.extend(whole);
             return;
         }
-        let MovePlan { leaving, needing, mut unstarted } = moving_with(&self.cluster, path);
+        let MovePlan {
+            leaving,
+            needing,
+            mut unstarted,
+        } = moving_with(&self.cluster, path);
         if leaving.iter().any(|path| own_obstacle(&self.cluster, path).is_some()) {
             without_room.extend(whole);
             return;
@@ -124,7 +133,9 @@ impl Transition<'_> {
             return;
         }
         if !self.have_files_arrived(&leaving) {
-            former.iter().for_each(|(path, place)| self.restore_reservation(path, place.as_ref()));
+            former
+                .iter()
+                .for_each(|(path, place)| self.restore_reservation(path, place.as_ref()));
             without_room.extend(whole);
             return;
         }
@@ -146,7 +157,9 @@ impl Transition<'_> {
 
     /// Whether a run waits for its files to arrive at a destination node that can still take it.
     fn is_fetching(&self, path: &Path) -> bool {
-        let Some(Obstacle::Files(_, node, None)) = awaited_files(&self.cluster, path) else { return false };
+        let Some(Obstacle::Files(_, node, None)) = awaited_files(&self.cluster, path) else {
+            return false;
+        };
         self.cluster
             .nodes
             .get(&node)
@@ -160,8 +173,9 @@ impl Transition<'_> {
         let mut have_arrived = true;
         for path in leaving {
             let process = self.cluster.process(path).filter(|process| process.spec.has_files());
-            let place =
-                process.and_then(|process| process.reservation.clone()).filter(|_| self.cluster.follows(RULES_7));
+            let place = process
+                .and_then(|process| process.reservation.clone())
+                .filter(|_| self.cluster.follows(RULES_7));
             if let Some(place) = place.filter(|_| self.cluster.healthy_run(path).is_some()) {
                 have_arrived &= self.aim_at(path, &place.node);
             }
@@ -174,7 +188,9 @@ impl Transition<'_> {
     ///
     /// `left_on` caches, for each group, the drained nodes on which its members must stay.
     fn end_with_its_group(&mut self, path: &Path, left_on: &mut BTreeMap<Path, BTreeSet<NodeName>>) {
-        let Some(run) = self.cluster.run(path).filter(|run| is_staying(&self.cluster, run)) else { return };
+        let Some(run) = self.cluster.run(path).filter(|run| is_staying(&self.cluster, run)) else {
+            return;
+        };
         if !goes_on(&self.cluster, path) || is_taken_down_with(&self.cluster, path) {
             return;
         }
@@ -182,8 +198,11 @@ impl Transition<'_> {
             return;
         }
         let beside = group_of(&self.cluster, path);
-        let left_on =
-            beside.map(|group| &*left_on.entry(group.clone()).or_insert_with(|| left_of(&self.cluster, &group)));
+        let left_on = beside.map(|group| {
+            &*left_on
+                .entry(group.clone())
+                .or_insert_with(|| left_of(&self.cluster, &group))
+        });
         if left_on.is_none_or(|nodes| !nodes.contains(&run.node)) {
             self.evict(path, StopReason::Drain);
         }
@@ -200,7 +219,12 @@ impl Transition<'_> {
         // The loop above skips a colocated supervisor that has no running child, because there is nothing to move yet.
         // Its first child may get a node later in this command, and that node may be too small for the other children.
         // So schedule another try to move them all, which runs once that child has its node.
-        let runs = |by: &Path| self.cluster.walk(by).iter().any(|path| self.cluster.run(path).is_some());
+        let runs = |by: &Path| {
+            self.cluster
+                .walk(by)
+                .iter()
+                .any(|path| self.cluster.run(path).is_some())
+        };
         let to_begin: Vec<Path> = waiting.into_iter().filter(|by| !runs(by)).collect();
         self.agenda.add_each(FollowUp::GatherAfterAssignment, to_begin);
         for by in apart {
@@ -231,7 +255,9 @@ impl Transition<'_> {
     /// Moves a child that was given back and its colocated siblings to a node that is not avoided, if one can take them
     /// all. Otherwise the siblings would tie the child to the node that cannot start it.
     pub(super) fn move_to_healthy_node(&mut self, path: &Path) {
-        let Some(by) = colocated_by(&self.cluster, path).filter(|_| is_to_run(&self.cluster, path)) else { return };
+        let Some(by) = colocated_by(&self.cluster, path).filter(|_| is_to_run(&self.cluster, path)) else {
+            return;
+        };
         let whole = ColocatedSet::even_if_none_runs(&self.cluster, &by);
         if let Some((node, session)) = whole.and_then(|whole| whole.healthy_destination()) {
             self.move_colocated(&by, &node, session);
@@ -240,18 +266,31 @@ impl Transition<'_> {
 
     /// Reserves slots on a node for all children below the colocated supervisor `by`, and stops their runs elsewhere.
     fn move_colocated(&mut self, by: &Path, node: &NodeName, session: SessionId) {
-        let Some(whole) = ColocatedSet::even_if_none_runs(&self.cluster, by) else { return };
+        let Some(whole) = ColocatedSet::even_if_none_runs(&self.cluster, by) else {
+            return;
+        };
         let is_there = |run: &Run| run.node == *node && run.session == session;
-        let leaving: Vec<Path> =
-            whole.running.iter().filter(|(_, run)| !is_there(run)).map(|(path, _)| path.clone()).collect();
+        let leaving: Vec<Path> = whole
+            .running
+            .iter()
+            .filter(|(_, run)| !is_there(run))
+            .map(|(path, _)| path.clone())
+            .collect();
         let along = taken_along(&self.cluster, leaving.iter());
         let needs_room = |path: &Path| {
             let starts = is_to_run(&self.cluster, path) || along.contains(path);
             starts && !self.cluster.run(path).is_some_and(is_there)
         };
-        let needing: Vec<Path> =
-            whole.needing.iter().map(|(path, _)| path).filter(|path| needs_room(path)).cloned().collect();
-        let waits_in_turn = needing.iter().filter(|path| !leaving.is_empty() && is_placed_in_turn(&self.cluster, path));
+        let needing: Vec<Path> = whole
+            .needing
+            .iter()
+            .map(|(path, _)| path)
+            .filter(|path| needs_room(path))
+            .cloned()
+            .collect();
+        let waits_in_turn = needing
+            .iter()
+            .filter(|path| !leaving.is_empty() && is_placed_in_turn(&self.cluster, path));
         let waits_in_turn: Vec<Path> = waits_in_turn.cloned().collect();
         for path in &needing {
             self.reserve(path, node.clone(), session);
@@ -317,14 +356,19 @@ pub(crate) fn moving_with(cluster: &Cluster, path: &Path) -> MovePlan {
         }
         needing.insert(path.clone());
         if let Some(by) = colocated_by(cluster, &path).filter(|by| together.insert(by.clone())) {
-            let (leave, stay): (Vec<Path>, Vec<Path>) =
-                cluster.walk(&by).into_iter().partition(|below| is_to_leave(cluster, below));
+            let (leave, stay): (Vec<Path>, Vec<Path>) = cluster
+                .walk(&by)
+                .into_iter()
+                .partition(|below| is_to_leave(cluster, below));
             // Queue the colocated runs that must leave too. `joining` is a stack, so push them in reverse to visit them
             // in start order. That saves work: the search for the members that restart with an early member of a group
             // also finds the later members, so it need not be repeated for those.
             joining.extend(leave.into_iter().rev());
             let starts = |below: &Path| is_to_run(cluster, below) && !has_its_last_run(cluster, below);
-            needing.extend(stay.into_iter().filter(|below| starts(below) && !stays_or_has_reservation(cluster, below)));
+            needing.extend(
+                stay.into_iter()
+                    .filter(|below| starts(below) && !stays_or_has_reservation(cluster, below)),
+            );
         }
         if taken_along.contains(&path) {
             // An earlier search has found that this member restarts with another member of its group. That search has
@@ -346,7 +390,12 @@ pub(crate) fn moving_with(cluster: &Cluster, path: &Path) -> MovePlan {
     // even if they are in no group. Otherwise such a child could start on the drained node, and its colocated siblings
     // would have to follow it back there.
     if cluster.follows(RULES_7) && !together.is_empty() {
-        unstarted.extend(leaving.iter().filter(|path| is_unstarted_temporary(cluster, path)).cloned());
+        unstarted.extend(
+            leaving
+                .iter()
+                .filter(|path| is_unstarted_temporary(cluster, path))
+                .cloned(),
+        );
         unstarted.sort();
         unstarted.dedup();
     }
@@ -354,7 +403,11 @@ pub(crate) fn moving_with(cluster: &Cluster, path: &Path) -> MovePlan {
     if cluster.follows(RULES_8) {
         unstarted.retain(|path| !needing.contains(path));
     }
-    MovePlan { unstarted, leaving, needing: needing.into_iter().collect() }
+    MovePlan {
+        unstarted,
+        leaving,
+        needing: needing.into_iter().collect(),
+    }
 }
 
 /// Finds the temporary members that have not started yet, and that would be stopped if the groups of the `leaving` runs
@@ -362,16 +415,28 @@ pub(crate) fn moving_with(cluster: &Cluster, path: &Path) -> MovePlan {
 /// return to the drained node and be stopped again, over and over.
 fn unstarted_temporaries(cluster: &Cluster, leaving: &BTreeSet<Path>) -> Vec<Path> {
     let mut first_taken: BTreeMap<Path, usize> = BTreeMap::new();
-    for path in leaving.iter().filter(|path| cluster.follows(RULES_6) && !is_temporary(cluster, path)) {
+    for path in leaving
+        .iter()
+        .filter(|path| cluster.follows(RULES_6) && !is_temporary(cluster, path))
+    {
         let Some(parent) = path.parent() else { continue };
-        let Some(group) = cluster.supervisor(&parent).filter(|above| above.strategy.is_group()) else { continue };
-        let Some(position) = group.children.position(path.name()) else { continue };
+        let Some(group) = cluster.supervisor(&parent).filter(|above| above.strategy.is_group()) else {
+            continue;
+        };
+        let Some(position) = group.children.position(path.name()) else {
+            continue;
+        };
         let first = *group.strategy.restarts_with(position).start();
-        first_taken.entry(parent).and_modify(|known| *known = first.min(*known)).or_insert(first);
+        first_taken
+            .entry(parent)
+            .and_modify(|known| *known = first.min(*known))
+            .or_insert(first);
     }
     let mut found = Vec::new();
     for (parent, first) in first_taken {
-        let Some(group) = cluster.supervisor(&parent) else { continue };
+        let Some(group) = cluster.supervisor(&parent) else {
+            continue;
+        };
         let members = group.children.range(first..=usize::MAX).map(|id| parent.child(id));
         found.extend(members.filter(|member| is_unstarted_temporary(cluster, member)));
     }
@@ -388,19 +453,32 @@ fn is_unstarted_temporary(cluster: &Cluster, path: &Path) -> bool {
 /// The later members restart with it, so the slots of those on drained nodes count too. `known` caches, for each group,
 /// the position of the last member that cannot move for this reason.
 fn takes_too_many_along(cluster: &Cluster, path: &Path, known: &mut BTreeMap<Path, Option<usize>>) -> bool {
-    let Some(group) = path.parent().filter(|_| colocated_by(cluster, path).is_none()) else { return false };
-    let Some(supervisor) = cluster.supervisor(&group).filter(|above| above.strategy == Strategy::RestForOne) else {
+    let Some(group) = path.parent().filter(|_| colocated_by(cluster, path).is_none()) else {
+        return false;
+    };
+    let Some(supervisor) = cluster
+        .supervisor(&group)
+        .filter(|above| above.strategy == Strategy::RestForOne)
+    else {
         return false;
     };
     let last = known.entry(group).or_insert_with_key(|group| {
         let (mut needed, room) = (0, open_nodes(cluster).map(|(_, node)| free(node)).sum());
-        let last = supervisor.children.iter().rev().map(|id| group.child(id)).find(|member| {
-            let moves = is_to_leave(cluster, member)
-                && !is_temporary(cluster, member)
-                && !stays_or_has_reservation(cluster, member);
-            needed += cluster.process(member).filter(|_| moves).map_or(0, |process| u64::from(process.spec.slots));
-            needed > room
-        });
+        let last = supervisor
+            .children
+            .iter()
+            .rev()
+            .map(|id| group.child(id))
+            .find(|member| {
+                let moves = is_to_leave(cluster, member)
+                    && !is_temporary(cluster, member)
+                    && !stays_or_has_reservation(cluster, member);
+                needed += cluster
+                    .process(member)
+                    .filter(|_| moves)
+                    .map_or(0, |process| u64::from(process.spec.slots));
+                needed > room
+            });
         supervisor.children.position(last?.name())
     });
     supervisor.children.position(path.name()) <= *last
@@ -409,15 +487,26 @@ fn takes_too_many_along(cluster: &Cluster, path: &Path, known: &mut BTreeMap<Pat
 /// Whether a child runs on a drained node, and neither it nor a supervisor above it is being stopped.
 fn is_to_leave(cluster: &Cluster, path: &Path) -> bool {
     let run = cluster.run(path).filter(|run| run.stopping.is_none());
-    run.and_then(|run| cluster.nodes.get(&run.node)).is_some_and(|node| node.drained) && goes_on(cluster, path)
+    run.and_then(|run| cluster.nodes.get(&run.node))
+        .is_some_and(|node| node.drained)
+        && goes_on(cluster, path)
 }
 
 /// Whether a process needs no new reservation, because it runs or has one on a node that is up and not drained.
 fn stays_or_has_reservation(cluster: &Cluster, path: &Path) -> bool {
-    let Some(process) = cluster.process(path) else { return true };
-    let takes_work =
-        |node, session| cluster.nodes.get(node).is_some_and(|node| !node.drained && node.current == Some(session));
-    let place = process.reservation.as_ref().is_some_and(|place| takes_work(&place.node, place.session));
+    let Some(process) = cluster.process(path) else {
+        return true;
+    };
+    let takes_work = |node, session| {
+        cluster
+            .nodes
+            .get(node)
+            .is_some_and(|node| !node.drained && node.current == Some(session))
+    };
+    let place = process
+        .reservation
+        .as_ref()
+        .is_some_and(|place| takes_work(&place.node, place.session));
     place || cluster.run(path).is_some_and(|run| takes_work(&run.node, run.session))
 }
 
@@ -433,7 +522,9 @@ fn is_staying(cluster: &Cluster, run: &Run) -> bool {
 /// Temporary processes are ignored. They never move, but are stopped once the other processes have left their node.
 fn left_of(cluster: &Cluster, group: &Path) -> BTreeSet<NodeName> {
     let below = cluster.walk(group);
-    let lasting = below.iter().filter(|path| !is_temporary(cluster, path) && !is_held_or_removed(cluster, path));
+    let lasting = below
+        .iter()
+        .filter(|path| !is_temporary(cluster, path) && !is_held_or_removed(cluster, path));
     let may_restart_there = |run: &Run| returns(run.stopping) || run.stopping == Some(StopReason::Supervisor);
     let stays_on = |path: &Path| {
         let process = cluster.process(path)?;
@@ -451,6 +542,8 @@ fn left_of(cluster: &Cluster, group: &Path) -> BTreeSet<NodeName> {
 /// Whether a member is the next to start in its starting group, has no delay left, and waits only for a node.
 fn is_placed_in_turn(cluster: &Cluster, path: &Path) -> bool {
     let above = path.parent().and_then(|parent| cluster.supervisor(&parent));
-    let is_due = cluster.pending_at(path).is_some_and(|pending| pending.not_before <= cluster.head.now);
+    let is_due = cluster
+        .pending_at(path)
+        .is_some_and(|pending| pending.not_before <= cluster.head.now);
     is_due && above.and_then(Supervisor::group) == Some(&Group::Starting)
 }

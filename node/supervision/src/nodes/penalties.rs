@@ -18,16 +18,26 @@ impl Transition<'_> {
     /// Counts a setback of a node. `why` is a sentence without a full stop.
     pub fn penalize(&mut self, name: &NodeName, why: &str) {
         let now = self.now();
-        let Some(node) = self.cluster.nodes.get(name).filter(|_| self.cluster.follows(RULES_8)) else { return };
+        let Some(node) = self.cluster.nodes.get(name).filter(|_| self.cluster.follows(RULES_8)) else {
+            return;
+        };
         let earlier = node.penalty_at(now);
         if earlier.is_some_and(|earlier| now < earlier.setbacks.at + SAME_SETBACK) {
             return;
         }
-        let count = earlier.map_or(0, |earlier| earlier.setbacks.count_at(now)).saturating_add(1);
-        let failing_for =
-            earlier.map_or(Duration::ZERO, |earlier| earlier.setbacks.failing_for + (now - earlier.setbacks.at));
+        let count = earlier
+            .map_or(0, |earlier| earlier.setbacks.count_at(now))
+            .saturating_add(1);
+        let failing_for = earlier.map_or(Duration::ZERO, |earlier| {
+            earlier.setbacks.failing_for + (now - earlier.setbacks.at)
+        });
         let penalty = NodePenalty {
-            setbacks: Refusal { count, at: now, why: clipped(why, MAX_WHY).into(), failing_for },
+            setbacks: Refusal {
+                count,
+                at: now,
+                why: clipped(why, MAX_WHY).into(),
+                failing_for,
+            },
             losses: earlier.map_or(0, |earlier| earlier.losses),
             awaits_return: earlier.is_some_and(|earlier| earlier.awaits_return),
             filler: earlier.and_then(|earlier| earlier.filler.clone()),
@@ -69,7 +79,9 @@ impl Transition<'_> {
     /// Counts a setback for each other node that has failed to start a child which has now started on `started_on`. A
     /// failed start alone proves nothing against a node, because the spec may be wrong.
     pub(super) fn penalize_failed_starts(&mut self, path: &Path, started_on: &NodeName) {
-        let Some(process) = self.cluster.process(path) else { return };
+        let Some(process) = self.cluster.process(path) else {
+            return;
+        };
         let others = process.refused_by.iter().filter(|name| *name != started_on);
         let failures = others.filter_map(|name| Some((name.clone(), process.refusals.get(name)?.why.clone())));
         for (name, why) in Vec::from_iter(failures) {
@@ -86,14 +98,21 @@ impl Transition<'_> {
             // The cluster has asked for this, so the node is not at fault.
             self.run_over(
                 path,
-                Run { stopping: run.stopping.or(Some(StopReason::Skipped)), ..run },
+                Run {
+                    stopping: run.stopping.or(Some(StopReason::Skipped)),
+                    ..run
+                },
                 RunEnd::NeverStarted,
             );
             return self.stop_next_run(path, name, id);
         }
         self.penalize(name, &format!("it could not start {path} in time: {why}"));
         // After an outage all nodes are avoided, and the child would then come back to this one.
-        self.count_failed_start(path, &run, format!("could not start in time: {}", clipped(why, MAX_WHY)));
+        self.count_failed_start(
+            path,
+            &run,
+            format!("could not start in time: {}", clipped(why, MAX_WHY)),
+        );
         self.end_keeping_copy(path, run, RunEnd::NeverStarted);
         self.stop_next_run(path, name, id);
         self.move_to_healthy_node(path);

@@ -26,8 +26,12 @@ const MOST_LOSSES: u32 = 2;
 impl Transition<'_> {
     /// In a large cluster, gives a returning node those of its children that still wait.
     pub(super) fn return_children(&mut self, name: &NodeName, id: SessionId) {
-        let Some(node) = self.cluster.nodes.get(name).filter(|_| self.cluster.follows(RULES_8)) else { return };
-        let keeps_failing = node.penalty_at(self.now()).is_some_and(|penalty| penalty.losses > MOST_LOSSES);
+        let Some(node) = self.cluster.nodes.get(name).filter(|_| self.cluster.follows(RULES_8)) else {
+            return;
+        };
+        let keeps_failing = node
+            .penalty_at(self.now())
+            .is_some_and(|penalty| penalty.losses > MOST_LOSSES);
         if self.cluster.nodes.len() <= LARGE_CLUSTER || node.drained || keeps_failing {
             return;
         }
@@ -41,7 +45,11 @@ impl Transition<'_> {
                 continue;
             }
             self.reserve_in_turn(&path, name, id);
-            if let Some(pending) = self.cluster.pending_at(&path).filter(|_| !is_delayed(&self.cluster, &path)) {
+            if let Some(pending) = self
+                .cluster
+                .pending_at(&path)
+                .filter(|_| !is_delayed(&self.cluster, &path))
+            {
                 self.agenda.add(FollowUp::Place(pending.order, path));
             }
         }
@@ -50,7 +58,13 @@ impl Transition<'_> {
     /// The waiting children that this node may have lost, in the order of the queue. Rules before version 8 visit all.
     pub(super) fn candidates_to_return(&mut self, name: &NodeName) -> Vec<Path> {
         if !self.cluster.follows(RULES_8) {
-            return self.cluster.placement.waiting().iter().map(|(_, path)| path.clone()).collect();
+            return self
+                .cluster
+                .placement
+                .waiting()
+                .iter()
+                .map(|(_, path)| path.clone())
+                .collect();
         }
         self.update_index();
         let mut own = Vec::from_iter(self.cluster.waiting_after_loss_of(name).cloned());
@@ -70,5 +84,7 @@ impl Transition<'_> {
 }
 
 fn is_delayed(cluster: &Cluster, path: &Path) -> bool {
-    cluster.pending_at(path).is_some_and(|pending| cluster.timers.contains(&(pending.not_before, path.clone())))
+    cluster
+        .pending_at(path)
+        .is_some_and(|pending| cluster.timers.contains(&(pending.not_before, path.clone())))
 }

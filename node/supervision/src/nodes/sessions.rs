@@ -35,9 +35,14 @@ impl Transition<'_> {
             return Ok(Done::Granted(granted));
         }
         if !self.cluster.nodes.contains_key(&name) && self.cluster.nodes.len() >= MAX_NODES {
-            let what =
-                format!("{} nodes (`pando node remove` forgets those that are gone)", self.cluster.nodes.len() + 1);
-            return Err(Rejection::TooMany { what, limit: MAX_NODES as u64 });
+            let what = format!(
+                "{} nodes (`pando node remove` forgets those that are gone)",
+                self.cluster.nodes.len() + 1
+            );
+            return Err(Rejection::TooMany {
+                what,
+                limit: MAX_NODES as u64,
+            });
         }
         for over in std::mem::take(&mut request.proven_over) {
             // If the node has stopped this old session's children on purpose, record that before the session is ended.
@@ -76,12 +81,25 @@ impl Transition<'_> {
     /// older session without runs is dropped at once, because only the current session gets new runs. So unused
     /// sessions do not pile up if a node asks again and again.
     fn begin_session(&mut self, request: SessionRequest) -> SessionId {
-        let SessionRequest { node: name, nonce, address, role, labels, slots, pid, proven_over: _, stopped: _ } =
-            request;
+        let SessionRequest {
+            node: name,
+            nonce,
+            address,
+            role,
+            labels,
+            slots,
+            pid,
+            proven_over: _,
+            stopped: _,
+        } = request;
         let id = SessionId(self.cluster.head.next_session);
         self.cluster.records().head.next_session += 1;
         self.release_reservations_on(&name);
-        let session = Session { nonce, since: self.now(), ..Session::default() };
+        let session = Session {
+            nonce,
+            since: self.now(),
+            ..Session::default()
+        };
         let known = self.cluster.nodes.get(&name);
         let (losses, drained) = known.map_or((0, false), |known| (known.losses, known.drained));
         let mut sessions = known.map_or_else(BTreeMap::new, |known| known.sessions.clone());
@@ -114,7 +132,12 @@ impl Transition<'_> {
         if others_may_come {
             self.hold_back_what_waits(RETURN_TOGETHER);
         }
-        self.event(EventKind::NodeUp, None, Some(&name), format!("{name} is up (session {id})"));
+        self.event(
+            EventKind::NodeUp,
+            None,
+            Some(&name),
+            format!("{name} is up (session {id})"),
+        );
         id
     }
 
@@ -127,7 +150,12 @@ impl Transition<'_> {
         rules: u32,
         enforces: Option<Arc<Enforcement>>,
     ) -> Outcome {
-        if self.cluster.nodes.get(name).is_none_or(|node| node.current != Some(session)) {
+        if self
+            .cluster
+            .nodes
+            .get(name)
+            .is_none_or(|node| node.current != Some(session))
+        {
             return Err(Rejection::SessionOver(session));
         }
         if self.set_abilities(name, rules, enforces) {
@@ -144,7 +172,9 @@ impl Transition<'_> {
         if is_ending(&self.cluster, id) {
             return Err(Rejection::SessionOver(id));
         }
-        let Some(session) = self.session(node, id) else { return Err(Rejection::SessionOver(id)) };
+        let Some(session) = self.session(node, id) else {
+            return Err(Rejection::SessionOver(id));
+        };
         let expected = session.observed + 1;
         if number < expected {
             return Ok(Done::Observed(session.observed));
@@ -154,14 +184,24 @@ impl Transition<'_> {
         }
         session.observed = number;
         match observation {
-            Observation::Started { path, incarnation, pid, is_ready } => {
+            Observation::Started {
+                path,
+                incarnation,
+                pid,
+                is_ready,
+            } => {
                 self.run_started(&path, incarnation, node, id, pid);
                 if is_ready {
                     self.run_ready(&path, incarnation, node, id);
                 }
             }
             Observation::Ready { path, incarnation } => self.run_ready(&path, incarnation, node, id),
-            Observation::Exited { path, incarnation, exit, started } => {
+            Observation::Exited {
+                path,
+                incarnation,
+                exit,
+                started,
+            } => {
                 // Ignore the exit if the node's lease has expired, unless the run may outlive the lease. The cleanup of
                 // the expired session takes several log entries, and will record this run as lost.
                 let counts = |run: &Run| run.survives_disconnect || !self.cluster.is_unreachable(run);
@@ -181,7 +221,10 @@ impl Transition<'_> {
             Observation::Stopping { path, incarnation } => {
                 let leaves = self.cluster.session(node, id).is_some_and(|session| session.leaving);
                 let is_for_handover = self.cluster.follows(RULES_8)
-                    && self.cluster.process(&path).is_some_and(|process| stops_for_handover(&process.spec));
+                    && self
+                        .cluster
+                        .process(&path)
+                        .is_some_and(|process| stops_for_handover(&process.spec));
                 match run_of(&self.cluster, &path, incarnation, node, id) {
                     Some(_) if leaves => self.stop_run(&path, StopReason::Shutdown),
                     Some(run) if run.stop_after().is_some() => self.stop_run(&path, StopReason::Disconnect),
@@ -189,12 +232,20 @@ impl Transition<'_> {
                     Some(_) | None => {}
                 }
             }
-            Observation::Checked { path, incarnation, failure } => {
+            Observation::Checked {
+                path,
+                incarnation,
+                failure,
+            } => {
                 if let Some(run) = run_of(&self.cluster, &path, incarnation, node, id) {
                     self.checked(&path, &run, failure.as_deref());
                 }
             }
-            Observation::Rechecked { path, incarnation, failure } => {
+            Observation::Rechecked {
+                path,
+                incarnation,
+                failure,
+            } => {
                 if let Some(run) = run_of(&self.cluster, &path, incarnation, node, id) {
                     self.folder_checked(&path, &run, failure.as_deref());
                     self.rechecked(&path, &run, failure.as_deref());
@@ -205,7 +256,11 @@ impl Transition<'_> {
             Observation::Leaving => self.leaving(node, id),
             Observation::Left => self.left(node, id),
             Observation::Kept { sessions, runs } => self.take_over(node, id, &sessions, &runs),
-            Observation::WorkerReady { path, incarnation, readiness } => {
+            Observation::WorkerReady {
+                path,
+                incarnation,
+                readiness,
+            } => {
                 if let Some(run) = run_of(&self.cluster, &path, incarnation, node, id) {
                     self.mail().worker_ready(&path, &run, readiness);
                 }
@@ -216,7 +271,9 @@ impl Transition<'_> {
     }
 
     fn run_started(&mut self, path: &Path, incarnation: Incarnation, node: &NodeName, session: SessionId, pid: u32) {
-        let Some(run) = run_of(&self.cluster, path, incarnation, node, session) else { return };
+        let Some(run) = run_of(&self.cluster, path, incarnation, node, session) else {
+            return;
+        };
         if run.stage != Stage::Assigned {
             return;
         }
@@ -250,7 +307,9 @@ impl Transition<'_> {
         if run_of(&self.cluster, path, incarnation, node, session).is_none() {
             return;
         }
-        let ProcessPhase::Assigned(run) = &mut self.process(path).phase else { return };
+        let ProcessPhase::Assigned(run) = &mut self.process(path).phase else {
+            return;
+        };
         let Stage::Started { pid, at } = run.stage else { return };
         run.stage = Stage::Ready { pid, at };
         self.forget_copy(path);
@@ -272,7 +331,10 @@ fn others_may_come(cluster: &Cluster, name: &NodeName) -> bool {
 /// that session again, even if a newer one exists.
 fn granted(cluster: &Cluster, name: &NodeName, nonce: u64) -> Option<SessionId> {
     let node = cluster.nodes.get(name)?;
-    node.sessions.iter().find(|(_, session)| session.nonce == nonce).map(|(id, _)| *id)
+    node.sessions
+        .iter()
+        .find(|(_, session)| session.nonce == nonce)
+        .map(|(id, _)| *id)
 }
 
 /// The child's current run, if it has this incarnation, node and session. A report about any other run is outdated.

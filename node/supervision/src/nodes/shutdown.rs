@@ -23,7 +23,11 @@ impl Transition<'_> {
         let Some(session) = self.session(name, id) else { return };
         session.leaving = true;
         let count = session.assigned.len();
-        let children = quantity(&self.cluster, count, "[child stops there and starts|children stop there and start]");
+        let children = quantity(
+            &self.cluster,
+            count,
+            "[child stops there and starts|children stop there and start]",
+        );
         let text = format!("{name} goes: {children} elsewhere");
         self.event(EventKind::NodeLeaving, None, Some(name), text);
         self.close_session(name, id);
@@ -46,10 +50,19 @@ impl Transition<'_> {
     /// over with the first tree.
     pub(super) fn stop_last_runs(&mut self, name: &NodeName, id: SessionId) {
         let kind = TeardownKind::ShuttingDown;
-        let is_lost = self.cluster.teardowns.iter().any(|other| other.session == id && other.kind != kind);
+        let is_lost = self
+            .cluster
+            .teardowns
+            .iter()
+            .any(|other| other.session == id && other.kind != kind);
         if !is_lost && self.cluster.session(name, id).is_some_and(|session| session.leaving) {
             self.cluster.records().index.siblings.shutdowns.clear();
-            self.continue_shutdown(&SessionTeardown { node: name.clone(), session: id, kind, after: None });
+            self.continue_shutdown(&SessionTeardown {
+                node: name.clone(),
+                session: id,
+                kind,
+                after: None,
+            });
         }
     }
 
@@ -61,7 +74,9 @@ impl Transition<'_> {
         let mut one_per_tree: Vec<&Path> = runs.iter().collect();
         one_per_tree.dedup_by_key(|run| (*run).ancestors().last());
         for tree in one_per_tree.into_iter().map(Path::tree).collect::<BTreeSet<_>>() {
-            let Some(next) = self.next_to_stop(Path::root(&tree), &teardown.node, teardown.session) else { continue };
+            let Some(next) = self.next_to_stop(Path::root(&tree), &teardown.node, teardown.session) else {
+                continue;
+            };
             within(&runs, &next).for_each(|run| self.evict(run, StopReason::Shutdown));
         }
     }
@@ -69,17 +84,27 @@ impl Transition<'_> {
     /// The next batch of runs to handle for a session that ends or shuts down. The size of a batch is limited, so that
     /// other commands need not wait long. If more runs are left, the teardown is queued for a later log entry.
     pub(super) fn next_runs(&mut self, teardown: &SessionTeardown) -> OrdSet<Path> {
-        self.cluster.records().teardowns.retain(|other| other.session != teardown.session);
-        let Some(session) = self.cluster.session(&teardown.node, teardown.session) else { return OrdSet::new() };
+        self.cluster
+            .records()
+            .teardowns
+            .retain(|other| other.session != teardown.session);
+        let Some(session) = self.cluster.session(&teardown.node, teardown.session) else {
+            return OrdSet::new();
+        };
         if teardown.after.is_none() && session.assigned.len() <= children_per_step(&self.cluster) {
             let runs = session.assigned.clone();
             self.count_work(runs.len() * CHILD);
             return runs;
         }
-        let mut left = session.assigned.range((teardown.after.clone().map_or(Unbounded, Excluded), Unbounded));
+        let mut left = session
+            .assigned
+            .range((teardown.after.clone().map_or(Unbounded, Excluded), Unbounded));
         let runs: OrdSet<Path> = left.by_ref().take(children_per_step(&self.cluster)).cloned().collect();
         if left.next().is_some() {
-            let mut rest = SessionTeardown { after: runs.get_max().cloned(), ..teardown.clone() };
+            let mut rest = SessionTeardown {
+                after: runs.get_max().cloned(),
+                ..teardown.clone()
+            };
             if !self.cluster.follows(RULES_8) {
                 rest.kind = rest.kind.in_older_form();
             }
@@ -94,7 +119,9 @@ impl Transition<'_> {
         if !self.cluster.follows(RULES_3) {
             return self.stop_last_runs(name, id);
         }
-        let Some(session) = self.cluster.session(name, id).filter(|session| session.leaving) else { return };
+        let Some(session) = self.cluster.session(name, id).filter(|session| session.leaving) else {
+            return;
+        };
         let runs = session.assigned.clone();
         if let Some(pool) = ended.parent().filter(|pool| stops_side_by_side(&self.cluster, pool))
             && let Some(run) = within(&runs, &pool).next().and_then(|worker| self.cluster.run(worker))
@@ -105,9 +132,15 @@ impl Transition<'_> {
         }
         // Continue in the tree of the ended run, and also in the trees of its dependencies. A dependency stops only
         // after the runs that depend on it, so it may have waited for this run.
-        let needed = self.cluster.named_in_after(ended).into_iter().filter(|_| self.cluster.follows(RULES_7));
+        let needed = self
+            .cluster
+            .named_in_after(ended)
+            .into_iter()
+            .filter(|_| self.cluster.follows(RULES_7));
         for tree in BTreeSet::from_iter(needed.map(|needed| needed.tree()).chain([ended.tree()])) {
-            let Some(next) = self.next_to_stop(Path::root(&tree), name, id) else { continue };
+            let Some(next) = self.next_to_stop(Path::root(&tree), name, id) else {
+                continue;
+            };
             if within(&runs, &next).nth(children_per_step(&self.cluster)).is_some() {
                 return self.stop_last_runs(name, id);
             }
@@ -125,7 +158,9 @@ impl Transition<'_> {
         // number of iterations only guards against a bug.
         for _ in 0..if self.cluster.follows(RULES_7) { runs.len() } else { 0 } {
             let runs_here = |holder: &&Path| within(&runs, holder).next().is_some();
-            let Some(holder) = self.cluster.dependents_of(&next).find(runs_here).cloned() else { break };
+            let Some(holder) = self.cluster.dependents_of(&next).find(runs_here).cloned() else {
+                break;
+            };
             next = self.last_run(holder, name, id)?;
         }
         Some(next)

@@ -28,7 +28,9 @@ const DRIFT: u32 = 500;
 impl Cluster {
     /// Whether any unreachable run waits for the end of its `stop_after`.
     pub fn has_countdowns(&self) -> bool {
-        self.timers.iter().any(|(_, path)| self.run(path).is_some_and(|run| run.stop_after().is_some()))
+        self.timers
+            .iter()
+            .any(|(_, path)| self.run(path).is_some_and(|run| run.stop_after().is_some()))
     }
 }
 
@@ -46,7 +48,11 @@ impl Transition<'_> {
     /// cluster's clock may jump at a change of leader, and a timer that fired early could allow two copies.
     pub(crate) fn restart_countdowns(&mut self) {
         for (_, path) in self.cluster.timers.clone() {
-            if let Some(wait) = self.cluster.run(&path).and_then(|run| wait_for_end(run, Duration::ZERO)) {
+            if let Some(wait) = self
+                .cluster
+                .run(&path)
+                .and_then(|run| wait_for_end(run, Duration::ZERO))
+            {
                 self.set_lost_at(&path, Some(self.now().saturating_add(wait)));
             }
         }
@@ -61,9 +67,18 @@ impl Transition<'_> {
         let start_delay = if self.cluster.follows(RULES_8) {
             Duration::ZERO // The node that gets the child limits the rate.
         } else {
-            further_start_delays(self.cluster.records().head, StartPace::USUAL, 1).pop().unwrap_or_default()
+            further_start_delays(self.cluster.records().head, StartPace::USUAL, 1)
+                .pop()
+                .unwrap_or_default()
         };
-        self.run_over(path, run, RunEnd::Lost { how: how.into(), start_delay });
+        self.run_over(
+            path,
+            run,
+            RunEnd::Lost {
+                how: how.into(),
+                start_delay,
+            },
+        );
     }
 }
 

@@ -63,9 +63,14 @@ impl Transition<'_> {
     ) -> BTreeMap<Path, LossEvidence> {
         let cluster = &*self.cluster;
         let is_news = |session: &&Session| !session.silent && !session.leaving && cluster.follows(RULES_5);
-        let Some(session) = cluster.session(node, id).filter(is_news) else { return BTreeMap::new() };
+        let Some(session) = cluster.session(node, id).filter(is_news) else {
+            return BTreeMap::new();
+        };
         let loss = NodeLoss::new(cluster, session, runs, is_witnessed);
-        let evidence = runs.iter().filter_map(|path| Some((path.clone(), loss.evidence_against(path)?))).collect();
+        let evidence = runs
+            .iter()
+            .filter_map(|path| Some((path.clone(), loss.evidence_against(path)?)))
+            .collect();
         let mut suspects = cluster.head.loss_watch.suspects.clone();
         suspects.retain(|path| cluster.evidence(path).is_some());
         suspects.iter().for_each(|path| self.void_recent_trial(path));
@@ -74,7 +79,12 @@ impl Transition<'_> {
             self.mail().resume_trials();
         }
         let lease = self.cluster.head.loss_watch.lease;
-        let watch = LossWatch { last_loss: Some(self.now()), suspects, verdict, lease };
+        let watch = LossWatch {
+            last_loss: Some(self.now()),
+            suspects,
+            verdict,
+            lease,
+        };
         self.cluster.records().head.loss_watch = Arc::new(watch);
         evidence
     }
@@ -97,7 +107,9 @@ impl Transition<'_> {
             self.announce_quarantine(path, &evidence);
         } else if has_room && is_suspicious(&self.cluster, path, &evidence) {
             pause = pause_before_trial(&self.cluster, &evidence);
-            Arc::make_mut(&mut self.cluster.records().head.loss_watch).suspects.insert(path.clone());
+            Arc::make_mut(&mut self.cluster.records().head.loss_watch)
+                .suspects
+                .insert(path.clone());
             let text = format!(
                 "{path} is suspected of taking nodes down, and is tried alone in {}: {evidence}; if it is innocent, \
                  `pando restart {path}` clears it",
@@ -112,13 +124,19 @@ impl Transition<'_> {
     /// Convicts the children and messages that the last node loss accuses, because no other node was lost with it.
     pub fn give_verdict(&mut self, verdict: &PendingVerdict) {
         for path in &self.cluster.head.loss_watch.suspects.clone() {
-            let evidence = self.cluster.evidence(path).filter(|evidence| evidence.nodes_of_trials().len() >= TRIALS);
+            let evidence = self
+                .cluster
+                .evidence(path)
+                .filter(|evidence| evidence.nodes_of_trials().len() >= TRIALS);
             let Some(evidence) = evidence.filter(|_| !is_held_or_removed(&self.cluster, path)).cloned() else {
                 continue;
             };
             self.hold(path, Hold::Quarantined);
             self.announce_quarantine(path, &evidence);
-            self.member(path).fatal_runs = Some(Arc::new(LossEvidence { is_convicted: true, ..evidence }));
+            self.member(path).fatal_runs = Some(Arc::new(LossEvidence {
+                is_convicted: true,
+                ..evidence
+            }));
         }
         self.mail().convict_of_losses(&verdict.messages);
     }
@@ -157,8 +175,11 @@ struct NodeLoss<'c> {
 
 impl<'c> NodeLoss<'c> {
     fn new(cluster: &'c Cluster, session: &'c Session, runs: &OrdSet<Path>, is_witnessed: bool) -> Self {
-        let suspicious =
-            runs.iter().filter(|path| cluster.evidence(path).is_some_and(|known| is_suspicious(cluster, path, known)));
+        let suspicious = runs.iter().filter(|path| {
+            cluster
+                .evidence(path)
+                .is_some_and(|known| is_suspicious(cluster, path, known))
+        });
         // The members of a group cannot run without each other, so count the whole group as one possible culprit.
         let unit = |path: &Path| upwards(path).filter(|at| at == path || is_group(cluster, at)).last();
         let units: BTreeSet<_> = suspicious.map(unit).collect();
@@ -192,7 +213,12 @@ impl<'c> NodeLoss<'c> {
                 evidence.runs.remove(0);
             }
             let alone = is_trial && self.has_one_suspect && self.recent.is_none();
-            evidence.runs.push(FatalRun { node: run.node.clone(), at, ran, alone });
+            evidence.runs.push(FatalRun {
+                node: run.node.clone(),
+                at,
+                ran,
+                alone,
+            });
         }
         Some(evidence)
     }
@@ -217,7 +243,12 @@ fn is_suspicious(cluster: &Cluster, path: &Path, evidence: &LossEvidence) -> boo
 }
 
 fn suspected_after(cluster: &Cluster, path: &Path) -> Option<usize> {
-    match cluster.process(path)?.spec.max_node_losses.unwrap_or(Attempts::Limited(DEFAULT_LOSSES)) {
+    match cluster
+        .process(path)?
+        .spec
+        .max_node_losses
+        .unwrap_or(Attempts::Limited(DEFAULT_LOSSES))
+    {
         Attempts::Limited(losses) => Some((losses as usize).saturating_sub(TRIALS)),
         Attempts::Unlimited => None,
     }
@@ -232,5 +263,9 @@ fn pause_before_trial(cluster: &Cluster, evidence: &LossEvidence) -> Duration {
     let end_of_trial = |other| Some(cluster.pending_at(other)?.not_before + cluster.evidence(other)?.refuted_after());
     let last_end = cluster.head.loss_watch.suspects.iter().filter_map(end_of_trial).max();
     let turn = last_end.unwrap_or_default().saturating_sub(cluster.head.now);
-    if turn <= pause + LONGEST_QUEUE { turn.max(pause) } else { pause }
+    if turn <= pause + LONGEST_QUEUE {
+        turn.max(pause)
+    } else {
+        pause
+    }
 }

@@ -49,14 +49,22 @@ impl Transition<'_> {
     pub fn take_over(&mut self, name: &NodeName, id: SessionId, former: &[SessionId], left: &[Ending]) {
         let left: BTreeSet<&Ending> = left.iter().collect();
         for older in former.iter().filter(|older| **older < id) {
-            let Some(session) = self.cluster.session(name, *older).filter(|_| !is_ending(&self.cluster, *older)) else {
+            let Some(session) = self
+                .cluster
+                .session(name, *older)
+                .filter(|_| !is_ending(&self.cluster, *older))
+            else {
                 continue;
             };
             let was_silent = session.silent;
             let is_left = |path: &Path| {
                 let run = self.cluster.run(path).filter(|run| run.survives_disconnect);
                 run.is_some_and(|run| {
-                    left.contains(&Ending { path: path.clone(), incarnation: run.incarnation, stop: None })
+                    left.contains(&Ending {
+                        path: path.clone(),
+                        incarnation: run.incarnation,
+                        stop: None,
+                    })
                 })
             };
             let going_on: Vec<Path> = session.assigned.iter().filter(|path| is_left(path)).cloned().collect();
@@ -74,8 +82,16 @@ impl Transition<'_> {
     fn go_on_under(&mut self, path: &Path, id: SessionId, was_silent: bool) {
         self.set_lost_at(path, None);
         self.agenda.add(FollowUp::OfferTurn(path.clone()));
-        let ProcessPhase::Assigned(run) = &mut self.process(path).phase else { return };
-        let Run { node, session: older, slots, incarnation, .. } = run.clone();
+        let ProcessPhase::Assigned(run) = &mut self.process(path).phase else {
+            return;
+        };
+        let Run {
+            node,
+            session: older,
+            slots,
+            incarnation,
+            ..
+        } = run.clone();
         run.session = id;
         if let Some(session) = self.session(&node, older) {
             session.remove_run(path, slots);

@@ -36,7 +36,10 @@ impl Transition<'_> {
     }
 
     fn place_process(&mut self, path: &Path) -> Result<(), String> {
-        let is_reserved = self.cluster.process(path).is_some_and(|process| process.reservation.is_some());
+        let is_reserved = self
+            .cluster
+            .process(path)
+            .is_some_and(|process| process.reservation.is_some());
         let has_reservation = is_reserved && has_reservation(self.view(), path);
         let has_drained_reservation = is_reserved && has_drained_reservation(&self.cluster, path);
         let can_use_drained_reservation = has_drained_reservation && can_use_drained_reservation(self.view(), path);
@@ -72,7 +75,10 @@ impl Transition<'_> {
         } else if is_limited && !self.admit_start(path, &node, session)? {
             return Ok(());
         }
-        let cut_off = self.cluster.pending_at(path).and_then(|pending| pending.cut_off.clone());
+        let cut_off = self
+            .cluster
+            .pending_at(path)
+            .and_then(|pending| pending.cut_off.clone());
         self.stop_waiting(path);
         self.assign(path, node, session, None, Duration::ZERO);
         if let Some(copy) = cut_off
@@ -93,7 +99,8 @@ impl Transition<'_> {
     /// explains why the group must keep waiting.
     pub fn place_group(&mut self, path: &Path) -> Result<(), String> {
         if let Some(first) = first_to_ask(&self.cluster, path) {
-            self.choose_node_once(&first).map_err(|reason| no_place(&first, &reason))?;
+            self.choose_node_once(&first)
+                .map_err(|reason| no_place(&first, &reason))?;
         }
         self.reserve_for_group(path)?;
         // Members of this group may now have reservations on a drained node. A child that must start before those
@@ -174,7 +181,11 @@ impl Transition<'_> {
         if let Some(session) = self.session(&node, session) {
             session.add_run(path, slots);
         }
-        let when = if wait.is_zero() { String::new() } else { format!(", starts after {}", human(wait)) };
+        let when = if wait.is_zero() {
+            String::new()
+        } else {
+            format!(", starts after {}", human(wait))
+        };
         let text = format!("{path} → {node} as incarnation {incarnation}{when}");
         self.event(EventKind::ChildAssigned, Some(path), Some(&node), text);
     }
@@ -187,6 +198,13 @@ pub(crate) fn first_to_ask(cluster: &Cluster, group: &Path) -> Option<Path> {
     colocated_by(cluster, group)
         .filter(|_| cluster.follows(RULES_3) && drained_reservations(cluster).next().is_none())?;
     let starting = processes_to_start(cluster, group);
-    let has_reservation = |path: &Path| cluster.process(path).is_some_and(|process| process.reservation.is_some());
-    starting.first().filter(|_| !starting.iter().any(has_reservation)).cloned()
+    let has_reservation = |path: &Path| {
+        cluster
+            .process(path)
+            .is_some_and(|process| process.reservation.is_some())
+    };
+    starting
+        .first()
+        .filter(|_| !starting.iter().any(has_reservation))
+        .cloned()
 }

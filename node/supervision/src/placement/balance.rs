@@ -20,7 +20,9 @@ const PASSES: usize = 4;
 
 /// Whether a child can restart on another node without an effect on other children, and without losing its work.
 pub(crate) fn may_move_alone(cluster: &Cluster, path: &Path) -> bool {
-    cluster.process(path).is_some_and(|process| process.spec.job.is_none() && process.spec.on_demand.is_none())
+    cluster
+        .process(path)
+        .is_some_and(|process| process.spec.job.is_none() && process.spec.on_demand.is_none())
         && !is_temporary(cluster, path)
         && colocated_by(cluster, path).is_none()
         && !path.parent().is_some_and(|parent| is_group(cluster, &parent))
@@ -33,13 +35,17 @@ pub fn moves(cluster: &Cluster, goal: &MoveGoal) -> Vec<Move> {
         MoveGoal::Rebalance(top) => top.as_ref().is_none_or(|top| path.is_within(top)),
         MoveGoal::Leave(left) => node == left && pool_of(cluster, path).is_some(),
         MoveGoal::LeaveWithMailbox(left) => {
-            let has_mailbox = cluster.process(path).is_some_and(|process| process.spec.mailbox.is_some());
+            let has_mailbox = cluster
+                .process(path)
+                .is_some_and(|process| process.spec.mailbox.is_some());
             node == left && has_mailbox && pool_of(cluster, path).is_some()
         }
         _ => false,
     };
     let is_free = |path: &&Path| {
-        let run = cluster.healthy_run(path).filter(|run| run.plan.is_none() && !is_drained(cluster, &run.node));
+        let run = cluster
+            .healthy_run(path)
+            .filter(|run| run.plan.is_none() && !is_drained(cluster, &run.node));
         run.is_some_and(|run| is_meant(path, &run.node))
             && may_move_alone(cluster, path)
             && goes_on(cluster, path)
@@ -60,7 +66,11 @@ pub fn moves(cluster: &Cluster, goal: &MoveGoal) -> Vec<Move> {
             };
             change.reserve(path, to.clone(), session);
             *leaving.entry(from.clone()).or_default() += 1;
-            found.push(Move { path: (*path).clone(), from, to });
+            found.push(Move {
+                path: (*path).clone(),
+                from,
+                to,
+            });
             false
         });
         if found.len() == before {
@@ -80,22 +90,33 @@ fn better_node(
     must_leave: bool,
 ) -> Option<(NodeName, NodeName, SessionId)> {
     let (process, here) = (cluster.process(path)?, &cluster.run(path)?.node);
-    let mut nodes =
-        nodes_that_fit(cluster, process, |name, node| name != here && exclusion(path, process, name, node).is_none())?;
+    let mut nodes = nodes_that_fit(cluster, process, |name, node| {
+        name != here && exclusion(path, process, name, node).is_none()
+    })?;
     nodes.insert(0, (here, cluster.nodes.get(here)?));
-    let ranks = nodes.iter().zip(crowds(cluster, path, &process.spec, &nodes)).map(|((name, node), crowd)| {
-        let mut rank = rank(cluster, name, node, &[process], crowd);
-        rank.children -= leaving.get(*name).copied().unwrap_or(0) + usize::from(*name == here);
-        // Placement avoids nodes with recent failures. Ignore that for the child's current node, because it is no reason
-        // to move a running child.
-        rank.is_avoided &= *name != here;
-        rank.is_late &= *name != here;
-        (rank, *name, node.current)
-    });
+    let ranks = nodes
+        .iter()
+        .zip(crowds(cluster, path, &process.spec, &nodes))
+        .map(|((name, node), crowd)| {
+            let mut rank = rank(cluster, name, node, &[process], crowd);
+            rank.children -= leaving.get(*name).copied().unwrap_or(0) + usize::from(*name == here);
+            // Placement avoids nodes with recent failures. Ignore that for the child's current node, because it is no reason
+            // to move a running child.
+            rank.is_avoided &= *name != here;
+            rank.is_late &= *name != here;
+            (rank, *name, node.current)
+        });
     // Skip other nodes that have recently failed to start the child, and the current node if the child must leave. The
     // current node is first in the list, so the child stays in case of a tie.
-    let usable = ranks
-        .filter(|(rank, name, _)| if *name == here { !must_leave } else { rank.penalty == 0 && !rank.has_refused });
-    let (_, best, session) = usable.min_by_key(|(rank, ..)| *rank).filter(|(_, name, _)| *name != here)?;
+    let usable = ranks.filter(|(rank, name, _)| {
+        if *name == here {
+            !must_leave
+        } else {
+            rank.penalty == 0 && !rank.has_refused
+        }
+    });
+    let (_, best, session) = usable
+        .min_by_key(|(rank, ..)| *rank)
+        .filter(|(_, name, _)| *name != here)?;
     Some((here.clone(), best.clone(), session?))
 }

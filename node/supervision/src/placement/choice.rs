@@ -25,7 +25,9 @@ use crate::state::subtree::name_below;
 /// a sentence that names the nodes and what each lacks.
 pub fn choose(view: CachedView<'_>, path: &Path) -> Result<(NodeName, SessionId), String> {
     let cluster = view.cluster;
-    let Some(process) = cluster.process(path) else { return Err("it is no process".into()) };
+    let Some(process) = cluster.process(path) else {
+        return Err("it is no process".into());
+    };
     // This is lazy, because the colocated siblings do not matter if no node fits the child itself.
     let colocation = LazyCell::new(|| colocation(view, path));
     let fits = |&(name, node): &(&NodeName, &Node)| {
@@ -36,20 +38,31 @@ pub fn choose(view: CachedView<'_>, path: &Path) -> Result<(NodeName, SessionId)
     };
     let own: Option<NodeName> = process.spec.on_every_node.then(|| path.name().parse().ok()).flatten();
     let bound = own.as_ref().map_or(Unbounded, Included);
-    let nodes = cluster.nodes.range::<_, NodeName>((bound, bound)).map(|(name, node)| (name, node.as_ref()));
+    let nodes = cluster
+        .nodes
+        .range::<_, NodeName>((bound, bound))
+        .map(|(name, node)| (name, node.as_ref()));
     let mut nodes: Vec<_> = nodes.skip_while(|node| !fits(node)).collect();
     if nodes.is_empty() {
-        if let Some((name, node)) =
-            cluster.nodes.iter().find(|(name, _)| process.spec.on_every_node && is_its_node(path, process, name))
+        if let Some((name, node)) = cluster
+            .nodes
+            .iter()
+            .find(|(name, _)| process.spec.on_every_node && is_its_node(path, process, name))
         {
-            return Err(format!("its node {name} {}", obstacle(name, node, process).unwrap_or_default()));
+            return Err(format!(
+                "its node {name} {}",
+                obstacle(name, node, process).unwrap_or_default()
+            ));
         }
         let because_of_others = |name: &_, node: &_| {
             exclusion(path, process, name, node).or_else(|| colocation.as_ref()?.obstacle(name, node))
         };
         return Err(nothing_fits(cluster, process, because_of_others));
     }
-    if let Some(filled) = nodes.iter().find(|node| has_filled(cluster, path, node.1) && fits(node)) {
+    if let Some(filled) = nodes
+        .iter()
+        .find(|node| has_filled(cluster, path, node.1) && fits(node))
+    {
         nodes = vec![*filled];
     }
     if cluster.suspicion(path).is_some() {
@@ -77,7 +90,10 @@ pub fn choose(view: CachedView<'_>, path: &Path) -> Result<(NodeName, SessionId)
 
 /// Whether the child at `path`, or one that is colocated with it, has filled the disk of a node.
 fn has_filled(cluster: &Cluster, path: &Path, node: &Node) -> bool {
-    let Some(filler) = node.penalty_at(cluster.head.now).and_then(|penalty| penalty.filler.as_ref()) else {
+    let Some(filler) = node
+        .penalty_at(cluster.head.now)
+        .and_then(|penalty| penalty.filler.as_ref())
+    else {
         return false;
     };
     filler == path || colocated_by(cluster, path).is_some_and(|by| filler.is_within(&by))
@@ -98,7 +114,9 @@ pub(crate) fn better_spread(view: CachedView<'_>, path: &Path, here: &NodeName) 
 /// Whether some node can take the child without moving other children. Nodes that have failed to start the child since
 /// its last successful start do not count.
 pub(crate) fn fits_elsewhere_alone(view: CachedView<'_>, path: &Path) -> bool {
-    let Some(process) = view.cluster.process(path) else { return false };
+    let Some(process) = view.cluster.process(path) else {
+        return false;
+    };
     let colocation = colocation(view, path);
     let together = |name: &NodeName, node: &Node| colocation.as_ref().is_none_or(|all| all.fits(name, node));
     let fits = nodes_that_fit(view.cluster, process, together).unwrap_or_default();
@@ -114,7 +132,9 @@ pub(crate) fn nodes_that_fit<'a>(
     together: impl Fn(&NodeName, &Node) -> bool,
 ) -> Option<Vec<(&'a NodeName, &'a Node)>> {
     let nodes = cluster.nodes.iter().map(|(name, node)| (name, node.as_ref()));
-    let fits: Vec<_> = nodes.filter(|(name, node)| takes(name, node, process) && together(name, node)).collect();
+    let fits: Vec<_> = nodes
+        .filter(|(name, node)| takes(name, node, process) && together(name, node))
+        .collect();
     (!fits.is_empty()).then_some(fits)
 }
 
@@ -128,13 +148,20 @@ pub(crate) fn nothing_fits(
     const SHOWN: usize = 5;
     if let Some(name) = process.only_node() {
         let what = match cluster.nodes.get(name) {
-            Some(node) => obstacle(name, node, process).or_else(|| together(name, node)).unwrap_or_default(),
+            Some(node) => obstacle(name, node, process)
+                .or_else(|| together(name, node))
+                .unwrap_or_default(),
             None => "is not a node of this cluster".into(),
         };
-        return format!("it {} on {name}, which {what}", if process.home.is_some() { "stays" } else { "runs only" });
+        return format!(
+            "it {} on {name}, which {what}",
+            if process.home.is_some() { "stays" } else { "runs only" }
+        );
     }
     let lacks = cluster.nodes.iter().take(SHOWN).filter_map(|(name, node)| {
-        obstacle(name, node, process).or_else(|| together(name, node)).map(|what| format!("{name} {what}"))
+        obstacle(name, node, process)
+            .or_else(|| together(name, node))
+            .map(|what| format!("{name} {what}"))
     });
     match (lacks.collect::<Vec<_>>().join(", "), cluster.nodes.len()) {
         (_, 0) => "no node has joined yet".into(),
@@ -152,32 +179,54 @@ pub fn can_return(view: CachedView<'_>, path: &Path, name: &NodeName, session: S
 /// Whether `session` is the node's current one, and the node has the labels and free slots for the child at `path`. The
 /// node may be drained. Unlike [`can_return`], this ignores where the child's colocated siblings are.
 pub fn can_return_alone(view: CachedView<'_>, path: &Path, name: &NodeName, session: SessionId) -> bool {
-    let Some(node) = view.cluster.nodes.get(name).filter(|node| node.current == Some(session)) else { return false };
-    let Some(process) = view.cluster.process(path) else { return false };
+    let Some(node) = view
+        .cluster
+        .nodes
+        .get(name)
+        .filter(|node| node.current == Some(session))
+    else {
+        return false;
+    };
+    let Some(process) = view.cluster.process(path) else {
+        return false;
+    };
     suits(name, node, process) && has_room(node, &process.spec) && exclusion(path, process, name, node).is_none()
 }
 
 /// How many nodes could take the child at `path` now.
 pub(crate) fn fitting(cluster: &Cluster, path: &Path) -> usize {
     let Some(process) = cluster.process(path) else { return 0 };
-    cluster.nodes.iter().filter(|(name, node)| takes(name, node, process)).count()
+    cluster
+        .nodes
+        .iter()
+        .filter(|(name, node)| takes(name, node, process))
+        .count()
 }
 
 /// The number of nodes that could take the child at `path` with all its colocated siblings. It is `None` if the child
 /// is not colocated.
 pub(crate) fn fitting_all(view: CachedView<'_>, path: &Path) -> Option<usize> {
     let colocation = colocation(view, path)?;
-    let fits = nodes_that_fit(view.cluster, view.cluster.process(path)?, |name, node| colocation.fits(name, node));
+    let fits = nodes_that_fit(view.cluster, view.cluster.process(path)?, |name, node| {
+        colocation.fits(name, node)
+    });
     Some(fits.map_or(0, |nodes| nodes.len()))
 }
 
 pub(crate) fn could_start_elsewhere(cluster: &Cluster, path: &Path) -> bool {
-    let Some(process) = cluster.process(path) else { return false };
-    let Some(moving) = moving_along(cluster, path).filter(|_| !process.spec.on_every_node) else { return false };
+    let Some(process) = cluster.process(path) else {
+        return false;
+    };
+    let Some(moving) = moving_along(cluster, path).filter(|_| !process.spec.on_every_node) else {
+        return false;
+    };
     let all = || moving.iter().filter_map(|path| cluster.process(path)).chain([process]);
     let needed: u64 = all().map(|process| u64::from(process.spec.slots)).sum();
     cluster.nodes.iter().any(|(name, node)| {
-        let theirs = moving.iter().filter_map(|path| cluster.run(path)).filter(|run| run.node == *name);
+        let theirs = moving
+            .iter()
+            .filter_map(|path| cluster.run(path))
+            .filter(|run| run.node == *name);
         let room = free(node) + theirs.map(|run| u64::from(run.slots)).sum::<u64>();
         let refused = process.refused_by.contains(name) || exclusion(path, process, name, node).is_some();
         let fits = needed <= room && all().all(|process| suits(name, node, process));
@@ -188,14 +237,25 @@ pub(crate) fn could_start_elsewhere(cluster: &Cluster, path: &Path) -> bool {
 /// The colocated processes that must move too if a child goes to another node. It is `None` if one of them would keep
 /// running on its node, so that the child cannot move.
 fn moving_along(cluster: &Cluster, path: &Path) -> Option<Vec<Path>> {
-    let Some(by) = colocated_by(cluster, path) else { return Some(Vec::new()) };
+    let Some(by) = colocated_by(cluster, path) else {
+        return Some(Vec::new());
+    };
     let parent = path.parent()?;
     let supervisor = cluster.supervisor(&parent)?;
-    let restarting = supervisor.strategy.restarts_with(supervisor.children.position(path.name())?);
-    let restarts = |name: &str| supervisor.children.position(name).is_some_and(|at| restarting.contains(&at));
+    let restarting = supervisor
+        .strategy
+        .restarts_with(supervisor.children.position(path.name())?);
+    let restarts = |name: &str| {
+        supervisor
+            .children
+            .position(name)
+            .is_some_and(|at| restarting.contains(&at))
+    };
     let mut moving = Vec::new();
     for below in cluster.walk(&by).into_iter().filter(|below| below != path) {
-        let Some(process) = cluster.process(&below) else { continue };
+        let Some(process) = cluster.process(&below) else {
+            continue;
+        };
         match &process.phase {
             ProcessPhase::Down(DownReason::Held | DownReason::Finished | DownReason::Rule | DownReason::Failed) => {
                 continue;
@@ -228,7 +288,9 @@ pub(crate) fn has_reservation(view: CachedView<'_>, path: &Path) -> bool {
 /// Whether a child has a reservation on a node that its colocated siblings allow it to use. If `on_drained` is true,
 /// only a reservation on a drained node counts. Otherwise only one on an undrained node does.
 pub fn is_reserved(view: CachedView<'_>, path: &Path, on_drained: bool) -> bool {
-    let Some(place) = reserved_on(view.cluster, path, on_drained) else { return false };
+    let Some(place) = reserved_on(view.cluster, path, on_drained) else {
+        return false;
+    };
     let anchor = colocation(view, path).and_then(|together| together.anchor);
     anchor.is_none_or(|anchor| anchor == place.node)
 }

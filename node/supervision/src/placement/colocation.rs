@@ -39,7 +39,14 @@ pub(crate) fn colocation<'a>(view: CachedView<'a>, path: &Path) -> Option<Coloca
     let by = colocated_by(view.cluster, path)?;
     if let Some(node) = only_node(view.cluster, &by, path) {
         let (left_on, to_come, whole) = Default::default();
-        return Some(Colocation { cluster: view.cluster, by, anchor: Some(node.clone()), left_on, to_come, whole });
+        return Some(Colocation {
+            cluster: view.cluster,
+            by,
+            anchor: Some(node.clone()),
+            left_on,
+            to_come,
+            whole,
+        });
     }
     Some(view.together(&by, |together| together.seen_by(view.cluster, by.clone(), path)))
 }
@@ -64,11 +71,18 @@ impl Colocation<'_> {
                 Some((None, None)) | None => format!("is not {anchor}, where the rest of {by} is"),
             });
         }
-        if let Some(lacks) = self.to_come.iter().find_map(|process| lacking_labels(name, node, process)) {
+        if let Some(lacks) = self
+            .to_come
+            .iter()
+            .find_map(|process| lacking_labels(name, node, process))
+        {
             return Some(format!("{lacks}, which {by} needs as a whole"));
         }
         let (needed, free) = self.room(name, node);
-        Some(format!("has {free} of {} slots free, {by} needs {needed} as a whole", node.slots))
+        Some(format!(
+            "has {free} of {} slots free, {by} needs {needed} as a whole",
+            node.slots
+        ))
     }
 
     /// Whether colocation allows the child on this node.
@@ -85,7 +99,10 @@ impl Colocation<'_> {
     fn room(&self, name: &NodeName, node: &Node) -> (u64, u64) {
         let needed = self.to_come.iter().map(|process| u64::from(process.spec.slots)).sum();
         // Slots that these processes already use or have reserved on the node are available to them too.
-        (needed, free(node) + self.to_come.iter().map(|process| taken_on(name, process)).sum::<u64>())
+        (
+            needed,
+            free(node) + self.to_come.iter().map(|process| taken_on(name, process)).sum::<u64>(),
+        )
     }
 
     /// Whether colocation lets the child restart on its previous node `name`. Normally that must be the node of its
@@ -106,7 +123,11 @@ impl Colocation<'_> {
 
 /// The slots that a process uses or has reserved on a node.
 fn taken_on(name: &NodeName, process: &Process) -> u64 {
-    let place = process.reservation.as_ref().filter(|place| place.node == *name).map_or(0, |place| place.slots);
+    let place = process
+        .reservation
+        .as_ref()
+        .filter(|place| place.node == *name)
+        .map_or(0, |place| place.slots);
     let run = match &process.phase {
         ProcessPhase::Assigned(run) if run.node == *name => run.slots,
         ProcessPhase::Assigned(_) | ProcessPhase::Pending(_) | ProcessPhase::Down(_) => 0,
@@ -119,7 +140,12 @@ impl Together {
         // Find the node that this child must share: that of a running sibling, or else one that another sibling has
         // reserved. Siblings are on different nodes only if a new spec has just turned colocation on.
         let kept = || self.reserved.iter().find(|at| self.processes[**at].0 != *path);
-        let anchor = match self.running.first().or_else(kept).map(|at| &self.processes[*at].1.anchor) {
+        let anchor = match self
+            .running
+            .first()
+            .or_else(kept)
+            .map(|at| &self.processes[*at].1.anchor)
+        {
             Some(Some(Anchor::Runs(node) | Anchor::Reserved(node))) => Some(node.clone()),
             Some(None) | None => None,
         };
@@ -130,6 +156,13 @@ impl Together {
             left_on.extend(known.left_on.iter().cloned());
             to_come.extend(cluster.process(of).filter(|_| known.is_to_come));
         }
-        Colocation { cluster, by, anchor, left_on, to_come, whole: OnceCell::new() }
+        Colocation {
+            cluster,
+            by,
+            anchor,
+            left_on,
+            to_come,
+            whole: OnceCell::new(),
+        }
     }
 }

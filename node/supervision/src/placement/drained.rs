@@ -29,15 +29,26 @@ pub(crate) fn has_drained_reservation(cluster: &Cluster, path: &Path) -> bool {
 /// The children that have a reservation on a drained node.
 pub(crate) fn drained_reservations(cluster: &Cluster) -> impl Iterator<Item = &Path> {
     let drained = cluster.nodes.values().filter(|node| node.drained);
-    drained.flat_map(|node| node.sessions.values()).flat_map(|session| &session.reserved)
+    drained
+        .flat_map(|node| node.sessions.values())
+        .flat_map(|session| &session.reserved)
 }
 
 /// The temporary members of a child's group that have a reservation on a drained node.
 pub(crate) fn temporary_drained_reservations(cluster: &Cluster, path: &Path) -> Vec<Path> {
-    let Some(group) = group_of(cluster, path) else { return Vec::new() };
-    let sessions = cluster.nodes.values().filter(|node| node.drained).flat_map(|node| node.sessions.values());
+    let Some(group) = group_of(cluster, path) else {
+        return Vec::new();
+    };
+    let sessions = cluster
+        .nodes
+        .values()
+        .filter(|node| node.drained)
+        .flat_map(|node| node.sessions.values());
     let members = sessions.flat_map(|session| within(&session.reserved, &group));
-    members.filter(|member| is_temporary(cluster, member)).cloned().collect()
+    members
+        .filter(|member| is_temporary(cluster, member))
+        .cloned()
+        .collect()
 }
 
 /// The drained node on which a child has a reservation.
@@ -51,9 +62,15 @@ pub(crate) fn going_back<'a>(view: CachedView<'_>, starting: &'a [Path]) -> BTre
     let cluster = view.cluster;
     let mut anchors: BTreeMap<Path, Option<NodeName>> = BTreeMap::new();
     let goes_back = |path: &&Path| {
-        let Some(place) = reserved_on(cluster, path, true) else { return false };
-        let Some(by) = colocated_by(cluster, path) else { return true };
-        let anchor = anchors.entry(by).or_insert_with(|| colocation(view, path).and_then(|together| together.anchor));
+        let Some(place) = reserved_on(cluster, path, true) else {
+            return false;
+        };
+        let Some(by) = colocated_by(cluster, path) else {
+            return true;
+        };
+        let anchor = anchors
+            .entry(by)
+            .or_insert_with(|| colocation(view, path).and_then(|together| together.anchor));
         anchor.as_ref().is_none_or(|anchor| *anchor == place.node)
     };
     starting.iter().filter(goes_back).collect()
@@ -90,14 +107,20 @@ pub(crate) fn beside_its_group(view: CachedView<'_>, path: &Path, starting: &[Pa
     let cluster = view.cluster;
     fits_a_drained_node(cluster, path).then_some(())?;
     let colocation = colocation(view, path);
-    if colocation.as_ref().is_some_and(|together| together.left_behind_on().next().is_some()) {
+    if colocation
+        .as_ref()
+        .is_some_and(|together| together.left_behind_on().next().is_some())
+    {
         return None;
     }
     let takes_all = |name: &NodeName| {
         let node = cluster.nodes.get(name);
         node.is_some_and(|node| colocation.as_ref().is_none_or(|together| together.fits(name, node)))
     };
-    let back: BTreeSet<&NodeName> = starting.iter().filter_map(|other| goes_back_to(cluster, other)).collect();
+    let back: BTreeSet<&NodeName> = starting
+        .iter()
+        .filter_map(|other| goes_back_to(cluster, other))
+        .collect();
     first_to_return_to(view, path, back.into_iter().filter(|name| takes_all(name)))
 }
 
@@ -105,8 +128,10 @@ pub(crate) fn beside_its_group(view: CachedView<'_>, path: &Path, starting: &[Pa
 /// search for a drained node to start on, because it visits no other member and rules out most waiting children.
 fn fits_a_drained_node(cluster: &Cluster, path: &Path) -> bool {
     let mut drained = cluster.nodes.iter().filter(|(_, node)| node.drained);
-    drained
-        .any(|(name, node)| node.current.is_some_and(|session| can_return_alone(cluster.into(), path, name, session)))
+    drained.any(|(name, node)| {
+        node.current
+            .is_some_and(|session| can_return_alone(cluster.into(), path, name, session))
+    })
 }
 
 fn first_to_return_to<'n>(
@@ -130,9 +155,16 @@ pub(crate) fn waiting_for(cluster: &Cluster, path: &Path) -> Vec<Path> {
         return found;
     }
     while let Some(above) = at.parent() {
-        let Some(supervisor) = cluster.supervisor(&above) else { break };
+        let Some(supervisor) = cluster.supervisor(&above) else {
+            break;
+        };
         if supervisor.group() == Some(&Group::Starting) {
-            let after = supervisor.children.iter().map(|id| above.child(id)).skip_while(|member| *member != at).skip(1);
+            let after = supervisor
+                .children
+                .iter()
+                .map(|id| above.child(id))
+                .skip_while(|member| *member != at)
+                .skip(1);
             for member in after.filter(|member| is_startable(cluster, member)) {
                 collect(cluster, &member, &mut found);
             }

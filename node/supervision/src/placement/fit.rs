@@ -21,7 +21,12 @@ pub(crate) fn obstacle(name: &NodeName, node: &Node, process: &Process) -> Optio
         None => "is down".into(),
         Some(_) if node.drained => "is drained".into(),
         Some(_) => lacking_labels(name, node, process).unwrap_or_else(|| {
-            format!("has {} of {} slots free, {} needed", free(node), node.slots, process.spec.slots)
+            format!(
+                "has {} of {} slots free, {} needed",
+                free(node),
+                node.slots,
+                process.spec.slots
+            )
         }),
     };
     Some(what)
@@ -31,7 +36,12 @@ pub(crate) fn obstacle(name: &NodeName, node: &Node, process: &Process) -> Optio
 /// all.
 pub(crate) fn lacking_labels(name: &NodeName, node: &Node, process: &Process) -> Option<String> {
     let spec = &*process.spec;
-    if let Some(only) = process.only_node().into_iter().chain(&spec.place.node).find(|only| *only != name) {
+    if let Some(only) = process
+        .only_node()
+        .into_iter()
+        .chain(&spec.place.node)
+        .find(|only| *only != name)
+    {
         return Some(format!("is not the node {only}"));
     }
     if has_labels(node, spec) {
@@ -43,7 +53,12 @@ pub(crate) fn lacking_labels(name: &NodeName, node: &Node, process: &Process) ->
     if spec.place.require.is_subset(&node.labels) {
         return node.cannot_enforce(spec.needed_abilities());
     }
-    let missing: Vec<_> = spec.place.require.difference(&node.labels).map(ToString::to_string).collect();
+    let missing: Vec<_> = spec
+        .place
+        .require
+        .difference(&node.labels)
+        .map(ToString::to_string)
+        .collect();
     Some(format!("lacks the label {}", missing.join(" and ")))
 }
 
@@ -82,10 +97,19 @@ pub(crate) struct Rank {
 }
 
 pub(crate) fn rank(cluster: &Cluster, name: &NodeName, node: &Node, all: &[&Process], crowd: (u32, u32)) -> Rank {
-    let preferred = all.iter().map(|process| process.spec.place.prefer.intersection(&node.labels).count()).sum();
+    let preferred = all
+        .iter()
+        .map(|process| process.spec.place.prefer.intersection(&node.labels).count())
+        .sum();
     let penalties = all.iter().filter_map(|process| process.refusals.get(name));
-    let penalty = penalties.map(|refusal| refusal.count_at(cluster.head.now)).fold(0, u32::saturating_add);
-    let children: usize = node.sessions.values().map(|session| session.assigned.len() + session.reserved.len()).sum();
+    let penalty = penalties
+        .map(|refusal| refusal.count_at(cluster.head.now))
+        .fold(0, u32::saturating_add);
+    let children: usize = node
+        .sessions
+        .values()
+        .map(|session| session.assigned.len() + session.reserved.len())
+        .sum();
     let incoming = cluster.incoming(name) as usize;
     let is_destination = |process: &&Process| matches!(&process.phase, ProcessPhase::Assigned(run) if run.destination().is_some_and(|to| to.node == *name && !matches!(to.files, FileArrival::Failed(_))));
     Rank {
@@ -108,8 +132,15 @@ pub(crate) fn crowds(
     spec: &ProcessSpec,
     nodes: &[(&NodeName, &Node)],
 ) -> Vec<(u32, u32)> {
-    let near = spec.place.spread.as_ref().map(|key| cluster.siblings_near(path, key, nodes));
-    near.unwrap_or_else(|| vec![0; nodes.len()]).into_iter().zip(cluster.workers_on(path, nodes)).collect()
+    let near = spec
+        .place
+        .spread
+        .as_ref()
+        .map(|key| cluster.siblings_near(path, key, nodes));
+    near.unwrap_or_else(|| vec![0; nodes.len()])
+        .into_iter()
+        .zip(cluster.workers_on(path, nodes))
+        .collect()
 }
 
 /// Whether a child may run on this node at all. A child with `count = "every_node"` may run only on the node that it is

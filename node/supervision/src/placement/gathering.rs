@@ -46,7 +46,11 @@ impl<'a> ColocatedSet<'a> {
     /// node, because none of them runs or the supervisor is about to stop.
     pub fn of(cluster: &'a Cluster, by: &Path) -> Option<Self> {
         let runs = entries_within(&cluster.members, by).any(|(path, _)| cluster.run(path).is_some());
-        if runs { Self::even_if_none_runs(cluster, by) } else { None }
+        if runs {
+            Self::even_if_none_runs(cluster, by)
+        } else {
+            None
+        }
     }
 
     /// Collects the processes below the colocated supervisor `by`. Returns `None` if the supervisor is about to stop.
@@ -55,19 +59,37 @@ impl<'a> ColocatedSet<'a> {
             return None;
         }
         let all = cluster.walk(by);
-        let is_restarting = |path: &&Path| cluster.supervisor(path).is_some_and(|group| !group.taken_down().is_empty());
-        let restarting =
-            all.iter().find(is_restarting).map(|group| format!("{group} has stopped what restarts with it"));
+        let is_restarting = |path: &&Path| {
+            cluster
+                .supervisor(path)
+                .is_some_and(|group| !group.taken_down().is_empty())
+        };
+        let restarting = all
+            .iter()
+            .find(is_restarting)
+            .map(|group| format!("{group} has stopped what restarts with it"));
         let below: Vec<Path> = all.into_iter().filter(|path| cluster.process(path).is_some()).collect();
-        let running: Vec<(Path, &Run)> =
-            below.iter().filter_map(|path| Some((path.clone(), cluster.run(path)?))).collect();
+        let running: Vec<(Path, &Run)> = below
+            .iter()
+            .filter_map(|path| Some((path.clone(), cluster.run(path)?)))
+            .collect();
         let starts = |path: &Path| is_to_run(cluster, path) && !has_its_last_run(cluster, path);
         let mut needing: BTreeSet<Path> = below.into_iter().filter(starts).collect();
         needing.extend(taken_along(cluster, running.iter().map(|(path, _)| path)));
         let process = |path: Path| cluster.process(&path).map(|process| (path, process));
         let needing = needing.into_iter().filter_map(process).collect();
-        let awaits = restarting.or_else(|| running.iter().find_map(|(path, run)| what_is_awaited(cluster, path, run)));
-        Some(Self { cluster, by: by.clone(), running, needing, awaits })
+        let awaits = restarting.or_else(|| {
+            running
+                .iter()
+                .find_map(|(path, run)| what_is_awaited(cluster, path, run))
+        });
+        Some(Self {
+            cluster,
+            by: by.clone(),
+            running,
+            needing,
+            awaits,
+        })
     }
 
     /// The node to which all these colocated processes should move. It is `None` if they are all there already, if no
@@ -77,10 +99,17 @@ impl<'a> ColocatedSet<'a> {
             return None;
         }
         let all: Vec<&Process> = self.needing.iter().map(|(_, process)| *process).collect();
-        let nodes = self.cluster.nodes.iter().filter(|(name, node)| self.obstacle(name, node).is_none());
+        let nodes = self
+            .cluster
+            .nodes
+            .iter()
+            .filter(|(name, node)| self.obstacle(name, node).is_none());
         let staying = |name: &NodeName| self.running.iter().filter(|(_, run)| run.node == *name).count();
         let best = nodes.min_by_key(|(name, node)| {
-            (std::cmp::Reverse(staying(name)), rank(self.cluster, name, node, &all, (0, 0)))
+            (
+                std::cmp::Reverse(staying(name)),
+                rank(self.cluster, name, node, &all, (0, 0)),
+            )
         });
         let (name, node) = best.filter(|(name, _)| staying(name) < self.running.len())?;
         Some((name.clone(), node.current?))
@@ -89,13 +118,20 @@ impl<'a> ColocatedSet<'a> {
     /// The best node that is not avoided and can take all these colocated processes now. There is none if one of them
     /// has filled a disk.
     pub fn healthy_destination(&self) -> Option<(NodeName, SessionId)> {
-        let mut fillers =
-            self.cluster.nodes.values().filter_map(|node| node.penalty_at(self.cluster.head.now)?.filler.as_ref());
+        let mut fillers = self
+            .cluster
+            .nodes
+            .values()
+            .filter_map(|node| node.penalty_at(self.cluster.head.now)?.filler.as_ref());
         if self.awaits.is_some() || fillers.any(|filler| filler.is_within(&self.by)) {
             return None;
         }
         let all: Vec<&Process> = self.needing.iter().map(|(_, process)| *process).collect();
-        let healthy = self.cluster.nodes.iter().filter(|(_, node)| !node.is_avoided(self.cluster.head.now));
+        let healthy = self
+            .cluster
+            .nodes
+            .iter()
+            .filter(|(_, node)| !node.is_avoided(self.cluster.head.now));
         let fitting = healthy.filter(|(name, node)| self.obstacle(name, node).is_none());
         let (name, node) = fitting.min_by_key(|(name, node)| rank(self.cluster, name, node, &all, (0, 0)))?;
         Some((name.clone(), node.current?))
@@ -104,21 +140,38 @@ impl<'a> ColocatedSet<'a> {
     /// The reason why a node cannot take all these colocated processes together, or `None` if it can.
     pub fn obstacle(&self, name: &NodeName, node: &Node) -> Option<String> {
         let by = &self.by;
-        let Some(session) = node.current.filter(|_| !node.drained) else { return Some("takes no work".into()) };
-        if let Some(lacks) = self.needing.iter().find_map(|(_, process)| lacking_labels(name, node, process)) {
+        let Some(session) = node.current.filter(|_| !node.drained) else {
+            return Some("takes no work".into());
+        };
+        if let Some(lacks) = self
+            .needing
+            .iter()
+            .find_map(|(_, process)| lacking_labels(name, node, process))
+        {
             return Some(format!("{lacks}, which {by} needs as a whole"));
         }
-        let is_there =
-            |path: &Path| self.cluster.run(path).is_some_and(|run| run.node == *name && run.session == session);
+        let is_there = |path: &Path| {
+            self.cluster
+                .run(path)
+                .is_some_and(|run| run.node == *name && run.session == session)
+        };
         let (staying, coming): (Vec<_>, Vec<_>) = self.needing.iter().partition(|(path, _)| is_there(path));
-        let slots =
-            |all: &[&(Path, &Process)]| all.iter().map(|(_, process)| u64::from(process.spec.slots)).sum::<u64>();
-        let kept =
-            coming.iter().filter_map(|(_, process)| process.reservation.as_ref()).filter(|place| place.node == *name);
+        let slots = |all: &[&(Path, &Process)]| {
+            all.iter()
+                .map(|(_, process)| u64::from(process.spec.slots))
+                .sum::<u64>()
+        };
+        let kept = coming
+            .iter()
+            .filter_map(|(_, process)| process.reservation.as_ref())
+            .filter(|place| place.node == *name);
         let free = free(node) + kept.map(|place| u64::from(place.slots)).sum::<u64>();
         if slots(&coming) > free {
             let (needed, free) = (slots(&coming) + slots(&staying), free + slots(&staying));
-            return Some(format!("has {free} of {} slots free, {by} needs {needed} as a whole", node.slots));
+            return Some(format!(
+                "has {free} of {} slots free, {by} needs {needed} as a whole",
+                node.slots
+            ));
         }
         None
     }
@@ -144,7 +197,9 @@ fn what_is_awaited(cluster: &Cluster, path: &Path, run: &Run) -> Option<String> 
     } else if cluster.is_unreachable(run) {
         Some(format!("{} is back, where {path} may run", run.node))
     } else if has_its_last_run(cluster, path) {
-        Some(format!("{path} has ended, which is temporary and would not start again (`pando stop {path}` ends it)"))
+        Some(format!(
+            "{path} has ended, which is temporary and would not start again (`pando stop {path}` ends it)"
+        ))
     } else {
         None
     }

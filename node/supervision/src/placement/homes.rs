@@ -23,11 +23,25 @@ impl Transition<'_> {
     /// Ties a child to whatever its folder on this node holds.
     pub fn set_home(&mut self, path: &Path, node: NodeName, is_tentative: bool) {
         let marker = pseudo_random(path, self.wall().rotate_left(24) ^ self.cluster.head.next_incarnation);
-        self.tie(path, node, Tie::Folder(HomeFolder { marker, marked_by: None, is_tentative, mismatch: None }));
+        self.tie(
+            path,
+            node,
+            Tie::Folder(HomeFolder {
+                marker,
+                marked_by: None,
+                is_tentative,
+                mismatch: None,
+            }),
+        );
     }
 
     pub fn tie(&mut self, path: &Path, node: NodeName, tie: Tie) {
-        if self.process(path).reservation.as_ref().is_some_and(|place| place.node != node) {
+        if self
+            .process(path)
+            .reservation
+            .as_ref()
+            .is_some_and(|place| place.node != node)
+        {
             self.release_reservation(path);
         }
         self.process(path).home = Some(Box::new(Home { node, tie }));
@@ -41,7 +55,9 @@ impl Transition<'_> {
     /// Call this when a child gets a new run.
     pub(super) fn home_assigned(&mut self, path: &Path, node: &NodeName, session: SessionId) {
         let process = self.process(path);
-        process.home.take_if(|home| matches!(home.tie, Tie::Upgrade(old) if old != session));
+        process
+            .home
+            .take_if(|home| matches!(home.tie, Tie::Upgrade(old) if old != session));
         if process.spec.place.stay && process.home_folder().is_none() {
             self.set_home(path, node.clone(), true);
         }
@@ -76,7 +92,9 @@ impl Transition<'_> {
             RunEnd::Exited { exit, .. } => matches!(exit.how, ExitHow::StartFailed(_)),
             RunEnd::Stopped { .. } | RunEnd::Lost { .. } => run.awaits_dependency(),
         };
-        let Some(folder) = self.process(path).home_folder_mut() else { return };
+        let Some(folder) = self.process(path).home_folder_mut() else {
+            return;
+        };
         folder.mismatch = None;
         if (std::mem::take(&mut folder.is_tentative) && never_ran) || !should_stay(&self.cluster, path) {
             self.untie(path);
@@ -86,7 +104,10 @@ impl Transition<'_> {
     /// Call this before a new spec takes effect. A child to which it gives `place.stay` stays where it has last run.
     pub fn tie_to_last_nodes(&mut self, spec: &TreeSpec, differences: &[Difference]) {
         // An upgrade may have been given up, so a new `place` wins over the wait for it.
-        for Difference { path, .. } in differences.iter().filter(|one| one.keys.iter().any(|key| key == "place")) {
+        for Difference { path, .. } in differences
+            .iter()
+            .filter(|one| one.keys.iter().any(|key| key == "place"))
+        {
             if self
                 .cluster
                 .process(path)
@@ -122,11 +143,18 @@ impl Transition<'_> {
 pub(crate) fn refuse_to_uproot(cluster: &Cluster, spec: &TreeSpec) -> Result<(), Rejection> {
     let mut shared_nodes = BTreeMap::new();
     for (top, work) in staying(spec) {
-        let (Work::Process(new) | Work::Pool(Pool { process: new, .. })) = work else { continue };
+        let (Work::Process(new) | Work::Pool(Pool { process: new, .. })) = work else {
+            continue;
+        };
         let colocated = colocated_in(spec, &top);
         for path in cluster.walk(&top) {
-            let Some((old, node)) = cluster.process(&path).zip(node_to_stay_on(cluster, &path, new)) else { continue };
-            let has_labels = cluster.nodes.get(node).is_none_or(|known| new.place.require.is_subset(&known.labels));
+            let Some((old, node)) = cluster.process(&path).zip(node_to_stay_on(cluster, &path, new)) else {
+                continue;
+            };
+            let has_labels = cluster
+                .nodes
+                .get(node)
+                .is_none_or(|known| new.place.require.is_subset(&known.labels));
             let is_allowed = has_labels && new.place.node.as_ref().is_none_or(|named| named == node);
             let why = if old.home_folder().is_some() && matches!(work, Work::Pool(_)) == (path == top) {
                 format!(
@@ -166,7 +194,9 @@ fn colocated_in(spec: &TreeSpec, path: &Path) -> Option<Path> {
     while !supervisor.colocate {
         let name = name_below(path, &at).filter(|_| at.depth() + 1 < path.depth())?;
         let child = supervisor.children.iter().find(|child| child.id.as_str() == name)?;
-        let Work::Supervisor(below) = &child.work else { return None };
+        let Work::Supervisor(below) = &child.work else {
+            return None;
+        };
         (at, supervisor) = (at.child(&child.id), below);
     }
     Some(at)
@@ -178,16 +208,27 @@ pub(crate) fn last_node<'c>(cluster: &'c Cluster, path: &Path) -> Option<&'c Nod
     if let Some(run) = run.filter(|run| run.stage != Stage::Assigned) {
         return Some(&run.node);
     }
-    let endings = cluster.member(path)?.history.iter().filter_map(|entry| entry.cause.innermost());
+    let endings = cluster
+        .member(path)?
+        .history
+        .iter()
+        .filter_map(|entry| entry.cause.innermost());
     // The end of a cut-off copy may be recorded after that of its replacement.
-    let newest = endings.filter(|cause| !never_ran(cause)).max_by_key(|cause| cause.incarnation);
-    newest.and_then(|cause| cause.node.as_ref()).or(run.map(|run| &run.node))
+    let newest = endings
+        .filter(|cause| !never_ran(cause))
+        .max_by_key(|cause| cause.incarnation);
+    newest
+        .and_then(|cause| cause.node.as_ref())
+        .or(run.map(|run| &run.node))
 }
 
 /// During a rolling update, a child stays if either its old or its new spec says so.
 fn should_stay(cluster: &Cluster, path: &Path) -> bool {
     let present = cluster.process(path).map(|process| &process.spec);
-    present.into_iter().chain(cluster.wanted_spec(path)).any(|spec| spec.place.stay)
+    present
+        .into_iter()
+        .chain(cluster.wanted_spec(path))
+        .any(|spec| spec.place.stay)
 }
 
 fn staying(spec: &TreeSpec) -> impl Iterator<Item = (Path, &Work)> {

@@ -20,10 +20,19 @@ pub(crate) struct Pins(BTreeMap<(Path, NodeName), bool>);
 impl Pins {
     /// Whether only this node may run the child, or one that is colocated with it.
     pub fn is_pinned(&mut self, cluster: &Cluster, path: &Path, node: &NodeName) -> bool {
-        let is_tied = |path: &Path| cluster.process(path).is_some_and(|process| is_only_node(cluster, process, node));
-        let Some(by) = colocated_by(cluster, path) else { return is_tied(path) };
+        let is_tied = |path: &Path| {
+            cluster
+                .process(path)
+                .is_some_and(|process| is_only_node(cluster, process, node))
+        };
+        let Some(by) = colocated_by(cluster, path) else {
+            return is_tied(path);
+        };
         let ties_all = |path: &Path| is_tied(path) && is_to_run(cluster, path) && !is_temporary(cluster, path);
-        *self.0.entry((by, node.clone())).or_insert_with_key(|(by, _)| cluster.walk(by).iter().any(ties_all))
+        *self
+            .0
+            .entry((by, node.clone()))
+            .or_insert_with_key(|(by, _)| cluster.walk(by).iter().any(ties_all))
     }
 }
 
@@ -34,7 +43,10 @@ fn is_only_node(cluster: &Cluster, process: &Process, node: &NodeName) -> bool {
         Some(only) => only == node,
         None => {
             !labels.is_empty()
-                && cluster.nodes.iter().all(|(name, one)| labels.is_subset(&one.labels) == (name == node))
+                && cluster
+                    .nodes
+                    .iter()
+                    .all(|(name, one)| labels.is_subset(&one.labels) == (name == node))
         }
     }
 }
@@ -50,15 +62,23 @@ impl Transition<'_> {
             if self.cluster.process(path).is_some() {
                 self.reserve_if_pinned(path, &mut pins);
             } else if self.cluster.nodes.values().any(|node| node.drained) {
-                processes_to_start(&self.cluster, path).iter().for_each(|path| self.reserve_if_pinned(path, &mut pins));
+                processes_to_start(&self.cluster, path)
+                    .iter()
+                    .for_each(|path| self.reserve_if_pinned(path, &mut pins));
             }
         }
     }
 
     fn reserve_if_pinned(&mut self, path: &Path, pins: &mut Pins) {
         let cluster = &*self.cluster;
-        let Some(process) = cluster.process(path).filter(|process| process.reservation.is_none()) else { return };
-        let last = process.home.as_ref().map(|home| &home.node).or_else(|| last_node(cluster, path));
+        let Some(process) = cluster.process(path).filter(|process| process.reservation.is_none()) else {
+            return;
+        };
+        let last = process
+            .home
+            .as_ref()
+            .map(|home| &home.node)
+            .or_else(|| last_node(cluster, path));
         // The drain would stop a temporary child again.
         if let Some(node) = last.filter(|node| is_drained(cluster, node) && !is_temporary(cluster, path))
             && !process.spec.on_every_node

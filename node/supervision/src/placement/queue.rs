@@ -38,20 +38,32 @@ impl Transition<'_> {
         } else {
             self.cluster.records().timers.insert((not_before, path.clone()));
         }
-        Pending { order, not_before, waits_for: None, cut_off: None }
+        Pending {
+            order,
+            not_before,
+            waits_for: None,
+            cut_off: None,
+        }
     }
 
     /// Takes a child or a restarting group out of the placement queue.
     pub fn stop_waiting(&mut self, path: &Path) {
-        let Some(pending) = self.cluster.pending_at(path).cloned() else { return };
+        let Some(pending) = self.cluster.pending_at(path).cloned() else {
+            return;
+        };
         self.cluster.records().placement.remove(pending.order, path);
         self.agenda.cancel_placement(pending.order, path);
-        self.cluster.records().timers.remove(&(pending.not_before, path.clone()));
+        self.cluster
+            .records()
+            .timers
+            .remove(&(pending.not_before, path.clone()));
     }
 
     /// Lets a waiting child wait at least until the time `until`. It keeps its position in the queue.
     pub fn postpone(&mut self, path: &Path, until: Duration) {
-        let Some(&Pending { order, not_before, .. }) = self.cluster.pending_at(path) else { return };
+        let Some(&Pending { order, not_before, .. }) = self.cluster.pending_at(path) else {
+            return;
+        };
         if until <= not_before.max(self.now()) {
             return;
         }
@@ -69,7 +81,9 @@ impl Transition<'_> {
 
     /// Stores why a child or group waits.
     pub(super) fn note_reason(&mut self, path: &Path, reason: String) {
-        let Some(pending) = self.cluster.pending_at(path) else { return };
+        let Some(pending) = self.cluster.pending_at(path) else {
+            return;
+        };
         if pending.waits_for.as_ref() == Some(&reason) {
             return;
         }
@@ -81,9 +95,16 @@ impl Transition<'_> {
 
     fn change_pending(&mut self, path: &Path, change: impl FnOnce(&mut Pending)) {
         match &mut self.member(path).body {
-            Body::Process(Process { phase: ProcessPhase::Pending(pending), .. })
+            Body::Process(Process {
+                phase: ProcessPhase::Pending(pending),
+                ..
+            })
             | Body::Supervisor(Supervisor {
-                phase: SupervisorPhase::Up { group: Group::Pending { pending, .. }, .. },
+                phase:
+                    SupervisorPhase::Up {
+                        group: Group::Pending { pending, .. },
+                        ..
+                    },
                 ..
             }) => change(pending),
             Body::Process(_) | Body::Supervisor(_) => {}
@@ -99,12 +120,20 @@ impl Transition<'_> {
             held = self.agenda.placements().cloned().collect();
         }
         for (order, path) in held {
-            if self.cluster.pending_at(&path).is_none_or(|pending| pending.not_before > now) {
+            if self
+                .cluster
+                .pending_at(&path)
+                .is_none_or(|pending| pending.not_before > now)
+            {
                 continue;
             }
             self.agenda.cancel_placement(order, &path);
             self.cluster.records().timers.insert((until, path.clone()));
-            if self.cluster.pending_at(&path).is_some_and(|pending| pending.waits_for.is_none()) {
+            if self
+                .cluster
+                .pending_at(&path)
+                .is_some_and(|pending| pending.waits_for.is_none())
+            {
                 self.agenda.add(FollowUp::AnnounceWait(path.clone()));
             }
             self.change_pending(&path, |pending| {
@@ -117,10 +146,15 @@ impl Transition<'_> {
     /// only the reason for a wait has changed. Otherwise each change of a node would add an event for every waiting
     /// child, and push all other events out of the event log.
     pub fn announce_waiting(&mut self) {
-        let Some(waiting) = self.agenda.take_announcements() else { return };
+        let Some(waiting) = self.agenda.take_announcements() else {
+            return;
+        };
         let mut of_trees: BTreeMap<TreeName, Vec<(Path, String)>> = BTreeMap::new();
         for path in waiting {
-            let reason = self.cluster.pending_at(&path).and_then(|pending| pending.waits_for.clone());
+            let reason = self
+                .cluster
+                .pending_at(&path)
+                .and_then(|pending| pending.waits_for.clone());
             if let Some(reason) = reason {
                 of_trees.entry(path.tree()).or_default().push((path, reason));
             }
@@ -134,7 +168,12 @@ impl Transition<'_> {
                 continue;
             }
             for (path, reason) in waiting {
-                self.event(EventKind::ChildWaiting, Some(&path), None, format!("{path} waits: {reason}"));
+                self.event(
+                    EventKind::ChildWaiting,
+                    Some(&path),
+                    None,
+                    format!("{path} waits: {reason}"),
+                );
             }
         }
     }

@@ -26,7 +26,11 @@ impl Transition<'_> {
         self.take_reservation(path);
         let process = self.process(path);
         let slots = process.spec.slots;
-        process.reservation = Some(Reservation { node: node.clone(), session, slots });
+        process.reservation = Some(Reservation {
+            node: node.clone(),
+            session,
+            slots,
+        });
         self.cluster.update_spread(path);
         if let Some(session) = self.session(&node, session) {
             session.reserved.insert(path.clone());
@@ -90,8 +94,14 @@ impl Transition<'_> {
 
     /// Releases the reservations under all sessions of a node.
     pub fn release_reservations_on(&mut self, node: &NodeName) {
-        let Some(known) = self.cluster.nodes.get(node) else { return };
-        let kept: Vec<Path> = known.sessions.values().flat_map(|session| session.reserved.iter().cloned()).collect();
+        let Some(known) = self.cluster.nodes.get(node) else {
+            return;
+        };
+        let kept: Vec<Path> = known
+            .sessions
+            .values()
+            .flat_map(|session| session.reserved.iter().cloned())
+            .collect();
         kept.iter().for_each(|path| self.release_reservation(path));
     }
 
@@ -111,11 +121,19 @@ impl Transition<'_> {
         }
         let place = |path: &Path| Some((path.clone(), self.cluster.process(path)?.reservation.clone()?));
         let former: BTreeMap<Path, Reservation> = starting.iter().filter_map(place).collect();
-        let without = starting.iter().filter(|path| !has_reservation(self.view(), path)).cloned().collect();
+        let without = starting
+            .iter()
+            .filter(|path| !has_reservation(self.view(), path))
+            .cloned()
+            .collect();
         let found = self.reserve_all(without).or_else(|reason| {
             let goes_back = waiting.iter().any(|path| has_drained_reservation(&self.cluster, path))
                 || !going_back(self.view(), &starting).is_empty();
-            if goes_back { self.go_back(&starting, &waiting) } else { Err(reason) }
+            if goes_back {
+                self.go_back(&starting, &waiting)
+            } else {
+                Err(reason)
+            }
         });
         if found.is_ok() {
             self.count_work(starting.len() * CHILD);
@@ -123,7 +141,10 @@ impl Transition<'_> {
             // The group does not fit, so give up the reservations of the starting processes, except earlier ones on
             // drained nodes. Other members of the group are left alone, because they may hold one for a move.
             for path in &starting {
-                let place = self.cluster.process(path).and_then(|process| process.reservation.clone());
+                let place = self
+                    .cluster
+                    .process(path)
+                    .and_then(|process| process.reservation.clone());
                 match (place, former.get(path)) {
                     (Some(place), Some(was)) if place == *was && has_drained_reservation(&self.cluster, path) => {}
                     (Some(place), Some(was)) if place == *was => self.release_reservation(path),
@@ -158,7 +179,10 @@ impl Transition<'_> {
     ) -> Result<(), String> {
         let mut former = Vec::new();
         for path in &paths {
-            former.extend(self.take_reservation(path).map(|(node, session)| (path.clone(), node, session)));
+            former.extend(
+                self.take_reservation(path)
+                    .map(|(node, session)| (path.clone(), node, session)),
+            );
         }
         let mut kept = Vec::new();
         for path in in_order_of_choice(self.view(), paths) {
@@ -171,7 +195,9 @@ impl Transition<'_> {
                     // One child does not fit, so restore all reservations as they were. The freed slots need not be
                     // offered to waiting children, because none was turned away during this call.
                     kept.iter().for_each(|path| drop(self.take_reservation(path)));
-                    former.into_iter().for_each(|(path, node, session)| self.reserve(&path, node, session));
+                    former
+                        .into_iter()
+                        .for_each(|(path, node, session)| self.reserve(&path, node, session));
                     return Err(no_place(&path, &reason));
                 }
             }
@@ -186,8 +212,9 @@ impl Transition<'_> {
         let back: Vec<Path> = starting.iter().chain(waiting).cloned().collect();
         let without = |change: &Self| {
             let going_back = going_back(change.view(), starting);
-            let without =
-                starting.iter().filter(|path| !going_back.contains(path) && !has_reservation(change.view(), path));
+            let without = starting
+                .iter()
+                .filter(|path| !going_back.contains(path) && !has_reservation(change.view(), path));
             without.cloned().collect::<Vec<_>>()
         };
         let pick = |change: &Self, path: &Path| {
@@ -211,14 +238,20 @@ pub(crate) fn no_place(path: &Path, reason: &str) -> String {
 /// The children at and below `path` that have a reservation.
 fn reserved_below(cluster: &Cluster, path: &Path) -> Vec<Path> {
     let sessions = cluster.nodes.values().flat_map(|node| node.sessions.values());
-    sessions.flat_map(|session| within(&session.reserved, path)).cloned().collect()
+    sessions
+        .flat_map(|session| within(&session.reserved, path))
+        .cloned()
+        .collect()
 }
 
 fn in_order_of_choice(view: CachedView<'_>, paths: Vec<Path>) -> Vec<Path> {
     if paths.len() < 2 {
         return paths;
     }
-    let mut choosing: Vec<(usize, Path)> = paths.into_iter().map(|path| (fitting(view.cluster, &path), path)).collect();
+    let mut choosing: Vec<(usize, Path)> = paths
+        .into_iter()
+        .map(|path| (fitting(view.cluster, &path), path))
+        .collect();
     // Sort colocated children next to each other. The first of them chooses a node with enough slots for them all, and
     // no other child may take those slots before the rest have reserved them.
     let together = |path: &Path| colocated_by(view.cluster, path).unwrap_or_else(|| path.clone());
@@ -227,7 +260,10 @@ fn in_order_of_choice(view: CachedView<'_>, paths: Vec<Path>) -> Vec<Path> {
         let all = || (fitting_all(view, path).unwrap_or(*nodes), Reverse(0));
         let (fewest, Reverse(slots)) = wholes.entry(together(path)).or_insert_with(all);
         *fewest = (*fewest).min(*nodes);
-        *slots += view.cluster.process(path).map_or(0, |process| u64::from(process.spec.slots));
+        *slots += view
+            .cluster
+            .process(path)
+            .map_or(0, |process| u64::from(process.spec.slots));
     }
     choosing.sort_by_cached_key(|(nodes, path)| {
         let with = together(path);

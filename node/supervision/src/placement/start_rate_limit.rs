@@ -37,13 +37,21 @@ pub(crate) struct StartPace {
 }
 
 impl StartPace {
-    pub const USUAL: Self = Self { at_once: 50, interval: Duration::from_millis(20) };
+    pub const USUAL: Self = Self {
+        at_once: 50,
+        interval: Duration::from_millis(20),
+    };
 
     /// The pace after a loss of this node. If a node is lost again and again, the starts themselves may overload it.
     pub fn after_loss_of(cluster: &Cluster, name: &NodeName) -> Self {
         let penalty = cluster.nodes.get(name).and_then(|node| node.penalty.as_ref());
-        let halvings = penalty.map_or(0, |penalty| penalty.losses.saturating_sub(1)).min(MOST_HALVINGS);
-        Self { at_once: Self::USUAL.at_once >> halvings, interval: Self::USUAL.interval * (1 << halvings) }
+        let halvings = penalty
+            .map_or(0, |penalty| penalty.losses.saturating_sub(1))
+            .min(MOST_HALVINGS);
+        Self {
+            at_once: Self::USUAL.at_once >> halvings,
+            interval: Self::USUAL.interval * (1 << halvings),
+        }
     }
 }
 
@@ -78,11 +86,16 @@ impl Transition<'_> {
 
     /// Gives back the start that a child has booked on its returning node, because its copy still runs there.
     pub fn cancel_booked_start(&mut self, path: &Path, node: &NodeName) {
-        let reservation = self.cluster.process(path).and_then(|process| process.reservation.as_ref());
+        let reservation = self
+            .cluster
+            .process(path)
+            .and_then(|process| process.reservation.as_ref());
         if reservation.is_some_and(|reservation| reservation.node == *node) {
             self.set_booked_until(
                 node,
-                self.cluster.nodes[node].booked_until.saturating_sub(StartPace::USUAL.interval),
+                self.cluster.nodes[node]
+                    .booked_until
+                    .saturating_sub(StartPace::USUAL.interval),
             );
         }
     }
@@ -100,7 +113,10 @@ impl Transition<'_> {
     }
 
     fn booked_with_another(&self, node: &NodeName) -> Duration {
-        self.cluster.nodes[node].booked_until.max(self.now()).saturating_add(StartPace::USUAL.interval)
+        self.cluster.nodes[node]
+            .booked_until
+            .max(self.now())
+            .saturating_add(StartPace::USUAL.interval)
     }
 }
 
@@ -109,14 +125,19 @@ impl Transition<'_> {
 pub(crate) fn is_limited_by_receiver(cluster: &Cluster, path: &Path) -> bool {
     cluster.follows(RULES_8)
         && lost_node(cluster, path).is_some()
-        && cluster.process(path).is_some_and(|process| process.reservation.is_none())
+        && cluster
+            .process(path)
+            .is_some_and(|process| process.reservation.is_none())
         && colocated_by(cluster, path).is_none()
 }
 
 /// The delays for the first `count` starts after a node loss.
 pub(crate) fn start_delays(head: &mut Head, pace: StartPace, count: usize) -> Vec<Duration> {
-    let of_other_nodes =
-        if head.rules >= RULES_8 { std::mem::take(&mut head.rate_limited_until) } else { Duration::ZERO };
+    let of_other_nodes = if head.rules >= RULES_8 {
+        std::mem::take(&mut head.rate_limited_until)
+    } else {
+        Duration::ZERO
+    };
     let delays = delays_behind_others(head, pace, count);
     head.rate_limited_until = head.rate_limited_until.max(of_other_nodes);
     delays
@@ -147,5 +168,9 @@ pub(crate) fn further_start_delays(head: &mut Head, pace: StartPace, count: usiz
 /// a node loss, because restarting a supervisor must not bypass that limit.
 pub(crate) fn start_delays_below_supervisor(head: &mut Head, count: usize) -> Vec<Duration> {
     let is_limited = head.rate_limited_until > head.now;
-    if is_limited { delays_behind_others(head, StartPace::USUAL, count) } else { vec![Duration::ZERO; count] }
+    if is_limited {
+        delays_behind_others(head, StartPace::USUAL, count)
+    } else {
+        vec![Duration::ZERO; count]
+    }
 }

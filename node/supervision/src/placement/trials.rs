@@ -15,8 +15,15 @@ pub(super) fn best_for_trial<'c>(
     process: &Process,
     mut nodes: Vec<(&'c NodeName, &'c Node)>,
 ) -> Vec<(&'c NodeName, &'c Node)> {
-    let Some(evidence) = cluster.suspicion(path) else { return nodes };
-    let others = cluster.head.loss_watch.suspects.iter().filter(|other| cluster.evidence(other).is_some());
+    let Some(evidence) = cluster.suspicion(path) else {
+        return nodes;
+    };
+    let others = cluster
+        .head
+        .loss_watch
+        .suspects
+        .iter()
+        .filter(|other| cluster.evidence(other).is_some());
     let taken: Vec<&NodeName> = others.filter_map(|other| Some(&cluster.run(other)?.node)).collect();
     let (tried, lost) = (evidence.nodes_of_trials(), evidence.nodes());
     let rank = |(name, node): &(&NodeName, &Node)| {
@@ -25,7 +32,13 @@ pub(super) fn best_for_trial<'c>(
         // broken machines, and be blamed for their failures.
         let proves_little = (tried.contains(name), evidence.trials > 0 && lost.contains(name));
         let load = (used(node), node.role == NodeRole::Voter);
-        (process.refused_by.contains(*name), suspects, proves_little, node.is_avoided(cluster.head.now), load)
+        (
+            process.refused_by.contains(*name),
+            suspects,
+            proves_little,
+            node.is_avoided(cluster.head.now),
+            load,
+        )
     };
     let best = nodes.iter().map(rank).min();
     nodes.retain(|node| Some(rank(node)) == best);

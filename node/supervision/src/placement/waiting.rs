@@ -26,7 +26,10 @@ impl Transition<'_> {
     /// Places the children and groups that began to wait, or whose delay ended.
     pub fn place_newcomers(&mut self) {
         if self.cluster.follows(RULES_3) && self.agenda.placements().len() > 1 {
-            let turns = self.agenda.placements().map(|(order, path)| turn(&self.cluster, path, *order));
+            let turns = self
+                .agenda
+                .placements()
+                .map(|(order, path)| turn(&self.cluster, path, *order));
             for Ticket { order, path, .. } in turns.filter(|turn| !turn.yields).collect::<Vec<_>>() {
                 self.agenda.cancel_placement(order, &path);
                 self.place_newcomer(&path);
@@ -68,7 +71,11 @@ impl Transition<'_> {
         self.update_index();
         let mut pass = self.cluster.index.waiting.pass(&self.cluster);
         for group in starting_with_drained_reservations(&self.cluster) {
-            self.cluster.index.waiting.within(&group).for_each(|turn| pass.include(turn));
+            self.cluster
+                .index
+                .waiting
+                .within(&group)
+                .for_each(|turn| pass.include(turn));
         }
         while let Some(entry) = pass.next(&self.cluster) {
             if self.is_step_over() {
@@ -92,7 +99,12 @@ impl Transition<'_> {
             return;
         }
         let now = self.now();
-        if self.cluster.placement.retry().is_some_and(|retry| retry.waiting.contains(entry)) {
+        if self
+            .cluster
+            .placement
+            .retry()
+            .is_some_and(|retry| retry.waiting.contains(entry))
+        {
             self.cluster.records().placement.skip_try(now);
             return;
         }
@@ -111,7 +123,9 @@ impl Transition<'_> {
     /// If a lost node returns, this reserves slots on it for the children that it lost and that still wait for their
     /// rate-limited restart. Otherwise other waiting children would take all its slots first.
     pub fn reserve_for_delayed<'a>(&mut self, node: &NodeName, delayed: impl Iterator<Item = &'a Path>) {
-        let Some(session) = self.cluster.nodes.get(node).and_then(|node| node.current) else { return };
+        let Some(session) = self.cluster.nodes.get(node).and_then(|node| node.current) else {
+            return;
+        };
         if !self.cluster.follows(RULES_3)
             || self.cluster.head.rate_limited_until <= self.now()
             || is_drained(&self.cluster, node)
@@ -125,7 +139,10 @@ impl Transition<'_> {
             let is_its_own =
                 lost_node(&self.cluster, path) == Some(node) && colocated_by(&self.cluster, path).is_none();
             let waits = self.cluster.pending_at(path).is_some();
-            let has_no_reservation = self.cluster.process(path).is_some_and(|process| process.reservation.is_none());
+            let has_no_reservation = self
+                .cluster
+                .process(path)
+                .is_some_and(|process| process.reservation.is_none());
             if is_its_own && waits && has_no_reservation && can_return(self.view(), path, node, session) {
                 self.reserve(path, node.clone(), session);
             }
@@ -149,7 +166,11 @@ impl Transition<'_> {
     /// try also updates the stored reason why that child or group waits.
     fn try_each(&mut self) {
         for (_, path) in self.cluster.placement.waiting().clone() {
-            if self.cluster.pending_at(&path).is_some_and(|pending| pending.not_before <= self.now()) {
+            if self
+                .cluster
+                .pending_at(&path)
+                .is_some_and(|pending| pending.not_before <= self.now())
+            {
                 self.place(&path);
             }
         }
@@ -162,5 +183,7 @@ impl Transition<'_> {
 fn starting_with_drained_reservations(cluster: &Cluster) -> BTreeSet<Path> {
     let is_starting = |path: &Path| cluster.supervisor(path).and_then(Supervisor::group) == Some(&Group::Starting);
     let groups = drained_reservations(cluster).filter_map(|path| upwards(path).filter(is_starting).last());
-    groups.map(|group| stays_with(cluster, &group).unwrap_or(group)).collect()
+    groups
+        .map(|group| stays_with(cluster, &group).unwrap_or(group))
+        .collect()
 }

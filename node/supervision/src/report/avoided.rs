@@ -11,7 +11,11 @@ pub fn avoided_nodes(cluster: &Cluster) -> Vec<AvoidedNode> {
     let up = cluster.nodes.iter().filter(|(_, node)| node.current.is_some());
     up.filter_map(|(name, node)| {
         let setbacks = &node.penalty_at(now)?.setbacks;
-        Some(AvoidedNode::new(name.clone(), setbacks.why.clone(), millis(setbacks.penalty_left(now))))
+        Some(AvoidedNode::new(
+            name.clone(),
+            setbacks.why.clone(),
+            millis(setbacks.penalty_left(now)),
+        ))
     })
     .collect()
 }

@@ -25,14 +25,21 @@ const USUAL_START: Duration = Duration::from_secs(10);
 pub fn kept_spec(cluster: &Cluster, tree: &TreeName, number: Option<u64>) -> Result<TreeSpec, Rejection> {
     let spec = match number {
         Some(_) => spec_to_restore(cluster, tree, number)?.spec,
-        None => cluster.trees.get(tree).ok_or_else(|| Rejection::NoSuchTree(tree.clone()))?.clone(),
+        None => cluster
+            .trees
+            .get(tree)
+            .ok_or_else(|| Rejection::NoSuchTree(tree.clone()))?
+            .clone(),
     };
     Ok(spec.as_ref().clone())
 }
 
 /// The progress of the deployment at and below `path`.
 pub fn deployment(cluster: &Cluster, path: &Path) -> Option<Deployment> {
-    let (mut deployment, spec) = (Deployment::new(settled(cluster, path)?), cluster.trees.get(&path.tree())?);
+    let (mut deployment, spec) = (
+        Deployment::new(settled(cluster, path)?),
+        cluster.trees.get(&path.tree())?,
+    );
     deployment.spec = cluster.current_spec(&spec.name).map_or(1, |kept| kept.number);
     deployment.fingerprint = spec.fingerprint();
     deployment.turns_left = wishes(cluster, path).count() as u64;
@@ -47,10 +54,17 @@ pub fn deployment(cluster: &Cluster, path: &Path) -> Option<Deployment> {
             deployment.crashes += restarts;
         }
         if cluster.is_job(at) && !cluster.is_cron_job(at) && !member.removed && !has_succeeded(member) {
-            deployment.failure = deployment.failure.or_else(|| upwards(at).find(is_held).map(|held| stopped(&held)));
+            deployment.failure = deployment
+                .failure
+                .or_else(|| upwards(at).find(is_held).map(|held| stopped(&held)));
         }
         let has_ended = matches!(member.down_reason(), Some(DownReason::Finished | DownReason::Rule));
-        let is_bad = || !matches!(last_class(member), None | Some(CauseClass::Normal | CauseClass::Stopped));
+        let is_bad = || {
+            !matches!(
+                last_class(member),
+                None | Some(CauseClass::Normal | CauseClass::Stopped)
+            )
+        };
         if has_ended && is_bad() && !cluster.is_cron_job(at) && !is_held_or_removed(cluster, at) {
             let cause = member.last_cause().map(ToString::to_string).unwrap_or_default();
             deployment.failure.get_or_insert_with(|| {
@@ -65,7 +79,9 @@ pub fn deployment(cluster: &Cluster, path: &Path) -> Option<Deployment> {
 /// `healthy_for`. The times are added up, because children may start one after the other.
 fn allowance(spec: &TreeSpec) -> Duration {
     let of_children = spec.children().into_iter().filter_map(|(_, child)| {
-        let (Work::Process(process) | Work::Pool(Pool { process, .. })) = &child.work else { return None };
+        let (Work::Process(process) | Work::Pool(Pool { process, .. })) = &child.work else {
+            return None;
+        };
         match process.job.as_ref().filter(|job| job.schedule.is_none()) {
             Some(job) => {
                 let pauses: Duration = (0..job.retries)
@@ -78,5 +94,7 @@ fn allowance(spec: &TreeSpec) -> Duration {
         }
     });
     let healthy_for = spec.policies.update.values().map(|policy| policy.healthy_for).max();
-    of_children.chain(healthy_for).fold(Duration::ZERO, Duration::saturating_add)
+    of_children
+        .chain(healthy_for)
+        .fold(Duration::ZERO, Duration::saturating_add)
 }

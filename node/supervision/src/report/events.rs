@@ -14,8 +14,13 @@ use crate::state::text::human;
 impl Event {
     /// Describes the event in one sentence.
     pub fn sentence(&self) -> Cow<'_, str> {
-        let Some(facts) = &self.facts else { return self.stored_text.as_str().into() };
-        let (path, node) = (self.path.as_ref().map(Path::as_str), self.node.as_ref().map(NodeName::as_str));
+        let Some(facts) = &self.facts else {
+            return self.stored_text.as_str().into();
+        };
+        let (path, node) = (
+            self.path.as_ref().map(Path::as_str),
+            self.node.as_ref().map(NodeName::as_str),
+        );
         sentence(facts, path.unwrap_or_default(), node.unwrap_or_default()).into()
     }
 }
@@ -42,19 +47,35 @@ fn sentence(facts: &EventFacts, path: &str, node: &str) -> String {
             format!("{path} goes on on {node} as incarnation {incarnation}: no replacement was ready")
         }
         EventFacts::RestartedLocally { count, cause } => {
-            let times = if *count > 1 { format!(" {count} times") } else { String::new() };
+            let times = if *count > 1 {
+                format!(" {count} times")
+            } else {
+                String::new()
+            };
             format!("{path} was restarted{times} by {node}, which was cut off: {cause}")
         }
-        EventFacts::WorkerSick { mailbox, messages, error } => format!(
+        EventFacts::WorkerSick {
+            mailbox,
+            messages,
+            error,
+        } => format!(
             "{path} is sick: it failed or crashed on {messages} different messages of {mailbox} in a row. It gets one \
              message at a time until it succeeds. The last error: {error}"
         ),
-        EventFacts::WorkerWell { mailbox, recovery, dead_letters, since } => {
+        EventFacts::WorkerWell {
+            mailbox,
+            recovery,
+            dead_letters,
+            since,
+        } => {
             let reason = match recovery {
                 Recovery::Succeeded => "handled a message",
                 Recovery::Replaced => "was stopped or replaced",
             };
-            format!("{path} is no longer sick: it {reason}{}", redrive_hint(mailbox, *dead_letters, *since))
+            format!(
+                "{path} is no longer sick: it {reason}{}",
+                redrive_hint(mailbox, *dead_letters, *since)
+            )
         }
         EventFacts::SpareAdded => format!("{path} is added as a spare worker, so that another one can stop"),
         EventFacts::SpareRemoved => format!("the spare worker {path} is no longer needed"),
@@ -62,7 +83,10 @@ fn sentence(facts: &EventFacts, path: &str, node: &str) -> String {
         EventFacts::JobPaused => format!("the schedule of {path} was paused by an operator"),
         EventFacts::JobResumed => format!("the schedule of {path} was resumed by an operator"),
         EventFacts::JobSkips { time, obstacle } => {
-            format!("{path} skips its times from {} on, because {obstacle}", timestamp::to_second(*time))
+            format!(
+                "{path} skips its times from {} on, because {obstacle}",
+                timestamp::to_second(*time)
+            )
         }
         EventFacts::JobMissed { time } => format!(
             "{path} skips its time {}, because the run could not start within missed_after",
@@ -70,13 +94,21 @@ fn sentence(facts: &EventFacts, path: &str, node: &str) -> String {
         ),
         EventFacts::CommandExecuted { program } => format!("an admin runs {program:?} like {path}"),
         EventFacts::StatesSet { count } => {
-            format!("an operator set the state of {} of {path}", pando_protocol::human::count(*count, "key"))
+            format!(
+                "an operator set the state of {} of {path}",
+                pando_protocol::human::count(*count, "key")
+            )
         }
         EventFacts::MessagesRetried { count } => {
-            format!("an operator retried {} of {path} at once", pando_protocol::human::count(*count, "waiting message"))
+            format!(
+                "an operator retried {} of {path} at once",
+                pando_protocol::human::count(*count, "waiting message")
+            )
         }
         EventFacts::JobFailed { time, cause } => {
-            let time = time.map(|time| format!(" for {}", timestamp::to_second(time))).unwrap_or_default();
+            let time = time
+                .map(|time| format!(" for {}", timestamp::to_second(time)))
+                .unwrap_or_default();
             format!("{path}: the run{time} has failed: {cause}")
         }
         EventFacts::StatesDeleted { count, first } => match (count, first) {

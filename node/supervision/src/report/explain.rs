@@ -27,8 +27,13 @@ pub fn explain(cluster: &Cluster, path: &Path) -> Option<Explanation> {
     let row = rows.next()?;
     let start_failures = match &member.body {
         Body::Process(process) => {
-            let counting = process.refusals.iter().filter(|(_, refusal)| refusal.count_at(cluster.head.now) > 0);
-            counting.map(|(node, refusal)| (node.clone(), refusal.why.clone())).collect()
+            let counting = process
+                .refusals
+                .iter()
+                .filter(|(_, refusal)| refusal.count_at(cluster.head.now) > 0);
+            counting
+                .map(|(node, refusal)| (node.clone(), refusal.why.clone()))
+                .collect()
         }
         Body::Supervisor(_) => Vec::new(),
     };
@@ -50,7 +55,11 @@ pub fn explain(cluster: &Cluster, path: &Path) -> Option<Explanation> {
         update: update_story(cluster, path),
         last: last_ending(cluster, path).cloned(),
         window,
-        node_losses: member.node_losses.iter().map(|(node, count)| (node.clone(), *count)).collect(),
+        node_losses: member
+            .node_losses
+            .iter()
+            .map(|(node, count)| (node.clone(), *count))
+            .collect(),
         start_failures,
         avoided_nodes: avoided.into_values().flatten().collect(),
         row,
@@ -59,20 +68,33 @@ pub fn explain(cluster: &Cluster, path: &Path) -> Option<Explanation> {
 
 /// Says that a worker is sick, or that a pool has such a worker, and why. The text continues a sentence.
 fn sickness(cluster: &Cluster, path: &Path) -> Option<String> {
-    let mailbox = cluster.mailbox(path).or_else(|| cluster.mailbox(&cluster.mailbox_of(path)?))?;
+    let mailbox = cluster
+        .mailbox(path)
+        .or_else(|| cluster.mailbox(&cluster.mailbox_of(path)?))?;
     let (at, worker) = entries_within(&mailbox.workers, path).find(|(_, worker)| worker.is_sick())?;
-    let records = worker.setbacks.iter().flat_map(|setbacks| &setbacks.messages).filter_map(|number| {
-        let dead = mailbox.dead.get(number).map(|letter| &letter.failure_record);
-        dead.or_else(|| mailbox.messages.get(*number)?.failure_record.as_ref())
-    });
-    let own = records.flat_map(|record| &record.attempts).filter(|attempt| attempt.worker == *at);
+    let records = worker
+        .setbacks
+        .iter()
+        .flat_map(|setbacks| &setbacks.messages)
+        .filter_map(|number| {
+            let dead = mailbox.dead.get(number).map(|letter| &letter.failure_record);
+            dead.or_else(|| mailbox.messages.get(*number)?.failure_record.as_ref())
+        });
+    let own = records
+        .flat_map(|record| &record.attempts)
+        .filter(|attempt| attempt.worker == *at);
     // Other workers may have finished those messages, but the event of the sickness has an error too.
-    let mut of_events = cluster.events.values().filter_map(|event| match event.facts.as_deref() {
-        Some(EventFacts::WorkerSick { error, .. }) if event.path.as_ref() == Some(at) => error.lines().last(),
-        _ => None,
-    });
-    let error =
-        own.max_by_key(|attempt| attempt.ended).map(|attempt| attempt.error_line()).or_else(|| of_events.next_back());
+    let mut of_events = cluster
+        .events
+        .values()
+        .filter_map(|event| match event.facts.as_deref() {
+            Some(EventFacts::WorkerSick { error, .. }) if event.path.as_ref() == Some(at) => error.lines().last(),
+            _ => None,
+        });
+    let error = own
+        .max_by_key(|attempt| attempt.ended)
+        .map(|attempt| attempt.error_line())
+        .or_else(|| of_events.next_back());
     Some(format!(
         "; {} is sick, because it failed or crashed on {} in a row, and gets one at a time until it succeeds{}",
         if at == path { "it" } else { at.as_str() },
@@ -86,7 +108,11 @@ fn sickness(cluster: &Cluster, path: &Path) -> Option<String> {
 fn last_ending<'c>(cluster: &'c Cluster, path: &'c Path) -> Option<&'c CauseChain> {
     if let Some(Supervisor {
         phase:
-            SupervisorPhase::Failed(cause) | SupervisorPhase::Stopping { then: Then::Fail(cause) | Then::End(cause), .. },
+            SupervisorPhase::Failed(cause)
+            | SupervisorPhase::Stopping {
+                then: Then::Fail(cause) | Then::End(cause),
+                ..
+            },
         ..
     }) = cluster.supervisor(path)
     {
@@ -121,7 +147,13 @@ fn highest_down<'c>(cluster: &'c Cluster, path: &Path) -> Option<(Path, &'c Memb
 }
 
 fn has_failed(member: &Member) -> bool {
-    matches!(&member.body, Body::Supervisor(Supervisor { phase: SupervisorPhase::Failed(_), .. }))
+    matches!(
+        &member.body,
+        Body::Supervisor(Supervisor {
+            phase: SupervisorPhase::Failed(_),
+            ..
+        })
+    )
 }
 
 fn covering_window(cluster: &Cluster, path: &Path, member: &Member) -> Vec<Cause> {
@@ -132,11 +164,17 @@ fn covering_window(cluster: &Cluster, path: &Path, member: &Member) -> Vec<Cause
     }
     // For a failed supervisor, list the crashes that counted against its budget at the moment when it failed. Otherwise
     // they would age out of the report while it is still down.
-    let fatal = cluster.supervisor(path).filter(|own| !own.is_up()).and_then(|own| own.window.crashes.back());
+    let fatal = cluster
+        .supervisor(path)
+        .filter(|own| !own.is_up())
+        .and_then(|own| own.window.crashes.back());
     let fatal = fatal.filter(|crash| member.last_cause().and_then(CauseChain::innermost) == crash.cause.innermost());
     let now = fatal.map_or(cluster.head.now, |crash| crash.at);
     let causes = |window: &Window, intensity: Intensity| {
-        window.counting(now, intensity).filter_map(|crash| crash.cause.innermost().cloned()).collect()
+        window
+            .counting(now, intensity)
+            .filter_map(|crash| crash.cause.innermost().cloned())
+            .collect()
     };
     match &member.body {
         Body::Supervisor(supervisor) => causes(&supervisor.window, supervisor.intensity),
@@ -188,7 +226,10 @@ fn now_sentence(cluster: &Cluster, path: &Path, member: &Member) -> String {
 }
 
 fn with_evidence(now: String, cluster: &Cluster, path: &Path) -> String {
-    match (cluster.member(path).and_then(Member::conviction), cluster.suspicion(path)) {
+    match (
+        cluster.member(path).and_then(Member::conviction),
+        cluster.suspicion(path),
+    ) {
         (Some(evidence), _) => format!("is quarantined, because it takes its nodes down: {evidence}"),
         (None, Some(evidence)) => format!("{now}; it is suspected of taking nodes down: {evidence}"),
         (None, None) => now,
@@ -201,8 +242,16 @@ fn unreachable_sentence(cluster: &Cluster, run: &Run) -> String {
         Stage::Started { .. } | Stage::Ready { .. } => "may still be running",
     };
     let (node, number) = (&run.node, run.incarnation);
-    let why = if is_back(cluster, run) { "is back and knows nothing of it" } else { "is silent" };
-    let then = if run.lost_at().is_some() { " until it must have ended" } else { "" };
+    let why = if is_back(cluster, run) {
+        "is back and knows nothing of it"
+    } else {
+        "is silent"
+    };
+    let then = if run.lost_at().is_some() {
+        " until it must have ended"
+    } else {
+        ""
+    };
     format!("{what} on {node} as incarnation {number}: {node} {why}, and nothing is started in its place{then}")
 }
 
@@ -210,7 +259,9 @@ fn unreachable_sentence(cluster: &Cluster, run: &Run) -> String {
 /// may still be running on a disconnected node.
 fn with_copy(now: String, cluster: &Cluster, path: &Path) -> String {
     let is_away = |copy: &&CutOffCopy| cluster.nodes.get(&copy.node).is_some_and(|node| node.current.is_none());
-    let Some(CutOffCopy { incarnation, node, .. }) = cluster.copy_of(path).filter(is_away) else { return now };
+    let Some(CutOffCopy { incarnation, node, .. }) = cluster.copy_of(path).filter(is_away) else {
+        return now;
+    };
     format!("{now}; incarnation {incarnation} may still be running on {node}, and goes on if {node} returns first")
 }
 
@@ -233,7 +284,11 @@ fn run_sentence(run: &Run, now: Duration) -> String {
 fn down_sentence(cluster: &Cluster, path: &Path, reason: DownReason) -> String {
     let operator = cluster.member(path).map_or("an operator", Member::operator_name);
     match reason {
-        DownReason::Held if cluster.member(path).is_some_and(|member| member.hold == Hold::Quarantined) => {
+        DownReason::Held
+            if cluster
+                .member(path)
+                .is_some_and(|member| member.hold == Hold::Quarantined) =>
+        {
             format!("is quarantined by {operator}, as dangerous to start")
         }
         DownReason::Held => format!("is stopped by {operator}"),
@@ -251,16 +306,21 @@ fn down_sentence(cluster: &Cluster, path: &Path, reason: DownReason) -> String {
                 format!("is down because the tree {} has failed", Path::root(&path.tree()))
             }
             Some(_) if let Some((above, held)) = highest_down(cluster, path).filter(|(_, above)| above.is_held()) => {
-                format!("is down because its supervisor {above} is stopped by {}", held.operator_name())
+                format!(
+                    "is down because its supervisor {above} is stopped by {}",
+                    held.operator_name()
+                )
             }
             Some(parent) => {
                 let above =
-                    cluster.member(&parent).map_or("not there", |member| match state(cluster, &parent, member) {
-                        State::Failed => "failed",
-                        State::BackingOff => "waiting to be started again",
-                        State::Stopping => "stopping",
-                        _ => "down",
-                    });
+                    cluster
+                        .member(&parent)
+                        .map_or("not there", |member| match state(cluster, &parent, member) {
+                            State::Failed => "failed",
+                            State::BackingOff => "waiting to be started again",
+                            State::Stopping => "stopping",
+                            _ => "down",
+                        });
                 format!("is down because its supervisor {parent} is {above}")
             }
             None => "is down".into(),
@@ -271,10 +331,16 @@ fn down_sentence(cluster: &Cluster, path: &Path, reason: DownReason) -> String {
 fn next_sentence(cluster: &Cluster, path: &Path, member: &Member, row: &TreeRow, below: &[TreeRow]) -> String {
     if let Some(waiting) = waiting(cluster, path, member, &mut WaitReasons::default()) {
         return match &member.body {
-            Body::Supervisor(Supervisor { phase: SupervisorPhase::Failed(_), .. }) => {
+            Body::Supervisor(Supervisor {
+                phase: SupervisorPhase::Failed(_),
+                ..
+            }) => {
                 format!("nothing, until an operator acts: `pando restart {path}`, or apply a new spec")
             }
-            Body::Supervisor(Supervisor { phase: SupervisorPhase::Stopping { then, .. }, .. }) => {
+            Body::Supervisor(Supervisor {
+                phase: SupervisorPhase::Stopping { then, .. },
+                ..
+            }) => {
                 let then = match then {
                     Then::Fail(_) => "fails, and its supervisor decides",
                     Then::End(_) => "ends",
@@ -309,10 +375,17 @@ fn next_of_children(row: &TreeRow, below: &[TreeRow]) -> String {
         Kind::Process => row.alive == 0,
         Kind::Supervisor => row.state != State::Running,
     };
-    let first = below.iter().filter(is_missing).find_map(|row| Some((&row.path, row.waiting.as_ref()?)));
-    let failed =
-        below.iter().find(|row| row.verdict == Verdict::Failed).map(|row| format!("; {} has failed", row.path));
-    let why = failed.or(first.map(|(path, waiting)| format!("; {path} waits: {waiting}"))).unwrap_or_default();
+    let first = below
+        .iter()
+        .filter(is_missing)
+        .find_map(|row| Some((&row.path, row.waiting.as_ref()?)));
+    let failed = below
+        .iter()
+        .find(|row| row.verdict == Verdict::Failed)
+        .map(|row| format!("; {} has failed", row.path));
+    let why = failed
+        .or(first.map(|(path, waiting)| format!("; {path} waits: {waiting}")))
+        .unwrap_or_default();
     format!("waits until its children are ready: {alive} of {configured} are ready so far{why}")
 }
 
@@ -325,7 +398,10 @@ fn next_of_down(cluster: &Cluster, path: &Path, member: &Member) -> String {
             format!("nothing, until `pando start {above}`{}", also_held(path, member))
         }
         Some((above, down)) if down.is_down() => {
-            format!("nothing by itself; `pando restart {above}` starts it{}", also_held(path, member))
+            format!(
+                "nothing by itself; `pando restart {above}` starts it{}",
+                also_held(path, member)
+            )
         }
         Some((above, _)) => match also_held(path, member).as_str() {
             "" => format!("waits for {above}, which decides what happens to everything below it"),
@@ -338,17 +414,30 @@ fn next_of_down(cluster: &Cluster, path: &Path, member: &Member) -> String {
 }
 
 fn also_held(path: &Path, member: &Member) -> String {
-    if member.is_held() { format!(" and `pando start {path}`") } else { String::new() }
+    if member.is_held() {
+        format!(" and `pando start {path}`")
+    } else {
+        String::new()
+    }
 }
 
 fn next_delay(member: &Member) -> String {
-    let between =
-        |delays| format!("{} to {}", human(member.backoff.shortest(delays)), human(member.backoff.longest(delays)));
+    let between = |delays| {
+        format!(
+            "{} to {}",
+            human(member.backoff.shortest(delays)),
+            human(member.backoff.longest(delays))
+        )
+    };
     if member.delays == 0 {
         return between(0);
     }
     let reset = human(member.backoff.reset_after);
-    format!("{}, or {} if it has been ready for {reset}", between(member.delays), between(0))
+    format!(
+        "{}, or {} if it has been ready for {reset}",
+        between(member.delays),
+        between(0)
+    )
 }
 
 fn gives_up(cluster: &Cluster, path: &Path, member: &Member) -> String {
@@ -364,14 +453,22 @@ fn gives_up(cluster: &Cluster, path: &Path, member: &Member) -> String {
     }
     let Some(parent) = path.parent() else {
         return match &member.body {
-            Body::Supervisor(root) => {
-                spent(cluster, &root.window, root.intensity, "its budget", "the tree fails".into())
-            }
+            Body::Supervisor(root) => spent(
+                cluster,
+                &root.window,
+                root.intensity,
+                "its budget",
+                "the tree fails".into(),
+            ),
             Body::Process(_) => String::new(), // A root is a supervisor.
         };
     };
-    let Some(above) = cluster.supervisor(&parent) else { return String::new() };
-    let alone = cluster.is_isolated(path).then(|| "it stays down as failed, and its siblings keep running".to_owned());
+    let Some(above) = cluster.supervisor(&parent) else {
+        return String::new();
+    };
+    let alone = cluster
+        .is_isolated(path)
+        .then(|| "it stays down as failed, and its siblings keep running".to_owned());
     match &member.body {
         Body::Supervisor(own) => {
             let then = alone.unwrap_or_else(|| format!("it fails, and {parent} decides"));
@@ -387,17 +484,28 @@ fn gives_up(cluster: &Cluster, path: &Path, member: &Member) -> String {
             }
             None => {
                 let then = format!("{parent} escalates");
-                spent(cluster, &above.window, above.intensity, &format!("the budget of {parent}"), then)
+                spent(
+                    cluster,
+                    &above.window,
+                    above.intensity,
+                    &format!("the budget of {parent}"),
+                    then,
+                )
             }
         },
     }
 }
 
 fn spent(cluster: &Cluster, window: &Window, intensity: Intensity, owner: &str, then: String) -> String {
-    let Intensity::Limited { max_restarts, .. } = intensity else { return format!("never: {owner} is unlimited") };
+    let Intensity::Limited { max_restarts, .. } = intensity else {
+        return format!("never: {owner} is unlimited");
+    };
     let count = window.counting(cluster.head.now, intensity).count();
     // The budget allows `max_restarts` crashes, and the next one exceeds it.
     let more = (max_restarts as usize + 1).saturating_sub(count).max(1);
     let crashes = if more == 1 { "crash" } else { "crashes" };
-    format!("{owner} has {count} of {} spent; after {more} more {crashes}, {then}", budget(intensity))
+    format!(
+        "{owner} has {count} of {} spent; after {more} more {crashes}, {then}",
+        budget(intensity)
+    )
 }

@@ -35,7 +35,11 @@ pub fn jobs(cluster: &Cluster, from: Option<&Path>) -> Vec<JobRow> {
 /// A job is overdue if it has not succeeded since the last but one time of its schedule. A frequent job gets an hour,
 /// unless a run has skipped two times and takes more than twice as long as the one before.
 pub fn overdue(cluster: &Cluster, path: &Path, wall: u64) -> Option<String> {
-    let job = cluster.process(path).filter(|process| process.spec.cron().is_some())?.job.as_ref()?;
+    let job = cluster
+        .process(path)
+        .filter(|process| process.spec.cron().is_some())?
+        .job
+        .as_ref()?;
     let expected = job.last_times[0];
     if job.paused || job.last_success.unwrap_or(0) >= expected || is_held_or_removed(cluster, path) {
         return None;
@@ -45,9 +49,16 @@ pub fn overdue(cluster: &Cluster, path: &Path, wall: u64) -> Option<String> {
         && wall.saturating_sub(millis(age)) < expected
         && age > job.last_duration.unwrap_or_default() * 2
     {
-        let verb = if run.stage == Stage::Assigned { "started" } else { "ended" };
+        let verb = if run.stage == Stage::Assigned {
+            "started"
+        } else {
+            "ended"
+        };
         let age = pando_protocol::human::duration(age);
-        return Some(format!("its run on {} has not {verb} for {age}, so it skips its times", run.node));
+        return Some(format!(
+            "its run on {} has not {verb} for {age}, so it skips its times",
+            run.node
+        ));
     }
     match job.last_success {
         Some(at) => {
@@ -69,11 +80,17 @@ fn overdue_now(cluster: &Cluster, path: &Path) -> Option<String> {
 
 /// Whether the last run of a job has failed, or its schedule cannot be planned.
 pub fn has_job_failed(cluster: &Cluster, path: &Path) -> bool {
-    cluster.process(path).is_some_and(|process| job_row(cluster, path, process).problem.is_some())
+    cluster
+        .process(path)
+        .is_some_and(|process| job_row(cluster, path, process).problem.is_some())
 }
 
 fn as_job(member: &Member) -> Option<&Process> {
-    if let Body::Process(process) = &member.body { process.spec.job.as_ref().map(|_| process) } else { None }
+    if let Body::Process(process) = &member.body {
+        process.spec.job.as_ref().map(|_| process)
+    } else {
+        None
+    }
 }
 
 fn job_row(cluster: &Cluster, path: &Path, process: &Process) -> JobRow {
@@ -83,10 +100,16 @@ fn job_row(cluster: &Cluster, path: &Path, process: &Process) -> JobRow {
         (row.paused, row.last_success, row.last_duration_ms) =
             (job.paused, job.last_success, job.last_duration.map(millis));
         (row.succeeded, row.failed, row.skipped) = (job.succeeded, job.failed, job.skipped);
-        row.problem = job.failure.as_ref().map(|why| format!("its last run has failed: {why}"));
+        row.problem = job
+            .failure
+            .as_ref()
+            .map(|why| format!("its last run has failed: {why}"));
     }
     if let Some(schedule) = cluster.job_schedule(path) {
-        (row.cron, row.zone) = (Some(schedule.spec.cron.to_string()), Some(schedule.spec.zone.to_string()));
+        (row.cron, row.zone) = (
+            Some(schedule.spec.cron.to_string()),
+            Some(schedule.spec.zone.to_string()),
+        );
         match &schedule.position.next {
             NextTime::Unplanned => {}
             NextTime::At(next) => row.next = Some(*next),
@@ -130,12 +153,20 @@ pub(super) fn adjust_row(cluster: &Cluster, member: &Member, row: &mut TreeRow) 
     if row.verdict == Verdict::Stopped {
         (row.alive, row.configured) = (0, 0);
     }
-    if let Some(waiting) = row.waiting.as_mut().filter(|_| job.active && !job.paused && job.next.is_some()) {
+    if let Some(waiting) = row
+        .waiting
+        .as_mut()
+        .filter(|_| job.active && !job.paused && job.next.is_some())
+    {
         waiting.push_str(&format!("; then {}", next_time(&job)));
     }
     if let Some(why) = overdue_now(cluster, &row.path).filter(|_| job.problem.is_none()) {
         (row.alive, row.verdict) = (0, Verdict::Waiting);
-        row.waiting = Some(row.waiting.take().map_or(why.clone(), |waiting| format!("{waiting}; {why}")));
+        row.waiting = Some(
+            row.waiting
+                .take()
+                .map_or(why.clone(), |waiting| format!("{waiting}; {why}")),
+        );
     }
 }
 
@@ -167,17 +198,26 @@ pub(super) fn story(cluster: &Cluster, path: &Path, member: &Member, now: &str) 
     let (spec, job) = (process.spec.job.as_ref()?, job_row(cluster, path, process));
     let again = format!("`pando job run {path}`");
     let (mut now, next) = match (&job.cron, &job.zone) {
-        _ if job.stopped => return Some(JobStory { now: None, next: None, gives_up: String::new() }),
+        _ if job.stopped => {
+            return Some(JobStory {
+                now: None,
+                next: None,
+                gives_up: String::new(),
+            });
+        }
         (Some(cron), Some(zone)) if process.has_finished() => (
             format!("is a job that runs at \"{cron}\" ({zone})"),
             Some(format!("waits: {}; {again} runs it now", next_time(&job))),
         ),
-        _ if member.has_failed_alone() => {
-            ("is a job".into(), Some(format!("nothing, until {again} or a spec that changes it")))
-        }
+        _ if member.has_failed_alone() => (
+            "is a job".into(),
+            Some(format!("nothing, until {again} or a spec that changes it")),
+        ),
         _ if process.has_finished() && has_succeeded(member) => (
             "is a job that has succeeded".into(),
-            Some(format!("nothing, until {again}, a new start of its supervisor, or a spec that changes its work")),
+            Some(format!(
+                "nothing, until {again}, a new start of its supervisor, or a spec that changes its work"
+            )),
         ),
         _ => (now.trim_end_matches(" and is ready").to_owned(), None),
     };
@@ -192,12 +232,23 @@ pub(super) fn story(cluster: &Cluster, path: &Path, member: &Member, now: &str) 
     let runs = quantity(cluster, spec.retries.saturating_sub(failures) + 1, "failed run[|s]");
     let deadline = process.job.as_ref().and_then(|job| job.deadline);
     let limit = deadline.map(|at| format!("; this run times out in {}", human(at.saturating_sub(cluster.head.now))));
-    let until = if job.cron.is_some() { ", until its next time" } else { "" };
+    let until = if job.cron.is_some() {
+        ", until its next time"
+    } else {
+        ""
+    };
     let gives_up = match job.active {
-        true => format!("after {runs}{until}; its tree keeps running{}", limit.unwrap_or_default()),
+        true => format!(
+            "after {runs}{until}; its tree keeps running{}",
+            limit.unwrap_or_default()
+        ),
         false => String::new(),
     };
-    Some(JobStory { now: Some(now), next, gives_up })
+    Some(JobStory {
+        now: Some(now),
+        next,
+        gives_up,
+    })
 }
 
 /// If `row` belongs to a job that has failed, returns the sentence that the supervisors above it show.

@@ -18,9 +18,15 @@ pub(super) fn of_run(cluster: &Cluster, run: &Run) -> Option<String> {
     let failing = run.failing.as_ref().filter(|_| run.stopping.is_none())?;
     let what = match failing.is_stopped {
         true => "is being stopped as unhealthy".into(),
-        false => format!("has been unhealthy for {}", human(cluster.head.now.saturating_sub(failing.since))),
+        false => format!(
+            "has been unhealthy for {}",
+            human(cluster.head.now.saturating_sub(failing.since))
+        ),
     };
-    Some(format!("{what} on {node} (incarnation {number}): the liveness check {}", failing.why))
+    Some(format!(
+        "{what} on {node} (incarnation {number}): the liveness check {}",
+        failing.why
+    ))
 }
 
 /// Describes what a run that fails a check waits for.
@@ -31,24 +37,46 @@ pub(super) fn awaited(cluster: &Cluster, path: &Path, run: &Run) -> Option<Strin
     if run.failing.as_ref()?.is_stopped {
         return Some(format!("it failed its liveness check, and {} is stopping it", run.node));
     }
-    let first = cluster.supervisor(&path.parent()?)?.recovery.as_ref()?.restarting.as_ref()?;
-    Some(format!("it fails its liveness check, but only one worker restarts at a time: now {first}"))
+    let first = cluster
+        .supervisor(&path.parent()?)?
+        .recovery
+        .as_ref()?
+        .restarting
+        .as_ref()?;
+    Some(format!(
+        "it fails its liveness check, but only one worker restarts at a time: now {first}"
+    ))
 }
 
 /// If several workers of a pool fail their liveness check, returns a clause that says how many. `pando explain` appends
 /// it for the pool and for each of its workers.
 pub(super) fn of_pool(cluster: &Cluster, path: &Path) -> Option<String> {
-    let at = if cluster.process(path).is_some() { path.parent()? } else { path.clone() };
+    let at = if cluster.process(path).is_some() {
+        path.parent()?
+    } else {
+        path.clone()
+    };
     let pool = cluster.supervisor(&at)?;
     let recovery = pool.recovery.as_ref()?;
-    let why = pool.children.iter().find_map(|id| Some(&cluster.run(&at.child(id))?.failing.as_ref()?.why))?;
-    let workers = pool.children.iter().filter(|id| is_meant_to_run(cluster, &at.child(id))).count();
-    let example = if *path == at { format!(" (the check {why})") } else { String::new() };
+    let why = pool
+        .children
+        .iter()
+        .find_map(|id| Some(&cluster.run(&at.child(id))?.failing.as_ref()?.why))?;
+    let workers = pool
+        .children
+        .iter()
+        .filter(|id| is_meant_to_run(cluster, &at.child(id)))
+        .count();
+    let example = if *path == at {
+        format!(" (the check {why})")
+    } else {
+        String::new()
+    };
     match recovery.waiting.len() + 1 {
         1 => None,
-        failing if failing < workers => {
-            Some(format!("; {failing} of {workers} workers fail their liveness check{example}"))
-        }
+        failing if failing < workers => Some(format!(
+            "; {failing} of {workers} workers fail their liveness check{example}"
+        )),
         all => Some(format!(
             "; all {all} workers fail their liveness check, so a common dependency is probably down{example}"
         )),

@@ -18,7 +18,10 @@ use crate::tree::rollouts::has_given_up;
 /// Lists the specs in a tree's history, the oldest first. It fails if there is no such tree.
 pub fn kept_specs(cluster: &Cluster, tree: &TreeName) -> Result<Vec<SpecRow>, Rejection> {
     let all = cluster.specs_of(tree);
-    let current = all.iter().find(|kept| kept.is_current).ok_or_else(|| Rejection::NoSuchTree(tree.clone()))?;
+    let current = all
+        .iter()
+        .find(|kept| kept.is_current)
+        .ok_or_else(|| Rejection::NoSuchTree(tree.clone()))?;
     let rows = all.iter().map(|kept| SpecRow {
         number: kept.number,
         applied: kept.applied,
@@ -31,10 +34,16 @@ pub fn kept_specs(cluster: &Cluster, tree: &TreeName) -> Result<Vec<SpecRow>, Re
 
 /// Describes the progress of a rolling update. `scope` is the member that has the key `update`.
 pub(super) fn update_progress(cluster: &Cluster, scope: &Path) -> Option<String> {
-    let (rollout, queues) = (cluster.rollouts.scopes().get(scope)?, cluster.rollouts.queues().get(scope)?);
+    let (rollout, queues) = (
+        cluster.rollouts.scopes().get(scope)?,
+        cluster.rollouts.queues().get(scope)?,
+    );
     let what = if rollout.is_revert { "revert" } else { "update" };
     let done = format!("{} of {} done", queues.passed.len(), queues.total());
-    let missing = queues.outdated.get_min().and_then(|(.., next)| cluster.missing_for_update(next));
+    let missing = queues
+        .outdated
+        .get_min()
+        .and_then(|(.., next)| cluster.missing_for_update(next));
     Some(match (&rollout.halted, missing) {
         (Some(why), _) => format!("{what} halted, {done}: {why}"),
         (None, Some(missing)) => format!("{what} paused, {done}: the dependency {missing} is not ready"),
@@ -50,7 +59,9 @@ pub(super) fn update_progress(cluster: &Cluster, scope: &Path) -> Option<String>
 /// enough.
 fn awaited_worker(cluster: &Cluster, queues: &RolloutQueues, rollout: &Rollout) -> Option<Path> {
     let (.., next) = queues.outdated.get_min().filter(|_| queues.on_trial.is_empty())?;
-    busy_workers(cluster, pool_of(cluster, next)?, rollout.policy.at_once).first().map(|worker| (*worker).clone())
+    busy_workers(cluster, pool_of(cluster, next)?, rollout.policy.at_once)
+        .first()
+        .map(|worker| (*worker).clone())
 }
 
 /// Describes what a process waits for in its rolling update.
@@ -59,27 +70,39 @@ pub(super) fn update_stage(cluster: &Cluster, path: &Path) -> Option<String> {
     match cluster.rollouts.stage(path)? {
         ReplacementStage::Outdated { .. } if is_halted => Some("keeps the old version".into()),
         ReplacementStage::Outdated { .. } => Some("its turn to be updated".into()),
-        ReplacementStage::OnTrial { passes: Some((_, at)), .. } if !is_halted => {
-            Some(format!("it must stay healthy for up to {} more", human(at.saturating_sub(cluster.head.now))))
-        }
+        ReplacementStage::OnTrial {
+            passes: Some((_, at)), ..
+        } if !is_halted => Some(format!(
+            "it must stay healthy for up to {} more",
+            human(at.saturating_sub(cluster.head.now))
+        )),
         ReplacementStage::OnTrial { .. } | ReplacementStage::Passed => None,
     }
 }
 
 fn covering_update<'c>(cluster: &'c Cluster, path: &Path) -> Option<(&'c Path, &'c Rollout)> {
-    cluster.rollouts.scopes().get_key_value(&cluster.rollouts.processes().get(path)?.scope)
+    cluster
+        .rollouts
+        .scopes()
+        .get_key_value(&cluster.rollouts.processes().get(path)?.scope)
 }
 
 /// The updates that replace processes at or below `path`.
 fn updates_of<'c>(cluster: &'c Cluster, path: &'c Path) -> impl Iterator<Item = (&'c Path, &'c Rollout)> {
     let scopes = entries_within(cluster.rollouts.processes(), path).map(|(_, replacement)| &replacement.scope);
-    BTreeSet::from_iter(scopes).into_iter().filter_map(|scope| cluster.rollouts.scopes().get_key_value(scope))
+    BTreeSet::from_iter(scopes)
+        .into_iter()
+        .filter_map(|scope| cluster.rollouts.scopes().get_key_value(scope))
 }
 
 /// What `explain` adds about the updates at or below a member.
 pub(super) fn update_story(cluster: &Cluster, path: &Path) -> Option<String> {
     let Some((scope, rollout)) = updates_of(cluster, path).min_by_key(|(_, rollout)| rollout.halted.is_none()) else {
-        let why = cluster.current_spec(&path.tree())?.restored_because.as_ref().filter(|_| path.depth() == 1)?;
+        let why = cluster
+            .current_spec(&path.tree())?
+            .restored_because
+            .as_ref()
+            .filter(|_| path.depth() == 1)?;
         return Some(format!("the last update was reverted, because {why}"));
     };
     let version = match cluster.rollouts.stage(path) {
@@ -87,11 +110,17 @@ pub(super) fn update_story(cluster: &Cluster, path: &Path) -> Option<String> {
         Some(ReplacementStage::OnTrial { .. } | ReplacementStage::Passed) => "this process has the new version; ",
         None => "",
     };
-    let advice = rollout
-        .halted
-        .as_ref()
-        .map(|_| format!("; `pando revert {}` restores the previous spec, and `pando apply` tries again", path.tree()));
-    Some(format!("{version}{scope}: {}{}", update_progress(cluster, scope)?, advice.unwrap_or_default()))
+    let advice = rollout.halted.as_ref().map(|_| {
+        format!(
+            "; `pando revert {}` restores the previous spec, and `pando apply` tries again",
+            path.tree()
+        )
+    });
+    Some(format!(
+        "{version}{scope}: {}{}",
+        update_progress(cluster, scope)?,
+        advice.unwrap_or_default()
+    ))
 }
 
 /// Describes why a run with dependencies has not started yet, for example because a dependency is not ready.
@@ -121,11 +150,19 @@ pub(super) fn awaited_dependency(cluster: &Cluster, path: &Path) -> Option<Strin
 pub(super) fn add_outlook(cluster: &Cluster, path: &Path, rows: &[TreeRow], settled: &mut Settled) {
     const SHOWN: usize = 3;
     let updates: Vec<_> = updates_of(cluster, path).collect();
-    let has_trial =
-        |scope: &Path| cluster.rollouts.queues().get(scope).is_some_and(|queues| !queues.on_trial.is_empty());
+    let has_trial = |scope: &Path| {
+        cluster
+            .rollouts
+            .queues()
+            .get(scope)
+            .is_some_and(|queues| !queues.on_trial.is_empty())
+    };
     settled.whole &= updates.is_empty();
     if let Some(next) = unfinished(cluster, path) {
-        let waits = rows.iter().find(|row| row.path == *next).and_then(|row| row.waiting.as_ref());
+        let waits = rows
+            .iter()
+            .find(|row| row.path == *next)
+            .and_then(|row| row.waiting.as_ref());
         settled.whole = false;
         let line = match waits {
             Some(reason) => format!("{next} waits: {reason}"),
@@ -135,29 +172,46 @@ pub(super) fn add_outlook(cluster: &Cluster, path: &Path, rows: &[TreeRow], sett
             settled.missing.push(line);
         }
     }
-    settled.updating = updates.iter().any(|(scope, rollout)| rollout.halted.is_none() && has_trial(scope));
-    settled.reverted = cluster.current_spec(&path.tree()).and_then(|kept| kept.restored_because.clone());
-    let progress =
-        updates.iter().filter_map(|(scope, _)| Some(format!("{scope}: {}", update_progress(cluster, scope)?)));
+    settled.updating = updates
+        .iter()
+        .any(|(scope, rollout)| rollout.halted.is_none() && has_trial(scope));
+    settled.reverted = cluster
+        .current_spec(&path.tree())
+        .and_then(|kept| kept.restored_because.clone());
+    let progress = updates
+        .iter()
+        .filter_map(|(scope, _)| Some(format!("{scope}: {}", update_progress(cluster, scope)?)));
     settled.missing.splice(..0, progress.take(SHOWN));
     if updates.iter().any(|(_, rollout)| rollout.halted.is_some()) {
         settled.stuck = update_story(cluster, path);
     } else if settled.updating {
         // An update that waits for a failed job cannot finish.
-        let waits = rows.iter().filter_map(|row| cluster.dependency_waits.waiting().get(&row.path));
+        let waits = rows
+            .iter()
+            .filter_map(|row| cluster.dependency_waits.waiting().get(&row.path));
         let awaited = BTreeSet::from_iter(waits.map(|(_, at)| at));
         let members = awaited.into_iter().flat_map(|at| entries_within(&cluster.members, at));
-        settled.stuck = members.filter(|(at, _)| cluster.is_job(at)).find_map(|(at, _)| failed_for_good(cluster, at));
+        settled.stuck = members
+            .filter(|(at, _)| cluster.is_job(at))
+            .find_map(|(at, _)| failed_for_good(cluster, at));
     } else {
-        let below = rows.iter().filter(|row| row.state == State::Failed).map(|row| row.path.clone());
+        let below = rows
+            .iter()
+            .filter(|row| row.state == State::Failed)
+            .map(|row| row.path.clone());
         settled.stuck = below.chain(upwards(path)).find_map(|at| failed_for_good(cluster, &at));
         let convicted = || {
-            let row = rows.iter().find(|row| row.configured > 0 && row.verdict == Verdict::Quarantined)?;
+            let row = rows
+                .iter()
+                .find(|row| row.configured > 0 && row.verdict == Verdict::Quarantined)?;
             let at = &row.path;
-            Some(format!("{at} is quarantined, because it takes its nodes down: fix it, and run `pando start {at}`"))
+            Some(format!(
+                "{at} is quarantined, because it takes its nodes down: fix it, and run `pando start {at}`"
+            ))
         };
-        let stranded = || {
-            rows.iter().filter(|row| row.state == State::Waiting).find_map(|row| {
+        let stranded =
+            || {
+                rows.iter().filter(|row| row.state == State::Waiting).find_map(|row| {
                 let missing = cluster.missing_dependency(&row.path).filter(|at| !cluster.is_cron_job(at))?;
                 let cause = cluster.member(&missing).filter(|member| has_given_up(member))?.last_cause()?;
                 Some(format!(
@@ -166,14 +220,18 @@ pub(super) fn add_outlook(cluster: &Cluster, path: &Path, rows: &[TreeRow], sett
                     row.path
                 ))
             })
-        };
+            };
         settled.stuck = settled.stuck.take().or_else(convicted).or_else(stranded);
     }
 }
 
 fn failed_for_good(cluster: &Cluster, at: &Path) -> Option<String> {
-    let cause =
-        cluster.member(at).filter(|member| member.has_failed_alone() && !cluster.is_excused(at))?.last_cause()?;
+    let cause = cluster
+        .member(at)
+        .filter(|member| member.has_failed_alone() && !cluster.is_excused(at))?
+        .last_cause()?;
     let verb = if cluster.is_job(at) { "job run" } else { "start" };
-    Some(format!("{at} has failed and stays down: {cause}; `pando {verb} {at}` or a corrected spec starts it again"))
+    Some(format!(
+        "{at} has failed and stays down: {cause}; `pando {verb} {at}` or a corrected spec starts it again"
+    ))
 }

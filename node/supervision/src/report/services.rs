@@ -28,7 +28,12 @@ pub fn routing_table(cluster: &Cluster, index: u64) -> RoutingTable {
     for service in &table.routes.services {
         let port = service.address.port();
         for (_, member) in entries_within(&cluster.members, &service.path) {
-            let Body::Process(Process { phase: ProcessPhase::Assigned(run), spec, .. }) = &member.body else {
+            let Body::Process(Process {
+                phase: ProcessPhase::Assigned(run),
+                spec,
+                ..
+            }) = &member.body
+            else {
                 continue;
             };
             // Check each worker's own spec, because during a rolling update an old worker may still expect the PROXY
@@ -69,25 +74,41 @@ fn stop_time(run: &Run, spec: &ProcessSpec) -> Duration {
 pub fn routes(cluster: &Cluster, index: u64) -> ServiceRoutes {
     let mut services: Vec<ServiceRoute> = declared(cluster).cloned().collect();
     if services.is_empty() {
-        return ServiceRoutes { index, ..Default::default() };
+        return ServiceRoutes {
+            index,
+            ..Default::default()
+        };
     }
     services.sort_by_key(|service| service.address.port());
     let positions: BTreeMap<_, u32> = cluster.nodes.keys().zip(0..).collect();
     for service in &mut services {
         let runs = entries_within(&cluster.members, &service.path).filter_map(|(_, member)| match &member.body {
-            Body::Process(Process { phase: ProcessPhase::Assigned(run), .. }) => Some(run),
+            Body::Process(Process {
+                phase: ProcessPhase::Assigned(run),
+                ..
+            }) => Some(run),
             Body::Process(_) | Body::Supervisor(_) => None,
         });
         let (sound, doubtful): (Vec<_>, Vec<_>) = runs.filter(|run| is_up(run)).partition(|run| is_sound(cluster, run));
         // Route to the healthy workers. If there are none, use those that fail a check or are unreachable, because they
         // may still answer.
         let runs = if sound.is_empty() { doubtful } else { sound };
-        service.workers = runs.iter().filter_map(|run| Some((run.incarnation, *positions.get(&run.node)?))).collect();
+        service.workers = runs
+            .iter()
+            .filter_map(|run| Some((run.incarnation, *positions.get(&run.node)?)))
+            .collect();
     }
     let nodes = cluster.nodes.iter();
-    let nodes =
-        nodes.map(|(name, node)| RouteNode { name: name.clone(), address: node.address.clone(), losses: node.losses });
-    ServiceRoutes { index, services, nodes: nodes.collect() }
+    let nodes = nodes.map(|(name, node)| RouteNode {
+        name: name.clone(),
+        address: node.address.clone(),
+        losses: node.losses,
+    });
+    ServiceRoutes {
+        index,
+        services,
+        nodes: nodes.collect(),
+    }
 }
 
 /// Lists the processes with ports at and below `top`, or in all trees. If no process at or below `top` has ports, it
@@ -95,7 +116,11 @@ pub fn routes(cluster: &Cluster, index: u64) -> ServiceRoutes {
 pub fn instances(cluster: &Cluster, top: Option<&Path>) -> Vec<InstanceRow> {
     let mut paths = match top {
         Some(top) => cluster.walk(top),
-        None => cluster.trees.keys().flat_map(|tree| cluster.walk(&Path::root(tree))).collect(),
+        None => cluster
+            .trees
+            .keys()
+            .flat_map(|tree| cluster.walk(&Path::root(tree)))
+            .collect(),
     };
     let has_ports = |path: &Path| cluster.process(path).is_some_and(|process| process.spec.has_ports());
     if top.is_none() || paths.iter().any(has_ports) {
@@ -109,9 +134,14 @@ pub fn instances(cluster: &Cluster, top: Option<&Path>) -> Vec<InstanceRow> {
             path: path.clone(),
             incarnation: run.map(|run| run.incarnation),
             node: run.map(|run| run.node.clone()),
-            host: run.and_then(|run| cluster.nodes.get(&run.node)).map(|node| host_of(&node.address).into()),
+            host: run
+                .and_then(|run| cluster.nodes.get(&run.node))
+                .map(|node| host_of(&node.address).into()),
             ready: run.is_some_and(|run| is_up(run) && is_sound(cluster, run)),
-            ports: spec.all_ports().map(|port| (port.name.clone(), spec.port_at(&port, path))).collect(),
+            ports: spec
+                .all_ports()
+                .map(|port| (port.name.clone(), spec.port_at(&port, path)))
+                .collect(),
             main_port: spec.main_port().map(String::from),
             service: service.map(|service| service.address.to_string()),
             served_port: service.map(|service| service.to.clone()),

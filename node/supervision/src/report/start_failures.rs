@@ -30,7 +30,14 @@ pub(super) fn start_failures<'a>(
                     (row.since_ms.max(since_ms), row.avoided_for_ms.max(avoided_for_ms));
             } else if rows.len() < SHOWN {
                 let (node, path, why) = (node.clone(), path.clone(), refusal.why.clone());
-                rows.push(StartFailure { node, path, children: 1, why, since_ms, avoided_for_ms });
+                rows.push(StartFailure {
+                    node,
+                    path,
+                    children: 1,
+                    why,
+                    since_ms,
+                    avoided_for_ms,
+                });
             }
         }
     }

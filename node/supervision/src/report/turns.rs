@@ -37,13 +37,24 @@ pub fn has_file_wishes(cluster: &Cluster) -> bool {
 pub fn file_wishes(cluster: &Cluster) -> Vec<FileWish> {
     let mut wishes: BTreeMap<_, FileWish> = BTreeMap::new();
     for path in cluster.index.turns.fetching() {
-        let Some((process, run)) = cluster.process(path).zip(cluster.run(path)) else { continue };
+        let Some((process, run)) = cluster.process(path).zip(cluster.run(path)) else {
+            continue;
+        };
         let Some(to) = run.destination() else { continue };
-        let problem = if let FileArrival::Failed(why) = &to.files { Some(why.clone()) } else { None };
+        let problem = if let FileArrival::Failed(why) = &to.files {
+            Some(why.clone())
+        } else {
+            None
+        };
         let (node, spec) = (to.node.clone(), process.spec.clone());
         // The workers of a pool share one spec.
         let key = (node.clone(), Arc::as_ptr(&spec), problem.clone());
-        let wish = wishes.entry(key).or_insert(FileWish { node, spec, runs: Vec::new(), problem });
+        let wish = wishes.entry(key).or_insert(FileWish {
+            node,
+            spec,
+            runs: Vec::new(),
+            problem,
+        });
         wish.runs.push((path.clone(), run.incarnation));
     }
     wishes.into_values().collect()
@@ -65,7 +76,9 @@ pub(super) fn what_a_turn_waits_for(cluster: &Cluster, path: &Path, run: &Run) -
         return None;
     }
     let spare = || missing_spare(cluster, pool?, pace_of(cluster, pool?).extra).map(Obstacle::Spare);
-    let reason = obstacle.or_else(spare).map(|obstacle| format!(": {}", describe(cluster, &obstacle)));
+    let reason = obstacle
+        .or_else(spare)
+        .map(|obstacle| format!(": {}", describe(cluster, &obstacle)));
     Some(format!("its turn to {goal}{}", reason.unwrap_or_default()))
 }
 
@@ -76,7 +89,10 @@ pub(super) fn describe(cluster: &Cluster, obstacle: &Obstacle) -> String {
         }
         Obstacle::Away(worker) => format!("{worker} must be healthy first"),
         Obstacle::Rest(until) => {
-            format!("the last worker must stay healthy for {} more", human(until.saturating_sub(cluster.head.now)))
+            format!(
+                "the last worker must stay healthy for {} more",
+                human(until.saturating_sub(cluster.head.now))
+            )
         }
         Obstacle::Spare(spare) => format!("the spare worker {spare} must be healthy first"),
         Obstacle::Dependency(missing) => format!("it could not start again, because {missing} is not ready"),
@@ -100,5 +116,7 @@ pub(super) fn wishes<'c>(cluster: &'c Cluster, top: &'c Path) -> impl Iterator<I
 pub(super) fn unfinished<'c>(cluster: &'c Cluster, top: &'c Path) -> Option<&'c Path> {
     let turns = &cluster.index.turns;
     let is_on_its_way_out = |spare: &&Path| spare.parent().is_some_and(|pool| turns.waiting(&pool).next().is_none());
-    wishes(cluster, top).next().or_else(|| within(turns.spares(), top).find(is_on_its_way_out))
+    wishes(cluster, top)
+        .next()
+        .or_else(|| within(turns.spares(), top).find(is_on_its_way_out))
 }

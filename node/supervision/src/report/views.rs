@@ -39,7 +39,9 @@ pub fn tree(cluster: &Cluster, from: Option<&Path>) -> Vec<TreeRow> {
 
 /// The row of each tree's root.
 pub fn roots(cluster: &Cluster) -> Vec<TreeRow> {
-    root_paths(cluster).filter_map(|root| subtree(cluster, root, Detail::Sums).into_iter().next()).collect()
+    root_paths(cluster)
+        .filter_map(|root| subtree(cluster, root, Detail::Sums).into_iter().next())
+        .collect()
 }
 
 fn root_paths(cluster: &Cluster) -> impl Iterator<Item = &Path> {
@@ -84,7 +86,9 @@ fn add_below(
     rows: &mut Vec<TreeRow>,
     missing: &mut WaitReasons,
 ) -> Option<String> {
-    let Body::Supervisor(supervisor) = &member.body else { return None };
+    let Body::Supervisor(supervisor) = &member.body else {
+        return None;
+    };
     let (own, mut sums) = (rows.len() - 1, SubtreeTotals::default());
     if detail == Detail::Rows {
         rows.reserve(supervisor.children.len());
@@ -101,7 +105,9 @@ fn add_below(
             .and_then(|number| *workers.get(number)?)
             .filter(|(path, _)| path.name() == id.as_str());
         let path = known.map_or_else(|| rows[own].path.child(id), |(path, _)| path.clone());
-        let Some(child) = known.map(|(_, child)| child).or_else(|| cluster.member(&path)) else { continue };
+        let Some(child) = known.map(|(_, child)| child).or_else(|| cluster.member(&path)) else {
+            continue;
+        };
         let at = rows.len();
         let next = match (PlacementWait::of(cluster, child), &model) {
             (Some(wait), Some((same, first))) if detail == Detail::Sums && wait == *same => {
@@ -123,13 +129,25 @@ fn add_below(
         rows.push(next);
         let failed_below = add_below(cluster, child, detail, rows, missing);
         sums.add(&rows[at], rows[at].restart_rate);
-        sums.failed_job = sums.failed_job.or(failed_below).or_else(|| jobs::failure(cluster, &rows[at]));
+        sums.failed_job = sums
+            .failed_job
+            .or(failed_below)
+            .or_else(|| jobs::failure(cluster, &rows[at]));
     }
     let row = &mut rows[own];
     (row.alive, row.configured) = (sums.alive, sums.configured);
     row.restart_rate += sums.rate;
-    if cluster.rollouts.scopes().get(&row.path).is_some_and(|rollout| rollout.halted.is_some()) {
-        sums.worst = sums.worst.into_iter().chain([Verdict::Waiting]).min_by_key(|verdict| rank(*verdict));
+    if cluster
+        .rollouts
+        .scopes()
+        .get(&row.path)
+        .is_some_and(|rollout| rollout.halted.is_some())
+    {
+        sums.worst = sums
+            .worst
+            .into_iter()
+            .chain([Verdict::Waiting])
+            .min_by_key(|verdict| rank(*verdict));
     }
     row.verdict = supervisor_verdict(row, &sums);
     row.waiting = row.waiting.take().or_else(|| sums.failed_job.clone());
@@ -141,8 +159,13 @@ fn add_below(
 fn workers<'c>(cluster: &'c Cluster, pool: &Path, count: usize) -> Vec<Option<(&'c Path, &'c Member)>> {
     let mut workers = vec![None; count];
     for (path, member) in cluster.members.range(pool.child(&ChildId::index(0))..) {
-        let name = path.as_str().strip_prefix(pool.as_str()).and_then(|rest| rest.strip_prefix('/'));
-        let Some(number) = name.and_then(|name| name.parse::<usize>().ok()) else { break };
+        let name = path
+            .as_str()
+            .strip_prefix(pool.as_str())
+            .and_then(|rest| rest.strip_prefix('/'));
+        let Some(number) = name.and_then(|name| name.parse::<usize>().ok()) else {
+            break;
+        };
         if let Some(worker) = workers.get_mut(number) {
             *worker = Some((path, member.as_ref()));
         }
@@ -162,7 +185,13 @@ struct PlacementWait<'a> {
 
 impl<'a> PlacementWait<'a> {
     fn of(cluster: &Cluster, member: &'a Member) -> Option<Self> {
-        let Body::Process(Process { phase: ProcessPhase::Pending(pending), spec, home, .. }) = &member.body else {
+        let Body::Process(Process {
+            phase: ProcessPhase::Pending(pending),
+            spec,
+            home,
+            ..
+        }) = &member.body
+        else {
             return None;
         };
         let is_plain = pending.not_before <= cluster.head.now
@@ -176,7 +205,12 @@ impl<'a> PlacementWait<'a> {
         // reason may be outdated, and reports compute it from the other fields. So leave the stored reason out of the
         // comparison.
         let reason = (!cluster.follows(RULES_3)).then_some(reason);
-        Some(Self { reason, slots: spec.slots, place: &spec.place, abilities: spec.needed_abilities() })
+        Some(Self {
+            reason,
+            slots: spec.slots,
+            place: &spec.place,
+            abilities: spec.needed_abilities(),
+        })
     }
 }
 
@@ -198,7 +232,11 @@ impl SubtreeTotals {
         // Keep the worst verdict among the children, but skip stopped, quarantined and failed ones. A failed child
         // still counts as not ready, which makes its supervisor `Short`.
         if !matches!(row.verdict, Verdict::Stopped | Verdict::Quarantined | Verdict::Failed) {
-            self.worst = self.worst.into_iter().chain([row.verdict]).min_by_key(|verdict| rank(*verdict));
+            self.worst = self
+                .worst
+                .into_iter()
+                .chain([row.verdict])
+                .min_by_key(|verdict| rank(*verdict));
         }
     }
 }
@@ -240,7 +278,11 @@ fn row(cluster: &Cluster, path: &Path, member: &Member, missing: &mut WaitReason
         Stage::Assigned => (None, None),
         Stage::Started { pid, at } | Stage::Ready { pid, at } => (Some(pid), Some(at)),
     });
-    let kind = if matches!(member.body, Body::Process(_)) { Kind::Process } else { Kind::Supervisor };
+    let kind = if matches!(member.body, Body::Process(_)) {
+        Kind::Process
+    } else {
+        Kind::Supervisor
+    };
     let state = state(cluster, path, member);
     let mut row = TreeRow {
         path: path.clone(),
@@ -261,13 +303,19 @@ fn row(cluster: &Cluster, path: &Path, member: &Member, missing: &mut WaitReason
             .or_else(|| update_stage(cluster, path)),
         mailbox: cluster.mailbox(path).map(mailbox_depth),
     };
-    let is_sick = matches!(state, State::Running | State::BackingOff | State::Starting | State::Started)
-        && matches!(&member.body, Body::Process(process) if process.spec.mailbox.is_some())
+    let is_sick = matches!(
+        state,
+        State::Running | State::BackingOff | State::Starting | State::Started
+    ) && matches!(&member.body, Body::Process(process) if process.spec.mailbox.is_some())
         && cluster
             .mailbox_of(path)
             .and_then(|at| cluster.mailbox(&at))
             .is_some_and(|mailbox| mailbox.workers.get(path).is_some_and(|worker| worker.is_sick()));
-    row.verdict = if is_sick { Verdict::Looping } else { own_verdict(member, &row) };
+    row.verdict = if is_sick {
+        Verdict::Looping
+    } else {
+        own_verdict(member, &row)
+    };
     jobs::adjust_row(cluster, member, &mut row);
     row
 }
@@ -282,7 +330,11 @@ fn is_missed(cluster: &Cluster, path: &Path, member: &Member) -> bool {
 }
 
 fn mailbox_depth(mailbox: &Mailbox) -> MailboxDepth {
-    MailboxDepth { waiting: mailbox.waiting(), in_flight: mailbox.in_flight(), dead: mailbox.dead.len() as u64 }
+    MailboxDepth {
+        waiting: mailbox.waiting(),
+        in_flight: mailbox.in_flight(),
+        dead: mailbox.dead.len() as u64,
+    }
 }
 
 /// The verdict on a member without regard to its children. For a process, this is the whole verdict.
@@ -303,16 +355,22 @@ fn own_verdict(member: &Member, row: &TreeRow) -> Verdict {
 /// Whether a member keeps restarting with its backoff at the cap. That ends once a run has lasted for `reset_after`,
 /// because the backoff then starts over.
 fn is_looping(member: &Member, row: &TreeRow) -> bool {
-    let healthy_for = row.uptime_ms.filter(|_| row.state == State::Running).map(Duration::from_millis);
+    let healthy_for = row
+        .uptime_ms
+        .filter(|_| row.state == State::Running)
+        .map(Duration::from_millis);
     member.at_cap >= LOOPING && healthy_for.is_none_or(|healthy| healthy < member.backoff.reset_after)
 }
 
 /// Whether a member should run. It should, unless it or a supervisor above it is being removed, was stopped on purpose
 /// or has finished.
 pub(crate) fn is_meant_to_run(cluster: &Cluster, path: &Path) -> bool {
-    let Some(member) = cluster.member(path) else { return false };
-    let is_over =
-        member.down_reason().is_some_and(|reason| !matches!(reason, DownReason::Supervisor | DownReason::Failed));
+    let Some(member) = cluster.member(path) else {
+        return false;
+    };
+    let is_over = member
+        .down_reason()
+        .is_some_and(|reason| !matches!(reason, DownReason::Supervisor | DownReason::Failed));
     let is_meant = !member.is_held() && !member.removed && !is_over;
     is_meant && path.parent().is_none_or(|parent| is_meant_to_run(cluster, &parent))
 }
@@ -320,7 +378,11 @@ pub(crate) fn is_meant_to_run(cluster: &Cluster, path: &Path) -> bool {
 /// The state that the row of a member shows.
 pub(crate) fn state(cluster: &Cluster, path: &Path, member: &Member) -> State {
     if let Some(pending) = pending_for(cluster, path) {
-        return if pending.waits_for.is_some() { State::Waiting } else { State::BackingOff };
+        return if pending.waits_for.is_some() {
+            State::Waiting
+        } else {
+            State::BackingOff
+        };
     }
     match &member.body {
         _ if member.has_failed_alone() => State::Failed,
@@ -361,7 +423,16 @@ pub fn history(cluster: &Cluster, path: &Path) -> Option<Vec<HistoryRow>> {
 }
 
 fn history_row(entry: &HistoryEntry) -> Option<HistoryRow> {
-    let HistoryEntry { cause, charged, payer, decision, count, first, last, earlier } = entry;
+    let HistoryEntry {
+        cause,
+        charged,
+        payer,
+        decision,
+        count,
+        first,
+        last,
+        earlier,
+    } = entry;
     let outer = cause.outermost()?;
     Some(HistoryRow {
         incarnation: outer.incarnation,
@@ -374,7 +445,11 @@ fn history_row(entry: &HistoryEntry) -> Option<HistoryRow> {
         first: *first,
         last: *last,
         chain: cause.levels.iter().skip(1).map(CauseRow::from).collect(),
-        earlier: earlier.iter().filter_map(|chain| chain.outermost()).map(CauseRow::from).collect(),
+        earlier: earlier
+            .iter()
+            .filter_map(|chain| chain.outermost())
+            .map(CauseRow::from)
+            .collect(),
     })
 }
 
@@ -392,7 +467,9 @@ pub fn settled(cluster: &Cluster, path: &Path) -> Option<Settled> {
         _ if cluster.stays_cron_job(&row.path) || cluster.is_excused(&row.path) => false,
         State::Running => row.alive == 0 && cluster.is_job(&row.path),
         State::Finished => false,
-        State::Stopped => cluster.member(&row.path).is_some_and(|member| is_missed(cluster, &row.path, member)),
+        State::Stopped => cluster
+            .member(&row.path)
+            .is_some_and(|member| is_missed(cluster, &row.path, member)),
         State::Waiting
         | State::BackingOff
         | State::Starting
@@ -405,9 +482,14 @@ pub fn settled(cluster: &Cluster, path: &Path) -> Option<Settled> {
     let missing: Vec<&TreeRow> = rows.iter().filter(|row| is_missing(row) || is_apart(row)).collect();
     const SHOWN: usize = 5;
     let why = |row: &&TreeRow| {
-        let ending = cluster.member(&row.path).and_then(Member::last_cause).and_then(|chain| chain.innermost());
+        let ending = cluster
+            .member(&row.path)
+            .and_then(Member::last_cause)
+            .and_then(|chain| chain.innermost());
         let ending = ending.filter(|cause| cause.class != CauseClass::Stopped);
-        let last = ending.map(|cause| format!(" (last run: {})", cause.message)).unwrap_or_default();
+        let last = ending
+            .map(|cause| format!(" (last run: {})", cause.message))
+            .unwrap_or_default();
         match &row.waiting {
             Some(waiting) => format!("{} waits: {waiting}{last}", row.path),
             None => format!("{} is {:?}", row.path, row.state).to_lowercase() + &last,
@@ -435,7 +517,11 @@ pub fn settled(cluster: &Cluster, path: &Path) -> Option<Settled> {
 
 /// The nodes, in order of name.
 pub fn nodes(cluster: &Cluster) -> Vec<NodeRow> {
-    let refused = cluster.index.refused.iter().filter_map(|path| Some((path, cluster.members.get(path)?)));
+    let refused = cluster
+        .index
+        .refused
+        .iter()
+        .filter_map(|path| Some((path, cluster.members.get(path)?)));
     let mut failures = start_failures(refused, cluster.head.now);
     let row = |(name, node): (&NodeName, &std::sync::Arc<crate::state::cluster::Node>)| {
         let sessions = node.sessions.values();
@@ -472,7 +558,16 @@ pub fn nodes(cluster: &Cluster) -> Vec<NodeRow> {
 
 /// Converts an event into the row that clients get.
 pub fn event_row(event: &Event) -> EventRow {
-    let Event { number, at, wall, path, node, kind, by, .. } = event;
+    let Event {
+        number,
+        at,
+        wall,
+        path,
+        node,
+        kind,
+        by,
+        ..
+    } = event;
     EventRow {
         number: *number,
         by: by.as_deref().map(str::to_owned),

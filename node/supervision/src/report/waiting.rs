@@ -45,11 +45,17 @@ pub(crate) struct WaitReasons {
 
 impl WaitReasons {
     fn of_those_it_stays_with(&mut self, cluster: &Cluster, path: &Path) -> BTreeMap<NodeName, String> {
-        let Some(by) = colocated_by(cluster, path) else { return BTreeMap::new() };
+        let Some(by) = colocated_by(cluster, path) else {
+            return BTreeMap::new();
+        };
         let ask = || {
-            let Some(together) = colocation(cluster.into(), path) else { return BTreeMap::new() };
+            let Some(together) = colocation(cluster.into(), path) else {
+                return BTreeMap::new();
+            };
             let nodes = cluster.nodes.iter();
-            nodes.filter_map(|(name, node)| Some((name.clone(), together.obstacle(name, node)?))).collect()
+            nodes
+                .filter_map(|(name, node)| Some((name.clone(), together.obstacle(name, node)?)))
+                .collect()
         };
         self.together.entry(by).or_insert_with(ask).clone()
     }
@@ -59,8 +65,13 @@ impl WaitReasons {
     pub fn stops_before(&mut self, cluster: &Cluster, path: &Path) -> Option<Path> {
         upwards(path).find_map(|at| {
             let above = at.parent()?;
-            cluster.supervisor(&above).filter(|above| above.is_stopping() || above.taken_down().contains(at.name()))?;
-            let first = self.going_down.entry(above).or_insert_with_key(|above| next_to_stop(cluster, above));
+            cluster
+                .supervisor(&above)
+                .filter(|above| above.is_stopping() || above.taken_down().contains(at.name()))?;
+            let first = self
+                .going_down
+                .entry(above)
+                .or_insert_with_key(|above| next_to_stop(cluster, above));
             first.clone().filter(|first| *first != at)
         })
     }
@@ -75,17 +86,28 @@ pub(crate) fn what_a_move_waits_for(cluster: &Cluster, path: &Path, known: &mut 
     }
     cluster.nodes.get(&run.node).filter(|node| node.drained)?;
     if let Some(group) = group_of(cluster, path).filter(|_| is_temporary(cluster, path)) {
-        return Some(format!("the rest of {group} to leave {}, which is drained: it ends then", run.node));
+        return Some(format!(
+            "the rest of {group} to leave {}, which is drained: it ends then",
+            run.node
+        ));
     }
     let together = known.of_those_it_stays_with(cluster, path);
     let process = cluster.process(path)?;
-    let because_of_others =
-        |name: &NodeName, node: &_| together.get(name).cloned().or_else(|| exclusion(path, process, name, node));
+    let because_of_others = |name: &NodeName, node: &_| {
+        together
+            .get(name)
+            .cloned()
+            .or_else(|| exclusion(path, process, name, node))
+    };
     let fits = nodes_that_fit(cluster, process, |name, node| because_of_others(name, node).is_none());
     let reason = match (fits, moves_as_one(cluster, path)) {
         (None, _) => nothing_fits(cluster, process, because_of_others),
         (Some(_), None) => what_others_miss(cluster, path),
-        (Some(_), Some(whole)) => known.others.entry(whole).or_insert_with(|| what_others_miss(cluster, path)).clone(),
+        (Some(_), Some(whole)) => known
+            .others
+            .entry(whole)
+            .or_insert_with(|| what_others_miss(cluster, path))
+            .clone(),
     };
     Some(format!("room to leave {}, which is drained: {reason}", run.node))
 }
@@ -93,13 +115,20 @@ pub(crate) fn what_a_move_waits_for(cluster: &Cluster, path: &Path, known: &mut 
 /// Describes why a run that would fit on another node by itself cannot leave its drained node. The reason lies with the
 /// children that must move together with it.
 fn what_others_miss(cluster: &Cluster, path: &Path) -> String {
-    let MovePlan { mut needing, unstarted, leaving } = moving_with(cluster, path);
+    let MovePlan {
+        mut needing,
+        unstarted,
+        leaving,
+    } = moving_with(cluster, path);
     let obstacle = |with: &Path| own_obstacle(cluster, with).or_else(|| awaited_files(cluster, with));
     if let Some((with, obstacle)) = leaving.iter().find_map(|with| Some((with, obstacle(with)?))) {
         return format!("{with} has to go along, and {}", describe(cluster, &obstacle));
     }
     needing.extend(unstarted);
-    match needing.iter().find_map(|with| Some((with, choose(cluster.into(), with).err()?))) {
+    match needing
+        .iter()
+        .find_map(|with| Some((with, choose(cluster.into(), with).err()?)))
+    {
         Some((with, reason)) => format!("{with} has to go along, and {reason}"),
         None => format!("no room for all {} that have to move together", needing.len()),
     }
@@ -108,7 +137,11 @@ fn what_others_miss(cluster: &Cluster, path: &Path) -> String {
 /// What a colocated supervisor waits for if its children are still on several nodes.
 pub(crate) fn what_gathering_waits_for(cluster: &Cluster, by: &Path) -> Option<String> {
     const SHOWN: usize = 5;
-    let whole = cluster.placement.apart().contains(by).then(|| ColocatedSet::of(cluster, by))??;
+    let whole = cluster
+        .placement
+        .apart()
+        .contains(by)
+        .then(|| ColocatedSet::of(cluster, by))??;
     if let Some(awaits) = whole.awaits() {
         return Some(format!("all of it to be on one node, once {awaits}"));
     }
@@ -137,7 +170,9 @@ impl Reasons {
     pub fn current(&mut self, cluster: &Cluster, path: &Path, stored: &str) -> String {
         let waiter = upwards(path).find_map(|at| Some((cluster.pending_at(&at)?.not_before, at)));
         let waiter = waiter.filter(|(not_before, _)| *not_before <= cluster.head.now && cluster.follows(RULES_3));
-        let Some((_, path)) = waiter else { return stored.to_owned() };
+        let Some((_, path)) = waiter else {
+            return stored.to_owned();
+        };
         let reason = if cluster.process(&path).is_some() {
             self.of_process(cluster, &path)
         } else {
@@ -189,21 +224,28 @@ pub(crate) fn waiting(cluster: &Cluster, path: &Path, member: &Member, missing: 
             ProcessPhase::Assigned(_) if let Some(first) = missing.stops_before(cluster, path) => {
                 Some(turn_to_stop(&first))
             }
-            ProcessPhase::Assigned(_) if let Some(why) = member.process().and_then(Process::wrong_folder) => {
-                Some(format!("{why}; stop it and restore that folder, or see `pando rehome --help`"))
-            }
+            ProcessPhase::Assigned(_) if let Some(why) = member.process().and_then(Process::wrong_folder) => Some(
+                format!("{why}; stop it and restore that folder, or see `pando rehome --help`"),
+            ),
             ProcessPhase::Assigned(run) if run.awaits_dependency() => awaited_dependency(cluster, path),
             ProcessPhase::Assigned(run) if let Some(awaited) = liveness::awaited(cluster, path, run) => Some(awaited),
             ProcessPhase::Assigned(run) => match run.stage {
                 Stage::Assigned if run.delay.is_zero() => Some(format!("{} reports its start", run.node)),
-                Stage::Assigned => Some(format!("{} starts it {} after the last exit", run.node, human(run.delay))),
+                Stage::Assigned => Some(format!(
+                    "{} starts it {} after the last exit",
+                    run.node,
+                    human(run.delay)
+                )),
                 Stage::Started { .. } => Some("it has not passed its readiness check yet".into()),
                 Stage::Ready { .. } => what_a_move_waits_for(cluster, path, missing),
             },
         },
         Body::Supervisor(supervisor) => match &supervisor.phase {
             SupervisorPhase::Down(_) => turn(cluster, path),
-            SupervisorPhase::Up { group: Group::TakingDown { .. }, .. } => unfinished_stop(cluster, path),
+            SupervisorPhase::Up {
+                group: Group::TakingDown { .. },
+                ..
+            } => unfinished_stop(cluster, path),
             SupervisorPhase::Up { .. } => match missing.stops_before(cluster, path) {
                 Some(first) => Some(turn_to_stop(&first)),
                 None => what_gathering_waits_for(cluster, path),
@@ -219,17 +261,27 @@ pub(crate) fn waiting(cluster: &Cluster, path: &Path, member: &Member, missing: 
 
 /// The entry in the placement queue that a member waits on: its own, or its group's if it starts with that group.
 pub(crate) fn pending_for<'a>(cluster: &'a Cluster, path: &Path) -> Option<&'a Pending> {
-    let with_group = || path.parent().filter(|_| is_startable(cluster, path)).and_then(|at| cluster.pending_at(&at));
+    let with_group = || {
+        path.parent()
+            .filter(|_| is_startable(cluster, path))
+            .and_then(|at| cluster.pending_at(&at))
+    };
     cluster.pending_at(path).or_else(with_group)
 }
 
 /// A member that a new spec adds starts only after the members that it removes have ended. This returns the removed
 /// process that the member at `path` still waits for, if nothing else keeps that member down.
 pub(super) fn awaited(cluster: &Cluster, path: &Path) -> Option<Path> {
-    cluster.awaited_removal(path).filter(|_| is_startable(cluster, path)).filter(|_| {
-        is_meant_to_run(cluster, path)
-            || path.parent().and_then(|at| cluster.supervisor(&at)).is_some_and(Supervisor::is_up)
-    })
+    cluster
+        .awaited_removal(path)
+        .filter(|_| is_startable(cluster, path))
+        .filter(|_| {
+            is_meant_to_run(cluster, path)
+                || path
+                    .parent()
+                    .and_then(|at| cluster.supervisor(&at))
+                    .is_some_and(Supervisor::is_up)
+        })
 }
 
 /// Describes why a member that is down may not start yet: a removed child must end first, its group is still stopping,
@@ -237,7 +289,9 @@ pub(super) fn awaited(cluster: &Cluster, path: &Path) -> Option<Path> {
 pub(crate) fn turn(cluster: &Cluster, path: &Path) -> Option<String> {
     if let Some(removed) = awaited(cluster, path) {
         let run = cluster.run(&removed).filter(|run| cluster.is_unreachable(run));
-        let stuck = run.map(|run| format!(", and that waits: {}", return_of(cluster, run))).unwrap_or_default();
+        let stuck = run
+            .map(|run| format!(", and that waits: {}", return_of(cluster, run)))
+            .unwrap_or_default();
         return Some(format!("the removed child {removed} must end first{stuck}"));
     }
     let parent = path.parent().filter(|_| is_startable(cluster, path))?;
@@ -247,9 +301,13 @@ pub(crate) fn turn(cluster: &Cluster, path: &Path) -> Option<String> {
         Group::TakingDown { .. } => unfinished_stop(cluster, &parent),
         Group::Starting => {
             let position = |child: &Path| supervisor.children.position(child.name());
-            let first =
-                cluster.peek_child(&parent, Sought::FirstUnsettled).filter(|first| position(first) < position(path));
-            Some(first.map_or_else(|| "its turn".into(), |child| format!("{child} is ready, which starts before it")))
+            let first = cluster
+                .peek_child(&parent, Sought::FirstUnsettled)
+                .filter(|first| position(first) < position(path));
+            Some(first.map_or_else(
+                || "its turn".into(),
+                |child| format!("{child} is ready, which starts before it"),
+            ))
         }
     }
 }
@@ -261,7 +319,11 @@ fn unfinished_stop(cluster: &Cluster, path: &Path) -> Option<String> {
 
 fn next_to_stop(cluster: &Cluster, supervisor: &Path) -> Option<Path> {
     let last = cluster.peek_child(supervisor, Sought::LastUp)?;
-    Some(if cluster.supervisor(supervisor)?.is_stopping() { first_to_stop(cluster, supervisor, last) } else { last })
+    Some(if cluster.supervisor(supervisor)?.is_stopping() {
+        first_to_stop(cluster, supervisor, last)
+    } else {
+        last
+    })
 }
 
 fn turn_to_stop(first: &Path) -> String {
@@ -287,5 +349,8 @@ fn return_of(cluster: &Cluster, run: &Run) -> String {
 /// Whether the node of an unreachable run has a newer session than the run. This happens if the node has returned
 /// without its data directory, and so could not prove that the run has ended.
 pub(crate) fn is_back(cluster: &Cluster, run: &Run) -> bool {
-    cluster.nodes.get(&run.node).is_some_and(|node| node.current.is_some_and(|current| current > run.session))
+    cluster
+        .nodes
+        .get(&run.node)
+        .is_some_and(|node| node.current.is_some_and(|current| current > run.session))
 }

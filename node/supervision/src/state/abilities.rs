@@ -17,20 +17,33 @@ impl Node {
         let mut keys = needed.cgroup_keys();
         keys.retain(|key| !own.cgroup_keys().contains(key));
         if !keys.is_empty() {
-            let why = self.enforces.as_ref().and_then(|enforces| enforces.cgroup_problem.as_deref());
-            Some(format!("cannot limit {} ({})", keys.join(" and "), why.unwrap_or("it has not reported its limits")))
+            let why = self
+                .enforces
+                .as_ref()
+                .and_then(|enforces| enforces.cgroup_problem.as_deref());
+            Some(format!(
+                "cannot limit {} ({})",
+                keys.join(" and "),
+                why.unwrap_or("it has not reported its limits")
+            ))
         } else if needed.images && !own.images {
             Some("cannot run images (it needs root and runc: see its log)".into())
         } else if needed.user && !own.user {
             Some("cannot change the user or group (it does not run as root)".into())
         } else {
             (needed.open_files > own.open_files).then(|| {
-                format!("allows at most {} open_files (raise its LimitNOFILE or `ulimit -Hn`)", own.open_files)
+                format!(
+                    "allows at most {} open_files (raise its LimitNOFILE or `ulimit -Hn`)",
+                    own.open_files
+                )
             })
         }
     }
 
     fn abilities(&self) -> NodeAbilities {
-        self.enforces.as_ref().map(|enforces| enforces.abilities).unwrap_or_default()
+        self.enforces
+            .as_ref()
+            .map(|enforces| enforces.abilities)
+            .unwrap_or_default()
     }
 }

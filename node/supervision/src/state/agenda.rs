@@ -96,7 +96,10 @@ pub(crate) struct Agenda {
 /// Adding work.
 impl Agenda {
     pub fn new(is_automatic: bool) -> Self {
-        Self { is_automatic, ..Self::default() }
+        Self {
+            is_automatic,
+            ..Self::default()
+        }
     }
 
     pub fn add(&mut self, work: FollowUp) {
@@ -149,7 +152,8 @@ impl Agenda {
     /// their children to one node. This schedules those moves.
     pub fn child_assigned(&mut self, child: &Path) {
         if !self.gather_after_assignment.is_empty() {
-            self.gather.extend(upwards(child).filter(|above| self.gather_after_assignment.remove(above)));
+            self.gather
+                .extend(upwards(child).filter(|above| self.gather_after_assignment.remove(above)));
         }
     }
 }

@@ -34,7 +34,12 @@ impl Transition<'_> {
         {
             self.agenda.node_changed(&node);
         }
-        let member = self.cluster.0.members.get_mut(path).unwrap_or_else(|| panic!("no member {path}"));
+        let member = self
+            .cluster
+            .0
+            .members
+            .get_mut(path)
+            .unwrap_or_else(|| panic!("no member {path}"));
         match &member.body {
             Body::Process(_) => self.colocation.note(path),
             Body::Supervisor(_) => self.colocation.clear(),
@@ -90,7 +95,13 @@ impl Transition<'_> {
         if self.cluster.members.len() >= MAX_PATHS && self.cluster.follows(RULES_8) {
             self.agenda.add(FollowUp::MatchNodes);
         }
-        if !self.cluster.0.members.remove(path).is_some_and(|member| member.is_spawned()) {
+        if !self
+            .cluster
+            .0
+            .members
+            .remove(path)
+            .is_some_and(|member| member.is_spawned())
+        {
             self.agenda.add(FollowUp::StartPostponed(Path::root(&path.tree())));
         } else if self.cluster.is_on_every_node(path) {
             // If the pool was full, any other node may get a child now.
@@ -106,7 +117,10 @@ impl Transition<'_> {
     }
 
     fn is_open(&self, node: &NodeName) -> bool {
-        self.cluster.nodes.get(node).is_some_and(|node| node.current.is_some() && !node.drained)
+        self.cluster
+            .nodes
+            .get(node)
+            .is_some_and(|node| node.current.is_some() && !node.drained)
     }
 
     pub fn set_group(&mut self, path: &Path, group: Group) {
@@ -122,7 +136,9 @@ impl Transition<'_> {
 
     /// Mutable access to the `on_disconnect` state of the run at `path`, if it uses `"continue"` or `stop_after`.
     pub fn outage(&mut self, path: &Path) -> Option<&mut RunOutage> {
-        let ProcessPhase::Assigned(run) = &mut self.process(path).phase else { return None };
+        let ProcessPhase::Assigned(run) = &mut self.process(path).phase else {
+            return None;
+        };
         run.outage.as_deref_mut()
     }
 
@@ -149,7 +165,12 @@ impl Transition<'_> {
         self.colocation.clear();
         self.agenda.add(FollowUp::MatchNode(name.clone()));
         self.agenda.node_changed(name);
-        let node = self.cluster.0.nodes.get_mut(name).unwrap_or_else(|| panic!("no node {name}"));
+        let node = self
+            .cluster
+            .0
+            .nodes
+            .get_mut(name)
+            .unwrap_or_else(|| panic!("no node {name}"));
         Arc::make_mut(node)
     }
 
@@ -169,7 +190,9 @@ impl Transition<'_> {
     /// Sets the newest rules version that a node supports, and the resource limits that it can enforce. Returns whether
     /// either has changed.
     pub fn set_abilities(&mut self, name: &NodeName, rules: u32, enforces: Option<Arc<Enforcement>>) -> bool {
-        let Some(node) = self.cluster.0.nodes.get_mut(name).map(Arc::make_mut) else { return false };
+        let Some(node) = self.cluster.0.nodes.get_mut(name).map(Arc::make_mut) else {
+            return false;
+        };
         let is_new = node.rules != rules || node.enforces != enforces;
         node.rules = rules;
         node.enforces = enforces;
@@ -219,7 +242,12 @@ impl Transition<'_> {
 
     /// Forgets all specs of a tree whose members are gone.
     pub fn remove_tree(&mut self, tree: &TreeName) {
-        let Cluster { trees, index, spec_history, .. } = self.cluster.0;
+        let Cluster {
+            trees,
+            index,
+            spec_history,
+            ..
+        } = self.cluster.0;
         index.links.replace(trees.remove(tree).as_deref(), None);
         index.ports.remove(tree);
         spec_history.remove(tree);
@@ -240,10 +268,13 @@ impl Transition<'_> {
 
     /// Adds all work that could follow if every tree, node, member and mailbox had just changed.
     pub fn review_everything(&mut self) {
-        let Cluster { trees, members, mail, .. } = &*self.cluster;
+        let Cluster {
+            trees, members, mail, ..
+        } = &*self.cluster;
         self.agenda.add(FollowUp::MatchNodes);
         self.agenda.add(FollowUp::OfferFreeSlots);
-        self.agenda.add_each(FollowUp::StartPostponed, trees.keys().map(Path::root));
+        self.agenda
+            .add_each(FollowUp::StartPostponed, trees.keys().map(Path::root));
         self.agenda.add_each(FollowUp::ReviewMember, members.keys().cloned());
         self.agenda.add_each(FollowUp::AdvanceWaits, members.keys().cloned());
         self.agenda.add_each(FollowUp::Deliver, mail.keys().cloned());
@@ -259,9 +290,12 @@ impl Cluster {
 
     /// How many more children a pool with `count = "every_node"` may have.
     fn room_in(&self, pool: &Path) -> usize {
-        let most =
-            self.child_spec(pool).and_then(|child| child.template()).map_or(0, |template| template.count as usize);
-        self.supervisor(pool).map_or(0, |pool| most.saturating_sub(pool.children.len()))
+        let most = self
+            .child_spec(pool)
+            .and_then(|child| child.template())
+            .map_or(0, |template| template.count as usize);
+        self.supervisor(pool)
+            .map_or(0, |pool| most.saturating_sub(pool.children.len()))
     }
 
     pub(crate) fn session_mut(&mut self, node: &NodeName, id: SessionId) -> Option<&mut Session> {

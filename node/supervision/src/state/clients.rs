@@ -36,7 +36,9 @@ pub fn earlier_reply(cluster: &Cluster, client: ClientId, sequence: u64) -> Opti
     let too_late = Err(Rejection::TooLateToTell);
     // A client numbers its requests from 1. If a client without a record sends a higher number, its record was dropped.
     // The request may then have been applied before, so refuse it.
-    let Some(record) = cluster.clients.get(&client) else { return (sequence > 1).then_some(too_late) };
+    let Some(record) = cluster.clients.get(&client) else {
+        return (sequence > 1).then_some(too_late);
+    };
     let reply = record.replies.get(sequence).map(|reply| reply.as_ref().clone());
     reply.or((sequence < record.forgotten_below).then_some(too_late))
 }
@@ -59,7 +61,11 @@ pub fn remember(cluster: &mut Cluster, client: ClientId, sequence: u64, lowest: 
         // The client no longer needs the replies below `lowest`, so mark them as forgotten. Never include the reply to
         // this request, because the client still waits for it.
         record.forgotten_below = record.forgotten_below.max(lowest.min(sequence));
-        while record.replies.first().is_some_and(|oldest| oldest < record.forgotten_below) {
+        while record
+            .replies
+            .first()
+            .is_some_and(|oldest| oldest < record.forgotten_below)
+        {
             record.forget_oldest_reply();
         }
         record.bytes += weight(outcome);
@@ -79,11 +85,17 @@ pub fn remember(cluster: &mut Cluster, client: ClientId, sequence: u64, lowest: 
 /// records, so a retry is refused as too late instead of being applied twice.
 fn forget_replies_beyond(cluster: &mut Cluster, bytes: u64) {
     while cluster.head.reply_bytes > bytes {
-        let Some((_, client)) = cluster.answered.get_min().copied() else { return };
+        let Some((_, client)) = cluster.answered.get_min().copied() else {
+            return;
+        };
         change_client(cluster, client, |record| {
             let newest = record.replies.last().unwrap_or(0);
             let forgotten_below = record.forgotten_below.max(newest + 1);
-            *record = ClientRecord { last_seen: record.last_seen, forgotten_below, ..ClientRecord::default() };
+            *record = ClientRecord {
+                last_seen: record.last_seen,
+                forgotten_below,
+                ..ClientRecord::default()
+            };
         });
     }
 }
@@ -91,7 +103,13 @@ fn forget_replies_beyond(cluster: &mut Cluster, bytes: u64) {
 /// Changes the record of a client, and creates it if necessary. It also updates `client_ages` and `answered`, the two
 /// sets that order clients by the time of their last request.
 fn change_client(cluster: &mut Cluster, client: ClientId, change: impl FnOnce(&mut ClientRecord)) {
-    let Cluster { head, clients, client_ages, answered, .. } = &mut *cluster;
+    let Cluster {
+        head,
+        clients,
+        client_ages,
+        answered,
+        ..
+    } = &mut *cluster;
     let entry = clients.entry(client);
     let is_new = matches!(entry, Entry::Vacant(_));
     let record = Arc::make_mut(entry.or_default());
@@ -147,7 +165,11 @@ impl ClientRecord {
     fn forget_oldest_reply(&mut self) {
         let forgotten = self.replies.remove_first();
         // Subtract the size of the dropped reply. If it was the only one, as is usual, skip measuring it and set 0.
-        self.bytes = if self.replies.is_empty() { 0 } else { self.bytes - forgotten.map_or(0, |reply| weight(&reply)) };
+        self.bytes = if self.replies.is_empty() {
+            0
+        } else {
+            self.bytes - forgotten.map_or(0, |reply| weight(&reply))
+        };
     }
 
     /// The bytes that this client's replies count against [`ALL_REPLY_BYTES_KEPT`].

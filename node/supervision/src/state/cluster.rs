@@ -326,13 +326,20 @@ impl Cluster {
 
     /// The members above `path`, the nearest first.
     pub(crate) fn members_above(&self, path: &Path) -> impl Iterator<Item = (&Path, &Arc<Member>)> {
-        path.ancestors().inspect(|_| count_visit()).filter_map(|above| self.members.get_key_value(&ByText(above)))
+        path.ancestors()
+            .inspect(|_| count_visit())
+            .filter_map(|above| self.members.get_key_value(&ByText(above)))
     }
 
     /// The supervisors above `path`, the nearest first.
     pub(crate) fn above(&self, path: &Path) -> impl Iterator<Item = (&Path, &Supervisor)> {
-        self.members_above(path)
-            .filter_map(|(at, member)| if let Body::Supervisor(one) = &member.body { Some((at, one)) } else { None })
+        self.members_above(path).filter_map(|(at, member)| {
+            if let Body::Supervisor(one) = &member.body {
+                Some((at, one))
+            } else {
+                None
+            }
+        })
     }
 
     /// The member at `path`, if it is a process.
@@ -346,7 +353,10 @@ impl Cluster {
     /// The placement queue entry of the process or group at `path`, if it waits to be placed.
     pub fn pending_at(&self, path: &Path) -> Option<&Pending> {
         match &self.member(path)?.body {
-            Body::Process(Process { phase: ProcessPhase::Pending(pending), .. }) => Some(pending),
+            Body::Process(Process {
+                phase: ProcessPhase::Pending(pending),
+                ..
+            }) => Some(pending),
             Body::Supervisor(supervisor) => match supervisor.group() {
                 Some(Group::Pending { pending, .. }) => Some(pending),
                 Some(Group::Settled | Group::TakingDown { .. } | Group::Starting) | None => None,
@@ -371,7 +381,8 @@ impl Cluster {
     /// Whether the session of a run has lost its lease or is being ended, so that the cluster cannot know if the run is
     /// still alive.
     pub fn is_unreachable(&self, run: &Run) -> bool {
-        self.session(&run.node, run.session).is_some_and(|session| session.silent)
+        self.session(&run.node, run.session)
+            .is_some_and(|session| session.silent)
     }
 
     /// The number of the newest event.

@@ -30,10 +30,15 @@ impl<'a> From<&'a Cluster> for CachedView<'a> {
 impl CachedView<'_> {
     /// Calls `ask` with the locations of all processes below the colocated supervisor `by`.
     pub(crate) fn together<T>(self, by: &Path, ask: impl FnOnce(&Together) -> T) -> T {
-        let Some(counted) = self.counted else { return ask(&Together::of(self.cluster, by)) };
+        let Some(counted) = self.counted else {
+            return ask(&Together::of(self.cluster, by));
+        };
         let mut known = counted.0.borrow_mut();
         known.catch_up(self.cluster);
-        ask(known.together.entry(by.clone()).or_insert_with(|| Together::of(self.cluster, by)))
+        ask(known
+            .together
+            .entry(by.clone())
+            .or_insert_with(|| Together::of(self.cluster, by)))
     }
 }
 
@@ -70,7 +75,10 @@ impl ColocationCache {
     pub fn is_true(&mut self, cluster: &Cluster) -> bool {
         let known = self.0.get_mut();
         known.catch_up(cluster);
-        known.together.iter().all(|(by, together)| *together == Together::of(cluster, by))
+        known
+            .together
+            .iter()
+            .all(|(by, together)| *together == Together::of(cluster, by))
     }
 }
 
@@ -94,8 +102,9 @@ pub(crate) fn only_node<'a>(cluster: &'a Cluster, by: &Path, asking: &Path) -> O
     // Colocated children never join others on a drained node.
     for (name, node) in cluster.nodes.iter().filter(|(_, node)| !node.drained) {
         for session in node.sessions.values() {
-            let mut placed =
-                within(&session.reserved, by).filter(|path| *path != asking).chain(within(&session.assigned, by));
+            let mut placed = within(&session.reserved, by)
+                .filter(|path| *path != asking)
+                .chain(within(&session.assigned, by));
             let Some(first) = placed.next() else { continue };
             let is_anchor = first != asking && whereabouts(cluster, first, true).anchor.is_some();
             if !is_anchor || found.replace(name).is_some() {
@@ -139,7 +148,11 @@ pub(crate) enum Anchor {
 impl Together {
     pub fn of(cluster: &Cluster, by: &Path) -> Self {
         let mut together = Self::default();
-        for path in cluster.walk(by).into_iter().filter(|path| cluster.process(path).is_some()) {
+        for path in cluster
+            .walk(by)
+            .into_iter()
+            .filter(|path| cluster.process(path).is_some())
+        {
             together.at.insert(path.clone(), together.processes.len());
             together.processes.push((path.clone(), Whereabouts::default()));
             together.recount(cluster, &path);
@@ -153,8 +166,10 @@ impl Together {
         let whereabouts = whereabouts(cluster, path, true);
         self.running.remove(&at);
         self.reserved.remove(&at);
-        self.running.extend(matches!(whereabouts.anchor, Some(Anchor::Runs(_))).then_some(at));
-        self.reserved.extend(matches!(whereabouts.anchor, Some(Anchor::Reserved(_))).then_some(at));
+        self.running
+            .extend(matches!(whereabouts.anchor, Some(Anchor::Runs(_))).then_some(at));
+        self.reserved
+            .extend(matches!(whereabouts.anchor, Some(Anchor::Reserved(_))).then_some(at));
         self.processes[at].1 = whereabouts;
     }
 }
@@ -162,15 +177,27 @@ impl Together {
 /// Finds the nodes on which a colocated process runs or has a reservation. `is_other` is false for the process that is
 /// being placed right now. Its own reservation and its run on a drained node are then ignored.
 pub(crate) fn whereabouts(cluster: &Cluster, path: &Path, is_other: bool) -> Whereabouts {
-    let Some(process) = cluster.process(path) else { return Whereabouts::default() };
-    let place = process.reservation.as_ref().map(|place| &place.node).filter(|_| is_other);
+    let Some(process) = cluster.process(path) else {
+        return Whereabouts::default();
+    };
+    let place = process
+        .reservation
+        .as_ref()
+        .map(|place| &place.node)
+        .filter(|_| is_other);
     let (drained_reservation, place) = match place {
         Some(node) if is_drained(cluster, node) => (place, None),
         Some(_) | None => (None, place),
     };
-    let staying = cluster.run(path).filter(|run| is_other && returns(run.stopping)).map(|run| &run.node);
-    let left_on =
-        drained_reservation.into_iter().chain(staying.filter(|node| is_drained(cluster, node))).cloned().collect();
+    let staying = cluster
+        .run(path)
+        .filter(|run| is_other && returns(run.stopping))
+        .map(|run| &run.node);
+    let left_on = drained_reservation
+        .into_iter()
+        .chain(staying.filter(|node| is_drained(cluster, node)))
+        .cloned()
+        .collect();
     // A run whose process has a reservation on another node is about to leave.
     let is_staying = |run: &Run| place.is_none_or(|place| *place == run.node);
     let anchor = match &process.phase {
@@ -182,5 +209,9 @@ pub(crate) fn whereabouts(cluster: &Cluster, path: &Path, is_other: bool) -> Whe
         }
     };
     let is_to_come = anchor.is_none() && is_to_run(cluster, path) && !has_its_last_run(cluster, path);
-    Whereabouts { anchor, left_on, is_to_come }
+    Whereabouts {
+        anchor,
+        left_on,
+        is_to_come,
+    }
 }

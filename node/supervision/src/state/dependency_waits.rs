@@ -98,8 +98,13 @@ impl DependencyWaits {
 
     /// Ends the trial start of the dependency `at`, if that is `child`. Returns whether it was.
     pub(crate) fn end_trial_start(&mut self, at: &Path, child: &Path) -> bool {
-        let Some(wait) = self.by_dependency.get_mut(at) else { return false };
-        let has_ended = wait.trial_start.take_if(|(trial_start, ..)| trial_start == child).is_some();
+        let Some(wait) = self.by_dependency.get_mut(at) else {
+            return false;
+        };
+        let has_ended = wait
+            .trial_start
+            .take_if(|(trial_start, ..)| trial_start == child)
+            .is_some();
         if has_ended {
             self.forget_trial_start(child, at);
         }
@@ -107,7 +112,9 @@ impl DependencyWaits {
     }
 
     fn forget_trial_start(&mut self, child: &Path, at: &Path) {
-        let Some(tested) = self.trial_starts.get_mut(child) else { return };
+        let Some(tested) = self.trial_starts.get_mut(child) else {
+            return;
+        };
         tested.remove(at);
         if tested.is_empty() {
             self.trial_starts.remove(child);
@@ -118,17 +125,27 @@ impl DependencyWaits {
     /// creates one that begins `now`. Do not change its `wake` or `trial_start` through the result, because the
     /// derived indexes would keep the old values.
     pub(crate) fn open(&mut self, at: &Path, now: Duration) -> &mut DependencyWait {
-        self.by_dependency
-            .entry(at.clone())
-            .or_insert_with(|| DependencyWait { since: now, ..DependencyWait::default() })
+        self.by_dependency.entry(at.clone()).or_insert_with(|| DependencyWait {
+            since: now,
+            ..DependencyWait::default()
+        })
     }
 
     pub(crate) fn stop_timer(&mut self, at: &Path) {
-        self.set_wait(at, self.by_dependency.get(at).map(|wait| DependencyWait { wake: None, ..wait.clone() }));
+        self.set_wait(
+            at,
+            self.by_dependency.get(at).map(|wait| DependencyWait {
+                wake: None,
+                ..wait.clone()
+            }),
+        );
     }
 
     pub(crate) fn join(&mut self, child: Path, not_before: Duration, wait: Path) {
-        self.lines.entry(wait.clone()).or_default().insert((not_before, child.clone()));
+        self.lines
+            .entry(wait.clone())
+            .or_default()
+            .insert((not_before, child.clone()));
         self.waiting.insert(child, (not_before, wait));
     }
 

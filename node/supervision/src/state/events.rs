@@ -54,7 +54,11 @@ impl EventClass {
     fn of(event: &Event) -> Option<Self> {
         use EventKind::*;
         match event.kind {
-            _ if event.by.is_some() => Some(if event.is_routine { Self::RoutineRequest } else { Self::Request }),
+            _ if event.by.is_some() => Some(if event.is_routine {
+                Self::RoutineRequest
+            } else {
+                Self::Request
+            }),
             NodeUp | NodeLeaving | NodeLeft | NodeLost | NodeDrained | NodeUndrained | NodeRemoved | LeaderElected
             | MemberChanged | RulesRaised => Some(Self::NodeChange),
             TreeFailed | ChildFailed | JobFailed | UpdateHalted | TreeReverted | MemberQuarantined | RulePanicked => {
@@ -92,7 +96,9 @@ impl EventLog {
     pub fn since(&self, number: u64) -> impl DoubleEndedIterator<Item = &Arc<Event>> {
         let first = number.max(self.first_number().unwrap_or(0));
         let blocks = self.full.range(first..).map(|(_, block)| block).chain([&self.newest]);
-        let recent = blocks.flat_map(|block| block.iter()).filter(move |event| event.number >= first);
+        let recent = blocks
+            .flat_map(|block| block.iter())
+            .filter(move |event| event.number >= first);
         self.older.range(number..).map(|(_, event)| event).chain(recent)
     }
 
@@ -144,7 +150,10 @@ impl EventLog {
             Some((&last, _)) => self.full.get_mut(&last)?,
             None => &mut self.newest,
         };
-        Arc::make_mut(block).iter_mut().find(|event| event.number == number).map(Arc::make_mut)
+        Arc::make_mut(block)
+            .iter_mut()
+            .find(|event| event.number == number)
+            .map(Arc::make_mut)
     }
 
     fn stored(&self) -> usize {
@@ -163,7 +172,10 @@ impl Eq for EventLog {}
 
 impl fmt::Debug for EventLog {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_map().entries(self.values().map(|event| (event.number, event))).finish()
+        formatter
+            .debug_map()
+            .entries(self.values().map(|event| (event.number, event)))
+            .finish()
     }
 }
 

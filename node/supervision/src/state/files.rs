@@ -13,7 +13,10 @@ impl Cluster {
     /// The uploaded files that the voters must store: those of all specs in the history of each tree, and those of
     /// children that still have an older spec. This visits every member.
     pub fn sent_files(&self) -> BTreeSet<Checksum> {
-        self.kept_specs().flat_map(|spec| spec.sent_files()).chain(self.files_in_use()).collect()
+        self.kept_specs()
+            .flat_map(|spec| spec.sent_files())
+            .chain(self.files_in_use())
+            .collect()
     }
 
     /// The content of all current and kept specs, whether it was uploaded or has a URL.
@@ -22,10 +25,14 @@ impl Cluster {
         let mut known = BTreeSet::new();
         for (_, process) in self.kept_specs().flat_map(|spec| spec.children_with_files()) {
             named.files.extend(process.files.iter().map(|file| file.checksum));
-            for package in process.all_packages().filter(|package| known.insert((package.kind as u8, &package.pieces)))
+            for package in process
+                .all_packages()
+                .filter(|package| known.insert((package.kind as u8, &package.pieces)))
             {
                 named.files.extend(package.pieces.iter().copied());
-                named.packages.push(Package::new(String::new(), package.kind, package.pieces.clone()));
+                named
+                    .packages
+                    .push(Package::new(String::new(), package.kind, package.pieces.clone()));
             }
         }
         named
@@ -39,7 +46,9 @@ impl Cluster {
         for member in self.members.values() {
             // The workers of a pool share one spec.
             if let Body::Process(process) = &member.body
-                && previous.replace(&process.spec).is_none_or(|previous| !Arc::ptr_eq(previous, &process.spec))
+                && previous
+                    .replace(&process.spec)
+                    .is_none_or(|previous| !Arc::ptr_eq(previous, &process.spec))
             {
                 files.extend(process.spec.sent_files());
             }

@@ -13,19 +13,26 @@ use crate::state::subtree::name_below;
 
 /// Whether the supervisor's strategy restarts several children together.
 pub(crate) fn is_group(cluster: &Cluster, path: &Path) -> bool {
-    cluster.supervisor(path).is_some_and(|supervisor| supervisor.strategy.is_group())
+    cluster
+        .supervisor(path)
+        .is_some_and(|supervisor| supervisor.strategy.is_group())
 }
 
 /// The processes that restart if this member has to end. Outside a group, that is the member alone. In a group, it is
 /// the processes of all members that the strategy restarts.
 pub(crate) fn restarting_with(cluster: &Cluster, path: &Path) -> Vec<Path> {
     let Some(parent) = path.parent() else { return Vec::new() };
-    let Some(supervisor) = cluster.supervisor(&parent) else { return Vec::new() };
+    let Some(supervisor) = cluster.supervisor(&parent) else {
+        return Vec::new();
+    };
     if !supervisor.strategy.is_group() {
         return vec![path.clone()];
     }
     let ended = supervisor.children.position(path.name()).unwrap_or(usize::MAX);
-    let taken = supervisor.children.range(supervisor.strategy.restarts_with(ended)).map(|id| parent.child(id));
+    let taken = supervisor
+        .children
+        .range(supervisor.strategy.restarts_with(ended))
+        .map(|id| parent.child(id));
     let mut found = Vec::new();
     for member in taken.filter(|member| returns_with_its_group(cluster, member)) {
         collect(cluster, &member, &mut found);
@@ -36,7 +43,9 @@ pub(crate) fn restarting_with(cluster: &Cluster, path: &Path) -> Vec<Path> {
 /// Whether a member starts again after a group restart has stopped it. A temporary member does so only if it had not
 /// started yet.
 pub fn returns_with_its_group(cluster: &Cluster, path: &Path) -> bool {
-    let Some(member) = cluster.member(path) else { return false };
+    let Some(member) = cluster.member(path) else {
+        return false;
+    };
     let is_waiting = match &member.body {
         Body::Process(process) => matches!(process.phase, ProcessPhase::Pending(_)),
         Body::Supervisor(supervisor) => matches!(supervisor.phase, SupervisorPhase::Delayed { .. }),
@@ -48,13 +57,18 @@ pub fn returns_with_its_group(cluster: &Cluster, path: &Path) -> bool {
 }
 
 pub(crate) fn is_taken_down(cluster: &Cluster, child: &Path) -> bool {
-    let parent = cluster.above(child).next().filter(|(at, _)| child.ancestors().next() == Some(at.as_str()));
+    let parent = cluster
+        .above(child)
+        .next()
+        .filter(|(at, _)| child.ancestors().next() == Some(at.as_str()));
     parent.is_some_and(|(at, parent)| takes_down(at, parent, child))
 }
 
 /// Whether a group restart is stopping this child or a supervisor above it.
 pub(crate) fn is_taken_down_with(cluster: &Cluster, child: &Path) -> bool {
-    cluster.above(child).any(|(at, supervisor)| takes_down(at, supervisor, child))
+    cluster
+        .above(child)
+        .any(|(at, supervisor)| takes_down(at, supervisor, child))
 }
 
 fn takes_down(at: &Path, supervisor: &Supervisor, below: &Path) -> bool {
@@ -64,7 +78,9 @@ fn takes_down(at: &Path, supervisor: &Supervisor, below: &Path) -> bool {
 
 /// The processes that start when a group starts or restarts, in start order.
 pub fn processes_to_start(cluster: &Cluster, group: &Path) -> Vec<Path> {
-    let Some(supervisor) = cluster.supervisor(group) else { return Vec::new() };
+    let Some(supervisor) = cluster.supervisor(group) else {
+        return Vec::new();
+    };
     let members = supervisor.children.iter().map(|id| group.child(id));
     let mut found = Vec::new();
     for member in members.filter(|member| is_startable(cluster, member)) {
@@ -76,18 +92,30 @@ pub fn processes_to_start(cluster: &Cluster, group: &Path) -> Vec<Path> {
 /// Adds the processes at and below `path` to `found`. It skips members that an operator has stopped or that are being
 /// removed.
 pub(crate) fn collect(cluster: &Cluster, path: &Path, found: &mut Vec<Path>) {
-    let Some(member) = cluster.member(path).filter(|member| !member.is_held() && !member.removed) else { return };
+    let Some(member) = cluster
+        .member(path)
+        .filter(|member| !member.is_held() && !member.removed)
+    else {
+        return;
+    };
     match &member.body {
         Body::Process(_) => found.push(path.clone()),
         Body::Supervisor(supervisor) => {
-            supervisor.children.iter().for_each(|id| collect(cluster, &path.child(id), found));
+            supervisor
+                .children
+                .iter()
+                .for_each(|id| collect(cluster, &path.child(id), found));
         }
     }
 }
 
 /// The outermost supervisor above `path` that has `colocate` set.
 pub fn colocated_by(cluster: &Cluster, path: &Path) -> Option<Path> {
-    cluster.above(path).filter(|(_, above)| above.colocate).last().map(|(at, _)| at.clone())
+    cluster
+        .above(path)
+        .filter(|(_, above)| above.colocate)
+        .last()
+        .map(|(at, _)| at.clone())
 }
 
 /// The outermost colocated supervisor at or above `path`, if there is one.
@@ -101,7 +129,10 @@ pub(crate) fn is_apart(cluster: &Cluster, by: &Path) -> bool {
     if !cluster.supervisor(by).is_some_and(|supervisor| supervisor.colocate) || colocated_by(cluster, by).is_some() {
         return false;
     }
-    let runs = cluster.walk(by).into_iter().filter(|path| !has_its_last_run(cluster, path));
+    let runs = cluster
+        .walk(by)
+        .into_iter()
+        .filter(|path| !has_its_last_run(cluster, path));
     let nodes: BTreeSet<&NodeName> = runs.filter_map(|path| Some(&cluster.run(&path)?.node)).collect();
     nodes.len() > 1
 }
@@ -112,7 +143,12 @@ pub(crate) fn moves_as_one(cluster: &Cluster, path: &Path) -> Option<Path> {
     let binds = |(level, (_, above)): &(usize, (&Path, &Supervisor))| {
         above.colocate || (*level == 0 && above.strategy == Strategy::OneForAll)
     };
-    cluster.above(path).enumerate().filter(binds).last().map(|(_, (at, _))| at.clone())
+    cluster
+        .above(path)
+        .enumerate()
+        .filter(binds)
+        .last()
+        .map(|(_, (at, _))| at.clone())
 }
 
 /// The outermost supervisor above a child that is a group or is colocated.

@@ -50,7 +50,11 @@ impl Transition<'_> {
         let member = self.member(path);
         match member.history.last_mut() {
             Some(last) if may_fold && is_same(last, &entry) && (ignores_payer || last.payer == entry.payer) => {
-                *last = Arc::new(HistoryEntry { count: last.count + entry.count, first: last.first, ..entry });
+                *last = Arc::new(HistoryEntry {
+                    count: last.count + entry.count,
+                    first: last.first,
+                    ..entry
+                });
             }
             _ => {
                 if member.history.len() == HISTORY_KEPT {
@@ -75,7 +79,16 @@ pub(crate) fn history_entry(
     decision: String,
     at: u64,
 ) -> HistoryEntry {
-    HistoryEntry { cause: cause.clone(), charged, payer, decision, count: 1, first: at, last: at, earlier: Vec::new() }
+    HistoryEntry {
+        cause: cause.clone(),
+        charged,
+        payer,
+        decision,
+        count: 1,
+        first: at,
+        last: at,
+        earlier: Vec::new(),
+    }
 }
 
 /// Whether two history entries may be merged, because they differ only in their time and their run. Escalations are
@@ -84,11 +97,30 @@ pub(crate) fn history_entry(
 /// Entries from different nodes are not merged either. Instead of a run's standard error, a node may report "the same
 /// as in my last report", so the history must keep each node's entry.
 fn is_same(a: &HistoryEntry, b: &HistoryEntry) -> bool {
-    let [a_cause] = a.cause.levels.as_slice() else { return false };
-    let [b_cause] = b.cause.levels.as_slice() else { return false };
-    let Cause { path: _, class, message, code, signal, incarnation: _, node, stderr } = a_cause;
+    let [a_cause] = a.cause.levels.as_slice() else {
+        return false;
+    };
+    let [b_cause] = b.cause.levels.as_slice() else {
+        return false;
+    };
+    let Cause {
+        path: _,
+        class,
+        message,
+        code,
+        signal,
+        incarnation: _,
+        node,
+        stderr,
+    } = a_cause;
     let same_cause = (class, code, signal, node, stderr)
-        == (&b_cause.class, &b_cause.code, &b_cause.signal, &b_cause.node, &b_cause.stderr);
+        == (
+            &b_cause.class,
+            &b_cause.code,
+            &b_cause.signal,
+            &b_cause.node,
+            &b_cause.stderr,
+        );
     // After a normal exit, a crash or the loss of a reaper, the cause's message includes how long the run lasted. That
     // differs each time, so it is not compared. Any other message holds details such as an error, and must match.
     let timed = matches!(class, CauseClass::Normal | CauseClass::Crash | CauseClass::ReaperLost);

@@ -76,19 +76,34 @@ impl Index {
         let mut index = Self::default();
         index.update(cluster, cluster.members.keys());
         index.lost.update(cluster, cluster.members.keys());
-        index.turns.update(cluster, Vec::from_iter(cluster.members.keys()).into_iter());
-        cluster.trees.values().for_each(|spec| index.links.replace(None, Some(spec)));
-        cluster.members.iter().for_each(|(path, member)| index.spread.update(path, member));
+        index
+            .turns
+            .update(cluster, Vec::from_iter(cluster.members.keys()).into_iter());
+        cluster
+            .trees
+            .values()
+            .for_each(|spec| index.links.replace(None, Some(spec)));
+        cluster
+            .members
+            .iter()
+            .for_each(|(path, member)| index.spread.update(path, member));
         index.removed = cluster
             .members
             .iter()
             .filter(|(_, member)| member.removed && !member.is_spawned())
             .map(|(path, _)| path.clone())
             .collect();
-        index.refused =
-            cluster.members.iter().filter(|(_, member)| is_refused(member)).map(|(path, _)| path.clone()).collect();
+        index.refused = cluster
+            .members
+            .iter()
+            .filter(|(_, member)| is_refused(member))
+            .map(|(path, _)| path.clone())
+            .collect();
         cluster.trees.values().for_each(|spec| index.ports.put(spec));
-        cluster.mail.iter().for_each(|(path, mailbox)| index.update_trials(path, Some(mailbox)));
+        cluster
+            .mail
+            .iter()
+            .for_each(|(path, mailbox)| index.update_trials(path, Some(mailbox)));
         index
     }
 
@@ -114,12 +129,21 @@ impl Index {
             return BTreeSet::new();
         }
         let belongs = |turn: &&Ticket| {
-            moves_as_one(cluster, &turn.path).filter(|_| !turn.yields).as_ref().unwrap_or(&turn.path) == entry
+            moves_as_one(cluster, &turn.path)
+                .filter(|_| !turn.yields)
+                .as_ref()
+                .unwrap_or(&turn.path)
+                == entry
         };
         if supervisor.is_none() {
             return self.to_leave.get(entry).filter(belongs).cloned().into_iter().collect();
         }
-        entries_within(&self.to_leave, entry).map(|(_, turn)| turn).filter(belongs).take(most).cloned().collect()
+        entries_within(&self.to_leave, entry)
+            .map(|(_, turn)| turn)
+            .filter(belongs)
+            .take(most)
+            .cloned()
+            .collect()
     }
 
     /// Whether the run at `path` has to leave a drained node as soon as slots are free. This is false for pool workers
@@ -169,10 +193,18 @@ impl Index {
             self.leaving.set(path, self.leaving_entry(cluster, path));
 
             self.waiting.set(path, self.waiting_entry(cluster, path));
-            let turn = || Ticket { yields: false, order: 0, path: path.clone() };
+            let turn = || Ticket {
+                yields: false,
+                order: 0,
+                path: path.clone(),
+            };
             self.apart.set(
                 path,
-                cluster.placement.apart().contains(path).then(|| (turn(), PlacementRequest::to_gather(cluster, path))),
+                cluster
+                    .placement
+                    .apart()
+                    .contains(path)
+                    .then(|| (turn(), PlacementRequest::to_gather(cluster, path))),
             );
         }
     }
@@ -183,7 +215,10 @@ impl Index {
             return overflow.entry(path);
         }
         let waiters = self.waiters(cluster, path);
-        let turn = Ticket { path: path.clone(), ..*waiters.first()? };
+        let turn = Ticket {
+            path: path.clone(),
+            ..*waiters.first()?
+        };
         match stays_with(cluster, path) {
             None => Some((turn, vec![PlacementRequest::to_start(cluster, path)])),
             Some(by) if by == *path => Some((turn, PlacementRequest::to_start_together(cluster, path, &waiters))),
@@ -197,14 +232,23 @@ impl Index {
         // group, take only the first `LARGE` runs, which is cheaper. The sum is then too low, but that is safe: at
         // worst, the move is tried too early and fails.
         let leavers = self.leavers(cluster, path, if cluster.follows(RULES_4) { LARGE } else { usize::MAX });
-        let turn = Ticket { path: path.clone(), ..*leavers.first()? };
+        let turn = Ticket {
+            path: path.clone(),
+            ..*leavers.first()?
+        };
         // Count only runs that will start again on another node. A temporary run just ends, and so does one below a
         // stopping supervisor.
         let goes_on = |run: &Path| {
-            upwards(run).take_while(|at| at != path).all(|at| cluster.supervisor(&at).is_none_or(Supervisor::is_up))
+            upwards(run)
+                .take_while(|at| at != path)
+                .all(|at| cluster.supervisor(&at).is_none_or(Supervisor::is_up))
         };
-        let moving: Vec<Path> =
-            leavers.into_iter().filter(|turn| !turn.yields).map(|turn| turn.path).filter(goes_on).collect();
+        let moving: Vec<Path> = leavers
+            .into_iter()
+            .filter(|turn| !turn.yields)
+            .map(|turn| turn.path)
+            .filter(goes_on)
+            .collect();
         Some((turn, vec![PlacementRequest::of_all(cluster, &moving)]))
     }
 
@@ -232,7 +276,11 @@ fn due_order(cluster: &Cluster, path: &Path) -> Option<u64> {
 pub(crate) fn turn(cluster: &Cluster, path: &Path, order: u64) -> Ticket {
     let was_lost = |path: &Path| lost_node(cluster, path).is_some();
     let goes_first = was_lost(path) || processes_to_start(cluster, path).iter().any(was_lost);
-    Ticket { yields: !goes_first, order, path: path.clone() }
+    Ticket {
+        yields: !goes_first,
+        order,
+        path: path.clone(),
+    }
 }
 
 /// The node whose loss ended the last run of a child; `None` if that run ended in another way.
@@ -251,7 +299,11 @@ fn turn_to_leave(cluster: &Cluster, path: &Path) -> Option<Ticket> {
         return None;
     }
     let is_temporary = cluster.member(path)?.restart == Restart::Temporary;
-    Some(Ticket { yields: is_temporary, order: path.depth() as u64, path: path.clone() })
+    Some(Ticket {
+        yields: is_temporary,
+        order: path.depth() as u64,
+        path: path.clone(),
+    })
 }
 
 /// The members whose index entries may be out of date.
@@ -287,15 +339,27 @@ impl Transition<'_> {
     /// the total of a colocated supervisor.
     pub fn reindex_below(&mut self, top: &Path) {
         let index = &self.cluster.index;
-        self.stale.unindexed.extend(index.due_within(top).chain(index.apart.within(top)).map(|turn| turn.path.clone()));
+        self.stale.unindexed.extend(
+            index
+                .due_within(top)
+                .chain(index.apart.within(top))
+                .map(|turn| turn.path.clone()),
+        );
     }
 
     /// Marks the index entries of a group's runs on drained nodes as out of date. A run that a group restart is about
     /// to stop is not queued to move off its drained node. So call this whenever the set of members that the restart
     /// stops has changed.
     pub fn reindex_leaving(&mut self, group: &Path) {
-        let sessions = self.cluster.nodes.values().filter(|node| node.drained).flat_map(|node| node.sessions.values());
-        self.stale.unindexed.extend(sessions.flat_map(|session| within(&session.assigned, group)).cloned());
+        let sessions = self
+            .cluster
+            .nodes
+            .values()
+            .filter(|node| node.drained)
+            .flat_map(|node| node.sessions.values());
+        self.stale
+            .unindexed
+            .extend(sessions.flat_map(|session| within(&session.assigned, group)).cloned());
     }
 
     /// Marks the index entries of all runs that wait to leave a drained node as out of date. Call this after a node is
@@ -303,7 +367,9 @@ impl Transition<'_> {
     /// number of slots.
     pub fn reindex_drained(&mut self) {
         self.stale.unindexed.extend(self.cluster.index.to_leave.keys().cloned());
-        self.stale.unindexed.extend(self.cluster.index.turns.leavers().iter().cloned());
+        self.stale
+            .unindexed
+            .extend(self.cluster.index.turns.leavers().iter().cloned());
     }
 
     /// Brings the indexes of members up to date.
@@ -341,20 +407,45 @@ impl WorkingState<'_> {
 impl Cluster {
     /// Updates the entry of one mailbox in [`Index::trials`].
     pub(crate) fn update_trials(&mut self, mailbox: &Path) {
-        self.index.update_trials(mailbox, self.mail.get(mailbox).map(AsRef::as_ref));
+        self.index
+            .update_trials(mailbox, self.mail.get(mailbox).map(AsRef::as_ref));
     }
 }
 
 /// Checks the invariant that the indexes equal those built afresh from the state.
 pub fn the_indexes_match_the_state(cluster: &Cluster) -> Result<(), String> {
     let (index, built) = (&cluster.index, Index::of(cluster));
-    let Index { due, waiting, colocated, to_leave, leaving, apart, trials, siblings, spread, removed, refused, .. } =
-        index;
+    let Index {
+        due,
+        waiting,
+        colocated,
+        to_leave,
+        leaving,
+        apart,
+        trials,
+        siblings,
+        spread,
+        removed,
+        refused,
+        ..
+    } = index;
     if (&index.links, &index.turns, &index.lost) != (&built.links, &built.turns, &built.lost) {
         let [kept, built] = [index, &built].map(|index| format!("{:?}", (&index.links, &index.turns, &index.lost)));
         return Err(format!("the indexes hold {kept}, and the state gives {built}"));
     }
-    let kept = (due, waiting, colocated, to_leave, leaving, apart, trials, spread, removed, refused, &index.ports);
+    let kept = (
+        due,
+        waiting,
+        colocated,
+        to_leave,
+        leaving,
+        apart,
+        trials,
+        spread,
+        removed,
+        refused,
+        &index.ports,
+    );
     let built = (
         &built.due,
         &built.waiting,

@@ -60,11 +60,19 @@ impl Window {
         self.forget(crash.at, within);
         self.crashes.push_back(crash);
         let crashes = u32::try_from(self.crashes.len()).unwrap_or(u32::MAX);
-        if crashes > max_restarts { Budget::Spent { crashes, within } } else { Budget::Pays { spent: crashes } }
+        if crashes > max_restarts {
+            Budget::Spent { crashes, within }
+        } else {
+            Budget::Pays { spent: crashes }
+        }
     }
 
     fn forget(&mut self, now: Duration, within: Duration) {
-        while self.crashes.front().is_some_and(|crash| now.saturating_sub(crash.at) >= within) {
+        while self
+            .crashes
+            .front()
+            .is_some_and(|crash| now.saturating_sub(crash.at) >= within)
+        {
             self.crashes.pop_front();
         }
     }
@@ -75,7 +83,9 @@ impl Window {
             Intensity::Limited { within, .. } => within,
             Intensity::Unlimited => Duration::ZERO,
         };
-        self.crashes.iter().filter(move |crash| now.saturating_sub(crash.at) < within)
+        self.crashes
+            .iter()
+            .filter(move |crash| now.saturating_sub(crash.at) < within)
     }
 
     /// Forgets the crashes of one child.
@@ -125,7 +135,11 @@ impl Rate {
     pub fn count_many(&mut self, now: Duration, many: u64) {
         let many = u32::try_from(many).unwrap_or(u32::MAX);
         let second = now.as_secs();
-        while self.buckets.front().is_some_and(|(then, _)| second.saturating_sub(*then) > RATE_WINDOW.as_secs()) {
+        while self
+            .buckets
+            .front()
+            .is_some_and(|(then, _)| second.saturating_sub(*then) > RATE_WINDOW.as_secs())
+        {
             self.buckets.pop_front();
         }
         match self.buckets.back_mut() {

@@ -508,28 +508,40 @@ impl Attempt {
 impl Message {
     /// The bytes that the message counts against the size limits of the mailbox and the cluster.
     pub fn weight(&self) -> u64 {
-        self.content.weight() + self.failure_record.as_ref().map_or(0, |failure_record| failure_record.weight())
+        self.content.weight()
+            + self
+                .failure_record
+                .as_ref()
+                .map_or(0, |failure_record| failure_record.weight())
     }
 
     /// The number of the message's current *life*, which is 1 plus the number of times that it was redriven.
     pub fn life(&self) -> u32 {
-        self.failure_record.as_ref().map_or(1, |failure_record| failure_record.life)
+        self.failure_record
+            .as_ref()
+            .map_or(1, |failure_record| failure_record.life)
     }
 
     /// The number of attempts that were charged to the message since it was sent or last redriven.
     pub fn charged(&self) -> u32 {
-        self.failure_record.as_ref().map_or(0, |failure_record| failure_record.charged)
+        self.failure_record
+            .as_ref()
+            .map_or(0, |failure_record| failure_record.charged)
     }
 
     /// How many of the charged attempts were crashes or hangs.
     pub fn crashes(&self) -> u32 {
-        self.failure_record.as_ref().map_or(0, |failure_record| failure_record.crashes)
+        self.failure_record
+            .as_ref()
+            .map_or(0, |failure_record| failure_record.crashes)
     }
 
     /// The number of attempts charged to the message since it was sent or last redriven, plus those that will be
     /// charged unless the worker turns out to be at fault.
     pub fn counted(&self) -> u32 {
-        self.failure_record.as_ref().map_or(0, |failure_record| failure_record.charged + failure_record.undecided)
+        self.failure_record
+            .as_ref()
+            .map_or(0, |failure_record| failure_record.charged + failure_record.undecided)
     }
 }
 
@@ -549,7 +561,16 @@ impl Mailbox {
 
     /// The number of messages in all queues, including those that wait behind another message of their key.
     pub fn waiting(&self) -> u64 {
-        let Queues { fresh, again, risky, suspects, delayed, undecided, culprits, .. } = &self.queues;
+        let Queues {
+            fresh,
+            again,
+            risky,
+            suspects,
+            delayed,
+            undecided,
+            culprits,
+            ..
+        } = &self.queues;
         let at_once = fresh.len() + again.len() + risky.len() + suspects.len() + culprits.len();
         (at_once + delayed.len() + undecided.len()) as u64 + self.keys.behind
     }
@@ -574,8 +595,16 @@ impl Worker {
     /// The number of different messages on which the worker has failed or crashed in a row. The number stops growing
     /// once the worker is sick.
     pub fn different(&self) -> usize {
-        let legacy = || self.streak.iter().map(|strike| strike.message).collect::<BTreeSet<_>>().len();
-        self.setbacks.as_ref().map_or_else(legacy, |setbacks| setbacks.messages.len())
+        let legacy = || {
+            self.streak
+                .iter()
+                .map(|strike| strike.message)
+                .collect::<BTreeSet<_>>()
+                .len()
+        };
+        self.setbacks
+            .as_ref()
+            .map_or_else(legacy, |setbacks| setbacks.messages.len())
     }
 
     /// Whether the worker has failed or crashed on `suspect_after` different messages in a row.
@@ -596,14 +625,20 @@ impl Worker {
     /// Whether the worker must get no message right now, because of its failures or crashes.
     pub fn is_paused(&self) -> bool {
         self.quiet.is_some()
-            || self.setbacks.as_ref().is_some_and(|setbacks| setbacks.paused_until.is_some())
+            || self
+                .setbacks
+                .as_ref()
+                .is_some_and(|setbacks| setbacks.paused_until.is_some())
             || self.failing().is_some_and(|failures| failures.paused_until.is_some())
     }
 
     /// The number of the worker's crashes on this message that are not charged yet. It is `None` if the worker has not
     /// crashed on the message since its last success.
     pub fn crashes_on(&self, message: u64, life: u32) -> Option<u32> {
-        let strike = self.streak.iter().find(|strike| (strike.message, strike.life) == (message, life));
+        let strike = self
+            .streak
+            .iter()
+            .find(|strike| (strike.message, strike.life) == (message, life));
         strike.map(|strike| strike.crashes)
     }
 
@@ -634,7 +669,13 @@ impl Cluster {
     pub fn mailbox_of(&self, worker: &Path) -> Option<Path> {
         self.process(worker)?.spec.mailbox.as_ref()?;
         match worker.parent() {
-            Some(pool) if self.supervisor(&pool).is_some_and(|Supervisor { is_pool, .. }| *is_pool) => Some(pool),
+            Some(pool)
+                if self
+                    .supervisor(&pool)
+                    .is_some_and(|Supervisor { is_pool, .. }| *is_pool) =>
+            {
+                Some(pool)
+            }
             _ => Some(worker.clone()),
         }
     }

@@ -8,7 +8,14 @@ use crate::state::cluster::Cluster;
 /// name differs by a typo. It is `None` if no path is similar.
 pub fn nearest(cluster: &Cluster, path: &Path) -> Option<Path> {
     let (above, name) = split(path);
-    let common = |known: &Path| known.as_str().bytes().zip(path.as_str().bytes()).take_while(|(a, b)| a == b).count();
+    let common = |known: &Path| {
+        known
+            .as_str()
+            .bytes()
+            .zip(path.as_str().bytes())
+            .take_while(|(a, b)| a == b)
+            .count()
+    };
     let distance = |known: &Path| match split(known) {
         (_, other) if other == name => Some(0),
         (other_above, other) if other_above == above => {
@@ -16,8 +23,13 @@ pub fn nearest(cluster: &Cluster, path: &Path) -> Option<Path> {
         }
         _ => None,
     };
-    let alike = cluster.members.keys().filter_map(|known| Some((distance(known)?, known)));
-    alike.min_by_key(|(distance, known)| (*distance, std::cmp::Reverse(common(known)))).map(|(_, known)| known.clone())
+    let alike = cluster
+        .members
+        .keys()
+        .filter_map(|known| Some((distance(known)?, known)));
+    alike
+        .min_by_key(|(distance, known)| (*distance, std::cmp::Reverse(common(known))))
+        .map(|(_, known)| known.clone())
 }
 
 fn split(path: &Path) -> (&str, &str) {

@@ -53,7 +53,9 @@ impl<T> NumberMap<T> {
     pub fn range(&self, from: RangeFrom<u64>) -> impl Iterator<Item = (u64, &T)> {
         let first = from.start;
         let blocks = self.blocks.range(place(first).0..);
-        blocks.flat_map(|(block, values)| of_block(*block, values)).skip_while(move |(number, _)| *number < first)
+        blocks
+            .flat_map(|(block, values)| of_block(*block, values))
+            .skip_while(move |(number, _)| *number < first)
     }
 
     /// All numbers in ascending order.
@@ -86,7 +88,10 @@ impl<T: Clone> NumberMap<T> {
         let (block, at) = place(number);
         let values = match self.blocks.get_mut(&block) {
             Some(values) => values,
-            None => self.blocks.entry(block).or_insert_with(|| Arc::new([const { None }; BLOCK])),
+            None => self
+                .blocks
+                .entry(block)
+                .or_insert_with(|| Arc::new([const { None }; BLOCK])),
         };
         let before = Arc::make_mut(values)[at].replace(value);
         self.len += usize::from(before.is_none());
@@ -121,12 +126,17 @@ fn place(number: u64) -> (u64, usize) {
 
 fn of_block<T>(block: u64, values: &[Option<T>; BLOCK]) -> impl Iterator<Item = (u64, &T)> {
     let numbers = (0..).map(move |at: u64| block * BLOCK as u64 + at);
-    numbers.zip(values).filter_map(|(number, value)| Some((number, value.as_ref()?)))
+    numbers
+        .zip(values)
+        .filter_map(|(number, value)| Some((number, value.as_ref()?)))
 }
 
 impl<T> Default for NumberMap<T> {
     fn default() -> Self {
-        Self { blocks: OrdMap::new(), len: 0 }
+        Self {
+            blocks: OrdMap::new(),
+            len: 0,
+        }
     }
 }
 
@@ -141,7 +151,8 @@ impl<T> Index<u64> for NumberMap<T> {
 
     /// Panics if the map has no value for this number.
     fn index(&self, number: u64) -> &T {
-        self.get(number).unwrap_or_else(|| panic!("nothing has the number {number}"))
+        self.get(number)
+            .unwrap_or_else(|| panic!("nothing has the number {number}"))
     }
 }
 
@@ -189,7 +200,11 @@ impl NumberSet {
     /// The lowest element that is greater than `number`.
     pub fn first_after(&self, number: u64) -> Option<u64> {
         let has_next = self.rows.get_prev(&number).is_some_and(|(_, last)| *last > number);
-        if has_next { Some(number + 1) } else { self.rows.get_next(&(number + 1)).map(|(first, _)| *first) }
+        if has_next {
+            Some(number + 1)
+        } else {
+            self.rows.get_next(&(number + 1)).map(|(first, _)| *first)
+        }
     }
 
     /// The highest element.
@@ -208,7 +223,9 @@ impl NumberSet {
         if before.is_some_and(|(_, last)| last >= number) {
             return false;
         }
-        let first = before.filter(|(_, last)| last + 1 == number).map_or(number, |(first, _)| first);
+        let first = before
+            .filter(|(_, last)| last + 1 == number)
+            .map_or(number, |(first, _)| first);
         let next = number.checked_add(1).filter(|next| self.rows.contains_key(next));
         let last = next.and_then(|next| self.rows.remove(&next)).unwrap_or(number);
         self.rows.insert(first, last);
@@ -218,7 +235,9 @@ impl NumberSet {
 
     /// Removes a number. Returns whether it was present.
     pub fn remove(&mut self, number: u64) -> bool {
-        let Some((first, last)) = self.row_up_to(number).filter(|(_, last)| *last >= number) else { return false };
+        let Some((first, last)) = self.row_up_to(number).filter(|(_, last)| *last >= number) else {
+            return false;
+        };
         if first == number {
             self.rows.remove(&first);
         } else {
@@ -235,14 +254,24 @@ impl NumberSet {
     /// checked before a full search, because the set usually serves as a queue and changes at its ends.
     fn row_up_to(&self, number: u64) -> Option<(u64, u64)> {
         let at_end = self.rows.get_max().filter(|(first, _)| *first <= number);
-        let at_start = || self.rows.get_min().filter(|(first, last)| (*first..=*last).contains(&number));
-        at_end.or_else(at_start).copied().or_else(|| self.rows.get_prev(&number).map(|(first, last)| (*first, *last)))
+        let at_start = || {
+            self.rows
+                .get_min()
+                .filter(|(first, last)| (*first..=*last).contains(&number))
+        };
+        at_end
+            .or_else(at_start)
+            .copied()
+            .or_else(|| self.rows.get_prev(&number).map(|(first, last)| (*first, *last)))
     }
 }
 
 impl fmt::Debug for NumberSet {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_set().entries(self.rows.iter().map(|(first, last)| *first..=*last)).finish()
+        formatter
+            .debug_set()
+            .entries(self.rows.iter().map(|(first, last)| *first..=*last))
+            .finish()
     }
 }
 

@@ -26,7 +26,11 @@ impl SpawnedValues {
     pub fn weight(values: &ParameterValues) -> u64 {
         const OF_MAP: usize = 600;
         const OF_ENTRY: usize = 64;
-        (OF_MAP + values.iter().map(|(name, value)| OF_ENTRY + name.len() + value.len()).sum::<usize>()) as u64
+        (OF_MAP
+            + values
+                .iter()
+                .map(|(name, value)| OF_ENTRY + name.len() + value.len())
+                .sum::<usize>()) as u64
     }
 
     pub(crate) fn insert(&mut self, child: Path, values: Arc<ParameterValues>) {
@@ -103,7 +107,10 @@ impl Member {
 impl Cluster {
     /// The children of a template that are not being removed.
     pub(crate) fn spawned_below<'c>(&'c self, template: &'c Path) -> impl Iterator<Item = &'c ChildId> {
-        let children = self.supervisor(template).into_iter().flat_map(|supervisor| supervisor.children.iter());
+        let children = self
+            .supervisor(template)
+            .into_iter()
+            .flat_map(|supervisor| supervisor.children.iter());
         children.filter(|id| self.member(&template.child(id)).is_some_and(|member| !member.removed))
     }
 

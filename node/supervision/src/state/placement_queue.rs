@@ -99,7 +99,11 @@ impl PlacementQueue {
 
     /// The time at which placement must run again even if nothing else changes, because a pause or a retry delay ends.
     pub(crate) fn next_offer(&self) -> Option<Duration> {
-        let retry = self.retry.as_ref().filter(|retry| retry.skipped).map(|retry| retry.until);
+        let retry = self
+            .retry
+            .as_ref()
+            .filter(|retry| retry.skipped)
+            .map(|retry| retry.until);
         self.paused_until.into_iter().chain(retry).min()
     }
 
@@ -133,7 +137,8 @@ impl FailedRequests {
 
     /// Forgets the cached placement failures of the children below this colocated supervisor.
     pub fn forget_colocated(&mut self, supervisor: &Path) {
-        self.0.retain(|requirements, _| requirements.together.as_ref() != Some(supervisor));
+        self.0
+            .retain(|requirements, _| requirements.together.as_ref() != Some(supervisor));
     }
 
     pub fn clear(&mut self) {

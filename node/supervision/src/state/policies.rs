@@ -15,15 +15,25 @@ use crate::state::turns::{old_worker, pool_of};
 
 impl Cluster {
     pub(crate) fn policies(&self, path: &Path) -> Option<&TreePolicies> {
-        self.trees.get(&ByText(path.as_str()[1..].split('/').next()?)).map(|tree| &tree.policies)
+        self.trees
+            .get(&ByText(path.as_str()[1..].split('/').next()?))
+            .map(|tree| &tree.policies)
     }
 
     /// The members that must be ready before the process at `path` starts with its present spec.
     pub fn dependencies(&self, path: &Path) -> BTreeSet<Path> {
         let mut needed = self.named_in_after(path);
-        let has_passed = |job: &Path| self.process(path).is_some_and(|process| process.passed_jobs.contains(job));
+        let has_passed = |job: &Path| {
+            self.process(path)
+                .is_some_and(|process| process.passed_jobs.contains(job))
+        };
         needed.retain(|job| !has_passed(job) || !self.is_job(job));
-        if let Some(replacement) = self.rollouts.processes().get(path).or_else(|| self.part_of_old_spare(path)) {
+        if let Some(replacement) = self
+            .rollouts
+            .processes()
+            .get(path)
+            .or_else(|| self.part_of_old_spare(path))
+        {
             needed.retain(|dependency| !replacement.excused.contains(dependency));
         }
         needed
@@ -31,7 +41,9 @@ impl Cluster {
 
     /// The first dependency that keeps a new version of a process from starting.
     pub(crate) fn missing_for_update(&self, path: &Path) -> Option<Path> {
-        self.named_in_after(path).into_iter().find(|needed| !self.is_available(needed))
+        self.named_in_after(path)
+            .into_iter()
+            .find(|needed| !self.is_available(needed))
     }
 
     /// Finds the rolling update's record that says which dependencies an extra worker (`update.extra`) waits for. An
@@ -42,28 +54,45 @@ impl Cluster {
             return None;
         }
         let spare = self.process(path).filter(|process| process.is_spare)?;
-        old_worker(self, pool_of(self, path)?).filter(|(spec, _)| **spec == spare.spec).map(|(_, part)| part)
+        old_worker(self, pool_of(self, path)?)
+            .filter(|(spec, _)| **spec == spare.spec)
+            .map(|(_, part)| part)
     }
 
     pub(crate) fn named_in_after(&self, path: &Path) -> BTreeSet<Path> {
-        let after = self.policies(path).map(|policies| &policies.after).filter(|after| !after.is_empty());
-        after.into_iter().flat_map(|after| upwards(path).filter_map(|at| after.get(&at))).flatten().cloned().collect()
+        let after = self
+            .policies(path)
+            .map(|policies| &policies.after)
+            .filter(|after| !after.is_empty());
+        after
+            .into_iter()
+            .flat_map(|after| upwards(path).filter_map(|at| after.get(&at)))
+            .flatten()
+            .cloned()
+            .collect()
     }
 
     /// The first dependency of a process that is not ready.
     pub fn missing_dependency(&self, path: &Path) -> Option<Path> {
-        self.dependencies(path).into_iter().find(|needed| !self.is_available(needed))
+        self.dependencies(path)
+            .into_iter()
+            .find(|needed| !self.is_available(needed))
     }
 
     /// Whether the children that depend on this member may start. A pool needs one ready worker. Any other supervisor
     /// needs all its children except cron jobs. A process that has ended normally counts as ready. A job counts only
     /// after it has succeeded.
     pub(crate) fn is_available(&self, path: &Path) -> bool {
-        let Some(member) = self.member(path).filter(|member| !member.removed) else { return false };
+        let Some(member) = self.member(path).filter(|member| !member.removed) else {
+            return false;
+        };
         match &member.body {
             Body::Process(process) if process.spec.cron().is_some() => {
                 self.stays_cron_job(path)
-                    && process.job.as_ref().is_some_and(|job| job.last_success.is_some() && job.failure.is_none())
+                    && process
+                        .job
+                        .as_ref()
+                        .is_some_and(|job| job.last_success.is_some() && job.failure.is_none())
             }
             Body::Process(process) if process.spec.job.is_some() && self.is_excused(path) => true,
             _ if is_finished(member) => has_succeeded(member),
@@ -78,7 +107,9 @@ impl Cluster {
                 } else {
                     // Check the children in reverse order. The last one usually becomes ready last, so `all` can stop
                     // early.
-                    children.rev().all(|child| self.is_available(&child) || self.stays_cron_job(&child))
+                    children
+                        .rev()
+                        .all(|child| self.is_available(&child) || self.stays_cron_job(&child))
                 }
             }
         }
@@ -93,7 +124,9 @@ impl Cluster {
     /// Whether a member fails without escalating to its supervisor. That is so if it has `when_spent = "hold"`, if it
     /// runs a version that is still being rolled out, or if its pool is being restarted one worker at a time.
     pub fn is_isolated(&self, path: &Path) -> bool {
-        let policy = self.policies(path).and_then(|policies| nearest_policy(&policies.when_spent, path));
+        let policy = self
+            .policies(path)
+            .and_then(|policies| nearest_policy(&policies.when_spent, path));
         let holds = matches!(policy, Some((_, WhenSpent::Hold)));
         (holds && path.parent().is_some_and(|parent| !is_group(self, &parent)))
             || self.rollouts.is_unproven(path)
@@ -113,13 +146,22 @@ impl Cluster {
     /// The key `count` of the pool at `path`.
     pub(crate) fn pool_size(&self, path: &Path) -> Option<u32> {
         let child = self.child_spec(path).filter(|child| child.template().is_none())?;
-        if let Work::Pool(pool) = &child.work { Some(pool.count) } else { None }
+        if let Work::Pool(pool) = &child.work {
+            Some(pool.count)
+        } else {
+            None
+        }
     }
 
     /// The restart budget of this process alone, if it has one. That is the `intensity` in its spec. Without that key,
     /// a process that fails without escalating gets a budget as large as its supervisor's.
     pub(crate) fn own_budget(&self, path: &Path) -> Option<Intensity> {
-        let copy = || Some(self.supervisor(&self.is_isolated(path).then(|| path.parent())??)?.intensity);
+        let copy = || {
+            Some(
+                self.supervisor(&self.is_isolated(path).then(|| path.parent())??)?
+                    .intensity,
+            )
+        };
         self.process(path)?.spec.intensity.or_else(copy)
     }
 }
@@ -135,5 +177,8 @@ pub(crate) fn has_succeeded(member: &Member) -> bool {
 }
 
 pub(crate) fn last_class(member: &Member) -> Option<CauseClass> {
-    member.last_cause().and_then(CauseChain::outermost).map(|cause| cause.class)
+    member
+        .last_cause()
+        .and_then(CauseChain::outermost)
+        .map(|cause| cause.class)
 }

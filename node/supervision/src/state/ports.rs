@@ -48,20 +48,39 @@ impl PortIndex {
     /// services.
     pub fn refuse_conflicts(&self, spec: &TreeSpec) -> Result<(), Rejection> {
         let Some(new) = TreePorts::of(spec) else { return Ok(()) };
-        let others = self.0.iter().filter(|(name, _)| **name != spec.name).map(|(_, ports)| ports.as_ref());
+        let others = self
+            .0
+            .iter()
+            .filter(|(name, _)| **name != spec.name)
+            .map(|(_, ports)| ports.as_ref());
         let all: Vec<&TreePorts> = others.chain([&new]).collect();
         let refuse = |at: &Path, key: &str, what| {
-            let mistakes = vec![SpecMistake { at: at.clone(), key: key.into(), what }];
-            Err(Rejection::BadSpec { tree: spec.name.clone(), mistakes })
+            let mistakes = vec![SpecMistake {
+                at: at.clone(),
+                key: key.into(),
+                what,
+            }];
+            Err(Rejection::BadSpec {
+                tree: spec.name.clone(),
+                mistakes,
+            })
         };
         let mut owners = BTreeMap::new();
         for ServiceRoute { path, address, .. } in all.iter().flat_map(|tree| &tree.services) {
             let port = address.port();
             if let Some(owner) = owners.insert(port, path) {
-                return refuse(path, "service", format!("the service of {owner} has port {port}: choose another port"));
+                return refuse(
+                    path,
+                    "service",
+                    format!("the service of {owner} has port {port}: choose another port"),
+                );
             }
             if owners.len() > MAX_SERVICES {
-                return refuse(path, "service", format!("a cluster may have at most {MAX_SERVICES} services"));
+                return refuse(
+                    path,
+                    "service",
+                    format!("a cluster may have at most {MAX_SERVICES} services"),
+                );
             }
         }
         for (child, range) in all.iter().flat_map(|tree| &tree.fixed) {
@@ -70,7 +89,11 @@ impl PortIndex {
                     "the nodes listen on port {port} for the service of {owner}, so {child} cannot listen there too: \
                      change one of the two ports"
                 );
-                let (at, key) = if owner.tree() == spec.name { (*owner, "service") } else { (child, "") };
+                let (at, key) = if owner.tree() == spec.name {
+                    (*owner, "service")
+                } else {
+                    (child, "")
+                };
                 return refuse(at, key, what);
             }
         }
@@ -90,9 +113,10 @@ impl TreePorts {
             let (spec, count) = match &child.work {
                 Work::Process(spec) => (spec, 1),
                 Work::Pool(pool) if pool.process.on_every_node || pool.process.same_port => (&pool.process, 1),
-                Work::Pool(pool) => {
-                    (&pool.process, pool.count.saturating_add(policies.spares_of(&at.child(&child.id))))
-                }
+                Work::Pool(pool) => (
+                    &pool.process,
+                    pool.count.saturating_add(policies.spares_of(&at.child(&child.id))),
+                ),
                 Work::Supervisor(below) => {
                     self.add(&at.child(&child.id), below, policies);
                     continue;
@@ -100,7 +124,8 @@ impl TreePorts {
             };
             let further = u16::try_from(count.saturating_sub(1)).unwrap_or(u16::MAX);
             for first in spec.all_ports().filter_map(|port| port.number) {
-                self.fixed.push((at.child(&child.id), first..=first.saturating_add(further)));
+                self.fixed
+                    .push((at.child(&child.id), first..=first.saturating_add(further)));
             }
             if let Some((service, to)) = spec.service.as_ref().zip(spec.served_port()) {
                 let (path, address) = (at.child(&child.id), service.socket());

@@ -11,14 +11,21 @@ use crate::state::cluster::{
 /// is being removed, or has ended for good. A member that has ended while its supervisor is not up may still run,
 /// because the supervisor starts all its children when it starts again.
 pub(crate) fn is_to_run(cluster: &Cluster, path: &Path) -> bool {
-    let Some(member) = cluster.member(path) else { return false };
-    let has_ended = matches!(member.down_reason(), Some(DownReason::Finished | DownReason::Rule | DownReason::Failed));
+    let Some(member) = cluster.member(path) else {
+        return false;
+    };
+    let has_ended = matches!(
+        member.down_reason(),
+        Some(DownReason::Finished | DownReason::Rule | DownReason::Failed)
+    );
     let is_over = has_ended && parent_is_up(cluster, path);
     !member.is_held() && !member.removed && !is_over && path.parent().is_none_or(|parent| is_to_run(cluster, &parent))
 }
 
 fn parent_is_up(cluster: &Cluster, path: &Path) -> bool {
-    path.parent().and_then(|parent| cluster.supervisor(&parent)).is_some_and(Supervisor::is_up)
+    path.parent()
+        .and_then(|parent| cluster.supervisor(&parent))
+        .is_some_and(Supervisor::is_up)
 }
 
 /// Whether the current run of a process is its last, because the process is temporary and no restart or update was
@@ -56,7 +63,9 @@ pub(crate) fn returns(stopping: Option<StopReason>) -> bool {
 /// Whether a member keeps running: neither it nor a supervisor above it is stopped, stopping or being removed.
 pub(crate) fn goes_on(cluster: &Cluster, path: &Path) -> bool {
     let is_up = |member: &Member| !matches!(&member.body, Body::Supervisor(own) if !own.is_up());
-    holds_up_to_the_root(cluster, path, |member| !member.is_held() && !member.removed && is_up(member))
+    holds_up_to_the_root(cluster, path, |member| {
+        !member.is_held() && !member.removed && is_up(member)
+    })
 }
 
 /// Whether a member exists, and `test` accepts it and all supervisors above it.
@@ -65,7 +74,9 @@ fn holds_up_to_the_root(cluster: &Cluster, path: &Path, test: impl Fn(&Member) -
 }
 
 pub(crate) fn is_temporary(cluster: &Cluster, path: &Path) -> bool {
-    cluster.member(path).is_some_and(|member| member.restart == Restart::Temporary)
+    cluster
+        .member(path)
+        .is_some_and(|member| member.restart == Restart::Temporary)
 }
 
 /// Whether this member or a supervisor above it is missing, is being removed, or was stopped by an operator.
@@ -91,15 +102,19 @@ pub(crate) fn is_down_for(member: &Member, reason: DownReason) -> bool {
 /// Whether this member lets the members after it in its group start. It does if it is ready with everything below it,
 /// or if it is down on purpose.
 pub fn is_settled(cluster: &Cluster, path: &Path) -> bool {
-    let Some(member) = cluster.member(path) else { return true };
+    let Some(member) = cluster.member(path) else {
+        return true;
+    };
     match &member.body {
         _ if member.removed => !member.is_converting(),
-        Body::Process(Process { phase: ProcessPhase::Assigned(run), .. }) => {
-            matches!(run.stage, Stage::Ready { .. }) && run.stopping.is_none()
-        }
-        Body::Supervisor(supervisor) if supervisor.group() == Some(&Group::Settled) => {
-            supervisor.children.iter().all(|id| is_settled(cluster, &path.child(id)))
-        }
+        Body::Process(Process {
+            phase: ProcessPhase::Assigned(run),
+            ..
+        }) => matches!(run.stage, Stage::Ready { .. }) && run.stopping.is_none(),
+        Body::Supervisor(supervisor) if supervisor.group() == Some(&Group::Settled) => supervisor
+            .children
+            .iter()
+            .all(|id| is_settled(cluster, &path.child(id))),
         Body::Process(_) | Body::Supervisor(_) => member.down_reason().is_some_and(|why| why != DownReason::Supervisor),
     }
 }
@@ -120,5 +135,8 @@ pub(crate) fn used(node: &Node) -> u64 {
 }
 
 pub(crate) fn runs_on(node: &Node) -> Vec<Path> {
-    node.sessions.values().flat_map(|session| session.assigned.iter().cloned()).collect()
+    node.sessions
+        .values()
+        .flat_map(|session| session.assigned.iter().cloned())
+        .collect()
 }

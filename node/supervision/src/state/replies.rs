@@ -69,7 +69,8 @@ impl ClientReplies {
 impl FromIterator<(u64, Arc<Outcome>)> for ClientReplies {
     fn from_iter<I: IntoIterator<Item = (u64, Arc<Outcome>)>>(all: I) -> Self {
         let mut replies = Self::default();
-        all.into_iter().for_each(|(sequence, reply)| replies.insert(sequence, reply));
+        all.into_iter()
+            .for_each(|(sequence, reply)| replies.insert(sequence, reply));
         replies
     }
 }

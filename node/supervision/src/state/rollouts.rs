@@ -65,7 +65,15 @@ impl Replacement {
     /// Creates the record of one process in a rolling update, with no failures counted yet. `scope` is the member that
     /// has the key `update`.
     pub fn new(scope: Path, order: u32, stage: ReplacementStage) -> Self {
-        Self { scope, order, stage, relapses: 0, old_run: None, unready_runs: 0, excused: BTreeSet::new() }
+        Self {
+            scope,
+            order,
+            stage,
+            relapses: 0,
+            old_run: None,
+            unready_runs: 0,
+            excused: BTreeSet::new(),
+        }
     }
 }
 
@@ -118,7 +126,10 @@ impl RolloutQueues {
                 toggle(&mut self.outdated, (!is_down, replacement.order, path));
             }
             ReplacementStage::OnTrial { deadline, passes } => {
-                toggle(&mut self.on_trial, (passes.map_or(deadline, |(_, at)| at.min(deadline)), path));
+                toggle(
+                    &mut self.on_trial,
+                    (passes.map_or(deadline, |(_, at)| at.min(deadline)), path),
+                );
             }
             ReplacementStage::Passed => toggle(&mut self.passed, path),
         }
@@ -155,7 +166,8 @@ impl Rollouts {
     /// Whether a process runs a version that may be broken, because the rolling update to that version has not
     /// finished. Its crashes then do not count against its supervisor's restart budget.
     pub fn is_unproven(&self, path: &Path) -> bool {
-        self.stage(path).is_some_and(|stage| !matches!(stage, ReplacementStage::Outdated { is_unproven: false, .. }))
+        self.stage(path)
+            .is_some_and(|stage| !matches!(stage, ReplacementStage::Outdated { is_unproven: false, .. }))
     }
 
     pub(crate) fn set_scope(&mut self, scope: &Path, rollout: Option<Rollout>) {
@@ -169,26 +181,49 @@ impl Rollouts {
     }
 
     pub(crate) fn set_timer(&mut self, scope: &Path, wake: Option<Duration>) {
-        self.set_scope(scope, self.scopes.get(scope).map(|rollout| Rollout { wake, ..rollout.clone() }));
+        self.set_scope(
+            scope,
+            self.scopes.get(scope).map(|rollout| Rollout {
+                wake,
+                ..rollout.clone()
+            }),
+        );
     }
 
     pub(crate) fn set_process(&mut self, path: &Path, replacement: Replacement) {
-        for entry in self.processes.insert(path.clone(), replacement.clone()).into_iter().chain([replacement]) {
-            self.queues.entry(entry.scope.clone()).or_default().toggle(path.clone(), &entry);
+        for entry in self
+            .processes
+            .insert(path.clone(), replacement.clone())
+            .into_iter()
+            .chain([replacement])
+        {
+            self.queues
+                .entry(entry.scope.clone())
+                .or_default()
+                .toggle(path.clone(), &entry);
         }
     }
 
     /// Removes a process from its update. Returns the update's scope, which is the member that has the key `update`.
     pub(crate) fn remove_process(&mut self, path: &Path) -> Option<Path> {
         let replacement = self.processes.remove(path)?;
-        self.queues.get_mut(&replacement.scope)?.toggle(path.clone(), &replacement);
+        self.queues
+            .get_mut(&replacement.scope)?
+            .toggle(path.clone(), &replacement);
         Some(replacement.scope)
     }
 
     pub(crate) fn remove(&mut self, scope: &Path) {
         self.set_scope(scope, None);
-        let RolloutQueues { outdated, on_trial, passed } = self.queues.remove(scope).unwrap_or_default();
-        let unfinished = outdated.into_iter().map(|(.., path)| path).chain(on_trial.into_iter().map(|(_, path)| path));
+        let RolloutQueues {
+            outdated,
+            on_trial,
+            passed,
+        } = self.queues.remove(scope).unwrap_or_default();
+        let unfinished = outdated
+            .into_iter()
+            .map(|(.., path)| path)
+            .chain(on_trial.into_iter().map(|(_, path)| path));
         for path in unfinished.chain(passed) {
             self.processes.remove(&path);
         }

@@ -81,7 +81,14 @@ pub struct Schedule {
 impl Schedule {
     /// A schedule that has not fired yet.
     pub fn new(spec: ScheduleSpec, position: SchedulePosition) -> Self {
-        Self { spec, position, last: None, lacks_room: false, missed_at: None, is_paused: false }
+        Self {
+            spec,
+            position,
+            last: None,
+            lacks_room: false,
+            missed_at: None,
+            is_paused: false,
+        }
     }
 }
 
@@ -150,12 +157,19 @@ impl Timetable {
     /// When the first message or schedule is due.
     pub fn first_due(&self) -> Option<u64> {
         let message = self.mailboxes.get_min().map(|(due, _)| *due);
-        self.by_due.get_min().map(|(due, _)| *due).into_iter().chain(message).min()
+        self.by_due
+            .get_min()
+            .map(|(due, _)| *due)
+            .into_iter()
+            .chain(message)
+            .min()
     }
 
     /// The schedules of one mailbox.
     pub fn of<'t>(&'t self, mailbox: &'t Path) -> impl Iterator<Item = (&'t ScheduleId, &'t Arc<Schedule>)> {
-        self.from(mailbox).take_while(move |(id, _)| id.mailbox == *mailbox).filter(|(id, _)| !id.is_of_job)
+        self.from(mailbox)
+            .take_while(move |(id, _)| id.mailbox == *mailbox)
+            .filter(|(id, _)| !id.is_of_job)
     }
 
     /// The schedule of one job.
@@ -164,18 +178,31 @@ impl Timetable {
     }
 
     pub(crate) fn id_of_job(&self, job: &Path) -> Option<&ScheduleId> {
-        self.from(job).map(|(id, _)| id).take_while(|id| id.mailbox == *job).find(|id| id.is_of_job)
+        self.from(job)
+            .map(|(id, _)| id)
+            .take_while(|id| id.mailbox == *job)
+            .find(|id| id.is_of_job)
     }
 
     /// The schedules of the jobs below a supervisor.
     pub(crate) fn of_jobs<'t>(&'t self, top: &'t Path) -> impl Iterator<Item = (&'t ScheduleId, &'t Arc<Schedule>)> {
-        let near = self.from(top).take_while(|(id, _)| id.mailbox.as_str().starts_with(top.as_str()));
+        let near = self
+            .from(top)
+            .take_while(|(id, _)| id.mailbox.as_str().starts_with(top.as_str()));
         near.filter(|(id, _)| id.is_of_job && id.mailbox.is_within(top))
     }
 
     fn from<'t>(&'t self, path: &Path) -> impl Iterator<Item = (&'t ScheduleId, &'t Arc<Schedule>)> + use<'t> {
         let (cron, zone) = Default::default();
-        self.schedules.range(ScheduleId { mailbox: path.clone(), cron, zone, twin: 0, is_of_job: false }..)
+        self.schedules.range(
+            ScheduleId {
+                mailbox: path.clone(),
+                cron,
+                zone,
+                twin: 0,
+                is_of_job: false,
+            }..,
+        )
     }
 
     pub(crate) fn insert(&mut self, id: ScheduleId, schedule: Arc<Schedule>) {
@@ -207,7 +234,12 @@ impl Timetable {
     /// meanwhile. A cancellation of scheduled messages would miss such a message, and a purge of the queue could delete
     /// it by mistake.
     pub(crate) fn follow(&mut self, path: &Path, mailbox: &mut Mailbox) {
-        let new = mailbox.scheduled.by_time.get_min().map(|(due, _)| *due).filter(|_| mailbox.sweeps.is_empty());
+        let new = mailbox
+            .scheduled
+            .by_time
+            .get_min()
+            .map(|(due, _)| *due)
+            .filter(|_| mailbox.sweeps.is_empty());
         let old = std::mem::replace(&mut mailbox.scheduled.timer, new);
         if old == new {
             return;

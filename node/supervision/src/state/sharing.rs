@@ -26,7 +26,10 @@ fn share_below(at: &Path, supervisor: &mut SupervisorSpec, cluster: &Cluster) {
                 continue;
             }
         };
-        use_one_of(spec, [cluster.process(&of).map(|process| &process.spec), neighbour.as_ref()]);
+        use_one_of(
+            spec,
+            [cluster.process(&of).map(|process| &process.spec), neighbour.as_ref()],
+        );
         neighbour = Some(Arc::clone(spec));
     }
 }

@@ -41,21 +41,38 @@ pub struct KeptSpec {
 
 impl WorkingState<'_> {
     pub fn edit_current_spec(&mut self, tree: &TreeName, edit: impl FnMut(&mut KeptSpec)) {
-        self.0.spec_history.get_mut(tree).into_iter().flatten().filter(|kept| kept.is_current).for_each(edit);
+        self.0
+            .spec_history
+            .get_mut(tree)
+            .into_iter()
+            .flatten()
+            .filter(|kept| kept.is_current)
+            .for_each(edit);
     }
 
     /// Adds a spec that is about to replace the current one.
     pub fn keep_spec(&mut self, spec: &Arc<TreeSpec>, wall: u64) {
         let mut all = self.specs_of(&spec.name);
         let current = all.iter().find(|kept| kept.is_current);
-        let previous = current.and_then(|kept| if kept.is_complete { Some(kept.number) } else { kept.previous });
+        let previous = current.and_then(|kept| {
+            if kept.is_complete {
+                Some(kept.number)
+            } else {
+                kept.previous
+            }
+        });
         let number = all.last().map_or(1, |newest| newest.number + 1);
         if all.len() >= SPECS_KEPT {
             // The history is full, so drop its oldest spec. If a revert would return to that spec, drop the second
             // oldest instead, so that a series of broken specs cannot push out the last good one.
             all.remove(usize::from(Some(all[0].number) == previous));
         }
-        all.push(KeptSpec { number, applied: Some(wall), previous, ..KeptSpec::first(spec.clone()) });
+        all.push(KeptSpec {
+            number,
+            applied: Some(wall),
+            previous,
+            ..KeptSpec::first(spec.clone())
+        });
         self.0.spec_history.insert(spec.name.clone(), all);
         self.make_current(&spec.name, number);
     }
@@ -69,7 +86,10 @@ impl WorkingState<'_> {
     /// Records in a tree's spec history that its current spec is fully rolled out, unless a rolling update of that tree
     /// is still unfinished.
     pub fn note_completion(&mut self, tree: &TreeName) {
-        if entries_within(self.rollouts.scopes(), &Path::root(tree)).next().is_none() {
+        if entries_within(self.rollouts.scopes(), &Path::root(tree))
+            .next()
+            .is_none()
+        {
             self.edit_current_spec(tree, |kept| kept.is_complete = true);
         }
     }
@@ -85,8 +105,17 @@ impl Cluster {
     /// The history of a tree's specs, the oldest first. If the tree dates from a version of Pando that kept no history,
     /// the list has only its current spec.
     pub(crate) fn specs_of(&self, tree: &TreeName) -> Vec<KeptSpec> {
-        let only = |spec: &Arc<TreeSpec>| vec![KeptSpec { is_complete: true, ..KeptSpec::first(spec.clone()) }];
-        self.spec_history.get(tree).cloned().or_else(|| self.trees.get(tree).map(only)).unwrap_or_default()
+        let only = |spec: &Arc<TreeSpec>| {
+            vec![KeptSpec {
+                is_complete: true,
+                ..KeptSpec::first(spec.clone())
+            }]
+        };
+        self.spec_history
+            .get(tree)
+            .cloned()
+            .or_else(|| self.trees.get(tree).map(only))
+            .unwrap_or_default()
     }
 
     pub(crate) fn current_spec(&self, tree: &TreeName) -> Option<&KeptSpec> {

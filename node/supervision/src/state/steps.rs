@@ -27,7 +27,11 @@ pub(crate) const LARGE: usize = 200;
 
 /// The number of children that one step handles.
 pub(crate) fn children_per_step(cluster: &Cluster) -> usize {
-    if cluster.follows(RULES_4) { STEP / CHILD } else { usize::MAX }
+    if cluster.follows(RULES_4) {
+        STEP / CHILD
+    } else {
+        usize::MAX
+    }
 }
 
 /// Whether the member at `path` is a [`LARGE`] supervisor.

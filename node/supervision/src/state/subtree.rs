@@ -13,8 +13,14 @@ static LEAST_NAME: LazyLock<ChildId> = LazyLock::new(|| "-".parse().unwrap_or_el
 
 /// The paths of `set` at and below `top`.
 pub(crate) fn within<'a>(set: &'a OrdSet<Path>, top: &'a Path) -> impl Iterator<Item = &'a Path> {
-    let below = (!set.is_empty()).then(|| set.range(top.child(&LEAST_NAME)..)).into_iter().flatten();
-    set.contains(top).then_some(top).into_iter().chain(below.take_while(|path| path.is_within(top)))
+    let below = (!set.is_empty())
+        .then(|| set.range(top.child(&LEAST_NAME)..))
+        .into_iter()
+        .flatten();
+    set.contains(top)
+        .then_some(top)
+        .into_iter()
+        .chain(below.take_while(|path| path.is_within(top)))
 }
 
 /// The entries of `map` at and below `top`.
@@ -22,8 +28,13 @@ pub(crate) fn entries_within<'a, V>(
     map: &'a OrdMap<Path, V>,
     top: &'a Path,
 ) -> impl Iterator<Item = (&'a Path, &'a V)> {
-    let below = (!map.is_empty()).then(|| map.range(top.child(&LEAST_NAME)..)).into_iter().flatten();
-    map.get_key_value(top).into_iter().chain(below.take_while(|(path, _)| path.is_within(top)))
+    let below = (!map.is_empty())
+        .then(|| map.range(top.child(&LEAST_NAME)..))
+        .into_iter()
+        .flatten();
+    map.get_key_value(top)
+        .into_iter()
+        .chain(below.take_while(|(path, _)| path.is_within(top)))
 }
 
 /// `path` itself, then each supervisor above it.
@@ -33,7 +44,11 @@ pub(crate) fn upwards(path: &Path) -> impl Iterator<Item = Path> + use<> {
 
 /// The name of the direct child of `top` that leads to `path`. For `/a/b/c` and the top `/a`, that is `b`.
 pub(crate) fn name_below<'a>(path: &'a Path, top: &Path) -> Option<&'a str> {
-    path.as_str().strip_prefix(top.as_str())?.strip_prefix('/')?.split('/').next()
+    path.as_str()
+        .strip_prefix(top.as_str())?
+        .strip_prefix('/')?
+        .split('/')
+        .next()
 }
 
 /// A borrowed lookup key for maps whose keys are paths or names. It avoids allocating an owned key for each lookup.

@@ -66,7 +66,11 @@ impl Head {
     pub(crate) fn await_verdict(&mut self, node: &NodeName) -> &mut PendingVerdict {
         let at = self.now + self.loss_watch.verdict_after();
         let verdict = &mut Arc::make_mut(&mut self.loss_watch).verdict;
-        verdict.get_or_insert_with(|| PendingVerdict { at, node: node.clone(), messages: Vec::new() })
+        verdict.get_or_insert_with(|| PendingVerdict {
+            at,
+            node: node.clone(),
+            messages: Vec::new(),
+        })
     }
 }
 
@@ -117,17 +121,30 @@ impl LossEvidence {
 impl fmt::Display for LossEvidence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let describe = |FatalRun { node, ran, alone, .. }: &FatalRun| {
-            format!("{node} after {}{}", human(*ran), if *alone { " in a trial" } else { "" })
+            format!(
+                "{node} after {}{}",
+                human(*ran),
+                if *alone { " in a trial" } else { "" }
+            )
         };
         let runs: Vec<String> = self.runs.iter().map(describe).collect();
-        write!(f, "{} times in a row, its node was lost soon after its start ({})", runs.len(), runs.join(", "))
+        write!(
+            f,
+            "{} times in a row, its node was lost soon after its start ({})",
+            runs.len(),
+            runs.join(", ")
+        )
     }
 }
 
 impl Cluster {
     /// The evidence against a child that is currently suspected of causing node losses.
     pub fn suspicion(&self, path: &Path) -> Option<&LossEvidence> {
-        self.head.loss_watch.suspects.get(path).and_then(|path| self.evidence(path))
+        self.head
+            .loss_watch
+            .suspects
+            .get(path)
+            .and_then(|path| self.evidence(path))
     }
 
     /// The evidence that a child takes its nodes down. It is `None` if the current run has lasted long enough to refute
@@ -142,13 +159,18 @@ impl Cluster {
 impl Member {
     /// The evidence for which Pando itself has quarantined this child.
     pub fn conviction(&self) -> Option<&LossEvidence> {
-        self.fatal_runs.as_deref().filter(|evidence| evidence.is_convicted && self.hold == Hold::Quarantined)
+        self.fatal_runs
+            .as_deref()
+            .filter(|evidence| evidence.is_convicted && self.hold == Hold::Quarantined)
     }
 
     /// Records that a run has ended without a node loss, so the child is no longer suspected of taking nodes down. The
     /// suspicion stays if a group restart stopped the run too early to prove anything.
     pub(crate) fn node_survived(&mut self, run: &Run, ran: Duration) {
-        let is_refuted = self.fatal_runs.as_ref().is_some_and(|evidence| ran > evidence.refuted_after());
+        let is_refuted = self
+            .fatal_runs
+            .as_ref()
+            .is_some_and(|evidence| ran > evidence.refuted_after());
         if is_refuted || run.stopping != Some(StopReason::Group) {
             self.clear_suspicion();
         }

@@ -14,7 +14,11 @@ pub(crate) fn listed(cluster: &Cluster, names: impl IntoIterator<Item = impl ToS
     if cluster.follows(RULES_3) {
         return first_few(names);
     }
-    names.into_iter().map(|name| name.to_string()).collect::<Vec<_>>().join(", ")
+    names
+        .into_iter()
+        .map(|name| name.to_string())
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 /// Formats a count with its noun. In `words`, `[a|b]` gives the singular and the plural, so `crash[|es]` yields
@@ -22,9 +26,10 @@ pub(crate) fn listed(cluster: &Cluster, names: impl IntoIterator<Item = impl ToS
 pub(crate) fn quantity(cluster: &Cluster, count: impl ToString, words: &str) -> String {
     let count = count.to_string();
     let is_one = count == "1" && cluster.follows(RULES_4);
-    let parts = words
-        .split(['[', ']'])
-        .map(|part| part.split_once('|').map_or(part, |(one, many)| if is_one { one } else { many }));
+    let parts = words.split(['[', ']']).map(|part| {
+        part.split_once('|')
+            .map_or(part, |(one, many)| if is_one { one } else { many })
+    });
     format!("{count} {}", parts.collect::<String>())
 }
 
@@ -32,7 +37,12 @@ pub(crate) fn quantity(cluster: &Cluster, count: impl ToString, words: &str) -> 
 pub(crate) fn first_few(names: impl IntoIterator<Item = impl ToString>) -> String {
     const SHOWN: usize = 8;
     let mut names = names.into_iter();
-    let shown = names.by_ref().take(SHOWN).map(|name| name.to_string()).collect::<Vec<_>>().join(", ");
+    let shown = names
+        .by_ref()
+        .take(SHOWN)
+        .map(|name| name.to_string())
+        .collect::<Vec<_>>()
+        .join(", ");
     match names.count() {
         0 => shown,
         more => format!("{shown} and {more} more"),
@@ -72,7 +82,11 @@ pub(crate) fn crashes_in(cluster: &Cluster, crashes: u32, within: Duration) -> S
 
 /// A delay in words.
 pub(crate) fn when(delay: Duration) -> String {
-    if delay.is_zero() { "at once".into() } else { format!("after {}", human(delay)) }
+    if delay.is_zero() {
+        "at once".into()
+    } else {
+        format!("after {}", human(delay))
+    }
 }
 
 pub(crate) fn millis(duration: Duration) -> u64 {

@@ -60,7 +60,10 @@ impl<'a> Transition<'a> {
 
     /// The state, with the cached counts of colocated children.
     pub fn view(&self) -> CachedView<'_> {
-        CachedView { cluster: &self.cluster, counted: Some(&self.colocation) }
+        CachedView {
+            cluster: &self.cluster,
+            counted: Some(&self.colocation),
+        }
     }
 
     /// Whether the cached counts of colocated children match the state.
@@ -77,7 +80,8 @@ impl<'a> Transition<'a> {
     /// Adds an event whose text is stored in the state, as all events were up to version 6 of the rules. New kinds of
     /// events use [`Self::report`], which stores only their facts.
     pub fn event(&mut self, kind: EventKind, path: Option<&Path>, node: Option<&NodeName>, text: String) {
-        self.events.push(self.cluster.0.add_event(kind, path, node, text, None, self.wall));
+        self.events
+            .push(self.cluster.0.add_event(kind, path, node, text, None, self.wall));
     }
 
     /// Adds an event that stores only structured facts. Its text is generated from them when the event is read.
@@ -95,7 +99,11 @@ impl<'a> Transition<'a> {
     /// Adds an event about the whole cluster, so it names no path or node. The event stores only structured facts, from
     /// which its text is generated when it is read.
     pub fn report_about_cluster(&mut self, facts: EventFacts) {
-        self.events.push(self.cluster.0.add_event(facts.kind(), None, None, String::new(), Some(facts), self.wall));
+        self.events.push(
+            self.cluster
+                .0
+                .add_event(facts.kind(), None, None, String::new(), Some(facts), self.wall),
+        );
     }
 
     /// The events so far.

@@ -38,7 +38,11 @@ pub(crate) enum Obstacle {
 /// The pool of which this is a worker.
 pub(crate) fn pool_of<'c>(cluster: &'c Cluster, worker: &Path) -> Option<&'c Path> {
     worker.index()?;
-    cluster.above(worker).next().filter(|(_, above)| above.is_pool).map(|(pool, _)| pool)
+    cluster
+        .above(worker)
+        .next()
+        .filter(|(_, above)| above.is_pool)
+        .map(|(pool, _)| pool)
 }
 
 /// Returns the member within which planned restarts and moves are limited to a few at a time. For a worker of a pool,
@@ -55,7 +59,10 @@ pub(crate) fn update_policy(cluster: &Cluster, path: &Path) -> Option<UpdatePoli
 /// The `update` settings that limit how fast the workers of a pool restart or move. Without that key, one worker stops
 /// at a time, and the next may stop as soon as the previous one is ready again.
 pub(crate) fn pace_of(cluster: &Cluster, pool: &Path) -> UpdatePolicy {
-    update_policy(cluster, pool).unwrap_or(UpdatePolicy { healthy_for: Duration::ZERO, ..UpdatePolicy::default() })
+    update_policy(cluster, pool).unwrap_or(UpdatePolicy {
+        healthy_for: Duration::ZERO,
+        ..UpdatePolicy::default()
+    })
 }
 
 /// Whether this run is a healthy worker on a drained node that moves only when its pool can do without it. Colocated
@@ -72,9 +79,20 @@ pub(crate) fn leaves_in_turn(cluster: &Cluster, path: &Path, run: &Run) -> bool 
 /// The workers of a pool that a rolling update has replaced, and that have not been healthy for long enough yet. There
 /// are none if the update has halted.
 pub(crate) fn on_trial<'c>(cluster: &'c Cluster, pool: &'c Path) -> impl Iterator<Item = &'c Path> {
-    let scope = entries_within(cluster.rollouts.processes(), pool).next().map(|(_, replacement)| &replacement.scope);
-    let scope = scope.filter(|scope| cluster.rollouts.scopes().get(*scope).is_some_and(|one| one.halted.is_none()));
-    let queue = scope.and_then(|scope| cluster.rollouts.queues().get(scope)).into_iter().flat_map(|all| &all.on_trial);
+    let scope = entries_within(cluster.rollouts.processes(), pool)
+        .next()
+        .map(|(_, replacement)| &replacement.scope);
+    let scope = scope.filter(|scope| {
+        cluster
+            .rollouts
+            .scopes()
+            .get(*scope)
+            .is_some_and(|one| one.halted.is_none())
+    });
+    let queue = scope
+        .and_then(|scope| cluster.rollouts.queues().get(scope))
+        .into_iter()
+        .flat_map(|all| &all.on_trial);
     queue.map(|(_, path)| path).filter(|path| path.is_within(pool))
 }
 
@@ -82,31 +100,49 @@ pub(crate) fn on_trial<'c>(cluster: &'c Cluster, pool: &'c Path) -> impl Iterato
 /// unavailable, unreachable, or just updated and not yet healthy for long enough.
 pub(crate) fn busy_workers<'c>(cluster: &'c Cluster, pool: &'c Path, most: u32) -> Vec<&'c Path> {
     let away = cluster.index.turns.away();
-    let silent = cluster.nodes.values().flat_map(|node| node.sessions.values()).filter(|session| session.silent);
+    let silent = cluster
+        .nodes
+        .values()
+        .flat_map(|node| node.sessions.values())
+        .filter(|session| session.silent);
     let unreachable = silent.flat_map(|session| within(&session.assigned, pool));
     let unreachable = unreachable.filter(|path| *path != pool && cluster.run(path).is_some_and(Run::serves));
     let is_listed = |path: &Path| {
-        away.contains(path) || cluster.run(path).is_some_and(|run| run.serves() && cluster.is_unreachable(run))
+        away.contains(path)
+            || cluster
+                .run(path)
+                .is_some_and(|run| run.serves() && cluster.is_unreachable(run))
     };
     let others = on_trial(cluster, pool).filter(|path| !is_listed(path));
-    within(away, pool).chain(unreachable).chain(others).take(most as usize).collect()
+    within(away, pool)
+        .chain(unreachable)
+        .chain(others)
+        .take(most as usize)
+        .collect()
 }
 
 /// The paths of the `extra` workers that a pool gets during an update, a restart or a move. Their indexes follow those
 /// of the regular workers.
 pub(crate) fn spare_paths(cluster: &Cluster, pool: &Path, extra: u32) -> Vec<Path> {
-    let Some(count) = (extra > 0).then(|| cluster.pool_size(pool)).flatten() else { return Vec::new() };
-    (count..count + extra).map(|index| pool.child(&ChildId::index(index))).collect()
+    let Some(count) = (extra > 0).then(|| cluster.pool_size(pool)).flatten() else {
+        return Vec::new();
+    };
+    (count..count + extra)
+        .map(|index| pool.child(&ChildId::index(index)))
+        .collect()
 }
 
 /// The first of a pool's extra workers (`update.extra`) that is not healthy enough yet to stand in for a regular
 /// worker. Extra workers that an operator has stopped are ignored.
 pub(crate) fn missing_spare(cluster: &Cluster, pool: &Path, extra: u32) -> Option<Path> {
     let is_wanted = |spare: &Path| !cluster.member(spare).is_some_and(Member::is_held);
-    spare_paths(cluster, pool, extra).into_iter().filter(is_wanted).find(|spare| {
-        let is_on_trial = matches!(cluster.rollouts.stage(spare), Some(ReplacementStage::OnTrial { .. }));
-        cluster.healthy_run(spare).is_none() || (is_on_trial && on_trial(cluster, pool).any(|path| path == spare))
-    })
+    spare_paths(cluster, pool, extra)
+        .into_iter()
+        .filter(is_wanted)
+        .find(|spare| {
+            let is_on_trial = matches!(cluster.rollouts.stage(spare), Some(ReplacementStage::OnTrial { .. }));
+            cluster.healthy_run(spare).is_none() || (is_on_trial && on_trial(cluster, pool).any(|path| path == spare))
+        })
 }
 
 /// Why the next worker of a pool may not restart or move yet, if anything prevents it.
@@ -122,11 +158,15 @@ pub(crate) fn obstacle_in_pool(cluster: &Cluster, pool: &Path) -> Option<Obstacl
 /// Why a healthy run may not be stopped for a restart or move, apart from the limits of its pool. Either a dependency
 /// of its next run is not ready, or a run that depends on it must leave their drained node first.
 pub(crate) fn own_obstacle(cluster: &Cluster, path: &Path) -> Option<Obstacle> {
-    let run = cluster.run(path).filter(|run| run.serves() && cluster.follows(RULES_7))?;
+    let run = cluster
+        .run(path)
+        .filter(|run| run.serves() && cluster.follows(RULES_7))?;
     if let Some(missing) = cluster.missing_dependency(path) {
         return Some(Obstacle::Dependency(missing));
     }
-    is_drained(cluster, &run.node).then(|| awaited_dependent(cluster, path, run))?.map(Obstacle::Dependent)
+    is_drained(cluster, &run.node)
+        .then(|| awaited_dependent(cluster, path, run))?
+        .map(Obstacle::Dependent)
 }
 
 /// Returns [`Obstacle::Files`] if a run is to move, but the destination node has not fetched the child's files yet.
@@ -142,7 +182,9 @@ pub(crate) fn awaited_files(cluster: &Cluster, path: &Path) -> Option<Obstacle> 
 
 /// Whether the run at `path` is healthy, and another run on the same node depends on it.
 pub(crate) fn has_dependent_on_its_node(cluster: &Cluster, path: &Path) -> bool {
-    cluster.healthy_run(path).is_some_and(|run| awaited_dependent(cluster, path, run).is_some())
+    cluster
+        .healthy_run(path)
+        .is_some_and(|run| awaited_dependent(cluster, path, run).is_some())
 }
 
 /// Finds a worker of the pool that a rolling update has not replaced yet, and whose old spec is known to work. Returns
@@ -168,10 +210,16 @@ fn awaited_dependent(cluster: &Cluster, path: &Path, run: &Run) -> Option<Path> 
             .cloned()
     };
     let dependent = runs_of_dependents(path)?;
-    let Some(group) = group_of(cluster, path) else { return Some(dependent) };
+    let Some(group) = group_of(cluster, path) else {
+        return Some(dependent);
+    };
     let (mut seen, mut open) = (BTreeSet::new(), vec![group.clone()]);
     while let Some(at) = open.pop() {
-        for waiter in cluster.dependents_of(&at).flat_map(|holder| within(here, holder).take(1)).map(unit) {
+        for waiter in cluster
+            .dependents_of(&at)
+            .flat_map(|holder| within(here, holder).take(1))
+            .map(unit)
+        {
             if (waiter == group && at != group) || seen.len() > MAX_WAITERS {
                 return None;
             }

@@ -17,7 +17,9 @@ impl Cluster {
         };
         // Look first at the index that the child has in its running supervisor. The spec usually lists it at the same
         // index, which avoids a linear search.
-        let position = self.supervisor(&path.parent()?).and_then(|parent| parent.children.position(path.name()));
+        let position = self
+            .supervisor(&path.parent()?)
+            .and_then(|parent| parent.children.position(path.name()));
         position
             .and_then(|at| siblings.get(at))
             .into_iter()

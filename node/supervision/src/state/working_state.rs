@@ -88,7 +88,11 @@ impl WorkingState<'_> {
     /// Ends the pause that a pool takes after one worker has restarted or moved, so that the next worker may stop.
     pub fn end_rest(&mut self, pool: &Path) {
         self.0.index.turns.set_rest(pool, None);
-        if let Some(Body::Supervisor(pool)) = self.0.members.get_mut(pool).map(|member| &mut Arc::make_mut(member).body)
+        if let Some(Body::Supervisor(pool)) = self
+            .0
+            .members
+            .get_mut(pool)
+            .map(|member| &mut Arc::make_mut(member).body)
         {
             pool.rests_until = None;
         }

@@ -18,9 +18,13 @@ pub struct OldArchives<'c>(BTreeSet<&'c [Checksum]>);
 impl<'c> OldArchives<'c> {
     /// Collects those of one tree.
     pub fn of(cluster: &'c Cluster, tree: &TreeName) -> Self {
-        let children =
-            cluster.kept_specs().filter(|spec| spec.name == *tree).flat_map(|spec| spec.children_with_files());
-        let old = children.map(|(_, process)| process).filter(|process| !process.has_new_archives);
+        let children = cluster
+            .kept_specs()
+            .filter(|spec| spec.name == *tree)
+            .flat_map(|spec| spec.children_with_files());
+        let old = children
+            .map(|(_, process)| process)
+            .filter(|process| !process.has_new_archives);
         Self(old.flat_map(archives).collect())
     }
 
@@ -45,12 +49,20 @@ impl<'c> OldArchives<'c> {
 /// A client's spec as the cluster stores it.
 pub(crate) fn with_marked_archives(cluster: &Cluster, spec: &TreeSpec) -> TreeSpec {
     let mut marked = spec.clone();
-    if cluster.follows(RULES_8) && spec.children_with_files().iter().any(|(_, process)| process.must_be_prepared()) {
+    if cluster.follows(RULES_8)
+        && spec
+            .children_with_files()
+            .iter()
+            .any(|(_, process)| process.must_be_prepared())
+    {
         OldArchives::of(cluster, &spec.name).mark_below(&mut marked.root);
     }
     marked
 }
 
 fn archives(process: &ProcessSpec) -> impl Iterator<Item = &[Checksum]> {
-    process.all_packages().filter(|package| package.kind != PackageKind::Files).map(|package| &*package.pieces)
+    process
+        .all_packages()
+        .filter(|package| package.kind != PackageKind::Files)
+        .map(|package| &*package.pieces)
 }

@@ -21,7 +21,9 @@ use crate::versions::RULES_8;
 impl Transition<'_> {
     /// Starts the jobs of a schedule that has just taken this step, or counts the times that they skip.
     pub fn step_jobs(&mut self, step: &ScheduleStep) {
-        let (StepReason::Due(time) | StepReason::Missed(time)) = step.reason else { return };
+        let (StepReason::Due(time) | StepReason::Missed(time)) = step.reason else {
+            return;
+        };
         let skips = matches!(step.reason, StepReason::Missed(_))
             && self.cluster.timetable.schedules[&step.id].spec.missed == Missed::Skip;
         if skips && !self.cluster.follows(RULES_8) {
@@ -39,7 +41,10 @@ impl Transition<'_> {
             let job = self.job(path);
             job.last_times = [job.last_times[1], time];
             if skips {
-                let later = step.later.unwrap_or(LaterTimes { count: 0, last: job.last_times });
+                let later = step.later.unwrap_or(LaterTimes {
+                    count: 0,
+                    last: job.last_times,
+                });
                 (job.skipped, job.last_times) = (job.skipped + 1 + later.count, later.last);
             } else {
                 self.job_is_due(path, time);
@@ -76,13 +81,18 @@ impl Transition<'_> {
                 None => {}
             }
         }
-        self.cluster.records().timetable.edit(id, |schedule| schedule.missed_at = deadlines.into_iter().min());
+        self.cluster
+            .records()
+            .timetable
+            .edit(id, |schedule| schedule.missed_at = deadlines.into_iter().min());
     }
 
     /// Drops the run for a scheduled time, unless its process has started.
     fn drop_waiting_run(&mut self, path: &Path) {
         let process = self.cluster.process(path).filter(|process| !process.has_dropped_run());
-        let Some(time) = process.and_then(Process::unstarted_time) else { return };
+        let Some(time) = process.and_then(Process::unstarted_time) else {
+            return;
+        };
         self.job(path).start = JobStart::Dropped;
         match self.cluster.run(path).cloned() {
             Some(run) if run.awaits_dependency() => self.stop_run(path, StopReason::Skipped),
@@ -106,7 +116,9 @@ impl Transition<'_> {
     /// Pauses or resumes a cron job. The error is the rest of a sentence that begins with the path.
     pub(super) fn pause_jobs(&mut self, path: &Path, paused: bool) -> Result<Vec<Difference>, String> {
         let Some(schedule) = self.cluster.job_schedule(path) else {
-            return Err(format!("has no cron schedule to pause or resume: `pando stop {path}` stops it"));
+            return Err(format!(
+                "has no cron schedule to pause or resume: `pando stop {path}` stops it"
+            ));
         };
         if let Some(pool) = path.parent().filter(|_| self.cluster.is_on_every_node(path)) {
             return Err(format!(
@@ -116,8 +128,17 @@ impl Transition<'_> {
         if (schedule.is_paused || is_paused(&self.cluster, path)) == paused {
             return Ok(Vec::new());
         }
-        if let Some(id) = self.cluster.timetable.id_of_job(path).filter(|_| self.cluster.follows(RULES_8)).cloned() {
-            self.cluster.records().timetable.edit(&id, |schedule| schedule.is_paused = paused);
+        if let Some(id) = self
+            .cluster
+            .timetable
+            .id_of_job(path)
+            .filter(|_| self.cluster.follows(RULES_8))
+            .cloned()
+        {
+            self.cluster
+                .records()
+                .timetable
+                .edit(&id, |schedule| schedule.is_paused = paused);
         }
         for job in self.cluster.jobs_at(path) {
             self.job(&job).paused = paused;
@@ -125,10 +146,16 @@ impl Transition<'_> {
                 self.drop_waiting_run(&job);
             }
         }
-        let (facts, verb) =
-            if paused { (EventFacts::JobPaused, "paused") } else { (EventFacts::JobResumed, "resumed") };
+        let (facts, verb) = if paused {
+            (EventFacts::JobPaused, "paused")
+        } else {
+            (EventFacts::JobResumed, "resumed")
+        };
         self.report(path, None, facts);
-        Ok(vec![Difference { keys: vec![verb.into()], ..Difference::new(path.clone(), DifferenceKind::Changed) }])
+        Ok(vec![Difference {
+            keys: vec![verb.into()],
+            ..Difference::new(path.clone(), DifferenceKind::Changed)
+        }])
     }
 
     /// Replaces the cron schedules of a tree's jobs with those in its spec. A schedule keeps its next due time unless
@@ -140,12 +167,19 @@ impl Transition<'_> {
             .of_jobs(root)
             .map(|(id, one)| (id.mailbox.clone(), (id.clone(), one.clone())))
             .collect();
-        old.values().for_each(|(id, _)| self.cluster.records().timetable.remove(id));
+        old.values()
+            .for_each(|(id, _)| self.cluster.records().timetable.remove(id));
         for (path, spec) in tree.into_iter().flat_map(TreeSpec::cron_jobs) {
             let known = old.remove(&path);
             let is_paused = known.as_ref().is_some_and(|(_, known)| known.is_paused);
             let (cron, zone) = (spec.cron.clone(), spec.zone.clone());
-            let id = ScheduleId { mailbox: path, cron, zone, twin: 0, is_of_job: true };
+            let id = ScheduleId {
+                mailbox: path,
+                cron,
+                zone,
+                twin: 0,
+                is_of_job: true,
+            };
             let position = match known {
                 Some((same, known)) if same == id => known.position.clone(),
                 // For a new or edited schedule, only times after now may fire. If the old schedule has already handled
@@ -153,10 +187,17 @@ impl Transition<'_> {
                 // it could fire twice.
                 other => {
                     let handled = other.map_or(0, |(_, known)| known.position.handled).max(self.wall());
-                    SchedulePosition { handled, next: NextTime::Unplanned, failed_at: 0 }
+                    SchedulePosition {
+                        handled,
+                        next: NextTime::Unplanned,
+                        failed_at: 0,
+                    }
                 }
             };
-            let schedule = Schedule { is_paused, ..Schedule::new(spec.clone(), position) };
+            let schedule = Schedule {
+                is_paused,
+                ..Schedule::new(spec.clone(), position)
+            };
             self.cluster.records().timetable.insert(id.clone(), Arc::new(schedule));
             self.review_waiting_runs(&id);
         }
@@ -172,5 +213,8 @@ impl Transition<'_> {
 }
 
 fn is_paused(cluster: &Cluster, path: &Path) -> bool {
-    cluster.process(path).and_then(|process| process.job.as_ref()).is_some_and(|job| job.paused)
+    cluster
+        .process(path)
+        .and_then(|process| process.job.as_ref())
+        .is_some_and(|job| job.paused)
 }

@@ -42,19 +42,29 @@ const LONG_LINE: usize = 50;
 /// Starts the runs that waited for a dependency (`after`) and may now go ahead. It checks only the `changed` members,
 /// their supervisors and their dependencies.
 pub(crate) fn advance_dependency_waits(change: &mut Transition<'_>, changed: &BTreeSet<Path>) {
-    let mut dispatcher = Dispatcher { change, available: BTreeMap::new(), to_advance: BTreeSet::new() };
+    let mut dispatcher = Dispatcher {
+        change,
+        available: BTreeMap::new(),
+        to_advance: BTreeSet::new(),
+    };
     for path in changed {
         dispatcher.sort_in(path);
         let cluster = &dispatcher.change.cluster;
         let related = upwards(path).chain(cluster.dependencies(path));
-        dispatcher.to_advance.extend(related.filter(|at| cluster.dependency_waits.by_dependency().contains_key(at)));
+        dispatcher
+            .to_advance
+            .extend(related.filter(|at| cluster.dependency_waits.by_dependency().contains_key(at)));
         // A child may test a dependency that it no longer names, for example after a new spec.
         if cluster.follows(RULES_8) {
-            dispatcher.to_advance.extend(cluster.dependency_waits.tested_by(path).cloned());
+            dispatcher
+                .to_advance
+                .extend(cluster.dependency_waits.tested_by(path).cloned());
         }
     }
     while let Some(at) = dispatcher.to_advance.pop_first() {
-        let Some(mut wait) = dispatcher.change.cluster.records().dependency_waits.set_wait(&at, None) else { continue };
+        let Some(mut wait) = dispatcher.change.cluster.records().dependency_waits.set_wait(&at, None) else {
+            continue;
+        };
         wait.wake = dispatcher.advance(&at, &mut wait);
         let dependency_waits = dispatcher.change.cluster.records().dependency_waits;
         if wait.trial_start.is_some() || dependency_waits.lines().contains_key(&at) {
@@ -71,11 +81,20 @@ pub(crate) fn excuse(cluster: &Cluster, path: &Path, run: &Run) -> Option<String
     // A dependency's outage often crashes children before Pando notices it. If other children began to wait for the
     // same dependency after this run became ready, assume such an outage and do not charge the crash. A run that became
     // ready after they began to wait is still charged.
-    let Stage::Ready { at: started, .. } = run.stage else { return None };
-    let began_later =
-        |needed: &Path| cluster.dependency_waits.by_dependency().get(needed).is_some_and(|wait| wait.since > started);
+    let Stage::Ready { at: started, .. } = run.stage else {
+        return None;
+    };
+    let began_later = |needed: &Path| {
+        cluster
+            .dependency_waits
+            .by_dependency()
+            .get(needed)
+            .is_some_and(|wait| wait.since > started)
+    };
     let shared = cluster.dependencies(path).into_iter().find(began_later)?;
-    Some(format!("nobody: other children that depend on {shared} are restarting too"))
+    Some(format!(
+        "nobody: other children that depend on {shared} are restarting too"
+    ))
 }
 
 struct Dispatcher<'t, 'c> {
@@ -87,23 +106,40 @@ struct Dispatcher<'t, 'c> {
 
 impl Dispatcher<'_, '_> {
     fn is_available(&mut self, needed: &Path) -> bool {
-        *self.available.entry(needed.clone()).or_insert_with(|| self.change.cluster.is_available(needed))
+        *self
+            .available
+            .entry(needed.clone())
+            .or_insert_with(|| self.change.cluster.is_available(needed))
     }
 
     fn missing(&mut self, child: &Path) -> Option<Path> {
-        self.change.cluster.dependencies(child).into_iter().find(|needed| !self.is_available(needed))
+        self.change
+            .cluster
+            .dependencies(child)
+            .into_iter()
+            .find(|needed| !self.is_available(needed))
     }
 
     /// Puts a waiting child into the queue of the dependency that it must wait for, or releases it if there is none.
     fn sort_in(&mut self, child: &Path) {
-        let (now, former) = (self.change.now(), self.change.cluster.records().dependency_waits.leave(child));
+        let (now, former) = (
+            self.change.now(),
+            self.change.cluster.records().dependency_waits.leave(child),
+        );
         self.to_advance.extend(former.iter().map(|(_, wait)| wait.clone()));
-        let Some(run) = self.change.cluster.run(child).filter(|run| run.awaits_dependency()) else { return };
-        let (not_before, has_crashed) = (run.since.saturating_add(run.delay), former.is_none() && !run.delay.is_zero());
+        let Some(run) = self.change.cluster.run(child).filter(|run| run.awaits_dependency()) else {
+            return;
+        };
+        let (not_before, has_crashed) = (
+            run.since.saturating_add(run.delay),
+            former.is_none() && !run.delay.is_zero(),
+        );
         let dependencies = self.change.cluster.dependencies(child);
         let same = former.map(|(_, wait)| wait).filter(|wait| dependencies.contains(wait));
         let after_delay = dependencies.first().filter(|_| not_before > now).cloned();
-        let Some(at) = self.missing(child).or(same).or(after_delay) else { return self.let_pass(child) };
+        let Some(at) = self.missing(child).or(same).or(after_delay) else {
+            return self.let_pass(child);
+        };
         let dependency_waits = self.change.cluster.records().dependency_waits;
         let was_trial_start = dependency_waits.end_trial_start(&at, child);
         let wait = dependency_waits.open(&at, now);
@@ -125,7 +161,13 @@ impl Dispatcher<'_, '_> {
             (wait.trial_start, wait.is_proven) = (None, false);
             return None;
         }
-        let mut batch = self.change.cluster.dependency_waits.lines().get(at).map_or(0, |line| line.len() / LONG_LINE);
+        let mut batch = self
+            .change
+            .cluster
+            .dependency_waits
+            .lines()
+            .get(at)
+            .map_or(0, |line| line.len() / LONG_LINE);
         loop {
             let (not_before, child) = match trial_succeeds_at(&self.change.cluster, wait) {
                 Some(then) if then > now => match better_trial_start(&self.change.cluster, at, wait) {
@@ -150,7 +192,11 @@ impl Dispatcher<'_, '_> {
             // If the dependency is untested, the other children wait to see whether this child stays up. A child whose
             // version is still being rolled out cannot serve as that test, because it may be broken itself.
             if !wait.is_proven && !self.change.cluster.rollouts.is_unproven(&child) {
-                wait.trial_start = self.change.cluster.run(&child).map(|run| (child.clone(), run.incarnation, now));
+                wait.trial_start = self
+                    .change
+                    .cluster
+                    .run(&child)
+                    .map(|run| (child.clone(), run.incarnation, now));
             } else if batch > 1 {
                 batch -= 1;
             } else {
@@ -167,7 +213,9 @@ impl Dispatcher<'_, '_> {
         let mut jobs = cluster.dependencies(child);
         jobs.retain(|needed| cluster.is_job(needed) && !cluster.is_job(child));
         self.change.process(child).passed_jobs.extend(jobs);
-        let ProcessPhase::Assigned(run) = &mut self.change.process(child).phase else { return };
+        let ProcessPhase::Assigned(run) = &mut self.change.process(child).phase else {
+            return;
+        };
         run.dependency_stage = DependencyStage::Passed;
         let (node, session) = (run.node.clone(), run.session);
         self.change.touch(&node, session);
@@ -182,14 +230,23 @@ fn better_trial_start(cluster: &Cluster, at: &Path, wait: &DependencyWait) -> Op
     if !has_hung(trial_start) || cluster.healthy_run(trial_start).is_some() {
         return None;
     }
-    cluster.dependency_waits.lines().get(at)?.iter().take(LONG_LINE).find(|(_, child)| !has_hung(child)).cloned()
+    cluster
+        .dependency_waits
+        .lines()
+        .get(at)?
+        .iter()
+        .take(LONG_LINE)
+        .find(|(_, child)| !has_hung(child))
+        .cloned()
 }
 
 /// One waiting child starts first to test a dependency. This returns the time at which the other children may follow.
 /// It is `None` if no child is testing the dependency, or if that child's run is stopping or has ended.
 fn trial_succeeds_at(cluster: &Cluster, wait: &DependencyWait) -> Option<Duration> {
     let (trial_start, incarnation, since) = wait.trial_start.as_ref()?;
-    let run = cluster.run(trial_start).filter(|run| run.incarnation == *incarnation && run.stopping.is_none())?;
+    let run = cluster
+        .run(trial_start)
+        .filter(|run| run.incarnation == *incarnation && run.stopping.is_none())?;
     Some(match run.stage {
         Stage::Ready { at, .. } => at + TRIAL_START_RUNS,
         Stage::Assigned | Stage::Started { .. } => *since + TRIAL_START_LIMIT,

@@ -37,7 +37,10 @@ pub(crate) fn compare(
         return Err(Rejection::BeingDeleted(spec.name.clone()));
     }
     if let Some(cycle) = find_cycle(spec, |name| cluster.trees.get(name).map(Arc::as_ref)) {
-        return Err(Rejection::BadSpec { tree: spec.name.clone(), mistakes: vec![cycle] });
+        return Err(Rejection::BadSpec {
+            tree: spec.name.clone(),
+            mistakes: vec![cycle],
+        });
     }
     refuse_to_change_task(cluster, spec)?;
     if origin == SpecOrigin::Apply && cluster.follows(RULES_6) {
@@ -52,12 +55,19 @@ pub(crate) fn compare(
     }
     let plan = plan_rollouts(cluster, spec, origin, &mut found);
     // A child that an operator has stopped gets the new spec, but is not restarted.
-    for one in found.iter_mut().filter(|one| one.what == DifferenceKind::Restarted && one.keys != [CONVERSION]) {
+    for one in found
+        .iter_mut()
+        .filter(|one| one.what == DifferenceKind::Restarted && one.keys != [CONVERSION])
+    {
         if cluster.follows(RULES_7) && is_held_or_removed(cluster, &one.path) {
             one.what = DifferenceKind::Changed;
         }
     }
-    if let Some(current) = cluster.trees.get(&spec.name).filter(|current| current.policies != spec.policies) {
+    if let Some(current) = cluster
+        .trees
+        .get(&spec.name)
+        .filter(|current| current.policies != spec.policies)
+    {
         compare_policies(current, spec, &mut found);
     }
     Ok((found, plan))
@@ -67,16 +77,27 @@ pub(crate) fn compare(
 /// template has no value for that parameter.
 fn refuse_missing_values(cluster: &Cluster, spec: &TreeSpec) -> Result<(), Rejection> {
     for (path, child) in spec.children() {
-        let Some(parameters) = child.template().and_then(|template| template.process.parameters()) else { continue };
-        let Some(old) = cluster.child_spec(&path).and_then(|old| old.template()?.process.parameters()) else {
+        let Some(parameters) = child.template().and_then(|template| template.process.parameters()) else {
             continue;
         };
-        let Some(template) = cluster.supervisor(&path) else { continue };
+        let Some(old) = cluster
+            .child_spec(&path)
+            .and_then(|old| old.template()?.process.parameters())
+        else {
+            continue;
+        };
+        let Some(template) = cluster.supervisor(&path) else {
+            continue;
+        };
         let is_newly_needed = |name: &&String| parameters[*name].is_none() && old.get(*name) != Some(&None);
         for name in parameters.keys().filter(is_newly_needed) {
             let lacks_it = |child: &Path| {
                 cluster.member(child).is_some_and(|member| !member.removed)
-                    && cluster.spawned.of.get(child).is_none_or(|values| !values.contains_key(name))
+                    && cluster
+                        .spawned
+                        .of
+                        .get(child)
+                        .is_none_or(|values| !values.contains_key(name))
             };
             if let Some(lacking) = template.children.iter().map(|id| path.child(id)).find(lacks_it) {
                 let why = format!(
@@ -98,14 +119,29 @@ fn compare_policies(current: &TreeSpec, spec: &TreeSpec, found: &mut Vec<Differe
     let lines: BTreeMap<Path, usize> = found.iter().map(|one| one.path.clone()).zip(0..).collect();
     for path in order.keys() {
         let mut keys = Vec::new();
-        push_if(&mut keys, old.schedules.get(path) != new.schedules.get(path), "mailbox.schedule");
+        push_if(
+            &mut keys,
+            old.schedules.get(path) != new.schedules.get(path),
+            "mailbox.schedule",
+        );
         push_if(&mut keys, old.update.get(path) != new.update.get(path), "update");
         push_if(&mut keys, old.after.get(path) != new.after.get(path), "after");
-        push_if(&mut keys, old.when_spent.get(path) != new.when_spent.get(path), "when_spent");
-        match lines.get(path).map(|line| &mut found[*line]).filter(|one| one.what != DifferenceKind::Started) {
+        push_if(
+            &mut keys,
+            old.when_spent.get(path) != new.when_spent.get(path),
+            "when_spent",
+        );
+        match lines
+            .get(path)
+            .map(|line| &mut found[*line])
+            .filter(|one| one.what != DifferenceKind::Started)
+        {
             Some(one) if one.what != DifferenceKind::Added => one.keys.extend(keys),
             None if !keys.is_empty() => {
-                found.push(Difference { keys, ..Difference::new(path.clone(), DifferenceKind::Changed) });
+                found.push(Difference {
+                    keys,
+                    ..Difference::new(path.clone(), DifferenceKind::Changed)
+                });
             }
             Some(_) | None => {}
         }
@@ -117,19 +153,31 @@ fn compare_policies(current: &TreeSpec, spec: &TreeSpec, found: &mut Vec<Differe
 /// same child under a new name, and two copies must not run. Removals by earlier specs count too.
 fn postpone_additions(cluster: &Cluster, root: &Path, found: &mut [Difference]) {
     let converts = |one: &Difference| one.keys == [CONVERSION];
-    let removed = found.iter().filter(|one| one.what == DifferenceKind::Removed || converts(one));
-    let now = removed.flat_map(|one| cluster.walk(&one.path)).find(|path| cluster.run(path).is_some());
+    let removed = found
+        .iter()
+        .filter(|one| one.what == DifferenceKind::Removed || converts(one));
+    let now = removed
+        .flat_map(|one| cluster.walk(&one.path))
+        .find(|path| cluster.run(path).is_some());
     if now.is_none() && cluster.index.removed.is_empty() {
         return;
     }
-    let added: BTreeSet<_> =
-        found.iter().filter(|one| one.what == DifferenceKind::Added).map(|one| &one.path).collect();
+    let added: BTreeSet<_> = found
+        .iter()
+        .filter(|one| one.what == DifferenceKind::Added)
+        .map(|one| &one.path)
+        .collect();
     let runs = |path: &Path| {
         cluster.run(path).is_some()
-            || cluster.member(path).is_some_and(|member| member.is_template() && !member.is_down())
+            || cluster
+                .member(path)
+                .is_some_and(|member| member.is_template() && !member.is_down())
     };
     let earlier = within(&cluster.index.removed, root).find(|path| runs(path) && !added.contains(path));
-    for one in found.iter_mut().filter(|one| one.what == DifferenceKind::Added || converts(one)) {
+    for one in found
+        .iter_mut()
+        .filter(|one| one.what == DifferenceKind::Added || converts(one))
+    {
         // An added member normally waits until the members that earlier specs removed have ended, because it may be one
         // of them under a new name. A new worker of a running pool cannot be, so it skips that wait.
         let parent = one.path.parent().and_then(|parent| cluster.supervisor(&parent));
@@ -156,7 +204,11 @@ fn compare_supervisor(
             let leaving = compare_children(known, spec, &mut keys);
             if let Some(template) = child.and_then(ChildSpec::template) {
                 push_if(&mut keys, known.max_children != Some(template.count), "max_children");
-                push_if(&mut keys, cluster.wanted_spec(path) != Some(&template.process), "template");
+                push_if(
+                    &mut keys,
+                    cluster.wanted_spec(path) != Some(&template.process),
+                    "template",
+                );
             }
             if member.removed {
                 found.push(Difference::new(path.clone(), DifferenceKind::Added));
@@ -184,7 +236,13 @@ fn compare_supervisor(
         let below = path.child(&child.id);
         let known = cluster.member(&below);
         if let Some(known) = known.filter(|known| known.is_template() != child.template().is_some()) {
-            let kind = |is_template| if is_template { "template" } else { "child without max_children" };
+            let kind = |is_template| {
+                if is_template {
+                    "template"
+                } else {
+                    "child without max_children"
+                }
+            };
             let is_on_all = cluster.index.links.on_every_node.contains(&below)
                 || child.template().is_some_and(|template| template.process.on_every_node);
             let kind = |is_template| match is_template {
@@ -192,7 +250,12 @@ fn compare_supervisor(
                 false if is_on_all => "child on some nodes",
                 _ => kind(is_template),
             };
-            return Err(kind_changed(&below, known, kind(known.is_template()), kind(!known.is_template())));
+            return Err(kind_changed(
+                &below,
+                known,
+                kind(known.is_template()),
+                kind(!known.is_template()),
+            ));
         }
         if let Some((known, template)) = known.zip(child.template())
             && cluster.index.links.on_every_node.contains(&below) != template.process.on_every_node
@@ -215,7 +278,9 @@ fn compare_supervisor(
             Work::Supervisor(spec) => compare_supervisor(cluster, &below, spec, Some(child), found)?,
             Work::Process(spec) => compare_process(cluster, &below, known, child, spec, &mut compared, found)?,
             Work::Pool(_) => {
-                let pool = cluster.expanded(&below, child).unwrap_or_else(|| unreachable!("a pool"));
+                let pool = cluster
+                    .expanded(&below, child)
+                    .unwrap_or_else(|| unreachable!("a pool"));
                 compare_supervisor(cluster, &below, &pool, Some(child), found)?;
             }
         }
@@ -236,9 +301,15 @@ fn compare_conversion(
     }
     let old = cluster.walk(path);
     old.iter().try_for_each(|old| refuse_to_strand(cluster, old, spec))?;
-    found
-        .push(Difference { keys: vec![CONVERSION.into()], ..Difference::new(path.clone(), DifferenceKind::Restarted) });
-    found.extend(old.into_iter().skip(1).map(|worker| Difference::new(worker, DifferenceKind::Removed)));
+    found.push(Difference {
+        keys: vec![CONVERSION.into()],
+        ..Difference::new(path.clone(), DifferenceKind::Restarted)
+    });
+    found.extend(
+        old.into_iter()
+            .skip(1)
+            .map(|worker| Difference::new(worker, DifferenceKind::Removed)),
+    );
     let new = child.as_supervisor().into_iter().flat_map(|pool| pool.children);
     found.extend(new.map(|worker| Difference::new(path.child(&worker.id), DifferenceKind::Added)));
     Ok(())
@@ -281,7 +352,13 @@ fn compare_process(
         if affects_placement(&keys) && !keeps_spec {
             refuse_to_strand(cluster, path, spec)?;
         }
-        found.push(Difference { path: path.clone(), what, keys, waits_for: None, at_once: None });
+        found.push(Difference {
+            path: path.clone(),
+            what,
+            keys,
+            waits_for: None,
+            at_once: None,
+        });
     }
     Ok(())
 }
@@ -296,13 +373,18 @@ fn refuse_to_strand(cluster: &Cluster, path: &Path, spec: &ProcessSpec) -> Resul
         let why = format!(
             "runs, but its place.node {name} is not up or cannot take it: check `pando node ls`, or run `pando stop {path}` before you apply"
         );
-        return Err(Rejection::WrongState { path: path.clone(), why });
+        return Err(Rejection::WrongState {
+            path: path.clone(),
+            why,
+        });
     }
     if !runs || cluster.nodes.values().any(|node| could_take(node)) {
         return Ok(());
     }
-    let mut eligible =
-        cluster.nodes.iter().filter(|(_, node)| node.current.is_some() && spec.place.require.is_subset(&node.labels));
+    let mut eligible = cluster
+        .nodes
+        .iter()
+        .filter(|(_, node)| node.current.is_some() && spec.place.require.is_subset(&node.labels));
     let lacks =
         eligible.find_map(|(name, node)| Some(format!(": {name} {}", node.cannot_enforce(spec.needed_abilities())?)));
     let labels: Vec<String> = spec.place.require.iter().map(ToString::to_string).collect();
@@ -313,12 +395,22 @@ fn refuse_to_strand(cluster: &Cluster, path: &Path, spec: &ProcessSpec) -> Resul
         labels.join(", "),
         lacks.unwrap_or_default()
     );
-    Err(Rejection::WrongState { path: path.clone(), why })
+    Err(Rejection::WrongState {
+        path: path.clone(),
+        why,
+    })
 }
 
 pub(crate) fn own_keys(member: &Member, child: Option<&ChildSpec>) -> Vec<String> {
     let mut keys = Vec::new();
-    if let Some(ChildSpec { id: _, restart, backoff, significant, work: _ }) = child {
+    if let Some(ChildSpec {
+        id: _,
+        restart,
+        backoff,
+        significant,
+        work: _,
+    }) = child
+    {
         push_if(&mut keys, member.restart != *restart, "restart");
         push_if(&mut keys, member.backoff != *backoff, "backoff");
         push_if(&mut keys, member.significant != *significant, "significant");
@@ -327,7 +419,13 @@ pub(crate) fn own_keys(member: &Member, child: Option<&ChildSpec>) -> Vec<String
 }
 
 fn supervisor_keys(known: &Supervisor, spec: &SupervisorSpec, keys: &mut Vec<String>) {
-    let SupervisorSpec { strategy, intensity, auto_shutdown, colocate, children: _ } = spec;
+    let SupervisorSpec {
+        strategy,
+        intensity,
+        auto_shutdown,
+        colocate,
+        children: _,
+    } = spec;
     push_if(keys, known.strategy != *strategy, "strategy");
     push_if(keys, known.intensity != *intensity, "intensity");
     push_if(keys, known.auto_shutdown != *auto_shutdown, "auto_shutdown");
@@ -343,7 +441,11 @@ fn compare_children<'k>(known: &'k Supervisor, spec: &SupervisorSpec, keys: &mut
     }
     let named: BTreeSet<_> = wanted().collect();
     let (staying, leaving): (Vec<_>, _) = known.children.iter().partition(|id| named.contains(id));
-    push_if(keys, !wanted().filter(|id| known.children.contains(id)).eq(staying), "children");
+    push_if(
+        keys,
+        !wanted().filter(|id| known.children.contains(id)).eq(staying),
+        "children",
+    );
     leaving
 }
 
@@ -409,25 +511,59 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
     push_if(keys, known.variable_files != *variable_files, "env_file");
     push_if(keys, known.on_every_node != *on_every_node, "count");
     let [old, new] = [&known.image, image].map(Option::as_deref);
-    push_if(keys, old.map(|image| &image.archive) != new.map(|image| &image.archive), "image");
-    push_if(keys, old.zip(new).is_some_and(|(old, new)| old.mounts != new.mounts), "mounts");
-    push_if(keys, old.zip(new).is_some_and(|(old, new)| old.args != new.args), "args");
+    push_if(
+        keys,
+        old.map(|image| &image.archive) != new.map(|image| &image.archive),
+        "image",
+    );
+    push_if(
+        keys,
+        old.zip(new).is_some_and(|(old, new)| old.mounts != new.mounts),
+        "mounts",
+    );
+    push_if(
+        keys,
+        old.zip(new).is_some_and(|(old, new)| old.args != new.args),
+        "args",
+    );
     push_if(keys, known.expand_env != *expand_env, "expand_env");
     push_if(keys, known.same_port != *same_port, "same_port");
     push_if(keys, known.max_node_losses != *max_node_losses, "max_node_losses");
     push_if(keys, known.shutdown != *shutdown, "shutdown");
-    let names_other_signal = old.zip(new).is_some_and(|(old, new)| old.stops_with_sigterm != new.stops_with_sigterm);
-    push_if(keys, known.stop_signal != *stop_signal || names_other_signal, "stop_signal");
+    let names_other_signal = old
+        .zip(new)
+        .is_some_and(|(old, new)| old.stops_with_sigterm != new.stops_with_sigterm);
+    push_if(
+        keys,
+        known.stop_signal != *stop_signal || names_other_signal,
+        "stop_signal",
+    );
     push_if(keys, known.normal_exit != *normal_exit, "normal_exit");
     push_if(keys, known.intensity != *intensity, "intensity");
     push_if(keys, known.slots != *slots, "slots");
-    push_if(keys, known.ready != *ready || known.checks().ready != spec.checks().ready, "ready");
-    push_if(keys, known.alive != *alive || known.checks().alive_headers != spec.checks().alive_headers, "alive");
+    push_if(
+        keys,
+        known.ready != *ready || known.checks().ready != spec.checks().ready,
+        "ready",
+    );
+    push_if(
+        keys,
+        known.alive != *alive || known.checks().alive_headers != spec.checks().alive_headers,
+        "alive",
+    );
     push_if(keys, known.port != *port, "port");
     push_if(keys, known.ports != *ports, "ports");
-    push_if(keys, known.service != *service || known.allowed_clients != *allowed_clients, "service");
+    push_if(
+        keys,
+        known.service != *service || known.allowed_clients != *allowed_clients,
+        "service",
+    );
     let proxied = known.proxy_protocol.zip(known.served_port());
-    push_if(keys, proxied != proxy_protocol.zip(spec.served_port()), "service.proxy_protocol");
+    push_if(
+        keys,
+        proxied != proxy_protocol.zip(spec.served_port()),
+        "service.proxy_protocol",
+    );
     push_if(keys, known.reload_signal != *reload_signal, "reload_signal");
     let (old, new) = (known.resource_limits(), spec.resource_limits());
     push_if(keys, old.memory != new.memory, "memory");
@@ -493,21 +629,27 @@ pub(crate) fn needs_restart(cluster: &Cluster, known: &Process, spec: &ProcessSp
         ("place" | "slots", _) => known.reservation.is_some(),
         // The node can change the readiness check of a starting process only if the old and the new check are both
         // `exec` checks. Any other change of `ready` restarts a process that is not ready yet.
-        ("ready", ProcessPhase::Assigned(run)) if !matches!(run.stage, Stage::Ready { .. }) => {
-            !matches!((&known.spec.ready, &spec.ready), (Ready::Exec { .. }, Ready::Exec { .. }))
-        }
+        ("ready", ProcessPhase::Assigned(run)) if !matches!(run.stage, Stage::Ready { .. }) => !matches!(
+            (&known.spec.ready, &spec.ready),
+            (Ready::Exec { .. }, Ready::Exec { .. })
+        ),
         _ => false,
     })
 }
 
 pub(crate) fn affects_placement(keys: &[String]) -> bool {
-    keys.iter().any(|key| matches!(key.as_str(), "place" | "slots") || ENFORCED.contains(&key.as_str()))
+    keys.iter()
+        .any(|key| matches!(key.as_str(), "place" | "slots") || ENFORCED.contains(&key.as_str()))
 }
 
 impl Compared {
     /// The keys in which two specs differ. The result for the last pair of specs is cached.
     pub fn keys(&mut self, known: &Arc<ProcessSpec>, spec: &Arc<ProcessSpec>) -> Vec<String> {
-        if !self.specs.as_ref().is_some_and(|[old, new]| Arc::ptr_eq(old, known) && Arc::ptr_eq(new, spec)) {
+        if !self
+            .specs
+            .as_ref()
+            .is_some_and(|[old, new]| Arc::ptr_eq(old, known) && Arc::ptr_eq(new, spec))
+        {
             self.specs = Some([known.clone(), spec.clone()]);
             self.keys.clear();
             process_keys(known, spec, &mut self.keys);
@@ -525,7 +667,14 @@ fn push_if(keys: &mut Vec<String>, differs: bool, key: &str) {
 fn kind_changed(path: &Path, member: &Member, from: &str, to: &str) -> Rejection {
     if member.removed {
         let why = format!("is still being removed as a {from}: wait until it is gone, then apply again");
-        return Rejection::WrongState { path: path.clone(), why };
+        return Rejection::WrongState {
+            path: path.clone(),
+            why,
+        };
     }
-    Rejection::KindChanged { path: path.clone(), from: from.into(), to: to.into() }
+    Rejection::KindChanged {
+        path: path.clone(),
+        from: from.into(),
+        to: to.into(),
+    }
 }

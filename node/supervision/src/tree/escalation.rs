@@ -41,14 +41,25 @@ impl Transition<'_> {
         let at = self.now();
         let owner = self.supervisor(supervisor);
         let intensity = owner.intensity;
-        let crash = Crash { at, child: child.clone(), cause: cause.clone() };
+        let crash = Crash {
+            at,
+            child: child.clone(),
+            cause: cause.clone(),
+        };
         match owner.window.charge(intensity, crash) {
-            Budget::Pays { spent } => Ok(format!("budget of {supervisor}: {spent} of {} spent", budget(intensity))),
+            Budget::Pays { spent } => Ok(format!(
+                "budget of {supervisor}: {spent} of {} spent",
+                budget(intensity)
+            )),
             Budget::Unlimited => Ok(format!("budget of {supervisor}: unlimited")),
             Budget::Spent { crashes, within } => {
                 let mut earlier: Vec<_> = owner.window.crashes.iter().map(|crash| crash.cause.clone()).collect();
                 earlier.pop(); // The last crash is `cause` itself.
-                Err(Escalation { message: crashes_in(&self.cluster, crashes, within), cause, earlier })
+                Err(Escalation {
+                    message: crashes_in(&self.cluster, crashes, within),
+                    cause,
+                    earlier,
+                })
             }
         }
     }
@@ -60,7 +71,11 @@ impl Transition<'_> {
         let salt = self.cluster.head.next_incarnation;
         let member = self.member(path);
         let wait = delay(&member.backoff, member.delays, pseudo_random(path, salt));
-        member.at_cap = if member.backoff.is_at_cap(member.delays) { member.at_cap + 1 } else { 0 };
+        member.at_cap = if member.backoff.is_at_cap(member.delays) {
+            member.at_cap + 1
+        } else {
+            0
+        };
         member.delays = member.delays.saturating_add(1);
         member.unpaid = 0;
         // Count the restart in the member's statistics, under the original cause of its end. The chain of causes may
@@ -75,7 +90,11 @@ impl Transition<'_> {
 
     /// Makes a supervisor stop its children and then fail, because its budget is spent or a rule demands it.
     pub fn escalate(&mut self, path: &Path, escalation: Escalation) {
-        let Escalation { message, cause, mut earlier } = escalation;
+        let Escalation {
+            message,
+            cause,
+            mut earlier,
+        } = escalation;
         earlier.drain(..earlier.len().saturating_sub(EARLIER_KEPT));
         let outer = Arc::new(cause.as_ref().clone().below(escalated(path, message.clone())));
         let decision = match path.parent() {
@@ -88,7 +107,13 @@ impl Transition<'_> {
         // restarted.
         *self.member(path).endings.entry(CauseClass::Escalated).or_default() += 1;
         let payer = "its own budget is spent".to_owned();
-        self.record(path, HistoryEntry { earlier, ..history_entry(&outer, false, payer, decision, self.wall()) });
+        self.record(
+            path,
+            HistoryEntry {
+                earlier,
+                ..history_entry(&outer, false, payer, decision, self.wall())
+            },
+        );
         self.stop_supervisor(path, Then::Fail(outer));
     }
 
@@ -132,9 +157,15 @@ impl Transition<'_> {
             AutoShutdown::AllSignificant => self.find_child(&path, Sought::Unfinished).is_none(),
         };
         if is_over {
-            let has_ended =
-                |child: &Path| self.cluster.member(child).is_some_and(|member| counts(member) && is_finished(member));
-            let names = listed(&self.cluster, children.iter().map(|id| path.child(id)).filter(has_ended));
+            let has_ended = |child: &Path| {
+                self.cluster
+                    .member(child)
+                    .is_some_and(|member| counts(member) && is_finished(member))
+            };
+            let names = listed(
+                &self.cluster,
+                children.iter().map(|id| path.child(id)).filter(has_ended),
+            );
             let mut cause = escalated(&path, format!("significant children ended: {names}"));
             cause.class = CauseClass::AutoShutdown;
             self.stop_supervisor(&path, Then::End(chain(cause)));
@@ -143,7 +174,12 @@ impl Transition<'_> {
 
     /// Handles a supervisor that has ended through `auto_shutdown`. It is treated like a process that exited normally.
     pub fn ended(&mut self, path: &Path, cause: Arc<CauseChain>, was_up: Duration) {
-        self.event(EventKind::SupervisorEnded, Some(path), None, format!("{path} ended: {cause}"));
+        self.event(
+            EventKind::SupervisorEnded,
+            Some(path),
+            None,
+            format!("{path} ended: {cause}"),
+        );
         match (path.parent(), self.member(path).restart) {
             (Some(parent), Restart::Permanent) => self.restart_supervisor(path, &parent, cause, was_up),
             (_, _) => {

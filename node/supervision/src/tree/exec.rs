@@ -19,20 +19,41 @@ const PROGRAM_LENGTH: usize = 200;
 
 /// Completes the spec of a task that runs like a child. Any other spec stays as it is.
 pub(super) fn complete_exec(cluster: &Cluster, spec: &mut TreeSpec) -> Result<(), Rejection> {
-    let [ChildSpec { work: Work::Process(task), .. }] = spec.root.children.as_mut_slice() else { return Ok(()) };
-    let Some(mut exec) = task.exec.clone() else { return Ok(()) };
+    let [
+        ChildSpec {
+            work: Work::Process(task),
+            ..
+        },
+    ] = spec.root.children.as_mut_slice()
+    else {
+        return Ok(());
+    };
+    let Some(mut exec) = task.exec.clone() else {
+        return Ok(());
+    };
     if !cluster.follows(RULES_8) {
         let what = "running a command like a child".into();
-        return Err(Rejection::RulesTooOld { what, needed: RULES_8, current: cluster.head.rules, too_old: Vec::new() });
+        return Err(Rejection::RulesTooOld {
+            what,
+            needed: RULES_8,
+            current: cluster.head.rules,
+            too_old: Vec::new(),
+        });
     }
     known(cluster, &exec.child)?;
     exec.child = worker_of(cluster, &exec.child).unwrap_or(exec.child);
-    let refused = |why| Rejection::WrongState { path: exec.child.clone(), why };
+    let refused = |why| Rejection::WrongState {
+        path: exec.child.clone(),
+        why,
+    };
     let child = cluster.process(&exec.child).filter(|child| child.spec.exec.is_none());
     let child =
         child.ok_or_else(|| refused("is no child with a program of its own: name one from `pando tree`".into()))?;
     exec.node = Some(node_of(cluster, &exec.child, child).map_err(refused)?);
-    exec.folder_of_run = cluster.run(&exec.child).filter(|_| child.spec.is_transitory()).map(|run| run.incarnation);
+    exec.folder_of_run = cluster
+        .run(&exec.child)
+        .filter(|_| child.spec.is_transitory())
+        .map(|run| run.incarnation);
     let task = Arc::make_mut(task);
     copy_settings(&exec.child, &child.spec, task);
     task.exec = Some(exec);
@@ -42,7 +63,12 @@ pub(super) fn complete_exec(cluster: &Cluster, spec: &mut TreeSpec) -> Result<()
 impl Transition<'_> {
     /// Records the command at the child that it runs like, if the spec is that of such a task.
     pub fn report_exec(&mut self, spec: &TreeSpec) {
-        if let [ChildSpec { work: Work::Process(task), .. }] = spec.root.children.as_slice()
+        if let [
+            ChildSpec {
+                work: Work::Process(task),
+                ..
+            },
+        ] = spec.root.children.as_slice()
             && let Some(exec) = &task.exec
         {
             let program = task.command.program.chars().take(PROGRAM_LENGTH).collect();
@@ -55,15 +81,23 @@ impl Transition<'_> {
 fn worker_of(cluster: &Cluster, path: &Path) -> Option<Path> {
     let pool = cluster.supervisor(path).filter(|supervisor| supervisor.is_pool)?;
     let workers = || pool.children.iter().map(|id| path.child(id));
-    workers().find(|worker| cluster.healthy_run(worker).is_some()).or_else(|| workers().next())
+    workers()
+        .find(|worker| cluster.healthy_run(worker).is_some())
+        .or_else(|| workers().next())
 }
 
 /// The node that has the child's folder, if it can take a task now.
 fn node_of(cluster: &Cluster, path: &Path, child: &Process) -> Result<NodeName, String> {
     // If every start has failed, the last one may still have left a folder to look at.
     let last_tried = || cluster.member(path)?.last_cause()?.innermost()?.node.as_ref();
-    let last = last_node(cluster, path).or_else(last_tried).filter(|_| !child.spec.is_transitory());
-    let name = cluster.run(path).map(|run| &run.node).or(child.home.as_ref().map(|home| &home.node)).or(last);
+    let last = last_node(cluster, path)
+        .or_else(last_tried)
+        .filter(|_| !child.spec.is_transitory());
+    let name = cluster
+        .run(path)
+        .map(|run| &run.node)
+        .or(child.home.as_ref().map(|home| &home.node))
+        .or(last);
     let name = name.ok_or("has no folder on any node: start it first")?;
     let obstacle = match cluster.nodes.get(name).filter(|node| node.current.is_some()) {
         None => "is down: try again when it is back",
@@ -77,7 +111,12 @@ fn node_of(cluster: &Cluster, path: &Path, child: &Process) -> Result<NodeName, 
 
 /// The files are left out, because they are in the folder already. The task's own variables win.
 fn copy_settings(path: &Path, child: &ProcessSpec, task: &mut ProcessSpec) {
-    task.env = child.env.clone().into_iter().chain(std::mem::take(&mut task.env)).collect();
+    task.env = child
+        .env
+        .clone()
+        .into_iter()
+        .chain(std::mem::take(&mut task.env))
+        .collect();
     task.env_files = child.env_files.clone();
     task.variable_files = child.variable_files.clone();
     (task.cwd, task.run_as, task.umask) = (child.cwd.clone(), child.run_as.clone(), child.umask);
@@ -87,5 +126,6 @@ fn copy_settings(path: &Path, child: &ProcessSpec, task: &mut ProcessSpec) {
         (image.args, image.stops_with_sigterm) = (None, true);
     }
     task.sends_to = child.sends_to.clone();
-    task.sends_to.extend(child.run_as.is_none().then(|| Path::root(&path.tree())));
+    task.sends_to
+        .extend(child.run_as.is_none().then(|| Path::root(&path.tree())));
 }

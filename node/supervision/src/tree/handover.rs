@@ -37,8 +37,15 @@ impl Transition<'_> {
     /// the `former` member has stopped. The new member keeps the history and the mailbox, and stays stopped if an
     /// operator had stopped the former one.
     pub fn finish_conversion(&mut self, path: &Path, former: Member) {
-        let Some(child) = self.cluster.child_spec(path).cloned() else { return };
-        let member = Member { removed: false, handover: Some(Handover::Postponed), body: new_body(&child), ..former };
+        let Some(child) = self.cluster.child_spec(path).cloned() else {
+            return;
+        };
+        let member = Member {
+            removed: false,
+            handover: Some(Handover::Postponed),
+            body: new_body(&child),
+            ..former
+        };
         self.insert_member(path, member);
         self.put_child(path, &child);
         self.forgive(path);

@@ -16,7 +16,12 @@ pub(crate) fn hold_down(change: &mut Transition<'_>, path: &Path, cause: &Arc<Ca
     let decision = "stays down as failed; its siblings keep running".into();
     change.conclude(path, cause, true, "its own budget, which is spent".into(), decision);
     change.set_down(path, DownReason::Failed);
-    change.event(EventKind::ChildFailed, Some(path), None, format!("{path} has failed and stays down: {cause}"));
+    change.event(
+        EventKind::ChildFailed,
+        Some(path),
+        None,
+        format!("{path} has failed and stays down: {cause}"),
+    );
 }
 
 /// Gives a failed member another try. Returns whether it had failed.
@@ -38,7 +43,10 @@ pub(crate) fn retry_failed_below(change: &mut Transition<'_>, top: &Path) -> Vec
         let text = format!("the failed children of {top} were started by an operator");
         change.event(EventKind::MemberStarted, Some(top), None, text);
     }
-    started.into_iter().map(|path| Difference::new(path, DifferenceKind::Started)).collect()
+    started
+        .into_iter()
+        .map(|path| Difference::new(path, DifferenceKind::Started))
+        .collect()
 }
 
 /// Starts a member that is down only because of its supervisor, if that supervisor is up.

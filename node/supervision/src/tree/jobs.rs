@@ -36,7 +36,11 @@ impl Transition<'_> {
     /// scheduled time.
     pub fn start_process(&mut self, path: &Path, after: Duration) {
         if self.cluster.is_cron_job(path) {
-            if self.cluster.job_schedule(path).is_some_and(|schedule| schedule.is_paused) {
+            if self
+                .cluster
+                .job_schedule(path)
+                .is_some_and(|schedule| schedule.is_paused)
+            {
                 self.job(path).paused = true;
             }
             self.drop_occasion(path);
@@ -52,7 +56,10 @@ impl Transition<'_> {
     /// notice the gap, a scheduled run is counted as skipped, and a retry as failed.
     fn drop_occasion(&mut self, path: &Path) {
         match self.process(path).job.as_mut().and_then(|job| job.occasion.take()) {
-            Some(Occasion { time: Some(_), failures: 0 }) => self.job(path).skipped += 1,
+            Some(Occasion {
+                time: Some(_),
+                failures: 0,
+            }) => self.job(path).skipped += 1,
             Some(Occasion { time, failures: 1.. }) => {
                 self.note_failure(path, time, "a stop has prevented its retry");
             }
@@ -65,7 +72,14 @@ impl Transition<'_> {
     pub(crate) fn note_failure(&mut self, path: &Path, time: Option<u64>, message: &str) {
         let job = self.job(path);
         (job.failure, job.failed) = (Some(message.to_owned()), job.failed + 1);
-        self.report(path, None, EventFacts::JobFailed { time, cause: message.into() });
+        self.report(
+            path,
+            None,
+            EventFacts::JobFailed {
+                time,
+                cause: message.into(),
+            },
+        );
     }
 
     pub(super) fn begin_occasion(&mut self, path: &Path, time: Option<u64>, after: Duration) {
@@ -96,7 +110,10 @@ impl Transition<'_> {
             JobAction::RunFor(time) => return self.run_jobs(path, Some(time)),
             _ => self.pause_jobs(path, action == JobAction::Pause),
         };
-        changed.map_err(|why| Rejection::WrongState { path: path.clone(), why })
+        changed.map_err(|why| Rejection::WrongState {
+            path: path.clone(),
+            why,
+        })
     }
 
     /// Starts a run of a job. A job on every node runs on all of them or on none, apart from those on which an operator
@@ -106,7 +123,10 @@ impl Transition<'_> {
         jobs.retain(|job| job == path || !self.cluster.member(job).is_some_and(Member::is_held));
         if jobs.is_empty() {
             let why = format!("cannot run now, because no node that is up may run it: see `pando tree {path}`");
-            return Err(Rejection::WrongState { path: path.clone(), why });
+            return Err(Rejection::WrongState {
+                path: path.clone(),
+                why,
+            });
         }
         if let Some((job, why)) = jobs.iter().find_map(|job| Some((job, obstacle(&self.cluster, job)?))) {
             let why = format!("cannot run now, because {why}: `pando explain {job}` says what it waits for");
@@ -119,23 +139,40 @@ impl Transition<'_> {
             }
         }
         self.report(path, None, EventFacts::JobRun);
-        Ok(jobs.into_iter().map(|job| Difference::new(job, DifferenceKind::Started)).collect())
+        Ok(jobs
+            .into_iter()
+            .map(|job| Difference::new(job, DifferenceKind::Started))
+            .collect())
     }
 
     /// Gives the run of a job the timeout of the newest spec, counted from the start of that run.
     pub fn set_timeout(&mut self, path: &Path) {
-        let run = self.cluster.run(path).filter(|_| self.cluster.process(path).is_some_and(Process::runs_to_its_end));
-        let Some(Run { stage: Stage::Started { at, .. } | Stage::Ready { at, .. }, .. }) = run else { return };
+        let run = self
+            .cluster
+            .run(path)
+            .filter(|_| self.cluster.process(path).is_some_and(Process::runs_to_its_end));
+        let Some(Run {
+            stage: Stage::Started { at, .. } | Stage::Ready { at, .. },
+            ..
+        }) = run
+        else {
+            return;
+        };
         let deadline = self.cluster.job_timeout(path).map(|timeout| at.saturating_add(timeout));
         self.cancel_timeout(path);
-        let Some(deadline) = deadline.map(|at| at.max(self.now() + NEXT_STEP)) else { return };
+        let Some(deadline) = deadline.map(|at| at.max(self.now() + NEXT_STEP)) else {
+            return;
+        };
         self.job(path).deadline = Some(deadline);
         self.cluster.records().timers.insert((deadline, path.clone()));
     }
 
     /// Cancels the timeout of a job's run. Returns whether there was one.
     pub fn cancel_timeout(&mut self, path: &Path) -> bool {
-        let deadline = self.cluster.process(path).and_then(|process| process.job.as_ref()?.deadline);
+        let deadline = self
+            .cluster
+            .process(path)
+            .and_then(|process| process.job.as_ref()?.deadline);
         let Some(deadline) = deadline else { return false };
         self.job(path).deadline = None;
         self.cluster.records().timers.remove(&(deadline, path.clone()));
@@ -152,7 +189,11 @@ impl Transition<'_> {
     /// Prepares a process for a spec that changes its kind: ordinary process, plain job or cron job. This cancels the
     /// timeout and any pending run or retry.
     pub fn change_job_kind(&mut self, path: &Path, new: &ProcessSpec) {
-        if self.cluster.process(path).is_none_or(|process| job_kind(&process.spec) == job_kind(new)) {
+        if self
+            .cluster
+            .process(path)
+            .is_none_or(|process| job_kind(&process.spec) == job_kind(new))
+        {
             return;
         }
         self.cancel_timeout(path);
@@ -185,8 +226,11 @@ fn job_kind(spec: &ProcessSpec) -> Option<bool> {
 /// Whether a job that has succeeded with the `old` spec has to run again for the `new` one, for example because its
 /// command or files have changed. This is false if the new spec is a cron job, which waits for its next scheduled time.
 pub(crate) fn has_new_work(old: &ProcessSpec, new: &ProcessSpec) -> bool {
-    let [old_image, new_image] =
-        [old, new].map(|spec| spec.image.as_ref().map(|image| (&image.archive, &image.mounts, &image.args)));
+    let [old_image, new_image] = [old, new].map(|spec| {
+        spec.image
+            .as_ref()
+            .map(|image| (&image.archive, &image.mounts, &image.args))
+    });
     let is_same = (&old.command, &old.env, &old.env_files, &old.cwd, &old.files)
         == (&new.command, &new.env, &new.env_files, &new.cwd, &new.files)
         && (&old.packages, old_image, &old.variable_files) == (&new.packages, new_image, &new.variable_files);

@@ -30,7 +30,10 @@ impl Transition<'_> {
             let why = format!(
                 "has failed: `pando explain {path}` says why; `pando restart {path}` clears it and starts it afresh"
             );
-            return Err(Rejection::WrongState { path: path.clone(), why });
+            return Err(Rejection::WrongState {
+                path: path.clone(),
+                why,
+            });
         }
         let was_held = self.member(path).is_held();
         let awaits_its_time = self.cluster.is_cron_job(path) && goes_on(&self.cluster, path);
@@ -41,7 +44,11 @@ impl Transition<'_> {
         let root = Path::root(&path.tree());
         let fails = matches!(
             self.supervisor(&root).phase,
-            SupervisorPhase::Failed(_) | SupervisorPhase::Stopping { then: Then::Fail(_), .. }
+            SupervisorPhase::Failed(_)
+                | SupervisorPhase::Stopping {
+                    then: Then::Fail(_),
+                    ..
+                }
         );
         if !parent_up && !was_held {
             return Err(parent_down(path));
@@ -51,7 +58,10 @@ impl Transition<'_> {
                 "cannot run now: its supervisor {root} is not up, because the tree has failed; \
                  `pando restart {root} && pando start {path}` starts both"
             );
-            return Err(Rejection::WrongState { path: path.clone(), why });
+            return Err(Rejection::WrongState {
+                path: path.clone(),
+                why,
+            });
         }
         self.member(path).hold = Hold::None;
         review_planned_work_below(self, path);
@@ -61,7 +71,12 @@ impl Transition<'_> {
             self.start_in_turn(path);
             self.end_delay_of_group(path);
         }
-        self.event(EventKind::MemberStarted, Some(path), None, format!("{path} was started by an operator"));
+        self.event(
+            EventKind::MemberStarted,
+            Some(path),
+            None,
+            format!("{path} was started by an operator"),
+        );
         Ok(vec![start_difference(&self.cluster, path, DifferenceKind::Started)])
     }
 
@@ -73,13 +88,21 @@ impl Transition<'_> {
             let why = format!(
                 "has failed and runs nothing: `pando restart {path}` starts it afresh, `pando delete {path}` removes it"
             );
-            return Err(Rejection::WrongState { path: path.clone(), why });
+            return Err(Rejection::WrongState {
+                path: path.clone(),
+                why,
+            });
         }
         if self.member(path).is_held() {
             return Ok(Vec::new());
         }
         self.hold(path, Hold::Stopped);
-        self.event(EventKind::MemberStopped, Some(path), None, format!("{path} was stopped by an operator"));
+        self.event(
+            EventKind::MemberStopped,
+            Some(path),
+            None,
+            format!("{path} was stopped by an operator"),
+        );
         Ok(vec![Difference::new(path.clone(), DifferenceKind::Stopped)])
     }
 
@@ -131,7 +154,10 @@ impl Transition<'_> {
             let why = format!(
                 "is a cron job, so it cannot be restarted: `pando job run {path}` runs it now, and `pando kill {path}` ends a run"
             );
-            return Err(Rejection::WrongState { path: path.clone(), why });
+            return Err(Rejection::WrongState {
+                path: path.clone(),
+                why,
+            });
         }
         if path.parent().is_some_and(|parent| !self.supervisor(&parent).is_up()) {
             return Err(parent_down(path));
@@ -139,7 +165,12 @@ impl Transition<'_> {
         self.reindex_below(path);
         self.forgive(path);
         self.mail().allow_last_attempts(path);
-        self.event(EventKind::MemberRestarted, Some(path), None, format!("{path} was restarted by an operator"));
+        self.event(
+            EventKind::MemberRestarted,
+            Some(path),
+            None,
+            format!("{path} was restarted by an operator"),
+        );
         if let Some(differences) = self.restart_in_turn(path) {
             return Ok(differences);
         }
@@ -152,7 +183,9 @@ impl Transition<'_> {
     fn restart_in_turn(&mut self, path: &Path) -> Option<Vec<Difference>> {
         let cluster = &*self.cluster;
         let pool = turn_taker(cluster, path);
-        cluster.supervisor(&pool).filter(|pool| pool.is_pool && cluster.follows(RULES_7))?;
+        cluster
+            .supervisor(&pool)
+            .filter(|pool| pool.is_pool && cluster.follows(RULES_7))?;
         let policy = update_policy(cluster, &pool).filter(|_| goes_on(cluster, path))?;
         let mut workers = cluster.walk(path);
         workers.retain(|worker| cluster.process(worker).is_some() && !is_held_or_removed(cluster, worker));
@@ -160,7 +193,12 @@ impl Transition<'_> {
         for worker in &workers {
             self.forgive(worker);
             if self.cluster.healthy_run(worker).is_some() {
-                self.edit_plan(worker, |plan| *plan = RunPlan { wish: Some(Wish::Restart), destination: None });
+                self.edit_plan(worker, |plan| {
+                    *plan = RunPlan {
+                        wish: Some(Wish::Restart),
+                        destination: None,
+                    }
+                });
             } else {
                 self.restart_now(worker);
             }
@@ -206,7 +244,13 @@ impl Transition<'_> {
 
 pub(super) fn has_failed(cluster: &Cluster, path: &Path) -> bool {
     let supervisor = cluster.supervisor(path);
-    matches!(supervisor, Some(Supervisor { phase: SupervisorPhase::Failed(_), .. }))
+    matches!(
+        supervisor,
+        Some(Supervisor {
+            phase: SupervisorPhase::Failed(_),
+            ..
+        })
+    )
 }
 
 pub(crate) fn known(cluster: &Cluster, path: &Path) -> Result<(), Rejection> {
@@ -214,29 +258,48 @@ pub(crate) fn known(cluster: &Cluster, path: &Path) -> Result<(), Rejection> {
         Some(member) if member.is_converting() => {
             let why =
                 "is stopping because its key count was added or removed: try again once it has stopped".to_owned();
-            Err(Rejection::WrongState { path: path.clone(), why })
+            Err(Rejection::WrongState {
+                path: path.clone(),
+                why,
+            })
         }
         Some(member) if member.removed => {
             let why = "is being removed, and its last processes are stopping: wait until it is gone".to_owned();
-            Err(Rejection::WrongState { path: path.clone(), why })
+            Err(Rejection::WrongState {
+                path: path.clone(),
+                why,
+            })
         }
         Some(_) => Ok(()),
-        None => Err(Rejection::NoSuchPath { path: path.clone(), nearest: nearest(cluster, path) }),
+        None => Err(Rejection::NoSuchPath {
+            path: path.clone(),
+            nearest: nearest(cluster, path),
+        }),
     }
 }
 
 /// The answer to `start` or `restart`. If the member cannot start yet, the answer says what it waits for.
 fn start_difference(cluster: &Cluster, path: &Path, what: DifferenceKind) -> Difference {
-    let stays_down = |above: &Path| cluster.member(above).is_some_and(|above| above.is_held() || is_finished(above));
+    let stays_down = |above: &Path| {
+        cluster
+            .member(above)
+            .is_some_and(|above| above.is_held() || is_finished(above))
+    };
     let (what, waits_for) = match upwards(path).skip(1).filter(stays_down).last() {
         Some(above) if cluster.follows(RULES_4) => (DifferenceKind::Changed, Some(above)),
         Some(_) | None => (what, cluster.awaited_removal(path)),
     };
-    Difference { waits_for, ..Difference::new(path.clone(), what) }
+    Difference {
+        waits_for,
+        ..Difference::new(path.clone(), what)
+    }
 }
 
 fn parent_down(path: &Path) -> Rejection {
     let parent = path.parent().unwrap_or_else(|| path.clone());
     let why = format!("cannot run now: its supervisor {parent} is not up; `pando explain {parent}` says why");
-    Rejection::WrongState { path: path.clone(), why }
+    Rejection::WrongState {
+        path: path.clone(),
+        why,
+    }
 }

@@ -39,7 +39,10 @@ pub(crate) fn revert(
 /// there is no such tree or spec.
 pub fn spec_to_restore(cluster: &Cluster, tree: &TreeName, to: Option<u64>) -> Result<KeptSpec, Rejection> {
     let all = cluster.specs_of(tree);
-    let current = all.iter().find(|kept| kept.is_current).ok_or_else(|| Rejection::NoSuchTree(tree.clone()))?;
+    let current = all
+        .iter()
+        .find(|kept| kept.is_current)
+        .ok_or_else(|| Rejection::NoSuchTree(tree.clone()))?;
     let why = match to.or(current.previous) {
         Some(number) if let Some(kept) = all.iter().find(|kept| kept.number == number) => return Ok(kept.clone()),
         Some(number) => {
@@ -47,5 +50,8 @@ pub fn spec_to_restore(cluster: &Cluster, tree: &TreeName, to: Option<u64>) -> R
         }
         None => "has no earlier spec to return to: apply a corrected spec instead".into(),
     };
-    Err(Rejection::WrongState { path: Path::root(tree), why })
+    Err(Rejection::WrongState {
+        path: Path::root(tree),
+        why,
+    })
 }

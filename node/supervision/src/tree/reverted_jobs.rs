@@ -30,7 +30,13 @@ impl Transition<'_> {
     /// Call this before `new` replaces the current spec. A job whose work did not change has not run for the current
     /// spec, so its earlier success is recorded now. A job that gets new work loses its excuse.
     pub fn review_jobs_before(&mut self, new: &TreeSpec) {
-        let Some(old) = self.cluster.trees.get(&new.name).filter(|_| self.cluster.follows(RULES_8)).cloned() else {
+        let Some(old) = self
+            .cluster
+            .trees
+            .get(&new.name)
+            .filter(|_| self.cluster.follows(RULES_8))
+            .cloned()
+        else {
             return;
         };
         let new_jobs = plain_jobs(new);
@@ -66,9 +72,14 @@ fn is_done(member: &Member) -> bool {
 }
 
 fn plain_jobs(spec: &TreeSpec) -> BTreeMap<Path, &ProcessSpec> {
-    let jobs = spec.children().into_iter().filter_map(|(path, child)| match &child.work {
-        Work::Process(process) if process.job.is_some() && process.cron().is_none() => Some((path, process.as_ref())),
-        Work::Process(_) | Work::Pool(_) | Work::Supervisor(_) => None,
-    });
+    let jobs = spec
+        .children()
+        .into_iter()
+        .filter_map(|(path, child)| match &child.work {
+            Work::Process(process) if process.job.is_some() && process.cron().is_none() => {
+                Some((path, process.as_ref()))
+            }
+            Work::Process(_) | Work::Pool(_) | Work::Supervisor(_) => None,
+        });
     jobs.collect()
 }

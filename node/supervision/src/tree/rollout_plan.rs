@@ -65,7 +65,11 @@ pub(crate) fn plan_rollouts(
     let RolloutPlanner { mut plan, queued, .. } = planner;
     differences.retain(|one| !queued.contains(&one.path));
     for (scope, rollout) in &plan.scopes {
-        let was_halted = cluster.rollouts.scopes().get(scope).is_some_and(|former| former.halted.is_some());
+        let was_halted = cluster
+            .rollouts
+            .scopes()
+            .get(scope)
+            .is_some_and(|former| former.halted.is_some());
         if was_halted && rollout.halted.is_none() && plan.started.insert(scope.clone()) {
             differences.push(Difference {
                 keys: vec!["update".into()],
@@ -78,17 +82,30 @@ pub(crate) fn plan_rollouts(
 
 /// Refuses to shrink a pool whose update has halted, if only workers of the new version would be left.
 pub(crate) fn ensure_old_version_stays(cluster: &Cluster, pool: &Path, count: u32) -> Result<(), Rejection> {
-    let runs = |scope: &Path| cluster.rollouts.scopes().get(scope).is_some_and(|rollout| rollout.halted.is_none());
+    let runs = |scope: &Path| {
+        cluster
+            .rollouts
+            .scopes()
+            .get(scope)
+            .is_some_and(|rollout| rollout.halted.is_none())
+    };
     let proven = entries_within(cluster.rollouts.processes(), pool)
         .filter(|(path, one)| !runs(&one.scope) && !cluster.rollouts.is_unproven(path));
-    if proven.filter_map(|(path, _)| path.index()).min().is_none_or(|first| first < count) {
+    if proven
+        .filter_map(|(path, _)| path.index())
+        .min()
+        .is_none_or(|first| first < count)
+    {
         return Ok(());
     }
     let why = format!(
         "would keep no worker of the old version, and its update has halted: run `pando revert {}` first",
         pool.tree()
     );
-    Err(Rejection::WrongState { path: pool.clone(), why })
+    Err(Rejection::WrongState {
+        path: pool.clone(),
+        why,
+    })
 }
 
 /// Refuses a spec that shrinks a pool with a halted update so far that no worker of the old version is left. This
@@ -112,7 +129,9 @@ pub(crate) fn ensure_old_versions_stay(cluster: &Cluster, spec: &TreeSpec) -> Re
 /// The `update` settings for the change to `spec`, by the member that has them. A revert or a change of a pool's size
 /// prefers the settings that are in force now. A new tree gets none, because it has no processes to replace.
 fn paces(cluster: &Cluster, spec: &TreeSpec, origin: SpecOrigin) -> BTreeMap<Path, UpdatePolicy> {
-    let Some(current) = cluster.trees.get(&spec.name) else { return BTreeMap::new() };
+    let Some(current) = cluster.trees.get(&spec.name) else {
+        return BTreeMap::new();
+    };
     let (mut policies, root) = (spec.policies.update.clone(), Path::root(&spec.name));
     if origin != SpecOrigin::Apply {
         policies.extend(current.policies.update.clone());
@@ -132,8 +151,13 @@ fn is_risky(Difference { what, keys, .. }: &Difference) -> bool {
 /// The supervisors whose children restart as a group or are colocated.
 fn binding_supervisors(spec: &TreeSpec, children: &[(Path, &ChildSpec)]) -> BTreeSet<Path> {
     let binds = |spec: &SupervisorSpec| spec.colocate || spec.strategy.is_group();
-    let below = children.iter().filter(|(_, child)| matches!(&child.work, Work::Supervisor(spec) if binds(spec)));
-    below.map(|(path, _)| path.clone()).chain(binds(&spec.root).then(|| Path::root(&spec.name))).collect()
+    let below = children
+        .iter()
+        .filter(|(_, child)| matches!(&child.work, Work::Supervisor(spec) if binds(spec)));
+    below
+        .map(|(path, _)| path.clone())
+        .chain(binds(&spec.root).then(|| Path::root(&spec.name)))
+        .collect()
 }
 
 struct RolloutPlanner<'a> {
@@ -157,12 +181,14 @@ impl RolloutPlanner<'_> {
             Work::Process(spec) if spec.job.is_some() => return,
             Work::Pool(pool) if pool.process.job.is_some() => return,
             Work::Process(spec) => (vec![at.clone()], spec),
-            Work::Pool(pool) if child.template().is_some() => {
-                (cluster.spawned_below(at).map(|id| at.child(id)).collect(), &pool.process)
-            }
-            Work::Pool(pool) => {
-                ((0..pool.count).map(|index| at.child(&ChildId::index(index))).collect(), &pool.process)
-            }
+            Work::Pool(pool) if child.template().is_some() => (
+                cluster.spawned_below(at).map(|id| at.child(id)).collect(),
+                &pool.process,
+            ),
+            Work::Pool(pool) => (
+                (0..pool.count).map(|index| at.child(&ChildId::index(index))).collect(),
+                &pool.process,
+            ),
             Work::Supervisor(_) => return,
         };
         let is_same = cluster.wanted_spec(at) == Some(new);
@@ -175,9 +201,13 @@ impl RolloutPlanner<'_> {
             && cluster.supervisor(at).is_some()
             && cluster.member(at).is_some_and(|member| !member.removed);
         let grows = is_same && (stays_pool || !cluster.follows(RULES_6));
-        let proven =
-            covered().find(|path| grows && !cluster.rollouts.is_unproven(path)).and_then(|path| cluster.process(path));
-        let on_trial = ReplacementStage::OnTrial { deadline: cluster.head.now + policy.within, passes: None };
+        let proven = covered()
+            .find(|path| grows && !cluster.rollouts.is_unproven(path))
+            .and_then(|path| cluster.process(path));
+        let on_trial = ReplacementStage::OnTrial {
+            deadline: cluster.head.now + policy.within,
+            passes: None,
+        };
         for path in paths {
             let former = cluster.rollouts.stage(&path);
             let is_queued = is_same && matches!(former, Some(ReplacementStage::Outdated { .. }));
@@ -189,11 +219,16 @@ impl RolloutPlanner<'_> {
                     }
                     Some(_) | None => is_rolling.then_some(on_trial),
                 },
-                Some(one) => match cluster.process(&path).filter(|old| self.may_keep(&path, &old.spec, new)) {
+                Some(one) => match cluster
+                    .process(&path)
+                    .filter(|old| self.may_keep(&path, &old.spec, new))
+                {
                     Some(old) if is_queued || (old.spec != *new && !self.is_useless(&path)) => {
                         one.at_once = Some(policy.at_once);
                         if is_queued
-                            && cluster.member(&path).is_some_and(|member| own_keys(member, Some(child)).is_empty())
+                            && cluster
+                                .member(&path)
+                                .is_some_and(|member| own_keys(member, Some(child)).is_empty())
                         {
                             self.queued.insert(path.clone());
                         }
@@ -224,7 +259,12 @@ impl RolloutPlanner<'_> {
         let is_revert = matches!(self.origin, SpecOrigin::Revert(_));
         self.plan.scopes.entry(scope.clone()).or_insert_with(|| {
             let same = former.and_then(|former| former.scopes().get(scope).cloned());
-            same.unwrap_or(Rollout { policy, is_revert, halted: None, wake: None })
+            same.unwrap_or(Rollout {
+                policy,
+                is_revert,
+                halted: None,
+                wake: None,
+            })
         });
         let order = u32::try_from(self.plan.processes.len()).unwrap_or(u32::MAX);
         let mut replacement = Replacement::new(scope.clone(), order, stage);
@@ -241,7 +281,11 @@ impl RolloutPlanner<'_> {
     /// those that have already finished successfully.
     fn excused_dependencies(&self, path: &Path, earlier: Option<&Replacement>) -> BTreeSet<Path> {
         let (cluster, after) = (self.cluster, &self.spec.policies.after);
-        let mut named: BTreeSet<Path> = upwards(path).filter_map(|at| after.get(&at)).flatten().cloned().collect();
+        let mut named: BTreeSet<Path> = upwards(path)
+            .filter_map(|at| after.get(&at))
+            .flatten()
+            .cloned()
+            .collect();
         let old = cluster.named_in_after(path);
         let has_finished = |member: &Member| is_finished(member) && has_succeeded(member);
         named.retain(|needed| {
@@ -254,7 +298,10 @@ impl RolloutPlanner<'_> {
 
     fn keep_back(&mut self, path: &Path, old: &Arc<ProcessSpec>, is_unproven: bool) -> ReplacementStage {
         self.plan.kept_back.insert(path.clone(), old.clone());
-        ReplacementStage::Outdated { is_down: false, is_unproven }
+        ReplacementStage::Outdated {
+            is_down: false,
+            is_unproven,
+        }
     }
 
     /// The update stage of a process that the new spec does not restart. It usually keeps its stage. If its update had
@@ -281,7 +328,9 @@ impl RolloutPlanner<'_> {
     /// keeping. For example, it keeps crashing, it is stopped, or its version is being reverted.
     fn is_useless(&self, path: &Path) -> bool {
         let cluster = self.cluster;
-        let Some(member) = cluster.member(path).filter(|_| cluster.healthy_run(path).is_none()) else { return false };
+        let Some(member) = cluster.member(path).filter(|_| cluster.healthy_run(path).is_none()) else {
+            return false;
+        };
         matches!(self.origin, SpecOrigin::Revert(_))
             || member.delays >= CRASH_LOOP
             || member.down_reason().is_some_and(|why| why != DownReason::Supervisor)

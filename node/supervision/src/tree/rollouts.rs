@@ -69,8 +69,15 @@ pub(crate) fn begin_rollouts(change: &mut Transition<'_>, root: &Path, plan: Rol
     }
     for (scope, rollout) in plan.scopes {
         if plan.started.contains(&scope) {
-            let total = quantity(&change.cluster, change.cluster.rollouts.queues()[&scope].total(), "process[|es]");
-            let text = format!("the update of {scope} begins: {total}, {} at a time", rollout.policy.at_once);
+            let total = quantity(
+                &change.cluster,
+                change.cluster.rollouts.queues()[&scope].total(),
+                "process[|es]",
+            );
+            let text = format!(
+                "the update of {scope} begins: {total}, {} at a time",
+                rollout.policy.at_once
+            );
             change.event(EventKind::UpdateStarted, Some(&scope), None, text);
         }
         change.cluster.records().rollouts.set_scope(&scope, Some(rollout));
@@ -81,7 +88,9 @@ pub(crate) fn begin_rollouts(change: &mut Transition<'_>, root: &Path, plan: Rol
 /// Takes a child out of its rolling update, because the child is being removed. This applies to spawned children and to
 /// the extra workers of `update.extra`.
 pub(crate) fn leave_rollout(change: &mut Transition<'_>, path: &Path) {
-    let Some(scope) = change.cluster.records().rollouts.remove_process(path) else { return };
+    let Some(scope) = change.cluster.records().rollouts.remove_process(path) else {
+        return;
+    };
     if running(&change.cluster, &scope).is_some() {
         change.agenda.add(FollowUp::AdvanceWaits(scope));
     } else if change.cluster.rollouts.queues()[&scope].total() == 0 {
@@ -118,7 +127,12 @@ pub(crate) fn advance_rollouts(change: &mut Transition<'_>, changed: &BTreeSet<P
     for path in changed {
         let rollouts = &change.cluster.rollouts;
         scopes.extend(rollouts.scopes().contains_key(path).then(|| path.clone()));
-        scopes.extend(rollouts.processes().get(path).map(|replacement| replacement.scope.clone()));
+        scopes.extend(
+            rollouts
+                .processes()
+                .get(path)
+                .map(|replacement| replacement.scope.clone()),
+        );
         review(change, path);
     }
     for scope in scopes {
@@ -140,8 +154,11 @@ fn advance(change: &mut Transition<'_>, scope: &Path) -> Option<Duration> {
         let policy = running(&change.cluster, scope)?.policy;
         let queues = change.cluster.rollouts.queues().get(scope)?;
         let has_room = queues.on_trial.len() < policy.at_once as usize;
-        let next =
-            queues.outdated.get_min().filter(|_| has_room).map(|(.., path)| first_needed(&change.cluster, scope, path));
+        let next = queues
+            .outdated
+            .get_min()
+            .filter(|_| has_room)
+            .map(|(.., path)| first_needed(&change.cluster, scope, path));
         match (queues.on_trial.get_min().cloned(), next) {
             _ if change.is_step_over() => return Some(now + NEXT_STEP),
             (Some((due, path)), _) if due <= now => review(change, &path),
@@ -152,8 +169,12 @@ fn advance(change: &mut Transition<'_>, scope: &Path) -> Option<Duration> {
             }
             (_, Some(next)) => {
                 if !has_turn(change, &next, policy) {
-                    let trial =
-                        change.cluster.rollouts.queues().get(scope).and_then(|queues| queues.on_trial.get_min());
+                    let trial = change
+                        .cluster
+                        .rollouts
+                        .queues()
+                        .get(scope)
+                        .and_then(|queues| queues.on_trial.get_min());
                     return trial.map(|(due, _)| *due).into_iter().chain([now + RECHECK]).min();
                 }
                 replace(change, &next, policy);
@@ -177,7 +198,10 @@ fn advance(change: &mut Transition<'_>, scope: &Path) -> Option<Duration> {
 /// Whether a rolling update may stop this process now without leaving too few workers of its pool available. Drains and
 /// restarts have priority over the update, so this function first stops the pool's workers that wait for one.
 fn has_turn(change: &mut Transition<'_>, path: &Path, policy: UpdatePolicy) -> bool {
-    let Some(pool) = pool_of(&change.cluster, path).filter(|_| change.cluster.follows(RULES_7)).cloned() else {
+    let Some(pool) = pool_of(&change.cluster, path)
+        .filter(|_| change.cluster.follows(RULES_7))
+        .cloned()
+    else {
         return true;
     };
     change.take_turns(&pool);
@@ -185,7 +209,10 @@ fn has_turn(change: &mut Transition<'_>, path: &Path, policy: UpdatePolicy) -> b
     if change.cluster.healthy_run(path).is_none() {
         return true;
     }
-    change.cluster.supervisor(&pool).is_some_and(|pool| pool.rests_until.is_none())
+    change
+        .cluster
+        .supervisor(&pool)
+        .is_some_and(|pool| pool.rests_until.is_none())
         && busy_workers(&change.cluster, &pool, policy.at_once).len() < policy.at_once as usize
         && change.provide_spares(&pool, policy.extra)
 }
@@ -193,7 +220,9 @@ fn has_turn(change: &mut Transition<'_>, path: &Path, policy: UpdatePolicy) -> b
 /// Returns the run of the old version at `path`, if it is still stopping on a reachable node. The time that the new
 /// version has to become healthy counts only from the end of that run.
 fn replaced_run(cluster: &Cluster, path: &Path) -> Option<Incarnation> {
-    let run = cluster.run(path).filter(|run| run.stopping.is_some() && !cluster.is_unreachable(run))?;
+    let run = cluster
+        .run(path)
+        .filter(|run| run.stopping.is_some() && !cluster.is_unreachable(run))?;
     cluster.follows(RULES_7).then_some(run.incarnation)
 }
 
@@ -201,7 +230,14 @@ fn replaced_run(cluster: &Cluster, path: &Path) -> Option<Incarnation> {
 /// before it became ready, and returns to 0 if the run was ready. `class` tells how the run ended.
 pub(crate) fn count_unready_run(change: &mut Transition<'_>, path: &Path, run: &Run, class: CauseClass) {
     let cluster = &*change.cluster;
-    let Some(known) = cluster.rollouts.processes().get(path).filter(|_| cluster.follows(RULES_7)) else { return };
+    let Some(known) = cluster
+        .rollouts
+        .processes()
+        .get(path)
+        .filter(|_| cluster.follows(RULES_7))
+    else {
+        return;
+    };
     let is_new = matches!(known.stage, ReplacementStage::OnTrial { .. }) && known.old_run != Some(run.incarnation);
     if !is_new || running(cluster, &known.scope).is_none() || cluster.missing_dependency(path).is_some() {
         return;
@@ -211,7 +247,10 @@ pub(crate) fn count_unready_run(change: &mut Transition<'_>, path: &Path, run: &
         (_, CauseClass::Crash | CauseClass::Unhealthy) => known.unready_runs + 1,
         _ => return,
     };
-    let replacement = Replacement { unready_runs, ..known.clone() };
+    let replacement = Replacement {
+        unready_runs,
+        ..known.clone()
+    };
     change.cluster.records().rollouts.set_process(path, replacement);
 }
 
@@ -225,42 +264,83 @@ fn first_needed(cluster: &Cluster, scope: &Path, path: &Path) -> Path {
         })?;
         Some(found.clone())
     };
-    std::iter::successors(outdated_dependency(path), outdated_dependency).take(MAX_CHAIN).last().unwrap_or(path.clone())
+    std::iter::successors(outdated_dependency(path), outdated_dependency)
+        .take(MAX_CHAIN)
+        .last()
+        .unwrap_or(path.clone())
 }
 
 /// Records that a newly updated run has passed its liveness check, so the rolling update may accept it sooner. Without
 /// a result, the update waits as long as the check could take to fail. Now the run only has to stay healthy for
 /// `healthy_for`. `run` is the run as it was before the check passed.
 pub(crate) fn note_passed_check(change: &mut Transition<'_>, path: &Path, run: &Run) {
-    let Some(mut replacement) = change.cluster.rollouts.processes().get(path).cloned() else { return };
+    let Some(mut replacement) = change.cluster.rollouts.processes().get(path).cloned() else {
+        return;
+    };
     if let Some(Rollout { policy, .. }) = running(&change.cluster, &replacement.scope)
         && let (ReplacementStage::OnTrial { deadline, passes }, Stage::Ready { at, .. }) =
             (&mut replacement.stage, &run.stage)
     {
-        let since = if run.failing.is_some() { change.now() } else { deadline.saturating_sub(policy.within).max(*at) };
+        let since = if run.failing.is_some() {
+            change.now()
+        } else {
+            deadline.saturating_sub(policy.within).max(*at)
+        };
         *passes = Some((run.incarnation, since + policy.healthy_for));
         change.set_replacement(path, replacement);
     }
 }
 
 pub(super) fn running<'c>(cluster: &'c Cluster, scope: &Path) -> Option<&'c Rollout> {
-    cluster.rollouts.scopes().get(scope).filter(|rollout| rollout.halted.is_none())
+    cluster
+        .rollouts
+        .scopes()
+        .get(scope)
+        .filter(|rollout| rollout.halted.is_none())
 }
 
 /// Gives an outdated process its new spec, just as a spec without `update` would.
 fn replace(change: &mut Transition<'_>, path: &Path, policy: UpdatePolicy) {
     // The new run waits for all its dependencies.
-    if let Some(known) =
-        change.cluster.rollouts.processes().get(path).filter(|known| !known.excused.is_empty()).cloned()
+    if let Some(known) = change
+        .cluster
+        .rollouts
+        .processes()
+        .get(path)
+        .filter(|known| !known.excused.is_empty())
+        .cloned()
     {
-        change.cluster.records().rollouts.set_process(path, Replacement { excused: BTreeSet::new(), ..known });
+        change.cluster.records().rollouts.set_process(
+            path,
+            Replacement {
+                excused: BTreeSet::new(),
+                ..known
+            },
+        );
     }
     let before = change.cluster.clone();
     if let (Some(member), Some(old), Some(new)) = (before.member(path), before.process(path), before.wanted_spec(path))
     {
-        let Member { restart, backoff, significant, .. } = *member;
-        let id = path.name().parse().unwrap_or_else(|_| unreachable!("a path consists of legal names"));
-        change.put_child(path, &ChildSpec { id, restart, backoff, significant, work: Work::Process(new.clone()) });
+        let Member {
+            restart,
+            backoff,
+            significant,
+            ..
+        } = *member;
+        let id = path
+            .name()
+            .parse()
+            .unwrap_or_else(|_| unreachable!("a path consists of legal names"));
+        change.put_child(
+            path,
+            &ChildSpec {
+                id,
+                restart,
+                backoff,
+                significant,
+                work: Work::Process(new.clone()),
+            },
+        );
         if (&old.spec.place, old.spec.slots) != (&new.place, new.slots) {
             change.refit(&mut Difference::new(path.clone(), DifferenceKind::Changed), &before);
         }
@@ -269,39 +349,70 @@ fn replace(change: &mut Transition<'_>, path: &Path, policy: UpdatePolicy) {
         change.agenda.add(FollowUp::OfferFreeSlots);
     }
     let cluster = &*change.cluster;
-    let [old_check, new_check] =
-        [&before, cluster].map(|state| state.process(path).map(|process| (&process.spec.alive, &process.spec.files)));
+    let [old_check, new_check] = [&before, cluster].map(|state| {
+        state
+            .process(path)
+            .map(|process| (&process.spec.alive, &process.spec.files))
+    });
     let is_unaffected = cluster.healthy_run(path).is_some() && old_check == new_check;
     let stage = match is_unaffected || !is_to_run(cluster, path) {
         true => ReplacementStage::Passed,
-        false => ReplacementStage::OnTrial { deadline: cluster.head.now + policy.within, passes: None },
+        false => ReplacementStage::OnTrial {
+            deadline: cluster.head.now + policy.within,
+            passes: None,
+        },
     };
-    let replacement =
-        Replacement { stage, old_run: replaced_run(cluster, path), ..cluster.rollouts.processes()[path].clone() };
+    let replacement = Replacement {
+        stage,
+        old_run: replaced_run(cluster, path),
+        ..cluster.rollouts.processes()[path].clone()
+    };
     change.cluster.records().rollouts.set_process(path, replacement);
 }
 
 /// Recomputes the stage of a process in its rolling update. If the new version keeps failing or has not become healthy
 /// in time, this halts or reverts the update.
 fn review(change: &mut Transition<'_>, path: &Path) {
-    let Some(mut replacement) = change.cluster.rollouts.processes().get(path).cloned() else { return };
-    let Some(rollout) = running(&change.cluster, &replacement.scope).cloned() else { return };
-    let (failure, scope) = (judge(&change.cluster, path, &mut replacement, rollout.policy), replacement.scope.clone());
+    let Some(mut replacement) = change.cluster.rollouts.processes().get(path).cloned() else {
+        return;
+    };
+    let Some(rollout) = running(&change.cluster, &replacement.scope).cloned() else {
+        return;
+    };
+    let (failure, scope) = (
+        judge(&change.cluster, path, &mut replacement, rollout.policy),
+        replacement.scope.clone(),
+    );
     change.cluster.records().rollouts.set_process(path, replacement);
     if let Some(what) = failure {
-        let last = change.cluster.member(path).and_then(|member| member.last_cause()?.innermost());
+        let last = change
+            .cluster
+            .member(path)
+            .and_then(|member| member.last_cause()?.innermost());
         let last = last.filter(|cause| cause.class != CauseClass::Stopped);
-        let evidence = last.map(|cause| format!(" (last run: {})", cause.message)).unwrap_or_default();
+        let evidence = last
+            .map(|cause| format!(" (last run: {})", cause.message))
+            .unwrap_or_default();
         let excuse = match change.cluster.missing_dependency(path) {
             Some(missing) => format!(", while its dependency {missing} was not ready"),
-            None if upwards(path)
-                .any(|at| change.cluster.member(&at).is_some_and(|member| member.hold == Hold::Stopped)) =>
+            None if upwards(path).any(|at| {
+                change
+                    .cluster
+                    .member(&at)
+                    .is_some_and(|member| member.hold == Hold::Stopped)
+            }) =>
             {
                 ", because an operator has stopped it".into()
             }
             None => String::new(),
         };
-        fail(change, &scope, rollout, format!("{path} {what}{excuse}{evidence}"), excuse.is_empty());
+        fail(
+            change,
+            &scope,
+            rollout,
+            format!("{path} {what}{excuse}{evidence}"),
+            excuse.is_empty(),
+        );
     }
 }
 
@@ -326,11 +437,16 @@ fn judge(cluster: &Cluster, path: &Path, replacement: &mut Replacement, policy: 
         ReplacementStage::Passed => {
             let is_unhealthy = cluster.run(path).is_some_and(Run::fails_a_check);
             let has_ended = cluster.run(path).is_none_or(|run| run.since == now);
-            let has_crashed =
-                !matches!(member.and_then(last_class), None | Some(CauseClass::Stopped | CauseClass::NodeLost));
+            let has_crashed = !matches!(
+                member.and_then(last_class),
+                None | Some(CauseClass::Stopped | CauseClass::NodeLost)
+            );
             let is_excused = cluster.missing_dependency(path).is_some();
             replacement.relapses += u32::from(!is_excused && (is_unhealthy || (has_ended && has_crashed)));
-            replacement.stage = ReplacementStage::OnTrial { deadline: now + policy.within, passes: None };
+            replacement.stage = ReplacementStage::OnTrial {
+                deadline: now + policy.within,
+                passes: None,
+            };
         }
         ReplacementStage::OnTrial { deadline, passes } => {
             if let Some(old) = replacement.old_run.take() {
@@ -341,12 +457,17 @@ fn judge(cluster: &Cluster, path: &Path, replacement: &mut Replacement, policy: 
             // A run that hangs looks healthy until its liveness check fails. So the update does not accept the run
             // until that check has had time to fail, or has passed. Before version 6 of the state machine's rules, this
             // wait ended at the update's deadline at the latest.
-            let latest = if cluster.follows(RULES_6) { Duration::MAX } else { *deadline };
+            let latest = if cluster.follows(RULES_6) {
+                Duration::MAX
+            } else {
+                *deadline
+            };
             let check_ends = (now + time_to_fail_check(cluster, path)).min(latest);
             *passes = known.or(healthy.map(|run| (run, check_ends.max(now + policy.healthy_for))));
             let may_wait = now + RECHECK <= *deadline;
-            if let Some((_, at)) =
-                passes.as_mut().filter(|(_, at)| *at <= now && is_doubtful_worker(cluster, path, may_wait))
+            if let Some((_, at)) = passes
+                .as_mut()
+                .filter(|(_, at)| *at <= now && is_doubtful_worker(cluster, path, may_wait))
             {
                 *at = now + RECHECK;
             }
@@ -355,7 +476,11 @@ fn judge(cluster: &Cluster, path: &Path, replacement: &mut Replacement, policy: 
             } else if *deadline <= now {
                 let check = cluster.process(path).and_then(|process| process.spec.alive.as_ref());
                 let is_too_rare = cluster.follows(RULES_6) && check.is_some_and(|check| check.every >= policy.within);
-                let advice = if is_too_rare { ", which must be longer than alive.every" } else { "" };
+                let advice = if is_too_rare {
+                    ", which must be longer than alive.every"
+                } else {
+                    ""
+                };
                 let (healthy_for, within) = (human(policy.healthy_for), human(policy.within));
                 return Some(format!("was not healthy for {healthy_for} within {within}{advice}"));
             }
@@ -382,26 +507,45 @@ pub(crate) fn has_given_up(member: &Member) -> bool {
 /// The longest time for which a run that hangs from the start can look healthy, before its liveness check fails.
 fn time_to_fail_check(cluster: &Cluster, path: &Path) -> Duration {
     let check = cluster.process(path).and_then(|process| process.spec.alive.as_ref());
-    check.map_or(Duration::ZERO, |check| (check.every + check.timeout) * check.failures + RECHECK)
+    check.map_or(Duration::ZERO, |check| {
+        (check.every + check.timeout) * check.failures + RECHECK
+    })
 }
 
 /// Whether a rolling update must not accept a worker as healthy yet, because it fails or crashes on its messages. With
 /// `may_wait`, this is also true while the worker is still handling its first message.
 fn is_doubtful_worker(cluster: &Cluster, path: &Path, may_wait: bool) -> bool {
-    cluster.mailbox_of(path).and_then(|at| cluster.mailbox(&at)?.workers.get(path)).is_some_and(|worker| {
-        let is_on_first = worker.run.as_ref().is_some_and(|run| !run.succeeded && !run.held.is_empty());
-        let has_crashed =
-            worker.quiet.is_some() || worker.setbacks.as_ref().is_some_and(|setbacks| setbacks.has_crashed);
-        worker.is_sick() || has_crashed || !worker.streak.is_empty() || (may_wait && is_on_first)
-    })
+    cluster
+        .mailbox_of(path)
+        .and_then(|at| cluster.mailbox(&at)?.workers.get(path))
+        .is_some_and(|worker| {
+            let is_on_first = worker
+                .run
+                .as_ref()
+                .is_some_and(|run| !run.succeeded && !run.held.is_empty());
+            let has_crashed =
+                worker.quiet.is_some() || worker.setbacks.as_ref().is_some_and(|setbacks| setbacks.has_crashed);
+            worker.is_sick() || has_crashed || !worker.streak.is_empty() || (may_wait && is_on_first)
+        })
 }
 
 /// Halts a rolling update that has failed, and reverts its tree if `update.otherwise` asks for that. With `may_revert`
 /// false it only halts, for example if the failure may be due to a dependency that was down.
 fn fail(change: &mut Transition<'_>, scope: &Path, rollout: Rollout, why: String, may_revert: bool) {
-    let halted = |why| Some(Rollout { halted: Some(why), wake: None, ..rollout });
+    let halted = |why| {
+        Some(Rollout {
+            halted: Some(why),
+            wake: None,
+            ..rollout
+        })
+    };
     change.cluster.records().rollouts.set_scope(scope, halted(why.clone()));
-    change.event(EventKind::UpdateHalted, Some(scope), None, format!("the update of {scope} has halted: {why}"));
+    change.event(
+        EventKind::UpdateHalted,
+        Some(scope),
+        None,
+        format!("the update of {scope} has halted: {why}"),
+    );
     let tree = scope.tree();
     let is_new = !rollout.is_revert && change.cluster.current_spec(&tree).is_some_and(|kept| !kept.is_complete);
     if rollout.policy.otherwise == Otherwise::Halt || !is_new || !may_revert {
@@ -409,7 +553,9 @@ fn fail(change: &mut Transition<'_>, scope: &Path, rollout: Rollout, why: String
     }
     change.agenda.add(FollowUp::OfferFreeSlots);
     match revert(change, &tree, None, Leftover::Refuse, PoolSizes::Restored) {
-        Ok(_) => change.cluster.edit_current_spec(&tree, |kept| kept.restored_because = Some(why.clone())),
+        Ok(_) => change
+            .cluster
+            .edit_current_spec(&tree, |kept| kept.restored_because = Some(why.clone())),
         Err(refusal) => {
             // Add the reason for the refusal only if it is a `WrongState`, whose text comes from the state machine
             // itself. Other rejections may be worded differently in other builds, and all voters must store the same

@@ -23,7 +23,10 @@ impl Transition<'_> {
     /// updated, restarted or moved. Returns whether all spare workers are healthy and have the right spec.
     pub fn provide_spares(&mut self, pool: &Path, extra: u32) -> bool {
         let paths = spare_paths(&self.cluster, pool, extra);
-        let Some(spec) = spec_of_spares(&self.cluster, pool).filter(|_| !paths.is_empty()).cloned() else {
+        let Some(spec) = spec_of_spares(&self.cluster, pool)
+            .filter(|_| !paths.is_empty())
+            .cloned()
+        else {
             return true;
         };
         let mut has_version = true;
@@ -31,7 +34,10 @@ impl Transition<'_> {
             if self.cluster.member(path).is_none() && goes_on(&self.cluster, pool) {
                 self.add_spare(pool, path, &spec);
             }
-            let is_right = self.cluster.member(path).is_some_and(|member| !member.removed && member.is_spare())
+            let is_right = self
+                .cluster
+                .member(path)
+                .is_some_and(|member| !member.removed && member.is_spare())
                 && self.cluster.process(path).is_some_and(|process| process.spec == spec);
             if is_right && !waits_for_job(&self.cluster, pool) {
                 self.put_spare_on_trial(pool, path);
@@ -42,11 +48,17 @@ impl Transition<'_> {
     }
 
     fn add_spare(&mut self, pool: &Path, path: &Path, spec: &Arc<ProcessSpec>) {
-        let (Some(of_pool), Some(index)) = (self.cluster.child_spec(pool), path.index()) else { return };
+        let (Some(of_pool), Some(index)) = (self.cluster.child_spec(pool), path.index()) else {
+            return;
+        };
         if ensure_room_for(&self.cluster, 1).is_err() {
             return;
         }
-        let child = ChildSpec { id: ChildId::index(index), work: Work::Process(spec.clone()), ..*of_pool };
+        let child = ChildSpec {
+            id: ChildId::index(index),
+            work: Work::Process(spec.clone()),
+            ..*of_pool
+        };
         self.put_child(path, &child);
         self.process(path).is_spare = true;
         if let Some(old) = model_of_spares(&self.cluster, pool).filter(|_| self.cluster.follows(RULES_8)) {
@@ -61,12 +73,17 @@ impl Transition<'_> {
     /// Adds an extra worker (`update.extra`) to its pool's rolling update. The update then checks that the new version
     /// is healthy on this worker before it stops a regular one.
     fn put_spare_on_trial(&mut self, pool: &Path, spare: &Path) {
-        let Some(scope) = unfinished_update(&self.cluster, pool).cloned() else { return };
+        let Some(scope) = unfinished_update(&self.cluster, pool).cloned() else {
+            return;
+        };
         let Some(rollout) = running(&self.cluster, &scope).filter(|_| self.cluster.rollouts.stage(spare).is_none())
         else {
             return;
         };
-        let stage = ReplacementStage::OnTrial { deadline: self.now() + rollout.policy.within, passes: None };
+        let stage = ReplacementStage::OnTrial {
+            deadline: self.now() + rollout.policy.within,
+            passes: None,
+        };
         self.set_replacement(spare, Replacement::new(scope, u32::MAX, stage));
     }
 
@@ -75,14 +92,18 @@ impl Transition<'_> {
     pub fn dismiss_spares(&mut self, pool: &Path) {
         self.update_index();
         let (cluster, turns) = (&*self.cluster, &self.cluster.index.turns);
-        let Some(supervisor) = cluster.supervisor(pool).filter(|supervisor| supervisor.is_pool) else { return };
+        let Some(supervisor) = cluster.supervisor(pool).filter(|supervisor| supervisor.is_pool) else {
+            return;
+        };
         let spares: Vec<&Path> = within(turns.spares(), pool).collect();
         if spares.is_empty() {
             return;
         }
         let is_regular = |worker: &Path| !turns.spares().contains(worker);
         let stands_in = supervisor.rests_until.is_some()
-            || busy_workers(cluster, pool, spares.len() as u32 + 1).into_iter().any(is_regular);
+            || busy_workers(cluster, pool, spares.len() as u32 + 1)
+                .into_iter()
+                .any(is_regular);
         let has_work = turns.waiting(pool).any(is_regular)
             || unfinished_update(cluster, pool)
                 .is_some_and(|scope| running(cluster, scope).is_some() && !waits_for_job(cluster, pool));
@@ -106,13 +127,17 @@ impl Transition<'_> {
 /// If an update has yet to replace a worker of this pool, returns its scope: the member with the key `update`.
 fn unfinished_update<'c>(cluster: &'c Cluster, pool: &'c Path) -> Option<&'c Path> {
     let mut workers = entries_within(cluster.rollouts.processes(), pool).map(|(_, replacement)| replacement);
-    workers.find(|one| matches!(one.stage, ReplacementStage::Outdated { .. })).map(|one| &one.scope)
+    workers
+        .find(|one| matches!(one.stage, ReplacementStage::Outdated { .. }))
+        .map(|one| &one.scope)
 }
 
 /// The spec for the extra workers (`update.extra`) of a pool. This is the newest spec, unless the pool's rolling update
 /// has halted or waits for a job. Then it is the old spec of the workers that have not been replaced.
 fn spec_of_spares<'c>(cluster: &'c Cluster, pool: &'c Path) -> Option<&'c Arc<ProcessSpec>> {
-    model_of_spares(cluster, pool).map(|old| &old.spec).or_else(|| cluster.wanted_spec(pool))
+    model_of_spares(cluster, pool)
+        .map(|old| &old.spec)
+        .or_else(|| cluster.wanted_spec(pool))
 }
 
 /// The old worker that spare workers copy, if the update has halted or waits for a job.
@@ -122,9 +147,16 @@ fn model_of_spares<'c>(cluster: &'c Cluster, pool: &'c Path) -> Option<&'c Proce
     if !has_halted && !waits_for_job(cluster, pool) {
         return None;
     }
-    cluster.process(workers.find(|(_, one)| matches!(one.stage, ReplacementStage::Outdated { .. }))?.0)
+    cluster.process(
+        workers
+            .find(|(_, one)| matches!(one.stage, ReplacementStage::Outdated { .. }))?
+            .0,
+    )
 }
 
 fn waits_for_job(cluster: &Cluster, pool: &Path) -> bool {
-    cluster.follows(RULES_8) && cluster.missing_for_update(pool).is_some_and(|needed| cluster.is_job(&needed))
+    cluster.follows(RULES_8)
+        && cluster
+            .missing_for_update(pool)
+            .is_some_and(|needed| cluster.is_job(&needed))
 }

@@ -70,7 +70,10 @@ impl Transition<'_> {
         origin: SpecOrigin,
     ) -> Result<Vec<Difference>, Rejection> {
         complete_exec(&self.cluster, &mut spec)?;
-        spec.check().map_err(|mistakes| Rejection::BadSpec { tree: spec.name.clone(), mistakes })?;
+        spec.check().map_err(|mistakes| Rejection::BadSpec {
+            tree: spec.name.clone(),
+            mistakes,
+        })?;
         refuse_before_its_rules(&self.cluster, &spec)?;
         refuse_to_uproot(&self.cluster, &spec)?;
         let (mut differences, mut plan) = compare(&self.cluster, &spec, origin)?;
@@ -78,14 +81,18 @@ impl Transition<'_> {
         if leftover == Leftover::Refuse {
             self.mail().refuse_to_lose_mail(&root, Some(&spec.root))?;
         }
-        let added = differences.iter().filter(|difference| difference.what == DifferenceKind::Added).count();
+        let added = differences
+            .iter()
+            .filter(|difference| difference.what == DifferenceKind::Added)
+            .count();
         ensure_room_for(&self.cluster, added)?;
         if let Some(time) = spec.abandon_after() {
             let deadline = self.now() + time;
             self.cluster.records().tasks.set(root.clone(), deadline);
         }
         if origin == SpecOrigin::Apply {
-            self.cluster.edit_current_spec(&spec.name, |kept| kept.restored_because = None);
+            self.cluster
+                .edit_current_spec(&spec.name, |kept| kept.restored_because = None);
         }
         // A spec can be new although it differs from no running process. For example, it may undo a rolling update that
         // has not replaced any process yet. Such a spec must still be stored.
@@ -104,11 +111,13 @@ impl Transition<'_> {
                 self.cluster.keep_spec(&spec, wall);
             }
             SpecOrigin::Apply | SpecOrigin::Scale => {
-                self.cluster.edit_current_spec(&spec.name, |kept| kept.spec = spec.clone());
+                self.cluster
+                    .edit_current_spec(&spec.name, |kept| kept.spec = spec.clone());
             }
             SpecOrigin::Revert(number) => {
                 self.cluster.make_current(&spec.name, number);
-                self.cluster.edit_current_spec(&spec.name, |kept| kept.spec = spec.clone());
+                self.cluster
+                    .edit_current_spec(&spec.name, |kept| kept.spec = spec.clone());
                 self.event(
                     EventKind::TreeReverted,
                     Some(&root),
@@ -118,12 +127,18 @@ impl Transition<'_> {
             }
         }
         self.insert_tree(&spec);
-        let text =
-            format!("tree {} applied: {}", spec.name, quantity(&self.cluster, differences.len(), "difference[|s]"));
+        let text = format!(
+            "tree {} applied: {}",
+            spec.name,
+            quantity(&self.cluster, differences.len(), "difference[|s]")
+        );
         self.event(EventKind::TreeApplied, Some(&root), None, text);
         self.report_exec(&spec);
         let before = self.cluster.follows(RULES_4).then(|| self.cluster.clone());
-        let postponed = differences.iter().filter_map(|one| one.waits_for.as_ref().map(|_| one.path.clone())).collect();
+        let postponed = differences
+            .iter()
+            .filter_map(|one| one.waits_for.as_ref().map(|_| one.path.clone()))
+            .collect();
         self.spec_change.begin(postponed, std::mem::take(&mut plan.kept_back));
         self.put_supervisor(&root, &spec.root, None);
         if let Some(before) = before {
@@ -155,9 +170,16 @@ impl Transition<'_> {
     /// Changes the number of workers in a pool.
     pub fn scale(&mut self, pool: &Path, count: u32) -> Result<Vec<Difference>, Rejection> {
         if self.cluster.member(pool).is_none() {
-            return Err(Rejection::NoSuchPath { path: pool.clone(), nearest: nearest(&self.cluster, pool) });
+            return Err(Rejection::NoSuchPath {
+                path: pool.clone(),
+                nearest: nearest(&self.cluster, pool),
+            });
         }
-        let is_pool = |path: &Path| self.cluster.supervisor(path).is_some_and(|supervisor| supervisor.is_pool);
+        let is_pool = |path: &Path| {
+            self.cluster
+                .supervisor(path)
+                .is_some_and(|supervisor| supervisor.is_pool)
+        };
         // Only a pool can be scaled. While a spec change turns a process into a pool or back, the new kind decides: a
         // process that becomes a pool can be scaled, and a pool that becomes a process cannot.
         if is_pool(pool) == self.cluster.member(pool).is_some_and(Member::is_converting) {
@@ -171,7 +193,10 @@ impl Transition<'_> {
                 }
                 None => "is no pool: only a child with the key count is".into(),
             };
-            return Err(Rejection::WrongState { path: pool.clone(), why });
+            return Err(Rejection::WrongState {
+                path: pool.clone(),
+                why,
+            });
         }
         let Some(mut spec) = self.cluster.trees.get(&pool.tree()).map(|spec| spec.as_ref().clone()) else {
             return Err(Rejection::NoSuchTree(pool.tree()));
@@ -238,17 +263,29 @@ impl Transition<'_> {
         if let Some(template) = child.and_then(ChildSpec::template) {
             self.supervisor(path).max_children = Some(template.count);
         }
-        let children: Vec<_> = spec.children.iter().map(|child| (path.child(&child.id), child)).collect();
-        let (converting, others): (Vec<_>, Vec<_>) = children
+        let children: Vec<_> = spec
+            .children
             .iter()
-            .partition(|(below, child)| self.cluster.member(below).is_some_and(|known| changes_kind(known, child)));
-        others.into_iter().for_each(|(below, child)| self.put_child(below, child));
+            .map(|child| (path.child(&child.id), child))
+            .collect();
+        let (converting, others): (Vec<_>, Vec<_>) = children.iter().partition(|(below, child)| {
+            self.cluster
+                .member(below)
+                .is_some_and(|known| changes_kind(known, child))
+        });
+        others
+            .into_iter()
+            .for_each(|(below, child)| self.put_child(below, child));
         // Remove the children that the spec leaves out. This comes after the new children were added, because a removal
         // walks the supervisor's list of children and expects each of them to exist.
         for id in self.put_children(path, spec).iter().rev() {
             // An extra worker (`update.extra`) is never in the spec, but it stays, because it may be the only healthy
             // worker. Its pool removes it when it is no longer needed.
-            if self.cluster.member(&path.child(id)).is_none_or(|member| member.removed || !member.is_spare()) {
+            if self
+                .cluster
+                .member(&path.child(id))
+                .is_none_or(|member| member.removed || !member.is_spare())
+            {
                 self.remove(&path.child(id), None);
             } else if self.cluster.follows(RULES_8) {
                 // Its entries in the indexes depend on the supervisors above it, which may have changed.
@@ -260,7 +297,10 @@ impl Transition<'_> {
             self.remove(below, Some(Handover::Converting));
         }
         for (below, _) in &children {
-            let waits = self.cluster.member(below).is_some_and(|member| is_down_for(member, DownReason::Supervisor));
+            let waits = self
+                .cluster
+                .member(below)
+                .is_some_and(|member| is_down_for(member, DownReason::Supervisor));
             if waits && self.cluster.supervisor(path).is_some_and(Supervisor::is_up) {
                 self.start_in_turn(below);
             }
@@ -274,7 +314,10 @@ impl Transition<'_> {
             Work::Supervisor(spec) => self.put_supervisor(path, spec, Some(child)),
             Work::Process(spec) => self.put_process(path, child, spec),
             Work::Pool(_) => {
-                self.cluster.expanded(path, child).iter().for_each(|pool| self.put_supervisor(path, pool, Some(child)));
+                self.cluster
+                    .expanded(path, child)
+                    .iter()
+                    .for_each(|pool| self.put_supervisor(path, pool, Some(child)));
             }
         }
     }
@@ -285,14 +328,27 @@ impl Transition<'_> {
     fn put_children(&mut self, path: &Path, spec: &SupervisorSpec) -> Vec<ChildId> {
         self.cluster.records().index.siblings.forget(path);
         let supervisor = self.supervisor(path);
-        if supervisor.children.iter().eq(spec.children.iter().map(|child| &child.id)) {
+        if supervisor
+            .children
+            .iter()
+            .eq(spec.children.iter().map(|child| &child.id))
+        {
             return Vec::new();
         }
         let taken_down: BTreeSet<ChildId> = supervisor.taken_down().iter().cloned().collect();
         let named: BTreeSet<_> = spec.children.iter().map(|child| &child.id).collect();
-        let leaving: Vec<_> = supervisor.children.iter().filter(|id| !named.contains(id)).cloned().collect();
-        supervisor.children =
-            spec.children.iter().map(|child| child.id.clone()).chain(leaving.iter().cloned()).collect();
+        let leaving: Vec<_> = supervisor
+            .children
+            .iter()
+            .filter(|id| !named.contains(id))
+            .cloned()
+            .collect();
+        supervisor.children = spec
+            .children
+            .iter()
+            .map(|child| child.id.clone())
+            .chain(leaving.iter().cloned())
+            .collect();
         let first = supervisor.children.iter().find(|id| taken_down.contains(*id)).cloned();
         if let Some(first) = first {
             supervisor.take_down_from(first);
@@ -307,7 +363,13 @@ impl Transition<'_> {
             self.forgive(path);
         }
         self.supervisor(path).is_pool = is_pool(child);
-        let SupervisorSpec { strategy, intensity, auto_shutdown, colocate, children: _ } = spec;
+        let SupervisorSpec {
+            strategy,
+            intensity,
+            auto_shutdown,
+            colocate,
+            children: _,
+        } = spec;
         let supervisor = self.supervisor(path);
         if supervisor.intensity != *intensity {
             // Crashes that the old budget allowed must not count against the new one.
@@ -340,7 +402,9 @@ impl Transition<'_> {
         if !keys.is_empty() {
             self.update_own(path, child);
         }
-        let Some(known) = self.cluster.process(path) else { return };
+        let Some(known) = self.cluster.process(path) else {
+            return;
+        };
         keys.extend(self.spec_change.compared().keys(&known.spec, spec));
         let restarts = !keys.is_empty() && needs_restart(&self.cluster, known, spec, &keys);
         if keeps_spec(known, spec) {
@@ -373,8 +437,9 @@ impl Transition<'_> {
     /// Runs a process afresh with a new spec, unless an operator has stopped it.
     pub fn restart_for_update(&mut self, path: &Path, spec: &Arc<ProcessSpec>) {
         self.mail().worker_replaced(path);
-        let drained_reservation =
-            has_drained_reservation(&self.cluster, path).then(|| self.take_reservation(path)).flatten();
+        let drained_reservation = has_drained_reservation(&self.cluster, path)
+            .then(|| self.take_reservation(path))
+            .flatten();
         self.release_reservation(path); // The new spec may need more slots, or another node.
         self.process(path).spec = spec.clone();
         self.cluster.update_spread(path);
@@ -422,7 +487,13 @@ impl Transition<'_> {
     /// Copies `restart`, `backoff` and `significant` from the child's spec to its member. Returns whether any of them
     /// changed.
     fn update_own(&mut self, path: &Path, child: &ChildSpec) -> bool {
-        let ChildSpec { id: _, restart, backoff, significant, work: _ } = child;
+        let ChildSpec {
+            id: _,
+            restart,
+            backoff,
+            significant,
+            work: _,
+        } = child;
         let member = self.member(path);
         let before = (member.restart, member.backoff, member.significant);
         (member.restart, member.backoff, member.significant) = (*restart, *backoff, *significant);
@@ -471,7 +542,11 @@ impl Transition<'_> {
             let is_spawned = member.is_spawned();
             if !matches!(
                 member.body,
-                Body::Process(Process { phase: ProcessPhase::Assigned(_), reservation: None, .. })
+                Body::Process(Process {
+                    phase: ProcessPhase::Assigned(_),
+                    reservation: None,
+                    ..
+                })
             ) {
                 self.stand_down(&below);
                 self.release_reservation(&below);
@@ -558,7 +633,11 @@ impl Transition<'_> {
         let member = self.member(path);
         member.clear_suspicion();
         member.forget_failures();
-        if self.cluster.above(path).next().is_some_and(|(_, parent)| !parent.window.crashes.is_empty())
+        if self
+            .cluster
+            .above(path)
+            .next()
+            .is_some_and(|(_, parent)| !parent.window.crashes.is_empty())
             && let Some(parent) = path.parent()
         {
             self.supervisor(&parent).window.forgive(path);
@@ -571,7 +650,10 @@ pub(crate) fn ensure_room_for(cluster: &Cluster, added: usize) -> Result<(), Rej
     let paths = cluster.members.len() + added;
     if paths > MAX_PATHS {
         let what = format!("{paths} paths in the cluster (`pando delete` makes room)");
-        return Err(Rejection::TooMany { what, limit: MAX_PATHS as u64 });
+        return Err(Rejection::TooMany {
+            what,
+            limit: MAX_PATHS as u64,
+        });
     }
     Ok(())
 }
@@ -611,7 +693,13 @@ pub(super) fn new_body(child: &ChildSpec) -> Body {
 }
 
 fn new_supervisor(spec: &SupervisorSpec, is_pool: bool) -> Supervisor {
-    let SupervisorSpec { strategy, intensity, auto_shutdown, colocate, children: _ } = spec;
+    let SupervisorSpec {
+        strategy,
+        intensity,
+        auto_shutdown,
+        colocate,
+        children: _,
+    } = spec;
     Supervisor {
         strategy: *strategy,
         intensity: *intensity,
@@ -648,11 +736,21 @@ fn refuse_before_its_rules(cluster: &Cluster, spec: &TreeSpec) -> Result<(), Rej
     if current < RULES_8
         && let Some(Feature { since, name }) = added::of_values(spec)
     {
-        return Err(Rejection::RulesTooOld { what: name.into(), needed: since, current, too_old: Vec::new() });
+        return Err(Rejection::RulesTooOld {
+            what: name.into(),
+            needed: since,
+            current,
+            too_old: Vec::new(),
+        });
     }
     if current < MAIL_RULES && uses_mail(&spec.root) {
         let what = format!("tree {} with its mailboxes and pools", spec.name);
-        return Err(Rejection::RulesTooOld { what, needed: MAIL_RULES, current, too_old: Vec::new() });
+        return Err(Rejection::RulesTooOld {
+            what,
+            needed: MAIL_RULES,
+            current,
+            too_old: Vec::new(),
+        });
     }
     Ok(())
 }

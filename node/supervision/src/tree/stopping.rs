@@ -22,12 +22,17 @@ use crate::versions::{RULES_3, RULES_7, RULES_8};
 impl Transition<'_> {
     /// Asks the run of a process to stop. It does nothing if the run is already stopping.
     pub fn stop_run(&mut self, path: &Path, reason: StopReason) {
-        let Some(run) = self.cluster.run(path).filter(|run| run.stopping.is_none()) else { return };
+        let Some(run) = self.cluster.run(path).filter(|run| run.stopping.is_none()) else {
+            return;
+        };
         let (node, session) = (run.node.clone(), run.session);
         // If the run is unreachable and has `on_disconnect = "continue"`, count it as lost, because its node may never
         // confirm the stop.
         self.give_up_if_cut_off(path);
-        let leaves = self.cluster.session(&node, session).is_some_and(|session| session.leaving);
+        let leaves = self
+            .cluster
+            .session(&node, session)
+            .is_some_and(|session| session.leaving);
         let moves = is_drained(&self.cluster, &node) && has_reservation(self.view(), path);
         let reason = match reason {
             StopReason::Group if leaves => StopReason::Shutdown,
@@ -53,7 +58,11 @@ impl Transition<'_> {
     /// If the run is unreachable and has `on_disconnect = "continue"`, sets a timer that declares it lost a moment from
     /// now.
     pub(super) fn give_up_if_cut_off(&mut self, path: &Path) {
-        if self.cluster.run(path).is_some_and(|run| run.continues() && self.cluster.is_unreachable(run)) {
+        if self
+            .cluster
+            .run(path)
+            .is_some_and(|run| run.continues() && self.cluster.is_unreachable(run))
+        {
             self.set_lost_at(path, Some(self.now().saturating_add(NEXT_STEP)));
         }
     }
@@ -72,9 +81,13 @@ impl Transition<'_> {
         review_planned_work_below(self, path);
         let now = self.now();
         let delayed_until = match self.supervisor(path).group() {
-            Some(Group::TakingDown { not_before, .. } | Group::Pending { pending: Pending { not_before, .. }, .. }) => {
-                *not_before
-            }
+            Some(
+                Group::TakingDown { not_before, .. }
+                | Group::Pending {
+                    pending: Pending { not_before, .. },
+                    ..
+                },
+            ) => *not_before,
             Some(Group::Starting | Group::Settled) | None => now,
         };
         self.delay_group(path, delayed_until.saturating_sub(now));
@@ -110,13 +123,19 @@ impl Transition<'_> {
     pub fn stand_down(&mut self, child: &Path) {
         let now = self.now();
         match &self.member(child).body {
-            Body::Process(Process { phase: ProcessPhase::Pending(Pending { not_before, .. }), .. }) => {
+            Body::Process(Process {
+                phase: ProcessPhase::Pending(Pending { not_before, .. }),
+                ..
+            }) => {
                 let owed = not_before.saturating_sub(now);
                 self.delay_group(child, owed);
                 self.stop_waiting(child);
                 self.set_down(child, DownReason::Supervisor);
             }
-            Body::Supervisor(Supervisor { phase: SupervisorPhase::Delayed { until }, .. }) => {
+            Body::Supervisor(Supervisor {
+                phase: SupervisorPhase::Delayed { until },
+                ..
+            }) => {
                 let owed = until.saturating_sub(now);
                 self.delay_group(child, owed);
                 self.set_down(child, DownReason::Supervisor);
@@ -185,13 +204,22 @@ impl Transition<'_> {
         if is_temporary {
             self.release_reservations_below(path);
         }
-        self.set_down(path, if is_temporary { DownReason::Finished } else { DownReason::Supervisor });
+        self.set_down(
+            path,
+            if is_temporary {
+                DownReason::Finished
+            } else {
+                DownReason::Supervisor
+            },
+        );
     }
 
     /// Finishes the stop of a supervisor whose children are all down. The supervisor then stays down, restarts, fails
     /// or ends, depending on why it was stopped.
     fn finish_stop(&mut self, path: &Path) {
-        let SupervisorPhase::Stopping { was_up, then } = self.supervisor(path).phase.clone() else { return };
+        let SupervisorPhase::Stopping { was_up, then } = self.supervisor(path).phase.clone() else {
+            return;
+        };
         self.set_down(path, DownReason::Supervisor);
         let member = self.member(path);
         let (held, removed) = (member.is_held(), member.removed);
@@ -266,7 +294,9 @@ pub(crate) fn first_to_stop(cluster: &Cluster, supervisor: &Path, mut last: Path
         let mut siblings = cluster.dependents_of(&last).filter(runs).filter_map(sibling);
         // Skip the siblings that were already visited. Two supervisors can have children that depend on each other, and
         // the loop would then never end.
-        let Some(dependent) = siblings.find(|sibling| !seen.contains(sibling)) else { break };
+        let Some(dependent) = siblings.find(|sibling| !seen.contains(sibling)) else {
+            break;
+        };
         drop(siblings);
         seen.insert(std::mem::replace(&mut last, dependent));
     }
@@ -276,5 +306,7 @@ pub(crate) fn first_to_stop(cluster: &Cluster, supervisor: &Path, mut last: Path
 /// Whether the children of a supervisor stop all at once. Those of a pool or template do, because none depends on another.
 pub(crate) fn stops_side_by_side(cluster: &Cluster, path: &Path) -> bool {
     cluster.follows(RULES_3)
-        && cluster.supervisor(path).is_some_and(|supervisor| supervisor.is_pool || supervisor.max_children.is_some())
+        && cluster
+            .supervisor(path)
+            .is_some_and(|supervisor| supervisor.is_pool || supervisor.max_children.is_some())
 }

@@ -56,12 +56,18 @@ impl Transition<'_> {
     pub fn restart_group_for(&mut self, path: &Path, ended: &Path, why: &str, after: Duration, charged: bool) {
         let mut not_before = self.now().saturating_add(after);
         let mut charged = charged;
-        let Some(supervisor) = self.cluster.supervisor(path) else { return };
+        let Some(supervisor) = self.cluster.supervisor(path) else {
+            return;
+        };
         let children = &supervisor.children;
         let at = |id: &str| children.position(id).unwrap_or(usize::MAX);
         let mut first = *supervisor.strategy.restarts_with(at(ended.name())).start();
         match supervisor.group() {
-            Some(Group::TakingDown { from, not_before: earlier, charged: paid }) => {
+            Some(Group::TakingDown {
+                from,
+                not_before: earlier,
+                charged: paid,
+            }) => {
                 first = first.min(at(from.as_str()));
                 not_before = not_before.max(*earlier);
                 charged |= paid;
@@ -72,11 +78,20 @@ impl Transition<'_> {
             }
             Some(Group::Starting | Group::Settled) | None => {}
         }
-        let Some(from) = children.tail(Some(first)).iter().next().cloned() else { return };
+        let Some(from) = children.tail(Some(first)).iter().next().cloned() else {
+            return;
+        };
         let taken = listed(&self.cluster, children.tail(Some(first)).iter());
         let text = format!("{path} restarts {taken}: {ended} {why}");
         self.stop_waiting(path);
-        self.set_group(path, Group::TakingDown { from, not_before, charged });
+        self.set_group(
+            path,
+            Group::TakingDown {
+                from,
+                not_before,
+                charged,
+            },
+        );
         self.event(EventKind::GroupRestarts, Some(path), None, text);
     }
 
@@ -88,9 +103,13 @@ impl Transition<'_> {
         }
         let earliest = self.now().saturating_add(owed);
         let with = upwards(child).find(|with| is_taken_down(&self.cluster, with));
-        let Some(parent) = with.and_then(|with| with.parent()) else { return };
-        if let SupervisorPhase::Up { group: Group::TakingDown { not_before, .. }, .. } =
-            &mut self.supervisor(&parent).phase
+        let Some(parent) = with.and_then(|with| with.parent()) else {
+            return;
+        };
+        if let SupervisorPhase::Up {
+            group: Group::TakingDown { not_before, .. },
+            ..
+        } = &mut self.supervisor(&parent).phase
         {
             *not_before = earliest.max(*not_before);
         }
@@ -107,11 +126,20 @@ impl Transition<'_> {
         let earliest = |until: Duration| until.min(start_delay).max(now);
         let is_down = self.cluster.member(member).is_none_or(Member::is_down);
         match self.cluster.supervisor(&group).and_then(Supervisor::group).cloned() {
-            Some(Group::TakingDown { from, not_before, charged })
-                if is_down || is_taken_down(&self.cluster, member) =>
-            {
+            Some(Group::TakingDown {
+                from,
+                not_before,
+                charged,
+            }) if is_down || is_taken_down(&self.cluster, member) => {
                 let not_before = earliest(not_before);
-                self.set_group(&group, Group::TakingDown { from, not_before, charged });
+                self.set_group(
+                    &group,
+                    Group::TakingDown {
+                        from,
+                        not_before,
+                        charged,
+                    },
+                );
             }
             Some(Group::Pending { pending, charged }) if is_down && pending.not_before > now => {
                 self.stop_waiting(&group);
@@ -133,7 +161,10 @@ impl Transition<'_> {
     pub fn start_in_turn(&mut self, path: &Path) {
         // A restart of a group goes on even if its strategy has changed to `one_for_one` meanwhile.
         let restarts_later = self.cluster.follows(RULES_8) && is_taken_down(&self.cluster, path);
-        let Some(parent) = path.parent().filter(|parent| restarts_later || is_group(&self.cluster, parent)) else {
+        let Some(parent) = path
+            .parent()
+            .filter(|parent| restarts_later || is_group(&self.cluster, parent))
+        else {
             return self.start(path);
         };
         if !self.member(path).is_down() || self.member(path).removed {
@@ -172,12 +203,18 @@ impl Transition<'_> {
     /// Stops the last running member that the group restart covers. Once all covered members are down, it queues the
     /// group to start them again.
     fn take_down(&mut self, path: &Path) {
-        while let Some(last) = self.find_child(path, Sought::LastUp).filter(|last| is_taken_down(&self.cluster, last)) {
+        while let Some(last) = self
+            .find_child(path, Sought::LastUp)
+            .filter(|last| is_taken_down(&self.cluster, last))
+        {
             if !self.stop_child(&last, StopReason::Group) {
                 return;
             }
         }
-        let Some(Group::TakingDown { not_before, charged, .. }) = self.supervisor(path).group().cloned() else {
+        let Some(Group::TakingDown {
+            not_before, charged, ..
+        }) = self.supervisor(path).group().cloned()
+        else {
             return;
         };
         // Colocated children must start on the node where their siblings run. The members that restart are all down
@@ -185,7 +222,12 @@ impl Transition<'_> {
         if stays_with(&self.cluster, path).is_some() {
             self.agenda.add(FollowUp::OfferFreeSlots);
         }
-        let members: Vec<Path> = self.supervisor(path).taken_down().iter().map(|id| path.child(id)).collect();
+        let members: Vec<Path> = self
+            .supervisor(path)
+            .taken_down()
+            .iter()
+            .map(|id| path.child(id))
+            .collect();
         self.leave_what_refused(&members);
         for member in &members {
             self.revive(member);
@@ -205,8 +247,15 @@ impl Transition<'_> {
         if refused.is_empty() {
             return;
         }
-        for path in members.iter().flat_map(|member| self.cluster.walk(member)).collect::<Vec<_>>() {
-            let place = self.cluster.process(&path).and_then(|process| process.reservation.as_ref());
+        for path in members
+            .iter()
+            .flat_map(|member| self.cluster.walk(member))
+            .collect::<Vec<_>>()
+        {
+            let place = self
+                .cluster
+                .process(&path)
+                .and_then(|process| process.reservation.as_ref());
             // Release the child's reserved slots if they are on a node that has failed to start a member. Slots on a
             // drained node stay reserved, because they are only a fallback in case no other node can take the child.
             if place.is_some_and(|place| refused.contains(&place.node))
@@ -270,5 +319,9 @@ pub(crate) fn is_paid_for(cluster: &Cluster, path: &Path) -> bool {
 
 /// The decision that is recorded in the history of a member whose end has caused a group restart.
 pub(crate) fn group_decision(path: &Path, after: Duration) -> String {
-    format!("{} restarts with it {}", path.parent().as_ref().unwrap_or(path), when(after))
+    format!(
+        "{} restarts with it {}",
+        path.parent().as_ref().unwrap_or(path),
+        when(after)
+    )
 }

@@ -58,7 +58,10 @@ impl Transition<'_> {
         self.cancel_timer(path);
         let since = self.now();
         let supervisor = self.supervisor_for_review(path);
-        supervisor.phase = SupervisorPhase::Up { since, group: Group::Settled };
+        supervisor.phase = SupervisorPhase::Up {
+            since,
+            group: Group::Settled,
+        };
         supervisor.window = Window::default();
         let children = supervisor.children.clone();
         self.event(EventKind::SupervisorStarted, Some(path), None, format!("{path} is up"));

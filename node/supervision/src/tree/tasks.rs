@@ -15,9 +15,16 @@ impl Transition<'_> {
     /// Renews a task: its deadline moves to `abandon_after` from now.
     pub fn renew_task(&mut self, tree: &TreeName) -> Result<(), Rejection> {
         let root = Path::root(tree);
-        let spec = self.cluster.trees.get(tree).ok_or_else(|| Rejection::NoSuchTree(tree.clone()))?;
+        let spec = self
+            .cluster
+            .trees
+            .get(tree)
+            .ok_or_else(|| Rejection::NoSuchTree(tree.clone()))?;
         let Some(time) = spec.abandon_after() else {
-            return Err(Rejection::WrongState { path: root, why: "is not a task, so it needs no renewal".into() });
+            return Err(Rejection::WrongState {
+                path: root,
+                why: "is not a task, so it needs no renewal".into(),
+            });
         };
         if !self.cluster.tasks.of.contains_key(&root) {
             return Err(Rejection::BeingDeleted(tree.clone()));
@@ -44,7 +51,10 @@ pub(super) fn refuse_to_change_task(cluster: &Cluster, spec: &TreeSpec) -> Resul
     match cluster.trees.get(&spec.name) {
         Some(current) if current.abandon_after().or(spec.abandon_after()).is_some() && **current != *spec => {
             let why = "exists already, and a task can neither replace a tree nor be replaced: choose another name";
-            Err(Rejection::WrongState { path: Path::root(&spec.name), why: why.into() })
+            Err(Rejection::WrongState {
+                path: Path::root(&spec.name),
+                why: why.into(),
+            })
         }
         Some(_) | None => Ok(()),
     }

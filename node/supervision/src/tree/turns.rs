@@ -54,18 +54,23 @@ impl Transition<'_> {
         match change {
             PlannedChange::Move(moves) => Ok(moves.iter().filter_map(|one| self.plan_move(one)).collect()),
             PlannedChange::FilesFetched { node, runs, problem } => {
-                runs.iter().for_each(|(path, run)| self.note_files(path, *run, node, problem.as_deref()));
+                runs.iter()
+                    .for_each(|(path, run)| self.note_files(path, *run, node, problem.as_deref()));
                 Ok(Vec::new())
             }
             PlannedChange::RevertKeepingSizes { tree, to, leftover } => {
                 revert(self, tree, *to, *leftover, PoolSizes::Kept)
             }
-            _ => Err(Rejection::BadRequest("this node does not know this request about planned work".into())),
+            _ => Err(Rejection::BadRequest(
+                "this node does not know this request about planned work".into(),
+            )),
         }
     }
 
     fn plan_move(&mut self, Move { path, from, to }: &Move) -> Option<Difference> {
-        self.cluster.healthy_run(path).filter(|run| run.node == *from && from != to)?;
+        self.cluster
+            .healthy_run(path)
+            .filter(|run| run.node == *from && from != to)?;
         if !may_move_alone(&self.cluster, path) || !self.cluster.nodes.contains_key(to) {
             return None;
         }
@@ -76,8 +81,13 @@ impl Transition<'_> {
     }
 
     fn note_files(&mut self, path: &Path, run: Incarnation, node: &NodeName, problem: Option<&str>) {
-        let Some(run) = self.cluster.run(path).filter(|known| known.incarnation == run) else { return };
-        if !run.destination().is_some_and(|to| to.node == *node && to.files != FileArrival::Arrived) {
+        let Some(run) = self.cluster.run(path).filter(|known| known.incarnation == run) else {
+            return;
+        };
+        if !run
+            .destination()
+            .is_some_and(|to| to.node == *node && to.files != FileArrival::Arrived)
+        {
             return;
         }
         let is_optional = run.wish() == Some(Wish::Move) && problem.is_some();
@@ -85,14 +95,30 @@ impl Transition<'_> {
         let files = why.clone().map_or(FileArrival::Arrived, FileArrival::Failed);
         self.edit_plan(path, |plan| match is_optional {
             true => *plan = RunPlan::default(),
-            false => plan.destination = Some(Destination { node: node.clone(), files }),
+            false => {
+                plan.destination = Some(Destination {
+                    node: node.clone(),
+                    files,
+                })
+            }
         });
         // A failed fetch counts like a failed start, so placement prefers another node next time.
         if let Some(why) = why {
             let at = self.now();
             let refusals = &mut self.process(path).refusals;
-            let count = refusals.get(node).map_or(0, |refusal| refusal.count_at(at)).saturating_add(1);
-            refusals.insert(node.clone(), Refusal { count, at, why, failing_for: Duration::ZERO });
+            let count = refusals
+                .get(node)
+                .map_or(0, |refusal| refusal.count_at(at))
+                .saturating_add(1);
+            refusals.insert(
+                node.clone(),
+                Refusal {
+                    count,
+                    at,
+                    why,
+                    failing_for: Duration::ZERO,
+                },
+            );
             self.cluster.update_refused(path);
         }
     }
@@ -100,13 +126,24 @@ impl Transition<'_> {
     /// Records `node` as the node to which a run will move, so that it fetches the child's files in advance. Returns
     /// whether the move no longer has to wait for those files.
     pub fn aim_at(&mut self, path: &Path, node: &NodeName) -> bool {
-        let Some((process, run)) = self.cluster.process(path).zip(self.cluster.run(path)) else { return true };
+        let Some((process, run)) = self.cluster.process(path).zip(self.cluster.run(path)) else {
+            return true;
+        };
         if run.destination().is_none_or(|known| known.node != *node) {
             // An older node cannot be asked to fetch files in advance.
             let must_fetch = process.spec.has_files() && self.cluster.nodes[node].rules >= RULES_7;
-            let files = if must_fetch { FileArrival::Awaited } else { FileArrival::Arrived };
+            let files = if must_fetch {
+                FileArrival::Awaited
+            } else {
+                FileArrival::Arrived
+            };
             if must_fetch || run.plan.is_some() {
-                self.edit_plan(path, |plan| plan.destination = Some(Destination { node: node.clone(), files }));
+                self.edit_plan(path, |plan| {
+                    plan.destination = Some(Destination {
+                        node: node.clone(),
+                        files,
+                    })
+                });
             }
         }
         awaited_files(&self.cluster, path).is_none()
@@ -132,11 +169,16 @@ impl Transition<'_> {
             // Run placement again if this run, or one that depends on it, is waiting to stop or move. For example, a
             // worker that is no longer healthy may leave a drained node at once, regardless of `update.at_once`.
             if self.cluster.index.is_leaving(path)
-                || self.cluster.dependents_of(path).any(|holder| self.cluster.index.has_planned_stop(holder))
+                || self
+                    .cluster
+                    .dependents_of(path)
+                    .any(|holder| self.cluster.index.has_planned_stop(holder))
             {
                 self.agenda.add(FollowUp::OfferFreeSlots);
             }
-            let pool = path.parent().filter(|above| self.cluster.supervisor(above).is_some_and(|pool| pool.is_pool));
+            let pool = path
+                .parent()
+                .filter(|above| self.cluster.supervisor(above).is_some_and(|pool| pool.is_pool));
             takers.insert(pool.unwrap_or_else(|| path.clone()));
         }
         for at in takers {
@@ -161,7 +203,10 @@ impl Transition<'_> {
     pub fn take_turns(&mut self, at: &Path) {
         self.update_index();
         let turns = self.cluster.index.turns.clone();
-        let rests = self.cluster.supervisor(at).is_some_and(|pool| pool.rests_until.is_some());
+        let rests = self
+            .cluster
+            .supervisor(at)
+            .is_some_and(|pool| pool.rests_until.is_some());
         if !turns.due().contains(at) || rests || !goes_on(&self.cluster, at) || is_taken_down_with(&self.cluster, at) {
             return;
         }
@@ -184,7 +229,9 @@ impl Transition<'_> {
     }
 
     fn offer_turn(&mut self, path: &Path) -> Offer {
-        let Some(run) = self.cluster.healthy_run(path).cloned() else { return Offer::Dropped };
+        let Some(run) = self.cluster.healthy_run(path).cloned() else {
+            return Offer::Dropped;
+        };
         match own_obstacle(&self.cluster, path) {
             Some(Obstacle::Dependent(_)) => return Offer::BlockedOnItsNode,
             Some(_) => return Offer::Blocked,
@@ -195,9 +242,15 @@ impl Transition<'_> {
             _ if is_leaving && let Ok(place) = self.choose_node_once(path) => Some(place),
             (Some(Wish::Restart), _) => None,
             (Some(Wish::Move), Some(Destination { node, .. })) if !is_leaving => {
-                let process = self.cluster.process(path).filter(|_| may_move_alone(&self.cluster, path));
-                let known =
-                    self.cluster.nodes.get(node).filter(|known| process.is_some_and(|one| takes(node, known, one)));
+                let process = self
+                    .cluster
+                    .process(path)
+                    .filter(|_| may_move_alone(&self.cluster, path));
+                let known = self
+                    .cluster
+                    .nodes
+                    .get(node)
+                    .filter(|known| process.is_some_and(|one| takes(node, known, one)));
                 let known =
                     known.filter(|known| process.is_some_and(|one| exclusion(path, one, node, known).is_none()));
                 let Some(session) = known.and_then(|known| known.current) else {
@@ -223,12 +276,21 @@ impl Transition<'_> {
         if is_leaving {
             self.agenda.add(FollowUp::OfferFreeSlots);
         }
-        self.stop_run(path, if is_leaving { StopReason::Drain } else { StopReason::Rebalance });
+        self.stop_run(
+            path,
+            if is_leaving {
+                StopReason::Drain
+            } else {
+                StopReason::Rebalance
+            },
+        );
         Offer::Taken
     }
 
     fn has_stand_in(&mut self, worker: &Path) -> bool {
-        let Some(pool) = pool_of(&self.cluster, worker).cloned() else { return true };
+        let Some(pool) = pool_of(&self.cluster, worker).cloned() else {
+            return true;
+        };
         self.cluster.index.turns.spares().contains(worker)
             || self.provide_spares(&pool, pace_of(&self.cluster, &pool).extra)
     }
@@ -243,7 +305,11 @@ impl Transition<'_> {
         }
         let pool = turn_taker(&self.cluster, worker);
         let time = pace_of(&self.cluster, &pool).healthy_for;
-        let is_awaited = turns.waiting(&pool).chain(within(turns.spares(), &pool)).next().is_some();
+        let is_awaited = turns
+            .waiting(&pool)
+            .chain(within(turns.spares(), &pool))
+            .next()
+            .is_some();
         // A worker that a rolling update has just replaced needs no pause, because the update itself waits until that
         // worker has been healthy for long enough.
         let is_updated = on_trial(&self.cluster, &pool).any(|other| other == worker);

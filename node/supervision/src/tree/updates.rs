@@ -16,11 +16,15 @@ impl Transition<'_> {
     /// Adapts a run to the keys `place` and `slots` of its new spec. The run moves if it no longer fits on its node, or
     /// if a new `spread` prefers another node. The given [`Difference`] then reports the child as moved.
     pub fn refit(&mut self, Difference { path, what, .. }: &mut Difference, before: &Cluster) {
-        let Some((old, new)) = before.process(path).zip(self.cluster.process(path)) else { return };
+        let Some((old, new)) = before.process(path).zip(self.cluster.process(path)) else {
+            return;
+        };
         if new.runs_to_its_end() {
             return;
         }
-        let (spec, Some(run)) = (new.spec.clone(), self.cluster.run(path).cloned()) else { return };
+        let (spec, Some(run)) = (new.spec.clone(), self.cluster.run(path).cloned()) else {
+            return;
+        };
         let node = &self.cluster.nodes[&run.node];
         let fits = suits(&run.node, node, new) && u64::from(spec.slots) <= free(node) + u64::from(run.slots);
         if run.stopping.is_none() && !fits {
@@ -44,7 +48,11 @@ impl Transition<'_> {
             && old.spec.place.spread != spec.place.spread
             && let Some((node, session)) = better_spread(self.view(), path, &run.node)
         {
-            *what = if *what == DifferenceKind::Changed { DifferenceKind::Moved } else { *what };
+            *what = if *what == DifferenceKind::Changed {
+                DifferenceKind::Moved
+            } else {
+                *what
+            };
             self.reserve(path, node, session);
             self.stop_run(path, StopReason::Update);
         }
@@ -58,7 +66,10 @@ impl Transition<'_> {
             match &child.work {
                 Work::Supervisor(spec) => self.update_stops(&below, spec, before),
                 Work::Process(process) | Work::Pool(Pool { process, .. }) => {
-                    self.cluster.walk(&below).iter().for_each(|run| self.update_stop(run, process, before));
+                    self.cluster
+                        .walk(&below)
+                        .iter()
+                        .for_each(|run| self.update_stop(run, process, before));
                 }
             }
         }
@@ -66,7 +77,9 @@ impl Transition<'_> {
 
     /// Gives one run the stop signal and grace period of its new spec.
     pub fn update_stop(&mut self, path: &Path, new: &ProcessSpec, before: &Cluster) {
-        let Some(old) = before.process(path).map(|process| &process.spec) else { return };
+        let Some(old) = before.process(path).map(|process| &process.spec) else {
+            return;
+        };
         if (old.stop_signal, old.shutdown) != (new.stop_signal, new.shutdown)
             && self.spec_change.kept_back(path).is_none()
             && before.run(path).is_some_and(|run| run.stopping.is_none())
@@ -74,8 +87,15 @@ impl Transition<'_> {
         {
             // If the command has changed too, keep the old stop signal, because the running program may not understand
             // the new one.
-            let signal = if old.command == new.command { new.stop_signal } else { old.stop_signal };
-            run.stop = Some((signal, run.stopping.map_or(new.shutdown, |_| new.shutdown.max(old.shutdown))));
+            let signal = if old.command == new.command {
+                new.stop_signal
+            } else {
+                old.stop_signal
+            };
+            run.stop = Some((
+                signal,
+                run.stopping.map_or(new.shutdown, |_| new.shutdown.max(old.shutdown)),
+            ));
         }
     }
 }

@@ -30,24 +30,38 @@ impl TraceContext {
         let mut dice = rand::rng();
         // Compared with `<`: a share of 0 wants none, and one of 1 all.
         let sampled = dice.random::<f64>() < share;
-        Self { trace: TraceId(dice.random::<u128>().max(1)), span: SpanId(dice.random::<u64>().max(1)), sampled }
+        Self {
+            trace: TraceId(dice.random::<u128>().max(1)),
+            span: SpanId(dice.random::<u64>().max(1)),
+            sampled,
+        }
     }
 
     /// The first span of a trace whose ids follow from what it is about, so that every node gives it the same.
     pub fn of(about: impl Hash) -> Self {
         let trace = (u128::from(hash((&about, 1_u8))) << 64) | u128::from(hash((&about, 2_u8)));
         let trace = TraceId(trace.max(1));
-        Self { trace, span: SpanId(hash((trace, 0_u8)).max(1)), sampled: true }
+        Self {
+            trace,
+            span: SpanId(hash((trace, 0_u8)).max(1)),
+            sampled: true,
+        }
     }
 
     /// Another span of the same trace.
     pub fn child(self) -> Self {
-        Self { span: SpanId(rand::rng().random::<u64>().max(1)), ..self }
+        Self {
+            span: SpanId(rand::rng().random::<u64>().max(1)),
+            ..self
+        }
     }
 
     /// Another span of the same trace, whose id follows from what it is about.
     pub fn child_of(self, about: impl Hash) -> Self {
-        Self { span: SpanId(hash((self.trace, self.span, about)).max(1)), ..self }
+        Self {
+            span: SpanId(hash((self.trace, self.span, about)).max(1)),
+            ..self
+        }
     }
 
     /// Reads a header. Versions to come begin with the same fields.
@@ -61,7 +75,11 @@ impl TraceContext {
             return None;
         }
         let (trace, span) = (TraceId(trace), SpanId(u64::try_from(span).ok()?));
-        Some(Self { trace, span, sampled: flags & 1 == 1 })
+        Some(Self {
+            trace,
+            span,
+            sampled: flags & 1 == 1,
+        })
     }
 }
 

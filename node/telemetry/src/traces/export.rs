@@ -53,7 +53,11 @@ impl Exporter {
             .with_max_export_batch_size(BATCH)
             .with_scheduled_delay(BATCH_DELAY)
             .build();
-        let patient = QuietExporter { exporter, url: url.to_owned(), failing: Mutex::default() };
+        let patient = QuietExporter {
+            exporter,
+            url: url.to_owned(),
+            failing: Mutex::default(),
+        };
         let mut processor = BatchSpanProcessor::builder(patient).with_batch_config(batches).build();
         let resource = Resource::builder_empty().with_attributes([
             KeyValue::new("service.name", "pando"),
@@ -62,7 +66,10 @@ impl Exporter {
             KeyValue::new("pando.cluster", cluster.to_owned()),
         ]);
         processor.set_resource(&resource.build());
-        Ok(Self { processor, scope: InstrumentationScope::builder("pando").build() })
+        Ok(Self {
+            processor,
+            scope: InstrumentationScope::builder("pando").build(),
+        })
     }
 }
 
@@ -105,7 +112,10 @@ impl opentelemetry_sdk::trace::SpanExporter for QuietExporter {
             Ok(()) => {}
             Err(error) => {
                 failing.lost += count;
-                if failing.last_warning.is_none_or(|last_warning| last_warning.elapsed() >= WARN_EVERY) {
+                if failing
+                    .last_warning
+                    .is_none_or(|last_warning| last_warning.elapsed() >= WARN_EVERY)
+                {
                     let spans = std::mem::take(&mut failing.lost);
                     tracing::warn!(
                         collector = self.url, spans, %error,
@@ -129,7 +139,17 @@ impl opentelemetry_sdk::trace::SpanExporter for QuietExporter {
 }
 
 fn span_data(span: Span, scope: InstrumentationScope) -> SpanData {
-    let Span { context, parent, kind, name, start, end, attributes, marks, error } = span;
+    let Span {
+        context,
+        parent,
+        kind,
+        name,
+        start,
+        end,
+        attributes,
+        marks,
+        error,
+    } = span;
     let trace = otel::TraceId::from(context.trace.0);
     let id = otel::SpanId::from(context.span.0);
     let mut events = SpanEvents::default();
@@ -146,7 +166,10 @@ fn span_data(span: Span, scope: InstrumentationScope) -> SpanData {
         name: Cow::Owned(name),
         start_time: start,
         end_time: end,
-        attributes: attributes.into_iter().map(|(name, value)| attribute(name, value)).collect(),
+        attributes: attributes
+            .into_iter()
+            .map(|(name, value)| attribute(name, value))
+            .collect(),
         dropped_attributes_count: 0,
         events,
         links: SpanLinks::default(),
@@ -156,7 +179,11 @@ fn span_data(span: Span, scope: InstrumentationScope) -> SpanData {
 }
 
 fn event(Mark { at, name, text }: Mark) -> otel::Event {
-    let attributes = if text.is_empty() { Vec::new() } else { vec![KeyValue::new("pando.text", text)] };
+    let attributes = if text.is_empty() {
+        Vec::new()
+    } else {
+        vec![KeyValue::new("pando.text", text)]
+    };
     otel::Event::new(name, at, attributes, 0)
 }
 

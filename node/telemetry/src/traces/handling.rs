@@ -19,7 +19,10 @@ pub struct Handling {
 impl Handling {
     /// Nothing yet.
     pub fn new(traces: Traces) -> Self {
-        Self { traces, held: BTreeMap::new() }
+        Self {
+            traces,
+            held: BTreeMap::new(),
+        }
     }
 
     /// The worker is given these. Those that are traced say so: what it does for one is part of its attempt.
@@ -29,8 +32,13 @@ impl Handling {
         }
         let start = SystemTime::now();
         for hand in hands {
-            let came = hand.headers.get(TRACEPARENT).and_then(|header| TraceContext::parse(header));
-            let Some(came) = came.filter(|came| came.sampled) else { continue };
+            let came = hand
+                .headers
+                .get(TRACEPARENT)
+                .and_then(|header| TraceContext::parse(header));
+            let Some(came) = came.filter(|came| came.sampled) else {
+                continue;
+            };
             let context = came.child();
             hand.headers.insert(TRACEPARENT.into(), context.to_string());
             let attributes = vec![
@@ -43,7 +51,17 @@ impl Handling {
                 ("pando.life", Value::from(hand.life)),
             ];
             let (name, kind, parent) = (format!("process {}", hand.worker), SpanKind::Consumer, Some(came.span));
-            let span = Span { context, parent, kind, name, start, end: start, attributes, marks: vec![], error: None };
+            let span = Span {
+                context,
+                parent,
+                kind,
+                name,
+                start,
+                end: start,
+                attributes,
+                marks: vec![],
+                error: None,
+            };
             self.held.insert(hand.number, span);
         }
     }
@@ -52,7 +70,11 @@ impl Handling {
     pub fn begun(&mut self, hands: &[u64]) {
         for hand in hands {
             if let Some(span) = self.held.get_mut(hand) {
-                span.marks.push(Mark { at: SystemTime::now(), name: "started".into(), text: String::new() });
+                span.marks.push(Mark {
+                    at: SystemTime::now(),
+                    name: "started".into(),
+                    text: String::new(),
+                });
             }
         }
     }
@@ -104,8 +126,14 @@ impl Handling {
     }
 
     fn end(&mut self, hand: u64, outcome: &str, error: Option<String>) {
-        let Some(mut span) = self.held.remove(&hand) else { return };
+        let Some(mut span) = self.held.remove(&hand) else {
+            return;
+        };
         span.attributes.push(("pando.outcome", Value::from(outcome.to_owned())));
-        self.traces.end(Span { end: SystemTime::now(), error, ..span });
+        self.traces.end(Span {
+            end: SystemTime::now(),
+            error,
+            ..span
+        });
     }
 }

@@ -23,12 +23,19 @@ impl Traces {
         if !self.is_on() {
             return Sending::default();
         }
-        let Some((to, messages)) = write.change.sending_mut() else { return Sending::default() };
+        let Some((to, messages)) = write.change.sending_mut() else {
+            return Sending::default();
+        };
         let start = SystemTime::now();
         let spans = messages.iter_mut().filter_map(|message| {
             let (context, parent) = self.enter(&mut message.headers)?;
             let mut span = begun(context, parent, to, start);
-            span.attributes.extend(message.id.as_ref().map(|id| ("messaging.message.id", Value::from(id.to_string()))));
+            span.attributes.extend(
+                message
+                    .id
+                    .as_ref()
+                    .map(|id| ("messaging.message.id", Value::from(id.to_string()))),
+            );
             Some(span)
         });
         Sending { spans: spans.collect() }
@@ -57,7 +64,11 @@ impl Traces {
         let end = SystemTime::now();
         let error = answer.as_ref().err().map(ToString::to_string);
         for span in sending.spans {
-            self.end(Span { end, error: error.clone(), ..span });
+            self.end(Span {
+                end,
+                error: error.clone(),
+                ..span
+            });
         }
     }
 }

@@ -16,11 +16,18 @@ const NOT_WANTED: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-0
 #[test]
 fn a_header_is_read_as_it_is_written_and_what_is_none_is_none() {
     let context = TraceContext::parse(GIVEN).unwrap();
-    assert_eq!((context.trace.0, context.span.0), (0x0af7651916cd43dd8448eb211c80319c, 0xb7ad6b7169203331));
+    assert_eq!(
+        (context.trace.0, context.span.0),
+        (0x0af7651916cd43dd8448eb211c80319c, 0xb7ad6b7169203331)
+    );
     assert!(context.sampled && !TraceContext::parse(NOT_WANTED).unwrap().sampled);
     assert_eq!(context.to_string(), GIVEN);
     let later = GIVEN.replacen("00", "cc", 1) + "-more";
-    assert_eq!(TraceContext::parse(&later), Some(context), "a version to come begins with the same fields");
+    assert_eq!(
+        TraceContext::parse(&later),
+        Some(context),
+        "a version to come begins with the same fields"
+    );
     for wrong in [
         "",
         "00",
@@ -40,8 +47,11 @@ fn a_header_is_read_as_it_is_written_and_what_is_none_is_none() {
 
 #[test]
 fn ids_follow_from_what_a_trace_is_about() {
-    let (one, same, other) =
-        (TraceContext::of(("c", 7_u64)), TraceContext::of(("c", 7_u64)), TraceContext::of(("d", 7_u64)));
+    let (one, same, other) = (
+        TraceContext::of(("c", 7_u64)),
+        TraceContext::of(("c", 7_u64)),
+        TraceContext::of(("d", 7_u64)),
+    );
     assert_eq!(one, same);
     assert_ne!(one.trace, other.trace);
     assert_eq!(one.child_of("/t/a"), same.child_of("/t/a"));
@@ -50,13 +60,28 @@ fn ids_follow_from_what_a_trace_is_about() {
 
 fn send(headers: &[(&str, &str)]) -> Write {
     let mut message = NewMessage::of(b"x".to_vec());
-    message.headers = headers.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
-    let change = Change::Send { to: "/t/fed".parse().unwrap(), messages: vec![message], asks: None };
-    Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change, by: None }
+    message.headers = headers
+        .iter()
+        .map(|(name, value)| ((*name).into(), (*value).into()))
+        .collect();
+    let change = Change::Send {
+        to: "/t/fed".parse().unwrap(),
+        messages: vec![message],
+        asks: None,
+    };
+    Write {
+        client: ClientId(1),
+        sequence: 1,
+        lowest_unanswered: 1,
+        change,
+        by: None,
+    }
 }
 
 fn header_of(write: &Write) -> Option<&str> {
-    let Change::Send { messages, .. } = &write.change else { panic!("no messages") };
+    let Change::Send { messages, .. } = &write.change else {
+        panic!("no messages")
+    };
     messages[0].headers.get(TRACEPARENT).map(String::as_str)
 }
 
@@ -69,22 +94,45 @@ fn a_message_goes_on_in_the_trace_that_it_came_with_and_its_attempts_after_it() 
     traces.sent(sending, &Err(Rejection::Unknown));
     let [sent] = sink.taken().try_into().expect("one span");
     let given = TraceContext::parse(GIVEN).unwrap();
-    assert_eq!((sent.context.trace, sent.parent, sent.kind), (given.trace, Some(given.span), SpanKind::Producer));
-    assert_eq!((sent.name.as_str(), sent.error), ("send /t/fed", Some(Rejection::Unknown.to_string())));
-    assert_eq!(header_of(&write), Some(sent.context.to_string().as_str()), "what follows is part of the sending");
+    assert_eq!(
+        (sent.context.trace, sent.parent, sent.kind),
+        (given.trace, Some(given.span), SpanKind::Producer)
+    );
+    assert_eq!(
+        (sent.name.as_str(), sent.error),
+        ("send /t/fed", Some(Rejection::Unknown.to_string()))
+    );
+    assert_eq!(
+        header_of(&write),
+        Some(sent.context.to_string().as_str()),
+        "what follows is part of the sending"
+    );
 
     let mut handling = Handling::new(traces);
     let mut hands: Vec<Hand> = (1..=3).map(|number| hand(number, &sent.context.to_string())).collect();
     handling.hand(&mut hands);
-    let given: Vec<_> = hands.iter().map(|hand| TraceContext::parse(&hand.headers[TRACEPARENT]).unwrap()).collect();
+    let given: Vec<_> = hands
+        .iter()
+        .map(|hand| TraceContext::parse(&hand.headers[TRACEPARENT]).unwrap())
+        .collect();
     handling.begun(&[1, 2]);
-    handling.settled(&[Settlement { hand: 1, word: Word::Failed { error: "no".into() } }]);
+    handling.settled(&[Settlement {
+        hand: 1,
+        word: Word::Failed { error: "no".into() },
+    }]);
     handling.ended();
     let taken = sink.taken();
-    let outcomes: Vec<_> = taken.iter().map(|span| (text(span, "pando.outcome"), span.error.is_some())).collect();
+    let outcomes: Vec<_> = taken
+        .iter()
+        .map(|span| (text(span, "pando.outcome"), span.error.is_some()))
+        .collect();
     assert_eq!(outcomes, [("failed", true), ("ended", true), ("not_started", false)]);
     for (span, given) in taken.iter().zip(given) {
-        assert_eq!((span.context, span.parent), (given, Some(sent.context.span)), "the worker is given the attempt");
+        assert_eq!(
+            (span.context, span.parent),
+            (given, Some(sent.context.span)),
+            "the worker is given the attempt"
+        );
         assert_eq!((span.kind, span.name.as_str()), (SpanKind::Consumer, "process /t/fed"));
     }
 }
@@ -96,10 +144,17 @@ fn a_follow_up_continues_the_trace_of_its_attempt() {
     let (mut handling, mut hands) = (Handling::new(sink.traces(0.0)), [hand(1, GIVEN)]);
     handling.hand(&mut hands);
     let mut effects = Box::<Effects>::default();
-    effects.follow_ups.push(FollowUp::new("/t/next".parse().unwrap(), NewMessage::of("x")));
-    let mut settlements = [Settlement { hand: 1, word: Word::DoneWith(effects) }];
+    effects
+        .follow_ups
+        .push(FollowUp::new("/t/next".parse().unwrap(), NewMessage::of("x")));
+    let mut settlements = [Settlement {
+        hand: 1,
+        word: Word::DoneWith(effects),
+    }];
     handling.continue_in_follow_ups(&mut settlements);
-    let Word::DoneWith(effects) = &settlements[0].word else { panic!("no effects") };
+    let Word::DoneWith(effects) = &settlements[0].word else {
+        panic!("no effects")
+    };
     assert_eq!(effects.follow_ups[0].message.headers, hands[0].headers);
 }
 
@@ -128,11 +183,19 @@ fn nothing_is_traced_that_nobody_asked_for_and_no_message_is_refused_for_its_tra
         (write, sink.taken().len())
     };
     assert_eq!(all_but(1.0, &[]).1, 1);
-    assert_eq!(all_but(1.0, &[(TRACEPARENT, "nonsense")]).1, 1, "it begins a trace of its own");
+    assert_eq!(
+        all_but(1.0, &[(TRACEPARENT, "nonsense")]).1,
+        1,
+        "it begins a trace of its own"
+    );
     let (write, spans) = all_but(0.0, &[]);
     assert_eq!((header_of(&write), spans), (None, 0), "outside the share");
     let (write, spans) = all_but(1.0, &[(TRACEPARENT, NOT_WANTED)]);
-    assert_eq!((header_of(&write), spans), (Some(NOT_WANTED), 0), "it says that nobody wants it");
+    assert_eq!(
+        (header_of(&write), spans),
+        (Some(NOT_WANTED), 0),
+        "it says that nobody wants it"
+    );
     let full = "h".repeat(MAX_HEADERS - 10);
     let (write, spans) = all_but(1.0, &[("h", &full)]);
     assert_eq!((header_of(&write), spans), (None, 0), "no room for the header");

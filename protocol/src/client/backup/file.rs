@@ -16,8 +16,12 @@ const MAGIC: [u8; 13] = *b"pando backup\n";
 /// the older formats.
 const FORMAT: u8 = 1;
 /// The first bytes of compressed files, each with the program that unpacks them.
-const COMPRESSED: [(&[u8], &str); 4] =
-    [(b"\x1f\x8b", "zcat"), (b"\x28\xb5\x2f\xfd", "zstdcat"), (b"\xfd7zXZ\0", "xzcat"), (b"BZh", "bzcat")];
+const COMPRESSED: [(&[u8], &str); 4] = [
+    (b"\x1f\x8b", "zcat"),
+    (b"\x28\xb5\x2f\xfd", "zstdcat"),
+    (b"\xfd7zXZ\0", "xzcat"),
+    (b"BZh", "bzcat"),
+];
 
 /// Turns records into the bytes of a backup file.
 #[derive(Default)]
@@ -27,7 +31,11 @@ impl BackupEncoder {
     /// Encodes a record as the next bytes of the file. [`BackupRecord::End`] completes the file. Fails if the record is
     /// larger than a frame.
     pub fn encode(&mut self, record: &BackupRecord) -> io::Result<Vec<u8>> {
-        let mut bytes = if self.0.is_none() { [&MAGIC[..], &[FORMAT]].concat() } else { Vec::new() };
+        let mut bytes = if self.0.is_none() {
+            [&MAGIC[..], &[FORMAT]].concat()
+        } else {
+            Vec::new()
+        };
         bytes.extend(codec::frame(record).map_err(io::Error::other)?);
         let digest = self.0.get_or_insert_with(|| Context::new(&SHA256));
         digest.update(&bytes);
@@ -52,7 +60,10 @@ impl<R: Read> BackupReader<R> {
         if start != MAGIC {
             return Err(not_a_backup(&start));
         }
-        let mut reader = Self { source, digest: Context::new(&SHA256) };
+        let mut reader = Self {
+            source,
+            digest: Context::new(&SHA256),
+        };
         reader.digest.update(&MAGIC);
         match reader.read([0])? {
             [..=FORMAT] => Ok(reader),
@@ -79,7 +90,13 @@ impl<R: Read> BackupReader<R> {
 
     /// A short checksum of everything that has been read.
     pub(super) fn fingerprint(&self) -> u64 {
-        self.digest.clone().finish().as_ref().first_chunk().copied().map_or(0, u64::from_be_bytes)
+        self.digest
+            .clone()
+            .finish()
+            .as_ref()
+            .first_chunk()
+            .copied()
+            .map_or(0, u64::from_be_bytes)
     }
 
     fn read<B: AsMut<[u8]>>(&mut self, mut bytes: B) -> io::Result<B> {

@@ -47,23 +47,38 @@ impl VerifiedBackup {
         }
         let fingerprint = reader.fingerprint();
         file.rewind()?;
-        Ok(Self { summary, pieces, fingerprint, reader: Some(BackupReader::open(file)?), sent: 0, tree: None })
+        Ok(Self {
+            summary,
+            pieces,
+            fingerprint,
+            reader: Some(BackupReader::open(file)?),
+            sent: 0,
+            tree: None,
+        })
     }
 
     /// Limits the restore to one tree of the backup. The cluster must not already have a tree with that name.
     pub fn only(self, tree: TreeName) -> Self {
-        Self { tree: Some(tree), ..self }
+        Self {
+            tree: Some(tree),
+            ..self
+        }
     }
 
     /// The next request. The restore takes effect with the last one. Fails if the file has changed since it was
     /// verified.
     pub fn next_request(&mut self) -> io::Result<Option<RestoreRequest>> {
-        let Some(reader) = &mut self.reader else { return Ok(None) };
+        let Some(reader) = &mut self.reader else {
+            return Ok(None);
+        };
         let action = match reader.next_record()? {
             Some(BackupRecord::Summary(summary)) => RestoreAction::Begin(summary),
             Some(BackupRecord::State(piece)) => {
                 self.sent += 1;
-                RestoreAction::Add { after: self.sent - 1, piece }
+                RestoreAction::Add {
+                    after: self.sent - 1,
+                    piece,
+                }
             }
             Some(BackupRecord::File(content)) => return Ok(Some(RestoreRequest::File(FileCall::Store(content)))),
             Some(BackupRecord::End) | None if reader.fingerprint() != self.fingerprint => {
@@ -71,24 +86,41 @@ impl VerifiedBackup {
             }
             Some(BackupRecord::End) | None => {
                 self.reader = None;
-                RestoreAction::Finish { pieces: self.sent, age_seconds: self.age_seconds() }
+                RestoreAction::Finish {
+                    pieces: self.sent,
+                    age_seconds: self.age_seconds(),
+                }
             }
         };
         Ok(Some(RestoreRequest::Step(Change::Restore(Box::new(self.step(action))))))
     }
 
     fn step(&self, action: RestoreAction) -> RestoreStep {
-        let Some(tree) = &self.tree else { return RestoreStep { backup: self.fingerprint, action } };
+        let Some(tree) = &self.tree else {
+            return RestoreStep {
+                backup: self.fingerprint,
+                action,
+            };
+        };
         let step = match action {
-            RestoreAction::Begin(summary) => TreeStep::Begin { rules: summary.rules, age_seconds: self.age_seconds() },
+            RestoreAction::Begin(summary) => TreeStep::Begin {
+                rules: summary.rules,
+                age_seconds: self.age_seconds(),
+            },
             RestoreAction::Add { after, piece } => TreeStep::Add { after, piece },
             RestoreAction::Finish { pieces, .. } => TreeStep::Finish { pieces },
             RestoreAction::Tree(_, step) => step,
         };
         // Mix the tree's name into the id of the restore. The cluster can then tell apart the data of two trees that
         // are restored from the same backup.
-        let backup = tree.as_str().bytes().fold(self.fingerprint, |id, byte| id.wrapping_mul(131) ^ u64::from(byte));
-        RestoreStep { backup, action: RestoreAction::Tree(tree.clone(), step) }
+        let backup = tree
+            .as_str()
+            .bytes()
+            .fold(self.fingerprint, |id, byte| id.wrapping_mul(131) ^ u64::from(byte));
+        RestoreStep {
+            backup,
+            action: RestoreAction::Tree(tree.clone(), step),
+        }
     }
 
     fn age_seconds(&self) -> u32 {

@@ -22,23 +22,36 @@ impl BackupWriter {
     pub fn create(path: &Path) -> io::Result<Self> {
         if let Ok(existing) = fs::metadata(path) {
             if !existing.is_file() {
-                return Err(io::Error::other("it is not a regular file: name a file, such as pando.backup"));
+                return Err(io::Error::other(
+                    "it is not a regular file: name a file, such as pando.backup",
+                ));
             }
             if existing.len() > 0 && !has_magic(File::open(path)?)? {
-                return Err(io::Error::other("the file exists and is not a backup: choose another name"));
+                return Err(io::Error::other(
+                    "the file exists and is not a backup: choose another name",
+                ));
             }
         }
         let path = fs::canonicalize(path).or_else(|_| std::path::absolute(path))?;
         let folder = folder_of(&path);
         if !folder.is_dir() {
-            return Err(io::Error::other(format!("the folder {} does not exist: create it first", folder.display())));
+            return Err(io::Error::other(format!(
+                "the folder {} does not exist: create it first",
+                folder.display()
+            )));
         }
         let temporary = NamedTempFile::with_prefix_in(".pando-backup-", folder).map_err(|error| {
             let folder = folder.display();
             let kind = error.kind();
-            io::Error::other(format!("no file can be created in {folder} ({kind}): choose another folder"))
+            io::Error::other(format!(
+                "no file can be created in {folder} ({kind}): choose another folder"
+            ))
         })?;
-        Ok(Self { temporary, path, encoder: BackupEncoder::default() })
+        Ok(Self {
+            temporary,
+            path,
+            encoder: BackupEncoder::default(),
+        })
     }
 
     /// Appends a record.
@@ -85,7 +98,11 @@ mod tests {
         for position in 0..intact.len() {
             let mut changed = intact.clone();
             changed[position] ^= 1;
-            for bytes in [changed, intact[..position].to_vec(), [&intact[..], &intact[position..]].concat()] {
+            for bytes in [
+                changed,
+                intact[..position].to_vec(),
+                [&intact[..], &intact[position..]].concat(),
+            ] {
                 fs::write(&path, bytes).unwrap();
                 assert!(records(&path).is_err(), "byte {position}");
             }
@@ -96,7 +113,10 @@ mod tests {
     fn an_unfinished_backup_leaves_the_previous_one_and_no_other_file() {
         let folder = tempfile::tempdir().unwrap();
         let path = saved(folder.path());
-        BackupWriter::create(&path).unwrap().add(&BackupRecord::State("newer".into())).unwrap();
+        BackupWriter::create(&path)
+            .unwrap()
+            .add(&BackupRecord::State("newer".into()))
+            .unwrap();
         assert_eq!(records(&path).unwrap(), [BackupRecord::State("state".into())]);
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
     }

@@ -14,13 +14,22 @@ fn n1() -> NodeName {
 fn a_second_run_makes_nothing_new_and_keys_are_private() {
     let folder = tempfile::tempdir().unwrap();
     let own = folder.path().join("n1");
-    let issue = || Authority::create_or_load(folder.path(), "grove").unwrap().issue(&n1(), Role::Node, &own).unwrap();
+    let issue = || {
+        Authority::create_or_load(folder.path(), "grove")
+            .unwrap()
+            .issue(&n1(), Role::Node, &own)
+            .unwrap()
+    };
     assert_eq!(issue(), Issued::Made);
     let certificate = fs::read(own.join(CERTIFICATE_FILE)).unwrap();
     assert_eq!(issue(), Issued::AlreadyThere);
     assert_eq!(fs::read(own.join(CERTIFICATE_FILE)).unwrap(), certificate);
     for key in [folder.path().join(CA_KEY_FILE), own.join(KEY_FILE)] {
-        assert_eq!(fs::metadata(&key).unwrap().permissions().mode() & 0o777, 0o600, "{key:?}");
+        assert_eq!(
+            fs::metadata(&key).unwrap().permissions().mode() & 0o777,
+            0o600,
+            "{key:?}"
+        );
     }
 }
 
@@ -28,7 +37,10 @@ fn a_second_run_makes_nothing_new_and_keys_are_private() {
 fn an_incomplete_identity_is_completed_by_a_loaded_ca() {
     let folder = tempfile::tempdir().unwrap();
     let own = folder.path().join("n1");
-    Authority::create_or_load(folder.path(), "grove").unwrap().issue(&n1(), Role::Node, &own).unwrap();
+    Authority::create_or_load(folder.path(), "grove")
+        .unwrap()
+        .issue(&n1(), Role::Node, &own)
+        .unwrap();
     fs::remove_file(own.join(CERTIFICATE_FILE)).unwrap();
     let loaded = Authority::create_or_load(folder.path(), "grove").unwrap();
     assert_eq!(loaded.issue(&n1(), Role::Node, &own).unwrap(), Issued::Made);
@@ -41,10 +53,23 @@ fn a_damaged_ca_is_to_be_restored_and_never_to_be_made_again_by_itself() {
         let folder = tempfile::tempdir().unwrap();
         Authority::create_or_load(folder.path(), "grove").unwrap();
         fs::write(folder.path().join(damaged), "no PEM").unwrap();
-        let error = Authority::create_or_load(folder.path(), "grove").map(|_| ()).unwrap_err().to_string();
-        assert!(error.contains(damaged) && error.contains("restore it from a copy"), "{error}");
-        assert!(error.contains("new certificates for every node") && !error.contains("make it again"), "{error}");
-        assert_eq!(fs::read_to_string(folder.path().join(damaged)).unwrap(), "no PEM", "left as it was");
+        let error = Authority::create_or_load(folder.path(), "grove")
+            .map(|_| ())
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.contains(damaged) && error.contains("restore it from a copy"),
+            "{error}"
+        );
+        assert!(
+            error.contains("new certificates for every node") && !error.contains("make it again"),
+            "{error}"
+        );
+        assert_eq!(
+            fs::read_to_string(folder.path().join(damaged)).unwrap(),
+            "no PEM",
+            "left as it was"
+        );
         // The advice in the error works.
         fs::remove_file(folder.path().join(CA_FILE)).unwrap();
         fs::remove_file(folder.path().join(CA_KEY_FILE)).unwrap();
@@ -56,7 +81,10 @@ fn a_damaged_ca_is_to_be_restored_and_never_to_be_made_again_by_itself() {
 fn keys_use_the_curve_with_fast_handshakes() {
     let folder = tempfile::tempdir().unwrap();
     let own = folder.path().join("n1");
-    Authority::create_or_load(folder.path(), "grove").unwrap().issue(&n1(), Role::Node, &own).unwrap();
+    Authority::create_or_load(folder.path(), "grove")
+        .unwrap()
+        .issue(&n1(), Role::Node, &own)
+        .unwrap();
     for file in [folder.path().join(CA_KEY_FILE), own.join(KEY_FILE)] {
         let key = KeyPair::from_pem(&fs::read_to_string(file).unwrap()).unwrap();
         assert_eq!(key.algorithm(), &PKCS_ECDSA_P256_SHA256);
@@ -71,7 +99,10 @@ fn an_authority_with_another_curve_still_issues_certificates() {
     let certificate = authority_params("grove").unwrap().self_signed(&key).unwrap();
     fs::write(folder.path().join(CA_KEY_FILE), key.serialize_pem()).unwrap();
     fs::write(folder.path().join(CA_FILE), certificate.pem()).unwrap();
-    Authority::create_or_load(folder.path(), "grove").unwrap().issue(&n1(), Role::Node, &own).unwrap();
+    Authority::create_or_load(folder.path(), "grove")
+        .unwrap()
+        .issue(&n1(), Role::Node, &own)
+        .unwrap();
     Identity::load(&own).unwrap();
 }
 
@@ -89,7 +120,10 @@ fn an_expired_certificate_is_named_and_renewed() {
     fs::write(own.join(CERTIFICATE_FILE), expired.pem()).unwrap();
     fs::write(own.join(KEY_FILE), key.serialize_pem()).unwrap();
     let error = Identity::load(&own).unwrap_err();
-    assert!(matches!(error, IdentityError::Expired(_)) && error.to_string().contains("certs renew"), "{error}");
+    assert!(
+        matches!(error, IdentityError::Expired(_)) && error.to_string().contains("certs renew"),
+        "{error}"
+    );
     assert_eq!(authority.issue(&n1(), Role::Node, &own).unwrap(), Issued::Made);
     Identity::load(&own).unwrap();
 }
@@ -111,14 +145,19 @@ fn renewing_keeps_holder_role_and_permissions_and_changes_key_and_end() {
     assert_eq!((&holder, after.own()), (before.own(), before.own()));
     assert!(after.valid_until() > before.valid_until() + 300 * DAY && after.has_the_authority_of(&before));
     assert_ne!(fs::read(own.join(KEY_FILE)).unwrap(), key);
-    assert_eq!(fs::metadata(own.join(KEY_FILE)).unwrap().permissions().mode() & 0o777, 0o640);
+    assert_eq!(
+        fs::metadata(own.join(KEY_FILE)).unwrap().permissions().mode() & 0o777,
+        0o640
+    );
 }
 
 #[test]
 fn an_expired_certificate_and_one_cut_off_half_way_are_renewed() {
     let folder = tempfile::tempdir().unwrap();
     let own = folder.path().join("n1");
-    let authority = Authority::create_or_load(folder.path(), "grove").unwrap().with_validity(Duration::ZERO);
+    let authority = Authority::create_or_load(folder.path(), "grove")
+        .unwrap()
+        .with_validity(Duration::ZERO);
     authority.issue(&n1(), Role::Node, &own).unwrap();
     fs::write(own.join(KEY_FILE), KeyPair::generate().unwrap().serialize_pem()).unwrap();
     Authority::open(folder.path()).unwrap().renew(&own).unwrap();
@@ -144,7 +183,10 @@ fn a_name_that_nobody_was_given_is_not_renewed() {
     );
     assert!(matches!(authority.renew(&forged), Err(CertsError::OtherAuthority(_))));
     assert!(matches!(Authority::open(&own), Err(CertsError::HalfAnAuthority { .. })));
-    assert!(matches!(Authority::open(&forged.join("none")), Err(CertsError::NoAuthority(_))));
+    assert!(matches!(
+        Authority::open(&forged.join("none")),
+        Err(CertsError::NoAuthority(_))
+    ));
 }
 
 #[test]
@@ -154,10 +196,22 @@ fn another_ca_another_holder_and_another_cluster_are_refused() {
     let authority = Authority::create_or_load(folder.path(), "grove").unwrap();
     authority.issue(&n1(), Role::Node, &own).unwrap();
     let foreign = Authority::create_or_load(other.path(), "grove").unwrap();
-    assert!(matches!(foreign.issue(&n1(), Role::Node, &own), Err(CertsError::OtherAuthority(_))));
-    assert!(matches!(authority.issue(&n1(), Role::Admin, &own), Err(CertsError::OtherHolder { .. })));
-    assert!(matches!(Authority::create_or_load(folder.path(), "wood"), Err(CertsError::OtherCluster { .. })));
-    assert!(matches!(Authority::create_or_load(other.path(), "a.b"), Err(CertsError::BadName(_))));
+    assert!(matches!(
+        foreign.issue(&n1(), Role::Node, &own),
+        Err(CertsError::OtherAuthority(_))
+    ));
+    assert!(matches!(
+        authority.issue(&n1(), Role::Admin, &own),
+        Err(CertsError::OtherHolder { .. })
+    ));
+    assert!(matches!(
+        Authority::create_or_load(folder.path(), "wood"),
+        Err(CertsError::OtherCluster { .. })
+    ));
+    assert!(matches!(
+        Authority::create_or_load(other.path(), "a.b"),
+        Err(CertsError::BadName(_))
+    ));
 }
 
 #[test]
@@ -181,7 +235,10 @@ fn a_nodes_certificate_is_extended_for_the_same_key_and_only_for_its_holder() {
     let (n1, n2) = ("n1".parse().unwrap(), "n2".parse().unwrap());
     for algorithm in [&PKCS_ECDSA_P256_SHA256, &PKCS_ECDSA_P384_SHA384] {
         let key = KeyPair::generate_for(algorithm).unwrap();
-        let old = certificate_params(&own.node(&n1), DAY).unwrap().signed_by(&key, &own.issuer).unwrap();
+        let old = certificate_params(&own.node(&n1), DAY)
+            .unwrap()
+            .signed_by(&key, &own.issuer)
+            .unwrap();
         let new = own.extend(&n1, old.der()).unwrap();
         let files = identity::IdentityFiles::new(Path::new("n1"), &own.pem, &new, &key.serialize_pem());
         assert!(Identity::from_files(&files).unwrap().valid_until() > SystemTime::now() + DAY * 364);

@@ -72,7 +72,11 @@ impl FrameReader {
 /// decoded than on the wire, so even an answer that fits into one frame can exceed `FRAME_LIMIT`. An answer longer than
 /// `PIECE` therefore gets the larger `ANSWER_LIMIT`.
 fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, CodecError> {
-    if body.len() <= PIECE { codec::decode::<T, FRAME_LIMIT>(body) } else { codec::decode::<T, ANSWER_LIMIT>(body) }
+    if body.len() <= PIECE {
+        codec::decode::<T, FRAME_LIMIT>(body)
+    } else {
+        codec::decode::<T, ANSWER_LIMIT>(body)
+    }
 }
 
 const MORE: u8 = 0xfe;

@@ -31,12 +31,17 @@ pub struct Traffic {
 impl Traffic {
     /// Begins to watch a connection.
     pub fn of(connection: &Connection) -> Self {
-        Self { connection: Some(connection.clone()), seen: counts(connection) }
+        Self {
+            connection: Some(connection.clone()),
+            seen: counts(connection),
+        }
     }
 
     /// Whether the connection has made progress, in either direction, since the last call.
     pub fn has_moved(&mut self) -> bool {
-        let Some(now) = self.connection.as_ref().map(counts) else { return false };
+        let Some(now) = self.connection.as_ref().map(counts) else {
+            return false;
+        };
         let (bytes, frames) = std::mem::replace(&mut self.seen, now);
         now.0 - bytes >= PROGRESS_BYTES as u64 && now.1 - frames > PROGRESS_FRAMES
     }
@@ -56,14 +61,23 @@ impl Traffic {
 
 fn counts(connection: &Connection) -> (u64, u64) {
     let stats = connection.stats();
-    (stats.udp_tx.bytes + stats.udp_rx.bytes, stats.frame_tx.stream + stats.frame_rx.stream)
+    (
+        stats.udp_tx.bytes + stats.udp_rx.bytes,
+        stats.frame_tx.stream + stats.frame_rx.stream,
+    )
 }
 
 impl FrameWriter {
     /// Returns a watcher for the traffic on this stream's connection. A writer from [`Self::new`] does not know its
     /// connection, so its watcher never reports progress.
     pub fn traffic(&self) -> Traffic {
-        self.connection.as_ref().map_or(Traffic { connection: None, seen: (0, 0) }, Traffic::of)
+        self.connection.as_ref().map_or(
+            Traffic {
+                connection: None,
+                seen: (0, 0),
+            },
+            Traffic::of,
+        )
     }
 }
 
@@ -86,12 +100,20 @@ pub(super) struct Silence {
 impl Silence {
     /// Returns `None` for a limit that never ends.
     fn begin(limit: Duration) -> Option<Self> {
-        Some(Self { limit, until: Instant::now().checked_add(limit)?, arrived: 0 })
+        Some(Self {
+            limit,
+            until: Instant::now().checked_add(limit)?,
+            arrived: 0,
+        })
     }
 
     pub(super) fn after(self, bytes: usize) -> Option<Self> {
         let arrived = self.arrived + bytes;
-        if arrived >= PROGRESS_BYTES { Self::begin(self.limit) } else { Some(Self { arrived, ..self }) }
+        if arrived >= PROGRESS_BYTES {
+            Self::begin(self.limit)
+        } else {
+            Some(Self { arrived, ..self })
+        }
     }
 }
 
@@ -114,7 +136,10 @@ pub async fn call<A: DeserializeOwned>(
         };
         Traffic::of(connection).unless_stalled(silence, delivering).await??
     } else {
-        timeout(silence, sending).await.map_err(|_| FrameError::Silent(silence))??.1
+        timeout(silence, sending)
+            .await
+            .map_err(|_| FrameError::Silent(silence))??
+            .1
     };
     reader.limit_silence(Some(silence));
     reader.expect_answer().await

@@ -46,7 +46,12 @@ impl Purpose {
     fn in_id(id: &[u8]) -> Option<Self> {
         let stated = id.strip_prefix(MARK).filter(|stated| !stated.is_empty())?;
         let known = [Self::Session, Self::Cluster, Self::Heartbeats, Self::Bulk];
-        Some(known.into_iter().find(|known| stated.starts_with(&known.bytes())).unwrap_or(Self::Requests))
+        Some(
+            known
+                .into_iter()
+                .find(|known| stated.starts_with(&known.bytes()))
+                .unwrap_or(Self::Requests),
+        )
     }
 
     /// Whether leases or leadership depend on such a connection.
@@ -64,7 +69,11 @@ impl Purpose {
     /// The bytes that encode this purpose in a QUIC connection id. Older nodes do not know `Session`, and read only the
     /// first byte. So the bytes of `Session` begin with the byte of `Cluster`, which those nodes do know.
     fn bytes(self) -> Vec<u8> {
-        if self == Self::Session { [&[Self::Cluster as u8][..], b"sess"].concat() } else { vec![self as u8] }
+        if self == Self::Session {
+            [&[Self::Cluster as u8][..], b"sess"].concat()
+        } else {
+            vec![self as u8]
+        }
     }
 }
 
@@ -80,7 +89,13 @@ mod tests {
 
     #[test]
     fn each_purpose_is_read_back_and_older_nodes_take_a_session_for_cluster_traffic() {
-        for purpose in [Purpose::Requests, Purpose::Cluster, Purpose::Heartbeats, Purpose::Bulk, Purpose::Session] {
+        for purpose in [
+            Purpose::Requests,
+            Purpose::Cluster,
+            Purpose::Heartbeats,
+            Purpose::Bulk,
+            Purpose::Session,
+        ] {
             assert_eq!(Purpose::in_id(&purpose.connection_id()), Some(purpose));
         }
         assert!(Purpose::Session.connection_id().starts_with(b"pando:\x02"));

@@ -32,7 +32,11 @@ const NEW_PATH_AFTER: Duration = Duration::from_secs(2);
 /// packets. Quinn's own count of ACK frames cannot show that, because a peer that receives nothing keeps repeating its
 /// last acknowledgement.
 pub fn acknowledged_packets(connection: &Connection) -> u64 {
-    connection.congestion_state().into_any().downcast::<CappedCubic>().map_or(0, |controller| controller.packets)
+    connection
+        .congestion_state()
+        .into_any()
+        .downcast::<CappedCubic>()
+        .map_or(0, |controller| controller.packets)
 }
 
 /// Makes the congestion controller of each connection.
@@ -41,7 +45,12 @@ pub(super) struct ShortQueues(pub(super) Arc<CubicConfig>);
 impl ControllerFactory for ShortQueues {
     fn build(self: Arc<Self>, now: Instant, mtu: u16) -> Box<dyn Controller> {
         let cubic = self.0.clone().build(now, mtu);
-        Box::new(CappedCubic { cubic, ceiling: Ceiling::new(mtu, now), acknowledged: None, packets: 0 })
+        Box::new(CappedCubic {
+            cubic,
+            ceiling: Ceiling::new(mtu, now),
+            acknowledged: None,
+            packets: 0,
+        })
     }
 }
 
@@ -92,7 +101,10 @@ impl Controller for CappedCubic {
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {
-        Box::new(Self { cubic: self.cubic.clone_box(), ..*self })
+        Box::new(Self {
+            cubic: self.cubic.clone_box(),
+            ..*self
+        })
     }
 
     fn initial_window(&self) -> u64 {
@@ -121,7 +133,13 @@ struct Ceiling {
 impl Ceiling {
     fn new(mtu: u16, now: Instant) -> Self {
         let [bytes, floor] = [FIRST_PACKETS, FEWEST_PACKETS].map(|packets| packets * u64::from(mtu));
-        Self { bytes, floor, idle: Duration::MAX, lowered: now, late_since: None }
+        Self {
+            bytes,
+            floor,
+            idle: Duration::MAX,
+            lowered: now,
+            late_since: None,
+        }
     }
 
     /// Adjusts the cap on bytes in flight after an acknowledgement. The cap grows if the round trip was fast, and
@@ -137,7 +155,11 @@ impl Ceiling {
             self.late_since = None;
             // Raise the cap on bytes in flight only if at least half of it is used. It doubles per round trip while
             // there is almost no queueing delay, and otherwise grows by an eighth.
-            let growth = if queued <= QUEUE_TARGET / 4 { acknowledged } else { acknowledged / 8 };
+            let growth = if queued <= QUEUE_TARGET / 4 {
+                acknowledged
+            } else {
+                acknowledged / 8
+            };
             if in_flight >= self.bytes / 2 {
                 self.bytes += growth;
             }
@@ -185,7 +207,10 @@ mod tests {
             send(&mut ceiling, &mut now, path, rate, 50);
             for _ in 0..20 {
                 let queued = send(&mut ceiling, &mut now, path, rate, 1);
-                assert!(!queued.is_zero() && queued < QUEUE_TARGET * 2, "{queued:?} at {rate} over {path:?}");
+                assert!(
+                    !queued.is_zero() && queued < QUEUE_TARGET * 2,
+                    "{queued:?} at {rate} over {path:?}"
+                );
             }
         }
     }

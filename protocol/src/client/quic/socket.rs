@@ -35,7 +35,11 @@ impl quinn::Runtime for Runtime {
     fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         let state = UdpSocketState::new((&socket).into())?;
         let io = watch(socket, Interest::READABLE)?;
-        Ok(Arc::new(Socket { state, io, is_full: AtomicBool::new(false) }))
+        Ok(Arc::new(Socket {
+            state,
+            io,
+            is_full: AtomicBool::new(false),
+        }))
     }
 
     fn now(&self) -> Instant {
@@ -54,12 +58,19 @@ struct Socket {
 
 impl AsyncUdpSocket for Socket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(WritePoller { socket: self, watched: None, pause: None })
+        Box::pin(WritePoller {
+            socket: self,
+            watched: None,
+            pause: None,
+        })
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let sent = self.state.send(self.io.get_ref().into(), transmit);
-        if sent.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
+        if sent
+            .as_ref()
+            .is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+        {
             self.is_full.store(true, Ordering::SeqCst);
         }
         sent
@@ -122,7 +133,13 @@ impl UdpPoller for WritePoller {
     fn poll_writable(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.socket.is_full.load(Ordering::SeqCst) {
             if self.watched.is_none() && self.pause.is_none() {
-                match self.socket.io.get_ref().try_clone().and_then(|socket| watch(socket, Interest::WRITABLE)) {
+                match self
+                    .socket
+                    .io
+                    .get_ref()
+                    .try_clone()
+                    .and_then(|socket| watch(socket, Interest::WRITABLE))
+                {
                     Ok(watched) => self.watched = Some(watched),
                     // The process may be out of file descriptors. Pause and try again, because returning the error
                     // would end the connection.
@@ -172,7 +189,13 @@ mod tests {
     }
 
     fn packet(to: SocketAddr, contents: &[u8]) -> Transmit<'_> {
-        Transmit { destination: to, ecn: None, contents, segment_size: None, src_ip: None }
+        Transmit {
+            destination: to,
+            ecn: None,
+            contents,
+            segment_size: None,
+            src_ip: None,
+        }
     }
 
     async fn receive(socket: &Arc<dyn AsyncUdpSocket>, at_once: usize) -> Vec<u8> {
@@ -207,15 +230,29 @@ mod tests {
         socket.set_nonblocking(true).unwrap();
         let state = UdpSocketState::new((&socket).into()).unwrap();
         let io = watch(socket, Interest::READABLE).unwrap();
-        let socket = Arc::new(Socket { state, io, is_full: AtomicBool::new(true) });
-        let mut poller = WritePoller { socket: socket.clone(), watched: None, pause: None };
-        timeout(LIMIT, poll_fn(|context| Pin::new(&mut poller).poll_writable(context))).await.expect("room").unwrap();
+        let socket = Arc::new(Socket {
+            state,
+            io,
+            is_full: AtomicBool::new(true),
+        });
+        let mut poller = WritePoller {
+            socket: socket.clone(),
+            watched: None,
+            pause: None,
+        };
+        timeout(LIMIT, poll_fn(|context| Pin::new(&mut poller).poll_writable(context)))
+            .await
+            .expect("room")
+            .unwrap();
         assert!(!socket.is_full.load(Ordering::SeqCst) && poller.watched.is_none());
 
         // Simulate a process without a free file descriptor. It cannot duplicate the socket, so it waits on a timer.
         socket.is_full.store(true, Ordering::SeqCst);
         poller.pause = Some(Box::pin(sleep(PAUSE)));
-        timeout(LIMIT, poll_fn(|context| Pin::new(&mut poller).poll_writable(context))).await.expect("a try").unwrap();
+        timeout(LIMIT, poll_fn(|context| Pin::new(&mut poller).poll_writable(context)))
+            .await
+            .expect("a try")
+            .unwrap();
         assert!(!socket.is_full.load(Ordering::SeqCst) && poller.pause.is_none());
     }
 }

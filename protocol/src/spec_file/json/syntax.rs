@@ -14,7 +14,10 @@ const ESCAPE: &str = "one of \\\" \\\\ \\/ \\b \\f \\n \\r \\t, or \\u with four
 pub(super) fn finding(text: &str, error: &ParseError) -> RawMistake {
     let range = error.range();
     if !text.trim_start().starts_with('{') && text.lines().any(|line| line.trim() == "[[children]]") {
-        return RawMistake::new(0..0, "this is TOML, but the file is read as JSON: give it a name that ends in .toml");
+        return RawMistake::new(
+            0..0,
+            "this is TOML, but the file is read as JSON: give it a name that ends in .toml",
+        );
     }
     RawMistake::new(range.start..range.end, what(text, range.start, error.kind()))
 }

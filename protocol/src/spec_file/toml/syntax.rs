@@ -27,7 +27,10 @@ pub(super) fn findings(text: &str, errors: &[Error]) -> Vec<RawMistake> {
     let mut findings = Vec::new();
     for error in errors {
         let span = error.span().unwrap_or(text.len()..text.len());
-        let line_end = text.get(span.start..).and_then(|rest| rest.find('\n')).map(|length| span.start + length);
+        let line_end = text
+            .get(span.start..)
+            .and_then(|rest| rest.find('\n'))
+            .map(|length| span.start + length);
         if !lines.insert(line_end) {
             continue;
         }
@@ -50,12 +53,20 @@ fn foreign_syntax(text: &str, at: usize) -> Option<RawMistake> {
     };
     for rest in [line, &text[at..]] {
         if let Some(sign) = ["//", "/*", ";"].into_iter().find(|sign| rest.starts_with(sign)) {
-            return mark(rest, sign.len(), format!("found `{sign}`: a comment begins with # in TOML"));
+            return mark(
+                rest,
+                sign.len(),
+                format!("found `{sign}`: a comment begins with # in TOML"),
+            );
         }
     }
     let after_key = line.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "_- ".contains(c));
     after_key.strip_prefix(':')?;
-    mark(after_key, 1, format!("expected {ASSIGNMENT}, found `:`; TOML writes key = value"))
+    mark(
+        after_key,
+        1,
+        format!("expected {ASSIGNMENT}, found `:`; TOML writes key = value"),
+    )
 }
 
 /// Rewords a syntax error of the `toml` crate. That crate has no error kinds, so this matches the text of its message.
@@ -124,24 +135,33 @@ fn unquoted(word: &str, found: &str) -> String {
     if word.is_empty() {
         return format!("expected {VALUE}, found {found}");
     }
-    format!("expected {VALUE}, found `{}`; put text in quotes, and a list of values in [ ]", shortened(word))
+    format!(
+        "expected {VALUE}, found `{}`; put text in quotes, and a list of values in [ ]",
+        shortened(word)
+    )
 }
 
 /// The unquoted word that contains the offset `at`.
 fn word_around(text: &str, at: usize) -> &str {
     let is_border = |c: char| c.is_ascii_whitespace() || "=,[]{}#".contains(c);
-    let start = text[..text.floor_char_boundary(at)].rfind(is_border).map_or(0, |border| border + 1);
+    let start = text[..text.floor_char_boundary(at)]
+        .rfind(is_border)
+        .map_or(0, |border| border + 1);
     text[start..].split(is_border).next().unwrap_or_default()
 }
 
 fn is_meant_as_boolean(word: &str) -> bool {
-    ["true", "false"].into_iter().any(|boolean| is_one_typo_from(word, boolean))
+    ["true", "false"]
+        .into_iter()
+        .any(|boolean| is_one_typo_from(word, boolean))
 }
 
 fn is_about_number(kind: &str) -> bool {
-    ["float", "mantissa", "exponent", "fraction", "integer", "number", "radix", "date", "time"]
-        .iter()
-        .any(|part| kind.contains(part))
+    [
+        "float", "mantissa", "exponent", "fraction", "integer", "number", "radix", "date", "time",
+    ]
+    .iter()
+    .any(|part| kind.contains(part))
 }
 
 /// The message for the parser's error about an unclosed single quote. The parser also gives that error for a missing

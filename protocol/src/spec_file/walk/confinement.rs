@@ -25,15 +25,23 @@ impl SpecReader<'_> {
     /// Reads a size such as `256MiB` as bytes. A single letter, as in `256M`, means a power of 1024, as in systemd and
     /// Docker. `256MB` means a power of 1000.
     pub fn memory(&mut self, element: &Element) -> Option<u64> {
-        self.quantity(element, "a size with a unit, such as \"256MiB\" or \"1.5GiB\"", |unit| {
-            let (prefix, rest) = unit.split_at_checked(1)?;
-            let power = ["b", "k", "m", "g", "t"].into_iter().zip(0..).find(|(known, _)| *known == prefix)?.1;
-            match rest {
-                "" | "i" | "ib" => Some(1024_f64.powi(power)),
-                "b" => Some(1000_f64.powi(power)),
-                _ => None,
-            }
-        })
+        self.quantity(
+            element,
+            "a size with a unit, such as \"256MiB\" or \"1.5GiB\"",
+            |unit| {
+                let (prefix, rest) = unit.split_at_checked(1)?;
+                let power = ["b", "k", "m", "g", "t"]
+                    .into_iter()
+                    .zip(0..)
+                    .find(|(known, _)| *known == prefix)?
+                    .1;
+                match rest {
+                    "" | "i" | "ib" => Some(1024_f64.powi(power)),
+                    "b" => Some(1000_f64.powi(power)),
+                    _ => None,
+                }
+            },
+        )
     }
 
     pub fn millicores(&mut self, element: &Element) -> Option<u32> {
@@ -55,8 +63,15 @@ impl SpecReader<'_> {
             _ => self.source(element),
         };
         // Split after the last digit, not at the first letter, because the number may have an exponent, as in `1e-3`.
-        let (number, unit) = text.split_at(text.rfind(|c: char| c.is_ascii_digit() || c == '.').map_or(0, |at| at + 1));
-        let number = number.replace('_', "").parse::<f64>().ok().filter(|number| number.is_sign_positive());
+        let (number, unit) = text.split_at(
+            text.rfind(|c: char| c.is_ascii_digit() || c == '.')
+                .map_or(0, |at| at + 1),
+        );
+        let number = number
+            .replace('_', "")
+            .parse::<f64>()
+            .ok()
+            .filter(|number| number.is_sign_positive());
         let parts = number.zip(factor(&unit.trim().to_ascii_lowercase()));
         if parts.is_none() {
             self.wrong(element, expected);

@@ -26,13 +26,23 @@ pub(super) fn too_large(spec: &TreeSpec, inherited_bytes: usize) -> Option<Strin
               variables into an env_file, or split the tree"
         }
     };
-    Some(format!("the spec is too large for a request of {} MiB: {advice}", FRAME_LIMIT >> 20))
+    Some(format!(
+        "the spec is too large for a request of {} MiB: {advice}",
+        FRAME_LIMIT >> 20
+    ))
 }
 
 /// Applies a supervisor's defaults to all processes below it that do not set these keys themselves. `copied`
 /// counts the bytes. The copying ends once the spec is too large, so that a small file cannot use up the memory.
 pub(super) fn inherit(children: &mut [ChildSpec], defaults: &ProcessSpec, copied: &mut usize) {
-    let ProcessSpec { env, env_files, variable_files, cwd, run_as, .. } = defaults;
+    let ProcessSpec {
+        env,
+        env_files,
+        variable_files,
+        cwd,
+        run_as,
+        ..
+    } = defaults;
     if env.is_empty() && env_files.is_empty() && variable_files.is_empty() && cwd.is_none() && run_as.is_none() {
         return;
     }
@@ -52,11 +62,21 @@ pub(super) fn inherit(children: &mut [ChildSpec], defaults: &ProcessSpec, copied
 fn complete(process: &mut ProcessSpec, defaults: &ProcessSpec) {
     let is_unset =
         |(name, _): &(&String, &String)| !process.env.contains_key(*name) && !process.env_files.contains_key(*name);
-    let [values, files] = [&defaults.env, &defaults.env_files]
-        .map(|all| Vec::from_iter(all.iter().filter(is_unset).map(|(name, value)| (name.clone(), value.clone()))));
+    let [values, files] = [&defaults.env, &defaults.env_files].map(|all| {
+        Vec::from_iter(
+            all.iter()
+                .filter(is_unset)
+                .map(|(name, value)| (name.clone(), value.clone())),
+        )
+    });
     process.env.extend(values);
     process.env_files.extend(files);
-    process.variable_files = defaults.variable_files.iter().chain(&process.variable_files).cloned().collect();
+    process.variable_files = defaults
+        .variable_files
+        .iter()
+        .chain(&process.variable_files)
+        .cloned()
+        .collect();
     process.cwd = process.cwd.take().or_else(|| defaults.cwd.clone());
     // Inherit the supervisor's Unix user and group only if the child sets no user. A child with a user of its own must
     // not get the group that was meant for the supervisor's user.
@@ -70,6 +90,13 @@ fn complete(process: &mut ProcessSpec, defaults: &ProcessSpec) {
 
 /// The encoded size of the keys that a process can inherit.
 fn size(process: &ProcessSpec) -> usize {
-    let ProcessSpec { env, env_files, variable_files, cwd, run_as, .. } = process;
+    let ProcessSpec {
+        env,
+        env_files,
+        variable_files,
+        cwd,
+        run_as,
+        ..
+    } = process;
     codec::encoded_length(&(env, env_files, variable_files, cwd, run_as)).unwrap_or_default()
 }

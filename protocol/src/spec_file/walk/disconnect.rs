@@ -5,8 +5,11 @@ use super::super::keys;
 use super::super::values::SpecReader;
 use crate::types::spec::OnDisconnect;
 
-const WORDS: [(&str, OnDisconnect); 3] =
-    [("stop", OnDisconnect::Stop), ("keep", OnDisconnect::Keep), ("continue", OnDisconnect::Continue)];
+const WORDS: [(&str, OnDisconnect); 3] = [
+    ("stop", OnDisconnect::Stop),
+    ("keep", OnDisconnect::Keep),
+    ("continue", OnDisconnect::Continue),
+];
 const EXPECTED: &str = "one of \"stop\", \"keep\", \"continue\", or a table such as { stop_after = \"30s\" }";
 const NO_TIME: &str = "stop_after needs a time: write on_disconnect = { stop_after = \"30s\" }";
 

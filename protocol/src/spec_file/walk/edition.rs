@@ -48,10 +48,26 @@ impl SpecReader<'_> {
             Some(ElementValue::Table(entries)) => entries.iter().any(|entry| entry.key == key),
             _ => false,
         };
-        let cap = if is_written("cap") { old.cap } else { old.base.clamp(JOB_CAP, MAX_BACKOFF) };
-        let base = if is_written("base") { old.base } else { cap.clamp(old.base, JOB_BASE) };
+        let cap = if is_written("cap") {
+            old.cap
+        } else {
+            old.base.clamp(JOB_CAP, MAX_BACKOFF)
+        };
+        let base = if is_written("base") {
+            old.base
+        } else {
+            cap.clamp(old.base, JOB_BASE)
+        };
         let jitter = if is_written("jitter") { old.jitter } else { JOB_JITTER };
-        self.by_edition(old, Backoff { base, cap, jitter, ..old })
+        self.by_edition(
+            old,
+            Backoff {
+                base,
+                cap,
+                jitter,
+                ..old
+            },
+        )
     }
 
     fn by_edition<T: PartialEq>(&mut self, old: T, new: T) -> T {

@@ -40,16 +40,22 @@ impl From<EntryError> for String {
 
 impl SpecReader<'_> {
     pub fn files(&mut self, element: &Element, process: &mut ProcessSpec) {
-        let items = self.array(element, "an array of paths such as [\"app.py\", \"templates\"]").unwrap_or_default();
+        let items = self
+            .array(element, "an array of paths such as [\"app.py\", \"templates\"]")
+            .unwrap_or_default();
         let mut files = Vec::new();
         let mut packages = Vec::new();
         for item in items {
-            let Some(entry) = self.entry_keys(item, "files", keys::FILES, ENTRY) else { continue };
+            let Some(entry) = self.entry_keys(item, "files", keys::FILES, ENTRY) else {
+                continue;
+            };
             let resolved = self.resolve_file(&entry, files.len());
             let Some(ResolvedEntry { files: more, package }) = self.unless_refused(item, &entry, resolved) else {
                 continue;
             };
-            process.reloaded_files.extend(more.iter().filter(|_| entry.reload).map(|file| file.to.clone()));
+            process
+                .reloaded_files
+                .extend(more.iter().filter(|_| entry.reload).map(|file| file.to.clone()));
             files.extend(more);
             packages.extend(package);
             process.download_headers.extend(entry.into_download_headers());
@@ -86,7 +92,11 @@ impl SpecReader<'_> {
 
     /// Accepts `"755"`, `"0755"`, `755` and `0o755`, which all mean the same.
     pub fn file_mode(&mut self, element: &Element) -> Option<u32> {
-        let written = if let ElementValue::Text(text) = &element.value { text } else { self.source(element) };
+        let written = if let ElementValue::Text(text) = &element.value {
+            text
+        } else {
+            self.source(element)
+        };
         let mode = u32::from_str_radix(written.trim_matches(['"', '\'']).trim_start_matches("0o"), 8).ok();
         if mode.is_none() {
             self.wrong(element, "an octal mode such as \"755\"");
@@ -104,7 +114,10 @@ impl SpecReader<'_> {
     ) -> Option<FileKeys> {
         let earlier = self.findings.len();
         let entry = match &element.value {
-            ElementValue::Text(from) => FileKeys { from: Some(from.clone()), ..FileKeys::default() },
+            ElementValue::Text(from) => FileKeys {
+                from: Some(from.clone()),
+                ..FileKeys::default()
+            },
             _ => self.subtable(element, name, keys, expected)?.0,
         };
         (self.findings.len() == earlier).then_some(entry)
@@ -119,9 +132,19 @@ impl SpecReader<'_> {
         resolved: Result<T, String>,
     ) -> Option<T> {
         let refuse = |what| {
-            let path = self.sources.folder.as_ref().zip(entry.from.as_ref()).map(|(folder, from)| folder.join(from));
-            let nearest = path.filter(|path| !path.exists() && !path.is_symlink()).and_then(|path| similar_name(&path));
-            self.findings.push(RawMistake { nearest, ..RawMistake::new(element.span.clone(), what) });
+            let path = self
+                .sources
+                .folder
+                .as_ref()
+                .zip(entry.from.as_ref())
+                .map(|(folder, from)| folder.join(from));
+            let nearest = path
+                .filter(|path| !path.exists() && !path.is_symlink())
+                .and_then(|path| similar_name(&path));
+            self.findings.push(RawMistake {
+                nearest,
+                ..RawMistake::new(element.span.clone(), what)
+            });
         };
         resolved.map_err(refuse).ok()
     }
@@ -132,31 +155,50 @@ impl SpecReader<'_> {
         let from = entry.from.as_deref().unwrap_or_default();
         let to = entry.to.as_deref();
         if let Some(PathMistake { problem, .. }) = to.and_then(PathMistake::of) {
-            return Err(format!("{problem}: write a path below the child's own folder, such as to = \"bin/app\""));
+            return Err(format!(
+                "{problem}: write a path below the child's own folder, such as to = \"bin/app\""
+            ));
         }
         let resolved = if entry.unpack || entry.pieces.is_some() {
             if entry.mode.is_some() || entry.keep_links || !entry.exclude.is_empty() {
                 return Err("an archive is unpacked as it is: remove mode, exclude and keep_links".into());
             }
-            let kind = if entry.unpack { PackageKind::Archive } else { PackageKind::Files };
-            self.resolve_archive(entry, target(from, to.or(Some(".")), true), kind)?.into()
+            let kind = if entry.unpack {
+                PackageKind::Archive
+            } else {
+                PackageKind::Files
+            };
+            self.resolve_archive(entry, target(from, to.or(Some(".")), true), kind)?
+                .into()
         } else if let Some(path) = self.local_path(entry)? {
-            self.sources.read(&path, &target(from, to, path.is_dir()), entry, earlier)?
+            self.sources
+                .read(&path, &target(from, to, path.is_dir()), entry, earlier)?
         } else if entry.keep_links || !entry.exclude.is_empty() {
             return Err("exclude and keep_links apply only to a local folder: remove them".into());
         } else {
             let checksum = entry.sha256.ok_or_else(|| without_checksum(from))?;
             let to = target(from.split(['?', '#']).next().unwrap_or(from), to, false);
-            let file = ChildFile { to, checksum, mode: entry.mode.unwrap_or(DEFAULT_MODE), url: entry.url() };
-            ResolvedEntry { files: vec![file], package: None }
+            let file = ChildFile {
+                to,
+                checksum,
+                mode: entry.mode.unwrap_or(DEFAULT_MODE),
+                url: entry.url(),
+            };
+            ResolvedEntry {
+                files: vec![file],
+                package: None,
+            }
         };
         if entry.reload && resolved.files.is_empty() {
             return Err(
-                "only small files can be reloaded: name them in an entry of their own, and exclude them here".into()
+                "only small files can be reloaded: name them in an entry of their own, and exclude them here".into(),
             );
         }
-        let mistake =
-            resolved.files.iter().find_map(ChildFile::mistake).or_else(|| resolved.package.as_ref()?.mistake());
+        let mistake = resolved
+            .files
+            .iter()
+            .find_map(ChildFile::mistake)
+            .or_else(|| resolved.package.as_ref()?.mistake());
         mistake.map_or(Ok(resolved), Err)
     }
 
@@ -176,20 +218,31 @@ impl SpecReader<'_> {
                 ));
             }
             (None, Some(path)) => self.sources.read_archive(&path, entry.sha256)?,
-            (None, None) => {
-                [entry.sha256.ok_or_else(|| without_checksum(entry.from.as_deref().unwrap_or_default()))?].into()
-            }
+            (None, None) => [entry
+                .sha256
+                .ok_or_else(|| without_checksum(entry.from.as_deref().unwrap_or_default()))?]
+            .into(),
         };
-        Ok(Package { url: entry.url(), ..Package::new(to, kind, pieces) })
+        Ok(Package {
+            url: entry.url(),
+            ..Package::new(to, kind, pieces)
+        })
     }
 
     /// The file or folder that an entry names on the disk of the client, if it names one.
     fn local_path(&self, entry: &FileKeys) -> Result<Option<PathBuf>, EntryError> {
         if !entry.headers.is_empty() && entry.url().is_none() {
-            return Err(EntryError::Other("headers go with a download: remove them, or give from a URL".into()));
+            return Err(EntryError::Other(
+                "headers go with a download: remove them, or give from a URL".into(),
+            ));
         }
-        let from = entry.from.as_deref().filter(|from| !from.is_empty() && entry.url().is_none());
-        let Some((folder, from)) = self.sources.folder.as_ref().zip(from) else { return Ok(None) };
+        let from = entry
+            .from
+            .as_deref()
+            .filter(|from| !from.is_empty() && entry.url().is_none());
+        let Some((folder, from)) = self.sources.folder.as_ref().zip(from) else {
+            return Ok(None);
+        };
         let path = folder.join(from);
         if !matches!(path.try_exists(), Ok(false)) {
             return Ok(Some(path));
@@ -199,8 +252,12 @@ impl SpecReader<'_> {
                 "{path:?} is a link to {target:?}, which does not exist: correct the link"
             )));
         }
-        let pattern = from.contains('*').then_some("patterns are not expanded, but you can name a whole folder");
-        let why = misleading_path(from).or(pattern).unwrap_or("relative paths begin in the folder of the spec");
+        let pattern = from
+            .contains('*')
+            .then_some("patterns are not expanded, but you can name a whole folder");
+        let why = misleading_path(from)
+            .or(pattern)
+            .unwrap_or("relative paths begin in the folder of the spec");
         Err(EntryError::MissingFile(format!("there is no file {path:?} ({why})")))
     }
 }
@@ -211,7 +268,8 @@ impl FileKeys {
     }
 
     pub(super) fn into_download_headers(self) -> Option<(Checksum, CheckHeaders)> {
-        self.sha256.zip(Some(self.headers).filter(|headers| !headers.is_empty()))
+        self.sha256
+            .zip(Some(self.headers).filter(|headers| !headers.is_empty()))
     }
 }
 
@@ -229,15 +287,25 @@ fn without_checksum(from: &str) -> String {
 /// The destination of a file or folder, relative to the child's own folder. As with `cp`, a file keeps its name if `to`
 /// is `.` or ends with a slash.
 fn target(from: &str, to: Option<&str>, is_folder: bool) -> String {
-    let name = Path::new(from).file_name().and_then(|name| name.to_str()).unwrap_or_default();
+    let name = Path::new(from)
+        .file_name()
+        .and_then(|name| name.to_str())
+        .unwrap_or_default();
     let Some(to) = to else { return name.into() };
     if to.starts_with('/') {
         return to.into();
     }
     let name = (!is_folder && (to == "." || to.ends_with('/'))).then_some(name);
-    to.split('/').filter(|part| !matches!(*part, "" | ".")).chain(name).collect::<Vec<_>>().join("/")
+    to.split('/')
+        .filter(|part| !matches!(*part, "" | "."))
+        .chain(name)
+        .collect::<Vec<_>>()
+        .join("/")
 }
 
 fn similar_name(path: &Path) -> Option<String> {
-    nearest(path.file_name()?.to_str()?, names_in(path.parent()?).ok()?.iter().map(String::as_str))
+    nearest(
+        path.file_name()?.to_str()?,
+        names_in(path.parent()?).ok()?.iter().map(String::as_str),
+    )
 }

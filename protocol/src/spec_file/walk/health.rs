@@ -12,8 +12,20 @@ impl SpecReader<'_> {
         const EXPECTED: &str =
             "a table such as { exec = [\"shop-web\", \"--check\"], within = \"10s\" } or { notify = true }";
         let earlier = self.findings.len();
-        let (ReadyKeys { exec, network, notify, within, interval, timeout, every, failures, headers }, fields) =
-            self.subtable(element, "ready", keys::READY, EXPECTED)?;
+        let (
+            ReadyKeys {
+                exec,
+                network,
+                notify,
+                within,
+                interval,
+                timeout,
+                every,
+                failures,
+                headers,
+            },
+            fields,
+        ) = self.subtable(element, "ready", keys::READY, EXPECTED)?;
         // A worker is ready when it connects. The validation refuses this form for any other child.
         if matches!(fields.entries(), [only] if only.key == "within") {
             member.checks.ready.within = Some(within);
@@ -26,7 +38,11 @@ impl SpecReader<'_> {
             self.refuse(&failures.key_span, what);
         }
         member.process.ready = match entry.key.as_str() {
-            "exec" => Ready::Exec { command: exec, within, interval },
+            "exec" => Ready::Exec {
+                command: exec,
+                within,
+                interval,
+            },
             "notify" => {
                 if !notify {
                     let what = "notify = false: leave ready out for a child that is ready once it has started";
@@ -39,24 +55,49 @@ impl SpecReader<'_> {
                 }
                 Ready::Notify { within }
             }
-            _ => Ready::Network { check: Box::new(network?), within, interval },
+            _ => Ready::Network {
+                check: Box::new(network?),
+                within,
+                interval,
+            },
         };
         let recheck = every.map(|every| Recheck::new(every, failures.unwrap_or(FAILURES)));
-        member.checks.ready = ReadyOptions { headers, timeout, recheck, within: None };
+        member.checks.ready = ReadyOptions {
+            headers,
+            timeout,
+            recheck,
+            within: None,
+        };
         Some(())
     }
 
     pub fn alive(&mut self, element: &Element, member: &mut MemberKeys) -> Option<()> {
         const EXPECTED: &str = "a table such as { http = \"http://127.0.0.1:8080/health\", every = \"10s\" }";
         let earlier = self.findings.len();
-        let (AliveKeys { exec, network, notify, every, timeout, failures, headers }, fields) =
-            self.subtable(element, "alive", keys::ALIVE, EXPECTED)?;
+        let (
+            AliveKeys {
+                exec,
+                network,
+                notify,
+                every,
+                timeout,
+                failures,
+                headers,
+            },
+            fields,
+        ) = self.subtable(element, "alive", keys::ALIVE, EXPECTED)?;
         let entry = self.only_check(element, fields, "alive", earlier)?;
         if let (Some(_), Some(interval)) = (fields.entry("every"), fields.entry("interval")) {
-            self.refuse(&interval.key_span, "every and interval mean the same here: remove one of the two");
+            self.refuse(
+                &interval.key_span,
+                "every and interval mean the same here: remove one of the two",
+            );
         }
         if notify == Some(false) {
-            self.refuse(&entry.element.span, "notify = false: leave alive out for a child without a liveness check");
+            self.refuse(
+                &entry.element.span,
+                "notify = false: leave alive out for a child without a liveness check",
+            );
         }
         let (check, default_timeout) = match entry.key.as_str() {
             "exec" => (LivenessCheck::Exec(exec?), TIMEOUT),
@@ -66,16 +107,29 @@ impl SpecReader<'_> {
         let every = every.unwrap_or(EVERY);
         let timeout = timeout.unwrap_or(default_timeout);
         let failures = failures.unwrap_or(FAILURES);
-        member.process.alive = Some(Box::new(LivenessSpec { check, every, timeout, failures }));
+        member.process.alive = Some(Box::new(LivenessSpec {
+            check,
+            every,
+            timeout,
+            failures,
+        }));
         member.checks.alive_headers = headers;
         Some(())
     }
 
     pub fn headers(&mut self, element: &Element) -> Option<CheckHeaders> {
         let mut headers = CheckHeaders::new();
-        for entry in self.table(element, "a table such as { Host = \"shop.example.com\" }")?.entries() {
-            let Some(value) = self.plain_value(&entry.element, "a text") else { continue };
-            if headers.insert(entry.key.to_ascii_lowercase(), value.trim().into()).is_some() {
+        for entry in self
+            .table(element, "a table such as { Host = \"shop.example.com\" }")?
+            .entries()
+        {
+            let Some(value) = self.plain_value(&entry.element, "a text") else {
+                continue;
+            };
+            if headers
+                .insert(entry.key.to_ascii_lowercase(), value.trim().into())
+                .is_some()
+            {
                 self.refuse(
                     &entry.key_span,
                     "this header is given twice: case does not count, so remove one of the two",
@@ -97,18 +151,25 @@ impl SpecReader<'_> {
         name: &str,
         earlier: usize,
     ) -> Option<&'n KeyValue> {
-        let mut checks = ["exec", "http", "tcp", "notify"].into_iter().filter_map(|key| fields.entry(key));
+        let mut checks = ["exec", "http", "tcp", "notify"]
+            .into_iter()
+            .filter_map(|key| fields.entry(key));
         match (checks.next(), checks.next()) {
             (Some(only), None) => return Some(only),
             (Some(first), Some(second)) => {
-                let what =
-                    format!("both {} and {}: choose one way to tell that the child is {name}", first.key, second.key);
+                let what = format!(
+                    "both {} and {}: choose one way to tell that the child is {name}",
+                    first.key, second.key
+                );
                 self.refuse(&second.key_span, what);
             }
             // The table has none of `exec`, `http`, `tcp` and `notify`, but a mistake in it was already reported. That
             // mistake is probably a misspelling of one of these keys, so add no second error.
             (None, _) if self.findings.len() > earlier => {}
-            (None, _) => self.refuse(&table.span, format!("{name} has no check: add exec, http, tcp or notify")),
+            (None, _) => self.refuse(
+                &table.span,
+                format!("{name} has no check: add exec, http, tcp or notify"),
+            ),
         }
         None
     }
@@ -118,16 +179,23 @@ impl SpecReader<'_> {
             ElementValue::Integer(port) => port.to_string(),
             _ => self.string(element, "a URL such as \"http://127.0.0.1:8080/health\"")?,
         };
-        NetworkCheck::http(&url).map_err(|why| self.refuse(&element.span, why)).ok()
+        NetworkCheck::http(&url)
+            .map_err(|why| self.refuse(&element.span, why))
+            .ok()
     }
 
     pub fn tcp(&mut self, element: &Element) -> Option<NetworkCheck> {
         let address = match element.value {
             ElementValue::Integer(port) => port.to_string(),
             ElementValue::Boolean(true) => String::new(),
-            _ => self.string(element, "a port such as 5432, an address such as \"127.0.0.1:5432\", or true")?,
+            _ => self.string(
+                element,
+                "a port such as 5432, an address such as \"127.0.0.1:5432\", or true",
+            )?,
         };
-        NetworkCheck::tcp(&address).map_err(|why| self.refuse(&element.span, why)).ok()
+        NetworkCheck::tcp(&address)
+            .map_err(|why| self.refuse(&element.span, why))
+            .ok()
     }
 }
 

@@ -12,13 +12,16 @@ impl SpecReader<'_> {
     pub fn image(&mut self, element: &Element, process: &mut ProcessSpec) -> Option<()> {
         let expected = "the path of an archive such as \"app.tar\", or a table such as { from = \"https://...\", sha256 = \"...\" }";
         let entry = self.entry_keys(element, "image", keys::IMAGE, expected)?;
-        let resolved = self.resolve_archive(&entry, String::new(), PackageKind::Image).map_err(|error| {
-            let advice = "; Pando does not pull from registries, so save the image first: docker save -o app.tar NAME";
-            match error {
-                EntryError::MissingFile(why) => why + advice,
-                EntryError::Other(why) => why,
-            }
-        });
+        let resolved = self
+            .resolve_archive(&entry, String::new(), PackageKind::Image)
+            .map_err(|error| {
+                let advice =
+                    "; Pando does not pull from registries, so save the image first: docker save -o app.tar NAME";
+                match error {
+                    EntryError::MissingFile(why) => why + advice,
+                    EntryError::Other(why) => why,
+                }
+            });
         process.image = Some(Box::new(Image::new(self.unless_refused(element, &entry, resolved)?)));
         process.download_headers.extend(entry.into_download_headers());
         Some(())
@@ -26,7 +29,13 @@ impl SpecReader<'_> {
 
     pub fn mounts(&mut self, element: &Element) -> Option<Vec<Mount>> {
         let items = self.array(element, "an array of mounts such as [\"/srv/data:/data\"]")?;
-        Some(items.iter().filter_map(|item| self.mount(item)).map(with_origin).collect())
+        Some(
+            items
+                .iter()
+                .filter_map(|item| self.mount(item))
+                .map(with_origin)
+                .collect(),
+        )
     }
 
     pub fn arguments(&mut self, element: &Element) -> Option<Vec<String>> {
@@ -40,7 +49,14 @@ impl SpecReader<'_> {
         const EXPECTED: &str = "a text such as \"/srv/data:/data:ro\", or a table with from, to and read_only";
         let ElementValue::Text(text) = &element.value else {
             let (mount, fields) = self.subtable(element, "mounts", keys::MOUNT, EXPECTED)?;
-            return Some(if fields.get("to").is_some() { mount } else { Mount { to: mount.from.clone(), ..mount } });
+            return Some(if fields.get("to").is_some() {
+                mount
+            } else {
+                Mount {
+                    to: mount.from.clone(),
+                    ..mount
+                }
+            });
         };
         let (from, to, access) = match Vec::from_iter(text.split(':').map(str::trim))[..] {
             [both] => (both, both, "rw"),
@@ -52,7 +68,12 @@ impl SpecReader<'_> {
                 return None;
             }
         };
-        Some(Mount { from: from.into(), to: to.into(), read_only: access == "ro", is_own: false })
+        Some(Mount {
+            from: from.into(),
+            to: to.into(),
+            read_only: access == "ro",
+            is_own: false,
+        })
     }
 
     /// Moves the child's `mounts` and `args` into its image. A child without `command` gets an empty one, which stands for the
@@ -60,10 +81,15 @@ impl SpecReader<'_> {
     pub fn complete_image(
         &mut self,
         fields: TableEntries<'_>,
-        MemberKeys { process, mounts, args, .. }: &mut MemberKeys,
+        MemberKeys {
+            process, mounts, args, ..
+        }: &mut MemberKeys,
     ) {
         if let Some(entry) = fields.entry("mounts").filter(|_| fields.get("image").is_none()) {
-            self.refuse(&entry.key_span, "only a container has mounts: add image, or remove this key");
+            self.refuse(
+                &entry.key_span,
+                "only a container has mounts: add image, or remove this key",
+            );
         }
         if let Some(entry) = fields.entry("args").filter(|_| fields.get("image").is_none()) {
             self.refuse(
@@ -76,7 +102,10 @@ impl SpecReader<'_> {
             image.args = args.take();
             image.stops_with_sigterm = fields.get("stop_signal").is_some() && process.stop_signal == Signal::TERM;
             if fields.get("command").is_none() {
-                process.command = Command { program: String::new(), args: Vec::new() };
+                process.command = Command {
+                    program: String::new(),
+                    args: Vec::new(),
+                };
             }
         }
     }
@@ -88,5 +117,9 @@ fn with_origin(mount: Mount) -> Mount {
         return mount;
     }
     let parts = Vec::from_iter(mount.from.split('/').filter(|part| !matches!(*part, "" | ".")));
-    Mount { from: if parts.is_empty() { ".".into() } else { parts.join("/") }, is_own: true, ..mount }
+    Mount {
+        from: if parts.is_empty() { ".".into() } else { parts.join("/") },
+        is_own: true,
+        ..mount
+    }
 }

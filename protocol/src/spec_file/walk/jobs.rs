@@ -29,21 +29,33 @@ impl SpecReader<'_> {
         // Finds keys such as `zone` or `retries`, to report them below if the child lacks the `cron` or `job` that they
         // need. It finds nothing if the child already has a mistake, which may be a misspelled `cron` or `job`.
         let given = |names: &'static [&'static str]| {
-            names.iter().filter(move |_| is_readable).filter_map(move |name| fields.entry(name))
+            names
+                .iter()
+                .filter(move |_| is_readable)
+                .filter_map(move |name| fields.entry(name))
         };
         for entry in given(&OF_SCHEDULES).filter(|_| cron.is_none()) {
-            let what = format!("{} means nothing without cron: add a cron expression, or remove this key", entry.key);
+            let what = format!(
+                "{} means nothing without cron: add a cron expression, or remove this key",
+                entry.key
+            );
             self.refuse(&entry.key_span, what);
         }
         for entry in given(&OF_JOBS).filter(|_| !is_job) {
-            let what = format!("only a job has {}: add cron or job = true, or remove this key", entry.key);
+            let what = format!(
+                "only a job has {}: add cron or job = true, or remove this key",
+                entry.key
+            );
             self.refuse(&entry.key_span, what);
         }
         if !is_job {
             return;
         }
         if let Some(entry) = fields.entry("job").filter(|_| keys.job == Some(false)) {
-            self.refuse(&entry.key_span, "a child with cron is always a job: remove job = false, or remove cron");
+            self.refuse(
+                &entry.key_span,
+                "a child with cron is always a job: remove job = false, or remove cron",
+            );
         }
         if let Some(cron) = cron.filter(|_| is_readable && keys.schedule.mistake().is_none())
             && let Err(error) = CronTimes::new(&keys.schedule.cron, &keys.schedule.zone)
@@ -60,6 +72,11 @@ impl SpecReader<'_> {
         let schedule = cron.map(|_| keys.schedule);
         let timeout = keys.timeout;
         let retries = keys.retries;
-        member.process.job = Some(Box::new(JobSpec { schedule, timeout, retries, ..JobSpec::default() }));
+        member.process.job = Some(Box::new(JobSpec {
+            schedule,
+            timeout,
+            retries,
+            ..JobSpec::default()
+        }));
     }
 }

@@ -11,7 +11,8 @@ use crate::types::spec::{MAX_EXTRA, UpdatePolicy};
 impl SpecReader<'_> {
     pub fn update(&mut self, element: &Element) -> Option<UpdatePolicy> {
         let expected = "a table such as { at_once = 1, healthy_for = \"10s\" }, or {} for the defaults";
-        self.subtable(element, "update", keys::UPDATE, expected).map(|(policy, _)| policy)
+        self.subtable(element, "update", keys::UPDATE, expected)
+            .map(|(policy, _)| policy)
     }
 
     pub fn dependencies(&mut self, element: &Element) -> Option<BTreeSet<Path>> {
@@ -37,7 +38,11 @@ impl SpecReader<'_> {
     fn in_renamed_tree(&self, path: &str) -> String {
         let (tree, below) = path.split_at(path.find('/').unwrap_or(path.len()));
         let is_own = self.written_name.as_ref().is_some_and(|name| name.as_str() == tree);
-        if is_own { format!("{}{below}", self.at.tree()) } else { path.into() }
+        if is_own {
+            format!("{}{below}", self.at.tree())
+        } else {
+            path.into()
+        }
     }
 
     /// Reads `update.extra`, the number of additional workers during a rolling update. `true` means 1.
@@ -52,7 +57,11 @@ impl SpecReader<'_> {
     pub fn collect_policies(&mut self, member: &MemberKeys) {
         let at = || self.at.clone();
         self.policies.update.extend(member.update.map(|policy| (at(), policy)));
-        self.policies.after.extend((!member.after.is_empty()).then(|| (at(), member.after.clone())));
-        self.policies.when_spent.extend(member.when_spent.map(|policy| (at(), policy)));
+        self.policies
+            .after
+            .extend((!member.after.is_empty()).then(|| (at(), member.after.clone())));
+        self.policies
+            .when_spent
+            .extend(member.when_spent.map(|policy| (at(), policy)));
     }
 }

@@ -10,7 +10,10 @@ use crate::types::spec::{IpNetwork, NamedPort, ProxyProtocol, ServiceSpec};
 impl SpecReader<'_> {
     pub fn named_ports(&mut self, element: &Element) -> Option<Vec<NamedPort>> {
         let mut ports = Vec::new();
-        for entry in self.table(element, "a table such as { http = \"auto\", admin = 9000 }")?.entries() {
+        for entry in self
+            .table(element, "a table such as { http = \"auto\", admin = 9000 }")?
+            .entries()
+        {
             let number = match &entry.element.value {
                 ElementValue::Text(word) if word.eq_ignore_ascii_case("auto") => None,
                 _ if let Some(number @ 1..=65_535) = self.number(&entry.element) => u16::try_from(number).ok(),
@@ -19,7 +22,10 @@ impl SpecReader<'_> {
                     None
                 }
             };
-            ports.push(NamedPort { name: entry.key.to_ascii_lowercase(), number });
+            ports.push(NamedPort {
+                name: entry.key.to_ascii_lowercase(),
+                number,
+            });
         }
         ports.sort();
         Some(ports)
@@ -28,14 +34,31 @@ impl SpecReader<'_> {
     pub fn service(&mut self, element: &Element, MemberKeys { process, .. }: &mut MemberKeys) -> Option<()> {
         if self.number(element).is_some() {
             let port = self.integer(element, 1..=u16::MAX)?;
-            process.service = Some(Box::new(ServiceSpec { port, ..Default::default() }));
+            process.service = Some(Box::new(ServiceSpec {
+                port,
+                ..Default::default()
+            }));
             return Some(());
         }
         let earlier = self.findings.len();
-        let (ServiceKeys { service, allow, proxy_protocol }, fields) =
-            self.subtable(element, "service", keys::SERVICE, "a table such as { port = 18080, to = \"http\" }")?;
+        let (
+            ServiceKeys {
+                service,
+                allow,
+                proxy_protocol,
+            },
+            fields,
+        ) = self.subtable(
+            element,
+            "service",
+            keys::SERVICE,
+            "a table such as { port = 18080, to = \"http\" }",
+        )?;
         if self.findings.len() == earlier && fields.get("port").is_none() {
-            self.refuse(&element.span, "the service has no port: add one for its clients, such as port = 18080");
+            self.refuse(
+                &element.span,
+                "the service has no port: add one for its clients, such as port = 18080",
+            );
         }
         (self.findings.len() == earlier).then(|| {
             process.service = Some(Box::new(service));
@@ -50,7 +73,10 @@ impl SpecReader<'_> {
             _ => self.array(element, "an array of networks such as [\"10.0.0.0/8\"]")?,
         };
         if items.is_empty() {
-            self.refuse(&element.span, "the list is empty, so nobody could connect: name a network, or remove allow");
+            self.refuse(
+                &element.span,
+                "the list is empty, so nobody could connect: name a network, or remove allow",
+            );
         }
         let mut networks = Vec::new();
         for item in items {
@@ -75,7 +101,8 @@ impl SpecReader<'_> {
     }
 
     pub fn port_name(&mut self, element: &Element) -> Option<String> {
-        self.text(element, "a name from the key ports, such as \"http\"").map(str::to_ascii_lowercase)
+        self.text(element, "a name from the key ports, such as \"http\"")
+            .map(str::to_ascii_lowercase)
     }
 
     pub fn ip_address(&mut self, element: &Element) -> Option<IpAddr> {

@@ -46,7 +46,10 @@ impl SpecReader<'_> {
         let expected = "an array of texts such as [\"shop-web\", \"--port\", \"8080\"] (no shell is involved)";
         let mut words = self.texts(element, expected)?.into_iter().map(String::from);
         // An empty array gives an empty program name here. The later validation of the whole spec refuses that.
-        Some(Command { program: words.next().unwrap_or_default(), args: words.collect() })
+        Some(Command {
+            program: words.next().unwrap_or_default(),
+            args: words.collect(),
+        })
     }
 
     /// Reads `env` into two maps: the variables with literal values, and those whose values are read from files.
@@ -98,7 +101,9 @@ impl SpecReader<'_> {
     pub fn signal(&mut self, element: &Element) -> Option<Signal> {
         let expected = "the name of a signal such as \"SIGTERM\", or its number from 1 to 64";
         if let ElementValue::Integer(number) = element.value {
-            let signal = u8::try_from(number).ok().and_then(|number| Signal::try_from(number).ok());
+            let signal = u8::try_from(number)
+                .ok()
+                .and_then(|number| Signal::try_from(number).ok());
             if signal.is_none() {
                 self.wrong(element, expected);
             }
@@ -109,7 +114,12 @@ impl SpecReader<'_> {
         if signal.is_none() {
             // Suggest a signal name only if it is one typo away. Signal names resemble each other, so a looser match
             // could suggest a signal with another meaning.
-            self.unknown_word(element, text, Signal::names().filter(|name| is_one_typo_from(text, name)), expected);
+            self.unknown_word(
+                element,
+                text,
+                Signal::names().filter(|name| is_one_typo_from(text, name)),
+                expected,
+            );
         }
         signal
     }
@@ -121,11 +131,14 @@ impl SpecReader<'_> {
 
     pub fn place(&mut self, element: &Element) -> Option<Place> {
         const EXPECTED: &str = "a table such as { require = [\"disk=ssd\"], spread = \"zone\" }";
-        self.subtable(element, "place", keys::PLACE, EXPECTED).map(|(place, _)| place)
+        self.subtable(element, "place", keys::PLACE, EXPECTED)
+            .map(|(place, _)| place)
     }
 
     pub fn node_name(&mut self, element: &Element) -> Option<NodeName> {
-        let name = self.text(element, "the name of a node such as \"n1\"")?.parse::<NodeName>();
+        let name = self
+            .text(element, "the name of a node such as \"n1\"")?
+            .parse::<NodeName>();
         name.map_err(|error| self.refuse(&element.span, error.to_string())).ok()
     }
 
@@ -156,11 +169,17 @@ impl SpecReader<'_> {
             (Some(_), None) => rule.code.map(ExitMatch::Code),
             (None, Some(_)) => rule.signal.map(ExitMatch::Signal),
             (Some(_), Some(signal)) => {
-                self.refuse(&signal.key_span, "both code and signal: a rule is for one of them; write two rules");
+                self.refuse(
+                    &signal.key_span,
+                    "both code and signal: a rule is for one of them; write two rules",
+                );
                 None
             }
             (None, None) => {
-                self.refuse(&element.span, "a rule without code or signal: say which endings it is for");
+                self.refuse(
+                    &element.span,
+                    "a rule without code or signal: say which endings it is for",
+                );
                 None
             }
         };
@@ -170,7 +189,10 @@ impl SpecReader<'_> {
                 "a rule without do: expected one of \"ignore\", \"restart\", \"stop\", \"escalate\"",
             );
         }
-        Some(ExitRule { when: when?, action: rule.action? })
+        Some(ExitRule {
+            when: when?,
+            action: rule.action?,
+        })
     }
 
     pub fn mailbox(&mut self, element: &Element) -> Option<MailboxSpec> {
@@ -204,7 +226,9 @@ impl SpecReader<'_> {
             ElementValue::Text(_) if self.number(element).is_none() => {
                 self.choice(element, &[("unlimited", Attempts::Unlimited)])
             }
-            _ => self.integer(element, crate::types::spec::NODE_LOSSES).map(Attempts::Limited),
+            _ => self
+                .integer(element, crate::types::spec::NODE_LOSSES)
+                .map(Attempts::Limited),
         }
     }
 
@@ -212,7 +236,10 @@ impl SpecReader<'_> {
         let text = self.text(element, "a text such as \"64MiB\"")?;
         let bytes = self.memory(element)?;
         if !(1..=MAX_MAILBOX_BYTES).contains(&bytes) {
-            self.refuse(&element.span, format!("{text:?} is out of range: expected 1B to 1024GiB"));
+            self.refuse(
+                &element.span,
+                format!("{text:?} is out of range: expected 1B to 1024GiB"),
+            );
             return None;
         }
         Some(bytes)

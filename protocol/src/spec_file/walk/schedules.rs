@@ -15,7 +15,11 @@ impl SpecReader<'_> {
             _ => std::slice::from_ref(element),
         };
         // Read at most one schedule more than is allowed. That is enough for the later validation to refuse the spec.
-        let schedules: Vec<_> = items.iter().take(MAX_SCHEDULES + 1).filter_map(|item| self.schedule(item)).collect();
+        let schedules: Vec<_> = items
+            .iter()
+            .take(MAX_SCHEDULES + 1)
+            .filter_map(|item| self.schedule(item))
+            .collect();
         if !schedules.is_empty() {
             self.policies.schedules.insert(self.at.clone(), schedules);
         }
@@ -23,7 +27,14 @@ impl SpecReader<'_> {
 
     /// Makes the `zone` of a supervisor the default for the children that are read next.
     pub fn pass_zone_on(&mut self, fields: TableEntries<'_>) {
-        let Some(Element { value: ElementValue::Text(zone), span, .. }) = fields.get("zone") else { return };
+        let Some(Element {
+            value: ElementValue::Text(zone),
+            span,
+            ..
+        }) = fields.get("zone")
+        else {
+            return;
+        };
         match CronTimes::new("@daily", zone) {
             Ok(_) => self.zone = Some(zone.as_str().into()),
             Err(error) => self.refuse(span, error.to_string()),
@@ -52,7 +63,9 @@ impl SpecReader<'_> {
             error @ BadCron::Zone => Some(("zone", error.to_string())),
             error => Some(("cron", error.to_string())),
         };
-        let Some((key, what)) = spec.mistake().or_else(without_times) else { return Some(spec) };
+        let Some((key, what)) = spec.mistake().or_else(without_times) else {
+            return Some(spec);
+        };
         self.refuse(&fields.get(key).unwrap_or(element).span, what);
         None
     }

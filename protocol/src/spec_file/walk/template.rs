@@ -9,12 +9,18 @@ use crate::types::spec::on_demand::{MAX_EVERY_NODE, OnDemand, Parameters};
 impl SpecReader<'_> {
     pub fn parameters(&mut self, element: &Element) -> Option<Box<OnDemand>> {
         let mut parameters = Parameters::new();
-        for text in
-            self.texts(element, "an array of names with optional defaults, such as [\"user\", \"plan=free\"]")?
-        {
-            let (name, default) = text.split_once('=').map_or((text, None), |(name, value)| (name, Some(value.into())));
+        for text in self.texts(
+            element,
+            "an array of names with optional defaults, such as [\"user\", \"plan=free\"]",
+        )? {
+            let (name, default) = text
+                .split_once('=')
+                .map_or((text, None), |(name, value)| (name, Some(value.into())));
             if parameters.insert(name.into(), default).is_some() {
-                self.refuse(&element.span, format!("the parameter {name:?} occurs twice: remove one"));
+                self.refuse(
+                    &element.span,
+                    format!("the parameter {name:?} occurs twice: remove one"),
+                );
             }
         }
         Some(Box::new(OnDemand::Template(parameters)))
@@ -24,7 +30,10 @@ impl SpecReader<'_> {
     pub fn complete_template(&mut self, fields: TableEntries<'_>, member: &mut MemberKeys) {
         if fields.get("max_children").is_some() {
             member.count = member.max_children.or(Some(1));
-            member.process.on_demand.get_or_insert_with(|| Box::new(OnDemand::Template(Parameters::new())));
+            member
+                .process
+                .on_demand
+                .get_or_insert_with(|| Box::new(OnDemand::Template(Parameters::new())));
             if fields.get("restart").is_none() {
                 member.restart = Restart::Transient;
             }

@@ -21,13 +21,19 @@ pub(super) type Keys = Vec<(&'static str, Value)>;
 /// The keys of the root and of all children, in tree order. `children` and keys with their default are left out.
 pub(super) fn keys_of_all(spec: &TreeSpec) -> Vec<(Path, Keys)> {
     let root = Path::root(&spec.name);
-    let of_root = [vec![("name", json!(spec.name))], supervisor(&spec.root), policies(&spec.policies, &root)].concat();
+    let of_root = [
+        vec![("name", json!(spec.name))],
+        supervisor(&spec.root),
+        policies(&spec.policies, &root),
+    ]
+    .concat();
     let of_children = spec.children().into_iter().map(|(path, one)| {
         let keys = [child(one, &spec.policies, &path), policies(&spec.policies, &path)].concat();
         (path, keys)
     });
     let all = std::iter::once((root, of_root)).chain(of_children);
-    all.map(|(path, keys)| (path, keys.into_iter().filter(|(_, value)| !value.is_null()).collect())).collect()
+    all.map(|(path, keys)| (path, keys.into_iter().filter(|(_, value)| !value.is_null()).collect()))
+        .collect()
 }
 
 /// The keys whose values differ from those of the default.
@@ -36,7 +42,10 @@ fn changed(keys: Keys, defaults: &Keys) -> Keys {
 }
 
 fn table(keys: Keys) -> Value {
-    keys.into_iter().filter(|(_, value)| !value.is_null()).map(|(key, value)| (key.to_owned(), value)).collect()
+    keys.into_iter()
+        .filter(|(_, value)| !value.is_null())
+        .map(|(key, value)| (key.to_owned(), value))
+        .collect()
 }
 
 /// Turns an empty table or list into null, so that its key is left out.
@@ -60,7 +69,11 @@ fn texts(all: impl IntoIterator<Item = impl ToString>) -> Value {
 }
 
 fn secret(text: &str) -> Value {
-    if text == HIDDEN { json!({ "hidden": true }) } else { text.into() }
+    if text == HIDDEN {
+        json!({ "hidden": true })
+    } else {
+        text.into()
+    }
 }
 
 fn headers(all: &CheckHeaders) -> Value {
@@ -77,16 +90,25 @@ fn time(time: Duration) -> Value {
 
 fn size(bytes: u64) -> Value {
     let units = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
-    let (unit, each) = units.into_iter().find(|(_, each)| bytes.is_multiple_of(*each)).unwrap_or(("B", 1));
+    let (unit, each) = units
+        .into_iter()
+        .find(|(_, each)| bytes.is_multiple_of(*each))
+        .unwrap_or(("B", 1));
     format!("{}{unit}", bytes / each).into()
 }
 
 fn signal(signal: Signal) -> Value {
-    Signal::names().find(|name| Signal::named(name) == Some(signal)).map_or(signal.0.into(), Value::from)
+    Signal::names()
+        .find(|name| Signal::named(name) == Some(signal))
+        .map_or(signal.0.into(), Value::from)
 }
 
 fn attempts(attempts: Attempts) -> Value {
-    if let Attempts::Limited(most) = attempts { most.into() } else { "unlimited".into() }
+    if let Attempts::Limited(most) = attempts {
+        most.into()
+    } else {
+        "unlimited".into()
+    }
 }
 
 fn intensity(intensity: Intensity) -> Value {
@@ -101,7 +123,13 @@ fn command(Command { program, args }: &Command) -> Value {
 }
 
 fn supervisor(spec: &SupervisorSpec) -> Keys {
-    let SupervisorSpec { strategy, intensity: budget, auto_shutdown, colocate, children: _ } = spec;
+    let SupervisorSpec {
+        strategy,
+        intensity: budget,
+        auto_shutdown,
+        colocate,
+        children: _,
+    } = spec;
     let keys = vec![
         ("strategy", word(strategy)),
         ("intensity", intensity(*budget)),
@@ -117,15 +145,35 @@ fn supervisor(spec: &SupervisorSpec) -> Keys {
     changed(keys, &defaults)
 }
 
-fn policies(TreePolicies { update, after, when_spent, schedules: _ }: &TreePolicies, at: &Path) -> Keys {
-    let pace = |UpdatePolicy { at_once, healthy_for, within, otherwise, extra }: UpdatePolicy| {
+fn policies(
+    TreePolicies {
+        update,
+        after,
+        when_spent,
+        schedules: _,
+    }: &TreePolicies,
+    at: &Path,
+) -> Keys {
+    let pace = |UpdatePolicy {
+                    at_once,
+                    healthy_for,
+                    within,
+                    otherwise,
+                    extra,
+                }: UpdatePolicy| {
         let times = [("healthy_for", time(healthy_for)), ("within", time(within))];
-        [("at_once", at_once.into()), ("otherwise", word(otherwise)), ("extra", extra.into())]
-            .into_iter()
-            .chain(times)
-            .collect()
+        [
+            ("at_once", at_once.into()),
+            ("otherwise", word(otherwise)),
+            ("extra", extra.into()),
+        ]
+        .into_iter()
+        .chain(times)
+        .collect()
     };
-    let update = update.get(at).map(|policy| table(changed(pace(*policy), &pace(UpdatePolicy::default()))));
+    let update = update
+        .get(at)
+        .map(|policy| table(changed(pace(*policy), &pace(UpdatePolicy::default()))));
     vec![
         ("update", update.into()),
         ("after", texts(after.get(at).into_iter().flatten())),
@@ -134,34 +182,59 @@ fn policies(TreePolicies { update, after, when_spent, schedules: _ }: &TreePolic
 }
 
 fn child(child: &ChildSpec, policies: &TreePolicies, at: &Path) -> Keys {
-    let ChildSpec { id, restart, backoff, significant, work } = child;
+    let ChildSpec {
+        id,
+        restart,
+        backoff,
+        significant,
+        work,
+    } = child;
     let schedules = policies.schedules.get(at).map_or(&[][..], Vec::as_slice);
     let (of_work, usual_restart) = match work {
         Work::Supervisor(spec) => (supervisor(spec), Restart::Permanent),
         Work::Process(spec) if spec.job.is_some() => (process(spec, schedules), Restart::Temporary),
         Work::Process(spec) => (process(spec, schedules), Restart::Permanent),
-        Work::Pool(Pool { count, intensity: budget, process: spec }) => {
+        Work::Pool(Pool {
+            count,
+            intensity: budget,
+            process: spec,
+        }) => {
             let (size, usual_restart) = match spec.parameters() {
                 _ if spec.on_every_node && spec.job.is_some() => (("count", "every_node".into()), Restart::Temporary),
                 _ if spec.on_every_node => (("count", "every_node".into()), Restart::Permanent),
                 Some(_) => (("max_children", (*count).into()), Restart::Transient),
                 None => (("count", (*count).into()), Restart::Permanent),
             };
-            let budget = ("intensity", (*budget != Intensity::default()).then(|| intensity(*budget)).into());
+            let budget = (
+                "intensity",
+                (*budget != Intensity::default()).then(|| intensity(*budget)).into(),
+            );
             ([process(spec, schedules), vec![size, budget]].concat(), usual_restart)
         }
     };
-    let delays = |Backoff { base, cap, factor, jitter, reset_after }: Backoff| json!({ "base": time(base), "cap": time(cap), "factor": factor, "jitter": jitter, "reset_after": time(reset_after) });
+    let delays = |Backoff {
+                      base,
+                      cap,
+                      factor,
+                      jitter,
+                      reset_after,
+                  }: Backoff| json!({ "base": time(base), "cap": time(cap), "factor": factor, "jitter": jitter, "reset_after": time(reset_after) });
     let own = vec![
         ("restart", (*restart != usual_restart).then(|| word(restart)).into()),
-        ("backoff", (*backoff != Backoff::default()).then(|| delays(*backoff)).into()),
+        (
+            "backoff",
+            (*backoff != Backoff::default()).then(|| delays(*backoff)).into(),
+        ),
         ("significant", significant.then_some(true).into()),
     ];
     [vec![("id", json!(id))], of_work, own].concat()
 }
 
 fn process(spec: &ProcessSpec, schedules: &[ScheduleSpec]) -> Keys {
-    let plain = ProcessSpec::new(Command { program: String::new(), args: Vec::new() });
+    let plain = ProcessSpec::new(Command {
+        program: String::new(),
+        args: Vec::new(),
+    });
     changed(all_keys(spec, schedules), &all_keys(&plain, &[]))
 }
 
@@ -216,7 +289,11 @@ fn all_keys(spec: &ProcessSpec, schedules: &[ScheduleSpec]) -> Keys {
         local_restarts: _,
     } = spec;
     let values = env.iter().map(|(name, value)| (name.clone(), secret(value)));
-    let env = values.chain(env_files.iter().map(|(name, file)| (name.clone(), json!({ "file": file }))));
+    let env = values.chain(
+        env_files
+            .iter()
+            .map(|(name, file)| (name.clone(), json!({ "file": file }))),
+    );
     let mounts = image.iter().flat_map(|image| &image.mounts);
     let mounts = mounts.map(|one| json!({ "from": one.from, "to": one.to, "read_only": one.read_only }));
     let rules = on_exit.iter().map(|rule| match rule.when {
@@ -237,7 +314,10 @@ fn all_keys(spec: &ProcessSpec, schedules: &[ScheduleSpec]) -> Keys {
     let limits = spec.resource_limits();
     let run_as = run_as.as_deref().cloned().unwrap_or_default();
     let mut keys = vec![
-        ("image", image.as_ref().map(|image| table(archive(spec, &image.archive))).into()),
+        (
+            "image",
+            image.as_ref().map(|image| table(archive(spec, &image.archive))).into(),
+        ),
         ("command", command(program)),
         ("args", json!(image.as_ref().and_then(|image| image.args.as_ref()))),
         ("expand_env", (*expand_env).into()),
@@ -252,13 +332,23 @@ fn all_keys(spec: &ProcessSpec, schedules: &[ScheduleSpec]) -> Keys {
         ("port", json!(port)),
         (
             "ports",
-            ports.iter().map(|port| (port.name.clone(), port.number.map_or("auto".into(), Value::from))).collect(),
+            ports
+                .iter()
+                .map(|port| (port.name.clone(), port.number.map_or("auto".into(), Value::from)))
+                .collect(),
         ),
         ("same_port", (*same_port).into()),
         ("service", service(spec).into()),
         ("ready", ready(spec).into()),
         ("alive", alive(spec).into()),
-        ("shutdown", if let Shutdown::Grace(grace) = shutdown { time(*grace) } else { word(shutdown) }),
+        (
+            "shutdown",
+            if let Shutdown::Grace(grace) = shutdown {
+                time(*grace)
+            } else {
+                word(shutdown)
+            },
+        ),
         ("stop_signal", names_signal.then(|| signal(*stop_signal)).into()),
         ("reload_signal", reload_signal.map(signal).into()),
         ("normal_exit", json!(normal_exit)),
@@ -276,18 +366,28 @@ fn all_keys(spec: &ProcessSpec, schedules: &[ScheduleSpec]) -> Keys {
         ("slots", (*slots).into()),
         ("place", table(place)),
         ("memory", limits.memory.map(size).into()),
-        ("cpu", limits.millicores.map(|millicores| format!("{millicores}m")).into()),
+        (
+            "cpu",
+            limits.millicores.map(|millicores| format!("{millicores}m")).into(),
+        ),
         ("processes", json!(limits.processes)),
         ("open_files", json!(limits.open_files)),
         ("redirect_stderr", (*redirect_stderr).into()),
         ("log_size", log_size.map(size).into()),
         ("reads_problems", reads_problems.then_some(true).into()),
         ("parameters", parameters.collect()),
-        ("mailbox", mailbox.as_ref().map(|mailbox| mailbox_table(mailbox, schedules)).into()),
+        (
+            "mailbox",
+            mailbox.as_ref().map(|mailbox| mailbox_table(mailbox, schedules)).into(),
+        ),
         ("sends_to", texts(sends_to)),
     ];
     if let Some(job) = job {
-        keys.extend(job.schedule.as_ref().map_or_else(|| vec![("job", true.into())], schedule));
+        keys.extend(
+            job.schedule
+                .as_ref()
+                .map_or_else(|| vec![("job", true.into())], schedule),
+        );
         keys.extend([
             ("timeout", job.timeout.map(time).into()),
             ("retries", (job.retries > 0).then_some(job.retries).into()),
@@ -304,7 +404,11 @@ fn files(spec: &ProcessSpec) -> Value {
     });
     let files = spec.files.iter().map(|file| {
         let reload = ("reload", spec.reloaded_files.contains(&file.to).then_some(true).into());
-        let own = vec![("to", json!(file.to)), ("mode", format!("{:o}", file.mode).into()), reload];
+        let own = vec![
+            ("to", json!(file.to)),
+            ("mode", format!("{:o}", file.mode).into()),
+            reload,
+        ];
         table([own, source(spec, file.checksum, file.url.as_deref())].concat())
     });
     packages.chain(files).collect()
@@ -319,24 +423,56 @@ fn archive(spec: &ProcessSpec, package: &Package) -> Keys {
 
 fn source(spec: &ProcessSpec, checksum: Checksum, url: Option<&str>) -> Keys {
     let sent = url.and(spec.download_headers.get(&checksum)).map(headers);
-    vec![("sha256", checksum.to_string().into()), ("from", url.map(secret).into()), ("headers", sent.into())]
+    vec![
+        ("sha256", checksum.to_string().into()),
+        ("from", url.map(secret).into()),
+        ("headers", sent.into()),
+    ]
 }
 
 fn service(spec: &ProcessSpec) -> Option<Value> {
-    let keys = |ServiceSpec { address, port, to, wait, drain }: &ServiceSpec| {
+    let keys = |ServiceSpec {
+                    address,
+                    port,
+                    to,
+                    wait,
+                    drain,
+                }: &ServiceSpec| {
         let times = [("wait", time(*wait)), ("drain", time(*drain))];
-        [("port", json!(port)), ("to", json!(to)), ("address", address.to_string().into())]
-            .into_iter()
-            .chain(times)
-            .collect()
+        [
+            ("port", json!(port)),
+            ("to", json!(to)),
+            ("address", address.to_string().into()),
+        ]
+        .into_iter()
+        .chain(times)
+        .collect()
     };
-    let clients =
-        vec![("allow", texts(&spec.allowed_clients)), ("proxy_protocol", spec.proxy_protocol.map(word).into())];
-    Some(table([changed(keys(spec.service.as_ref()?), &keys(&ServiceSpec::default())), clients].concat()))
+    let clients = vec![
+        ("allow", texts(&spec.allowed_clients)),
+        ("proxy_protocol", spec.proxy_protocol.map(word).into()),
+    ];
+    Some(table(
+        [
+            changed(keys(spec.service.as_ref()?), &keys(&ServiceSpec::default())),
+            clients,
+        ]
+        .concat(),
+    ))
 }
 
-fn network_check(NetworkCheck { host, port, path, port_name }: &NetworkCheck) -> (&'static str, Value) {
-    let address = port.map(|port| port.to_string()).or(port_name.clone()).map(|port| format!("{host}:{port}"));
+fn network_check(
+    NetworkCheck {
+        host,
+        port,
+        path,
+        port_name,
+    }: &NetworkCheck,
+) -> (&'static str, Value) {
+    let address = port
+        .map(|port| port.to_string())
+        .or(port_name.clone())
+        .map(|port| format!("{host}:{port}"));
     match (path, address) {
         (Some(path), Some(address)) => ("http", format!("http://{address}{path}").into()),
         (Some(path), None) => ("http", json!(path)),
@@ -348,7 +484,11 @@ fn ready(spec: &ProcessSpec) -> Option<Value> {
     let (check, interval) = match &spec.ready {
         Ready::Started => return spec.ready_within().map(|within| json!({ "within": time(within) })),
         Ready::Notify { .. } => (("notify", true.into()), None),
-        Ready::Exec { command: probe, interval, .. } => (("exec", command(probe)), Some(*interval)),
+        Ready::Exec {
+            command: probe,
+            interval,
+            ..
+        } => (("exec", command(probe)), Some(*interval)),
         Ready::Network { check, interval, .. } => (network_check(check), Some(*interval)),
     };
     let options = &spec.checks().ready;
@@ -371,8 +511,17 @@ fn alive(spec: &ProcessSpec) -> Option<Value> {
         LivenessCheck::Notify => ("notify", true.into()),
     };
     let timeout = (!alive.timeout.is_zero()).then(|| time(alive.timeout));
-    let more = [("every", time(alive.every)), ("timeout", timeout.into()), ("failures", alive.failures.into())];
-    Some(table([check, ("headers", headers(&spec.checks().alive_headers))].into_iter().chain(more).collect()))
+    let more = [
+        ("every", time(alive.every)),
+        ("timeout", timeout.into()),
+        ("failures", alive.failures.into()),
+    ];
+    Some(table(
+        [check, ("headers", headers(&spec.checks().alive_headers))]
+            .into_iter()
+            .chain(more)
+            .collect(),
+    ))
 }
 
 fn mailbox_table(mailbox: &MailboxSpec, schedules: &[ScheduleSpec]) -> Value {
@@ -413,7 +562,13 @@ fn mailbox_table(mailbox: &MailboxSpec, schedules: &[ScheduleSpec]) -> Value {
 }
 
 fn schedule(schedule: &ScheduleSpec) -> Keys {
-    let keys = |ScheduleSpec { cron, zone, payload, missed, missed_after }: &ScheduleSpec| {
+    let keys = |ScheduleSpec {
+                    cron,
+                    zone,
+                    payload,
+                    missed,
+                    missed_after,
+                }: &ScheduleSpec| {
         vec![
             ("cron", json!(cron)),
             ("zone", json!(zone)),

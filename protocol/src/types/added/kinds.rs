@@ -40,7 +40,11 @@ pub fn of_change(change: &Change) -> Option<Feature> {
         | Change::RemoveDeadNode(_)
         | Change::Quarantine(_) => return None,
         Change::Token(
-            TokenChange::RevokeCertificates { .. } | TokenChange::Create { role: TokenRole::Operator, .. },
+            TokenChange::RevokeCertificates { .. }
+            | TokenChange::Create {
+                role: TokenRole::Operator,
+                ..
+            },
         ) => {
             return Some(TEAMS);
         }
@@ -76,11 +80,20 @@ pub fn of_change(change: &Change) -> Option<Feature> {
 /// The feature that a spec needs if it gives older keys values that older versions refuse.
 pub fn of_values(spec: &TreeSpec) -> Option<Feature> {
     spec.children().into_iter().find_map(|(_, child)| {
-        let (Work::Process(process) | Work::Pool(Pool { process, .. })) = &child.work else { return None };
+        let (Work::Process(process) | Work::Pool(Pool { process, .. })) = &child.work else {
+            return None;
+        };
         if process.on_every_node && process.cron().is_some() {
-            return Some(Feature { since: 8, name: "a cron job on every node" });
+            return Some(Feature {
+                since: 8,
+                name: "a cron job on every node",
+            });
         }
-        process.mailbox.as_ref().filter(|mailbox| mailbox.max_bytes > MAX_MAIL_BYTES).map(|_| LARGE_MAILBOXES)
+        process
+            .mailbox
+            .as_ref()
+            .filter(|mailbox| mailbox.max_bytes > MAX_MAIL_BYTES)
+            .map(|_| LARGE_MAILBOXES)
     })
 }
 
@@ -149,19 +162,32 @@ fn of_query(query: &Query) -> Option<Feature> {
 pub fn beyond_protocol_1(call: &Call) -> Option<Feature> {
     const LAST_RULES_OF_PROTOCOL_1: u32 = 3;
     let kind = match call {
-        Call::Backup => Some(Feature { since: 5, name: "saving a backup" }),
-        Call::StaleBackup => Some(Feature { since: 7, name: "saving a backup without a leader" }),
+        Call::Backup => Some(Feature {
+            since: 5,
+            name: "saving a backup",
+        }),
+        Call::StaleBackup => Some(Feature {
+            since: 7,
+            name: "saving a backup without a leader",
+        }),
         Call::Handover { .. } => Some(HANDOVER),
         Call::Upgrade { .. } => Some(UPGRADE),
         Call::Read { query, .. } => of_query(query),
-        Call::Certificate { .. } => Some(Feature { since: 7, name: "renewing the certificate of a running node" }),
+        Call::Certificate { .. } => Some(Feature {
+            since: 7,
+            name: "renewing the certificate of a running node",
+        }),
         Call::Disk { .. } => Some(DISK_USAGE),
         Call::Files(_) => Some(FILES),
         Call::Reload(_) => Some(RELOAD),
-        Call::Task(_) => Some(Feature { since: 7, name: "passing on the input and output of a task" }),
+        Call::Task(_) => Some(Feature {
+            since: 7,
+            name: "passing on the input and output of a task",
+        }),
         _ => call.writes().iter().filter_map(|write| of_change(&write.change)).max(),
     };
-    kind.max(codec::newest_demand(call)).filter(|feature| feature.since > LAST_RULES_OF_PROTOCOL_1)
+    kind.max(codec::newest_demand(call))
+        .filter(|feature| feature.since > LAST_RULES_OF_PROTOCOL_1)
 }
 
 impl Feature {

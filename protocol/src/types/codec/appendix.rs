@@ -43,10 +43,20 @@ impl NewAppendix {
     /// `body` is the encoded field, which is stored with the index of this occurrence. It is `None` if the field has
     /// its default, and then only the index advances.
     pub(super) fn push(&mut self, field: Field, body: Option<&[u8]>) -> Result<(), EncodeError> {
-        let at = self.0.binary_search_by_key(&field.number, |column| column.field.number).unwrap_or_else(|at| {
-            self.0.insert(at, FieldColumn { field, occurred: 0, cells: Vec::new() });
-            at
-        });
+        let at = self
+            .0
+            .binary_search_by_key(&field.number, |column| column.field.number)
+            .unwrap_or_else(|at| {
+                self.0.insert(
+                    at,
+                    FieldColumn {
+                        field,
+                        occurred: 0,
+                        cells: Vec::new(),
+                    },
+                );
+                at
+            });
         let column = &mut self.0[at];
         column.occurred += 1;
         let Some(body) = body else { return Ok(()) };
@@ -77,7 +87,11 @@ impl<'de> Appendix<'de> {
         let bytes = match body.split_first() {
             Some((&VERSION, value)) => return Ok((value, Self::default())),
             Some((&EXTENDED_VERSION, bytes)) => bytes,
-            _ => return Err(CodecError::Version { found: body.first().copied() }),
+            _ => {
+                return Err(CodecError::Version {
+                    found: body.first().copied(),
+                });
+            }
         };
         let parts = bytes.split_last_chunk::<LENGTH_BYTES>().and_then(|(both, length)| {
             Some(both.split_at(both.len().checked_sub(u32::from_le_bytes(*length) as usize)?))
@@ -91,7 +105,11 @@ impl<'de> Appendix<'de> {
                 return Err(CodecError::malformed("the added fields are out of order"));
             }
             match added::field(number) {
-                Some(field) => columns.push(FieldColumn { field, occurred: 0, cells }),
+                Some(field) => columns.push(FieldColumn {
+                    field,
+                    occurred: 0,
+                    cells,
+                }),
                 None if is_demand => return Err(CodecError::UnknownField(number)),
                 None => {}
             }
@@ -105,7 +123,9 @@ impl<'de> Appendix<'de> {
     pub(super) fn next(&mut self, number: usize) -> Result<Option<&'de [u8]>, DecodeError> {
         let is_wanted =
             |column: &&mut FieldColumn<&[u8]>| column.field.number as usize == number && !column.cells.is_empty();
-        let Some(column) = self.0.iter_mut().find(is_wanted) else { return Ok(None) };
+        let Some(column) = self.0.iter_mut().find(is_wanted) else {
+            return Ok(None);
+        };
         let mut rest = column.cells;
         let (occurrence, body): (u64, _) = take(&mut rest)?;
         column.occurred += 1;
@@ -118,7 +138,10 @@ impl<'de> Appendix<'de> {
 
     /// The fields that have not been read yet.
     pub(super) fn unread(&self) -> impl Iterator<Item = Field> {
-        self.0.iter().filter(|column| !column.cells.is_empty()).map(|column| column.field)
+        self.0
+            .iter()
+            .filter(|column| !column.cells.is_empty())
+            .map(|column| column.field)
     }
 
     /// Fails if the appendix has data left over that no field of the decoded value has read.
@@ -165,11 +188,23 @@ mod tests {
     }
 
     fn new(id: u8, detail: u32) -> New {
-        New { id, detail, ..New::default() }
+        New {
+            id,
+            detail,
+            ..New::default()
+        }
     }
 
     fn rows() -> Vec<New> {
-        vec![new(1, 0), New { nested: vec![new(8, 0), new(9, 900)], ..new(2, 7) }, new(3, 0), new(4, 5)]
+        vec![
+            new(1, 0),
+            New {
+                nested: vec![new(8, 0), new(9, 900)],
+                ..new(2, 7)
+            },
+            new(3, 0),
+            new(4, 5),
+        ]
     }
 
     #[test]
@@ -182,7 +217,10 @@ mod tests {
     #[test]
     fn the_bytes_are_as_described() {
         let body = encode::<LIMIT>(&vec![new(1, 0), new(2, 7)]).unwrap();
-        assert_eq!(body, [&[2][..], &[2, 1, 2], &[1, 0, 4], &[1, 2, 1, 7], &[7, 0, 0, 0]].concat());
+        assert_eq!(
+            body,
+            [&[2][..], &[2, 1, 2], &[1, 0, 4], &[1, 2, 1, 7], &[7, 0, 0, 0]].concat()
+        );
     }
 
     #[test]
@@ -203,17 +241,35 @@ mod tests {
 
     #[test]
     fn a_demand_is_never_left_out() {
-        let value = New { demand: true, ..new(1, 0) };
-        assert_eq!((newest_demand(&value).map(|feature| feature.since), newest_demand(&rows())), (Some(4), None));
-        assert!(matches!(to_version_1(&encode::<LIMIT>(&value).unwrap()), Err(CodecError::TooNew(_))));
-        assert!(matches!(encode_under::<LIMIT>(3, &mut Vec::new(), &value), Err(CodecError::TooNew(_))));
+        let value = New {
+            demand: true,
+            ..new(1, 0)
+        };
+        assert_eq!(
+            (
+                newest_demand(&value).map(|feature| feature.since),
+                newest_demand(&rows())
+            ),
+            (Some(4), None)
+        );
+        assert!(matches!(
+            to_version_1(&encode::<LIMIT>(&value).unwrap()),
+            Err(CodecError::TooNew(_))
+        ));
+        assert!(matches!(
+            encode_under::<LIMIT>(3, &mut Vec::new(), &value),
+            Err(CodecError::TooNew(_))
+        ));
     }
 
     #[test]
     fn a_detail_of_a_newer_build_is_skipped_and_its_demand_is_refused() {
         let body = |is_demand| [2, 1, 251, 255, 255, is_demand, 4, 0, 2, 1, 7, 9, 0, 0, 0];
         assert_eq!(decode::<Old, LIMIT>(&body(0)).unwrap(), Old { id: 1 });
-        assert!(matches!(decode::<Old, LIMIT>(&body(1)), Err(CodecError::UnknownField(65_535))));
+        assert!(matches!(
+            decode::<Old, LIMIT>(&body(1)),
+            Err(CodecError::UnknownField(65_535))
+        ));
     }
 
     #[test]

@@ -36,7 +36,12 @@ pub(super) fn read<T: DeserializeOwned>(
     memory: usize,
 ) -> Result<(T, usize), DecodeError> {
     let decoder = DecoderImpl::new(Unread(bytes), config, ());
-    let mut source = Source { decoder, appendix, memory, slot: size_of::<T>() };
+    let mut source = Source {
+        decoder,
+        appendix,
+        memory,
+        slot: size_of::<T>(),
+    };
     let value = T::deserialize(&mut source)?;
     source.appendix.finish()?;
     Ok((value, bytes.len() - source.remaining()))
@@ -74,7 +79,11 @@ impl<'de, C: Config> Source<'de, C> {
     /// Subtracts the size of `V` from the memory budget if `V` is larger than the field that holds it. Such a value
     /// must be on the heap, as in a `Box`.
     fn charge_boxed<V>(&mut self) -> Result<(), DecodeError> {
-        if size_of::<V>() > self.slot { self.charge(size_of::<V>()) } else { Ok(()) }
+        if size_of::<V>() > self.slot {
+            self.charge(size_of::<V>())
+        } else {
+            Ok(())
+        }
     }
 
     fn charge_element<V>(&mut self, is_first: bool) -> Result<(), DecodeError> {
@@ -102,22 +111,34 @@ impl<'de, C: Config> Source<'de, C> {
     /// Reads a field that a later release added, from the appendix that follows the encoded value. The field shares the
     /// memory budget of the whole value.
     fn added<V: Visitor<'de>>(&mut self, number: usize, visitor: V) -> Result<V::Value, DecodeError> {
-        let Some(body) = self.appendix.next(number)? else { return visitor.visit_none() };
+        let Some(body) = self.appendix.next(number)? else {
+            return visitor.visit_none();
+        };
         let (bytes, appendix) = Appendix::split(body).map_err(DecodeError::custom)?;
         let decoder = DecoderImpl::new(Unread(bytes), *self.decoder.config(), ());
-        let mut field = Source { decoder, appendix, memory: self.memory, slot: self.slot };
+        let mut field = Source {
+            decoder,
+            appendix,
+            memory: self.memory,
+            slot: self.slot,
+        };
         let value = visitor.visit_some(&mut field)?;
         field.appendix.finish()?;
         self.memory = field.memory;
         if field.remaining() > 0 {
-            return Err(DecodeError::custom(format_args!("bytes are left over in added field {number}")));
+            return Err(DecodeError::custom(format_args!(
+                "bytes are left over in added field {number}"
+            )));
         }
         Ok(value)
     }
 
     fn fields<V: Visitor<'de>>(&mut self, length: usize, visitor: V) -> Result<V::Value, DecodeError> {
         self.charge_boxed::<V::Value>()?;
-        visitor.visit_seq(Fields { source: self, left: length })
+        visitor.visit_seq(Fields {
+            source: self,
+            left: length,
+        })
     }
 }
 
@@ -174,7 +195,9 @@ impl<'de, C: Config> Deserializer<'de> for &mut Source<'de, C> {
         match u8::decode(&mut self.decoder)? {
             0 => visitor.visit_none(),
             1 => visitor.visit_some(self),
-            other => Err(DecodeError::custom(format_args!("expected 0 or 1 to mark an optional value, found {other}"))),
+            other => Err(DecodeError::custom(format_args!(
+                "expected 0 or 1 to mark an optional value, found {other}"
+            ))),
         }
     }
 
@@ -192,12 +215,20 @@ impl<'de, C: Config> Deserializer<'de> for &mut Source<'de, C> {
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         let left = self.length()?;
-        visitor.visit_seq(Elements { source: self, left, is_first: true })
+        visitor.visit_seq(Elements {
+            source: self,
+            left,
+            is_first: true,
+        })
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         let left = self.length()?;
-        visitor.visit_map(Elements { source: self, left, is_first: true })
+        visitor.visit_map(Elements {
+            source: self,
+            left,
+            is_first: true,
+        })
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value, DecodeError> {
@@ -210,7 +241,11 @@ impl<'de, C: Config> Deserializer<'de> for &mut Source<'de, C> {
         length: usize,
         visitor: V,
     ) -> Result<V::Value, DecodeError> {
-        if name == MARK { self.added(length, visitor) } else { self.fields(length, visitor) }
+        if name == MARK {
+            self.added(length, visitor)
+        } else {
+            self.fields(length, visitor)
+        }
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -236,11 +271,15 @@ impl<'de, C: Config> Deserializer<'de> for &mut Source<'de, C> {
     // decoder can neither read nor skip it.
 
     fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, DecodeError> {
-        Err(DecodeError::custom("a type that asks the bytes what they are cannot be read"))
+        Err(DecodeError::custom(
+            "a type that asks the bytes what they are cannot be read",
+        ))
     }
 
     fn deserialize_identifier<V: Visitor<'de>>(self, _: V) -> Result<V::Value, DecodeError> {
-        Err(DecodeError::custom("a type that asks for the names of fields cannot be read"))
+        Err(DecodeError::custom(
+            "a type that asks for the names of fields cannot be read",
+        ))
     }
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, DecodeError> {
@@ -262,7 +301,9 @@ impl<'de, C: Config> SeqAccess<'de> for Fields<'_, 'de, C> {
     type Error = DecodeError;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, DecodeError> {
-        let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
+        let Some(left) = self.left.checked_sub(1) else {
+            return Ok(None);
+        };
         self.left = left;
         self.source.value(seed).map(Some)
     }
@@ -283,9 +324,12 @@ impl<'de, C: Config> SeqAccess<'de> for Elements<'_, 'de, C> {
     type Error = DecodeError;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, DecodeError> {
-        let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
+        let Some(left) = self.left.checked_sub(1) else {
+            return Ok(None);
+        };
         self.left = left;
-        self.source.charge_element::<S::Value>(std::mem::take(&mut self.is_first))?;
+        self.source
+            .charge_element::<S::Value>(std::mem::take(&mut self.is_first))?;
         self.source.value(seed).map(Some)
     }
 
@@ -298,14 +342,17 @@ impl<'de, C: Config> MapAccess<'de> for Elements<'_, 'de, C> {
     type Error = DecodeError;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, DecodeError> {
-        let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
+        let Some(left) = self.left.checked_sub(1) else {
+            return Ok(None);
+        };
         self.left = left;
         self.source.charge_element::<S::Value>(self.is_first)?;
         self.source.value(seed).map(Some)
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, DecodeError> {
-        self.source.charge_element::<S::Value>(std::mem::take(&mut self.is_first))?;
+        self.source
+            .charge_element::<S::Value>(std::mem::take(&mut self.is_first))?;
         self.source.value(seed)
     }
 
@@ -337,7 +384,10 @@ impl<'de, C: Config> VariantAccess<'de> for &mut Source<'de, C> {
     }
 
     fn tuple_variant<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value, DecodeError> {
-        visitor.visit_seq(Fields { source: self, left: length })
+        visitor.visit_seq(Fields {
+            source: self,
+            left: length,
+        })
     }
 
     fn struct_variant<V: Visitor<'de>>(
@@ -345,7 +395,10 @@ impl<'de, C: Config> VariantAccess<'de> for &mut Source<'de, C> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, DecodeError> {
-        visitor.visit_seq(Fields { source: self, left: fields.len() })
+        visitor.visit_seq(Fields {
+            source: self,
+            left: fields.len(),
+        })
     }
 }
 
@@ -367,7 +420,9 @@ impl Reader for Unread<'_> {
 impl<'de> BorrowReader<'de> for Unread<'de> {
     fn take_bytes(&mut self, length: usize) -> Result<&'de [u8], DecodeError> {
         let Some((taken, rest)) = self.0.split_at_checked(length) else {
-            return Err(DecodeError::UnexpectedEnd { additional: length - self.0.len() });
+            return Err(DecodeError::UnexpectedEnd {
+                additional: length - self.0.len(),
+            });
         };
         self.0 = rest;
         Ok(taken)

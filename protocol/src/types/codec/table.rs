@@ -251,76 +251,157 @@ fields! {
 }
 
 /// The Raft command with which the leader records the version that a node supports.
-pub const NODE_KNOWS: Feature = Feature { since: 4, name: "recording the version of a node" };
+pub const NODE_KNOWS: Feature = Feature {
+    since: 4,
+    name: "recording the version of a node",
+};
 
 /// The Raft command that grants a session to a node and also records that node's version.
-pub const KNOWN_SESSIONS: Feature = Feature { since: 7, name: "granting a session with the version of its node" };
+pub const KNOWN_SESSIONS: Feature = Feature {
+    since: 7,
+    name: "granting a session with the version of its node",
+};
 
 /// The requests and commands about scheduled messages.
-pub const SCHEDULING: Feature = Feature { since: 5, name: "scheduling messages" };
+pub const SCHEDULING: Feature = Feature {
+    since: 5,
+    name: "scheduling messages",
+};
 
 /// The version from which a cron schedule keeps its unhandled times while the leader cannot compute its next time. The
 /// schedule can then catch up on them later. Older versions skip those times.
-pub const OWED_TIMES: Feature = Feature { since: 6, name: "keeping the times of a schedule that cannot be planned" };
+pub const OWED_TIMES: Feature = Feature {
+    since: 6,
+    name: "keeping the times of a schedule that cannot be planned",
+};
 
 /// The command that gives a cluster its id.
-pub const CLUSTER_ID: Feature = Feature { since: 7, name: "giving the cluster an id" };
+pub const CLUSTER_ID: Feature = Feature {
+    since: 7,
+    name: "giving the cluster an id",
+};
 
 /// The requests about tokens.
-pub const TOKENS: Feature = Feature { since: 5, name: "using tokens" };
+pub const TOKENS: Feature = Feature {
+    since: 5,
+    name: "using tokens",
+};
 /// The requests that move the files of a spec.
-pub const FILES: Feature = Feature { since: 5, name: "the spec key files" };
+pub const FILES: Feature = Feature {
+    since: 5,
+    name: "the spec key files",
+};
 /// The request that tells a node to restart with the `pando-node` program that is now installed.
-pub const UPGRADE: Feature = Feature { since: 5, name: "upgrading a node" };
+pub const UPGRADE: Feature = Feature {
+    since: 5,
+    name: "upgrading a node",
+};
 
 /// The field of the [`NODE_KNOWS`] command that records which resource limits a node can enforce.
-pub const LIMITS_KNOWN: Feature = Feature { since: 5, name: "recording the limits of a node" };
+pub const LIMITS_KNOWN: Feature = Feature {
+    since: 5,
+    name: "recording the limits of a node",
+};
 
 /// The routing tables for service addresses, which the leader sends to the nodes, and the queries for a child's ports.
-pub const SERVICES: Feature = Feature { since: 5, name: "showing the ports of children" };
+pub const SERVICES: Feature = Feature {
+    since: 5,
+    name: "showing the ports of children",
+};
 
 /// The Raft command with which a new leader restarts the `stop_after` timer of each child on an unreachable node. The
 /// cluster waits for that timer before it replaces the child.
-pub const FRESH_COUNTDOWNS: Feature = Feature { since: 7, name: "restarting the waits of stop_after" };
+pub const FRESH_COUNTDOWNS: Feature = Feature {
+    since: 7,
+    name: "restarting the waits of stop_after",
+};
 /// The command that ends a session and records how long its lease was not renewed.
-pub const TIMED_SILENCE: Feature = Feature { since: 7, name: "recording how long a node was silent" };
+pub const TIMED_SILENCE: Feature = Feature {
+    since: 7,
+    name: "recording how long a node was silent",
+};
 
 /// The newer routing tables for service addresses, which also list the clients that may connect to each service.
-pub const SERVICE_TERMS: Feature = Feature { since: 7, name: "the terms of a service" };
+pub const SERVICE_TERMS: Feature = Feature {
+    since: 7,
+    name: "the terms of a service",
+};
 
 /// The call behind `pando reload`.
-pub const RELOAD: Feature = Feature { since: 5, name: "reloading a child" };
+pub const RELOAD: Feature = Feature {
+    since: 5,
+    name: "reloading a child",
+};
 
 /// The requests about message keys, and the worker results that change a key's state, send further messages or choose a
 /// retry delay.
-pub const KEYS: Feature = Feature { since: 7, name: "using keys, state, follow-ups, expiries or chosen retry delays" };
+pub const KEYS: Feature = Feature {
+    since: 7,
+    name: "using keys, state, follow-ups, expiries or chosen retry delays",
+};
 
 /// The requests that move children between nodes, or that show the spec or the deployment progress of a tree.
-pub const DEPLOYING: Feature = Feature { since: 7, name: "moving children in turn, or showing a spec" };
+pub const DEPLOYING: Feature = Feature {
+    since: 7,
+    name: "moving children in turn, or showing a spec",
+};
 
 /// The requests about revoked certificates, and the tokens of operators.
-pub const TEAMS: Feature = Feature { since: 7, name: "revoking certificates, or the role operator" };
+pub const TEAMS: Feature = Feature {
+    since: 7,
+    name: "revoking certificates, or the role operator",
+};
 
 /// The commands, reports and messages with which the cluster avoids half-broken nodes, and refuses a second process
 /// under one name.
-pub const SUSPECT_NODES: Feature = Feature { since: 8, name: "avoiding nodes that have trouble" };
+pub const SUSPECT_NODES: Feature = Feature {
+    since: 8,
+    name: "avoiding nodes that have trouble",
+};
 
 /// The command that skips incarnation and message numbers after the data folders were restored from a copy.
-pub const SKIPPED_NUMBERS: Feature = Feature { since: 8, name: "skipping numbers after a restore of data folders" };
+pub const SKIPPED_NUMBERS: Feature = Feature {
+    since: 8,
+    name: "skipping numbers after a restore of data folders",
+};
 
 /// The requests about what takes the space on the disk of a node.
-pub const DISK_USAGE: Feature = Feature { since: 8, name: "showing or freeing the space on a disk" };
+pub const DISK_USAGE: Feature = Feature {
+    since: 8,
+    name: "showing or freeing the space on a disk",
+};
 /// The requests that select waiting messages by their key or error, and that retry or purge those.
-pub const MESSAGE_FILTERS: Feature = Feature { since: 8, name: "filtering or retrying waiting messages" };
+pub const MESSAGE_FILTERS: Feature = Feature {
+    since: 8,
+    name: "filtering or retrying waiting messages",
+};
 /// Children can stay on a node.
-pub const HOMES: Feature = Feature { since: 8, name: "a request about children that stay on a node" };
+pub const HOMES: Feature = Feature {
+    since: 8,
+    name: "a request about children that stay on a node",
+};
 /// The specs and the command that let mailboxes hold more than 512 MiB.
-pub const LARGE_MAILBOXES: Feature = Feature { since: 8, name: "a capacity of mailboxes above 512MiB" };
+pub const LARGE_MAILBOXES: Feature = Feature {
+    since: 8,
+    name: "a capacity of mailboxes above 512MiB",
+};
 /// The command with which the leader records how long a commit takes.
-pub const COMMIT_TIMES: Feature = Feature { since: 8, name: "recording the time that a commit takes" };
+pub const COMMIT_TIMES: Feature = Feature {
+    since: 8,
+    name: "recording the time that a commit takes",
+};
 /// The version from which a spec can tell an explicit `stop_signal = "SIGTERM"` from the default of an image.
-pub const IMAGE_SIGNALS: Feature = Feature { since: 8, name: "replacing the stop signal of an image with SIGTERM" };
+pub const IMAGE_SIGNALS: Feature = Feature {
+    since: 8,
+    name: "replacing the stop signal of an image with SIGTERM",
+};
 /// The commands, reports and messages with which a session gets a longer lease than the configured one.
-pub const STORED_LEASES: Feature = Feature { since: 8, name: "changing or showing the lease" };
+pub const STORED_LEASES: Feature = Feature {
+    since: 8,
+    name: "changing or showing the lease",
+};
 /// The requests with which a node is upgraded while its children keep running.
-pub const HANDOVER: Feature = Feature { since: 8, name: "upgrading a node in place" };
+pub const HANDOVER: Feature = Feature {
+    since: 8,
+    name: "upgrading a node in place",
+};

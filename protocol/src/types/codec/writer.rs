@@ -40,7 +40,10 @@ pub(super) fn length(value: &impl Serialize) -> Written<usize> {
 }
 
 pub(super) fn newest_demand(value: &impl Serialize) -> Written<Option<Feature>> {
-    let mut sink = BodyWriter { counts_defaults: false, ..BodyWriter::new(SizeWriter::default(), u32::MAX) };
+    let mut sink = BodyWriter {
+        counts_defaults: false,
+        ..BodyWriter::new(SizeWriter::default(), u32::MAX)
+    };
     value.serialize(&mut sink)?;
     Ok(sink.demand)
 }
@@ -75,7 +78,13 @@ struct BodyWriter<W> {
 
 impl<W: Writer> BodyWriter<W> {
     fn new(out: W, rules: u32) -> Self {
-        Self { out, appendix: NewAppendix::default(), counts_defaults: true, rules, demand: None }
+        Self {
+            out,
+            appendix: NewAppendix::default(),
+            counts_defaults: true,
+            rules,
+            demand: None,
+        }
     }
 
     fn put(&mut self, value: impl Encode) -> Written {
@@ -94,7 +103,10 @@ impl<W: Writer> BodyWriter<W> {
         }
         let mut body = Vec::with_capacity(USUAL_FIELD);
         let within = write_body(&mut body, value, self.rules)?;
-        self.demand = self.demand.max(within).max((field.kind == FieldKind::Demand).then_some(field.feature));
+        self.demand = self
+            .demand
+            .max(within)
+            .max((field.kind == FieldKind::Demand).then_some(field.feature));
         self.appendix.push(field, Some(&body))
     }
 }
@@ -168,7 +180,9 @@ impl<W: Writer> Serializer for &mut BodyWriter<W> {
     }
 
     fn serialize_seq(self, length: Option<usize>) -> Written<Self> {
-        let Some(length) = length else { return Err(EncodeError::Other("a container must know its length")) };
+        let Some(length) = length else {
+            return Err(EncodeError::Other("a container must know its length"));
+        };
         self.begin(length)
     }
 

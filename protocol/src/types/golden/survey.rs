@@ -26,9 +26,17 @@ pub(super) struct Survey {
 impl Survey {
     /// Decodes a value from all of `bytes`, and records which enum variants and non-empty fields it has.
     pub(super) fn read<T: DeserializeOwned>(&mut self, name: &str, bytes: &[u8]) -> Result<T, String> {
-        let mut reader = Surveyor { survey: self, rest: bytes, place: name.to_owned() };
+        let mut reader = Surveyor {
+            survey: self,
+            rest: bytes,
+            place: name.to_owned(),
+        };
         let value = T::deserialize(&mut reader).map_err(|error| format!("{}: {error}", reader.place))?;
-        if reader.rest.is_empty() { Ok(value) } else { Err(format!("{} bytes are left over", reader.rest.len())) }
+        if reader.rest.is_empty() {
+            Ok(value)
+        } else {
+            Err(format!("{} bytes are left over", reader.rest.len()))
+        }
     }
 
     /// Stops requiring a sample for each variant of these enums.
@@ -43,7 +51,9 @@ impl Survey {
             missing.map(move |(variant, _)| format!("no sample holds the variant {name}::{variant}"))
         });
         let empty = self.filled.iter().filter(|(_, filled)| !**filled);
-        variants.chain(empty.map(|(place, _)| format!("{place} is empty in every sample"))).collect()
+        variants
+            .chain(empty.map(|(place, _)| format!("{place} is empty in every sample")))
+            .collect()
     }
 }
 
@@ -61,7 +71,10 @@ fn refused(why: impl Display) -> Error {
 impl<'de> Surveyor<'_, 'de> {
     fn take(&mut self, length: usize) -> Result<&'de [u8], Error> {
         let Some((taken, rest)) = self.rest.split_at_checked(length) else {
-            return Err(refused(format_args!("{length} bytes are needed where {} are left", self.rest.len())));
+            return Err(refused(format_args!(
+                "{length} bytes are needed where {} are left",
+                self.rest.len()
+            )));
         };
         self.rest = rest;
         Ok(taken)
@@ -172,7 +185,9 @@ impl<'de> Deserializer<'de> for &mut Surveyor<'_, 'de> {
         match follows {
             0 => visitor.visit_none(),
             1 => visitor.visit_some(self),
-            other => Err(refused(format_args!("{other} where 0 or 1 says whether a value follows"))),
+            other => Err(refused(format_args!(
+                "{other} where 0 or 1 says whether a value follows"
+            ))),
         }
     }
 
@@ -192,13 +207,21 @@ impl<'de> Deserializer<'de> for &mut Surveyor<'_, 'de> {
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         let left = self.container()?;
         let place = format!("{}[]", self.place);
-        visitor.visit_seq(SurveyedElements { reader: self, left, place })
+        visitor.visit_seq(SurveyedElements {
+            reader: self,
+            left,
+            place,
+        })
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         let left = self.container()?;
         let place = format!("{}[]", self.place);
-        visitor.visit_map(SurveyedElements { reader: self, left, place })
+        visitor.visit_map(SurveyedElements {
+            reader: self,
+            left,
+            place,
+        })
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value, Error> {
@@ -239,14 +262,20 @@ impl<'de> Deserializer<'de> for &mut Surveyor<'_, 'de> {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        visitor.visit_enum(Variant { reader: self, name, variants })
+        visitor.visit_enum(Variant {
+            reader: self,
+            name,
+            variants,
+        })
     }
 
     // No type that is sent or stored needs these methods, so they all fail with the error of `deserialize_any`.
     serde::forward_to_deserialize_any! { f32 f64 char identifier ignored_any }
 
     fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Error> {
-        Err(refused("a type that the survey cannot read: teach it, or choose another"))
+        Err(refused(
+            "a type that the survey cannot read: teach it, or choose another",
+        ))
     }
 
     fn is_human_readable(&self) -> bool {
@@ -263,7 +292,11 @@ struct SurveyedFields<'r, 'a, 'de> {
 impl<'r, 'a, 'de> SurveyedFields<'r, 'a, 'de> {
     fn of(reader: &'r mut Surveyor<'a, 'de>, fields: &[&str]) -> Self {
         let places = fields.iter().map(|field| format!("{}.{field}", reader.place)).collect();
-        Self { reader, places, next: 0 }
+        Self {
+            reader,
+            places,
+            next: 0,
+        }
     }
 }
 
@@ -271,7 +304,9 @@ impl<'de> SeqAccess<'de> for SurveyedFields<'_, '_, 'de> {
     type Error = Error;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
-        let Some(place) = self.places.get(self.next) else { return Ok(None) };
+        let Some(place) = self.places.get(self.next) else {
+            return Ok(None);
+        };
         self.reader.place.clone_from(place);
         self.next += 1;
         seed.deserialize(&mut *self.reader).map(Some)
@@ -295,7 +330,9 @@ impl<'de> SeqAccess<'de> for SurveyedElements<'_, '_, 'de> {
     type Error = Error;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
-        let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
+        let Some(left) = self.left.checked_sub(1) else {
+            return Ok(None);
+        };
         self.left = left;
         self.element(seed).map(Some)
     }
@@ -305,7 +342,9 @@ impl<'de> MapAccess<'de> for SurveyedElements<'_, '_, 'de> {
     type Error = Error;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
-        let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
+        let Some(left) = self.left.checked_sub(1) else {
+            return Ok(None);
+        };
         self.left = left;
         self.element(seed).map(Some)
     }
@@ -329,7 +368,12 @@ impl<'de> EnumAccess<'de> for Variant<'_, '_, 'de> {
         let index: u32 = self.reader.narrow()?;
         let variant = usize::try_from(index).ok().and_then(|at| self.variants.get(at));
         let variant = variant.ok_or_else(|| refused(format_args!("{} has no variant {index}", self.name)))?;
-        self.reader.survey.enums.entry((self.name, self.variants)).or_default().insert(index);
+        self.reader
+            .survey
+            .enums
+            .entry((self.name, self.variants))
+            .or_default()
+            .insert(index);
         self.reader.place = format!("{}::{variant}", self.name);
         let index: U32Deserializer<Error> = index.into_deserializer();
         Ok((seed.deserialize(index)?, self))

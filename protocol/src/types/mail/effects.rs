@@ -32,7 +32,11 @@ pub struct Effects {
 impl Effects {
     /// The size that counts against [`MAX_EFFECTS`].
     pub fn weight(&self) -> usize {
-        let state = if let StateChange::Replace(state) = &self.state { state.len() } else { 0 };
+        let state = if let StateChange::Replace(state) = &self.state {
+            state.len()
+        } else {
+            0
+        };
         let follow_ups = self.follow_ups.iter().map(|FollowUp { to, message, .. }| {
             to.as_str().len() + message.weight() as usize + message.headers.len() * HEADER_OVERHEAD
         });
@@ -44,7 +48,10 @@ impl Effects {
         if let StateChange::Replace(state) = &self.state
             && state.len() > MAX_STATE
         {
-            return Err(format!("the new state has {} bytes, and at most {MAX_STATE} are allowed", state.len()));
+            return Err(format!(
+                "the new state has {} bytes, and at most {MAX_STATE} are allowed",
+                state.len()
+            ));
         }
         match self.weight() {
             ..=MAX_EFFECTS => Ok(()),
@@ -82,6 +89,10 @@ pub struct FollowUp {
 impl FollowUp {
     /// A follow-up without a delay.
     pub fn new(to: Path, message: NewMessage) -> Self {
-        Self { to, message, delay: Duration::ZERO }
+        Self {
+            to,
+            message,
+            delay: Duration::ZERO,
+        }
     }
 }

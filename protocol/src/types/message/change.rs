@@ -218,7 +218,13 @@ pub struct Difference {
 impl Difference {
     /// A difference without keys.
     pub fn new(path: Path, what: DifferenceKind) -> Self {
-        Self { path, what, keys: Vec::new(), waits_for: None, at_once: None }
+        Self {
+            path,
+            what,
+            keys: Vec::new(),
+            waits_for: None,
+            at_once: None,
+        }
     }
 }
 

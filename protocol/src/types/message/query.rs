@@ -187,9 +187,20 @@ impl Query {
     /// The query for a page of messages. Without a filter, it uses the variant that older nodes understand.
     pub fn messages(of: Path, filter: MessageFilter, after: u64, limit: u32, whole: bool) -> Self {
         if filter == MessageFilter::default() {
-            Self::Messages { of, after, limit, whole }
+            Self::Messages {
+                of,
+                after,
+                limit,
+                whole,
+            }
         } else {
-            Self::MatchingMessages { of, filter, after, limit, whole }
+            Self::MatchingMessages {
+                of,
+                filter,
+                after,
+                limit,
+                whole,
+            }
         }
     }
 }

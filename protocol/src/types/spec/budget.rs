@@ -21,7 +21,11 @@ pub(super) fn most_crashes(max_restarts: u32, within: Duration, children: &[Chil
     let mut most = 0u32;
     let mut delayed = false;
     for child in children.iter().filter(|child| charges_its_supervisor(child)) {
-        let restarts = if is_restarted(child) { restarts_within(max_restarts, within, &child.backoff) } else { 0 };
+        let restarts = if is_restarted(child) {
+            restarts_within(max_restarts, within, &child.backoff)
+        } else {
+            0
+        };
         delayed |= is_restarted(child);
         most = most.saturating_add(restarts).saturating_add(1);
         if most > max_restarts {
@@ -94,7 +98,10 @@ impl Sums {
             sum = sum.saturating_add(backoff.shortest(n));
             of_first.push(sum);
         }
-        Self { of_first, reset_after: backoff.reset_after }
+        Self {
+            of_first,
+            reset_after: backoff.reset_after,
+        }
     }
 
     /// The least time that this many consecutive restarts of one child can take.
@@ -119,7 +126,11 @@ impl Sums {
     }
 
     fn first(&self, delays: u32) -> Duration {
-        self.of_first.get(delays as usize).or(self.of_first.last()).copied().unwrap_or_default()
+        self.of_first
+            .get(delays as usize)
+            .or(self.of_first.last())
+            .copied()
+            .unwrap_or_default()
     }
 }
 
@@ -136,13 +147,25 @@ mod tests {
 
     /// A backoff from 100 ms up to 1 s with a jitter of 50%. Its shortest delays are 50, 100, 200 ms and so on.
     fn slow() -> Backoff {
-        Backoff { base: millis(100), ..Backoff::default() }
+        Backoff {
+            base: millis(100),
+            ..Backoff::default()
+        }
     }
 
     fn process(backoff: Backoff) -> ChildSpec {
-        let command = Command { program: "x".into(), args: vec![] };
+        let command = Command {
+            program: "x".into(),
+            args: vec![],
+        };
         let work = Work::Process(Arc::new(ProcessSpec::new(command)));
-        ChildSpec { id: "x".parse().unwrap(), restart: Restart::Permanent, backoff, significant: false, work }
+        ChildSpec {
+            id: "x".parse().unwrap(),
+            restart: Restart::Permanent,
+            backoff,
+            significant: false,
+            work,
+        }
     }
 
     fn changed(mut child: ChildSpec, change: impl FnOnce(&mut ProcessSpec)) -> ChildSpec {
@@ -155,9 +178,17 @@ mod tests {
     fn supervisor(backoff: Backoff) -> ChildSpec {
         let (strategy, intensity) = (Strategy::OneForOne, Intensity::default());
         let children = vec![process(Backoff::default())];
-        let spec =
-            SupervisorSpec { strategy, intensity, auto_shutdown: AutoShutdown::Never, colocate: false, children };
-        ChildSpec { work: Work::Supervisor(spec), ..process(backoff) }
+        let spec = SupervisorSpec {
+            strategy,
+            intensity,
+            auto_shutdown: AutoShutdown::Never,
+            colocate: false,
+            children,
+        };
+        ChildSpec {
+            work: Work::Supervisor(spec),
+            ..process(backoff)
+        }
     }
 
     #[test]
@@ -165,7 +196,11 @@ mod tests {
         let child = process(Backoff::default());
         for (max_restarts, seconds) in [(0, 1), (5, 10), (2, 30), (3, 30), (20, 10), (1_000, 3_600)] {
             let within = Duration::from_secs(seconds);
-            assert_eq!(most_crashes(max_restarts, within, std::slice::from_ref(&child)), None, "{max_restarts}");
+            assert_eq!(
+                most_crashes(max_restarts, within, std::slice::from_ref(&child)),
+                None,
+                "{max_restarts}"
+            );
             assert_eq!(most_crashes_alone(max_restarts, within, &child), None, "{max_restarts}");
         }
     }
@@ -194,17 +229,35 @@ mod tests {
 
     #[test]
     fn a_quick_sibling_spends_what_a_slow_one_cannot() {
-        let glacial = process(Backoff { base: Duration::from_secs(60), cap: Duration::from_secs(60), ..slow() });
-        assert_eq!(most_crashes(5, Duration::from_secs(10), std::slice::from_ref(&glacial)), Some(1));
-        assert_eq!(most_crashes(5, Duration::from_secs(10), &[glacial, process(Backoff::default())]), None);
+        let glacial = process(Backoff {
+            base: Duration::from_secs(60),
+            cap: Duration::from_secs(60),
+            ..slow()
+        });
+        assert_eq!(
+            most_crashes(5, Duration::from_secs(10), std::slice::from_ref(&glacial)),
+            Some(1)
+        );
+        assert_eq!(
+            most_crashes(5, Duration::from_secs(10), &[glacial, process(Backoff::default())]),
+            None
+        );
     }
 
     #[test]
     fn a_healthy_run_makes_the_delays_short_again() {
         // Without a reset of the backoff, three restarts take 25 + 250 + 2500 = 2775 ms. If a healthy run of 10 ms
         // resets it each time, they take 25 + (10 + 25) + (10 + 25) = 95 ms.
-        let backoff = Backoff { base: millis(50), cap: millis(5_000), factor: 10, ..slow() };
-        let quickly_healthy = Backoff { reset_after: millis(10), ..backoff };
+        let backoff = Backoff {
+            base: millis(50),
+            cap: millis(5_000),
+            factor: 10,
+            ..slow()
+        };
+        let quickly_healthy = Backoff {
+            reset_after: millis(10),
+            ..backoff
+        };
         assert_eq!(most_crashes(3, millis(2_775), &[process(backoff)]), Some(3));
         assert_eq!(most_crashes(3, millis(96), &[process(quickly_healthy)]), None);
         assert_eq!(most_crashes(3, millis(95), &[process(quickly_healthy)]), Some(3));
@@ -222,7 +275,10 @@ mod tests {
     #[test]
     fn a_child_that_never_charges_its_supervisor_spends_nothing() {
         let unlimited = changed(process(slow()), |spec| spec.intensity = Some(Intensity::Unlimited));
-        assert_eq!(most_crashes(1, millis(50), &[unlimited.clone(), process(slow())]), Some(1));
+        assert_eq!(
+            most_crashes(1, millis(50), &[unlimited.clone(), process(slow())]),
+            Some(1)
+        );
         // The only child has an unlimited budget of its own, so its crashes never count against the supervisor's. The
         // check reports only budgets that the backoff makes impossible to exhaust, so it reports nothing here.
         assert_eq!(most_crashes(1, millis(50), &[unlimited]), None);
@@ -230,10 +286,19 @@ mod tests {
 
     #[test]
     fn temporary_children_alone_are_no_mistake() {
-        let temporary = ChildSpec { restart: Restart::Temporary, ..process(slow()) };
-        assert_eq!(most_crashes(5, Duration::from_secs(10), std::slice::from_ref(&temporary)), None);
+        let temporary = ChildSpec {
+            restart: Restart::Temporary,
+            ..process(slow())
+        };
+        assert_eq!(
+            most_crashes(5, Duration::from_secs(10), std::slice::from_ref(&temporary)),
+            None
+        );
         let restarted = changed(temporary, |spec| {
-            spec.on_exit = vec![ExitRule { when: ExitMatch::Code(1), action: ExitAction::Restart }];
+            spec.on_exit = vec![ExitRule {
+                when: ExitMatch::Code(1),
+                action: ExitAction::Restart,
+            }];
         });
         assert_eq!(most_crashes(3, millis(350), &[restarted]), Some(3));
     }
@@ -247,7 +312,10 @@ mod tests {
             jitter: 255,
             reset_after: Duration::MAX,
         };
-        assert_eq!(most_crashes(1_000, Duration::MAX, &[process(Backoff { jitter: 0, ..backoff })]), Some(1));
+        assert_eq!(
+            most_crashes(1_000, Duration::MAX, &[process(Backoff { jitter: 0, ..backoff })]),
+            Some(1)
+        );
         assert!(most_crashes(1_000, Duration::MAX, &[process(backoff)]).is_none());
         assert_eq!(Backoff { jitter: 0, ..backoff }.shortest(7), Duration::MAX);
     }

@@ -70,9 +70,15 @@ impl TreeSpec {
             check.refuse(&root, "children", what);
         }
         if check.mistakes.is_empty() {
-            check.mistakes.extend(self.policy_mistakes().into_iter().take(MAX_MISTAKES));
+            check
+                .mistakes
+                .extend(self.policy_mistakes().into_iter().take(MAX_MISTAKES));
         }
-        if check.mistakes.is_empty() { Ok(()) } else { Err(check.mistakes) }
+        if check.mistakes.is_empty() {
+            Ok(())
+        } else {
+            Err(check.mistakes)
+        }
     }
 }
 
@@ -111,10 +117,18 @@ impl Check {
             let path = at.child(&child.id);
             if !names.insert(&child.id) {
                 let name = child.id.as_str();
-                self.refuse(&path, "id", format!("two children of {at} are named {name:?}: give one another name"));
+                self.refuse(
+                    &path,
+                    "id",
+                    format!("two children of {at} are named {name:?}: give one another name"),
+                );
             }
             if path.depth() > MAX_DEPTH {
-                self.refuse(&path, "", format!("{} levels deep: at most {MAX_DEPTH} are allowed", path.depth()));
+                self.refuse(
+                    &path,
+                    "",
+                    format!("{} levels deep: at most {MAX_DEPTH} are allowed", path.depth()),
+                );
                 continue; // Deeper members would repeat this mistake, and the recursion must end.
             }
             self.child(&path, child, spec.auto_shutdown);
@@ -156,10 +170,18 @@ impl Check {
     fn pool(&mut self, at: &Path, child: &ChildSpec, pool: &Pool) {
         self.members += 1 + usize::try_from(pool.count).unwrap_or(usize::MAX / 2);
         if pool.count == 0 {
-            self.refuse(at, "count", "a pool has at least 1 worker; `pando stop` stops all of it");
+            self.refuse(
+                at,
+                "count",
+                "a pool has at least 1 worker; `pando stop` stops all of it",
+            );
         }
         if child.significant {
-            self.refuse(at, "significant", "a pool cannot be significant: it does not end while it has workers");
+            self.refuse(
+                at,
+                "significant",
+                "a pool cannot be significant: it does not end while it has workers",
+            );
         }
         self.depth_of_workers(at, "count");
         self.intensity(at, pool.intensity);
@@ -178,7 +200,10 @@ impl Check {
 
     fn depth_of_workers(&mut self, at: &Path, key: &str) {
         if at.depth() >= MAX_DEPTH {
-            let what = format!("its workers would be {} levels deep: at most {MAX_DEPTH} are allowed", at.depth() + 1);
+            let what = format!(
+                "its workers would be {} levels deep: at most {MAX_DEPTH} are allowed",
+                at.depth() + 1
+            );
             self.refuse(at, key, what);
         }
     }
@@ -206,16 +231,28 @@ impl Check {
             Attempts::Unlimited => {}
         }
         if *retry_delay > MAX_BACKOFF {
-            self.refuse(at, "mailbox.retry_delay", format!("{} is longer than a day (24h)", Written(*retry_delay)));
+            self.refuse(
+                at,
+                "mailbox.retry_delay",
+                format!("{} is longer than a day (24h)", Written(*retry_delay)),
+            );
         }
         if handling_timeout.is_zero() {
-            self.refuse(at, "mailbox.handling_timeout", "zero: nothing can be handled in no time");
+            self.refuse(
+                at,
+                "mailbox.handling_timeout",
+                "zero: nothing can be handled in no time",
+            );
         }
         self.time(at, "mailbox.handling_timeout", *handling_timeout);
         self.count(at, "mailbox.prefetch", *prefetch, 1..=MAX_PREFETCH);
         self.count(at, "mailbox.max_messages", *max_messages, 1..=MAX_MESSAGES);
         if !(1..=MAX_MAILBOX_BYTES).contains(max_bytes) {
-            self.refuse(at, "mailbox.max_bytes", format!("{max_bytes} B: expected 1B to 1024GiB"));
+            self.refuse(
+                at,
+                "mailbox.max_bytes",
+                format!("{max_bytes} B: expected 1B to 1024GiB"),
+            );
         }
         self.count(at, "mailbox.suspect_after", *suspect_after, 1..=MAX_ATTEMPTS);
         self.count(at, "mailbox.max_node_losses", *max_node_losses, 1..=MAX_ATTEMPTS);
@@ -226,12 +263,22 @@ impl Check {
 
     fn count(&mut self, at: &Path, key: &str, count: u32, range: std::ops::RangeInclusive<u32>) {
         if !range.contains(&count) {
-            self.refuse(at, key, format!("{count}: expected {} to {}", range.start(), range.end()));
+            self.refuse(
+                at,
+                key,
+                format!("{count}: expected {} to {}", range.start(), range.end()),
+            );
         }
     }
 
     fn backoff(&mut self, at: &Path, backoff: &Backoff) {
-        let Backoff { base, cap, factor, jitter, reset_after } = backoff;
+        let Backoff {
+            base,
+            cap,
+            factor,
+            jitter,
+            reset_after,
+        } = backoff;
         if *base < MIN_BACKOFF {
             let base = Written(*base);
             let least = Written(MIN_BACKOFF);
@@ -242,13 +289,21 @@ impl Check {
             self.refuse(at, "backoff.cap", backoff.cap_below_base("cap", "base"));
         }
         if *cap > MAX_BACKOFF {
-            self.refuse(at, "backoff.cap", format!("{} is longer than a day (24h)", Written(*cap)));
+            self.refuse(
+                at,
+                "backoff.cap",
+                format!("{} is longer than a day (24h)", Written(*cap)),
+            );
         }
         if !(1..=MAX_FACTOR).contains(factor) {
             self.refuse(at, "backoff.factor", format!("{factor}: expected 1 to {MAX_FACTOR}"));
         }
         if *jitter > MAX_JITTER {
-            self.refuse(at, "backoff.jitter", format!("{jitter}: expected 0 to {MAX_JITTER} percent"));
+            self.refuse(
+                at,
+                "backoff.jitter",
+                format!("{jitter}: expected 0 to {MAX_JITTER} percent"),
+            );
         }
         if reset_after.is_zero() {
             let what = "zero: every run would reset the backoff, and restarts would never slow down";
@@ -258,7 +313,9 @@ impl Check {
     }
 
     fn intensity(&mut self, at: &Path, intensity: Intensity) {
-        let Intensity::Limited { max_restarts, within } = intensity else { return };
+        let Intensity::Limited { max_restarts, within } = intensity else {
+            return;
+        };
         if within.is_zero() {
             let what = "a window of zero: no crash would ever count; say \"unlimited\" to mean that";
             self.refuse(at, "intensity.within", what);
@@ -272,7 +329,9 @@ impl Check {
 
     /// Refuses a supervisor's budget that its children can never exhaust.
     fn spendable(&mut self, at: &Path, intensity: Intensity, children: &[ChildSpec]) {
-        let Intensity::Limited { max_restarts, within } = intensity else { return };
+        let Intensity::Limited { max_restarts, within } = intensity else {
+            return;
+        };
         if let Some(most) = budget::most_crashes(max_restarts, within, children) {
             self.refuse_budget(at, max_restarts, within, most);
         }
@@ -280,7 +339,9 @@ impl Check {
 
     /// Refuses a child's own budget if the child can never exhaust it.
     fn own_budget(&mut self, at: &Path, intensity: Intensity, child: &ChildSpec) {
-        let Intensity::Limited { max_restarts, within } = intensity else { return };
+        let Intensity::Limited { max_restarts, within } = intensity else {
+            return;
+        };
         if let Some(most) = budget::most_crashes_alone(max_restarts, within, child) {
             self.refuse_budget(at, max_restarts, within, most);
         }
@@ -305,7 +366,11 @@ impl Check {
 
     fn refuse(&mut self, at: &Path, key: &str, what: impl Into<String>) {
         if self.mistakes.len() < MAX_MISTAKES {
-            self.mistakes.push(SpecMistake { at: at.clone(), key: key.into(), what: what.into() });
+            self.mistakes.push(SpecMistake {
+                at: at.clone(),
+                key: key.into(),
+                what: what.into(),
+            });
         }
     }
 }
@@ -314,7 +379,11 @@ impl Backoff {
     /// The error text for a backoff whose cap is below its base. `cap_name` and `base_name` are the names by which the
     /// text calls the two values.
     pub(crate) fn cap_below_base(&self, cap_name: &str, base_name: &str) -> String {
-        format!("{cap_name} {} is below {base_name} {}: raise cap or lower base", Written(self.cap), Written(self.base))
+        format!(
+            "{cap_name} {} is below {base_name} {}: raise cap or lower base",
+            Written(self.cap),
+            Written(self.base)
+        )
     }
 }
 
@@ -324,7 +393,12 @@ pub(crate) struct Written(pub Duration);
 impl fmt::Display for Written {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let nanos = self.0.as_nanos();
-        for (unit, each) in [("h", 3_600_000_000_000), ("m", 60_000_000_000), ("s", 1_000_000_000), ("ms", 1_000_000)] {
+        for (unit, each) in [
+            ("h", 3_600_000_000_000),
+            ("m", 60_000_000_000),
+            ("s", 1_000_000_000),
+            ("ms", 1_000_000),
+        ] {
             // Most people write one minute as `60s`, so it is shown that way.
             if nanos >= each && nanos.is_multiple_of(each) && !(unit == "m" && nanos == each) {
                 return write!(f, "{}{unit}", nanos / each);

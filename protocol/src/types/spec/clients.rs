@@ -45,16 +45,24 @@ impl FromStr for IpNetwork {
 
     /// Reads `ADDRESS/PREFIX`, or a single address.
     fn from_str(text: &str) -> Result<Self, String> {
-        let (address, prefix) = text.trim().split_once('/').map_or((text.trim(), None), |(a, p)| (a, Some(p)));
+        let (address, prefix) = text
+            .trim()
+            .split_once('/')
+            .map_or((text.trim(), None), |(a, p)| (a, Some(p)));
         let address: IpAddr = address.trim_matches(['[', ']']).parse().map_err(
             |_| r#"this is not a network: write an IP address, or a range such as "10.0.0.0/8" or "fd00::/8""#,
         )?;
         let bits = if address.is_ipv4() { 32 } else { 128 };
-        let prefix = prefix.map_or(Some(bits), |prefix| prefix.parse::<u8>().ok().filter(|prefix| *prefix <= bits));
+        let prefix = prefix.map_or(Some(bits), |prefix| {
+            prefix.parse::<u8>().ok().filter(|prefix| *prefix <= bits)
+        });
         let prefix =
             prefix.ok_or_else(|| format!("the prefix is not valid: write a number from 0 to {bits} after the /"))?;
         Ok(match address.to_canonical() {
-            mapped @ IpAddr::V4(_) if prefix >= 96 => Self { address: mapped, prefix: prefix - 96 },
+            mapped @ IpAddr::V4(_) if prefix >= 96 => Self {
+                address: mapped,
+                prefix: prefix - 96,
+            },
             _ => Self { address, prefix },
         })
     }
@@ -88,7 +96,15 @@ mod tests {
             assert!(parsed.contains(inside.parse().unwrap()), "{network}");
             assert!(!parsed.contains(outside.parse().unwrap()), "{network}");
         }
-        for bad in ["", "10.0.0.0/33", "10.0.0.0/", "10.0.0/8", "example.com", "::/129", "10.0.0.0/255.0.0.0"] {
+        for bad in [
+            "",
+            "10.0.0.0/33",
+            "10.0.0.0/",
+            "10.0.0/8",
+            "example.com",
+            "::/129",
+            "10.0.0.0/255.0.0.0",
+        ] {
             assert!(bad.parse::<IpNetwork>().is_err(), "{bad}");
         }
     }

@@ -48,10 +48,23 @@ pub fn find_cycle<'s>(spec: &'s TreeSpec, other: impl Fn(&TreeName) -> Option<&'
     cycle.dedup();
     let at = cycle.first()?.clone();
     let others: Vec<&str> = cycle.iter().filter(|path| **path != at).map(Path::as_str).collect();
-    let shown = others.iter().copied().take(SHOWN).chain((others.len() > SHOWN).then_some("..."));
-    let chain = [at.as_str()].into_iter().chain(shown).chain([at.as_str()]).collect::<Vec<_>>().join(" → ");
+    let shown = others
+        .iter()
+        .copied()
+        .take(SHOWN)
+        .chain((others.len() > SHOWN).then_some("..."));
+    let chain = [at.as_str()]
+        .into_iter()
+        .chain(shown)
+        .chain([at.as_str()])
+        .collect::<Vec<_>>()
+        .join(" → ");
     let what = format!("a cycle, in which each member waits for the next: {chain}; remove one of the dependencies");
-    Some(SpecMistake { at, key: "after".into(), what })
+    Some(SpecMistake {
+        at,
+        key: "after".into(),
+        what,
+    })
 }
 
 fn add_supervisor(at: &Path, spec: &SupervisorSpec, waits: &mut Waits) {
@@ -61,12 +74,18 @@ fn add_supervisor(at: &Path, spec: &SupervisorSpec, waits: &mut Waits) {
         let starts = Milestone::Starts(path.clone());
         let is_ready = Milestone::IsReady(path.clone());
         let in_order = earlier.replace(is_ready.clone()).filter(|_| spec.strategy.is_group());
-        waits.entry(starts.clone()).or_default().extend(in_order.into_iter().chain([Milestone::Starts(at.clone())]));
+        waits
+            .entry(starts.clone())
+            .or_default()
+            .extend(in_order.into_iter().chain([Milestone::Starts(at.clone())]));
         waits.entry(is_ready.clone()).or_default().push(starts);
         waits.entry(Milestone::IsReady(at.clone())).or_default().push(is_ready);
         match &child.work {
             Work::Supervisor(below) => add_supervisor(&path, below, waits),
-            Work::Pool(_) => child.as_supervisor().iter().for_each(|pool| add_supervisor(&path, pool, waits)),
+            Work::Pool(_) => child
+                .as_supervisor()
+                .iter()
+                .for_each(|pool| add_supervisor(&path, pool, waits)),
             Work::Process(_) => {}
         }
     }
@@ -92,7 +111,11 @@ fn search(waits: &Waits, starts: Vec<Milestone>) -> Option<Vec<Path>> {
             Some(next) if left.contains(next) => {}
             Some(next) => {
                 let cycle = trail.into_iter().skip_while(|passed| *passed != next);
-                return Some(cycle.map(|(Milestone::Starts(path) | Milestone::IsReady(path))| path.clone()).collect());
+                return Some(
+                    cycle
+                        .map(|(Milestone::Starts(path) | Milestone::IsReady(path))| path.clone())
+                        .collect(),
+                );
             }
         }
     }

@@ -24,7 +24,12 @@ pub struct ExecTarget {
 impl ExecTarget {
     /// The request for a task like this child.
     pub fn new(child: Path, terminal: Option<WindowSize>) -> Self {
-        Self { child, terminal, node: None, folder_of_run: None }
+        Self {
+            child,
+            terminal,
+            node: None,
+            folder_of_run: None,
+        }
     }
 }
 
@@ -32,7 +37,12 @@ impl TreeSpec {
     /// The target, if this tree holds a task that runs like another child.
     pub fn exec_target(&self) -> Option<&ExecTarget> {
         match self.root.children.as_slice() {
-            [ChildSpec { work: Work::Process(process), .. }] => process.exec.as_deref(),
+            [
+                ChildSpec {
+                    work: Work::Process(process),
+                    ..
+                },
+            ] => process.exec.as_deref(),
             _ => None,
         }
     }

@@ -43,7 +43,10 @@ impl TreeSpec {
 
     /// The files that the voters must store for this spec.
     pub fn sent_files(&self) -> BTreeSet<Checksum> {
-        self.children_with_files().into_iter().flat_map(|(_, process)| process.sent_files()).collect()
+        self.children_with_files()
+            .into_iter()
+            .flat_map(|(_, process)| process.sent_files())
+            .collect()
     }
 }
 
@@ -63,13 +66,22 @@ impl ProcessSpec {
     /// The checksums of the files and package pieces that the voters must store for this process. Those with a URL are
     /// left out, because nodes download them.
     pub fn sent_files(&self) -> impl Iterator<Item = Checksum> {
-        let pieces = self.all_packages().filter(|package| package.url.is_none()).flat_map(|package| &package.pieces);
-        self.files.iter().filter(|file| file.url.is_none()).map(|file| file.checksum).chain(pieces.copied())
+        let pieces = self
+            .all_packages()
+            .filter(|package| package.url.is_none())
+            .flat_map(|package| &package.pieces);
+        self.files
+            .iter()
+            .filter(|file| file.url.is_none())
+            .map(|file| file.checksum)
+            .chain(pieces.copied())
     }
 
     /// All large files, folders and archives that the process needs, including the archive of its container image.
     pub fn all_packages(&self) -> impl Iterator<Item = &Package> {
-        self.packages.iter().chain(self.image.as_ref().map(|image| &image.archive))
+        self.packages
+            .iter()
+            .chain(self.image.as_ref().map(|image| &image.archive))
     }
 
     /// Whether the node has to fetch files before the process can start.
@@ -91,7 +103,10 @@ impl ProcessSpec {
 
     /// The spec key `args`, which is empty if it is not set.
     pub fn image_args(&self) -> &[String] {
-        self.image.as_ref().and_then(|image| image.args.as_deref()).unwrap_or_default()
+        self.image
+            .as_ref()
+            .and_then(|image| image.args.as_deref())
+            .unwrap_or_default()
     }
 
     /// Whether the files of `new` can replace those of this spec without a restart. That is so if the only files that
@@ -118,28 +133,44 @@ impl ProcessSpec {
         if self.image_args().iter().any(|arg| arg.contains('\0')) {
             return Some(("args", "an argument cannot contain a NUL character".into()));
         }
-        if let Some(Mount { from, .. }) =
-            image.mounts.iter().find(|one| one.is_own && self.reloaded_files.contains(&one.from))
+        if let Some(Mount { from, .. }) = image
+            .mounts
+            .iter()
+            .find(|one| one.is_own && self.reloaded_files.contains(&one.from))
         {
             return Some((
                 "mounts",
                 format!("a reload replaces {from:?}, but its mount would keep the old file: mount its folder"),
             ));
         }
-        let in_mounts = || image.mounts.iter().find_map(Mount::mistake).map(|what| ("mounts", what));
+        let in_mounts = || {
+            image
+                .mounts
+                .iter()
+                .find_map(Mount::mistake)
+                .map(|what| ("mounts", what))
+        };
         image.archive.mistake().map(|what| ("image", what)).or_else(in_mounts)
     }
 
     /// The first mistake in the key `files`.
     pub(super) fn mistake_in_files(&self) -> Option<String> {
         if self.files.len() > MAX_CHILD_FILES {
-            return Some(format!("a child may have at most {MAX_CHILD_FILES} files: pack them into an archive"));
+            return Some(format!(
+                "a child may have at most {MAX_CHILD_FILES} files: pack them into an archive"
+            ));
         }
-        let urls = self.files.iter().map(|file| &file.url).chain(self.all_packages().map(|package| &package.url));
+        let urls = self
+            .files
+            .iter()
+            .map(|file| &file.url)
+            .chain(self.all_packages().map(|package| &package.url));
         let headers = || self.download_headers.values().flatten();
         let header_bytes: usize = headers().map(|(name, value)| name.len() + value.len()).sum();
         if urls.flatten().map(String::len).sum::<usize>() + header_bytes > MAX_URL_BYTES {
-            return Some(format!("the URLs of a child may have at most {MAX_URL_BYTES} bytes together"));
+            return Some(format!(
+                "the URLs of a child may have at most {MAX_URL_BYTES} bytes together"
+            ));
         }
         let is_header = |(name, value): &(&String, &String)| {
             let is_name = !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
@@ -160,7 +191,11 @@ impl ProcessSpec {
         if !self.reloaded_files.is_empty() && self.reload_signal.is_none() {
             return Some("reload = true needs a signal: add reload_signal = \"SIGHUP\" to the child".into());
         }
-        if let Some(unknown) = self.reloaded_files.iter().find(|to| self.files.iter().all(|file| file.to != **to)) {
+        if let Some(unknown) = self
+            .reloaded_files
+            .iter()
+            .find(|to| self.files.iter().all(|file| file.to != **to))
+        {
             return Some(format!("{unknown:?} is to be reloaded, but the child has no such file"));
         }
         let has_own_files = !self.files.is_empty() || !self.packages.is_empty();
@@ -169,31 +204,52 @@ impl ProcessSpec {
             return Some(format!("{why}: remove cwd, or make it relative"));
         }
         let in_entries = self.packages.iter().find_map(Package::mistake);
-        in_entries.or_else(|| self.files.iter().find_map(ChildFile::mistake)).or_else(|| collision(&self.files))
+        in_entries
+            .or_else(|| self.files.iter().find_map(ChildFile::mistake))
+            .or_else(|| collision(&self.files))
     }
 }
 
 fn collision(files: &[ChildFile]) -> Option<String> {
     let mut paths = BTreeSet::new();
     if let Some(twice) = files.iter().find(|file| !paths.insert(file.to.as_str())) {
-        return Some(format!("two files would be named {:?}: rename one with {{ from = ..., to = ... }}", twice.to));
+        return Some(format!(
+            "two files would be named {:?}: rename one with {{ from = ..., to = ... }}",
+            twice.to
+        ));
     }
-    let mut folders = paths.iter().flat_map(|path| path.match_indices('/').map(|(end, _)| &path[..end]));
+    let mut folders = paths
+        .iter()
+        .flat_map(|path| path.match_indices('/').map(|(end, _)| &path[..end]));
     let both = folders.find(|folder| paths.contains(folder))?;
-    Some(format!("{both:?} would be both a file and a folder: rename one with {{ from = ..., to = ... }}"))
+    Some(format!(
+        "{both:?} would be both a file and a folder: rename one with {{ from = ..., to = ... }}"
+    ))
 }
 
 impl ChildFile {
     /// Checks the path, mode and URL of this file, and returns the first mistake. Conflicts with other files are
     /// checked elsewhere.
     pub(crate) fn mistake(&self) -> Option<String> {
-        let Self { to, checksum: _, mode, url } = self;
+        let Self {
+            to,
+            checksum: _,
+            mode,
+            url,
+        } = self;
         if to.len() > MAX_PATH {
-            Some(format!("a path of {} bytes is too long for a file: at most {MAX_PATH} are allowed", to.len()))
+            Some(format!(
+                "a path of {} bytes is too long for a file: at most {MAX_PATH} are allowed",
+                to.len()
+            ))
         } else if to.contains(char::is_control) || to.split('/').any(|part| matches!(part, "" | "." | "..")) {
-            Some(format!("{to:?} is not a path below the child's own folder: write one such as to = \"bin/app\""))
+            Some(format!(
+                "{to:?} is not a path below the child's own folder: write one such as to = \"bin/app\""
+            ))
         } else if *mode > 0o777 || mode & 0o400 == 0 {
-            Some(format!("mode {mode:o} is not possible: expected \"400\" to \"777\", so that the owner can read it"))
+            Some(format!(
+                "mode {mode:o} is not possible: expected \"400\" to \"777\", so that the owner can read it"
+            ))
         } else if url.as_deref().is_some_and(|url| !is_http(url)) {
             Some("expected a URL such as \"https://example.com/app\": http or https, a host, and no blanks".into())
         } else {
@@ -210,8 +266,18 @@ impl Package {
             [_, _, ..] if self.url.is_some() => return Some("a URL has one checksum, and no pieces".into()),
             [first, ..] => *first,
         };
-        let to = if self.to.is_empty() { "top".into() } else { self.to.clone() };
-        ChildFile { to, checksum, mode: 0o400, url: self.url.clone() }.mistake()
+        let to = if self.to.is_empty() {
+            "top".into()
+        } else {
+            self.to.clone()
+        };
+        ChildFile {
+            to,
+            checksum,
+            mode: 0o400,
+            url: self.url.clone(),
+        }
+        .mistake()
     }
 }
 
@@ -227,13 +293,18 @@ impl Mount {
         } else if !self.is_own && (!is_whole(&self.from) || !is_whole(&self.to)) {
             Some("a mount needs whole paths on both sides, such as \"/srv/data:/data\"".into())
         } else {
-            self.to.split('/').all(str::is_empty).then(|| "a mount cannot replace / of the container".into())
+            self.to
+                .split('/')
+                .all(str::is_empty)
+                .then(|| "a mount cannot replace / of the container".into())
         }
     }
 }
 
 fn is_http(url: &str) -> bool {
-    let Some((scheme, rest)) = url.split_once("://") else { return false };
+    let Some((scheme, rest)) = url.split_once("://") else {
+        return false;
+    };
     matches!(scheme.to_ascii_lowercase().as_str(), "http" | "https")
         && rest.starts_with(|first: char| first.is_ascii_alphanumeric() || first == '[')
         && !rest.contains(|c: char| c.is_whitespace() || c.is_control())

@@ -50,16 +50,46 @@ impl From<TreeSpec> for FlatTree {
     fn from(tree: TreeSpec) -> Self {
         let mut members = Vec::new();
         let root = flatten(tree.root, 0, &mut members);
-        Self { name: tree.name, root, members, policies: tree.policies }
+        Self {
+            name: tree.name,
+            root,
+            members,
+            policies: tree.policies,
+        }
     }
 }
 
 fn flatten(supervisor: SupervisorSpec, depth: u8, members: &mut Vec<FlatMember>) -> FlatSupervisor {
-    let SupervisorSpec { strategy, intensity, auto_shutdown, colocate, children } = supervisor;
-    for ChildSpec { id, restart, backoff, significant, work } in children {
+    let SupervisorSpec {
+        strategy,
+        intensity,
+        auto_shutdown,
+        colocate,
+        children,
+    } = supervisor;
+    for ChildSpec {
+        id,
+        restart,
+        backoff,
+        significant,
+        work,
+    } in children
+    {
         let at = members.len();
-        let placeholder = FlatWork::Supervisor(FlatSupervisor { strategy, intensity, auto_shutdown, colocate });
-        members.push(FlatMember { depth, id, restart, backoff, significant, work: placeholder });
+        let placeholder = FlatWork::Supervisor(FlatSupervisor {
+            strategy,
+            intensity,
+            auto_shutdown,
+            colocate,
+        });
+        members.push(FlatMember {
+            depth,
+            id,
+            restart,
+            backoff,
+            significant,
+            work: placeholder,
+        });
         members[at].work = match work {
             Work::Process(spec) => FlatWork::Process(spec),
             Work::Pool(pool) => FlatWork::Pool(pool),
@@ -67,20 +97,35 @@ fn flatten(supervisor: SupervisorSpec, depth: u8, members: &mut Vec<FlatMember>)
             Work::Supervisor(spec) => FlatWork::Supervisor(flatten(spec, depth.saturating_add(1), members)),
         };
     }
-    FlatSupervisor { strategy, intensity, auto_shutdown, colocate }
+    FlatSupervisor {
+        strategy,
+        intensity,
+        auto_shutdown,
+        colocate,
+    }
 }
 
 impl TryFrom<FlatTree> for TreeSpec {
     type Error = String;
     fn try_from(flat: FlatTree) -> Result<Self, String> {
         if flat.members.len() > MAX_MEMBERS {
-            return Err(format!("{} members in one tree: at most {MAX_MEMBERS} are allowed", flat.members.len()));
+            return Err(format!(
+                "{} members in one tree: at most {MAX_MEMBERS} are allowed",
+                flat.members.len()
+            ));
         }
         let mut members = flat.members.into_iter().peekable();
         let root = nest(flat.root, 0, &mut members)?;
         match members.next() {
-            None => Ok(Self { name: flat.name, root, policies: flat.policies }),
-            Some(orphan) => Err(format!("member {} at depth {} has no supervisor", orphan.id, orphan.depth)),
+            None => Ok(Self {
+                name: flat.name,
+                root,
+                policies: flat.policies,
+            }),
+            Some(orphan) => Err(format!(
+                "member {} at depth {} has no supervisor",
+                orphan.id, orphan.depth
+            )),
         }
     }
 }
@@ -92,18 +137,42 @@ fn nest(supervisor: FlatSupervisor, depth: u8, members: &mut Members) -> Result<
     if usize::from(depth) > MAX_DEPTH {
         return Err(format!("a tree deeper than {MAX_DEPTH} levels"));
     }
-    let FlatSupervisor { strategy, intensity, auto_shutdown, colocate } = supervisor;
+    let FlatSupervisor {
+        strategy,
+        intensity,
+        auto_shutdown,
+        colocate,
+    } = supervisor;
     let mut children = Vec::new();
     while let Some(member) = members.next_if(|member| member.depth == depth) {
-        let FlatMember { depth: _, id, restart, backoff, significant, work } = member;
+        let FlatMember {
+            depth: _,
+            id,
+            restart,
+            backoff,
+            significant,
+            work,
+        } = member;
         let work = match work {
             FlatWork::Process(spec) => Work::Process(spec),
             FlatWork::Pool(pool) => Work::Pool(pool),
             FlatWork::Supervisor(below) => Work::Supervisor(nest(below, depth + 1, members)?),
         };
-        children.push(ChildSpec { id, restart, backoff, significant, work });
+        children.push(ChildSpec {
+            id,
+            restart,
+            backoff,
+            significant,
+            work,
+        });
     }
-    Ok(SupervisorSpec { strategy, intensity, auto_shutdown, colocate, children })
+    Ok(SupervisorSpec {
+        strategy,
+        intensity,
+        auto_shutdown,
+        colocate,
+        children,
+    })
 }
 
 #[cfg(test)]
@@ -113,18 +182,33 @@ mod tests {
     use crate::types::codec::{FRAME_LIMIT, decode, encode};
 
     fn leaf(id: &str) -> ChildSpec {
-        let command = Command { program: "true".into(), args: vec![] };
+        let command = Command {
+            program: "true".into(),
+            args: vec![],
+        };
         child(id, Work::Process(Arc::new(ProcessSpec::new(command))))
     }
 
     fn child(id: &str, work: Work) -> ChildSpec {
         let id = id.parse().unwrap();
-        ChildSpec { id, restart: Restart::Permanent, backoff: Backoff::default(), significant: false, work }
+        ChildSpec {
+            id,
+            restart: Restart::Permanent,
+            backoff: Backoff::default(),
+            significant: false,
+            work,
+        }
     }
 
     fn supervisor(children: Vec<ChildSpec>) -> SupervisorSpec {
         let (strategy, intensity) = (Strategy::OneForOne, Intensity::default());
-        SupervisorSpec { strategy, intensity, auto_shutdown: AutoShutdown::Never, colocate: false, children }
+        SupervisorSpec {
+            strategy,
+            intensity,
+            auto_shutdown: AutoShutdown::Never,
+            colocate: false,
+            children,
+        }
     }
 
     #[test]

@@ -106,13 +106,20 @@ impl NetworkCheck {
             None => (false, url),
         };
         let (address, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-        let Self { host, port, port_name, .. } = Self::tcp(address)?;
+        let Self {
+            host, port, port_name, ..
+        } = Self::tcp(address)?;
         if port.is_none() && port_name.is_none() && !has_scheme && !rest.starts_with('/') {
             return Err(r#"expected a URL such as "http://127.0.0.1:8080/health", or a path such as "/health""#.into());
         }
         let path = format!("/{}", path.strip_prefix('/').unwrap_or(path));
         let port = port.or((has_scheme && port_name.is_none()).then_some(80));
-        let check = Self { host, port, path: Some(path), port_name };
+        let check = Self {
+            host,
+            port,
+            path: Some(path),
+            port_name,
+        };
         check.validate().map(|()| check)
     }
 
@@ -134,14 +141,28 @@ impl NetworkCheck {
             None => (address, None),
         };
         let host = if host.is_empty() { "127.0.0.1" } else { host }.into();
-        let port_name = port.map(str::to_ascii_lowercase).filter(|name| NamedPort::is_name(name));
-        let port = port.filter(|_| port_name.is_none()).map(|port| port.parse().unwrap_or(0));
-        let check = Self { host, port, path: None, port_name };
+        let port_name = port
+            .map(str::to_ascii_lowercase)
+            .filter(|name| NamedPort::is_name(name));
+        let port = port
+            .filter(|_| port_name.is_none())
+            .map(|port| port.parse().unwrap_or(0));
+        let check = Self {
+            host,
+            port,
+            path: None,
+            port_name,
+        };
         check.validate().map(|()| check)
     }
 
     pub(super) fn validate(&self) -> Result<(), String> {
-        let Self { host, port, path, port_name: _ } = self;
+        let Self {
+            host,
+            port,
+            path,
+            port_name: _,
+        } = self;
         let is_host = match host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
             Some(address) => address.parse::<Ipv6Addr>().is_ok(),
             None => {
@@ -175,7 +196,12 @@ impl ProcessSpec {
     /// The optional settings of the health checks, or their defaults if the spec sets none.
     pub fn checks(&self) -> &CheckOptions {
         static NONE: CheckOptions = CheckOptions {
-            ready: ReadyOptions { headers: BTreeMap::new(), timeout: None, recheck: None, within: None },
+            ready: ReadyOptions {
+                headers: BTreeMap::new(),
+                timeout: None,
+                recheck: None,
+                within: None,
+            },
             alive_headers: BTreeMap::new(),
         };
         self.check_options.as_deref().unwrap_or(&NONE)
@@ -189,7 +215,10 @@ impl ProcessSpec {
     /// The interval at which the process must send `WATCHDOG=1`, if its liveness check is a watchdog. The process gets
     /// this value in `$WATCHDOG_USEC`.
     pub fn watchdog(&self) -> Option<Duration> {
-        self.alive.as_ref().filter(|alive| alive.check == LivenessCheck::Notify).map(|alive| alive.every)
+        self.alive
+            .as_ref()
+            .filter(|alive| alive.check == LivenessCheck::Notify)
+            .map(|alive| alive.every)
     }
 
     /// Whether the process gets a `$NOTIFY_SOCKET`.

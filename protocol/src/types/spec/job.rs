@@ -43,9 +43,11 @@ impl ProcessSpec {
 impl TreeSpec {
     /// The cron jobs with their schedules, in tree order.
     pub fn cron_jobs(&self) -> impl Iterator<Item = (Path, &ScheduleSpec)> {
-        self.children().into_iter().filter_map(|(path, child)| match &child.work {
-            Work::Process(process) | Work::Pool(Pool { process, .. }) => Some((path, process.cron()?)),
-            Work::Supervisor(_) => None,
-        })
+        self.children()
+            .into_iter()
+            .filter_map(|(path, child)| match &child.work {
+                Work::Process(process) | Work::Pool(Pool { process, .. }) => Some((path, process.cron()?)),
+                Work::Supervisor(_) => None,
+            })
     }
 }

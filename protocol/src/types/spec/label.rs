@@ -23,16 +23,20 @@ impl Label {
 }
 
 fn is_legal(text: &str) -> bool {
-    text.len() <= 63 && text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-' | b'/'))
+    text.len() <= 63
+        && text
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-' | b'/'))
 }
 
 impl FromStr for Label {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
         match text.split_once('=') {
-            Some((key, value)) if Self::is_key(key) && is_legal(value) => {
-                Ok(Self { key: key.into(), value: value.into() })
-            }
+            Some((key, value)) if Self::is_key(key) && is_legal(value) => Ok(Self {
+                key: key.into(),
+                value: value.into(),
+            }),
             _ => {
                 let shown: String = text.chars().take(80).collect();
                 Err(format!("{shown:?} is not a label: a label looks like zone=a"))

@@ -71,7 +71,11 @@ impl NodeAbilities {
 
     /// The names of the spec keys in this set that a node can enforce only with a cgroup.
     pub fn cgroup_keys(self) -> Vec<&'static str> {
-        let keys = [(self.memory, "memory"), (self.cpu, "cpu"), (self.processes, "processes")];
+        let keys = [
+            (self.memory, "memory"),
+            (self.cpu, "cpu"),
+            (self.processes, "processes"),
+        ];
         keys.into_iter().filter_map(|(has, key)| has.then_some(key)).collect()
     }
 }
@@ -94,7 +98,12 @@ impl ProcessSpec {
 
     /// The abilities that a node needs to run the process.
     pub fn needed_abilities(&self) -> NodeAbilities {
-        let ResourceLimits { memory, millicores, processes, open_files } = self.resource_limits();
+        let ResourceLimits {
+            memory,
+            millicores,
+            processes,
+            open_files,
+        } = self.resource_limits();
         NodeAbilities {
             memory: memory.is_some(),
             cpu: millicores.is_some(),

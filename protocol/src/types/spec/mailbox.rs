@@ -104,8 +104,18 @@ impl MailboxSpec {
 
     /// The delay after the `n`-th charged attempt (from 1), without jitter.
     pub fn retry_after(&self, n: u32) -> Duration {
-        let cap = self.retry_delay.saturating_mul(RETRY_GROWTH).min(MAX_BACKOFF).max(self.retry_delay);
-        let growing = Backoff { base: self.retry_delay, cap, factor: 2, jitter: 0, reset_after: Duration::ZERO };
+        let cap = self
+            .retry_delay
+            .saturating_mul(RETRY_GROWTH)
+            .min(MAX_BACKOFF)
+            .max(self.retry_delay);
+        let growing = Backoff {
+            base: self.retry_delay,
+            cap,
+            factor: 2,
+            jitter: 0,
+            reset_after: Duration::ZERO,
+        };
         growing.longest(n.saturating_sub(1))
     }
 }

@@ -42,7 +42,11 @@ pub enum OnDemand {
 impl ProcessSpec {
     /// The parameters that a spawn request can set, if this process is a template for dynamic children.
     pub fn parameters(&self) -> Option<&Parameters> {
-        if let OnDemand::Template(parameters) = self.on_demand.as_deref()? { Some(parameters) } else { None }
+        if let OnDemand::Template(parameters) = self.on_demand.as_deref()? {
+            Some(parameters)
+        } else {
+            None
+        }
     }
 
     /// Whether the process is a one-off task or a spawned child. Such children keep getting new names, so their folders
@@ -53,7 +57,11 @@ impl ProcessSpec {
 
     /// If this process is a one-off task, how long it keeps running after its client stops renewing it.
     pub fn abandon_after(&self) -> Option<Duration> {
-        if let OnDemand::Task { abandon_after } = self.on_demand.as_deref()? { Some(*abandon_after) } else { None }
+        if let OnDemand::Task { abandon_after } = self.on_demand.as_deref()? {
+            Some(*abandon_after)
+        } else {
+            None
+        }
     }
 }
 
@@ -61,7 +69,11 @@ impl ChildSpec {
     /// The pool, if this child is a template from which dynamic children are spawned. The pool's `count` then holds the
     /// key `max_children`.
     pub fn template(&self) -> Option<&Pool> {
-        if let Work::Pool(pool) = &self.work { pool.process.parameters().map(|_| pool) } else { None }
+        if let Work::Pool(pool) = &self.work {
+            pool.process.parameters().map(|_| pool)
+        } else {
+            None
+        }
     }
 }
 
@@ -69,7 +81,12 @@ impl TreeSpec {
     /// If this tree holds a one-off task, how long it exists after its client stops renewing it.
     pub fn abandon_after(&self) -> Option<Duration> {
         match self.root.children.as_slice() {
-            [ChildSpec { work: Work::Process(process), .. }] => process.abandon_after(),
+            [
+                ChildSpec {
+                    work: Work::Process(process),
+                    ..
+                },
+            ] => process.abandon_after(),
             _ => None,
         }
     }

@@ -62,7 +62,13 @@ impl Default for UpdatePolicy {
     fn default() -> Self {
         let healthy_for = Duration::from_secs(10);
         let within = Duration::from_secs(300);
-        Self { at_once: 1, healthy_for, within, otherwise: Otherwise::Halt, extra: 0 }
+        Self {
+            at_once: 1,
+            healthy_for,
+            within,
+            otherwise: Otherwise::Halt,
+            extra: 0,
+        }
     }
 }
 
@@ -88,28 +94,49 @@ impl TreeSpec {
     /// Returns the mistakes in the keys `update`, `after`, `when_spent` and `mailbox.schedule`. Call it only after the
     /// size and depth of the tree have been checked.
     pub(super) fn policy_mistakes(&self) -> Vec<SpecMistake> {
-        let TreePolicies { update, after, when_spent, .. } = &self.policies;
+        let TreePolicies {
+            update,
+            after,
+            when_spent,
+            ..
+        } = &self.policies;
         let mut mistakes = self.schedule_mistakes();
         if self.policies == TreePolicies::default() {
             return mistakes;
         }
         let root = Path::root(&self.name);
-        let children: BTreeMap<Path, &Work> =
-            self.children().into_iter().map(|(at, child)| (at, &child.work)).collect();
+        let children: BTreeMap<Path, &Work> = self
+            .children()
+            .into_iter()
+            .map(|(at, child)| (at, &child.work))
+            .collect();
         let is_unknown = |path: &&Path| **path != root && !children.contains_key(path);
         let is_group = |path: &Path| match children.get(path) {
             Some(Work::Supervisor(spec)) => spec.strategy.is_group(),
             _ => *path == root && self.root.strategy.is_group(),
         };
-        let mut refuse =
-            |at: &Path, key: &str, what| mistakes.push(SpecMistake { at: at.clone(), key: key.into(), what });
-        for at in update.keys().chain(after.keys()).chain(when_spent.keys()).filter(is_unknown) {
+        let mut refuse = |at: &Path, key: &str, what| {
+            mistakes.push(SpecMistake {
+                at: at.clone(),
+                key: key.into(),
+                what,
+            })
+        };
+        for at in update
+            .keys()
+            .chain(after.keys())
+            .chain(when_spent.keys())
+            .filter(is_unknown)
+        {
             refuse(at, "", format!("has a policy, but is not in the tree {root}"));
         }
         for (at, (key, what)) in update.iter().filter_map(|(at, policy)| Some((at, policy.mistake()?))) {
             refuse(at, key, what);
         }
-        for (at, work) in children.iter().filter(|_| update.values().any(|policy| policy.extra > 0)) {
+        for (at, work) in children
+            .iter()
+            .filter(|_| update.values().any(|policy| policy.extra > 0))
+        {
             if let Some(what) = mistake_about_spares(work, self.policies.spares_of(at), update.contains_key(at)) {
                 refuse(at, "update.extra", what);
             }
@@ -121,10 +148,19 @@ impl TreeSpec {
                     dependencies.len()
                 );
                 refuse(at, "after", what);
-            } else if let Some(missing) =
-                dependencies.iter().filter(|dependency| dependency.is_within(&root)).find(is_unknown)
+            } else if let Some(missing) = dependencies
+                .iter()
+                .filter(|dependency| dependency.is_within(&root))
+                .find(is_unknown)
             {
-                refuse(at, "after", format!("{missing} is not a child in this spec{}", suggestion(missing, &children)));
+                refuse(
+                    at,
+                    "after",
+                    format!(
+                        "{missing} is not a child in this spec{}",
+                        suggestion(missing, &children)
+                    ),
+                );
             }
         }
         for (at, _) in when_spent.iter().filter(|(_, policy)| **policy == WhenSpent::Hold) {
@@ -184,9 +220,15 @@ impl UpdatePolicy {
         let healthy_for = Written(self.healthy_for);
         let within = Written(self.within);
         if self.at_once == 0 {
-            Some(("update.at_once", "zero: an update replaces at least 1 process at a time".into()))
+            Some((
+                "update.at_once",
+                "zero: an update replaces at least 1 process at a time".into(),
+            ))
         } else if self.extra > MAX_EXTRA {
-            Some(("update.extra", format!("a pool may have at most {MAX_EXTRA} spare workers")))
+            Some((
+                "update.extra",
+                format!("a pool may have at most {MAX_EXTRA} spare workers"),
+            ))
         } else if self.within > MAX_TIME {
             Some(("update.within", format!("{within} is longer than a year (8760h)")))
         } else if self.within <= self.healthy_for {
@@ -205,7 +247,10 @@ fn suggestion(missing: &Path, children: &BTreeMap<Path, &Work>) -> String {
     /// The most paths that are compared with a missing one to find a suggestion. This keeps the refusal of a large spec
     /// fast.
     const COMPARED: usize = 200;
-    if let Some(pool) = missing.parent().filter(|above| matches!(children.get(above), Some(Work::Pool(_)))) {
+    if let Some(pool) = missing
+        .parent()
+        .filter(|above| matches!(children.get(above), Some(Work::Pool(_))))
+    {
         return format!(": name the pool {pool}, which is ready if one of its workers is");
     }
     let mut known = children.keys().take(COMPARED);
@@ -215,6 +260,8 @@ fn suggestion(missing: &Path, children: &BTreeMap<Path, &Work>) -> String {
     #[cfg(feature = "spec-files")]
     let name = nearest.as_deref().unwrap_or(name);
     let meant = known.find(|path| path.name() == name);
-    meant
-        .map_or_else(|| ": write the id of a sibling, or a whole path".into(), |path| format!(": did you mean {path}?"))
+    meant.map_or_else(
+        || ": write the id of a sibling, or a whole path".into(),
+        |path| format!(": did you mean {path}?"),
+    )
 }

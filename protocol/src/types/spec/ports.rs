@@ -40,7 +40,9 @@ impl NamedPort {
     pub(super) fn is_name(name: &str) -> bool {
         name.len() <= 32
             && name.starts_with(|c: char| c.is_ascii_lowercase())
-            && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_".contains(c))
+            && name
+                .chars()
+                .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_".contains(c))
     }
 }
 
@@ -70,7 +72,13 @@ impl Default for ServiceSpec {
     fn default() -> Self {
         let wait = Duration::from_secs(10);
         let drain = Duration::from_secs(5);
-        Self { address: Ipv4Addr::LOCALHOST.into(), port: 0, to: None, wait, drain }
+        Self {
+            address: Ipv4Addr::LOCALHOST.into(),
+            port: 0,
+            to: None,
+            wait,
+            drain,
+        }
     }
 }
 
@@ -79,7 +87,11 @@ impl ProcessSpec {
     pub fn port_at(&self, port: &NamedPort, path: &Path) -> Option<u16> {
         // With `count = "every_node"`, each child is named after its node. Even if that name is a number, it is no pool
         // index and must not be added to the port.
-        if self.on_every_node || self.same_port { port.number } else { port.number_at(path) }
+        if self.on_every_node || self.same_port {
+            port.number
+        } else {
+            port.number_at(path)
+        }
     }
 
     /// Whether the spec has the key `port` or `ports`.
@@ -89,7 +101,10 @@ impl ProcessSpec {
 
     /// The ports of the keys `port` and `ports`.
     pub fn all_ports(&self) -> impl Iterator<Item = NamedPort> {
-        let plain = self.port.map(|number| NamedPort { name: PLAIN_PORT.into(), number: Some(number) });
+        let plain = self.port.map(|number| NamedPort {
+            name: PLAIN_PORT.into(),
+            number: Some(number),
+        });
         plain.into_iter().chain(self.ports.iter().cloned())
     }
 
@@ -98,7 +113,10 @@ impl ProcessSpec {
         match &*self.ports {
             _ if self.port.is_some() => Some(PLAIN_PORT),
             [only] => Some(&only.name),
-            several => several.iter().map(|port| port.name.as_str()).find(|name| *name == "http"),
+            several => several
+                .iter()
+                .map(|port| port.name.as_str())
+                .find(|name| *name == "http"),
         }
     }
 

@@ -47,7 +47,13 @@ pub enum Missed {
 impl Default for ScheduleSpec {
     fn default() -> Self {
         let missed_after = Duration::from_secs(60);
-        Self { cron: "".into(), zone: "UTC".into(), payload: "".into(), missed: Missed::Once, missed_after }
+        Self {
+            cron: "".into(),
+            zone: "UTC".into(),
+            payload: "".into(),
+            missed: Missed::Once,
+            missed_after,
+        }
     }
 }
 
@@ -57,16 +63,27 @@ impl ScheduleSpec {
     /// It does not parse the cron expression or the time zone. The replicated state machine calls this and needs the
     /// same result on every node, but parsers and time zone data can differ between nodes.
     pub(crate) fn mistake(&self) -> Option<(&'static str, String)> {
-        let texts =
-            [("cron", &self.cron, MAX_TEXT), ("zone", &self.zone, MAX_TEXT), ("payload", &self.payload, MAX_PAYLOAD)];
+        let texts = [
+            ("cron", &self.cron, MAX_TEXT),
+            ("zone", &self.zone, MAX_TEXT),
+            ("payload", &self.payload, MAX_PAYLOAD),
+        ];
         if let Some((key, text, most)) = texts.into_iter().find(|(_, text, most)| text.len() > *most) {
             return Some((
                 key,
-                format!("the {key} of a schedule has {} bytes: at most {most} are allowed", text.len()),
+                format!(
+                    "the {key} of a schedule has {} bytes: at most {most} are allowed",
+                    text.len()
+                ),
             ));
         }
         let is_in_range = (Duration::from_secs(1)..=MAX_TIME).contains(&self.missed_after);
-        (!is_in_range).then(|| ("missed_after", "missed_after is out of range: expected 1s to 8760h".into()))
+        (!is_in_range).then(|| {
+            (
+                "missed_after",
+                "missed_after is out of range: expected 1s to 8760h".into(),
+            )
+        })
     }
 }
 
@@ -80,21 +97,36 @@ impl TreeSpec {
             Work::Pool(pool) => pool.process.mailbox.is_some(),
             Work::Supervisor(_) => false,
         };
-        let mailboxes: BTreeSet<Path> =
-            self.children().into_iter().filter(|(_, child)| has_mailbox(&child.work)).map(|(path, _)| path).collect();
+        let mailboxes: BTreeSet<Path> = self
+            .children()
+            .into_iter()
+            .filter(|(_, child)| has_mailbox(&child.work))
+            .map(|(path, _)| path)
+            .collect();
         let mut mistakes = Vec::new();
         let mut count = 0;
         for (at, schedules) in &self.policies.schedules {
-            let mut refuse = |what| mistakes.push(SpecMistake { at: at.clone(), key: "mailbox.schedule".into(), what });
+            let mut refuse = |what| {
+                mistakes.push(SpecMistake {
+                    at: at.clone(),
+                    key: "mailbox.schedule".into(),
+                    what,
+                })
+            };
             count += schedules.len();
             if count > MAX_SCHEDULES {
-                refuse(format!("a tree may have at most {MAX_SCHEDULES} schedules: split it into several trees"));
+                refuse(format!(
+                    "a tree may have at most {MAX_SCHEDULES} schedules: split it into several trees"
+                ));
                 break;
             }
             if !mailboxes.contains(at) {
                 refuse("only the mailbox of a worker or pool in this spec can have a schedule".into());
             }
-            schedules.iter().filter_map(ScheduleSpec::mistake).for_each(|(_, what)| refuse(what));
+            schedules
+                .iter()
+                .filter_map(ScheduleSpec::mistake)
+                .for_each(|(_, what)| refuse(what));
         }
         mistakes
     }

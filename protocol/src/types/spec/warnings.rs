@@ -34,10 +34,17 @@ impl TreeSpec {
         let mut warnings = below(&Path::root(&self.name), &self.root, is_spec_key);
         warnings.extend(self.policies.schedules.iter().flat_map(|(at, schedules)| {
             let steps = schedules.iter().filter_map(|schedule| long_step(&schedule.cron));
-            steps.map(|what| SpecMistake { at: at.clone(), key: "mailbox.schedule".into(), what })
+            steps.map(|what| SpecMistake {
+                at: at.clone(),
+                key: "mailbox.schedule".into(),
+                what,
+            })
         }));
         if !self.policies.schedules.is_empty() {
-            let scheduled = self.children().into_iter().filter(|(at, _)| self.policies.schedules.contains_key(at));
+            let scheduled = self
+                .children()
+                .into_iter()
+                .filter(|(at, _)| self.policies.schedules.contains_key(at));
             warnings.extend(scheduled.filter_map(|(at, child)| default_timeout(at, &child.work)));
         }
         if !self.policies.update.is_empty() {
@@ -50,7 +57,9 @@ impl TreeSpec {
     /// Warns if `update.within` is shorter than `ready.within` plus `update.healthy_for`. A rolling update could then
     /// time out although the new process gets ready in its allowed time.
     fn short_trial(&self, at: Path, work: &Work) -> Option<SpecMistake> {
-        let (Work::Process(spec) | Work::Pool(Pool { process: spec, .. })) = work else { return None };
+        let (Work::Process(spec) | Work::Pool(Pool { process: spec, .. })) = work else {
+            return None;
+        };
         let policy = self.policies.update_of(&at)?;
         let ready = spec.ready_within()?;
         let what = format!(
@@ -60,14 +69,20 @@ impl TreeSpec {
             Written(policy.healthy_for)
         );
         let is_short = spec.job.is_none() && ready.saturating_add(policy.healthy_for) > policy.within;
-        is_short.then(|| SpecMistake { at, key: "ready.within".into(), what })
+        is_short.then(|| SpecMistake {
+            at,
+            key: "ready.within".into(),
+            what,
+        })
     }
 }
 
 /// Warns if a mailbox with a cron schedule has the default `handling_timeout`. The default suits short messages, but
 /// scheduled work often takes longer and would be killed.
 fn default_timeout(at: Path, work: &Work) -> Option<SpecMistake> {
-    let (Work::Process(spec) | Work::Pool(Pool { process: spec, .. })) = work else { return None };
+    let (Work::Process(spec) | Work::Pool(Pool { process: spec, .. })) = work else {
+        return None;
+    };
     let timeout = spec.mailbox.as_ref()?.handling_timeout;
     let what = format!(
         "comes with the default handling_timeout of {}, so a handler that takes longer is killed: set another \
@@ -95,15 +110,25 @@ fn below(at: &Path, spec: &SupervisorSpec, is_spec_key: fn(&str) -> bool) -> Vec
 fn process(at: &Path, spec: &ProcessSpec, count: u32, is_spec_key: fn(&str) -> bool) -> Vec<SpecMistake> {
     let mut warnings = Vec::new();
     let mut warn = |key: &str, what: Option<String>| {
-        warnings.extend(what.map(|what| SpecMistake { at: at.clone(), key: key.into(), what }));
+        warnings.extend(what.map(|what| SpecMistake {
+            at: at.clone(),
+            key: key.into(),
+            what,
+        }));
     };
     let count = if spec.same_port { 1 } else { count };
     warn("command", command(&spec.command, spec));
     warn("args", literal_word(&spec.command.program, spec.image_args(), spec));
     warn("command", daemons::warning(&spec.command));
     warn("port", spec.port.and_then(|first| lent_port(first, count)));
-    warn("ports", spec.ports.iter().find_map(|port| lent_port(port.number?, count)));
-    warn("service.port", spec.service.as_ref().and_then(|service| lent_port(service.port, 1)));
+    warn(
+        "ports",
+        spec.ports.iter().find_map(|port| lent_port(port.number?, count)),
+    );
+    warn(
+        "service.port",
+        spec.service.as_ref().and_then(|service| lent_port(service.port, 1)),
+    );
     warn("service.address", open_service(spec));
     warn("cron", spec.cron().and_then(|schedule| long_step(&schedule.cron)));
     warn("cpu", spec.resource_limits().millicores.and_then(cores));
@@ -115,9 +140,17 @@ fn process(at: &Path, spec: &ProcessSpec, count: u32, is_spec_key: fn(&str) -> b
     }
     warn("cwd", spec.cwd.as_deref().and_then(path));
     for (name, value) in &spec.env {
-        warn(&format!("env.{}", name.escape_debug()), variable(name, value, is_spec_key));
+        warn(
+            &format!("env.{}", name.escape_debug()),
+            variable(name, value, is_spec_key),
+        );
     }
-    warn("mailbox.prefetch", spec.mailbox.as_ref().and_then(|mailbox| prefetch(&spec.command, mailbox)));
+    warn(
+        "mailbox.prefetch",
+        spec.mailbox
+            .as_ref()
+            .and_then(|mailbox| prefetch(&spec.command, mailbox)),
+    );
     warn("mailbox.max_attempts", spec.mailbox.as_ref().and_then(attempts));
     warnings
 }
@@ -138,14 +171,25 @@ fn command(Command { program, args }: &Command, spec: &ProcessSpec) -> Option<St
         ));
     }
     let is_expanded = spec.expand_env && program.contains('$');
-    path(program).filter(|_| !is_expanded).or_else(|| literal_word(program, args, spec))
+    path(program)
+        .filter(|_| !is_expanded)
+        .or_else(|| literal_word(program, args, spec))
 }
 
 /// Warns about an argument that only a shell or `expand_env` would replace.
 fn literal_word(program: &str, args: &[String], spec: &ProcessSpec) -> Option<String> {
-    let is_shell =
-        |name: &str| ["sh", "ash", "bash", "dash", "ksh", "mksh", "zsh", "csh", "tcsh", "fish", "ssh"].contains(&name);
-    if args.iter().map(String::as_str).chain([program]).any(|word| word.rsplit('/').next().is_some_and(is_shell)) {
+    let is_shell = |name: &str| {
+        [
+            "sh", "ash", "bash", "dash", "ksh", "mksh", "zsh", "csh", "tcsh", "fish", "ssh",
+        ]
+        .contains(&name)
+    };
+    if args
+        .iter()
+        .map(String::as_str)
+        .chain([program])
+        .any(|word| word.rsplit('/').next().is_some_and(is_shell))
+    {
         return None;
     }
     let is_variable = |rest: &str| {
@@ -169,14 +213,20 @@ fn literal_word(program: &str, args: &[String], spec: &ProcessSpec) -> Option<St
         } else {
             (has_variable && !spec.expand_env).then_some("set expand_env = true to replace variables")?
         };
-        Some(format!("passes {word:?} on as it is, because no shell is involved: {advice}"))
+        Some(format!(
+            "passes {word:?} on as it is, because no shell is involved: {advice}"
+        ))
     })
 }
 
 fn lent_port(first: u16, count: u32) -> Option<String> {
     let port = first.max(*LENT_PORTS.start());
     (LENT_PORTS.contains(&port) && u32::from(port - first) < count).then(|| {
-        let whose = if port > first { format!(" of worker {}", port - first) } else { String::new() };
+        let whose = if port > first {
+            format!(" of worker {}", port - first)
+        } else {
+            String::new()
+        };
         format!(
             "Linux lends port {port}{whose} to outgoing connections, so it may be in use when it is needed: choose a \
              port below {}",
@@ -213,7 +263,9 @@ fn path(path: &str) -> Option<String> {
 /// warning never contains the value, which may be a secret.
 fn variable(name: &str, value: &str, is_spec_key: fn(&str) -> bool) -> Option<String> {
     if is_spec_key(name) {
-        return Some(format!("is an environment variable here: to set the key {name}, move it above [children.env]"));
+        return Some(format!(
+            "is an environment variable here: to set the key {name}, move it above [children.env]"
+        ));
     }
     let refers_to = |name: &&str| value.contains(&format!("${name}"));
     let needs_shell = value.starts_with("~/") || ["{", "HOME", "PATH", "PANDO_", name].iter().any(refers_to);
@@ -225,7 +277,10 @@ fn variable(name: &str, value: &str, is_spec_key: fn(&str) -> bool) -> Option<St
 fn prefetch(Command { program, args }: &Command, mailbox: &MailboxSpec) -> Option<String> {
     let is_pando_work =
         program.rsplit('/').next() == Some("pando") && args.first().is_some_and(|subcommand| subcommand == "work");
-    let mut flags = args.iter().take_while(|word| is_pando_work && *word != "--").flat_map(|word| word.splitn(2, '='));
+    let mut flags = args
+        .iter()
+        .take_while(|word| is_pando_work && *word != "--")
+        .flat_map(|word| word.splitn(2, '='));
     flags.find(|word| *word == "--concurrency")?;
     let (concurrency, prefetch): (u32, u32) = (flags.next()?.parse().ok()?, mailbox.prefetch);
     (concurrency > prefetch).then(|| {

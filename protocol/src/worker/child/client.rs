@@ -65,18 +65,23 @@ struct ConnectionState {
 /// A message whose payload is this value in JSON.
 pub fn json(value: &(impl Serialize + ?Sized)) -> Result<NewMessage, SendError> {
     let bytes = serde_json::to_vec(value);
-    bytes.map(NewMessage::of).map_err(|error| ErrorKind::Refused.because(format!("the value is not JSON: {error}")))
+    bytes
+        .map(NewMessage::of)
+        .map_err(|error| ErrorKind::Refused.because(format!("the value is not JSON: {error}")))
 }
 
 impl NodeClient {
     /// Connects to the node that has started this process. Fails if this process is not the child of a node.
     pub async fn connect() -> Result<Self, SendError> {
         let read = |name: &str| {
-            std::env::var(name).ok().filter(|value| !value.is_empty()).ok_or_else(|| {
-                ErrorKind::Unavailable.because(format!(
+            std::env::var(name)
+                .ok()
+                .filter(|value| !value.is_empty())
+                .ok_or_else(|| {
+                    ErrorKind::Unavailable.because(format!(
                     "{name} is not set: run this program as a child of a Pando node, and upgrade the node if it is one"
                 ))
-            })
+                })
         };
         let socket = read(SOCKET_VARIABLE)?;
         let secret = read(SECRET_VARIABLE)?;
@@ -86,10 +91,13 @@ impl NodeClient {
     /// Connects with the values of [`SOCKET_VARIABLE`] and [`SECRET_VARIABLE`]. A wrong secret makes the later requests
     /// fail.
     pub async fn connect_to(socket: &str, secret: &str) -> Result<Self, SendError> {
-        let address = socket.strip_prefix('@').map_or_else(|| socket.to_owned(), |name| format!("\0{name}"));
+        let address = socket
+            .strip_prefix('@')
+            .map_or_else(|| socket.to_owned(), |name| format!("\0{name}"));
         let unreachable = |error: std::io::Error| {
-            ErrorKind::Unavailable
-                .because(format!("cannot reach the node at {socket:?} from {SOCKET_VARIABLE}: {error}"))
+            ErrorKind::Unavailable.because(format!(
+                "cannot reach the node at {socket:?} from {SOCKET_VARIABLE}: {error}"
+            ))
         };
         let mut stream = UnixStream::connect(address).await.map_err(unreachable)?;
         stream.write_all(&hello_line(secret)).await.map_err(unreachable)?;
@@ -101,7 +109,11 @@ impl NodeClient {
 
     /// Sends a message to the mailbox at a path such as `/bank/accounts`. Returns its id once it is durable.
     pub async fn send(&self, to: &str, message: NewMessage) -> Result<String, SendError> {
-        self.send_all(to, vec![message], None).await?.ids.pop().ok_or_else(mismatch)
+        self.send_all(to, vec![message], None)
+            .await?
+            .ids
+            .pop()
+            .ok_or_else(mismatch)
     }
 
     /// Sends messages now or later. All of them are accepted, or none.
@@ -111,7 +123,14 @@ impl NodeClient {
         messages: Vec<NewMessage>,
         when: Option<SendTime>,
     ) -> Result<Accepted, SendError> {
-        match self.call(Request::Send { to: path(to)?, messages, when }).await? {
+        match self
+            .call(Request::Send {
+                to: path(to)?,
+                messages,
+                when,
+            })
+            .await?
+        {
             Response::Sent(accepted) => Ok(accepted),
             _ => Err(mismatch()),
         }
@@ -129,7 +148,14 @@ impl NodeClient {
     ) -> Result<Option<Payload>, SendError> {
         let to = path(to)?;
         refuse_own_key(&to, &message)?;
-        match self.call(Request::Ask { to, message, options: wait.into() }).await? {
+        match self
+            .call(Request::Ask {
+                to,
+                message,
+                options: wait.into(),
+            })
+            .await?
+        {
             Response::Reply { reply, .. } => Ok(reply),
             _ => Err(mismatch()),
         }
@@ -145,7 +171,9 @@ impl NodeClient {
     ) -> Result<R, SendError> {
         let reply = self.ask(to, message, wait).await?.filter(|reply| !reply.is_empty());
         serde_json::from_slice(reply.unwrap_or_else(|| "null".into()).bytes()).map_err(|error| {
-            ErrorKind::Dead.because(format!("the message to {to} is done, but its reply has another form: {error}"))
+            ErrorKind::Dead.because(format!(
+                "the message to {to} is done, but its reply has another form: {error}"
+            ))
         })
     }
 
@@ -161,17 +189,29 @@ impl NodeClient {
         let reference = self.shared.next_reference.fetch_add(1, Ordering::Relaxed);
         let bytes = request.into_line(reference)?;
         if bytes.len() > MAX_LINE {
-            let text = format!("the request has {} bytes, and at most {MAX_LINE} are allowed: split it", bytes.len());
+            let text = format!(
+                "the request has {} bytes, and at most {MAX_LINE} are allowed: split it",
+                bytes.len()
+            );
             return Err(ErrorKind::Refused.because(text));
         }
         let (response, answered) = oneshot::channel();
         // Queue the request for the socket. This fails only if the connection has ended. The request's response channel
         // is then dropped, so awaiting `answered` below reports the error.
-        _ = self.lines.send(WaitingLine { reference, bytes, response });
+        _ = self.lines.send(WaitingLine {
+            reference,
+            bytes,
+            response,
+        });
         match answered.await {
             Ok(Response::Error(error)) => Err(error),
             Ok(response) => Ok(response),
-            Err(_) => Err(self.shared.end.get().cloned().unwrap_or_else(|| lost("its runtime has ended"))),
+            Err(_) => Err(self
+                .shared
+                .end
+                .get()
+                .cloned()
+                .unwrap_or_else(|| lost("its runtime has ended"))),
         }
     }
 }
@@ -200,7 +240,12 @@ impl ConnectionState {
         waiting: &mut mpsc::UnboundedReceiver<WaitingLine>,
     ) -> std::io::Result<()> {
         let mut writer = BufWriter::with_capacity(64 << 10, writer);
-        while let Some(WaitingLine { reference, bytes, response }) = waiting.recv().await {
+        while let Some(WaitingLine {
+            reference,
+            bytes,
+            response,
+        }) = waiting.recv().await
+        {
             if !response.is_closed() {
                 self.open().insert(reference, response);
                 writer.write_all(&bytes).await?;
@@ -242,12 +287,14 @@ impl ConnectionState {
 }
 
 fn path(text: &str) -> Result<Path, SendError> {
-    text.parse::<Path>().map_err(|why| ErrorKind::Refused.because(why.to_string()))
+    text.parse::<Path>()
+        .map_err(|why| ErrorKind::Refused.because(why.to_string()))
 }
 
 fn lost(why: impl Display) -> SendError {
-    ErrorKind::Unavailable
-        .because(format!("the connection to the node is lost ({why}): the message may or may not have been sent"))
+    ErrorKind::Unavailable.because(format!(
+        "the connection to the node is lost ({why}): the message may or may not have been sent"
+    ))
 }
 
 fn mismatch() -> SendError {

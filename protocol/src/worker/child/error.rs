@@ -42,7 +42,10 @@ pub enum ErrorKind {
 impl ErrorKind {
     /// An error of this kind.
     pub fn because(self, text: impl Into<String>) -> SendError {
-        SendError { kind: self, text: text.into() }
+        SendError {
+            kind: self,
+            text: text.into(),
+        }
     }
 }
 

@@ -54,7 +54,10 @@ pub struct AskOptions {
 
 impl From<Duration> for AskOptions {
     fn from(timeout: Duration) -> Self {
-        Self { timeout, fail_fast: false }
+        Self {
+            timeout,
+            fail_fast: false,
+        }
     }
 }
 
@@ -73,7 +76,9 @@ pub fn hello_line(secret: &str) -> Vec<u8> {
 
 /// The secret in the first line of a connection. It is `None` if the line is something else.
 pub fn parse_hello(line: &[u8]) -> Option<String> {
-    serde_json::from_slice(without_bom(line)).ok().map(|HelloLine::Hello { secret }| secret)
+    serde_json::from_slice(without_bom(line))
+        .ok()
+        .map(|HelloLine::Hello { secret }| secret)
 }
 
 #[derive(Serialize, Deserialize)]
@@ -160,13 +165,27 @@ impl Request {
         let mut bytes = Vec::new();
         let line = match self {
             Self::Problems => {
-                write_line(&ProblemsLine { op: "problems", reference }, &mut bytes);
+                write_line(
+                    &ProblemsLine {
+                        op: "problems",
+                        reference,
+                    },
+                    &mut bytes,
+                );
                 return Ok(bytes);
             }
             Self::Send { to, messages, when } => RequestLine {
                 messages: Some(convert_each(messages, MessageFields::encode)?),
-                delay_ms: if let Some(SendTime::After(delay)) = when { Some(millis(delay)) } else { None },
-                at_ms: if let Some(SendTime::At(time)) = when { Some(time) } else { None },
+                delay_ms: if let Some(SendTime::After(delay)) = when {
+                    Some(millis(delay))
+                } else {
+                    None
+                },
+                at_ms: if let Some(SendTime::At(time)) = when {
+                    Some(time)
+                } else {
+                    None
+                },
                 ..empty(RequestKind::Send, to)
             },
             Self::Ask { to, message, options } => RequestLine {
@@ -185,8 +204,16 @@ impl Request {
     pub fn parse(line: &[u8]) -> Result<(u64, Self), (Option<u64>, SendError)> {
         let line = without_bom(line);
         Self::parse_whole(line).or_else(|error| match serde_json::from_slice(line) {
-            Ok(ProblemsLine { op: "problems", reference }) => Ok((reference, Self::Problems)),
-            _ => Err((serde_json::from_slice::<ReferenceField>(line).ok().map(|field| field.reference), error)),
+            Ok(ProblemsLine {
+                op: "problems",
+                reference,
+            }) => Ok((reference, Self::Problems)),
+            _ => Err((
+                serde_json::from_slice::<ReferenceField>(line)
+                    .ok()
+                    .map(|field| field.reference),
+                error,
+            )),
         })
     }
 
@@ -198,10 +225,23 @@ impl Request {
             && messages.len() > MAX_BATCH
         {
             let what = format!("{} messages in one request", messages.len());
-            return Err(Rejection::TooMany { what, limit: MAX_BATCH as u64 }.into());
+            return Err(Rejection::TooMany {
+                what,
+                limit: MAX_BATCH as u64,
+            }
+            .into());
         }
-        let RequestLine { op, reference, to, messages, delay_ms, at_ms, message, timeout_ms, fail_fast } =
-            serde_json::from_slice(line).map_err(bad_line)?;
+        let RequestLine {
+            op,
+            reference,
+            to,
+            messages,
+            delay_ms,
+            at_ms,
+            message,
+            timeout_ms,
+            fail_fast,
+        } = serde_json::from_slice(line).map_err(bad_line)?;
         let to = to.parse::<Path>().map_err(bad_line)?;
         let when = match (delay_ms.filter(|delay| *delay > 0), at_ms) {
             (Some(_), Some(_)) => return Err(bad_line("it has both delay_ms and at_ms: leave one out")),
@@ -209,16 +249,27 @@ impl Request {
             (None, time) => time.map(SendTime::At),
         };
         let request = match (op, messages, message) {
-            (RequestKind::Send, Some(messages), None) if timeout_ms.is_none() && fail_fast.is_none() => {
-                Self::Send { to, messages: convert_each(messages, MessageFields::decode)?, when }
-            }
+            (RequestKind::Send, Some(messages), None) if timeout_ms.is_none() && fail_fast.is_none() => Self::Send {
+                to,
+                messages: convert_each(messages, MessageFields::decode)?,
+                when,
+            },
             (RequestKind::Ask, None, Some(message)) if when.is_none() => {
                 let timeout = timeout_ms.map_or(DEFAULT_TIMEOUT, Duration::from_millis).min(MAX_DELAY);
-                let options = AskOptions { timeout, fail_fast: fail_fast.unwrap_or(false) };
-                Self::Ask { to, message: message.decode().map_err(|why| bad_message(0, why))?, options }
+                let options = AskOptions {
+                    timeout,
+                    fail_fast: fail_fast.unwrap_or(false),
+                };
+                Self::Ask {
+                    to,
+                    message: message.decode().map_err(|why| bad_message(0, why))?,
+                    options,
+                }
             }
             (RequestKind::Send, ..) => {
-                return Err(bad_line("send needs messages, and takes no message, timeout_ms or fail_fast"));
+                return Err(bad_line(
+                    "send needs messages, and takes no message, timeout_ms or fail_fast",
+                ));
             }
             (RequestKind::Ask, ..) => {
                 return Err(bad_line("ask needs message, and takes no messages, delay_ms or at_ms"));
@@ -235,7 +286,14 @@ impl MessageFields {
         let id = message.id.as_deref().map(String::from);
         let headers = message.headers;
         let headers = (!headers.is_empty()).then_some(headers);
-        Ok(Self { payload, payload_base64, key, id, headers, expires_ms: expiry.map(millis) })
+        Ok(Self {
+            payload,
+            payload_base64,
+            key,
+            id,
+            headers,
+            expires_ms: expiry.map(millis),
+        })
     }
 
     fn decode(self) -> Result<NewMessage, String> {
@@ -244,8 +302,11 @@ impl MessageFields {
             (None, Some(encoded)) => Payload::from_base64(&encoded)?,
             _ => return Err("it needs either payload or payload_base64".into()),
         };
-        let mut message =
-            NewMessage { id: self.id.map(Into::into), headers: self.headers.unwrap_or_default(), payload };
+        let mut message = NewMessage {
+            id: self.id.map(Into::into),
+            headers: self.headers.unwrap_or_default(),
+            payload,
+        };
         if message.has_key_or_expiry() {
             return Err("Pando itself uses the name of one of its headers: use the fields key and expires_ms".into());
         }
@@ -262,7 +323,10 @@ impl MessageFields {
 }
 
 fn convert_each<A, B>(messages: Vec<A>, convert: fn(A) -> Result<B, String>) -> Result<Vec<B>, SendError> {
-    (0..).zip(messages).map(|(index, message)| convert(message).map_err(|why| bad_message(index, why))).collect()
+    (0..)
+        .zip(messages)
+        .map(|(index, message)| convert(message).map_err(|why| bad_message(index, why)))
+        .collect()
 }
 
 fn bad_message(index: u64, why: String) -> SendError {
@@ -286,13 +350,35 @@ mod tests {
     #[test]
     fn a_request_is_read_as_it_was_written() {
         let to: Path = "/bank/accounts".parse().unwrap();
-        let keyed = NewMessage::of("é\n").with_key("alice").expiring_after(Duration::from_secs(3));
+        let keyed = NewMessage::of("é\n")
+            .with_key("alice")
+            .expiring_after(Duration::from_secs(3));
         let headers = [("source".to_owned(), "till".to_owned())].into();
-        let binary = NewMessage { id: Some("a".into()), headers, payload: vec![0xff_u8, 0].into() };
-        let send = |when| Request::Send { to: to.clone(), messages: vec![keyed.clone(), binary.clone()], when };
-        let options = AskOptions { timeout: Duration::from_secs(1), fail_fast: true };
-        let ask = Request::Ask { to: to.clone(), message: keyed.clone(), options };
-        for request in [send(None), send(Some(SendTime::At(5))), send(Some(SendTime::After(options.timeout))), ask] {
+        let binary = NewMessage {
+            id: Some("a".into()),
+            headers,
+            payload: vec![0xff_u8, 0].into(),
+        };
+        let send = |when| Request::Send {
+            to: to.clone(),
+            messages: vec![keyed.clone(), binary.clone()],
+            when,
+        };
+        let options = AskOptions {
+            timeout: Duration::from_secs(1),
+            fail_fast: true,
+        };
+        let ask = Request::Ask {
+            to: to.clone(),
+            message: keyed.clone(),
+            options,
+        };
+        for request in [
+            send(None),
+            send(Some(SendTime::At(5))),
+            send(Some(SendTime::After(options.timeout))),
+            ask,
+        ] {
             assert_eq!(Request::parse(&request.clone().into_line(7).unwrap()), Ok((7, request)));
         }
         assert_eq!(parse_hello(&hello_line("word")).as_deref(), Some("word"));
@@ -303,16 +389,31 @@ mod tests {
         let many = format!(r#""op":"send","messages":[{}{{}}]"#, "{},".repeat(MAX_BATCH));
         for (fields, reason) in [
             (r#""op":"send","messages":[],"delay":5"#, "unknown field `delay`"),
-            (r#""op":"send","messages":[],"delay_ms":5,"at_ms":5"#, "both delay_ms and at_ms"),
-            (r#""op":"send","messages":[{"payload":""},{}]"#, "message 2 of the request"),
-            (r#""op":"send","messages":[{"payload":"","key":""}]"#, "its key is empty"),
-            (r#""op":"ask","message":{"payload":""},"delay_ms":5"#, "ask needs message"),
+            (
+                r#""op":"send","messages":[],"delay_ms":5,"at_ms":5"#,
+                "both delay_ms and at_ms",
+            ),
+            (
+                r#""op":"send","messages":[{"payload":""},{}]"#,
+                "message 2 of the request",
+            ),
+            (
+                r#""op":"send","messages":[{"payload":"","key":""}]"#,
+                "its key is empty",
+            ),
+            (
+                r#""op":"ask","message":{"payload":""},"delay_ms":5"#,
+                "ask needs message",
+            ),
             (r#""op":"tell""#, "unknown variant `tell`"),
             (many.as_str(), "10001 messages"),
         ] {
             let (reference, error) =
                 Request::parse(format!(r#"{{"ref":3,"to":"/t/m",{fields}}}"#).as_bytes()).unwrap_err();
-            assert!(reference == Some(3) && error.kind == ErrorKind::Refused && error.text.contains(reason), "{error}");
+            assert!(
+                reference == Some(3) && error.kind == ErrorKind::Refused && error.text.contains(reason),
+                "{error}"
+            );
         }
         assert_eq!(Request::parse(b"hello").unwrap_err().0, None);
     }

@@ -98,18 +98,54 @@ impl Response {
     /// error without one is about the whole connection.
     pub fn write(self, reference: Option<u64>, to: &mut Vec<u8>) {
         let line = match self {
-            Self::Sent(Accepted { ids, duplicates, known_as, due }) => {
-                let Duplicates { waiting, in_flight, done, dead, scheduled } = known_as;
-                let fields = KnownFields { scheduled, waiting, in_flight, done, dead };
+            Self::Sent(Accepted {
+                ids,
+                duplicates,
+                known_as,
+                due,
+            }) => {
+                let Duplicates {
+                    waiting,
+                    in_flight,
+                    done,
+                    dead,
+                    scheduled,
+                } = known_as;
+                let fields = KnownFields {
+                    scheduled,
+                    waiting,
+                    in_flight,
+                    done,
+                    dead,
+                };
                 let known_as = (known_as != Duplicates::default()).then_some(fields);
-                ResponseLine::Sent { reference, ids, duplicates, known_as, due_ms: due }
+                ResponseLine::Sent {
+                    reference,
+                    ids,
+                    duplicates,
+                    known_as,
+                    due_ms: due,
+                }
             }
             Self::Reply { id, reply } => {
                 let (reply, reply_base64) = reply.as_ref().map(encode_bytes).unwrap_or_default();
-                ResponseLine::Reply { reference, id, reply, reply_base64 }
+                ResponseLine::Reply {
+                    reference,
+                    id,
+                    reply,
+                    reply_base64,
+                }
             }
-            Self::Problems { cluster, problems } => ResponseLine::Problems { reference, cluster, problems },
-            Self::Error(SendError { kind, text }) => ResponseLine::Error { reference, kind, error: text },
+            Self::Problems { cluster, problems } => ResponseLine::Problems {
+                reference,
+                cluster,
+                problems,
+            },
+            Self::Error(SendError { kind, text }) => ResponseLine::Error {
+                reference,
+                kind,
+                error: text,
+            },
         };
         write_line(&line, to);
     }
@@ -117,24 +153,59 @@ impl Response {
     /// Parses one line of JSON, and returns the `ref` of the answered request and the response.
     pub fn parse(line: &[u8]) -> Result<(Option<u64>, Self), String> {
         Ok(match serde_json::from_slice(line).map_err(|error| error.to_string())? {
-            ResponseLine::Sent { reference, ids, duplicates, known_as, due_ms } => {
-                let known_as = known_as.map(|KnownFields { scheduled, waiting, in_flight, done, dead }| Duplicates {
-                    waiting,
-                    in_flight,
-                    done,
-                    dead,
-                    scheduled,
-                });
+            ResponseLine::Sent {
+                reference,
+                ids,
+                duplicates,
+                known_as,
+                due_ms,
+            } => {
+                let known_as = known_as.map(
+                    |KnownFields {
+                         scheduled,
+                         waiting,
+                         in_flight,
+                         done,
+                         dead,
+                     }| Duplicates {
+                        waiting,
+                        in_flight,
+                        done,
+                        dead,
+                        scheduled,
+                    },
+                );
                 let known_as = known_as.unwrap_or_default();
-                (reference, Self::Sent(Accepted { ids, duplicates, known_as, due: due_ms }))
+                (
+                    reference,
+                    Self::Sent(Accepted {
+                        ids,
+                        duplicates,
+                        known_as,
+                        due: due_ms,
+                    }),
+                )
             }
-            ResponseLine::Reply { reference, id, reply, reply_base64 } => {
+            ResponseLine::Reply {
+                reference,
+                id,
+                reply,
+                reply_base64,
+            } => {
                 let binary = reply_base64.as_deref().map(Payload::from_base64).transpose()?;
-                (reference, Self::Reply { id, reply: reply.map(|text| text.into_bytes().into()).or(binary) })
+                (
+                    reference,
+                    Self::Reply {
+                        id,
+                        reply: reply.map(|text| text.into_bytes().into()).or(binary),
+                    },
+                )
             }
-            ResponseLine::Problems { reference, cluster, problems } => {
-                (reference, Self::Problems { cluster, problems })
-            }
+            ResponseLine::Problems {
+                reference,
+                cluster,
+                problems,
+            } => (reference, Self::Problems { cluster, problems }),
             ResponseLine::Error { reference, kind, error } => (reference, Self::Error(kind.because(error))),
         })
     }
@@ -146,13 +217,20 @@ mod tests {
 
     #[test]
     fn a_response_looks_as_documented_and_is_read_again() {
-        let sent = Response::Sent(Accepted { ids: vec!["#17".into()], ..Accepted::default() });
+        let sent = Response::Sent(Accepted {
+            ids: vec!["#17".into()],
+            ..Accepted::default()
+        });
         let reply = |reply| Response::Reply { id: "a".into(), reply };
         let error = Response::Error(ErrorKind::Full.because("why"));
         for (reference, response, text) in [
             (Some(1), sent, r##"{"op":"sent","ref":1,"ids":["#17"],"duplicates":0}"##),
             (Some(2), reply(None), r#"{"op":"reply","ref":2,"id":"a"}"#),
-            (Some(2), reply(Some(vec![0xff_u8].into())), r#"{"op":"reply","ref":2,"id":"a","reply_base64":"/w=="}"#),
+            (
+                Some(2),
+                reply(Some(vec![0xff_u8].into())),
+                r#"{"op":"reply","ref":2,"id":"a","reply_base64":"/w=="}"#,
+            ),
             (None, error, r#"{"op":"error","ref":null,"kind":"full","error":"why"}"#),
         ] {
             let mut line = Vec::new();

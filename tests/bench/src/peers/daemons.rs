@@ -56,9 +56,16 @@ impl Daemons {
             Peer::TunedEtcd => members::etcd(&home, &program, &members::SHORTEST_ELECTION),
             _ => members::etcd(&home, &program, &[]),
         };
-        let mut daemons = Self { urls: Vec::new(), pids: Vec::new(), client, home };
+        let mut daemons = Self {
+            urls: Vec::new(),
+            pids: Vec::new(),
+            client,
+            home,
+        };
         for (nth, Member { url, mut command }) in members.into_iter().enumerate() {
-            daemons.pids.push(daemons.home.start(&mut command, &format!("{nth}.log"))?);
+            daemons
+                .pids
+                .push(daemons.home.start(&mut command, &format!("{nth}.log"))?);
             daemons.urls.push(url);
         }
         for (nth, url) in daemons.urls.iter().enumerate() {
@@ -91,7 +98,12 @@ impl Daemons {
     /// # Errors
     /// What it said last.
     pub fn leader_gets(&self, signal: &str, seconds: u32) -> Result<BTreeMap<String, f64>, String> {
-        let daemons: Vec<_> = self.urls.iter().zip(&self.pids).map(|(url, pid)| format!("{url}={pid}")).collect();
+        let daemons: Vec<_> = self
+            .urls
+            .iter()
+            .zip(&self.pids)
+            .map(|(url, pid)| format!("{url}={pid}"))
+            .collect();
         let mut words = vec!["leader", "--signal", signal, "--seconds"];
         let seconds = seconds.to_string();
         words.push(&seconds);

@@ -23,15 +23,36 @@ pub struct Member {
 /// etcd, and further words for each.
 pub fn etcd(home: &Home, program: &Path, further: &[&str]) -> [Member; 3] {
     let (for_clients, for_members) = (urls("http"), urls("http"));
-    let cluster: Vec<_> = for_members.iter().enumerate().map(|(nth, url)| format!("{nth}={url}")).collect();
+    let cluster: Vec<_> = for_members
+        .iter()
+        .enumerate()
+        .map(|(nth, url)| format!("{nth}={url}"))
+        .collect();
     array::from_fn(|nth| {
         let (url, for_members) = (for_clients[nth].clone(), &for_members[nth]);
         let mut command = home.command(program);
         command.args(["--name", &nth.to_string(), "--data-dir", &format!("data-{nth}")]);
         command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
-        command.args(["--listen-peer-urls", for_members, "--initial-advertise-peer-urls", for_members]);
-        command.args(["--initial-cluster", &cluster.join(","), "--quota-backend-bytes", "4294967296"]);
-        command.args(["--auto-compaction-mode", "periodic", "--auto-compaction-retention", "1m"]).args(further);
+        command.args([
+            "--listen-peer-urls",
+            for_members,
+            "--initial-advertise-peer-urls",
+            for_members,
+        ]);
+        command.args([
+            "--initial-cluster",
+            &cluster.join(","),
+            "--quota-backend-bytes",
+            "4294967296",
+        ]);
+        command
+            .args([
+                "--auto-compaction-mode",
+                "periodic",
+                "--auto-compaction-retention",
+                "1m",
+            ])
+            .args(further);
         Member { url, command }
     })
 }
@@ -44,34 +65,61 @@ pub fn nats(home: &Home, program: &Path) -> [Member; 3] {
         let (host, port) = address.split_once(':').expect("a host and a port");
         let mut command = home.command(program);
         command.args(["--name", &address, "--addr", host, "--port", port]);
-        command.args(["--jetstream", "--store_dir", &format!("data-{nth}"), "--cluster_name", "peers"]);
+        command.args([
+            "--jetstream",
+            "--store_dir",
+            &format!("data-{nth}"),
+            "--cluster_name",
+            "peers",
+        ]);
         command.args(["--cluster", &for_members[nth], "--routes", &for_members.join(",")]);
-        Member { url: format!("nats://{address}"), command }
+        Member {
+            url: format!("nats://{address}"),
+            command,
+        }
     })
 }
 
 /// RabbitMQ.
 pub fn rabbit(home: &Home, program: &Path) -> [Member; 3] {
     // Beside the script that Debian puts before it, which would change the user.
-    let program = fs::canonicalize(program).unwrap_or_default().with_file_name("rabbitmq-server");
+    let program = fs::canonicalize(program)
+        .unwrap_or_default()
+        .with_file_name("rabbitmq-server");
     array::from_fn(|nth| {
         let (address, for_members) = (free_address("127.0.0.1"), free_address("127.0.0.1"));
         let port = |address: &str| address.rsplit(':').next().unwrap_or_default().to_owned();
         let folder = |of: &str| home.path().join(format!("{of}-{nth}"));
         let mut command = home.command(&program);
         command.env("RABBITMQ_NODENAME", format!("r{nth}@localhost"));
-        command.env("RABBITMQ_NODE_IP_ADDRESS", "127.0.0.1").env("RABBITMQ_NODE_PORT", port(&address));
+        command
+            .env("RABBITMQ_NODE_IP_ADDRESS", "127.0.0.1")
+            .env("RABBITMQ_NODE_PORT", port(&address));
         command.env("RABBITMQ_DIST_PORT", port(&for_members));
-        command.env("RABBITMQ_MNESIA_BASE", folder("data")).env("RABBITMQ_LOG_BASE", folder("log"));
+        command
+            .env("RABBITMQ_MNESIA_BASE", folder("data"))
+            .env("RABBITMQ_LOG_BASE", folder("log"));
         // What the machine has been told about RabbitMQ is not meant for this one.
-        for file in ["CONF_ENV_FILE", "CONFIG_FILE", "ADVANCED_CONFIG_FILE", "ENABLED_PLUGINS_FILE"] {
+        for file in [
+            "CONF_ENV_FILE",
+            "CONFIG_FILE",
+            "ADVANCED_CONFIG_FILE",
+            "ENABLED_PLUGINS_FILE",
+        ] {
             command.env(format!("RABBITMQ_{file}"), home.path().join("none"));
         }
         // With input, which it does not get, the script becomes the daemon instead of waiting for it.
         command.env("RABBITMQ_ALLOW_INPUT", "1").arg("-noinput");
         command.args(["-kernel", "inet_dist_use_interface", "{127,0,0,1}"]);
-        command.args(["-rabbit", "cluster_nodes", "{['r0@localhost','r1@localhost','r2@localhost'],disc}"]);
-        Member { url: format!("amqp://{address}/%2f"), command }
+        command.args([
+            "-rabbit",
+            "cluster_nodes",
+            "{['r0@localhost','r1@localhost','r2@localhost'],disc}",
+        ]);
+        Member {
+            url: format!("amqp://{address}/%2f"),
+            command,
+        }
     })
 }
 

@@ -48,8 +48,10 @@ pub fn run(subject: Subject) -> Result<Measured, String> {
 /// A node that dies is the same to it whether it leads anything or leaves a guard: it has neither.
 fn failover(compiled: &Path) -> Result<Measured, String> {
     let mut measured = Measured::default();
-    let both: [(Signal, &[Row]); 2] =
-        [(Signal::KILL, &[Row::NodeKilled, Row::LeadingNodeKilled, Row::NodeGone]), (Signal::STOP, &[Row::NodeHung])];
+    let both: [(Signal, &[Row]); 2] = [
+        (Signal::KILL, &[Row::NodeKilled, Row::LeadingNodeKilled, Row::NodeGone]),
+        (Signal::STOP, &[Row::NodeHung]),
+    ];
     for (signal, rows) in both {
         for _ in 0..DEATHS {
             match moved_after(signal, compiled)? {
@@ -58,7 +60,9 @@ fn failover(compiled: &Path) -> Result<Measured, String> {
             }
         }
     }
-    measured.notes.push(format!("without a quorum and without a fence; net_ticktime {TICK_TIME} s"));
+    measured.notes.push(format!(
+        "without a quorum and without a fence; net_ticktime {TICK_TIME} s"
+    ));
     Ok(measured)
 }
 
@@ -77,9 +81,13 @@ fn moved_after(signal: Signal, compiled: &Path) -> Result<Option<f64>, String> {
     };
     let (first, _) = wait_for("the application", STARTS_WITHIN, || start(0))?;
     sleep(CALM);
-    let runs = NODES.iter().position(|name| *name == first).ok_or_else(|| format!("it runs on {first:?}"))?;
-    let gone =
-        SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_err(|error| format!("the clock: {error}"))?;
+    let runs = NODES
+        .iter()
+        .position(|name| *name == first)
+        .ok_or_else(|| format!("it runs on {first:?}"))?;
+    let gone = SystemTime::now()
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .map_err(|error| format!("the clock: {error}"))?;
     send(nodes[runs], signal);
     let next = wait_for("the application elsewhere", STARTS_WITHIN, || start(1)).ok();
     Ok(next.map(|(_, at)| at / 1e6 - gone.as_secs_f64() * 1e3))
@@ -87,13 +95,31 @@ fn moved_after(signal: Signal, compiled: &Path) -> Result<Option<f64>, String> {
 
 /// A node that starts the application once it sees the others, and runs it if it is the first of those that are left.
 fn node(home: &Home, name: &str, compiled: &Path) -> Command {
-    let others: Vec<_> = NODES.iter().filter(|other| **other != name).map(|other| format!("'{other}'")).collect();
+    let others: Vec<_> = NODES
+        .iter()
+        .filter(|other| **other != name)
+        .map(|other| format!("'{other}'"))
+        .collect();
     let [first, second, third] = NODES;
     let mut command = home.command("erl");
     command.args(["-noshell", "-name", name, "-pa"]).arg(compiled);
-    command.args(["-kernel", "inet_dist_use_interface", "{127,0,0,1}", "logger_level", "none"]);
-    command.args(["distributed", &format!("[{{failover,0,['{first}',{{'{second}','{third}'}}]}}]")]);
-    command.args(["sync_nodes_mandatory", &format!("[{}]", others.join(",")), "sync_nodes_timeout", "20000"]);
+    command.args([
+        "-kernel",
+        "inet_dist_use_interface",
+        "{127,0,0,1}",
+        "logger_level",
+        "none",
+    ]);
+    command.args([
+        "distributed",
+        &format!("[{{failover,0,['{first}',{{'{second}','{third}'}}]}}]"),
+    ]);
+    command.args([
+        "sync_nodes_mandatory",
+        &format!("[{}]", others.join(",")),
+        "sync_nodes_timeout",
+        "20000",
+    ]);
     command.args(["net_ticktime", TICK_TIME, "-eval", "application:start(failover)."]);
     command.env("STARTS", home.path().join("starts"));
     command
@@ -104,9 +130,13 @@ fn memory(compiled: &Home) -> Result<Measured, String> {
     let said = compiled.output(command.args(["-noshell", "-s", "memory", "main", PROCESSES]))?;
     let mut measured = Measured::default();
     for line in said.lines() {
-        let bytes: f64 = line.parse().map_err(|_| format!("expected a number of bytes: {line}"))?;
+        let bytes: f64 = line
+            .parse()
+            .map_err(|_| format!("expected a number of bytes: {line}"))?;
         measured.put(Row::TreeMemory, bytes / 1e3);
     }
-    measured.notes.push("processes of one virtual machine, which no other knows of".into());
+    measured
+        .notes
+        .push("processes of one virtual machine, which no other knows of".into());
     Ok(measured)
 }

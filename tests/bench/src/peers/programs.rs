@@ -65,8 +65,16 @@ impl Home {
         let cookie = folder.path().join(".erlang.cookie");
         fs::write(&cookie, format!("{:x}", rand::random::<u128>())).map_err(said)?;
         fs::set_permissions(&cookie, Permissions::from_mode(0o400)).map_err(said)?;
-        let mapper = free_address("127.0.0.1").rsplit(':').next().unwrap_or_default().to_owned();
-        Ok(Self { folder, mapper, started: Vec::new() })
+        let mapper = free_address("127.0.0.1")
+            .rsplit(':')
+            .next()
+            .unwrap_or_default()
+            .to_owned();
+        Ok(Self {
+            folder,
+            mapper,
+            started: Vec::new(),
+        })
     }
 
     /// Where it is.
@@ -77,8 +85,13 @@ impl Home {
     /// A command that runs here.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new(program);
-        command.current_dir(self.path()).env("HOME", self.path()).env("PANDO_MARK", self.path());
-        command.env("ERL_EPMD_ADDRESS", "127.0.0.1").env("ERL_EPMD_PORT", &self.mapper);
+        command
+            .current_dir(self.path())
+            .env("HOME", self.path())
+            .env("PANDO_MARK", self.path());
+        command
+            .env("ERL_EPMD_ADDRESS", "127.0.0.1")
+            .env("ERL_EPMD_PORT", &self.mapper);
         command.stdin(Stdio::null());
         command
     }
@@ -90,7 +103,11 @@ impl Home {
     pub fn start(&mut self, command: &mut Command, log: &str) -> Result<u32, String> {
         let said = |error: std::io::Error| format!("{log}: {error}");
         let file = File::create(self.path().join(log)).map_err(said)?;
-        let child = command.stdout(file.try_clone().map_err(said)?).stderr(file).spawn().map_err(said)?;
+        let child = command
+            .stdout(file.try_clone().map_err(said)?)
+            .stderr(file)
+            .spawn()
+            .map_err(said)?;
         let pid = child.id();
         self.started.push(child);
         Ok(pid)
@@ -104,7 +121,9 @@ impl Home {
         let name = command.get_program().display().to_string();
         let said = |error: std::io::Error| format!("{name}: {error}");
         let (out, err) = (self.path().join("out"), self.path().join("err"));
-        command.stdout(File::create(&out).map_err(said)?).stderr(File::create(&err).map_err(said)?);
+        command
+            .stdout(File::create(&out).map_err(said)?)
+            .stderr(File::create(&err).map_err(said)?);
         let mut child = command.spawn().map_err(said)?;
         let ended = wait_for(&format!("the end of {name}"), LIMIT, || child.try_wait().ok().flatten());
         if ended.is_err() {

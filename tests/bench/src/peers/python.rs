@@ -16,7 +16,10 @@ const UP_WITHIN: Duration = Duration::from_secs(60);
 /// # Errors
 /// Something is not installed, or the run has failed.
 pub fn run(peer: Peer) -> Result<Measured, String> {
-    let (redis, python) = (look_for("redis-server", "redis-server")?, look_for("python3", "python3")?);
+    let (redis, python) = (
+        look_for("redis-server", "redis-server")?,
+        look_for("python3", "python3")?,
+    );
     let (mut home, library) = (Home::new()?, peer.name().to_lowercase());
     let advice = "pip install -r tests/peers/python/requirements.txt";
     home.output(home.command(&python).args(["-c", &format!("import redis, {library}")]))
@@ -25,14 +28,33 @@ pub fn run(peer: Peer) -> Result<Measured, String> {
     let address = free_address("127.0.0.1");
     let (host, port) = address.split_once(':').expect("a host and a port");
     let mut server = home.command(redis);
-    server.args(["--bind", host, "--port", port, "--save", "", "--appendonly", "yes", "--appendfsync", "always"]);
+    server.args([
+        "--bind",
+        host,
+        "--port",
+        port,
+        "--save",
+        "",
+        "--appendonly",
+        "yes",
+        "--appendfsync",
+        "always",
+    ]);
     home.start(&mut server, "redis.log")?;
     wait_for("Redis", UP_WITHIN, || TcpStream::connect(&address).ok())?;
 
     let mut client = home.command(&python);
-    client.arg(program(&library)).env("BENCH_REDIS", port).env("BENCH_FOLDER", home.path());
+    client
+        .arg(program(&library))
+        .env("BENCH_REDIS", port)
+        .env("BENCH_FOLDER", home.path());
     let said = home.output(client.env("BENCH_MESSAGES", MESSAGES.to_string()))?;
     let mut measured = Measured::default();
-    measured.put(Row::Python, said.trim().parse().map_err(|_| format!("{library} printed {said:?} for its rate"))?);
+    measured.put(
+        Row::Python,
+        said.trim()
+            .parse()
+            .map_err(|_| format!("{library} printed {said:?} for its rate"))?,
+    );
     Ok(measured)
 }

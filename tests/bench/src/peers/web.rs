@@ -31,12 +31,20 @@ impl WebLoad {
     /// Writes the files. It fails if a program is missing.
     pub fn new() -> Result<Self, String> {
         let (home, backend) = (Home::new()?, free_socket());
-        let (program, folder) =
-            (look_for("nginx", "nginx-light")?.display().to_string(), home.path().display().to_string());
-        let temporary =
-            ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path tmp;")).concat();
+        let (program, folder) = (
+            look_for("nginx", "nginx-light")?.display().to_string(),
+            home.path().display().to_string(),
+        );
+        let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+            .map(|kind| format!("{kind}_temp_path tmp;"))
+            .concat();
         let nginx = [&program, "-p", &folder, "-c", "nginx.conf"].map(String::from);
-        let load = Self { home, wrk: look_for("wrk", "wrk")?, nginx, backend };
+        let load = Self {
+            home,
+            wrk: look_for("wrk", "wrk")?,
+            nginx,
+            backend,
+        };
         let settings = format!(
             "daemon off; master_process off; pid nginx.pid; error_log stderr; events {{}}
              http {{ access_log off; sendfile on; keepalive_requests 100000000; {temporary}
@@ -57,14 +65,21 @@ impl WebLoad {
             (Row::ServiceConnect, &["-c50", "-d2s", "-H", "Connection: close"], ""),
         ] {
             let mut wrk = self.home.command(&self.wrk);
-            self.home
-                .output(wrk.args(["-t1", "-s", "report.lua"]).args(flags).arg(format!("http://{proxy}/{file}")))?;
+            self.home.output(
+                wrk.args(["-t1", "-s", "report.lua"])
+                    .args(flags)
+                    .arg(format!("http://{proxy}/{file}")),
+            )?;
             let line = self.home.last_line("out");
             let numbers: Vec<f64> = line.split_whitespace().flat_map(str::parse).collect();
-            let [requests, megabytes, errors] = numbers[..] else { return Err(format!("wrk printed {line:?}")) };
+            let [requests, megabytes, errors] = numbers[..] else {
+                return Err(format!("wrk printed {line:?}"));
+            };
             measured.put(row, if row == Row::ServiceLarge { megabytes } else { requests });
             if errors > 0.0 {
-                measured.faults.push(format!("{}: {errors} requests failed", row.name()));
+                measured
+                    .faults
+                    .push(format!("{}: {errors} requests failed", row.name()));
             }
         }
         Ok(measured)
@@ -78,7 +93,9 @@ impl WebLoad {
         let log = format!("{}.log", address.port());
         self.home.start(self.home.command(&words[0]).args(&words[1..]), &log)?;
         let listens = wait_for(&words[0], SOON, || TcpStream::connect(address).ok());
-        listens.map(drop).map_err(|why| format!("{why}: {}", self.home.last_line(&log)))
+        listens
+            .map(drop)
+            .map_err(|why| format!("{why}: {}", self.home.last_line(&log)))
     }
 }
 
@@ -96,7 +113,10 @@ pub fn haproxy() -> Result<Measured, String> {
         (entry, format!("bind {entry}\nserver next {target} {TLS}")),
     ] {
         let timeouts = "timeout connect 10s\ntimeout client 1m\ntimeout server 1m";
-        load.write("haproxy.cfg", format!("global\nmaxconn 400\nlisten web\nmode tcp\n{timeouts}\n{lines}\n"))?;
+        load.write(
+            "haproxy.cfg",
+            format!("global\nmaxconn 400\nlisten web\nmode tcp\n{timeouts}\n{lines}\n"),
+        )?;
         load.start(&[&program, "-db", "-f", "haproxy.cfg"].map(String::from), address)?;
     }
     load.measure(entry)

@@ -15,7 +15,12 @@ use super::SETS;
 
 pub async fn assert_retired_ones_are_refused(grove: &Grove<'_>) {
     for agent in SETS.map(|set| start(grove, &format!("retired-{set}"))) {
-        wait_until_blocking("the refusal", SOON, || agent.log_tail(100), |log| log.contains("revoked"));
+        wait_until_blocking(
+            "the refusal",
+            SOON,
+            || agent.log_tail(100),
+            |log| log.contains("revoked"),
+        );
         assert!(!node_names(grove).await.contains(&agent.name().to_string()));
     }
 }
@@ -23,7 +28,12 @@ pub async fn assert_retired_ones_are_refused(grove: &Grove<'_>) {
 pub async fn assert_lost_ones_are_avoided(grove: &Grove<'_>) {
     for mut agent in SETS.map(|set| start(grove, &format!("lost-{set}"))) {
         let avoided = async || grove.client.ask(Query::AvoidedNodes).await;
-        let has_agent = |rows: &Value| rows.as_array().unwrap().iter().any(|row| row["node"] == agent.name().as_str());
+        let has_agent = |rows: &Value| {
+            rows.as_array()
+                .unwrap()
+                .iter()
+                .any(|row| row["node"] == agent.name().as_str())
+        };
         wait_until("the agent to be avoided", SOON, avoided, has_agent).await;
         agent.terminate();
         agent.wait_for_end();
@@ -32,13 +42,22 @@ pub async fn assert_lost_ones_are_avoided(grove: &Grove<'_>) {
 
 pub async fn node_names(grove: &Grove<'_>) -> Vec<String> {
     let nodes = grove.client.ask(Query::Nodes).await;
-    nodes.as_array().unwrap().iter().map(|node| text_of(node, "name").to_owned()).collect()
+    nodes
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|node| text_of(node, "name").to_owned())
+        .collect()
 }
 
 fn start(grove: &Grove<'_>, name: &str) -> NodeProcess {
     let home = grove.folder.path().join(name);
     fs::create_dir(&home).unwrap();
-    symlink(grove.folder.path().join("said/identities").join(name), home.join("identity")).unwrap();
+    symlink(
+        grove.folder.path().join("said/identities").join(name),
+        home.join("identity"),
+    )
+    .unwrap();
     let mut agent = NodeProcess::new(
         name.parse().unwrap(),
         home,

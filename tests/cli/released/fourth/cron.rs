@@ -15,7 +15,9 @@ pub async fn assert_goes_on(grove: &Grove<'_>, set: &str) {
     }
     grove.pando(&format!("job run /cron-{set}/report --for 2020-02-29T06:00+09:00"));
     let log = || grove.pando(&format!("logs /cron-{set}/report")).stdout;
-    wait_until_blocking("the time of the run", SOON, log, |log| log.contains("2020-02-28T21:00:00Z"));
+    wait_until_blocking("the time of the run", SOON, log, |log| {
+        log.contains("2020-02-28T21:00:00Z")
+    });
 }
 
 async fn assert_runs_on_every_node(grove: &Grove<'_>, pool: &str) {

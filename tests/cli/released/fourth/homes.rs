@@ -46,7 +46,12 @@ pub async fn assert_go_on(grove: &Grove<'_>, set: &str) {
     for name in STAYING {
         let child = format!("/homes-{set}/{name}");
         let folder = home(grove, &grove.data, &child);
-        wait_until_blocking(&format!("a run of {child} in its folder"), SOON, || runs_in(&folder), |runs| *runs > 1);
+        wait_until_blocking(
+            &format!("a run of {child} in its folder"),
+            SOON,
+            || runs_in(&folder),
+            |runs| *runs > 1,
+        );
     }
     assert_runs_on(grove, &format!("/homes-{set}/named"), "n2").await;
 }
@@ -58,13 +63,22 @@ async fn assert_waits_for_marker(grove: &Grove<'_>, child: &str) {
 }
 
 async fn assert_runs_on(grove: &Grove<'_>, child: &str, node: &str) {
-    let now = wait_until(child, SOON, async || row(grove, child).await, |row| row["state"] == "running").await;
+    let now = wait_until(
+        child,
+        SOON,
+        async || row(grove, child).await,
+        |row| row["state"] == "running",
+    )
+    .await;
     assert_eq!(now["node"], node, "{child}");
 }
 
 /// The working folder of a child below this folder of `pando dev`, on the node that the release showed.
 fn home(grove: &Grove<'_>, data: &Path, child: &str) -> PathBuf {
-    data.join(format!("{}/data/work{child}", text_of(&shown_row(grove.folder, child), "node")))
+    data.join(format!(
+        "{}/data/work{child}",
+        text_of(&shown_row(grove.folder, child), "node")
+    ))
 }
 
 fn runs_in(folder: &Path) -> usize {

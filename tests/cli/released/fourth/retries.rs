@@ -28,7 +28,11 @@ pub async fn assert_go_on(grove: &Grove<'_>, set: &str) {
     assert_done_id_belongs_to_its_key(grove, &orders).await;
     grove.pando(&format!("mailbox resume {orders}"));
     assert_eq!(ask(grove, &orders, "bob", 1), "901");
-    assert_holds(&orders, &mailbox(&grove.client, &orders).await, &json!({ "waiting": 3, "delayed": 2 }));
+    assert_holds(
+        &orders,
+        &mailbox(&grove.client, &orders).await,
+        &json!({ "waiting": 3, "delayed": 2 }),
+    );
 
     // The state 5 gets the message behind `flaky` first, which adds 2.
     grove.pando(&format!("mailbox retry {orders} --key alice"));
@@ -45,15 +49,34 @@ async fn assert_done_id_belongs_to_its_key(grove: &Grove<'_>, orders: &str) {
 
 async fn assert_third_crash_makes_a_dead_letter(grove: &Grove<'_>, orders: &str) {
     grove.pando(&format!("mailbox retry {orders}"));
-    wait_until("a dead letter", SOON, async || mailbox(&grove.client, orders).await, |row| row["dead"] == 1).await;
-    let letters = grove.client.ask(Query::DeadLetter { of: path(orders), id: "crashy".into() }).await;
+    wait_until(
+        "a dead letter",
+        SOON,
+        async || mailbox(&grove.client, orders).await,
+        |row| row["dead"] == 1,
+    )
+    .await;
+    let letters = grove
+        .client
+        .ask(Query::DeadLetter {
+            of: path(orders),
+            id: "crashy".into(),
+        })
+        .await;
     let attempts = letters[0]["attempts"].as_array().unwrap().iter();
-    let charged: Vec<_> = attempts.filter(|row| row["charged"] == true).map(|row| text_of(row, "how")).collect();
+    let charged: Vec<_> = attempts
+        .filter(|row| row["charged"] == true)
+        .map(|row| text_of(row, "how"))
+        .collect();
     assert_eq!(charged, ["crashed", "crashed", "failed", "crashed"]);
 }
 
 fn ask(grove: &Grove<'_>, orders: &str, key: &str, amount: u32) -> String {
-    grove.pando(&format!("ask {orders} --key {key} {amount}")).stdout.trim().to_owned()
+    grove
+        .pando(&format!("ask {orders} --key {key} {amount}"))
+        .stdout
+        .trim()
+        .to_owned()
 }
 
 async fn mailbox(cluster: &impl Answers, name: &str) -> Value {

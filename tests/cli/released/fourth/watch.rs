@@ -29,13 +29,22 @@ pub async fn assert_old_problems(grove: &Grove<'_>) {
     let expected = lasting(&shown(grove.folder, "status.json")[0]["problems"]);
     let missing = async || {
         let now = lasting(&grove.client.ask(Query::Problems(None)).await);
-        expected.iter().filter(|problem| !now.contains(problem)).collect::<Vec<_>>()
+        expected
+            .iter()
+            .filter(|problem| !now.contains(problem))
+            .collect::<Vec<_>>()
     };
     wait_until("these problems", SOON, missing, Vec::is_empty).await;
 }
 
 pub async fn assert_goes_on(grove: &Grove<'_>, set: &str) {
-    wait_for_text(grove, &format!("/watch-{set}/alert"), "cwd/calls", &format!("/homes-{set}/orphan")).await;
+    wait_for_text(
+        grove,
+        &format!("/watch-{set}/alert"),
+        "cwd/calls",
+        &format!("/homes-{set}/orphan"),
+    )
+    .await;
     let command = if set == "early" { "sleep 18551d" } else { "sleep 18552d" };
     let first = wait_for_text(grove, &format!("/watch-{set}/ports/0"), "cmdline", command).await;
     let second = wait_for_text(grove, &format!("/watch-{set}/ports/1"), "cmdline", command).await;
@@ -43,9 +52,25 @@ pub async fn assert_goes_on(grove: &Grove<'_>, set: &str) {
 }
 
 fn lasting(problems: &Value) -> Vec<String> {
-    let kinds = ["update_halted", "failed", "data_missing", "job_failed", "quarantined", "dead_letters"];
-    let rows = problems.as_array().unwrap().iter().filter(|row| kinds.contains(&text_of(row, "kind")));
-    rows.map(|row| ["id", "kind", "subject", "severity"].map(|key| text_of(row, key)).join(" ")).collect()
+    let kinds = [
+        "update_halted",
+        "failed",
+        "data_missing",
+        "job_failed",
+        "quarantined",
+        "dead_letters",
+    ];
+    let rows = problems
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|row| kinds.contains(&text_of(row, "kind")));
+    rows.map(|row| {
+        ["id", "kind", "subject", "severity"]
+            .map(|key| text_of(row, key))
+            .join(" ")
+    })
+    .collect()
 }
 
 /// Waits until a file of the child's process in `/proc` contains this text. Returns the row of the child.
@@ -55,5 +80,9 @@ async fn wait_for_text(grove: &Grove<'_>, child: &str, file: &str, text: &str) -
         let content = fs::read_to_string(format!("/proc/{}/{file}", row["pid"])).unwrap_or_default();
         (row, content.replace('\0', " "))
     };
-    wait_until(&format!("{text:?} in {file} of {child}"), SOON, look, |(_, content)| content.contains(text)).await.0
+    wait_until(&format!("{text:?} in {file} of {child}"), SOON, look, |(_, content)| {
+        content.contains(text)
+    })
+    .await
+    .0
 }

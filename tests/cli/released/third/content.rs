@@ -25,7 +25,11 @@ pub async fn assert_kept(folder: &TempDir, cluster: &impl Answers) {
     assert_keys(folder, cluster).await;
     assert_specs(folder, cluster).await;
     assert_holds("jobs", &cluster.ask(Query::Jobs(None)).await, &shown_jobs(folder));
-    assert_holds("revocations", &cluster.ask(Query::Revocations).await, &shown(folder, "revoked.json")[0]);
+    assert_holds(
+        "revocations",
+        &cluster.ask(Query::Revocations).await,
+        &shown(folder, "revoked.json")[0],
+    );
 }
 
 /// The jobs that the release showed, with the fields that outlast a stop.
@@ -40,20 +44,30 @@ pub fn shown_jobs(folder: &TempDir) -> Value {
 /// The verdicts and reasons to wait that the release showed, and that `tree` does not have.
 pub fn changed_verdicts(folder: &TempDir, tree: &Value) -> Vec<String> {
     let now: Vec<_> = tree.as_array().unwrap().iter().map(outlook).collect();
-    shown_rows(folder, "tree.json").iter().map(outlook).filter(|then| !now.contains(then)).collect()
+    shown_rows(folder, "tree.json")
+        .iter()
+        .map(outlook)
+        .filter(|then| !now.contains(then))
+        .collect()
 }
 
 fn outlook(row: &Value) -> String {
     let reason = row["waiting"].as_str().unwrap_or_default();
     // The reason of a cron job ends with its next time, after a comma.
-    let reason = if reason.starts_with("its next time,") { "its next time" } else { reason };
+    let reason = if reason.starts_with("its next time,") {
+        "its next time"
+    } else {
+        reason
+    };
     format!("{} {} ({reason})", text_of(row, "path"), text_of(row, "verdict"))
 }
 
 fn changing_counters(now: &Value, then: &Value) -> Vec<&'static str> {
     // These mailboxes may hold replies, and the cluster forgets those after a minute.
     let mailbox = text_of(then, "path");
-    let was_asked = ["/accounts", "/mail-early/", "/retries-"].iter().any(|part| mailbox.contains(part));
+    let was_asked = ["/accounts", "/mail-early/", "/retries-"]
+        .iter()
+        .any(|part| mailbox.contains(part));
     if was_asked && now["bytes"].as_u64() < then["bytes"].as_u64() {
         return vec!["bytes"];
     }
@@ -62,11 +76,21 @@ fn changing_counters(now: &Value, then: &Value) -> Vec<&'static str> {
 
 async fn assert_keys(folder: &TempDir, cluster: &impl Answers) {
     for mailbox in shown(folder, "keys.jsonl") {
-        let query = Query::Keys { of: path_of(&mailbox, "path"), after: String::new(), limit: 100, whole: true };
+        let query = Query::Keys {
+            of: path_of(&mailbox, "path"),
+            after: String::new(),
+            limit: 100,
+            whole: true,
+        };
         assert_holds("keys", &cluster.ask(query).await, &mailbox["keys"]);
     }
     for state in shown(folder, "states.jsonl") {
-        let rows = cluster.ask(Query::Key { of: path_of(&state, "path"), key: text_of(&state, "key").into() }).await;
+        let rows = cluster
+            .ask(Query::Key {
+                of: path_of(&state, "path"),
+                key: text_of(&state, "key").into(),
+            })
+            .await;
         let stored = match rows[0]["state_base64"].as_str() {
             Some(encoded) => Payload::from_base64(encoded).unwrap(),
             None => Payload::from(text_of(&rows[0], "state")),
@@ -75,14 +99,21 @@ async fn assert_keys(folder: &TempDir, cluster: &impl Answers) {
         assert_eq!(hex.concat(), state["hex"], "{state}");
     }
     for set in SETS {
-        let deleted = Query::Key { of: path(&format!("/actors-{set}/accounts")), key: "deleted".into() };
+        let deleted = Query::Key {
+            of: path(&format!("/actors-{set}/accounts")),
+            key: "deleted".into(),
+        };
         assert_eq!(cluster.ask(deleted).await, json!([]));
     }
 }
 
 async fn assert_specs(folder: &TempDir, cluster: &impl Answers) {
     for tree in shown(folder, "spec-texts.jsonl") {
-        let query = Query::Spec { tree: path_of(&tree, "path").tree(), number: None, with_secrets: true };
+        let query = Query::Spec {
+            tree: path_of(&tree, "path").tree(),
+            number: None,
+            with_secrets: true,
+        };
         assert_eq!(cluster.ask(query).await, tree["toml"]);
         // A user may have saved the text, so it must still mean the same.
         let text = text_of(&tree, "toml").as_bytes();

@@ -45,10 +45,16 @@ pub async fn assert_works(grove: &Grove<'_>) {
 }
 
 fn assert_lists_of_the_command_line(grove: &Grove<'_>) {
-    assert_holds("job ls", &grove.pando("job ls --output json").json(), &content::shown_jobs(grove.folder));
-    for (line, file) in
-        [("schedule ls", "schedule.json"), ("token ls", "tokens.json"), ("certs revoked", "revoked.json")]
-    {
+    assert_holds(
+        "job ls",
+        &grove.pando("job ls --output json").json(),
+        &content::shown_jobs(grove.folder),
+    );
+    for (line, file) in [
+        ("schedule ls", "schedule.json"),
+        ("token ls", "tokens.json"),
+        ("certs revoked", "revoked.json"),
+    ] {
         let then = without(&shown(grove.folder, file)[0], &content::TIMES_OF_JOBS);
         assert_holds(line, &grove.pando(&format!("{line} --output json")).json(), &then);
     }
@@ -68,13 +74,23 @@ fn assert_tokens_have_their_rights(grove: &Grove<'_>) {
             };
             let stream = TcpStream::connect(&grove.http).unwrap();
             let answer = get(stream, &format!("/v1/tree/deploy-{set}"), &header).unwrap();
-            assert_eq!(answer.split(' ').nth(1), Some(expected), "{name} reads /deploy-{set}: {answer}");
+            assert_eq!(
+                answer.split(' ').nth(1),
+                Some(expected),
+                "{name} reads /deploy-{set}: {answer}"
+            );
         }
     }
 }
 
 async fn assert_only_allowed_clients_are_served(grove: &Grove<'_>) {
-    assert!(Command::new("ip").args(["address", "add", STRANGER, "dev", "lo"]).status().unwrap().success());
+    assert!(
+        Command::new("ip")
+            .args(["address", "add", STRANGER, "dev", "lo"])
+            .status()
+            .unwrap()
+            .success()
+    );
     for service in shown(grove.folder, "where.jsonl") {
         let answer = get_as_stranger(text_of(&service["where"][0], "service")).await;
         let is_served = answer.as_ref().is_ok_and(|text| text.contains("200 OK"));
@@ -92,17 +108,31 @@ async fn get_as_stranger(address: &str) -> io::Result<String> {
 }
 
 fn assert_only_the_valid_certificate_works(grove: &Grove<'_>, set: &str) {
-    let run_as =
-        |name: &str, line: &str| run(grove.folder.path(), &format!("--identity said/identities/{name}-{set} {line}"));
+    let run_as = |name: &str, line: &str| {
+        run(
+            grove.folder.path(),
+            &format!("--identity said/identities/{name}-{set} {line}"),
+        )
+    };
     run_as("olga", "tree").with_code(0);
-    assert!(run_as("olga", "delete groups").stderr.contains("yours has the role operator"));
+    assert!(
+        run_as("olga", "delete groups")
+            .stderr
+            .contains("yours has the role operator")
+    );
     assert!(run_as("gone", "tree").with_code(4).stderr.contains("was revoked"));
 }
 
 /// Checks the variables and files that the processes have got, and the nodes of the pool on every node.
 async fn assert_children_are_set_up(grove: &Grove<'_>, set: &str) {
     assert_web_runs(grove, set, "1.4", 2).await;
-    wait_for_file(grove, &format!("/site-{set}/shipped"), "conf/app.ini", &format!("version = second of {set}")).await;
+    wait_for_file(
+        grove,
+        &format!("/site-{set}/shipped"),
+        "conf/app.ini",
+        &format!("version = second of {set}"),
+    )
+    .await;
     for node in VOTERS {
         let exporter = row(grove, &format!("/deploy-{set}/exporter/{node}")).await;
         assert_eq!(exporter["node"], node);
@@ -116,15 +146,33 @@ async fn assert_web_runs(grove: &Grove<'_>, set: &str, version: &str, workers: u
         let worker = format!("/deploy-{set}/web/{number}");
         // This file is a symbolic link in the archive.
         let row = wait_for_file(grove, &worker, "public/index.html", &format!("site {version} of {set}")).await;
-        assert_variables(&row, &["REGION=north", &format!("VERSION={version}"), &format!("FROM_FILE=read in {set}")]);
+        assert_variables(
+            &row,
+            &[
+                "REGION=north",
+                &format!("VERSION={version}"),
+                &format!("FROM_FILE=read in {set}"),
+            ],
+        );
     }
-    let rows = async || grove.client.ask(Query::Where(Some(path(&format!("/deploy-{set}/web"))))).await;
-    wait_until("no further workers", SOON, rows, |rows| rows.as_array().unwrap().len() == workers).await;
+    let rows = async || {
+        grove
+            .client
+            .ask(Query::Where(Some(path(&format!("/deploy-{set}/web")))))
+            .await
+    };
+    wait_until("no further workers", SOON, rows, |rows| {
+        rows.as_array().unwrap().len() == workers
+    })
+    .await;
 }
 
 async fn assert_actors_go_on(grove: &Grove<'_>, set: &str) {
     let accounts = format!("/actors-{set}/accounts");
-    assert_eq!(grove.pando(&format!("ask {accounts} --key alice 1")).stdout.trim(), "71");
+    assert_eq!(
+        grove.pando(&format!("ask {accounts} --key alice 1")).stdout.trim(),
+        "71"
+    );
     // The state 40 gets the two held messages first, which add 2 and 3.
     grove.pando(&format!("dead-letters purge {accounts} --id holds --yes"));
     assert_eq!(grove.pando(&format!("ask {accounts} --key held 0")).stdout.trim(), "45");
@@ -142,7 +190,10 @@ async fn assert_jobs_go_on(grove: &Grove<'_>, set: &str) {
         let successes = async || grove.client.ask(Query::Jobs(Some(path(&job)))).await[0]["succeeded"].as_u64();
         let before = successes().await;
         grove.pando(&format!("job {verb} {job}"));
-        wait_until(&format!("another success of {job}"), SOON, successes, |now| *now > before).await;
+        wait_until(&format!("another success of {job}"), SOON, successes, |now| {
+            *now > before
+        })
+        .await;
     }
 }
 
@@ -155,11 +206,22 @@ async fn assert_earlier_specs_come_back(grove: &Grove<'_>) {
     }
     for set in SETS {
         assert_web_runs(grove, set, "1.0", 1).await;
-        wait_for_file(grove, &format!("/site-{set}/shipped"), "conf/app.ini", &format!("version = first of {set}"))
-            .await;
+        wait_for_file(
+            grove,
+            &format!("/site-{set}/shipped"),
+            "conf/app.ini",
+            &format!("version = first of {set}"),
+        )
+        .await;
         for tree in ["spare", "rolling"] {
             let pool = format!("/{tree}-{set}/web");
-            wait_until(&pool, SOON, async || row(grove, &pool).await, |row| row["verdict"] == "healthy").await;
+            wait_until(
+                &pool,
+                SOON,
+                async || row(grove, &pool).await,
+                |row| row["verdict"] == "healthy",
+            )
+            .await;
         }
     }
 }
@@ -176,12 +238,18 @@ async fn wait_for_file(grove: &Grove<'_>, child: &str, file: &str, line: &str) -
         (row, text)
     };
     let has_line = |(row, text): &(Value, String)| row["state"] == "running" && text.trim_end() == line;
-    wait_until(&format!("{line:?} in {file} of {child}"), SOON, look, has_line).await.0
+    wait_until(&format!("{line:?} in {file} of {child}"), SOON, look, has_line)
+        .await
+        .0
 }
 
 fn assert_variables(row: &Value, expected: &[&str]) {
     let environment = fs::read_to_string(format!("/proc/{}/environ", row["pid"])).unwrap();
     for variable in expected {
-        assert!(environment.split('\0').any(|found| found == *variable), "{} lacks {variable}", row["path"]);
+        assert!(
+            environment.split('\0').any(|found| found == *variable),
+            "{} lacks {variable}",
+            row["path"]
+        );
     }
 }

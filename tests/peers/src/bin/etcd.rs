@@ -42,7 +42,11 @@ enum Measurement {
 #[tokio::main]
 async fn main() -> ExitCode {
     tell(match Measurement::parse() {
-        Measurement::Writes { clients, connections, members } => writes(clients, connections, &members).await,
+        Measurement::Writes {
+            clients,
+            connections,
+            members,
+        } => writes(clients, connections, &members).await,
         Measurement::Leader(fate) => leader_goes(&fate).await,
     })
 }
@@ -77,7 +81,10 @@ async fn write(mut client: Client, first: u64, ends: Instant) -> Result<Vec<(Ins
         if began >= ends {
             break;
         }
-        client.put((number % KEYS).to_be_bytes(), VALUE, None).await.context("a write")?;
+        client
+            .put((number % KEYS).to_be_bytes(), VALUE, None)
+            .await
+            .context("a write")?;
         written.push((Instant::now(), began.elapsed()));
     }
     Ok(written)
@@ -121,14 +128,28 @@ async fn write_to_any(members: Vec<String>, nth: usize, written: Seen) {
 async fn leader_of(members: &[String]) -> Result<usize> {
     let (mut ids, mut leaders) = (Vec::new(), Vec::new());
     for member in members {
-        let status = connect(member).await?.status().await.with_context(|| format!("the status of {member}"))?;
-        ids.push(status.header().with_context(|| format!("{member} does not say who it is"))?.member_id());
+        let status = connect(member)
+            .await?
+            .status()
+            .await
+            .with_context(|| format!("the status of {member}"))?;
+        ids.push(
+            status
+                .header()
+                .with_context(|| format!("{member} does not say who it is"))?
+                .member_id(),
+        );
         leaders.push(status.leader());
     }
-    ensure!(leaders.iter().all(|leader| *leader == leaders[0]), "the members follow different leaders: {leaders:?}");
+    ensure!(
+        leaders.iter().all(|leader| *leader == leaders[0]),
+        "the members follow different leaders: {leaders:?}"
+    );
     ids.iter().position(|id| *id == leaders[0]).context("no member leads")
 }
 
 async fn connect(member: &str) -> Result<Client> {
-    Client::connect([member], None).await.with_context(|| format!("no connection to {member}"))
+    Client::connect([member], None)
+        .await
+        .with_context(|| format!("no connection to {member}"))
 }

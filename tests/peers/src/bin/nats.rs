@@ -40,7 +40,11 @@ const DELIVERED_WITHIN: Duration = Duration::from_secs(4);
 #[tokio::main]
 async fn main() -> ExitCode {
     tell(match Measurement::parse() {
-        Measurement::Throughput { messages, prefetch, url } => throughput(messages, prefetch, &url).await,
+        Measurement::Throughput {
+            messages,
+            prefetch,
+            url,
+        } => throughput(messages, prefetch, &url).await,
         Measurement::Poison { aborts, prefetch, url } => poison(aborts, prefetch, &url).await,
         Measurement::Leader(fate) => leader_goes(&fate).await,
         Measurement::Work { url, name, prefetch } => work(&url, &name, prefetch).await,
@@ -170,13 +174,20 @@ async fn leader_goes(fate: &Fate) -> Result<Value> {
     create_consumer(&stream, 1_000, -1, Duration::from_secs(2)).await?;
     sleep(SETTLED_AFTER).await;
     let cluster = stream.info().await.context("the state of the stream")?.cluster.clone();
-    let leading = cluster.and_then(|cluster| cluster.leader).context("the stream has no leader")?;
+    let leading = cluster
+        .and_then(|cluster| cluster.leader)
+        .context("the stream has no leader")?;
     let (leaders, others): (Vec<_>, Vec<_>) = fate.daemons.iter().partition(|daemon| daemon.url.ends_with(&leading));
-    let leader = leaders.first().with_context(|| format!("the stream is led by {leading}, who is none of {urls:?}"))?;
+    let leader = leaders
+        .first()
+        .with_context(|| format!("the stream is led by {leading}, who is none of {urls:?}"))?;
     let urls: Vec<String> = others.iter().chain([leader]).map(|daemon| daemon.url.clone()).collect();
 
     let (confirmed, delivered) = (Seen::default(), Seen::default());
-    let context = ContextBuilder::new().max_ack_inflight(50_000).timeout(TRY).build(connect(&urls).await?);
+    let context = ContextBuilder::new()
+        .max_ack_inflight(50_000)
+        .timeout(TRY)
+        .build(connect(&urls).await?);
     let ends = fate.ends();
     let publisher = tokio::spawn(publish_steadily(context, name.clone(), confirmed.clone(), ends));
     let consumer = tokio::spawn(consume_from_any(urls, name, delivered.clone()));
@@ -198,7 +209,12 @@ async fn publish_steadily(context: Context, stream: String, confirmed: Seen, end
             sleep(Duration::from_millis(1)).await;
             continue;
         }
-        under_way.spawn(publish_until_confirmed(context.clone(), stream.clone(), next, confirmed.clone()));
+        under_way.spawn(publish_until_confirmed(
+            context.clone(),
+            stream.clone(),
+            next,
+            confirmed.clone(),
+        ));
         next += 1;
     }
     under_way.join_all().await;
@@ -207,7 +223,9 @@ async fn publish_steadily(context: Context, stream: String, confirmed: Seen, end
 /// The server knows a message that it got before by its id.
 async fn publish_until_confirmed(context: Context, stream: String, number: u64, confirmed: Seen) {
     for _ in 0..TRIES {
-        let message = PublishMessage::build().payload(payload(number).into()).message_id(number.to_string());
+        let message = PublishMessage::build()
+            .payload(payload(number).into())
+            .message_id(number.to_string());
         if let Ok(Ok(confirmation)) = timeout(TRY, context.send_publish(stream.clone(), message)).await
             && let Ok(Ok(_)) = timeout(TRY, confirmation.into_future()).await
         {
@@ -228,8 +246,14 @@ async fn consume_from_any(urls: Vec<String>, stream: String, delivered: Seen) {
 async fn consume_until_it_fails(urls: &[String], stream: &str, delivered: &Seen) -> Result<()> {
     let context = jetstream(urls).await?;
     let stream = timeout(TRY, context.get_stream(stream)).await??;
-    let consumer = timeout(TRY, stream.get_consumer::<pull::Config>(CONSUMER)).await?.map_err(Error::from_boxed)?;
-    let batches = consumer.stream().max_messages_per_batch(100).expires(Duration::from_secs(2)).heartbeat(TRY);
+    let consumer = timeout(TRY, stream.get_consumer::<pull::Config>(CONSUMER))
+        .await?
+        .map_err(Error::from_boxed)?;
+    let batches = consumer
+        .stream()
+        .max_messages_per_batch(100)
+        .expires(Duration::from_secs(2))
+        .heartbeat(TRY);
     let mut messages = batches.messages().await?;
     while let Some(message) = messages.next().await {
         let message = message?;
@@ -243,11 +267,17 @@ async fn connect(urls: &[impl AsRef<str>]) -> Result<async_nats::Client> {
     let urls: Vec<&str> = urls.iter().map(AsRef::as_ref).collect();
     let options = ConnectOptions::new().ignore_discovered_servers().retain_servers_order();
     let options = options.reconnect_delay_callback(|_| Duration::from_millis(5));
-    options.connect(&urls[..]).await.with_context(|| format!("no connection to {}", urls.join(", ")))
+    options
+        .connect(&urls[..])
+        .await
+        .with_context(|| format!("no connection to {}", urls.join(", ")))
 }
 
 async fn jetstream(urls: &[impl AsRef<str>]) -> Result<Context> {
-    Ok(ContextBuilder::new().max_ack_inflight(20_000).timeout(Duration::from_secs(5)).build(connect(urls).await?))
+    Ok(ContextBuilder::new()
+        .max_ack_inflight(20_000)
+        .timeout(Duration::from_secs(5))
+        .build(connect(urls).await?))
 }
 
 async fn create_stream(context: &Context, name: &str, subject: &str) -> Result<stream::Stream> {
@@ -259,7 +289,10 @@ async fn create_stream(context: &Context, name: &str, subject: &str) -> Result<s
         retention: stream::RetentionPolicy::Limits,
         ..Default::default()
     };
-    context.create_stream(config).await.with_context(|| format!("no stream {name}"))
+    context
+        .create_stream(config)
+        .await
+        .with_context(|| format!("no stream {name}"))
 }
 
 async fn create_consumer(
@@ -280,20 +313,40 @@ async fn create_consumer(
 }
 
 async fn consumer(context: &Context, stream: &str) -> Result<PullConsumer> {
-    let stream = context.get_stream(stream).await.with_context(|| format!("the stream {stream}"))?;
-    stream.get_consumer(CONSUMER).await.map_err(Error::from_boxed).context("its consumer")
+    let stream = context
+        .get_stream(stream)
+        .await
+        .with_context(|| format!("the stream {stream}"))?;
+    stream
+        .get_consumer(CONSUMER)
+        .await
+        .map_err(Error::from_boxed)
+        .context("its consumer")
 }
 
 async fn delivered_to(consumer: &PullConsumer, prefetch: u16) -> Result<pull::Stream> {
-    consumer.stream().max_messages_per_batch(prefetch.into()).messages().await.context("no messages")
+    consumer
+        .stream()
+        .max_messages_per_batch(prefetch.into())
+        .messages()
+        .await
+        .context("no messages")
 }
 
 async fn ack(message: &Message) -> Result<()> {
-    message.ack().await.map_err(Error::from_boxed).context("a message is not acknowledged")
+    message
+        .ack()
+        .await
+        .map_err(Error::from_boxed)
+        .context("a message is not acknowledged")
 }
 
 async fn refuse(message: &Message) -> Result<()> {
-    message.ack_with(AckKind::Nak(None)).await.map_err(Error::from_boxed).context("a message is not refused")
+    message
+        .ack_with(AckKind::Nak(None))
+        .await
+        .map_err(Error::from_boxed)
+        .context("a message is not refused")
 }
 
 async fn count(stream: &mut stream::Stream) -> Result<u64> {

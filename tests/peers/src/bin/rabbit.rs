@@ -33,7 +33,11 @@ const DELIVERED_WITHIN: Duration = Duration::from_secs(2);
 #[tokio::main]
 async fn main() -> ExitCode {
     tell(match Measurement::parse() {
-        Measurement::Throughput { messages, prefetch, url } => throughput(messages, prefetch, &url).await,
+        Measurement::Throughput {
+            messages,
+            prefetch,
+            url,
+        } => throughput(messages, prefetch, &url).await,
         Measurement::Poison { aborts, prefetch, url } => poison(aborts, prefetch, &url).await,
         Measurement::Leader(fate) => leader_goes(&fate).await,
         Measurement::Work { url, name, prefetch } => work(&url, &name, prefetch).await,
@@ -95,9 +99,16 @@ async fn consume(connection: &Connection, queue: &str, messages: u64, prefetch: 
     let channel = connection.create_channel().await?;
     let mut delivered = delivered_to(&channel, queue, prefetch).await?;
     for _ in 0..messages {
-        delivered.next().await.context("no more messages")??.ack(BasicAckOptions::default()).await?;
+        delivered
+            .next()
+            .await
+            .context("no more messages")??
+            .ack(BasicAckOptions::default())
+            .await?;
     }
-    channel.basic_cancel(CONSUMER.into(), BasicCancelOptions::default()).await?;
+    channel
+        .basic_cancel(CONSUMER.into(), BasicCancelOptions::default())
+        .await?;
     Ok(())
 }
 
@@ -211,13 +222,23 @@ impl Publisher {
     fn new(urls: Vec<String>, queue: String, confirmed: Seen, ends: Instant) -> Self {
         let mut turn = interval(EVERY);
         turn.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Self { urls, queue, confirmed, ends, turn, next: 0, again: VecDeque::new() }
+        Self {
+            urls,
+            queue,
+            confirmed,
+            ends,
+            turn,
+            next: 0,
+            again: VecDeque::new(),
+        }
     }
 
     async fn run(mut self) {
         while !self.is_over() || !self.again.is_empty() {
             let connection = connect_to_any(&self.urls).await;
-            let Ok(channel) = connection.create_channel().await else { continue };
+            let Ok(channel) = connection.create_channel().await else {
+                continue;
+            };
             if channel.confirm_select(ConfirmSelectOptions::default()).await.is_err() {
                 continue;
             }
@@ -312,7 +333,11 @@ async fn connect_to_any(urls: &[String]) -> Connection {
 }
 
 async fn connect(url: &str) -> Result<Connection> {
-    let connection = timeout(CONNECTED_WITHIN, Connection::connect(url, ConnectionProperties::default())).await;
+    let connection = timeout(
+        CONNECTED_WITHIN,
+        Connection::connect(url, ConnectionProperties::default()),
+    )
+    .await;
     let connection = connection.with_context(|| format!("no connection to {url} within {CONNECTED_WITHIN:?}"))?;
     connection.with_context(|| format!("no connection to {url}"))
 }
@@ -323,7 +348,9 @@ async fn declare(channel: &Channel, queue: &str, further: &[(&str, AMQPValue)]) 
     for (name, value) in further {
         arguments.insert((*name).into(), value.clone());
     }
-    let declared = channel.queue_declare(queue.into(), QueueDeclareOptions::durable(), arguments).await;
+    let declared = channel
+        .queue_declare(queue.into(), QueueDeclareOptions::durable(), arguments)
+        .await;
     declared.with_context(|| format!("no queue {queue}"))?;
     Ok(())
 }
@@ -331,18 +358,31 @@ async fn declare(channel: &Channel, queue: &str, further: &[(&str, AMQPValue)]) 
 async fn send(channel: &Channel, queue: &str, number: u64) -> lapin::Result<PublisherConfirm> {
     let persistent = BasicProperties::default().with_delivery_mode(2);
     let options = BasicPublishOptions::default();
-    channel.basic_publish("".into(), queue.into(), options, &payload(number), persistent).await
+    channel
+        .basic_publish("".into(), queue.into(), options, &payload(number), persistent)
+        .await
 }
 
 async fn delivered_to(channel: &Channel, queue: &str, prefetch: u16) -> Result<Consumer> {
     channel.basic_qos(prefetch, BasicQosOptions::default()).await?;
     let options = BasicConsumeOptions::default();
-    let consumer = channel.basic_consume(queue.into(), CONSUMER.into(), options, FieldTable::default()).await;
+    let consumer = channel
+        .basic_consume(queue.into(), CONSUMER.into(), options, FieldTable::default())
+        .await;
     consumer.with_context(|| format!("no messages of the queue {queue}"))
 }
 
 async fn count(channel: &Channel, queue: &str) -> Result<u64> {
-    let options = QueueDeclareOptions { passive: true, durable: true, ..Default::default() };
-    let state = channel.queue_declare(queue.into(), options, FieldTable::default()).await;
-    Ok(state.with_context(|| format!("the state of the queue {queue}"))?.message_count().into())
+    let options = QueueDeclareOptions {
+        passive: true,
+        durable: true,
+        ..Default::default()
+    };
+    let state = channel
+        .queue_declare(queue.into(), options, FieldTable::default())
+        .await;
+    Ok(state
+        .with_context(|| format!("the state of the queue {queue}"))?
+        .message_count()
+        .into())
 }

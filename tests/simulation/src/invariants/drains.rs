@@ -17,14 +17,24 @@ pub(super) fn no_temporary_child_is_left_alone_on_a_drained_node(cluster: &Clust
     for (path, ..) in
         processes(cluster).filter(|(_, member, process)| member.restart == Restart::Temporary && !may_finish(process))
     {
-        let Some(run) = cluster.run(path).filter(|run| run.stopping.is_none()) else { continue };
+        let Some(run) = cluster.run(path).filter(|run| run.stopping.is_none()) else {
+            continue;
+        };
         let is_drained = cluster.nodes.get(&run.node).is_some_and(|node| node.drained);
         let above = std::iter::successors(path.parent(), Path::parent).filter_map(|above| cluster.supervisor(&above));
         let mut above = above.map(|above| above.is_up() && above.taken_down().is_empty());
         let is_awaited =
             cluster.is_unreachable(run) || is_held_or_removed(cluster, path) || !above.all(|goes_on| goes_on);
-        if is_drained && !is_awaited && !others(cluster, path).iter().any(|other| is_there(cluster, other, &run.node)) {
-            return Err(format!("{path} is temporary and alone on {}, which is drained", run.node));
+        if is_drained
+            && !is_awaited
+            && !others(cluster, path)
+                .iter()
+                .any(|other| is_there(cluster, other, &run.node))
+        {
+            return Err(format!(
+                "{path} is temporary and alone on {}, which is drained",
+                run.node
+            ));
         }
     }
     Ok(())
@@ -41,18 +51,35 @@ pub(super) fn a_temporary_child_ends_with_the_last_of_its_group(
             let was = before.run(path).filter(|old| old.incarnation == run.incarnation);
             run.stopping == Some(StopReason::Drain) && was.is_none_or(|old| old.stopping.is_none())
         };
-        let Some(run) = after.run(path).filter(begins) else { continue };
+        let Some(run) = after.run(path).filter(begins) else {
+            continue;
+        };
         let goes_on = |other: &Path| {
-            let stays = after.run(other).is_some_and(|other| other.stopping.is_none() && other.session == run.session);
-            let is_placed = after.process(other).is_some_and(|process| process.reservation.is_some());
+            let stays = after
+                .run(other)
+                .is_some_and(|other| other.stopping.is_none() && other.session == run.session);
+            let is_placed = after
+                .process(other)
+                .is_some_and(|process| process.reservation.is_some());
             stays && !is_placed && is_there(after, other, &run.node) && !is_held_or_removed(after, other)
         };
         let together = colocated_by(after, path).map_or_else(Vec::new, |by| after.walk(&by));
-        let mut places = together.iter().filter_map(|other| after.process(other)?.reservation.as_ref());
-        let is_current = after.nodes.get(&run.node).is_some_and(|node| node.current == Some(run.session))
+        let mut places = together
+            .iter()
+            .filter_map(|other| after.process(other)?.reservation.as_ref());
+        let is_current = after
+            .nodes
+            .get(&run.node)
+            .is_some_and(|node| node.current == Some(run.session))
             && places.all(|place| place.node == run.node);
-        if let Some(other) = others(after, path).into_iter().find(|other| is_current && goes_on(other)) {
-            return Err(format!("{path} is asked to leave {} while {other} goes on there", run.node));
+        if let Some(other) = others(after, path)
+            .into_iter()
+            .find(|other| is_current && goes_on(other))
+        {
+            return Err(format!(
+                "{path} is asked to leave {} while {other} goes on there",
+                run.node
+            ));
         }
     }
     Ok(())
@@ -85,10 +112,16 @@ pub(super) fn as_it_was(before: &Cluster, after: &Cluster) -> Cluster {
             if let Body::Supervisor(Supervisor { phase, .. }) = &mut Arc::make_mut(&mut was.members[&above]).body
                 && matches!(
                     phase,
-                    SupervisorPhase::Up { group: Group::TakingDown { .. }, .. } | SupervisorPhase::Stopping { .. }
+                    SupervisorPhase::Up {
+                        group: Group::TakingDown { .. },
+                        ..
+                    } | SupervisorPhase::Stopping { .. }
                 )
             {
-                *phase = SupervisorPhase::Up { since: after.head.now, group: Group::Settled };
+                *phase = SupervisorPhase::Up {
+                    since: after.head.now,
+                    group: Group::Settled,
+                };
             }
         }
     }
@@ -99,13 +132,22 @@ pub(super) fn as_it_was(before: &Cluster, after: &Cluster) -> Cluster {
 fn others(cluster: &Cluster, path: &Path) -> Vec<Path> {
     let mut group = None;
     for above in std::iter::successors(path.parent(), Path::parent) {
-        if cluster.supervisor(&above).is_some_and(|above| above.strategy.is_group() || above.colocate) {
+        if cluster
+            .supervisor(&above)
+            .is_some_and(|above| above.strategy.is_group() || above.colocate)
+        {
             group = Some(above);
         }
     }
     let all = group.map_or_else(Vec::new, |group| cluster.walk(&group));
-    let lasts = |other: &Path| cluster.member(other).is_some_and(|member| member.restart != Restart::Temporary);
-    all.into_iter().filter(|other| cluster.process(other).is_some() && lasts(other)).collect()
+    let lasts = |other: &Path| {
+        cluster
+            .member(other)
+            .is_some_and(|member| member.restart != Restart::Temporary)
+    };
+    all.into_iter()
+        .filter(|other| cluster.process(other).is_some() && lasts(other))
+        .collect()
 }
 
 fn is_there(cluster: &Cluster, path: &Path, node: &NodeName) -> bool {

@@ -25,7 +25,9 @@ pub(super) fn places_are_kept_only_for_who_is_about_to_start(cluster: &Cluster) 
         let (mut in_a_group, mut starts_again) = (false, false);
         while let Some(at) = above {
             let supervisor = cluster.supervisor(&at);
-            in_a_group |= supervisor.and_then(Supervisor::group).is_some_and(|group| *group != Group::Settled);
+            in_a_group |= supervisor
+                .and_then(Supervisor::group)
+                .is_some_and(|group| *group != Group::Settled);
             starts_again |= supervisor.is_some_and(|supervisor| {
                 supervisor.is_stopping() || matches!(supervisor.phase, SupervisorPhase::Delayed { .. })
             });
@@ -37,7 +39,10 @@ pub(super) fn places_are_kept_only_for_who_is_about_to_start(cluster: &Cluster) 
             ProcessPhase::Down(_) => cluster.awaited_removal(path).is_some(),
         };
         if !(moves || in_a_group || starts_again) || member.is_held() || member.removed {
-            return Err(format!("{path} has a place that it does not wait for: {:?}", process.phase));
+            return Err(format!(
+                "{path} has a place that it does not wait for: {:?}",
+                process.phase
+            ));
         }
     }
     Ok(())
@@ -55,10 +60,15 @@ pub(super) fn nothing_waits_for_its_turn_where_no_group_starts(cluster: &Cluster
 
 pub(super) fn a_group_that_is_not_settled_waits_for_a_member(cluster: &Cluster) -> Result<(), Broken> {
     for path in cluster.members.keys() {
-        let Some(supervisor) = cluster.supervisor(path) else { continue };
+        let Some(supervisor) = cluster.supervisor(path) else {
+            continue;
+        };
         match supervisor.group() {
             Some(Group::TakingDown { .. }) => {
-                let mut members = supervisor.taken_down().iter().filter_map(|id| cluster.member(&path.child(id)));
+                let mut members = supervisor
+                    .taken_down()
+                    .iter()
+                    .filter_map(|id| cluster.member(&path.child(id)));
                 if members.all(pando_supervision::state::cluster::Member::is_down) {
                     return Err(format!("{path} takes its group down, and all of it is"));
                 }
@@ -67,7 +77,9 @@ pub(super) fn a_group_that_is_not_settled_waits_for_a_member(cluster: &Cluster) 
                 let mut children = supervisor.children.iter().map(|id| path.child(id));
                 match children.find(|child| !is_settled(cluster, child)) {
                     Some(first) if is_startable(cluster, &first) && cluster.awaited_removal(&first).is_none() => {
-                        return Err(format!("{path} starts its group, and {first} was not started in its turn"));
+                        return Err(format!(
+                            "{path} starts its group, and {first} was not started in its turn"
+                        ));
                     }
                     Some(_) => {}
                     None => return Err(format!("{path} starts its group, and all of it is ready")),
@@ -82,8 +94,12 @@ pub(super) fn a_group_that_is_not_settled_waits_for_a_member(cluster: &Cluster) 
 /// A member of what stays together has no room beside the others, and another node could take all of them.
 pub(super) fn nothing_waits_for_what_would_have_room_if_all_moved(cluster: &Cluster) -> Result<(), Broken> {
     for (_, path) in cluster.placement.waiting() {
-        let is_due = cluster.pending_at(path).is_some_and(|pending| pending.not_before <= cluster.head.now);
-        let Some(by) = stays_with(cluster, path).filter(|_| is_due) else { continue };
+        let is_due = cluster
+            .pending_at(path)
+            .is_some_and(|pending| pending.not_before <= cluster.head.now);
+        let Some(by) = stays_with(cluster, path).filter(|_| is_due) else {
+            continue;
+        };
         if let Some(node) = could_move_to(cluster, &by) {
             return Err(format!("{path} waits while {node} could take all of {by}"));
         }
@@ -92,7 +108,12 @@ pub(super) fn nothing_waits_for_what_would_have_room_if_all_moved(cluster: &Clus
 }
 
 pub(super) fn what_is_apart_and_could_be_together_is_on_its_way(cluster: &Cluster) -> Result<(), Broken> {
-    match cluster.placement.apart().iter().find_map(|by| Some((by, could_move_to(cluster, by)?))) {
+    match cluster
+        .placement
+        .apart()
+        .iter()
+        .find_map(|by| Some((by, could_move_to(cluster, by)?)))
+    {
         Some((by, node)) => Err(format!("{by} is apart while {node} could take all of it")),
         None => Ok(()),
     }
@@ -103,19 +124,35 @@ pub(super) fn what_is_apart_and_could_be_together_is_on_its_way(cluster: &Cluste
 fn could_move_to<'c>(cluster: &'c Cluster, by: &Path) -> Option<&'c NodeName> {
     let mut up = std::iter::successors(Some(by.clone()), Path::parent);
     let is_up = |at: &Path| {
-        let is_free = cluster.member(at).is_some_and(|member| !member.is_held() && !member.removed);
-        is_free && cluster.supervisor(at).is_some_and(|at| at.is_up() && at.taken_down().is_empty())
+        let is_free = cluster
+            .member(at)
+            .is_some_and(|member| !member.is_held() && !member.removed);
+        is_free
+            && cluster
+                .supervisor(at)
+                .is_some_and(|at| at.is_up() && at.taken_down().is_empty())
     };
     if !up.all(|at| is_up(&at)) {
         return None;
     }
-    let below: Vec<(Path, &Process)> =
-        cluster.walk(by).into_iter().filter_map(|path| cluster.process(&path).map(|process| (path, process))).collect();
+    let below: Vec<(Path, &Process)> = cluster
+        .walk(by)
+        .into_iter()
+        .filter_map(|path| cluster.process(&path).map(|process| (path, process)))
+        .collect();
     let runs: Vec<_> = below.iter().filter_map(|(path, _)| cluster.run(path)).collect();
-    let is_temporary = |path: &Path| cluster.member(path).is_some_and(|member| member.restart == Restart::Temporary);
+    let is_temporary = |path: &Path| {
+        cluster
+            .member(path)
+            .is_some_and(|member| member.restart == Restart::Temporary)
+    };
     if runs.is_empty()
-        || runs.iter().any(|run| run.stopping.is_some() || cluster.is_unreachable(run))
-        || below.iter().any(|(path, _)| is_temporary(path) && cluster.run(path).is_some())
+        || runs
+            .iter()
+            .any(|run| run.stopping.is_some() || cluster.is_unreachable(run))
+        || below
+            .iter()
+            .any(|(path, _)| is_temporary(path) && cluster.run(path).is_some())
     {
         return None;
     }
@@ -130,12 +167,18 @@ fn could_move_to<'c>(cluster: &'c Cluster, by: &Path) -> Option<&'c NodeName> {
         });
         node.current.is_some() && !node.drained && is_elsewhere && has_labels && needed <= free(node)
     };
-    cluster.nodes.iter().find(|(name, node)| takes_all(name, node)).map(|(name, _)| name)
+    cluster
+        .nodes
+        .iter()
+        .find(|(name, node)| takes_all(name, node))
+        .map(|(name, _)| name)
 }
 
 pub(super) fn no_group_is_pending_while_places_for_all_of_it_exist(cluster: &Cluster) -> Result<(), Broken> {
     for (_, path) in cluster.placement.waiting() {
-        let is_due = cluster.pending_at(path).is_some_and(|pending| pending.not_before <= cluster.head.now);
+        let is_due = cluster
+            .pending_at(path)
+            .is_some_and(|pending| pending.not_before <= cluster.head.now);
         if cluster.supervisor(path).is_none() || !is_due {
             continue;
         }
@@ -152,7 +195,9 @@ pub(super) fn no_group_is_pending_while_all_of_it_fits_a_drained_node_it_goes_ba
     cluster: &Cluster,
 ) -> Result<(), Broken> {
     for (_, path) in cluster.placement.waiting() {
-        let is_due = cluster.pending_at(path).is_some_and(|pending| pending.not_before <= cluster.head.now);
+        let is_due = cluster
+            .pending_at(path)
+            .is_some_and(|pending| pending.not_before <= cluster.head.now);
         if cluster.supervisor(path).is_none() || !is_due {
             continue;
         }
@@ -172,14 +217,22 @@ pub(super) fn no_group_is_pending_while_all_of_it_fits_a_drained_node_it_goes_ba
             let Some((node, session)) = cluster.nodes.get(name).and_then(|node| Some((node, node.current?))) else {
                 continue;
             };
-            let needed: u64 =
-                rest.iter().filter_map(|path| cluster.process(path)).map(|process| u64::from(process.spec.slots)).sum();
+            let needed: u64 = rest
+                .iter()
+                .filter_map(|path| cluster.process(path))
+                .map(|process| u64::from(process.spec.slots))
+                .sum();
             if needed <= free(node) && rest.iter().all(|path| can_return(cluster.into(), path, name, session)) {
-                return Err(format!("{path} waits while all of it fits {name}, where {} has a way back", back[0]));
+                return Err(format!(
+                    "{path} waits while all of it fits {name}, where {} has a way back",
+                    back[0]
+                ));
             }
         }
         if let Some(after) = waits_with_a_way_back_for(cluster, path) {
-            return Err(format!("{path} waits, and {after} for it, while both fit the drained node of that"));
+            return Err(format!(
+                "{path} waits, and {after} for it, while both fit the drained node of that"
+            ));
         }
     }
     Ok(())
@@ -197,10 +250,13 @@ pub(super) fn waits_with_a_way_back_for(cluster: &Cluster, path: &Path) -> Optio
         let supervisor = cluster.supervisor(&above)?;
         if supervisor.group() == Some(&Group::Starting) {
             let members = supervisor.children.iter().map(|id| above.child(id));
-            let later =
-                members.skip_while(|member| *member != at).skip(1).filter(|member| is_startable(cluster, member));
-            let mut waiting =
-                later.flat_map(|member| cluster.walk(&member)).filter(|other| is_reserved(cluster.into(), other, true));
+            let later = members
+                .skip_while(|member| *member != at)
+                .skip(1)
+                .filter(|member| is_startable(cluster, member));
+            let mut waiting = later
+                .flat_map(|member| cluster.walk(&member))
+                .filter(|other| is_reserved(cluster.into(), other, true));
             let fits = |other: &Path| {
                 let place = cluster.process(other).and_then(|process| process.reservation.as_ref());
                 place.is_some_and(|place| all_fit_beside(cluster, &starting, place))
@@ -216,8 +272,13 @@ pub(super) fn waits_with_a_way_back_for(cluster: &Cluster, path: &Path) -> Optio
 
 /// Whether all of these, and all that stays together with one of them, are on a node or fit there, were it not drained.
 fn all_fit_beside(cluster: &Cluster, starting: &[Path], Reservation { node: name, .. }: &Reservation) -> bool {
-    let Some(node) = cluster.nodes.get(name) else { return false };
-    let together = starting.iter().filter_map(|path| colocated_by(cluster, path)).flat_map(|by| cluster.walk(&by));
+    let Some(node) = cluster.nodes.get(name) else {
+        return false;
+    };
+    let together = starting
+        .iter()
+        .filter_map(|path| colocated_by(cluster, path))
+        .flat_map(|by| cluster.walk(&by));
     let all: BTreeSet<Path> = starting.iter().cloned().chain(together).collect();
     let mut needed: u64 = 0;
     for (path, process) in all.iter().filter_map(|path| Some((path, cluster.process(path)?))) {

@@ -18,9 +18,16 @@ pub(super) fn a_child_that_stays_does_not_move(before: &Cluster, after: &Cluster
                 .any(|event| event.kind == pando_supervision::EventKind::ChildRehomed)
         };
         if let Some(now) = after.process(path).filter(|now| has_data && now.spec.place.stay) {
-            let node = after.run(path).filter(|run| run.stopping.is_none()).map(|run| &run.node).or(now.only_node());
+            let node = after
+                .run(path)
+                .filter(|run| run.stopping.is_none())
+                .map(|run| &run.node)
+                .or(now.only_node());
             if node != process.only_node() && !is_rehomed() {
-                return Err(format!("{path} has its data at {:?}, and goes to {node:?}", process.home));
+                return Err(format!(
+                    "{path} has its data at {:?}, and goes to {node:?}",
+                    process.home
+                ));
             }
         }
     }

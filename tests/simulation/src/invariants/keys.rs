@@ -11,14 +11,20 @@ use super::Broken;
 
 /// So only one message of a key can be delivered, and no message waits for nothing.
 pub(super) fn each_key_has_exactly_one_first_message(cluster: &Cluster) -> Result<(), Broken> {
-    cluster.mail.iter().try_for_each(|(path, mailbox)| check(mailbox).map_err(|why| format!("{path}: {why}")))
+    cluster
+        .mail
+        .iter()
+        .try_for_each(|(path, mailbox)| check(mailbox).map_err(|why| format!("{path}: {why}")))
 }
 
 fn check(mailbox: &Mailbox) -> Result<(), Broken> {
     let holders = mailbox.dead.iter().filter(|(_, letter)| letter.holds_key);
     let held = holders.clone().count() as u64;
     let holders = holders.map(|(number, letter)| (*number, letter.content.key(), State::Fresh));
-    let messages = mailbox.messages.iter().map(|(number, message)| (number, message.content.key(), message.state));
+    let messages = mailbox
+        .messages
+        .iter()
+        .map(|(number, message)| (number, message.content.key(), message.state));
     let (mut lines, mut behind) = (BTreeMap::<_, KeyLine>::new(), 0);
     for (number, key, state) in messages.chain(holders) {
         let Some(key) = key else { continue };
@@ -31,11 +37,17 @@ fn check(mailbox: &Mailbox) -> Result<(), Broken> {
         }
     }
     let keys = &mailbox.keys;
-    let known: BTreeMap<_, _> = keys.after("").filter_map(|key| Some((key, keys.line(key)?.clone()))).collect();
+    let known: BTreeMap<_, _> = keys
+        .after("")
+        .filter_map(|key| Some((key, keys.line(key)?.clone())))
+        .collect();
     if lines.values().any(|line| line.first == 0) || lines != known {
         return Err(format!("the messages make {lines:?}, and the lines are {known:?}"));
     }
-    if let Some(key) = keys.after("").find(|key| keys.line(key).is_none() && keys.state(key).is_none()) {
+    if let Some(key) = keys
+        .after("")
+        .find(|key| keys.line(key).is_none() && keys.state(key).is_none())
+    {
         return Err(format!("the key {key} is kept without messages or state"));
     }
     let counts = (lines.len(), keys.states().count());

@@ -17,11 +17,18 @@ use super::Broken;
 
 /// Like [`each`], for what holds only under the present rule for failed messages.
 fn each_today(cluster: &Cluster, holds: impl Fn(&Path, &Mailbox) -> Result<(), Broken>) -> Result<(), Broken> {
-    if cluster.head.rules >= 7 { each(cluster, holds) } else { Ok(()) }
+    if cluster.head.rules >= 7 {
+        each(cluster, holds)
+    } else {
+        Ok(())
+    }
 }
 
 fn each(cluster: &Cluster, holds: impl Fn(&Path, &Mailbox) -> Result<(), Broken>) -> Result<(), Broken> {
-    cluster.mail.iter().try_for_each(|(path, mailbox)| holds(path, mailbox).map_err(|why| format!("{path}: {why}")))
+    cluster
+        .mail
+        .iter()
+        .try_for_each(|(path, mailbox)| holds(path, mailbox).map_err(|why| format!("{path}: {why}")))
 }
 
 pub(super) fn messages_are_conserved(cluster: &Cluster) -> Result<(), Broken> {
@@ -29,7 +36,9 @@ pub(super) fn messages_are_conserved(cluster: &Cluster) -> Result<(), Broken> {
         let (waiting, in_flight, dead) = (mailbox.waiting(), mailbox.in_flight(), mailbox.dead.len() as u64);
         let ledger = &mailbox.counters;
         if ledger.enqueued != ledger.done + dead + waiting + in_flight + ledger.purged {
-            return Err(format!("{ledger:?}, {dead} dead, {waiting} waiting, {in_flight} in flight"));
+            return Err(format!(
+                "{ledger:?}, {dead} dead, {waiting} waiting, {in_flight} in flight"
+            ));
         }
         match mailbox.messages.keys().find(|number| mailbox.dead.contains_key(number)) {
             Some(number) => Err(format!("{number} is both a message and a dead letter")),
@@ -56,10 +65,15 @@ pub(super) fn each_message_stands_where_its_state_says(cluster: &Cluster) -> Res
                 State::Held(_) => continue,
                 State::Behind(_) => {}
             }
-            expected.expiring.extend(message.content.expiry().map(|time| (time, number)));
+            expected
+                .expiring
+                .extend(message.content.expiry().map(|time| (time, number)));
         }
         if expected != mailbox.queues {
-            return Err(format!("the queues are {:?}, by the messages {expected:?}", mailbox.queues));
+            return Err(format!(
+                "the queues are {:?}, by the messages {expected:?}",
+                mailbox.queues
+            ));
         }
         Ok(())
     })
@@ -70,18 +84,32 @@ pub(super) fn no_message_is_held_by_a_run_that_is_over(cluster: &Cluster) -> Res
     let mut listed = BTreeSet::new();
     for (name, node) in &cluster.nodes {
         for (id, session) in &node.sessions {
-            if session.deliveries.get_max().is_some_and(|(delivery, _)| *delivery > session.last_delivery) {
+            if session
+                .deliveries
+                .get_max()
+                .is_some_and(|(delivery, _)| *delivery > session.last_delivery)
+            {
                 return Err(format!("{name} {id} has deliveries beyond {}", session.last_delivery));
             }
             for (delivery, held) in &session.deliveries {
-                let mailbox = cluster.mailbox(&held.mailbox).ok_or_else(|| format!("{delivery} is of no mailbox"))?;
+                let mailbox = cluster
+                    .mailbox(&held.mailbox)
+                    .ok_or_else(|| format!("{delivery} is of no mailbox"))?;
                 let state = mailbox.messages.get(held.message).map(|message| message.state);
                 if state != Some(State::Held(*delivery)) {
-                    return Err(format!("{name} {id} holds {} of {}, which is {state:?}", held.message, held.mailbox));
+                    return Err(format!(
+                        "{name} {id} holds {} of {}, which is {state:?}",
+                        held.message, held.mailbox
+                    ));
                 }
-                let run = cluster.run(&held.worker).ok_or_else(|| format!("{} holds and has no run", held.worker))?;
+                let run = cluster
+                    .run(&held.worker)
+                    .ok_or_else(|| format!("{} holds and has no run", held.worker))?;
                 if (run.incarnation, &run.node, run.session) != (held.incarnation, name, *id) {
-                    return Err(format!("{} holds {} and {} runs", held.incarnation, held.message, run.incarnation));
+                    return Err(format!(
+                        "{} holds {} and {} runs",
+                        held.incarnation, held.message, run.incarnation
+                    ));
                 }
                 let known = mailbox.workers.get(&held.worker).and_then(|worker| worker.run.as_ref());
                 if known.and_then(|known| known.held.get(delivery)) != Some(&held.message) {
@@ -93,13 +121,25 @@ pub(super) fn no_message_is_held_by_a_run_that_is_over(cluster: &Cluster) -> Res
     }
     each(cluster, |path, mailbox| {
         let is_held = |(_, message): &(u64, &Message)| matches!(message.state, State::Held(_));
-        let lost =
-            mailbox.messages.iter().filter(is_held).find(|(number, _)| !listed.contains(&(path.clone(), *number)));
+        let lost = mailbox
+            .messages
+            .iter()
+            .filter(is_held)
+            .find(|(number, _)| !listed.contains(&(path.clone(), *number)));
         if let Some((number, _)) = lost {
             return Err(format!("{number} is held under no session"));
         }
         for (worker, known) in &mailbox.workers {
-            let Some(WorkerRun { incarnation, node, session, held, .. }) = &known.run else { continue };
+            let Some(WorkerRun {
+                incarnation,
+                node,
+                session,
+                held,
+                ..
+            }) = &known.run
+            else {
+                continue;
+            };
             let run = cluster.run(worker).map(|run| (run.incarnation, &run.node, run.session));
             if run != Some((*incarnation, node, *session)) {
                 return Err(format!("{worker} is known as {incarnation}, and {run:?} runs"));
@@ -117,26 +157,46 @@ pub(super) fn no_message_is_held_by_a_run_that_is_over(cluster: &Cluster) -> Res
 pub(super) fn a_mailbox_knows_what_it_weighs(cluster: &Cluster) -> Result<(), Broken> {
     each(cluster, |_, mailbox| {
         let messages: u64 = mailbox.messages.values().map(Message::weight).sum();
-        let messages = messages + mailbox.scheduled.messages.values().map(|(_, one)| one.weight()).sum::<u64>();
+        let messages = messages
+            + mailbox
+                .scheduled
+                .messages
+                .values()
+                .map(|(_, one)| one.weight())
+                .sum::<u64>();
         let messages = messages + mailbox.keys.state_bytes;
         let dead: u64 = mailbox.dead.values().map(|letter| letter.weight()).sum();
         let replies: u64 = mailbox.replies.values().map(|reply| reply.weight()).sum();
         if mailbox.bytes != messages + dead + replies {
-            return Err(format!("{} bytes are counted, and {messages} + {dead} + {replies} there", mailbox.bytes));
+            return Err(format!(
+                "{} bytes are counted, and {messages} + {dead} + {replies} there",
+                mailbox.bytes
+            ));
         }
         let ids: u64 = mailbox.ended_ids.values().map(|id| id_weight(id)).sum();
         if (mailbox.summed, mailbox.id_bytes, mailbox.ids_summed) != (mailbox.bytes, ids, ids) {
             let counted = (mailbox.summed, mailbox.id_bytes, mailbox.ids_summed);
-            return Err(format!("it weighs {} and its ids {ids}, and {counted:?} are counted", mailbox.bytes));
+            return Err(format!(
+                "it weighs {} and its ids {ids}, and {counted:?} are counted",
+                mailbox.bytes
+            ));
         }
         Ok(())
     })?;
-    let (sum, all) = (cluster.head.mail_bytes, cluster.mail.values().map(|mailbox| mailbox.bytes).sum::<u64>());
-    let (ids, all_ids) = (cluster.head.id_bytes, cluster.mail.values().map(|mailbox| mailbox.id_bytes).sum::<u64>());
+    let (sum, all) = (
+        cluster.head.mail_bytes,
+        cluster.mail.values().map(|mailbox| mailbox.bytes).sum::<u64>(),
+    );
+    let (ids, all_ids) = (
+        cluster.head.id_bytes,
+        cluster.mail.values().map(|mailbox| mailbox.id_bytes).sum::<u64>(),
+    );
     if (sum, ids) == (all, all_ids) {
         Ok(())
     } else {
-        Err(format!("the sums of all are {sum} and {ids}, and together they weigh {all} and {all_ids}"))
+        Err(format!(
+            "the sums of all are {sum} and {ids}, and together they weigh {all} and {all_ids}"
+        ))
     }
 }
 
@@ -166,13 +226,28 @@ pub(super) fn the_lists_of_workers_are_true(cluster: &Cluster) -> Result<(), Bro
         let streaks: OrdSet<Path> = streaks.map(|(path, _)| path.clone()).collect();
         if (&free, &streaks) != (&mailbox.free, &mailbox.streaks) {
             let (listed, in_streak) = (&mailbox.free, &mailbox.streaks);
-            return Err(format!("free are {free:?}, listed {listed:?}; streaks {streaks:?}, listed {in_streak:?}"));
+            return Err(format!(
+                "free are {free:?}, listed {listed:?}; streaks {streaks:?}, listed {in_streak:?}"
+            ));
         }
-        if !mailbox.workers.keys().filter(|path| mailbox.workers[*path].failing().is_some()).eq(&mailbox.failing) {
+        if !mailbox
+            .workers
+            .keys()
+            .filter(|path| mailbox.workers[*path].failing().is_some())
+            .eq(&mailbox.failing)
+        {
             return Err(format!("other workers than {:?} are failing", mailbox.failing));
         }
-        if !mailbox.workers.keys().filter(|path| mailbox.workers[*path].is_watched()).eq(&mailbox.watched) {
-            return Err(format!("other workers than {:?} are sick or under test", mailbox.watched));
+        if !mailbox
+            .workers
+            .keys()
+            .filter(|path| mailbox.workers[*path].is_watched())
+            .eq(&mailbox.watched)
+        {
+            return Err(format!(
+                "other workers than {:?} are sick or under test",
+                mailbox.watched
+            ));
         }
         if mailbox.worker_index != pando_supervision::mail::WorkerIndex::of(mailbox) {
             return Err(format!("the workers do not match {:?}", mailbox.worker_index));
@@ -181,7 +256,11 @@ pub(super) fn the_lists_of_workers_are_true(cluster: &Cluster) -> Result<(), Bro
         if well != mailbox.well {
             return Err(format!("{well} workers are well, and {} are counted", mailbox.well));
         }
-        match mailbox.workers.iter().find(|(_, worker)| worker.sick && worker.streak.is_empty()) {
+        match mailbox
+            .workers
+            .iter()
+            .find(|(_, worker)| worker.sick && worker.streak.is_empty())
+        {
             Some((path, _)) => Err(format!("{path} is taken for sick without a streak")),
             None => Ok(()),
         }
@@ -206,7 +285,10 @@ pub(super) fn what_is_tried_alone_on_a_node_is(cluster: &Cluster) -> Result<(), 
         let held = held_by_node(mailbox);
         for (number, node) in &mailbox.risky {
             let is_it = |worker: &Worker| {
-                worker.run.as_ref().is_some_and(|run| run.node == *node && run.held.values().any(|held| held == number))
+                worker
+                    .run
+                    .as_ref()
+                    .is_some_and(|run| run.node == *node && run.held.values().any(|held| held == number))
             };
             if !mailbox.workers.values().any(|worker| is_it(worker)) || held.get(node) != Some(&1) {
                 return Err(format!("{number} is tried alone on {node}, and there are {held:?}"));
@@ -224,13 +306,20 @@ pub(super) fn what_is_tried_alone_on_a_node_is(cluster: &Cluster) -> Result<(), 
 /// Suspects share a worker only with each other, and the search occupies one worker.
 pub(super) fn suspects_are_kept_apart(cluster: &Cluster) -> Result<(), Broken> {
     each_today(cluster, |_, mailbox| {
-        let suspicion =
-            |number: &u64| mailbox.messages[*number].failure_record.as_ref().map(|trouble| trouble.suspicion);
+        let suspicion = |number: &u64| {
+            mailbox.messages[*number]
+                .failure_record
+                .as_ref()
+                .map(|trouble| trouble.suspicion)
+        };
         let mut searchers = Vec::new();
         for (path, worker) in &mailbox.workers {
             let Some(run) = &worker.run else { continue };
-            let suspects =
-                run.held.values().filter(|number| suspicion(number).unwrap_or_default() != Suspicion::None).count();
+            let suspects = run
+                .held
+                .values()
+                .filter(|number| suspicion(number).unwrap_or_default() != Suspicion::None)
+                .count();
             if suspects > 0 && (run.held.len() > suspects || !run.alone) {
                 return Err(format!("{path} holds {:?}, {suspects} of them suspects", run.held));
             }
@@ -240,7 +329,11 @@ pub(super) fn suspects_are_kept_apart(cluster: &Cluster) -> Result<(), Broken> {
                 searchers.push(path);
             }
         }
-        if searchers.len() > 1 { Err(format!("the search occupies {searchers:?}")) } else { Ok(()) }
+        if searchers.len() > 1 {
+            Err(format!("the search occupies {searchers:?}"))
+        } else {
+            Ok(())
+        }
     })
 }
 
@@ -254,15 +347,26 @@ pub(super) fn nothing_waits_that_a_free_worker_could_take(cluster: &Cluster) -> 
         {
             return Ok(());
         }
-        let Queues { fresh, again, risky, suspects, culprits, .. } = &mailbox.queues;
+        let Queues {
+            fresh,
+            again,
+            risky,
+            suspects,
+            culprits,
+            ..
+        } = &mailbox.queues;
         let tried: BTreeSet<&NodeName> = mailbox.risky.values().collect();
         let is_retry_due = again.first().is_some_and(|number| Some(number) < fresh.first());
         let mut withheld: Vec<(&NodeName, &Path)> = Vec::new();
         for (path, worker) in mailbox.workers.iter().filter(|(_, worker)| is_free(mailbox, worker)) {
-            let Some(run) = worker.run.as_ref().filter(|run| !tried.contains(&run.node)) else { continue };
+            let Some(run) = worker.run.as_ref().filter(|run| !tried.contains(&run.node)) else {
+                continue;
+            };
             let has_room = worker.held() < u64::from(run.readiness.prefetch.min(mailbox.spec.prefetch).max(1));
             let may_be_last = cluster.head.now >= mailbox.next_last_attempt || !worker.is_sick();
-            let takes_fresh = fresh.last().is_some_and(|number| may_be_last || !mailbox.is_last_attempt(number));
+            let takes_fresh = fresh
+                .last()
+                .is_some_and(|number| may_be_last || !mailbox.is_last_attempt(number));
             let takes_retry = has_room && worker.is_well() && !again.is_empty();
             if (takes_fresh && (has_room || !(is_retry_due || run.pace.is_stale(cluster.head.now)))) || takes_retry {
                 withheld.push((&run.node, path));
@@ -286,10 +390,16 @@ pub(super) fn each_undecided_message_waits_for_a_worker_under_test(cluster: &Clu
             let is_undecided = message.counted() > message.charged();
             is_undecided != (message.state == State::Undecided) || (is_undecided && !tested.contains(number))
         };
-        match mailbox.messages.iter().filter(|(number, _)| !is_unswept(mailbox, *number)).find(is_wrong) {
-            Some((number, message)) => {
-                Err(format!("{number} is {:?} with {:?}", message.state, message.failure_record))
-            }
+        match mailbox
+            .messages
+            .iter()
+            .filter(|(number, _)| !is_unswept(mailbox, *number))
+            .find(is_wrong)
+        {
+            Some((number, message)) => Err(format!(
+                "{number} is {:?} with {:?}",
+                message.state, message.failure_record
+            )),
             None => Ok(()),
         }
     })
@@ -307,7 +417,10 @@ pub(super) fn nothing_is_left_of_the_older_rule(cluster: &Cluster) -> Result<(),
 
 /// Whether something is still to be done with a message, as with all others.
 fn is_unswept(mailbox: &Mailbox, number: u64) -> bool {
-    mailbox.sweeps.values().any(|sweep| sweep.after < number && number <= sweep.upto)
+    mailbox
+        .sweeps
+        .values()
+        .any(|sweep| sweep.after < number && number <= sweep.upto)
 }
 
 pub(super) fn messages_that_had_all_their_attempts_are_dead(cluster: &Cluster) -> Result<(), Broken> {
@@ -333,12 +446,20 @@ pub(super) fn messages_that_had_all_their_attempts_are_dead(cluster: &Cluster) -
 /// Each charge of the life has its evidence, as far as evidence is kept.
 pub(super) fn each_charge_has_its_evidence(cluster: &Cluster) -> Result<(), Broken> {
     each(cluster, |_, mailbox| {
-        let waiting =
-            mailbox.messages.iter().filter_map(|(number, message)| Some((number, message.failure_record.as_ref()?)));
-        let dead = mailbox.dead.iter().map(|(number, letter)| (*number, &letter.failure_record));
+        let waiting = mailbox
+            .messages
+            .iter()
+            .filter_map(|(number, message)| Some((number, message.failure_record.as_ref()?)));
+        let dead = mailbox
+            .dead
+            .iter()
+            .map(|(number, letter)| (*number, &letter.failure_record));
         for (number, trouble) in waiting.chain(dead) {
             let count = |payer: Payer| {
-                let of_life = trouble.attempts.iter().filter(|one| one.life == trouble.life && one.payer == payer);
+                let of_life = trouble
+                    .attempts
+                    .iter()
+                    .filter(|one| one.life == trouble.life && one.payer == payer);
                 u32::try_from(of_life.count()).unwrap_or(u32::MAX)
             };
             let (charged, undecided) = (count(Payer::Message), count(Payer::Undecided));
@@ -351,11 +472,16 @@ pub(super) fn each_charge_has_its_evidence(cluster: &Cluster) -> Result<(), Brok
             for attempt in &trouble.attempts {
                 *of_life.entry(attempt.life).or_default() += 1;
                 if attempt.stderr.len() > ATTEMPT_STDERR || attempt.why.len() > MAX_FAILURE {
-                    return Err(format!("{number} keeps more of an attempt than is allowed: {attempt:?}"));
+                    return Err(format!(
+                        "{number} keeps more of an attempt than is allowed: {attempt:?}"
+                    ));
                 }
             }
             if trouble.attempts.len() > ATTEMPTS_KEPT || of_life.values().any(|kept| *kept > LIFE_KEPT) {
-                return Err(format!("{number} keeps {} attempts, by lives {of_life:?}", trouble.attempts.len()));
+                return Err(format!(
+                    "{number} keeps {} attempts, by lives {of_life:?}",
+                    trouble.attempts.len()
+                ));
             }
         }
         Ok(())
@@ -371,27 +497,51 @@ pub(super) fn what_a_mailbox_keeps_is_bounded(cluster: &Cluster) -> Result<(), B
             return Err(format!("{} ids of {} bytes", mailbox.ended_ids.len(), mailbox.id_bytes));
         }
         let mut ids: BTreeMap<&Arc<str>, u64> = BTreeMap::new();
-        let named = mailbox.messages.iter().map(|(number, message)| (number, &message.content));
+        let named = mailbox
+            .messages
+            .iter()
+            .map(|(number, message)| (number, &message.content));
         let named = named.chain(mailbox.dead.iter().map(|(number, letter)| (*number, &letter.content)));
-        let named = named.chain(mailbox.scheduled.messages.iter().map(|(number, (_, content))| (*number, content)));
+        let named = named.chain(
+            mailbox
+                .scheduled
+                .messages
+                .iter()
+                .map(|(number, (_, content))| (*number, content)),
+        );
         ids.extend(named.filter_map(|(number, content)| Some((content.id()?, number))));
         ids.extend(mailbox.ended_ids.iter().map(|((_, number), id)| (id, *number)));
         if !ids.into_iter().eq(mailbox.ids.iter().map(|(id, number)| (id, *number))) {
-            return Err(format!("the ids that are known are not those of its messages: {:?}", mailbox.ids));
+            return Err(format!(
+                "the ids that are known are not those of its messages: {:?}",
+                mailbox.ids
+            ));
         }
         let timer = mailbox.wake.map(|at| (at, path.clone()));
         if !cluster.mail_timers.iter().filter(|(_, of)| of == path).eq(timer.iter()) {
             return Err(format!("it wakes at {:?}, and its timers differ", mailbox.wake));
         }
-        let newest = mailbox.replies.keys().map(|(at, number)| (*number, *at)).collect::<BTreeMap<_, _>>();
+        let newest = mailbox
+            .replies
+            .keys()
+            .map(|(at, number)| (*number, *at))
+            .collect::<BTreeMap<_, _>>();
         if !newest.iter().eq(mailbox.replied.iter()) {
-            return Err(format!("the newest replies are {newest:?}, listed {:?}", mailbox.replied));
+            return Err(format!(
+                "the newest replies are {newest:?}, listed {:?}",
+                mailbox.replied
+            ));
         }
         if !mailbox.sweeps.is_empty() && mailbox.wake.is_none() {
             return Err(format!("{:?} are left, and nothing goes on with them", mailbox.sweeps));
         }
         // Too many may be due for one entry of the log: then the next is soon.
-        let next = mailbox.queues.delayed.get_min().map(|(until, _)| *until).filter(|next| *next > cluster.head.now);
+        let next = mailbox
+            .queues
+            .delayed
+            .get_min()
+            .map(|(until, _)| *until)
+            .filter(|next| *next > cluster.head.now);
         let is_due = !mailbox.queues.delayed.is_empty() && mailbox.wake.is_none();
         if is_due || next.is_some_and(|next| mailbox.wake.is_none_or(|wake| wake > next)) {
             return Err(format!("it wakes at {:?}, and a delay ends at {next:?}", mailbox.wake));
@@ -402,18 +552,32 @@ pub(super) fn what_a_mailbox_keeps_is_bounded(cluster: &Cluster) -> Result<(), B
 
 /// What a message went through, wherever it is.
 fn went_through(mailbox: &Mailbox, number: u64) -> Option<(u32, u32)> {
-    let waiting = mailbox.messages.get(number).map(|message| (message.life(), message.charged()));
-    waiting
-        .or_else(|| mailbox.dead.get(&number).map(|letter| (letter.failure_record.life, letter.failure_record.charged)))
+    let waiting = mailbox
+        .messages
+        .get(number)
+        .map(|message| (message.life(), message.charged()));
+    waiting.or_else(|| {
+        mailbox
+            .dead
+            .get(&number)
+            .map(|letter| (letter.failure_record.life, letter.failure_record.charged))
+    })
 }
 
 pub(super) fn charged_never_falls_within_a_life(before: &Cluster, after: &Cluster) -> Result<(), Broken> {
     for (path, old) in &before.mail {
-        let Some(new) = after.mailbox(path).filter(|new| !std::ptr::eq(*new, old.as_ref())) else { continue };
+        let Some(new) = after.mailbox(path).filter(|new| !std::ptr::eq(*new, old.as_ref())) else {
+            continue;
+        };
         for number in old.messages.keys().chain(old.dead.keys().copied()) {
-            let (Some(was), Some(is)) = (went_through(old, number), went_through(new, number)) else { continue };
+            let (Some(was), Some(is)) = (went_through(old, number), went_through(new, number)) else {
+                continue;
+            };
             if is.0 < was.0 || (is.0 == was.0 && is.1 < was.1) {
-                return Err(format!("{number} of {path} was in life {} charged {}, and is {is:?}", was.0, was.1));
+                return Err(format!(
+                    "{number} of {path} was in life {} charged {}, and is {is:?}",
+                    was.0, was.1
+                ));
             }
             if is.0 > was.0 && !old.dead.contains_key(&number) {
                 return Err(format!("{number} of {path} got a new life and was not dead"));
@@ -444,7 +608,10 @@ pub(super) fn counts_of_a_mailbox_only_grow(before: &Cluster, after: &Cluster) -
     }
     for (name, node) in &before.nodes {
         for (id, session) in &node.sessions {
-            if after.session(name, *id).is_some_and(|now| now.last_delivery < session.last_delivery) {
+            if after
+                .session(name, *id)
+                .is_some_and(|now| now.last_delivery < session.last_delivery)
+            {
                 return Err(format!("the deliveries of {name} {id} fell"));
             }
         }
@@ -455,18 +622,27 @@ pub(super) fn counts_of_a_mailbox_only_grow(before: &Cluster, after: &Cluster) -
 /// By who paid, or as undecided.
 pub(super) fn each_attempt_that_failed_is_counted_once(before: &Cluster, after: &Cluster) -> Result<(), Broken> {
     let attempts = |mailbox: &Mailbox, number: u64| {
-        let waiting = mailbox.messages.get(number).map(|message| message.failure_record.as_ref());
+        let waiting = mailbox
+            .messages
+            .get(number)
+            .map(|message| message.failure_record.as_ref());
         let trouble = waiting.or_else(|| mailbox.dead.get(&number).map(|letter| Some(&letter.failure_record)))?;
         Some(trouble.map_or(0, |trouble| trouble.attempts.len() as u64 + u64::from(trouble.left_out)))
     };
     let counted = |mailbox: &Mailbox| {
         let ledger = &mailbox.counters;
         let paid = ledger.charged + ledger.worker_paid + ledger.node_losses + ledger.several + ledger.unpaid;
-        paid + mailbox.messages.values().map(|message| u64::from(message.counted() - message.charged())).sum::<u64>()
+        paid + mailbox
+            .messages
+            .values()
+            .map(|message| u64::from(message.counted() - message.charged()))
+            .sum::<u64>()
     };
     for (path, new) in &after.mail {
         // What is purged where it fell takes its last attempt along.
-        let Some(old) = before.mailbox(path).filter(|_| new.closed != Some(Leftover::Purge)) else { continue };
+        let Some(old) = before.mailbox(path).filter(|_| new.closed != Some(Leftover::Purge)) else {
+            continue;
+        };
         if std::ptr::eq(old, new.as_ref()) {
             continue;
         }
@@ -492,12 +668,17 @@ pub(super) fn a_message_dies_only_when_the_rule_says(before: &Cluster, after: &C
         if known.is_some_and(|old| old.dead.ptr_eq(&new.dead)) {
             continue;
         }
-        for (number, letter) in
-            new.dead.iter().filter(|(number, _)| known.is_none_or(|old| !old.dead.contains_key(*number)))
+        for (number, letter) in new
+            .dead
+            .iter()
+            .filter(|(number, _)| known.is_none_or(|old| !old.dead.contains_key(*number)))
         {
             let old = known.unwrap_or(new);
-            let spent =
-                |mailbox: &Mailbox| mailbox.spec.is_spent(letter.failure_record.charged, letter.failure_record.crashes);
+            let spent = |mailbox: &Mailbox| {
+                mailbox
+                    .spec
+                    .is_spent(letter.failure_record.charged, letter.failure_record.crashes)
+            };
             let is_due = match letter.kind {
                 DeathKind::Attempts => spent(old) || spent(new),
                 DeathKind::NodeLosses => {
@@ -508,7 +689,10 @@ pub(super) fn a_message_dies_only_when_the_rule_says(before: &Cluster, after: &C
                 DeathKind::Closed => new.closed.is_some(),
             };
             if !is_due {
-                return Err(format!("{number} of {path} died by {}: {:?}", letter.kind, letter.failure_record));
+                return Err(format!(
+                    "{number} of {path} died by {}: {:?}",
+                    letter.kind, letter.failure_record
+                ));
             }
         }
     }
@@ -529,15 +713,23 @@ pub(super) fn an_entry_sweeps_so_many_and_no_more(before: &Cluster, after: &Clus
             let waited = !matches!(message.state, State::Held(_) | State::Undecided);
             waited && !new.messages.contains_key(*number) && !new.dead.get(number).is_some_and(is_charged)
         };
-        let messages =
-            if old.messages.ptr_eq(&new.messages) { 0 } else { old.messages.iter().filter(is_swept).count() };
+        let messages = if old.messages.ptr_eq(&new.messages) {
+            0
+        } else {
+            old.messages.iter().filter(is_swept).count()
+        };
         // Where it was closed before, an operator may have purged letters, which goes at once.
         let is_closed_now = old.closed.is_none() && new.closed.is_some();
-        let purged = old.dead.keys().filter(|number| is_closed_now && !new.dead.contains_key(*number));
+        let purged = old
+            .dead
+            .keys()
+            .filter(|number| is_closed_now && !new.dead.contains_key(*number));
         let swept = messages + purged.count();
         // What its timer and the command do.
         if swept > 2 * swept_at_once() {
-            return Err(format!("{swept} messages of {path} were purged or set aside in one entry"));
+            return Err(format!(
+                "{swept} messages of {path} were purged or set aside in one entry"
+            ));
         }
     }
     Ok(())

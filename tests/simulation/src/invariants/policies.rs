@@ -32,15 +32,22 @@ pub(super) fn updates_and_gates_lose_nothing(cluster: &Cluster) -> Result<(), Br
         }
     }
     for (path, (_, at)) in cluster.dependency_waits.waiting() {
-        let goes_on = cluster.dependency_waits.by_dependency().get(at).is_some_and(|gate| gate.wake.is_some());
+        let goes_on = cluster
+            .dependency_waits
+            .by_dependency()
+            .get(at)
+            .is_some_and(|gate| gate.wake.is_some());
         if !cluster.run(path).is_some_and(Run::awaits_dependency)
             || (!goes_on && cluster.missing_dependency(path).is_none())
         {
             return Err(format!("{path} waits for {at} without a reason"));
         }
     }
-    if let Some((scope, _)) =
-        cluster.rollouts.scopes().iter().find(|(_, one)| one.halted.is_some() == one.wake.is_some())
+    if let Some((scope, _)) = cluster
+        .rollouts
+        .scopes()
+        .iter()
+        .find(|(_, one)| one.halted.is_some() == one.wake.is_some())
     {
         return Err(format!("the update of {scope} must either have halted or have a timer"));
     }
@@ -54,17 +61,26 @@ pub(super) fn updates_and_gates_lose_nothing(cluster: &Cluster) -> Result<(), Br
 }
 
 pub(super) fn an_update_keeps_its_pace(before: &Cluster, after: &Cluster) -> Result<(), Broken> {
-    let has_new_spec = after.events.since(before.head.next_event).any(|event| event.kind.as_str() == "tree_applied");
+    let has_new_spec = after
+        .events
+        .since(before.head.next_event)
+        .any(|event| event.kind.as_str() == "tree_applied");
     for (path, new) in after.rollouts.processes().iter().filter(|_| !has_new_spec) {
         let has_new_node = |process: &Process| process.spec.on_every_node && before.rollouts.stage(path).is_none();
-        if after.process(path).is_some_and(|process| process.is_spare || has_new_node(process)) {
+        if after
+            .process(path)
+            .is_some_and(|process| process.is_spare || has_new_node(process))
+        {
             continue;
         }
         let (Some(old), Some(rollout)) = (before.rollouts.stage(path), before.rollouts.scopes().get(&new.scope)) else {
             return Err(format!("{path} joins an update without a new spec"));
         };
         if rollout.halted.is_some() && old != new.stage {
-            return Err(format!("{path} goes from {old:?} to {:?} in a halted update", new.stage));
+            return Err(format!(
+                "{path} goes from {old:?} to {:?} in a halted update",
+                new.stage
+            ));
         }
         // A process that had passed may have to move for this one, and is then on trial again.
         let on_trial = after.rollouts.processes().iter().filter(|(other, one)| {
@@ -86,7 +102,10 @@ pub(super) fn an_update_keeps_its_pace(before: &Cluster, after: &Cluster) -> Res
         });
         if is_outdated(before, path) && !is_outdated(after, path) && on_trial.count() > rollout.policy.at_once as usize
         {
-            return Err(format!("{path} is replaced while {} others are on trial", rollout.policy.at_once));
+            return Err(format!(
+                "{path} is replaced while {} others are on trial",
+                rollout.policy.at_once
+            ));
         }
     }
     Ok(())
@@ -96,7 +115,14 @@ pub(super) fn an_isolated_process_spends_no_shared_budget(before: &Cluster, afte
     for (path, ..) in processes(before).filter(|(path, ..)| before.is_isolated(path)) {
         let crashes = |cluster: &Cluster| {
             let parent = path.parent().and_then(|parent| cluster.supervisor(&parent));
-            parent.map_or(0, |parent| parent.window.crashes.iter().filter(|crash| crash.child == *path).count())
+            parent.map_or(0, |parent| {
+                parent
+                    .window
+                    .crashes
+                    .iter()
+                    .filter(|crash| crash.child == *path)
+                    .count()
+            })
         };
         if crashes(after) > crashes(before) {
             return Err(format!("the supervisor of {path} pays for it"));
@@ -111,7 +137,10 @@ pub(super) fn a_run_starts_only_while_its_dependencies_are_ready(
 ) -> Result<(), Broken> {
     for (path, ..) in processes(after) {
         let free = |cluster: &Cluster| {
-            cluster.run(path).filter(|run| run.dependency_stage != DependencyStage::Waiting).map(|run| run.incarnation)
+            cluster
+                .run(path)
+                .filter(|run| run.dependency_stage != DependencyStage::Waiting)
+                .map(|run| run.incarnation)
         };
         if free(after).is_some()
             && free(after) != free(before)
@@ -126,8 +155,12 @@ pub(super) fn a_run_starts_only_while_its_dependencies_are_ready(
 
 /// A spare worker can take the path of a worker that is removed, or whose removal ends, in the same step.
 pub(super) fn is_new_spare(before: &Cluster, after: &Cluster, path: &Path) -> bool {
-    before.member(path).is_none_or(|member| member.removed || (!member.is_spare() && before.run(path).is_none()))
-        && after.member(path).is_some_and(|member| member.is_spare() && !member.removed)
+    before
+        .member(path)
+        .is_none_or(|member| member.removed || (!member.is_spare() && before.run(path).is_none()))
+        && after
+            .member(path)
+            .is_some_and(|member| member.is_spare() && !member.removed)
 }
 
 /// Whether a rolling update has given a process its new spec in this step, or has added it as a spare worker. That follows

@@ -113,7 +113,10 @@ pub struct Books {
 impl Books {
     /// Books of the mailbox at `at`.
     pub fn new(at: Path) -> Self {
-        Self { at: Some(at), ..Self::default() }
+        Self {
+            at: Some(at),
+            ..Self::default()
+        }
     }
 
     /// Takes a step into the books, and compares.
@@ -124,14 +127,17 @@ impl Books {
         let now = step.now();
         self.ended.clear();
         self.begun.clear();
-        self.ids.retain(|_, (_, ended)| ended.is_none_or(|at| now - at < KNOWN_FOR));
+        self.ids
+            .retain(|_, (_, ended)| ended.is_none_or(|at| now - at < KNOWN_FOR));
         self.give_verdict(step)?;
         self.end_quiet_seconds(step);
         let paid = self.say(step, applied)?;
         let Some(at) = self.at.clone() else { return Ok(()) };
         self.sweep(step, &at);
         self.workers_gone(step.after);
-        let Some(mailbox) = step.after.mailbox(&at) else { return self.is_over() };
+        let Some(mailbox) = step.after.mailbox(&at) else {
+            return self.is_over();
+        };
         self.note_quiet_workers(step, mailbox)?;
         self.hand_out(step, mailbox)?;
         self.compare(step, mailbox)?;
@@ -140,12 +146,18 @@ impl Books {
 
     /// How many wait or are held.
     pub fn open(&self) -> usize {
-        self.entries.values().filter(|entry| matches!(entry.place, Place::Waiting | Place::Held(_))).count()
+        self.entries
+            .values()
+            .filter(|entry| matches!(entry.place, Place::Waiting | Place::Held(_)))
+            .count()
     }
 
     /// Those that died of this.
     pub fn dead_of(&self, kind: DeathKind) -> usize {
-        self.entries.values().filter(|entry| entry.place == Place::Dead(kind)).count()
+        self.entries
+            .values()
+            .filter(|entry| entry.place == Place::Dead(kind))
+            .count()
     }
 
     fn reach(&mut self, what: &'static str) {
@@ -153,7 +165,11 @@ impl Books {
     }
 
     fn all(&self, which: impl Fn(&Entry) -> bool) -> Vec<u64> {
-        self.entries.iter().filter(|(_, entry)| which(entry)).map(|(number, _)| *number).collect()
+        self.entries
+            .iter()
+            .filter(|(_, entry)| which(entry))
+            .map(|(number, _)| *number)
+            .collect()
     }
 
     fn is_sick(&self, worker: &Path) -> bool {
@@ -166,12 +182,18 @@ impl Books {
 
     fn held(&self, worker: &Path) -> impl Iterator<Item = u64> {
         let is_its = move |entry: &Entry| matches!(&entry.place, Place::Held(held) if held.worker == *worker);
-        self.entries.iter().filter(move |(_, entry)| is_its(entry)).map(|(number, _)| *number)
+        self.entries
+            .iter()
+            .filter(move |(_, entry)| is_its(entry))
+            .map(|(number, _)| *number)
     }
 
     fn is_fresh(&self, number: u64, mailbox: &Mailbox) -> bool {
         let entry = &self.entries[&number];
-        let waits_out = mailbox.messages.get(number).is_some_and(|one| matches!(one.state, State::Delayed(_)));
+        let waits_out = mailbox
+            .messages
+            .get(number)
+            .is_some_and(|one| matches!(one.state, State::Delayed(_)));
         entry.place == Place::Waiting && !entry.accused && entry.life == 1 && !waits_out
     }
 
@@ -184,7 +206,12 @@ impl Books {
             ));
         }
         let (at, reached) = (self.at.take(), std::mem::take(&mut self.reached));
-        *self = Self { at, reached, highest: self.highest, ..Self::default() };
+        *self = Self {
+            at,
+            reached,
+            highest: self.highest,
+            ..Self::default()
+        };
         Ok(())
     }
 
@@ -197,14 +224,22 @@ impl Books {
             .messages
             .iter()
             .filter_map(|(number, one)| Some((number, &one.content, one.failure_record.as_ref()?)));
-        let dead = mailbox.dead.iter().map(|(number, letter)| (*number, &letter.content, &letter.failure_record));
-        for (number, content, trouble) in
-            waiting.chain(dead).filter(|(_, content, _)| is_innocent(content.payload.bytes()))
+        let dead = mailbox
+            .dead
+            .iter()
+            .map(|(number, letter)| (*number, &letter.content, &letter.failure_record));
+        for (number, content, trouble) in waiting
+            .chain(dead)
+            .filter(|(_, content, _)| is_innocent(content.payload.bytes()))
         {
-            if let Some(attempt) =
-                trouble.attempts.iter().find(|one| one.how == AttemptEnd::Crashed && one.payer == Payer::Message)
+            if let Some(attempt) = trouble
+                .attempts
+                .iter()
+                .find(|one| one.how == AttemptEnd::Crashed && one.payer == Payer::Message)
             {
-                return Err(format!("{number} harms nobody and is charged by a crash: {attempt:?}, {content:?}"));
+                return Err(format!(
+                    "{number} harms nobody and is charged by a crash: {attempt:?}, {content:?}"
+                ));
             }
         }
         Ok(())
@@ -228,12 +263,23 @@ fn hands(cluster: &Cluster, of: Option<&Path>) -> Vec<(u64, Hand)> {
             let (worker, incarnation) = (held.worker.clone(), held.incarnation);
             (
                 held.message,
-                Hand { node: node.clone(), session: id, number: *number, worker, incarnation, is_probe: held.is_probe },
+                Hand {
+                    node: node.clone(),
+                    session: id,
+                    number: *number,
+                    worker,
+                    incarnation,
+                    is_probe: held.is_probe,
+                },
             )
         };
         held.map(hand).collect()
     };
-    let sessions =
-        cluster.nodes.iter().flat_map(|(name, node)| node.sessions.iter().map(move |(id, one)| (name, id, one)));
-    sessions.flat_map(|(name, id, session)| of_session(name, *id, session)).collect()
+    let sessions = cluster
+        .nodes
+        .iter()
+        .flat_map(|(name, node)| node.sessions.iter().map(move |(id, one)| (name, id, one)));
+    sessions
+        .flat_map(|(name, id, session)| of_session(name, *id, session))
+        .collect()
 }

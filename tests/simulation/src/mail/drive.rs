@@ -61,16 +61,34 @@ fn drive(seed: u64, actions: usize) -> Result<Books, String> {
 pub fn play(seed: u64, actions: usize) -> Result<MailSim, String> {
     let mut dice = Dice::new(seed);
     let trouble = *dice
-        .pick(&[Trouble::Messages, Trouble::Messages, Trouble::Kills, Trouble::OneBroken, Trouble::Deploys])
+        .pick(&[
+            Trouble::Messages,
+            Trouble::Messages,
+            Trouble::Kills,
+            Trouble::OneBroken,
+            Trouble::Deploys,
+        ])
         .unwrap_or(&Trouble::Messages);
     let starts = !dice.once_in(4);
     let at_once = if starts { 1 + dice.below(3) } else { 1 };
     let prefetch = 1 + dice.below(6) as u32;
-    let health = Health { starts, at_once, prefetch, ..Health::default() };
-    let wanted = Wanted { count: 1 + dice.below(4) as u32, mailbox: mailbox(&mut dice), ..Wanted::default() };
+    let health = Health {
+        starts,
+        at_once,
+        prefetch,
+        ..Health::default()
+    };
+    let wanted = Wanted {
+        count: 1 + dice.below(4) as u32,
+        mailbox: mailbox(&mut dice),
+        ..Wanted::default()
+    };
     let mut wanted = wanted;
     if seed % 16 == 1 {
-        wanted.on_exit = vec![ExitRule { when: ExitMatch::Code(2), action: ExitAction::Stop }];
+        wanted.on_exit = vec![ExitRule {
+            when: ExitMatch::Code(2),
+            action: ExitAction::Stop,
+        }];
     }
     let mut sim = MailSim::new(&["n1", "n2", "n3"], wanted, health)?;
     let nodes: Vec<NodeName> = sim.machines.keys().cloned().collect();
@@ -78,7 +96,9 @@ pub fn play(seed: u64, actions: usize) -> Result<MailSim, String> {
         sim.poll(node, true)?;
     }
     if trouble == Trouble::OneBroken {
-        sim.health.broken.extend(at().to_string().parse::<Path>().ok().map(|pool| worker(&pool, 0)));
+        sim.health
+            .broken
+            .extend(at().to_string().parse::<Path>().ok().map(|pool| worker(&pool, 0)));
     }
     for _ in 0..actions {
         act(&mut sim, &nodes, trouble, &mut dice)?;
@@ -98,8 +118,16 @@ pub fn play(seed: u64, actions: usize) -> Result<MailSim, String> {
 fn nodes_are_lost_in_turn(seed: u64) -> Result<Books, String> {
     const MESSAGES: usize = 150;
     let mut dice = Dice::new(seed);
-    let health = Health { starts: true, at_once: 1 + dice.below(3), prefetch: 100, ..Health::default() };
-    let mut wanted = Wanted { count: 1 + dice.below(5) as u32, ..Wanted::default() };
+    let health = Health {
+        starts: true,
+        at_once: 1 + dice.below(3),
+        prefetch: 100,
+        ..Health::default()
+    };
+    let mut wanted = Wanted {
+        count: 1 + dice.below(5) as u32,
+        ..Wanted::default()
+    };
     wanted.mailbox.prefetch = 1 + dice.below(40) as u32;
     let mut sim = MailSim::new(&["n1", "n2", "n3", "n4"], wanted, health)?;
     let nodes: Vec<NodeName> = sim.machines.keys().cloned().collect();
@@ -109,7 +137,10 @@ fn nodes_are_lost_in_turn(seed: u64) -> Result<Books, String> {
             work_on(&mut sim, &nodes, 1, &mut dice)?;
         }
         // One that hits the very trial of a message cannot be told from what that message does.
-        if sim.mailbox().is_some_and(|mailbox| !mailbox.risky.values().any(|tried| tried == node)) {
+        if sim
+            .mailbox()
+            .is_some_and(|mailbox| !mailbox.risky.values().any(|tried| tried == node))
+        {
             sim.lose(node, Some(EndProof::Obituary("it died".into())))?;
             work_on(&mut sim, &nodes, 1, &mut dice)?;
             sim.join(node)?;
@@ -117,19 +148,39 @@ fn nodes_are_lost_in_turn(seed: u64) -> Result<Books, String> {
     }
     for _ in 0..8 * MESSAGES {
         work_on(&mut sim, &nodes, 4, &mut dice)?;
-        let Some(mailbox) = sim.mailbox().filter(|mailbox| mailbox.messages.is_empty()) else { continue };
+        let Some(mailbox) = sim.mailbox().filter(|mailbox| mailbox.messages.is_empty()) else {
+            continue;
+        };
         let dead = mailbox.dead.len();
-        return if dead == 0 { Ok(sim.books) } else { Err(format!("{dead} messages died of nodes lost in turn")) };
+        return if dead == 0 {
+            Ok(sim.books)
+        } else {
+            Err(format!("{dead} messages died of nodes lost in turn"))
+        };
     }
-    Err(format!("what was held on lost nodes is not done soon: {:?}", sim.mailbox().map(|mailbox| &mailbox.queues)))
+    Err(format!(
+        "what was held on lost nodes is not done soon: {:?}",
+        sim.mailbox().map(|mailbox| &mailbox.queues)
+    ))
 }
 
 /// All nodes die within a second, and the cluster learns of them one by one. That accuses each message once.
 fn one_outage_counts_once(seed: u64) -> Result<Books, String> {
     let mut dice = Dice::new(seed);
-    let health = Health { starts: true, at_once: 1 + dice.below(3), prefetch: 100, ..Health::default() };
-    let mut sim =
-        MailSim::new(&["n1", "n2", "n3"], Wanted { mailbox: mailbox(&mut dice), ..Wanted::default() }, health)?;
+    let health = Health {
+        starts: true,
+        at_once: 1 + dice.below(3),
+        prefetch: 100,
+        ..Health::default()
+    };
+    let mut sim = MailSim::new(
+        &["n1", "n2", "n3"],
+        Wanted {
+            mailbox: mailbox(&mut dice),
+            ..Wanted::default()
+        },
+        health,
+    )?;
     let nodes: Vec<NodeName> = sim.machines.keys().cloned().collect();
     work_on(&mut sim, &nodes, 0, &mut dice)?;
     sim.send(&vec![(Kind::Good, None); 1 + dice.below(4)], false)?;
@@ -147,10 +198,17 @@ fn one_outage_counts_once(seed: u64) -> Result<Books, String> {
         }
     }
     let mailbox = sim.mailbox().ok_or("the mailbox is gone")?;
-    let is_accused_twice =
-        |message: &&Message| message.failure_record.as_ref().is_some_and(|trouble| trouble.node_losses > 1);
+    let is_accused_twice = |message: &&Message| {
+        message
+            .failure_record
+            .as_ref()
+            .is_some_and(|trouble| trouble.node_losses > 1)
+    };
     if !mailbox.dead.is_empty() || mailbox.messages.values().any(|message| is_accused_twice(&message)) {
-        return Err(format!("one outage counted twice: {:?}, {:?}", mailbox.dead, mailbox.messages));
+        return Err(format!(
+            "one outage counted twice: {:?}, {:?}",
+            mailbox.dead, mailbox.messages
+        ));
     }
     heal(&mut sim, &nodes, &mut dice)?;
     Ok(sim.books)
@@ -161,10 +219,19 @@ fn one_outage_counts_once(seed: u64) -> Result<Books, String> {
 fn an_outage_costs_one_message_a_minute(seed: u64, only_one: bool) -> Result<Books, String> {
     const MINUTES: usize = 2;
     let mut dice = Dice::new(seed);
-    let health = Health { starts: true, at_once: 1 + dice.below(2), prefetch: 100, ..Health::default() };
+    let health = Health {
+        starts: true,
+        at_once: 1 + dice.below(2),
+        prefetch: 100,
+        ..Health::default()
+    };
     let count = 1 + u32::from(only_one) + dice.below(3) as u32;
     let attempts = 1 + dice.below(3) as u32;
-    let mut wanted = Wanted { count, mailbox: mailbox(&mut dice), ..Wanted::default() };
+    let mut wanted = Wanted {
+        count,
+        mailbox: mailbox(&mut dice),
+        ..Wanted::default()
+    };
     (wanted.mailbox.max_attempts, wanted.mailbox.max_messages) = (Attempts::Limited(attempts), 100_000);
     wanted.mailbox.max_crashes = None;
     let mut sim = MailSim::new(&["n1", "n2"], wanted, health)?;
@@ -181,19 +248,27 @@ fn an_outage_costs_one_message_a_minute(seed: u64, only_one: bool) -> Result<Boo
     let pace = 1 + dice.below(20);
     let dead = |sim: &MailSim| sim.mailbox().map_or(0, |mailbox| mailbox.dead.len());
     let is_sick = |sim: &MailSim, index: u32| {
-        let known = sim.mailbox().and_then(|mailbox| mailbox.workers.get(&worker(&at(), index)));
+        let known = sim
+            .mailbox()
+            .and_then(|mailbox| mailbox.workers.get(&worker(&at(), index)));
         known.is_some_and(|worker| worker.is_sick())
     };
     let mut rounds = 0..HEALING_ROUNDS;
     while !(0..if only_one { 1 } else { count }).all(|index| is_sick(&sim, index)) {
-        rounds.next().ok_or("a worker that crashes on everything never becomes sick")?;
+        rounds
+            .next()
+            .ok_or("a worker that crashes on everything never becomes sick")?;
         if dice.once_in(pace) {
             sim.send(&vec![(Kind::Good, None); 1 + dice.below(3)], false)?;
         }
         work_on(&mut sim, &nodes, 1, &mut dice)?;
     }
     let held = sim.mailbox().map_or(0, Mailbox::in_flight) as usize;
-    let most = if only_one && attempts > 1 { 0 } else { dead(&sim) + held + 1 + MINUTES };
+    let most = if only_one && attempts > 1 {
+        0
+    } else {
+        dead(&sim) + held + 1 + MINUTES
+    };
     for _ in 0..MINUTES * 20 {
         if dice.once_in(4) {
             sim.send(&[(Kind::Good, None)], false)?;
@@ -213,7 +288,11 @@ fn an_outage_costs_one_message_a_minute(seed: u64, only_one: bool) -> Result<Boo
         sim.wanted.version = 3; // Otherwise what the workers need is there again.
     }
     heal(&mut sim, &nodes, &mut dice)?;
-    if dead(&sim) > cost { Err(format!("{} messages died after the fix", dead(&sim) - cost)) } else { Ok(sim.books) }
+    if dead(&sim) > cost {
+        Err(format!("{} messages died after the fix", dead(&sim) - cost))
+    } else {
+        Ok(sim.books)
+    }
 }
 
 /// Everybody goes on, and works on so many steps.
@@ -234,14 +313,20 @@ fn worker(pool: &Path, index: u32) -> Path {
 }
 
 fn is_innocent(payload: &[u8]) -> bool {
-    [Kind::Good, Kind::Fails, Kind::Rejected, Kind::Returned].iter().any(|kind| kind.payload().bytes() == payload)
+    [Kind::Good, Kind::Fails, Kind::Rejected, Kind::Returned]
+        .iter()
+        .any(|kind| kind.payload().bytes() == payload)
 }
 
 fn mailbox(dice: &mut Dice) -> MailboxSpec {
     let retry_delay = *dice.pick(&[ms(0), ms(0), ms(10), ms(100)]).unwrap_or(&Duration::ZERO);
     let limited = Attempts::Limited(1 + dice.below(4) as u32);
     MailboxSpec {
-        max_attempts: if retry_delay > Duration::ZERO && dice.once_in(6) { Attempts::Unlimited } else { limited },
+        max_attempts: if retry_delay > Duration::ZERO && dice.once_in(6) {
+            Attempts::Unlimited
+        } else {
+            limited
+        },
         retry_delay,
         prefetch: 1 + dice.below(6) as u32,
         suspect_after: 2 + dice.below(3) as u32,
@@ -272,8 +357,13 @@ fn act(sim: &mut MailSim, nodes: &[NodeName], trouble: Trouble, dice: &mut Dice)
         72..82 => send(sim, trouble, dice)?,
         82..84 => {
             let proof = *dice.pick(&[Some(true), Some(false), None]).unwrap_or(&None);
-            let proof =
-                proof.map(|obituary| if obituary { EndProof::Obituary("it died".into()) } else { EndProof::Lease });
+            let proof = proof.map(|obituary| {
+                if obituary {
+                    EndProof::Obituary("it died".into())
+                } else {
+                    EndProof::Lease
+                }
+            });
             sim.lose(&node, proof)?;
         }
         84..87 => {
@@ -298,20 +388,35 @@ fn act(sim: &mut MailSim, nodes: &[NodeName], trouble: Trouble, dice: &mut Dice)
             }
         }
         89 => {
-            let change = if dice.once_in(2) { Change::Drain(node) } else { Change::Undrain(node) };
+            let change = if dice.once_in(2) {
+                Change::Drain(node)
+            } else {
+                Change::Undrain(node)
+            };
             sim.change(change)?.ok();
         }
         90 => {
-            let change = if dice.once_in(3) { Change::Pause(at()) } else { Change::Resume(at()) };
+            let change = if dice.once_in(3) {
+                Change::Pause(at())
+            } else {
+                Change::Resume(at())
+            };
             sim.change(change)?.ok();
         }
         91..93 => redrive(sim, dice)?,
         93 => {
             let change = match dice.below(12) {
                 0 => Change::PurgeWaiting(at()),
-                1..4 => Change::PurgeDead { from: at(), letters: some_letter(sim, dice) },
+                1..4 => Change::PurgeDead {
+                    from: at(),
+                    letters: some_letter(sim, dice),
+                },
                 4..7 => {
-                    let numbers: Vec<u64> = sim.mailbox().iter().flat_map(|mailbox| mailbox.messages.keys()).collect();
+                    let numbers: Vec<u64> = sim
+                        .mailbox()
+                        .iter()
+                        .flat_map(|mailbox| mailbox.messages.keys())
+                        .collect();
                     Change::PurgeMessages {
                         from: at(),
                         ids: dice.pick(&numbers).iter().map(|number| format!("#{number}")).collect(),
@@ -320,8 +425,16 @@ fn act(sim: &mut MailSim, nodes: &[NodeName], trouble: Trouble, dice: &mut Dice)
                 7..11 => {
                     let all = sim.mailbox().into_iter().flat_map(|mailbox| mailbox.messages.keys());
                     let numbers = all.filter(|_| dice.once_in(2)).take(1).collect();
-                    let treatment = if dice.once_in(4) { Treatment::Purge } else { Treatment::Retry };
-                    Change::TreatWaiting { of: at(), numbers, treatment }
+                    let treatment = if dice.once_in(4) {
+                        Treatment::Purge
+                    } else {
+                        Treatment::Retry
+                    };
+                    Change::TreatWaiting {
+                        of: at(),
+                        numbers,
+                        treatment,
+                    }
                 }
                 _ => Change::Resume(at()),
             };
@@ -348,9 +461,11 @@ fn act(sim: &mut MailSim, nodes: &[NodeName], trouble: Trouble, dice: &mut Dice)
             }
         }
         99 if dice.once_in(4) => {
-            let leftover =
-                *dice.pick(&[Leftover::Refuse, Leftover::DeadLetter, Leftover::Purge]).unwrap_or(&Leftover::Refuse);
-            sim.change(Change::DeleteLeaving("w".parse().expect("a name"), leftover))?.ok();
+            let leftover = *dice
+                .pick(&[Leftover::Refuse, Leftover::DeadLetter, Leftover::Purge])
+                .unwrap_or(&Leftover::Refuse);
+            sim.change(Change::DeleteLeaving("w".parse().expect("a name"), leftover))?
+                .ok();
         }
         99 => sim.apply_wanted()?,
         _ => {}
@@ -368,7 +483,9 @@ fn stopped_by_a_rule(sim: &MailSim) -> Vec<Path> {
 
 fn kill(sim: &mut MailSim, node: &NodeName, dice: &mut Dice) {
     let (now, copies) = (sim.now, &mut sim.copies);
-    let Some(machine) = sim.machines.get_mut(node) else { return };
+    let Some(machine) = sim.machines.get_mut(node) else {
+        return;
+    };
     let running = machine.runner.in_state(pando_supervision::desired::Local::Running);
     if let Some(incarnation) = dice.pick(&running).copied() {
         let signal = pando_protocol::spec::Signal(9);
@@ -394,7 +511,11 @@ fn send(sim: &mut MailSim, trouble: Trouble, dice: &mut Dice) -> Result<(), Stri
             6 => Kind::Returned,
             _ => Kind::Good,
         };
-        let kind = if trouble == Trouble::OneBroken && kind == Kind::KillsNode { Kind::Good } else { kind };
+        let kind = if trouble == Trouble::OneBroken && kind == Kind::KillsNode {
+            Kind::Good
+        } else {
+            kind
+        };
         let id = dice.once_in(3).then(|| format!("m{}", dice.below(30)));
         kinds.push((kind, id));
     }
@@ -403,16 +524,31 @@ fn send(sim: &mut MailSim, trouble: Trouble, dice: &mut Dice) -> Result<(), Stri
 
 fn some_letter(sim: &MailSim, dice: &mut Dice) -> Letters {
     let dead: Vec<String> = sim.mailbox().map_or_else(Vec::new, |mailbox| {
-        mailbox.dead.iter().map(|(number, letter)| letter.content.shown_id(*number)).collect()
+        mailbox
+            .dead
+            .iter()
+            .map(|(number, letter)| letter.content.shown_id(*number))
+            .collect()
     });
-    let ids = if dice.once_in(3) { Vec::new() } else { dice.pick(&dead).cloned().into_iter().collect() };
-    Letters { ids, ..Letters::default() }
+    let ids = if dice.once_in(3) {
+        Vec::new()
+    } else {
+        dice.pick(&dead).cloned().into_iter().collect()
+    };
+    Letters {
+        ids,
+        ..Letters::default()
+    }
 }
 
 fn redrive(sim: &mut MailSim, dice: &mut Dice) -> Result<(), String> {
     let letters = some_letter(sim, dice);
     let rate = dice.once_in(2).then(|| 1 + dice.below(20) as u32);
-    let change = Change::Redrive { from: at(), letters, rate };
+    let change = Change::Redrive {
+        from: at(),
+        letters,
+        rate,
+    };
     sim.change(change.clone())?.ok();
     if dice.once_in(3) {
         sim.change(change)?.ok();
@@ -454,19 +590,28 @@ fn heal(sim: &mut MailSim, nodes: &[NodeName], dice: &mut Dice) -> Result<(), St
             for path in stopped_by_a_rule(sim) {
                 sim.change(Change::Start(path))?.ok();
             }
-            if sim.mailbox().is_some_and(|mailbox| mailbox.workers.values().any(|worker| worker.is_sick())) {
+            if sim
+                .mailbox()
+                .is_some_and(|mailbox| mailbox.workers.values().any(|worker| worker.is_sick()))
+            {
                 sim.send(&[(Kind::Good, None)], false)?;
                 sim.advance(Duration::from_secs(30))?;
             }
             sim.advance(ms(500))?;
         }
         let is_well = |mailbox: &Mailbox| !mailbox.workers.values().any(|worker| worker.is_sick());
-        let no_trouble = sim.mailbox().is_none_or(|mailbox| mailbox.messages.is_empty() && is_well(mailbox));
+        let no_trouble = sim
+            .mailbox()
+            .is_none_or(|mailbox| mailbox.messages.is_empty() && is_well(mailbox));
         if no_trouble && is_there && sim.books.open() == 0 {
             return Ok(());
         }
     }
     let rows = pando_supervision::mail::report::mailboxes(&sim.cluster, None);
-    let messages = sim.mailbox().map(|mailbox| (&mailbox.messages, &mailbox.queues, &mailbox.workers));
-    Err(format!("once all is well everything is done or dead, and not all is: {rows:?}\n{messages:?}"))
+    let messages = sim
+        .mailbox()
+        .map(|mailbox| (&mailbox.messages, &mailbox.queues, &mailbox.workers));
+    Err(format!(
+        "once all is well everything is done or dead, and not all is: {rows:?}\n{messages:?}"
+    ))
 }

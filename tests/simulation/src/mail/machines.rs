@@ -54,7 +54,10 @@ impl Kind {
     }
 
     fn of(payload: &Payload) -> Self {
-        Self::ALL.into_iter().find(|kind| kind.payload() == *payload).unwrap_or(Self::Good)
+        Self::ALL
+            .into_iter()
+            .find(|kind| kind.payload() == *payload)
+            .unwrap_or(Self::Good)
     }
 }
 
@@ -109,7 +112,11 @@ pub enum Worked {
 impl Machine {
     /// A machine with room for all.
     pub fn new(name: &str) -> Self {
-        Self { runner: Runner::new(name, 100, &[]), workers: BTreeMap::new(), seen: 0 }
+        Self {
+            runner: Runner::new(name, 100, &[]),
+            workers: BTreeMap::new(),
+            seen: 0,
+        }
     }
 
     /// Starts what is due; what runs says that it is ready, for messages too; what is to stop stops.
@@ -126,9 +133,23 @@ impl Machine {
         for incarnation in self.runner.in_state(Local::Running) {
             if !self.workers.contains_key(&incarnation) {
                 let path = self.runner.runs[&incarnation].path.clone();
-                let readiness = Readiness { starts: health.starts, prefetch: health.prefetch };
-                self.runner.say(Observation::WorkerReady { path: path.clone(), incarnation, readiness });
-                self.workers.insert(incarnation, Worker { path, holds: BTreeMap::new(), at_once: health.at_once });
+                let readiness = Readiness {
+                    starts: health.starts,
+                    prefetch: health.prefetch,
+                };
+                self.runner.say(Observation::WorkerReady {
+                    path: path.clone(),
+                    incarnation,
+                    readiness,
+                });
+                self.workers.insert(
+                    incarnation,
+                    Worker {
+                        path,
+                        holds: BTreeMap::new(),
+                        at_once: health.at_once,
+                    },
+                );
             }
         }
         if stop {
@@ -143,9 +164,14 @@ impl Machine {
     pub fn take(&mut self, hands: Vec<Hand>, starts: bool) {
         for hand in hands {
             self.seen = self.seen.max(hand.number);
-            let Some(worker) = self.workers.get_mut(&hand.incarnation) else { continue };
+            let Some(worker) = self.workers.get_mut(&hand.incarnation) else {
+                continue;
+            };
             if hand.is_probe() {
-                self.runner.say(Observation::Settled(vec![Settlement { hand: hand.number, word: Word::Untouched }]));
+                self.runner.say(Observation::Settled(vec![Settlement {
+                    hand: hand.number,
+                    word: Word::Untouched,
+                }]));
             } else {
                 worker.holds.insert(hand.number, (Kind::of(&hand.payload), !starts));
             }
@@ -173,18 +199,34 @@ impl Machine {
         now: Duration,
         copies: &mut Copies,
     ) -> Worked {
-        let Some(worker) = self.workers.get_mut(&incarnation) else { return Worked::Here };
+        let Some(worker) = self.workers.get_mut(&incarnation) else {
+            return Worked::Here;
+        };
         let started = |(_, started): &(Kind, bool)| *started;
-        let ahead = worker.holds.iter().skip(health.prefetch as usize).filter(|(_, held)| !started(held));
+        let ahead = worker
+            .holds
+            .iter()
+            .skip(health.prefetch as usize)
+            .filter(|(_, held)| !started(held));
         let ahead: Vec<u64> = ahead.map(|(hand, _)| *hand).collect();
         if !ahead.is_empty() && dice.once_in(8) {
             worker.holds.retain(|hand, _| !ahead.contains(hand));
-            let untouched = ahead.into_iter().map(|hand| Settlement { hand, word: Word::Untouched }).collect();
+            let untouched = ahead
+                .into_iter()
+                .map(|hand| Settlement {
+                    hand,
+                    word: Word::Untouched,
+                })
+                .collect();
             self.runner.say(Observation::Settled(untouched));
             return Worked::Here;
         }
         let count = worker.holds.values().filter(|held| started(held)).count();
-        let next = worker.holds.iter().find(|(_, held)| !started(held)).map(|(hand, _)| *hand);
+        let next = worker
+            .holds
+            .iter()
+            .find(|(_, held)| !started(held))
+            .map(|(hand, _)| *hand);
         if let Some(hand) = next.filter(|_| count < health.at_once && (count == 0 || dice.once_in(2))) {
             if worker.holds[&hand].0 == Kind::Unreadable && !health.fixed {
                 self.end(incarnation, ExitHow::Code(1), now, copies);
@@ -195,9 +237,15 @@ impl Machine {
                 return Worked::Here;
             }
         }
-        let begun: Vec<(u64, Kind)> =
-            worker.holds.iter().filter(|(_, held)| started(held)).map(|(hand, (kind, _))| (*hand, *kind)).collect();
-        let Some((hand, kind)) = dice.pick(&begun).copied() else { return Worked::Here };
+        let begun: Vec<(u64, Kind)> = worker
+            .holds
+            .iter()
+            .filter(|(_, held)| started(held))
+            .map(|(hand, (kind, _))| (*hand, *kind))
+            .collect();
+        let Some((hand, kind)) = dice.pick(&begun).copied() else {
+            return Worked::Here;
+        };
         if health.broken.contains(&worker.path) || health.bad_deploy {
             self.end(incarnation, ExitHow::Code(1), now, copies);
             return Worked::Here;
@@ -205,13 +253,19 @@ impl Machine {
         let kind = if health.fixed { Kind::Good } else { kind };
         let error = || "it went wrong".to_owned();
         let word = match kind {
-            Kind::Good => Word::Done { reply: dice.once_in(2).then(|| Payload::from("reply")) },
+            Kind::Good => Word::Done {
+                reply: dice.once_in(2).then(|| Payload::from("reply")),
+            },
             Kind::Returned if dice.once_in(2) => Word::Returned,
             Kind::Returned => Word::Done { reply: None },
             Kind::Fails => Word::Failed { error: error() },
             Kind::Rejected => Word::Rejected { error: error() },
             Kind::Poison | Kind::Unreadable => {
-                let how = if dice.once_in(2) { ExitHow::Signal(Signal(9)) } else { ExitHow::Code(dice.below(3) as u8) };
+                let how = if dice.once_in(2) {
+                    ExitHow::Signal(Signal(9))
+                } else {
+                    ExitHow::Code(dice.below(3) as u8)
+                };
                 self.end(incarnation, how, now, copies);
                 return Worked::Here;
             }

@@ -96,7 +96,10 @@ pub fn at() -> Path {
 impl MailSim {
     /// Nodes that are up, and rules that know mailboxes.
     pub fn new(nodes: &[&str], wanted: Wanted, health: Health) -> Result<Self, String> {
-        let machines = nodes.iter().map(|name| (name.parse().expect("a name"), Machine::new(name))).collect();
+        let machines = nodes
+            .iter()
+            .map(|name| (name.parse().expect("a name"), Machine::new(name)))
+            .collect();
         let mut sim = Self {
             cluster: Cluster::default(),
             now: Duration::ZERO,
@@ -121,7 +124,10 @@ impl MailSim {
 
     /// Applies a command now and checks everything that must hold.
     pub fn step(&mut self, command: Command) -> Result<Applied, String> {
-        let stamp = Stamp { at: self.now, wall: WALL + u64::try_from(self.now.as_millis()).unwrap_or(0) };
+        let stamp = Stamp {
+            at: self.now,
+            wall: WALL + u64::try_from(self.now.as_millis()).unwrap_or(0),
+        };
         if next_deadline(&self.cluster).is_some_and(|due| due <= self.now) && command != Command::Tick {
             self.checked(stamp, Command::Tick)?;
         }
@@ -132,7 +138,11 @@ impl MailSim {
         let before = self.cluster.clone();
         self.log.push((stamp, command.clone()));
         let applied = apply(&mut self.cluster, stamp, command.clone());
-        if let Some(panicked) = applied.events.iter().find(|event| event.kind == EventKind::RulePanicked) {
+        if let Some(panicked) = applied
+            .events
+            .iter()
+            .find(|event| event.kind == EventKind::RulePanicked)
+        {
             return Err(panicked.sentence().into_owned());
         }
         let told = |why: String| format!("{why}\n  after {command:?}");
@@ -141,7 +151,11 @@ impl MailSim {
             held(invariants::check(&self.cluster))?;
             follow_ups::check_step(&self.cluster, self.log.len()).map_err(told)?;
             held(invariants::check_step(&before, &self.cluster))?;
-            let step = Step { before: &before, command: &command, after: &self.cluster };
+            let step = Step {
+                before: &before,
+                command: &command,
+                after: &self.cluster,
+            };
             self.books.note(step, &applied).map_err(told)?;
         }
         Ok(applied)
@@ -150,7 +164,10 @@ impl MailSim {
     /// A command that came before comes again: it changes nothing.
     pub fn again(&mut self, command: Command) -> Result<(), String> {
         let before = self.cluster.clone();
-        let stamp = Stamp { at: self.cluster.head.now, wall: WALL };
+        let stamp = Stamp {
+            at: self.cluster.head.now,
+            wall: WALL,
+        };
         apply(&mut self.cluster, stamp, command.clone());
         if self.cluster != before {
             return Err(format!("a word that is told again changes nothing: {command:?} does"));
@@ -162,7 +179,13 @@ impl MailSim {
     pub fn change(&mut self, change: Change) -> Result<Result<Option<MailChanged>, Rejection>, String> {
         self.sequence += 1;
         let (client, sequence) = (ClientId(self.sequence.into()), 1); // As from the command line.
-        let command = Command::Write(Write { client, sequence, lowest_unanswered: sequence, change, by: None });
+        let command = Command::Write(Write {
+            client,
+            sequence,
+            lowest_unanswered: sequence,
+            change,
+            by: None,
+        });
         self.told.push(command.clone());
         match self.step(command)?.outcome {
             Ok(Done::Changed(changed)) => Ok(Ok(changed.mail)),
@@ -173,16 +196,38 @@ impl MailSim {
 
     /// The tree that is wanted.
     pub fn spec(&self) -> TreeSpec {
-        let Wanted { count, mailbox, version, intensity, on_exit } = &self.wanted;
-        let program = Program { program: "work".into(), args: vec![version.to_string()] };
+        let Wanted {
+            count,
+            mailbox,
+            version,
+            intensity,
+            on_exit,
+        } = &self.wanted;
+        let program = Program {
+            program: "work".into(),
+            args: vec![version.to_string()],
+        };
         let mut process = ProcessSpec::new(program);
         process.mailbox = Some(mailbox.clone());
         process.on_exit.clone_from(on_exit);
-        let pool = Pool { count: *count, intensity: *intensity, process: Arc::new(process) };
-        let backoff =
-            Backoff { base: Duration::from_millis(10), cap: Duration::from_millis(100), ..Backoff::default() };
+        let pool = Pool {
+            count: *count,
+            intensity: *intensity,
+            process: Arc::new(process),
+        };
+        let backoff = Backoff {
+            base: Duration::from_millis(10),
+            cap: Duration::from_millis(100),
+            ..Backoff::default()
+        };
         let id = "p".parse().expect("a name");
-        let child = ChildSpec { id, restart: Restart::Permanent, backoff, significant: false, work: Work::Pool(pool) };
+        let child = ChildSpec {
+            id,
+            restart: Restart::Permanent,
+            backoff,
+            significant: false,
+            work: Work::Pool(pool),
+        };
         tree("w", |root| root.intensity = Intensity::Unlimited, vec![child])
     }
 
@@ -204,7 +249,11 @@ impl MailSim {
         };
         let messages = kinds.iter().map(message).collect();
         let asks = asks.then(asker);
-        match self.change(Change::Send { to: at(), messages, asks })? {
+        match self.change(Change::Send {
+            to: at(),
+            messages,
+            asks,
+        })? {
             Ok(Some(MailChanged::Sent(sent))) => Ok(Some(sent)),
             Ok(other) => Err(format!("a send is answered with {other:?}")),
             Err(_) => Ok(None),
@@ -218,18 +267,26 @@ impl MailSim {
 
     /// A machine asks for a session, and proves that nothing of its older ones runs.
     pub fn join(&mut self, node: &NodeName) -> Result<(), String> {
-        let Some(machine) = self.machines.get_mut(node) else { return Ok(()) };
+        let Some(machine) = self.machines.get_mut(node) else {
+            return Ok(());
+        };
         machine.die(&mut self.copies);
         self.nonce += 1;
         machine.runner.nonce = self.nonce;
         let over = std::mem::take(&mut machine.runner.over).into_iter().collect();
         let request = machine.runner.request(over);
         match self
-            .step(Command::GrantKnownSession { request, rules: pando_supervision::RULES, enforces: None })?
+            .step(Command::GrantKnownSession {
+                request,
+                rules: pando_supervision::RULES,
+                enforces: None,
+            })?
             .outcome
         {
             Ok(Done::Granted(session)) => {
-                self.machines.entry(node.clone()).and_modify(|machine| machine.runner.begin(session));
+                self.machines
+                    .entry(node.clone())
+                    .and_modify(|machine| machine.runner.begin(session));
                 Ok(())
             }
             other => Err(format!("{node} gets no session: {other:?}")),
@@ -238,49 +295,85 @@ impl MailSim {
 
     /// A machine dies. `told`: the cluster learns of it; else when it is back, by its proof.
     pub fn lose(&mut self, node: &NodeName, told: Option<EndProof>) -> Result<(), String> {
-        let Some(machine) = self.machines.get_mut(node) else { return Ok(()) };
+        let Some(machine) = self.machines.get_mut(node) else {
+            return Ok(());
+        };
         let session = machine.runner.session;
         machine.die(&mut self.copies);
-        let (Some(session), Some(proof)) = (session, told) else { return Ok(()) };
-        self.step(Command::EndSession { node: node.clone(), session, proof })?;
+        let (Some(session), Some(proof)) = (session, told) else {
+            return Ok(());
+        };
+        self.step(Command::EndSession {
+            node: node.clone(),
+            session,
+            proof,
+        })?;
         Ok(())
     }
 
     /// A runner looks at what should run and at what its workers are handed, and goes on. `stop`: what is to stop does.
     pub fn poll(&mut self, node: &NodeName, stop: bool) -> Result<(), String> {
-        let Some(machine) = self.machines.get_mut(node) else { return Ok(()) };
-        let Some(session) = machine.runner.session else { return Ok(()) };
+        let Some(machine) = self.machines.get_mut(node) else {
+            return Ok(());
+        };
+        let Some(session) = machine.runner.session else {
+            return Ok(());
+        };
         let Some(desired) = desired(&self.cluster, node, session, self.log.len() as u64) else {
             machine.die(&mut self.copies);
             return Ok(());
         };
         machine.runner.act(&desired, self.now)?;
-        machine.take(deliveries(&self.cluster, node, session, machine.seen, 1 << 20), self.health.starts);
+        machine.take(
+            deliveries(&self.cluster, node, session, machine.seen, 1 << 20),
+            self.health.starts,
+        );
         machine.go_on(&self.health, stop, self.now, &mut self.copies)
     }
 
     /// A machine's oldest word reaches the cluster. Whether there was one.
     pub fn deliver(&mut self, node: &NodeName) -> Result<bool, String> {
-        let Some(machine) = self.machines.get_mut(node) else { return Ok(false) };
-        let Some(session) = machine.runner.session else { return Ok(false) };
-        let Some((number, observation)) = machine.runner.outbox.pop_front() else { return Ok(false) };
+        let Some(machine) = self.machines.get_mut(node) else {
+            return Ok(false);
+        };
+        let Some(session) = machine.runner.session else {
+            return Ok(false);
+        };
+        let Some((number, observation)) = machine.runner.outbox.pop_front() else {
+            return Ok(false);
+        };
         machine.runner.was_told(&observation);
         let has_left = observation == Observation::Left;
-        let word = Command::Observe { node: node.clone(), session, number, observation };
+        let word = Command::Observe {
+            node: node.clone(),
+            session,
+            number,
+            observation,
+        };
         self.told.push(word.clone());
         let is_over = self.step(word)?.outcome == Err(Rejection::SessionOver(session));
         if is_over || has_left {
-            self.machines.entry(node.clone()).and_modify(|machine| machine.die(&mut self.copies));
+            self.machines
+                .entry(node.clone())
+                .and_modify(|machine| machine.die(&mut self.copies));
         }
         Ok(true)
     }
 
     /// A worker on a machine goes a step on. Whether one could.
     pub fn work(&mut self, node: &NodeName, dice: &mut Dice) -> Result<bool, String> {
-        let Some(machine) = self.machines.get_mut(node) else { return Ok(false) };
-        let busy: Vec<_> =
-            machine.workers.iter().filter(|(_, one)| !one.holds.is_empty()).map(|(run, _)| *run).collect();
-        let Some(incarnation) = dice.pick(&busy).copied() else { return Ok(false) };
+        let Some(machine) = self.machines.get_mut(node) else {
+            return Ok(false);
+        };
+        let busy: Vec<_> = machine
+            .workers
+            .iter()
+            .filter(|(_, one)| !one.holds.is_empty())
+            .map(|(run, _)| *run)
+            .collect();
+        let Some(incarnation) = dice.pick(&busy).copied() else {
+            return Ok(false);
+        };
         match machine.work(incarnation, &self.health, dice, self.now, &mut self.copies) {
             Worked::Here => {}
             Worked::NodeDies => {
@@ -289,7 +382,11 @@ impl MailSim {
                 if self.innocents_dead_of_losses() > before {
                     return Err(format!("a message ended {node}, and another one died of that"));
                 }
-                self.books.reached.entry("a message killed its node").and_modify(|count| *count += 1).or_insert(1);
+                self.books
+                    .reached
+                    .entry("a message killed its node")
+                    .and_modify(|count| *count += 1)
+                    .or_insert(1);
             }
         }
         Ok(true)
@@ -299,13 +396,21 @@ impl MailSim {
         let is_one = |letter: &DeadLetter| {
             letter.kind == DeathKind::NodeLosses && letter.content.payload != Kind::KillsNode.payload()
         };
-        self.mailbox().map_or(0, |mailbox| mailbox.dead.values().filter(|letter| is_one(letter)).count())
+        self.mailbox().map_or(0, |mailbox| {
+            mailbox.dead.values().filter(|letter| is_one(letter)).count()
+        })
     }
 
     /// A machine that goes and runs nothing any more says so.
     pub fn finish_leaving(&mut self, node: &NodeName) {
-        let Some(machine) = self.machines.get_mut(node).filter(|machine| machine.runner.leaving) else { return };
-        let runs = machine.runner.runs.values().any(|run| run.state != pando_supervision::desired::Local::Over);
+        let Some(machine) = self.machines.get_mut(node).filter(|machine| machine.runner.leaving) else {
+            return;
+        };
+        let runs = machine
+            .runner
+            .runs
+            .values()
+            .any(|run| run.state != pando_supervision::desired::Local::Over);
         let has_said = matches!(machine.runner.outbox.back(), Some((_, Observation::Left)));
         if !runs && !has_said {
             machine.runner.say(Observation::Left);
@@ -331,16 +436,28 @@ impl MailSim {
             }
             apply(&mut cluster, *stamp, command.clone());
         }
-        if cluster == self.cluster { Ok(()) } else { Err(format!("a replay from {from} comes to another state")) }
+        if cluster == self.cluster {
+            Ok(())
+        } else {
+            Err(format!("a replay from {from} comes to another state"))
+        }
     }
 
     /// The sessions that the cluster counts of a node and its machine does not act under end with their leases.
     pub fn end_leases(&mut self, node: &NodeName) -> Result<(), String> {
         let current = self.machines.get(node).and_then(|machine| machine.runner.session);
-        let known: Vec<SessionId> =
-            self.cluster.nodes.get(node).map(|known| known.sessions.keys().copied().collect()).unwrap_or_default();
+        let known: Vec<SessionId> = self
+            .cluster
+            .nodes
+            .get(node)
+            .map(|known| known.sessions.keys().copied().collect())
+            .unwrap_or_default();
         for session in known.into_iter().filter(|session| Some(*session) != current) {
-            self.step(Command::EndSession { node: node.clone(), session, proof: EndProof::Lease })?;
+            self.step(Command::EndSession {
+                node: node.clone(),
+                session,
+                proof: EndProof::Lease,
+            })?;
         }
         Ok(())
     }

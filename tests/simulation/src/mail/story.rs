@@ -32,8 +32,15 @@ impl Story {
     pub fn with(nodes: &[&str], count: u32, mut wanted: Wanted, edit: impl FnOnce(&mut MailboxSpec)) -> Self {
         wanted.count = count;
         edit(&mut wanted.mailbox);
-        let health = Health { starts: true, at_once: 1, prefetch: 100, ..Health::default() };
-        let mut story = Self { sim: held(MailSim::new(nodes, wanted, health)) };
+        let health = Health {
+            starts: true,
+            at_once: 1,
+            prefetch: 100,
+            ..Health::default()
+        };
+        let mut story = Self {
+            sim: held(MailSim::new(nodes, wanted, health)),
+        };
         story.settle();
         story
     }
@@ -99,8 +106,14 @@ impl Story {
 
     /// The messages that a worker holds, by number.
     pub fn holds(&self, index: u32) -> Vec<u64> {
-        let worker = self.mailbox().workers.get(&self.worker(index)).and_then(|worker| worker.run.as_ref());
-        let mut holds: Vec<u64> = worker.map(|run| run.held.values().copied().collect()).unwrap_or_default();
+        let worker = self
+            .mailbox()
+            .workers
+            .get(&self.worker(index))
+            .and_then(|worker| worker.run.as_ref());
+        let mut holds: Vec<u64> = worker
+            .map(|run| run.held.values().copied().collect())
+            .unwrap_or_default();
         holds.sort_unstable();
         holds
     }
@@ -108,20 +121,28 @@ impl Story {
     /// Who holds a message.
     pub fn holder(&self, number: u64) -> Option<u32> {
         (0..100).find(|index| {
-            let worker = self.mailbox().workers.get(&self.worker(*index)).and_then(|worker| worker.run.as_ref());
+            let worker = self
+                .mailbox()
+                .workers
+                .get(&self.worker(*index))
+                .and_then(|worker| worker.run.as_ref());
             worker.is_some_and(|run| run.held.values().any(|held| *held == number))
         })
     }
 
     /// Whoever holds a message says this of it.
     pub fn say(&mut self, number: u64, word: Word) {
-        let index = self.holder(number).unwrap_or_else(|| panic!("nobody holds {number}: {:?}", self.row()));
+        let index = self
+            .holder(number)
+            .unwrap_or_else(|| panic!("nobody holds {number}: {:?}", self.row()));
         let (node, hand) = (self.node_of(index), self.hand(number));
         let machine = self.sim.machines.get_mut(&node).expect("it is known");
         for worker in machine.workers.values_mut() {
             worker.holds.remove(&hand);
         }
-        machine.runner.say(Observation::Settled(vec![Settlement { hand, word }]));
+        machine
+            .runner
+            .say(Observation::Settled(vec![Settlement { hand, word }]));
         self.settle();
     }
 
@@ -132,8 +153,14 @@ impl Story {
 
     /// All that is handed out is handled, until nothing is.
     pub fn all_done(&mut self) {
-        let next =
-            |story: &Self| story.mailbox().messages.iter().find(|(_, one)| is_held(one)).map(|(number, _)| number);
+        let next = |story: &Self| {
+            story
+                .mailbox()
+                .messages
+                .iter()
+                .find(|(_, one)| is_held(one))
+                .map(|(number, _)| number)
+        };
         while let Some(number) = next(self) {
             self.done(number);
         }
@@ -169,7 +196,10 @@ impl Story {
     /// Time passes until a worker is ready again.
     pub fn until_ready(&mut self, index: u32) {
         for _ in 0..1_000 {
-            let worker = self.sim.mailbox().and_then(|mailbox| mailbox.workers.get(&self.worker(index)));
+            let worker = self
+                .sim
+                .mailbox()
+                .and_then(|mailbox| mailbox.workers.get(&self.worker(index)));
             if worker.is_some_and(|worker| worker.run.is_some()) {
                 return;
             }
@@ -197,20 +227,37 @@ impl Story {
 
     /// Its row.
     pub fn row(&self) -> MailboxRow {
-        report::mailboxes(&self.sim.cluster, Some(&at())).expect("it is there").remove(0)
+        report::mailboxes(&self.sim.cluster, Some(&at()))
+            .expect("it is there")
+            .remove(0)
     }
 
     /// How many attempts a message was charged with, whether it waits or is dead.
     pub fn charged(&self, number: u64) -> u32 {
-        let dead = self.mailbox().dead.get(&number).map(|letter| letter.failure_record.charged);
-        dead.or(self.mailbox().messages.get(number).map(Message::charged)).unwrap_or_else(|| panic!("no {number}"))
+        let dead = self
+            .mailbox()
+            .dead
+            .get(&number)
+            .map(|letter| letter.failure_record.charged);
+        dead.or(self.mailbox().messages.get(number).map(Message::charged))
+            .unwrap_or_else(|| panic!("no {number}"))
     }
 
     /// The attempts at a message.
     pub fn attempts(&self, number: u64) -> Vec<Attempt> {
-        let dead = self.mailbox().dead.get(&number).map(|letter| letter.failure_record.clone());
-        let trouble = dead.or(self.mailbox().messages.get(number).and_then(|one| one.failure_record.clone()));
-        trouble.map(|trouble| trouble.attempts.iter().map(|one| one.as_ref().clone()).collect()).unwrap_or_default()
+        let dead = self
+            .mailbox()
+            .dead
+            .get(&number)
+            .map(|letter| letter.failure_record.clone());
+        let trouble = dead.or(self
+            .mailbox()
+            .messages
+            .get(number)
+            .and_then(|one| one.failure_record.clone()));
+        trouble
+            .map(|trouble| trouble.attempts.iter().map(|one| one.as_ref().clone()).collect())
+            .unwrap_or_default()
     }
 
     /// The dead letters, by number.
@@ -220,7 +267,11 @@ impl Story {
 
     /// Restarts of a worker that a budget paid for.
     pub fn paid(&self, index: u32) -> u64 {
-        self.sim.cluster.member(&self.worker(index)).expect("it is there").charged_restarts()
+        self.sim
+            .cluster
+            .member(&self.worker(index))
+            .expect("it is there")
+            .charged_restarts()
     }
 }
 

@@ -22,13 +22,19 @@ impl Copies {
     /// Another copy of it runs; this run started before; a later run of the same path started before.
     pub fn start(&mut self, path: &Path, node: &NodeName, incarnation: Incarnation) -> Result<(), String> {
         if let Some((elsewhere, other)) = self.live.get(path) {
-            return Err(format!("two copies: {path} {incarnation} starts on {node} while {other} runs on {elsewhere}"));
+            return Err(format!(
+                "two copies: {path} {incarnation} starts on {node} while {other} runs on {elsewhere}"
+            ));
         }
         if !self.started.insert(incarnation) {
-            return Err(format!("an incarnation starts at most once: {path} {incarnation} starts again on {node}"));
+            return Err(format!(
+                "an incarnation starts at most once: {path} {incarnation} starts again on {node}"
+            ));
         }
         if self.newest.get(path).is_some_and(|newest| *newest > incarnation) {
-            return Err(format!("incarnations grow: {path} {incarnation} starts after a later one"));
+            return Err(format!(
+                "incarnations grow: {path} {incarnation} starts after a later one"
+            ));
         }
         self.newest.insert(path.clone(), incarnation);
         self.live.insert(path.clone(), (node.clone(), incarnation));
@@ -44,7 +50,9 @@ impl Copies {
         let runs = self.runs_for.entry((path.clone(), time)).or_default();
         *runs += 1;
         if *runs > 1 + job.retries {
-            return Err(format!("never twice for one time: {path} starts {runs} times for {time}"));
+            return Err(format!(
+                "never twice for one time: {path} starts {runs} times for {time}"
+            ));
         }
         Ok(())
     }

@@ -80,10 +80,16 @@ impl Coverage {
                 }
             }
             Command::GrantSession(_) | Command::GrantKnownSession { .. } => self.count("command grant_session".into()),
-            Command::EndSession { proof: EndProof::Obituary(_), .. } => {
+            Command::EndSession {
+                proof: EndProof::Obituary(_),
+                ..
+            } => {
                 self.count("command end_session obituary".into());
             }
-            Command::EndSession { proof: EndProof::Lease | EndProof::Silence(_), .. } => {
+            Command::EndSession {
+                proof: EndProof::Lease | EndProof::Silence(_),
+                ..
+            } => {
                 self.count("command end_session lease".into());
             }
             Command::Observe { observation, .. } => {
@@ -125,7 +131,9 @@ impl Coverage {
     pub fn short_of(&self, least: u64) -> Vec<String> {
         let accepted = ACCEPTED.iter().map(ToString::to_string);
         // A panic in a rule ends the sequence as a finding.
-        let kinds = EventKind::ALL.iter().filter(|kind| **kind != EventKind::RulePanicked && !is_of_mail(**kind));
+        let kinds = EventKind::ALL
+            .iter()
+            .filter(|kind| **kind != EventKind::RulePanicked && !is_of_mail(**kind));
         // The generator makes no tokens or certificates, and names no authors: `tests/supervision/access.rs` covers them.
         let of_access = [
             EventKind::TokenCreated,

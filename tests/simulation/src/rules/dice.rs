@@ -21,7 +21,11 @@ impl Dice {
 
     /// A number below `bound`; 0 for a bound of 0.
     pub fn below(&mut self, bound: usize) -> usize {
-        if bound == 0 { 0 } else { usize::try_from(self.number() % bound as u64).unwrap_or(0) }
+        if bound == 0 {
+            0
+        } else {
+            usize::try_from(self.number() % bound as u64).unwrap_or(0)
+        }
     }
 
     /// True once in `times`.

@@ -28,15 +28,30 @@ pub fn running(nodes: u32, pools: u32) -> Load {
 /// Grants a session to a node, which reports all its earlier ones as over.
 pub fn join(load: &mut Load, node: &str) {
     let runner = Runner::new(node, SLOTS, &[]);
-    let earlier = load.cluster.nodes.get(&runner.name).into_iter().flat_map(|node| node.sessions.keys().copied());
-    let request = SessionRequest { nonce: load.cluster.head.next_session, ..runner.request(earlier.collect()) };
-    load.step(Command::GrantKnownSession { request, rules: RULES, enforces: None });
+    let earlier = load
+        .cluster
+        .nodes
+        .get(&runner.name)
+        .into_iter()
+        .flat_map(|node| node.sessions.keys().copied());
+    let request = SessionRequest {
+        nonce: load.cluster.head.next_session,
+        ..runner.request(earlier.collect())
+    };
+    load.step(Command::GrantKnownSession {
+        request,
+        rules: RULES,
+        enforces: None,
+    });
 }
 
 /// Ends all leases.
 pub fn lose_all(load: &mut Load) {
-    let ends =
-        load.cluster.nodes.iter().filter_map(|(name, node)| Some((name.clone(), node.current?, EndProof::Lease)));
+    let ends = load
+        .cluster
+        .nodes
+        .iter()
+        .filter_map(|(name, node)| Some((name.clone(), node.current?, EndProof::Lease)));
     load.step(Command::EndSessions(ends.collect()));
 }
 

@@ -53,7 +53,11 @@ pub fn run_upgraded(seed: u64, commands: usize, raised_after: usize) -> Result<S
     let mut result = Ok(());
     while result.is_ok() && generator.sim.log.len() < commands {
         let is_raised = generator.sim.log.len() >= raised_after && generator.sim.cluster.head.rules < RULES;
-        result = if is_raised { generator.sim.step(Command::RaiseRules(RULES)).map(|_| ()) } else { generator.act() };
+        result = if is_raised {
+            generator.sim.step(Command::RaiseRules(RULES)).map(|_| ())
+        } else {
+            generator.act()
+        };
     }
     // No die is thrown for it either.
     let roomy_one = seed.is_multiple_of(3).then(|| usize::try_from(seed / 3).unwrap_or(0));
@@ -66,8 +70,18 @@ pub fn run_upgraded(seed: u64, commands: usize, raised_after: usize) -> Result<S
 
 /// The newest commands and events, for whoever looks into a failure.
 pub(super) fn story(sim: &Sim) -> String {
-    let commands = sim.log.iter().rev().take(3).map(|(stamp, command)| format!("{:?} {command:?}", stamp.at));
-    let events = sim.events.iter().rev().take(25).map(|event| format!("{:?} {}", event.at, event.sentence()));
+    let commands = sim
+        .log
+        .iter()
+        .rev()
+        .take(3)
+        .map(|(stamp, command)| format!("{:?} {command:?}", stamp.at));
+    let events = sim
+        .events
+        .iter()
+        .rev()
+        .take(25)
+        .map(|event| format!("{:?} {}", event.at, event.sentence()));
     let lines = |lines: Vec<String>| lines.into_iter().rev().collect::<Vec<_>>().join("\n");
     format!("{}\n{}", lines(events.collect()), lines(commands.collect()))
 }
@@ -81,8 +95,11 @@ impl Generator {
         let is_tight = seed % 5 == 4; // No die is thrown for it, so that other seeds tell what they told before.
         let mut sim = Sim::default();
         for n in 1..=2 + dice.below(4) {
-            let slots =
-                if is_wide { 200 } else { 2 + u32::try_from(dice.below(if is_tight { 3 } else { 6 })).unwrap_or(0) };
+            let slots = if is_wide {
+                200
+            } else {
+                2 + u32::try_from(dice.below(if is_tight { 3 } else { 6 })).unwrap_or(0)
+            };
             let labels: Vec<&str> = LABELS.into_iter().filter(|_| dice.once_in(2)).collect();
             let runner = Runner::new(&format!("n{n}"), slots, &labels);
             sim.runners.insert(runner.name.clone(), runner);
@@ -132,7 +149,12 @@ impl Generator {
 
     /// A runner of a live session with a run in this state; any of them.
     fn run_in(&mut self, state: Local) -> Option<(NodeName, Incarnation)> {
-        let all: Vec<_> = self.sim.runners.values().filter(|runner| runner.session.is_some()).collect();
+        let all: Vec<_> = self
+            .sim
+            .runners
+            .values()
+            .filter(|runner| runner.session.is_some())
+            .collect();
         let runs: Vec<_> = all
             .iter()
             .flat_map(|runner| runner.in_state(state).into_iter().map(|run| (runner.name.clone(), run)))
@@ -143,7 +165,9 @@ impl Generator {
     /// A runner hears what should run, and acts on it, or on what it heard before when that is all it knows.
     fn look(&mut self) -> Result<(), String> {
         let node = self.node();
-        let Some(session) = self.sim.runners[&node].session else { return Ok(()) };
+        let Some(session) = self.sim.runners[&node].session else {
+            return Ok(());
+        };
         let newest = desired(&self.sim.cluster, &node, session, self.sim.log.len() as u64);
         let known = self.heard.remove(&node).filter(|(known, _)| known.session == session);
         let (now, is_adopting) = (self.sim.now, !self.sim.runners[&node].former.is_empty());
@@ -152,16 +176,26 @@ impl Generator {
             // Late: it acts on what was so a while ago, and hears the rest another time.
             (Some((known, was_adopting)), Some(newest)) => {
                 // The leader confirms an adoption only after it has sent the state with the adopted runs.
-                let known = if was_adopting && !is_adopting { newest.clone() } else { known };
+                let known = if was_adopting && !is_adopting {
+                    newest.clone()
+                } else {
+                    known
+                };
                 self.heard.insert(node.clone(), (newest, is_adopting));
-                self.sim.runners.get_mut(&node).map_or(Ok(()), |runner| runner.act(&known, now))
+                self.sim
+                    .runners
+                    .get_mut(&node)
+                    .map_or(Ok(()), |runner| runner.act(&known, now))
             }
             (None, Some(newest)) => {
                 if self.dice.once_in(4) {
                     self.heard.insert(node.clone(), (newest, is_adopting));
                     return Ok(());
                 }
-                self.sim.runners.get_mut(&node).map_or(Ok(()), |runner| runner.act(&newest, now))
+                self.sim
+                    .runners
+                    .get_mut(&node)
+                    .map_or(Ok(()), |runner| runner.act(&newest, now))
             }
         }
     }
@@ -177,10 +211,14 @@ impl Generator {
     }
 
     fn start_one(&mut self) -> Result<(), String> {
-        let Some((node, incarnation)) = self.run_in(Local::Waiting) else { return self.look() };
+        let Some((node, incarnation)) = self.run_in(Local::Waiting) else {
+            return self.look();
+        };
         let now = self.sim.now;
         let fails = self.dice.once_in(8);
-        let Some(runner) = self.sim.runners.get_mut(&node) else { return Ok(()) };
+        let Some(runner) = self.sim.runners.get_mut(&node) else {
+            return Ok(());
+        };
         if runner.runs[&incarnation].due > now {
             return Ok(());
         }
@@ -190,14 +228,22 @@ impl Generator {
         }
         if fails {
             let why = ["no such program", "permission denied"][self.dice.below(2)].to_owned();
-            runner.exit(incarnation, ExitHow::StartFailed(why), Some(""), now, &mut self.sim.copies);
+            runner.exit(
+                incarnation,
+                ExitHow::StartFailed(why),
+                Some(""),
+                now,
+                &mut self.sim.copies,
+            );
             return Ok(());
         }
         runner.start(incarnation, now, &mut self.sim.copies)
     }
 
     fn ready_one(&mut self) -> Result<(), String> {
-        let Some((node, incarnation)) = self.run_in(Local::Running) else { return self.look() };
+        let Some((node, incarnation)) = self.run_in(Local::Running) else {
+            return self.look();
+        };
         let now = self.sim.now;
         if let Some(runner) = self.sim.runners.get_mut(&node)
             && runner.runs[&incarnation].ready.is_none()
@@ -213,7 +259,9 @@ impl Generator {
             1 if self.is_tight => self.run_on_a_drained_node(),
             _ => None,
         };
-        let Some((node, incarnation)) = beside.or_else(|| self.run_in(Local::Running)) else { return self.look() };
+        let Some((node, incarnation)) = beside.or_else(|| self.run_in(Local::Running)) else {
+            return self.look();
+        };
         let how = match self.dice.below(12) {
             _ if self.reapers_die => ExitHow::ReaperLost,
             0 | 1 => ExitHow::Code(0),
@@ -234,7 +282,11 @@ impl Generator {
         let cluster = &self.sim.cluster;
         let beside = cluster.members.keys().filter(|path| {
             let above = path.parent().and_then(|parent| cluster.supervisor(&parent));
-            let taken: Vec<_> = above.map(Supervisor::taken_down).into_iter().flat_map(Tail::iter).collect();
+            let taken: Vec<_> = above
+                .map(Supervisor::taken_down)
+                .into_iter()
+                .flat_map(Tail::iter)
+                .collect();
             !taken.is_empty() && taken.iter().all(|id| id.as_str() != path.name())
         });
         let runs = beside.filter_map(|path| cluster.run(path));
@@ -262,7 +314,9 @@ impl Generator {
     }
 
     fn stop_one(&mut self) -> Result<(), String> {
-        let Some((node, incarnation)) = self.run_in(Local::Stopping) else { return self.look() };
+        let Some((node, incarnation)) = self.run_in(Local::Stopping) else {
+            return self.look();
+        };
         let how = [ExitHow::Signal(Signal::TERM), ExitHow::Code(0), ExitHow::Code(1)][self.dice.below(3)].clone();
         self.exit(&node, incarnation, how)
     }
@@ -318,7 +372,11 @@ impl Generator {
         for _ in 0..1 + self.dice.below(2) {
             let node = self.node();
             let is_drained = self.sim.cluster.nodes.get(&node).is_some_and(|node| node.drained);
-            let change = if is_drained { Change::Undrain(node) } else { Change::Drain(node) };
+            let change = if is_drained {
+                Change::Undrain(node)
+            } else {
+                Change::Drain(node)
+            };
             let write = self.sim.write(1, change);
             self.writes.push(write.clone());
             self.sim.step(Command::Write(write))?;
@@ -341,7 +399,11 @@ impl Generator {
             }
             0..7 => {
                 let wide = self.is_wide && name == "t";
-                let spec = if wide { draw_wide(&mut self.dice, name) } else { draw(&mut self.dice, name) };
+                let spec = if wide {
+                    draw_wide(&mut self.dice, name)
+                } else {
+                    draw(&mut self.dice, name)
+                };
                 self.specs.insert(name, spec.clone());
                 Change::Apply(spec)
             }
@@ -385,7 +447,12 @@ impl Generator {
             _ => {
                 let node = self.node();
                 let told = self.dice.pick(&self.sim.runners[&node].told).cloned();
-                told.map(|(session, number, observation)| Command::Observe { node, session, number, observation })
+                told.map(|(session, number, observation)| Command::Observe {
+                    node,
+                    session,
+                    number,
+                    observation,
+                })
             }
         };
         // A request of a session that is over would be granted a new one, which nobody holds: as after a lost answer.
@@ -400,7 +467,12 @@ impl Generator {
         let second = usize::try_from(self.sim.cluster.head.now.as_secs()).unwrap_or(0);
         let names: Vec<_> = self.sim.runners.keys().take(3).cloned().collect();
         let leader = names.get(second % names.len().max(1)).cloned();
-        let members = names.into_iter().zip(0..).skip(second % 2).map(|(name, at)| (name, at != second % 3)).collect();
+        let members = names
+            .into_iter()
+            .zip(0..)
+            .skip(second % 2)
+            .map(|(name, at)| (name, at != second % 3))
+            .collect();
         ReportedLeadership { leader, members }
     }
 
@@ -445,7 +517,11 @@ impl Generator {
             false => EndProof::Obituary("process died".into()),
         };
         if let Some(session) = self.sim.runners[&node].session {
-            self.ends.push(Command::EndSession { node: node.clone(), session, proof: proof.clone() });
+            self.ends.push(Command::EndSession {
+                node: node.clone(),
+                session,
+                proof: proof.clone(),
+            });
         }
         self.sim.lose(&node, proof)
     }
@@ -453,12 +529,23 @@ impl Generator {
     /// Words out of order, about runs that are over, by sessions that never were.
     fn say_nonsense(&mut self) -> Result<(), String> {
         let node = self.node();
-        let Some(session) = self.sim.runners[&node].session else { return Ok(()) };
+        let Some(session) = self.sim.runners[&node].session else {
+            return Ok(());
+        };
         let path = self.any_path();
         let incarnation = Incarnation(self.dice.below(30) as u64);
-        let is_true = self.sim.cluster.run(&path).is_some_and(|run| run.incarnation == incarnation);
+        let is_true = self
+            .sim
+            .cluster
+            .run(&path)
+            .is_some_and(|run| run.incarnation == incarnation);
         let word = match self.dice.below(4) {
-            0 => Observation::Started { path, incarnation, pid: 7, is_ready: false },
+            0 => Observation::Started {
+                path,
+                incarnation,
+                pid: 7,
+                is_ready: false,
+            },
             1 => Observation::Ready { path, incarnation },
             2 => Observation::NeverStarted { path, incarnation },
             _ => {
@@ -474,7 +561,12 @@ impl Generator {
                     unstarted: Vec::new(),
                     stderr: None,
                 };
-                Observation::Exited { path, incarnation, exit, started: Vec::new() }
+                Observation::Exited {
+                    path,
+                    incarnation,
+                    exit,
+                    started: Vec::new(),
+                }
             }
         };
         match self.dice.below(3) {
@@ -483,12 +575,31 @@ impl Generator {
                 Ok(())
             }),
             1 => {
-                let number = self.sim.cluster.session(&node, session).map_or(0, |known| known.observed) + 2;
-                self.sim.step(Command::Observe { node, session, number, observation: word }).map(|_| ())
+                let number = self
+                    .sim
+                    .cluster
+                    .session(&node, session)
+                    .map_or(0, |known| known.observed)
+                    + 2;
+                self.sim
+                    .step(Command::Observe {
+                        node,
+                        session,
+                        number,
+                        observation: word,
+                    })
+                    .map(|_| ())
             }
             _ => {
                 let session = SessionId(900 + self.dice.below(9) as u64);
-                self.sim.step(Command::Observe { node, session, number: 1, observation: word }).map(|_| ())
+                self.sim
+                    .step(Command::Observe {
+                        node,
+                        session,
+                        number: 1,
+                        observation: word,
+                    })
+                    .map(|_| ())
             }
         }
     }

@@ -22,7 +22,9 @@ const LONGEST_TRIAL_PAUSE: Duration = Duration::from_secs(300);
 /// Every machine comes back with every label; runners and children behave from here on. All have room for all, or `roomy_one` alone: then
 /// what stays together may have to move there as one.
 pub fn heal(sim: &mut Sim, roomy_one: Option<usize>) -> Result<(), String> {
-    let first_rows = report::tree(&sim.cluster, None).into_iter().filter(|row| row.path.depth() == 1);
+    let first_rows = report::tree(&sim.cluster, None)
+        .into_iter()
+        .filter(|row| row.path.depth() == 1);
     if !first_rows.eq(report::roots(&sim.cluster)) {
         return Err("`status` and `tree` show different sums".into());
     }
@@ -82,7 +84,9 @@ fn tied(sim: &Sim) -> Vec<Path> {
 fn whom_to_stop(sim: &Sim) -> Option<Path> {
     let rows = report::tree(&sim.cluster, None);
     let asks = |row: TreeRow| Some(row.waiting?.split_once("`pando stop ")?.1.split_once('`')?.0.to_owned());
-    rows.into_iter().find_map(asks).map(|path| path.parse().expect("a path"))
+    rows.into_iter()
+        .find_map(asks)
+        .map(|path| path.parse().expect("a path"))
 }
 
 fn everything_runs_or_waits_for_an_operator(sim: &Sim) -> Result<(), String> {
@@ -106,7 +110,9 @@ fn everything_runs_or_waits_for_an_operator(sim: &Sim) -> Result<(), String> {
             return Err(format!("after healing no child is looping: {row:?}"));
         }
         if !is_whole {
-            return Err(format!("after healing everything runs or waits for an operator: {row:?}, next: {next}"));
+            return Err(format!(
+                "after healing everything runs or waits for an operator: {row:?}, next: {next}"
+            ));
         }
         let root = row.path.depth() == 1;
         let settled = report::settled(&sim.cluster, &row.path);

@@ -46,11 +46,29 @@ pub fn due_command(sim: &Sim) -> Option<Command> {
             NextTime::At(time) => (time, StepReason::Due(time)),
             NextTime::Unplanned | NextTime::Failed(_) => (from.handled, StepReason::Planned),
         };
-        let to = SchedulePosition { handled, next: NextTime::At((handled / PERIOD + 1) * PERIOD), failed_at: 0 };
-        ScheduleStep { id: Clone::clone(id), from, to, reason, later: None }
+        let to = SchedulePosition {
+            handled,
+            next: NextTime::At((handled / PERIOD + 1) * PERIOD),
+            failed_at: 0,
+        };
+        ScheduleStep {
+            id: Clone::clone(id),
+            from,
+            to,
+            reason,
+            later: None,
+        }
     };
-    let steps: Vec<_> = timetable.by_due.iter().take_while(|(due, _)| *due <= sim.wall()).map(step).collect();
-    (!steps.is_empty()).then_some(Command::SendDue { steps, is_memory_short: false })
+    let steps: Vec<_> = timetable
+        .by_due
+        .iter()
+        .take_while(|(due, _)| *due <= sim.wall())
+        .map(step)
+        .collect();
+    (!steps.is_empty()).then_some(Command::SendDue {
+        steps,
+        is_memory_short: false,
+    })
 }
 
 fn play(generator: &mut Generator, mut dice: Dice, commands: usize) -> Result<(), String> {
@@ -102,7 +120,11 @@ fn turn_processes_into_jobs(supervisor: &mut SupervisorSpec, shift: usize, is_gr
             Work::Supervisor(below) => {
                 turn_processes_into_jobs(below, shift + 1, is_grouped);
                 // A permanent supervisor that ends with a job would start again for ever, so the cluster could not heal.
-                for job in below.children.iter_mut().filter(|_| child.restart == Restart::Permanent) {
+                for job in below
+                    .children
+                    .iter_mut()
+                    .filter(|_| child.restart == Restart::Permanent)
+                {
                     job.significant &= !matches!(&job.work, Work::Process(process) if process.job.is_some());
                 }
                 continue;
@@ -119,7 +141,10 @@ fn turn_processes_into_jobs(supervisor: &mut SupervisorSpec, shift: usize, is_gr
             continue;
         }
         let mut job = JobSpec::default();
-        let (missed, missed_after) = (if kind == 2 { Missed::Skip } else { Missed::Once }, Duration::from_secs(1));
+        let (missed, missed_after) = (
+            if kind == 2 { Missed::Skip } else { Missed::Once },
+            Duration::from_secs(1),
+        );
         job.schedule = (kind != 1).then(|| ScheduleSpec {
             cron: "* * * * * *".into(),
             missed,

@@ -53,7 +53,12 @@ impl Ledger {
         self.a_group_restart_is_charged_once(step, &charged)?;
         self.note_charges(step, applied, &charged, expected.as_ref())?;
         self.payers.note_charged(step, applied, &charged, expected.as_ref());
-        if let Some(Expected { path, paid_before: true, .. }) = &expected {
+        if let Some(Expected {
+            path,
+            paid_before: true,
+            ..
+        }) = &expected
+        {
             waits_without_paying(step, path)?;
         }
         // Starts come last: where one loss completes several stops, a supervisor may be charged and then start in one step.
@@ -76,7 +81,11 @@ impl Ledger {
     }
 
     fn note_starts(&mut self, step: Step<'_>, applied: &Applied) {
-        for event in applied.events.iter().filter(|event| event.kind == EventKind::SupervisorStarted) {
+        for event in applied
+            .events
+            .iter()
+            .filter(|event| event.kind == EventKind::SupervisorStarted)
+        {
             let Some(path) = &event.path else { continue };
             self.accounts.remove(path);
             self.up_since.insert(path.clone(), step.now());
@@ -114,14 +123,19 @@ impl Ledger {
                 self.forgive(after, path);
             }
         }
-        let (Command::Write(write), Ok(Done::Changed(changed))) = (step.command, &applied.outcome) else { return };
+        let (Command::Write(write), Ok(Done::Changed(changed))) = (step.command, &applied.outcome) else {
+            return;
+        };
         let known = before.clients.get(&write.client);
         if known.is_some_and(|client| client.replies.get(write.sequence).is_some()) {
             return;
         }
         for difference in &changed.differences {
             let path = &difference.path;
-            let own = difference.keys.iter().any(|key| ["restart", "backoff", "significant"].contains(&key.as_str()));
+            let own = difference
+                .keys
+                .iter()
+                .any(|key| ["restart", "backoff", "significant"].contains(&key.as_str()));
             let is_forgiven = match difference.what {
                 DifferenceKind::Restarted => difference.keys != ["count"], // A conversion is forgiven when it ends.
                 DifferenceKind::Changed if difference.waits_for.is_some() => {
@@ -144,15 +158,21 @@ impl Ledger {
         }
         if matches!(write.change, Change::Apply(_)) {
             let budget = |cluster: &Cluster, path: &Path| cluster.supervisor(path).map(|known| known.intensity);
-            self.accounts.retain(|path, _| budget(before, path) == budget(after, path));
+            self.accounts
+                .retain(|path, _| budget(before, path) == budget(after, path));
         }
     }
 
     /// A run that was healthy for long enough returns its delay to the base.
     fn note_healthy(&mut self, step: Step<'_>) {
-        let (Some(Observation::Exited { exit, .. }), Some((path, _))) = (step.word(), step.meant()) else { return };
+        let (Some(Observation::Exited { exit, .. }), Some((path, _))) = (step.word(), step.meant()) else {
+            return;
+        };
         let Some(member) = step.before.member(path) else { return };
-        if exit.healthy.is_some_and(|healthy| healthy >= member.backoff.reset_after) {
+        if exit
+            .healthy
+            .is_some_and(|healthy| healthy >= member.backoff.reset_after)
+        {
             self.delays.remove(path);
         }
     }
@@ -215,15 +235,23 @@ impl Ledger {
     /// Of processes this is known from what is expected of their endings; supervisors fail in a restart of their group, too.
     fn a_group_restart_is_charged_once(&self, step: Step<'_>, charged: &[Path]) -> Result<(), String> {
         let is_supervisor = |path: &&Path| step.before.supervisor(path).is_some();
-        match charged.iter().filter(is_supervisor).find(|path| self.payers.is_paid_for(path)) {
-            Some(path) => Err(format!("a group restart is charged once: {path} was charged in one that is paid for")),
+        match charged
+            .iter()
+            .filter(is_supervisor)
+            .find(|path| self.payers.is_paid_for(path))
+        {
+            Some(path) => Err(format!(
+                "a group restart is charged once: {path} was charged in one that is paid for"
+            )),
             None => Ok(()),
         }
     }
 
     /// A charged ending is followed by a delay of the right length, counted once.
     fn is_delayed(&mut self, step: Step<'_>, path: &Path) -> Result<(), String> {
-        let (Some(old), Some(new)) = (step.before.member(path), step.after.member(path)) else { return Ok(()) };
+        let (Some(old), Some(new)) = (step.before.member(path), step.after.member(path)) else {
+            return Ok(());
+        };
         // Its supervisor may have begun to stop in the same step, for another's sake.
         let wait = match waits(step, path) {
             Some(wait) => wait,
@@ -238,11 +266,15 @@ impl Ledger {
         *n += 1;
         // A group waits for the longest delay of those that ended, and of those that it takes down while they wait: also for the
         // brake of a loss in this very step.
-        let delays = group_starts(step.before, path).into_iter().chain(delays_in_its_group(step.before, path));
+        let delays = group_starts(step.before, path)
+            .into_iter()
+            .chain(delays_in_its_group(step.before, path));
         let until = delays.fold(step.after.head.rate_limited_until, Duration::max);
         let longest = longest.max(until.saturating_sub(step.now()));
         if (wait < shortest && !has_its_turn(step.before, step.after, path)) || wait > longest {
-            return Err(format!("delay {n} of {path} is {wait:?}, expected {shortest:?} to {longest:?}"));
+            return Err(format!(
+                "delay {n} of {path} is {wait:?}, expected {shortest:?} to {longest:?}"
+            ));
         }
         let (before, after) = (old.charged_restarts(), new.charged_restarts());
         if after != before + 1 {
@@ -272,9 +304,18 @@ impl Ledger {
 /// How long a member that ended waits before it runs again, alone or with its group.
 fn waits(step: Step<'_>, path: &Path) -> Option<Duration> {
     let until = match &step.after.member(path)?.body {
-        Body::Process(Process { phase: ProcessPhase::Assigned(run), .. }) => return Some(run.delay),
-        Body::Process(Process { phase: ProcessPhase::Pending(pending), .. }) => pending.not_before,
-        Body::Supervisor(Supervisor { phase: SupervisorPhase::Delayed { until }, .. }) => *until,
+        Body::Process(Process {
+            phase: ProcessPhase::Assigned(run),
+            ..
+        }) => return Some(run.delay),
+        Body::Process(Process {
+            phase: ProcessPhase::Pending(pending),
+            ..
+        }) => pending.not_before,
+        Body::Supervisor(Supervisor {
+            phase: SupervisorPhase::Delayed { until },
+            ..
+        }) => *until,
         Body::Process(_) | Body::Supervisor(_) => group_starts(step.after, path)?,
     };
     parent_is_up(step.after, path).then(|| until.saturating_sub(step.now()))
@@ -282,7 +323,9 @@ fn waits(step: Step<'_>, path: &Path) -> Option<Duration> {
 
 /// A restart that costs nothing, because that of the group is paid for, is not without a delay.
 fn waits_without_paying(step: Step<'_>, path: &Path) -> Result<(), String> {
-    let Some(member) = step.before.member(path) else { return Ok(()) };
+    let Some(member) = step.before.member(path) else {
+        return Ok(());
+    };
     match waits(step, path) {
         Some(wait) if wait < member.backoff.shortest(0) && !has_its_turn(step.before, step.after, path) => {
             Err(format!("{path} restarts after {wait:?}"))
@@ -304,12 +347,23 @@ fn endings_are_recorded_once(step: Step<'_>, applied: &Applied) -> Result<(), St
         let recorded = endings(member) + forgotten(old, member) - endings(old);
         let late = recorded.saturating_sub(told);
         if matches!(member.body, Body::Process(_)) && (told > recorded || late > late_charges(step, path) as u64) {
-            return Err(format!("every ending has one record: {path} ended {told} times, {recorded} are recorded"));
+            return Err(format!(
+                "every ending has one record: {path} ended {told} times, {recorded} are recorded"
+            ));
         }
-        let Some(newest) = member.history.last().filter(|_| recorded > 0) else { continue };
-        let named = if newest.charged { newest.payer.contains("budget") } else { !newest.payer.is_empty() };
+        let Some(newest) = member.history.last().filter(|_| recorded > 0) else {
+            continue;
+        };
+        let named = if newest.charged {
+            newest.payer.contains("budget")
+        } else {
+            !newest.payer.is_empty()
+        };
         if !named {
-            return Err(format!("every ending has a payer or a reason for none: {path} has {:?}", newest.payer));
+            return Err(format!(
+                "every ending has a payer or a reason for none: {path} has {:?}",
+                newest.payer
+            ));
         }
     }
     Ok(())
@@ -318,17 +372,30 @@ fn endings_are_recorded_once(step: Step<'_>, applied: &Applied) -> Result<(), St
 /// The ending that made room for a newer one in this step.
 fn forgotten<'m>(old: &'m Member, new: &Member) -> Option<&'m HistoryEntry> {
     let is_full = old.history.len() == HISTORY_KEPT && new.history.len() == HISTORY_KEPT;
-    let first = old.history.first().filter(|first| is_full && new.history.first() != Some(first))?;
+    let first = old
+        .history
+        .first()
+        .filter(|first| is_full && new.history.first() != Some(first))?;
     Some(first)
 }
 
 /// The members that a budget paid for in this step, the deepest first: those above fail because of those below.
 fn charged(step: Step<'_>) -> Vec<Path> {
-    let paid =
-        |member: &Member| member.history.iter().filter(|entry| entry.charged).map(|entry| entry.count).sum::<u64>();
+    let paid = |member: &Member| {
+        member
+            .history
+            .iter()
+            .filter(|entry| entry.charged)
+            .map(|entry| entry.count)
+            .sum::<u64>()
+    };
     let mut found: Vec<Path> = Vec::new();
     for (path, member) in &step.after.members {
-        let gone = |old| forgotten(old, member).filter(|entry| entry.charged).map_or(0, |entry| entry.count);
+        let gone = |old| {
+            forgotten(old, member)
+                .filter(|entry| entry.charged)
+                .map_or(0, |entry| entry.count)
+        };
         let before = step.before.member(path).map_or(0, |old| paid(old) - gone(old));
         found.extend((before..paid(member)).map(|_| path.clone()));
     }
@@ -341,9 +408,15 @@ fn only_the_expected_is_charged(step: Step<'_>, charged: &[Path], expected: Opti
     let of_process =
         |path: &&Path| step.after.process(path).is_some() && (is_told(path) || late_charges(step, path) == 0);
     let processes: Vec<&Path> = charged.iter().filter(of_process).collect();
-    let due: Vec<&Path> = expected.iter().filter(|expected| expected.charged).map(|expected| &expected.path).collect();
+    let due: Vec<&Path> = expected
+        .iter()
+        .filter(|expected| expected.charged)
+        .map(|expected| &expected.path)
+        .collect();
     if processes != due {
-        let newest = step.meant().and_then(|(path, _)| step.after.member(path)?.history.last().cloned());
+        let newest = step
+            .meant()
+            .and_then(|(path, _)| step.after.member(path)?.history.last().cloned());
         return Err(format!(
             "one ending, one payer: {processes:?} were charged, expected {due:?}; recorded {newest:?}"
         ));
@@ -376,7 +449,12 @@ fn words_about_no_run_change_nothing(step: Step<'_>, expected: Option<&Expected>
         return Err(format!("late words change nothing: {word:?} did"));
     }
     let Some((path, run)) = meant else { return Ok(()) };
-    if expected.is_some() && step.after.run(path).is_some_and(|still| still.incarnation == run.incarnation) {
+    if expected.is_some()
+        && step
+            .after
+            .run(path)
+            .is_some_and(|still| still.incarnation == run.incarnation)
+    {
         return Err(format!("a reported ending ends the run: {word:?} did not"));
     }
     Ok(())
@@ -393,20 +471,33 @@ fn intensity_of(member: &Member) -> Option<Intensity> {
 /// Whether a supervisor, or the one above a member, started in this step.
 fn started(applied: &Applied, path: &Path) -> bool {
     let above = path.parent();
-    let starts = applied.events.iter().filter(|event| event.kind == EventKind::SupervisorStarted);
-    starts.filter_map(|event| event.path.as_ref()).any(|at| at == path || Some(at) == above.as_ref())
+    let starts = applied
+        .events
+        .iter()
+        .filter(|event| event.kind == EventKind::SupervisorStarted);
+    starts
+        .filter_map(|event| event.path.as_ref())
+        .any(|at| at == path || Some(at) == above.as_ref())
 }
 
 /// When those are to start that wait in the group of a member, or deeper below it.
 fn delays_in_its_group(cluster: &Cluster, path: &Path) -> Vec<Duration> {
-    let group = path.parent().filter(|at| cluster.supervisor(at).is_some_and(|above| above.strategy.is_group()));
+    let group = path
+        .parent()
+        .filter(|at| cluster.supervisor(at).is_some_and(|above| above.strategy.is_group()));
     let below = group.map_or_else(Vec::new, |group| cluster.walk(&group));
     let until = |below: &Path| {
         let phase = cluster.supervisor(below).map(|supervisor| &supervisor.phase);
         match (cluster.pending_at(below), phase) {
             (Some(pending), _) => Some(pending.not_before),
             (None, Some(SupervisorPhase::Delayed { until })) => Some(*until),
-            (None, Some(SupervisorPhase::Up { group: Group::TakingDown { not_before, .. }, .. })) => Some(*not_before),
+            (
+                None,
+                Some(SupervisorPhase::Up {
+                    group: Group::TakingDown { not_before, .. },
+                    ..
+                }),
+            ) => Some(*not_before),
             (None, Some(_) | None) => None,
         }
     };
@@ -423,10 +514,13 @@ fn group_starts(cluster: &Cluster, path: &Path) -> Option<Duration> {
 }
 
 fn parent_is_up(cluster: &Cluster, path: &Path) -> bool {
-    path.parent().is_none_or(|parent| cluster.supervisor(&parent).is_some_and(Supervisor::is_up))
+    path.parent()
+        .is_none_or(|parent| cluster.supervisor(&parent).is_some_and(Supervisor::is_up))
 }
 
 fn children(cluster: &Cluster, path: &Path) -> Vec<Path> {
     let supervisor = cluster.supervisor(path);
-    supervisor.map(|known| known.children.iter().map(|id| path.child(id)).collect()).unwrap_or_default()
+    supervisor
+        .map(|known| known.children.iter().map(|id| path.child(id)).collect())
+        .unwrap_or_default()
 }

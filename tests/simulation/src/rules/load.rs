@@ -26,7 +26,10 @@ pub struct Load {
 impl Load {
     /// A cluster with the nodes `n1`, `n2` and so on, which have these numbers of slots.
     pub fn new(slots: &[u32]) -> Self {
-        let mut load = Self { cluster: Cluster::default(), commands: 0 };
+        let mut load = Self {
+            cluster: Cluster::default(),
+            commands: 0,
+        };
         load.step(Command::RaiseRules(RULES));
         for (number, slots) in (1..).zip(slots) {
             load.step(load.join(&format!("n{number}"), *slots));
@@ -37,7 +40,10 @@ impl Load {
     /// Applies a command that may be refused.
     pub fn attempt(&mut self, command: Command) -> Outcome {
         self.commands += 1;
-        let stamp = Stamp { at: self.cluster.head.now, wall: 1 };
+        let stamp = Stamp {
+            at: self.cluster.head.now,
+            wall: 1,
+        };
         apply(&mut self.cluster, stamp, command).outcome
     }
 
@@ -59,7 +65,11 @@ impl Load {
     /// Sends so many short messages.
     pub fn send(&mut self, to: &str, count: usize) {
         for batch in vec![NewMessage::of(vec![b'x']); count].chunks(MAX_BATCH) {
-            self.change(Change::Send { to: path(to), messages: batch.to_vec(), asks: None });
+            self.change(Change::Send {
+                to: path(to),
+                messages: batch.to_vec(),
+                asks: None,
+            });
         }
     }
 
@@ -87,27 +97,54 @@ impl Load {
     /// A node with the label `zone=a` asks for a session.
     pub fn join(&self, node: &str, slots: u32) -> Command {
         let request = Runner::new(node, slots, &["zone=a"]).request(Vec::new());
-        Command::GrantSession(SessionRequest { nonce: self.commands, ..request })
+        Command::GrantSession(SessionRequest {
+            nonce: self.commands,
+            ..request
+        })
     }
 
     /// The lease of a node ends.
     pub fn loss(&self, node: &str) -> Command {
         let node: NodeName = node.parse().expect("a name");
         let session = self.cluster.nodes[&node].current.expect("the node is up");
-        Command::EndSession { node, session, proof: EndProof::Lease }
+        Command::EndSession {
+            node,
+            session,
+            proof: EndProof::Lease,
+        }
     }
 
     /// A child has started and is ready.
     pub fn ready(&self, child: &str) -> Command {
         let incarnation = self.run(child).incarnation;
-        self.report(child, Observation::Started { path: path(child), incarnation, pid: 1, is_ready: true })
+        self.report(
+            child,
+            Observation::Started {
+                path: path(child),
+                incarnation,
+                pid: 1,
+                is_ready: true,
+            },
+        )
     }
 
     /// A worker asks for as many messages as its mailbox allows.
     pub fn worker_ready(&self, child: &str) -> Command {
-        let (incarnation, readiness) =
-            (self.run(child).incarnation, Readiness { starts: true, prefetch: MAX_PREFETCH });
-        self.report(child, Observation::WorkerReady { path: path(child), incarnation, readiness })
+        let (incarnation, readiness) = (
+            self.run(child).incarnation,
+            Readiness {
+                starts: true,
+                prefetch: MAX_PREFETCH,
+            },
+        );
+        self.report(
+            child,
+            Observation::WorkerReady {
+                path: path(child),
+                incarnation,
+                readiness,
+            },
+        )
     }
 
     /// A child exits with code 0 after two seconds.
@@ -126,33 +163,63 @@ impl Load {
             stderr: None,
         };
         let incarnation = self.run(child).incarnation;
-        self.report(child, Observation::Exited { path: path(child), incarnation, exit, started: Vec::new() })
+        self.report(
+            child,
+            Observation::Exited {
+                path: path(child),
+                incarnation,
+                exit,
+                started: Vec::new(),
+            },
+        )
     }
 
     /// The node of a child reports something.
     pub fn report(&self, child: &str, observation: Observation) -> Command {
         let Run { node, session, .. } = self.run(child).clone();
-        let number = self.cluster.session(&node, session).expect("the session lasts").observed + 1;
-        Command::Observe { node, session, number, observation }
+        let number = self
+            .cluster
+            .session(&node, session)
+            .expect("the session lasts")
+            .observed
+            + 1;
+        Command::Observe {
+            node,
+            session,
+            number,
+            observation,
+        }
     }
 
     /// The run of a child. Panics if there is none.
     pub fn run(&self, child: &str) -> &Run {
-        self.cluster.run(&path(child)).unwrap_or_else(|| panic!("{child} has no run"))
+        self.cluster
+            .run(&path(child))
+            .unwrap_or_else(|| panic!("{child} has no run"))
     }
 
     /// The children that have a run.
     pub fn running(&self) -> impl Iterator<Item = &Path> {
-        self.cluster.nodes.values().flat_map(|node| node.sessions.values()).flat_map(|session| &session.assigned)
+        self.cluster
+            .nodes
+            .values()
+            .flat_map(|node| node.sessions.values())
+            .flat_map(|session| &session.assigned)
     }
 }
 
 /// A pool with an unlimited restart budget.
 pub fn pool(id: &str, count: u32, edit: impl FnOnce(&mut ChildSpec, &mut ProcessSpec)) -> ChildSpec {
     let child = process(id, edit);
-    let Work::Process(process) = &child.work else { unreachable!("it was built as a process") };
+    let Work::Process(process) = &child.work else {
+        unreachable!("it was built as a process")
+    };
     ChildSpec {
-        work: Work::Pool(Pool { count, intensity: Intensity::Unlimited, process: Arc::clone(process) }),
+        work: Work::Pool(Pool {
+            count,
+            intensity: Intensity::Unlimited,
+            process: Arc::clone(process),
+        }),
         ..child
     }
 }

@@ -33,8 +33,12 @@ pub fn despawn(child: &str) -> Change {
 }
 
 fn with_templates(dice: &mut Dice, cluster: &Cluster, change: Change) -> Change {
-    let templates: Vec<&Path> =
-        cluster.members.iter().filter(|(_, member)| member.is_template()).map(|(at, _)| at).collect();
+    let templates: Vec<&Path> = cluster
+        .members
+        .iter()
+        .filter(|(_, member)| member.is_template())
+        .map(|(at, _)| at)
+        .collect();
     if let Some(template) = dice.pick(&templates) {
         let child = format!("{template}/{}", ["a", "b", "c", "7"][dice.below(4)]);
         match dice.below(8) {

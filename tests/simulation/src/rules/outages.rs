@@ -44,7 +44,11 @@ fn play(generator: &mut Generator, mut dice: Dice, commands: usize) -> Result<()
             3..5 => sim.lose(node, EndProof::Lease)?,
             5 => nodes.iter().try_for_each(|node| sim.lose(node, EndProof::Lease))?,
             // The node is back before the leader has given up its session.
-            6..8 => sim.runners.get_mut(node).into_iter().for_each(|runner| runner.fall_silent(&mut sim.copies)),
+            6..8 => sim
+                .runners
+                .get_mut(node)
+                .into_iter()
+                .for_each(|runner| runner.fall_silent(&mut sim.copies)),
             8..24 if sim.runners[node].session.is_none() => sim.join(node, Vec::new())?,
             25 => sim.lose_together(&nodes[dice.below(2)..])?,
             26..28 if let Some(session) = sim.runners[node].session => {

@@ -29,14 +29,24 @@ impl<'a> Step<'a> {
 
     /// The runner's word in it, where it is a new one of a session that is not over.
     pub fn word(&self) -> Option<&'a Observation> {
-        let Command::Observe { node, session, number, observation } = self.command else { return None };
+        let Command::Observe {
+            node,
+            session,
+            number,
+            observation,
+        } = self.command
+        else {
+            return None;
+        };
         let standing = self.before.session(node, *session)?;
         (*number == standing.observed + 1).then_some(observation)
     }
 
     /// The child and the run that the word is about, where that run counts as running under that session.
     pub fn meant(&self) -> Option<(&'a Path, &'a Run)> {
-        let Command::Observe { node, session, .. } = self.command else { return None };
+        let Command::Observe { node, session, .. } = self.command else {
+            return None;
+        };
         let (path, incarnation) = match self.word()? {
             Observation::Started { path, incarnation, .. }
             | Observation::Ready { path, incarnation }
@@ -94,7 +104,12 @@ impl Payers {
     /// The ending that a step reports, with what it should cost; `None` where it reports none.
     pub fn expected(&mut self, step: Step<'_>) -> Option<Expected> {
         let (path, run) = step.meant()?;
-        let free = Expected { path: path.clone(), charged: false, escalates: false, paid_before: false };
+        let free = Expected {
+            path: path.clone(),
+            charged: false,
+            escalates: false,
+            paid_before: false,
+        };
         match step.word()? {
             Observation::Started { .. } => {
                 self.refused.remove(path);
@@ -103,7 +118,15 @@ impl Payers {
             Observation::NeverStarted { .. } => run.stopping.is_some().then_some(free),
             Observation::GivenBack { .. } => Some(free),
             Observation::Exited { exit, .. } if is_stopped_with_its_node(step, exit) => {
-                self.charged(step, path, &Run { stopping: Some(StopReason::Shutdown), ..run.clone() }, exit);
+                self.charged(
+                    step,
+                    path,
+                    &Run {
+                        stopping: Some(StopReason::Shutdown),
+                        ..run.clone()
+                    },
+                    exit,
+                );
                 Some(free)
             }
             Observation::Exited { exit, started, .. }
@@ -115,7 +138,12 @@ impl Payers {
                 let would_be = self.charged(step, path, run, exit);
                 let escalates = would_be && rule(exit, &step.before.process(path)?.spec) == Some(ExitAction::Escalate);
                 let paid_before = would_be && !escalates && self.is_paid_for(path);
-                Some(Expected { charged: would_be && !paid_before, escalates, paid_before, ..free })
+                Some(Expected {
+                    charged: would_be && !paid_before,
+                    escalates,
+                    paid_before,
+                    ..free
+                })
             }
             Observation::Ready { .. }
             | Observation::Stopping { .. }
@@ -139,7 +167,12 @@ impl Payers {
     /// Takes what was charged into the books of the groups that restart for it. A restart is over once its next generation begins.
     pub fn note_charged(&mut self, step: Step<'_>, applied: &Applied, charged: &[Path], expected: Option<&Expected>) {
         let begins = |event: &&Event| event.kind == EventKind::SupervisorStarted;
-        for path in applied.events.iter().filter(begins).filter_map(|event| event.path.as_ref()) {
+        for path in applied
+            .events
+            .iter()
+            .filter(begins)
+            .filter_map(|event| event.path.as_ref())
+        {
             self.paid.remove(path);
         }
         let restarts = |group: &Path| {
@@ -148,21 +181,36 @@ impl Payers {
         };
         self.paid.retain(|group| restarts(group));
         // A charge in what is no group any more, while it still takes down what it was, is for one child alone.
-        let is_group = |group: &Path| step.after.supervisor(group).is_some_and(|group| group.strategy.is_group());
+        let is_group = |group: &Path| {
+            step.after
+                .supervisor(group)
+                .is_some_and(|group| group.strategy.is_group())
+        };
         for path in charged {
             // What is charged late is no reason to restart.
             let in_time = step.after.process(path).is_none() || expected.is_some_and(|one| one.path == *path);
-            self.paid.extend(path.parent().filter(|group| in_time && restarts(group) && is_group(group)));
+            self.paid.extend(
+                path.parent()
+                    .filter(|group| in_time && restarts(group) && is_group(group)),
+            );
         }
     }
 
     /// Whether a budget would pay, were the restart of its group not paid for.
     fn charged(&mut self, step: Step<'_>, path: &Path, run: &Run, exit: &Exit) -> bool {
-        let (Some(member), Some(process)) = (step.before.member(path), step.before.process(path)) else { return false };
-        if exit.healthy.is_some_and(|healthy| healthy >= member.backoff.reset_after) {
+        let (Some(member), Some(process)) = (step.before.member(path), step.before.process(path)) else {
+            return false;
+        };
+        if exit
+            .healthy
+            .is_some_and(|healthy| healthy >= member.backoff.reset_after)
+        {
             self.unpaid.remove(path);
         }
-        let parent_up = path.parent().and_then(|parent| step.before.supervisor(&parent)).is_some_and(Supervisor::is_up);
+        let parent_up = path
+            .parent()
+            .and_then(|parent| step.before.supervisor(&parent))
+            .is_some_and(Supervisor::is_up);
         let group = path.parent().and_then(|parent| step.before.supervisor(&parent));
         let own_end = member.restart == Restart::Temporary && run.stopping.is_none();
         let is_taken_down =
@@ -176,11 +224,18 @@ impl Payers {
         let charged = match &exit.how {
             _ if run.stopping.is_some() => return false,
             _ if run.is_stopped_as_unhealthy() => {
-                let workers = group.filter(|pool| pool.is_pool).into_iter().flat_map(|pool| pool.children.iter());
+                let workers = group
+                    .filter(|pool| pool.is_pool)
+                    .into_iter()
+                    .flat_map(|pool| pool.children.iter());
                 let (failing, others): (Vec<_>, Vec<_>) = workers
                     .filter_map(|id| Some(path.parent()?.child(id)))
                     .partition(|worker| step.before.run(worker).is_some_and(|run| run.failing.is_some()));
-                let is_out = |worker| step.before.member(worker).is_none_or(|one| one.is_held() || one.removed);
+                let is_out = |worker| {
+                    step.before
+                        .member(worker)
+                        .is_none_or(|one| one.is_held() || one.removed)
+                };
                 let all_fail = failing.len() > 1 && others.iter().all(is_out);
                 return member.restart != Restart::Temporary && !all_fail && self.paid(path);
             }
@@ -205,7 +260,9 @@ impl Payers {
     /// What is remembered of an ending that costs nothing, because the restart of its group is paid for already; whether a budget
     /// would have paid.
     fn would_be_charged(&mut self, cluster: &Cluster, path: &Path, run: &Run, exit: &Exit) -> bool {
-        let (Some(member), Some(process)) = (cluster.member(path), cluster.process(path)) else { return false };
+        let (Some(member), Some(process)) = (cluster.member(path), cluster.process(path)) else {
+            return false;
+        };
         if run.stopping.is_some() || member.restart == Restart::Temporary {
             return false;
         }
@@ -237,8 +294,16 @@ impl Payers {
         let another = cluster.nodes.iter().any(|(name, node)| {
             let Some(along) = &along else { return false };
             let used: u64 = node.sessions.values().map(|session| u64::from(session.used)).sum();
-            let specs = || along.iter().filter_map(|path| cluster.process(path)).map(|process| &*process.spec);
-            let theirs = along.iter().filter_map(|path| cluster.run(path)).filter(|run| run.node == *name);
+            let specs = || {
+                along
+                    .iter()
+                    .filter_map(|path| cluster.process(path))
+                    .map(|process| &*process.spec)
+            };
+            let theirs = along
+                .iter()
+                .filter_map(|path| cluster.run(path))
+                .filter(|run| run.node == *name);
             let theirs: u64 = theirs.map(|run| u64::from(run.slots)).sum();
             let needed: u64 = specs().chain([spec]).map(|spec| u64::from(spec.slots)).sum();
             // The room of the run that failed is free by then.
@@ -248,7 +313,9 @@ impl Payers {
                 && !refused.contains(name)
                 && !spec.on_every_node
                 && specs().chain([spec]).all(|spec| node.too_old_for(spec).is_none())
-                && specs().chain([spec]).all(|spec| spec.place.require.iter().all(|label| node.labels.contains(label)))
+                && specs()
+                    .chain([spec])
+                    .all(|spec| spec.place.require.iter().all(|label| node.labels.contains(label)))
                 && used + needed <= u64::from(node.slots) + theirs + own
         });
         refused.len() >= 2 || !another || self.fourth_unpaid(path)
@@ -257,9 +324,15 @@ impl Payers {
 
 /// Whether the reported exit looks like the answer to SIGTERM, on a node that shuts down.
 pub fn is_stopped_with_its_node(step: Step<'_>, exit: &Exit) -> bool {
-    let Some((path, run)) = step.meant().filter(|_| step.before.head.rules >= 4) else { return false };
-    let (Some(member), Some(process)) = (step.before.member(path), step.before.process(path)) else { return false };
-    step.before.session(&run.node, run.session).is_some_and(|session| session.leaving)
+    let Some((path, run)) = step.meant().filter(|_| step.before.head.rules >= 4) else {
+        return false;
+    };
+    let (Some(member), Some(process)) = (step.before.member(path), step.before.process(path)) else {
+        return false;
+    };
+    step.before
+        .session(&run.node, run.session)
+        .is_some_and(|session| session.leaving)
         && match exit.how {
             ExitHow::Signal(Signal::TERM) | ExitHow::Code(143) => true,
             ExitHow::Code(code) => member.restart == Restart::Permanent && process.spec.normal_exit.contains(&code),
@@ -269,10 +342,19 @@ pub fn is_stopped_with_its_node(step: Step<'_>, exit: &Exit) -> bool {
 
 /// Whether messages that a worker had started pay for its ending, or are tried alone first.
 fn message_pays(step: Step<'_>, path: &Path, run: &Run, started: &[u64]) -> bool {
-    let hands = step.before.session(&run.node, run.session).map(|session| &session.deliveries);
-    let held = |hand: &&u64| hands.and_then(|hands| hands.get(*hand)).is_some_and(|held| held.worker == *path);
+    let hands = step
+        .before
+        .session(&run.node, run.session)
+        .map(|session| &session.deliveries);
+    let held = |hand: &&u64| {
+        hands
+            .and_then(|hands| hands.get(*hand))
+            .is_some_and(|held| held.worker == *path)
+    };
     let mailbox = step.before.mailbox_of(path).and_then(|at| step.before.mailbox(&at));
-    let is_sick = mailbox.and_then(|mailbox| mailbox.workers.get(path)).is_some_and(|worker| worker.sick);
+    let is_sick = mailbox
+        .and_then(|mailbox| mailbox.workers.get(path))
+        .is_some_and(|worker| worker.sick);
     let accused = started.iter().filter(held).count();
     run.stopping.is_none() && (accused > 1 || (accused == 1 && !is_sick))
 }
@@ -300,7 +382,11 @@ fn goes_along(cluster: &Cluster, path: &Path) -> Option<Vec<Path>> {
     let parent = path.parent()?;
     let supervisor = cluster.supervisor(&parent)?;
     let restarts = |other: &Path| {
-        let id = other.as_str()[parent.as_str().len()..].trim_start_matches('/').split('/').next().unwrap_or_default();
+        let id = other.as_str()[parent.as_str().len()..]
+            .trim_start_matches('/')
+            .split('/')
+            .next()
+            .unwrap_or_default();
         let at = |name: &str| supervisor.children.iter().position(|child| child.as_str() == name);
         match supervisor.strategy {
             Strategy::OneForOne => false,
@@ -309,8 +395,14 @@ fn goes_along(cluster: &Cluster, path: &Path) -> Option<Vec<Path>> {
         }
     };
     let mut along = Vec::new();
-    for other in cluster.members.keys().filter(|other| other.is_within(&by) && *other != path) {
-        let Some(process) = cluster.process(other) else { continue };
+    for other in cluster
+        .members
+        .keys()
+        .filter(|other| other.is_within(&by) && *other != path)
+    {
+        let Some(process) = cluster.process(other) else {
+            continue;
+        };
         match &process.phase {
             ProcessPhase::Down(DownReason::Held | DownReason::Finished | DownReason::Rule | DownReason::Failed) => {
                 continue;
@@ -351,5 +443,8 @@ fn rule(exit: &Exit, spec: &ProcessSpec) -> Option<ExitAction> {
         (ExitHow::Signal(signal), ExitMatch::Signal(wanted)) => *signal == wanted,
         _ => false,
     };
-    spec.on_exit.iter().find(|rule| matches(rule.when)).map(|rule| rule.action)
+    spec.on_exit
+        .iter()
+        .find(|rule| matches(rule.when))
+        .map(|rule| rule.action)
 }

@@ -10,8 +10,15 @@ pub fn picture(cluster: &Cluster) -> String {
     let mut text = format!("at {:?}\n", cluster.head.now);
     for (name, node) in &cluster.nodes {
         let labels: Vec<String> = node.labels.iter().map(ToString::to_string).collect();
-        let used: Vec<String> = node.sessions.iter().map(|(id, session)| format!("{id}: {}", session.used)).collect();
-        let (current, drained) = (node.current.map(|id| id.to_string()), if node.drained { " drained" } else { "" });
+        let used: Vec<String> = node
+            .sessions
+            .iter()
+            .map(|(id, session)| format!("{id}: {}", session.used))
+            .collect();
+        let (current, drained) = (
+            node.current.map(|id| id.to_string()),
+            if node.drained { " drained" } else { "" },
+        );
         _ = writeln!(
             text,
             "{name}{drained} {} of {} slots [{}] {}",
@@ -22,8 +29,18 @@ pub fn picture(cluster: &Cluster) -> String {
         );
     }
     for (path, member) in &cluster.members {
-        let update = cluster.rollouts.stage(path).map(|stage| format!(", {stage:?}")).unwrap_or_default();
-        _ = writeln!(text, "{}{} {}{update}", "  ".repeat(path.depth()), path.name(), of_member(member));
+        let update = cluster
+            .rollouts
+            .stage(path)
+            .map(|stage| format!(", {stage:?}"))
+            .unwrap_or_default();
+        _ = writeln!(
+            text,
+            "{}{} {}{update}",
+            "  ".repeat(path.depth()),
+            path.name(),
+            of_member(member)
+        );
     }
     text
 }
@@ -39,15 +56,22 @@ fn of_member(member: &Member) -> String {
                 SupervisorPhase::Up { group, .. } => format!("up, {group:?}"),
                 phase => format!("{phase:?}"),
             };
-            format!("{:?}{} {phase}", one.strategy, if one.colocate { " colocate" } else { "" })
+            format!(
+                "{:?}{} {phase}",
+                one.strategy,
+                if one.colocate { " colocate" } else { "" }
+            )
         }
         Body::Process(process) => {
             let phase = match &process.phase {
                 ProcessPhase::Assigned(run) => of_run(run),
                 phase => format!("{phase:?}"),
             };
-            let place =
-                process.reservation.as_ref().map(|place| format!(", place on {}", place.node)).unwrap_or_default();
+            let place = process
+                .reservation
+                .as_ref()
+                .map(|place| format!(", place on {}", place.node))
+                .unwrap_or_default();
             format!("{} slots, {:?}: {phase}{place}", process.spec.slots, process.spec.place)
         }
     };
@@ -55,7 +79,10 @@ fn of_member(member: &Member) -> String {
 }
 
 fn of_run(run: &Run) -> String {
-    let stopping = run.stopping.map(|why| format!(", stopping: {why:?}")).unwrap_or_default();
+    let stopping = run
+        .stopping
+        .map(|why| format!(", stopping: {why:?}"))
+        .unwrap_or_default();
     let gate = if run.dependency_stage == DependencyStage::NoDependencies {
         String::new()
     } else {

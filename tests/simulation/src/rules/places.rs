@@ -32,10 +32,21 @@ pub fn check(step: Step<'_>, applied: &Applied) -> Result<(), String> {
 fn who_waits_is_told_once(step: Step<'_>, applied: &Applied) -> Result<(), String> {
     // An event about many children has the path of their tree, whose root may be a group that waits itself.
     let is_about_one = |event: &&Event| !event.sentence().contains(" children of tree ");
-    let told = applied.events.iter().filter(|event| event.kind == EventKind::ChildWaiting).filter(is_about_one);
+    let told = applied
+        .events
+        .iter()
+        .filter(|event| event.kind == EventKind::ChildWaiting)
+        .filter(is_about_one);
     for path in told.filter_map(|event| event.path.as_ref()) {
-        let waits = |cluster: &Cluster| cluster.pending_at(path).filter(|pending| pending.waits_for.is_some()).cloned();
-        let went_on = waits(step.before).zip(waits(step.after)).is_some_and(|(old, new)| old.order == new.order);
+        let waits = |cluster: &Cluster| {
+            cluster
+                .pending_at(path)
+                .filter(|pending| pending.waits_for.is_some())
+                .cloned()
+        };
+        let went_on = waits(step.before)
+            .zip(waits(step.after))
+            .is_some_and(|(old, new)| old.order == new.order);
         if went_on {
             return Err(format!("who waits is told once: {path} waited before"));
         }
@@ -45,9 +56,19 @@ fn who_waits_is_told_once(step: Step<'_>, applied: &Applied) -> Result<(), Strin
 
 /// Where exactly one child was placed, its node is the best by the order in `docs/supervision.md#placement`.
 fn the_best_node_is_chosen(step: Step<'_>) -> Result<(), String> {
-    let is_new = |path: &Path, run: &Run| step.before.run(path).is_none_or(|old| old.incarnation != run.incarnation);
-    let mut placed = step.after.members.keys().filter_map(|path| Some((path, step.after.run(path)?)));
-    let Some((path, run)) = placed.by_ref().find(|(path, run)| is_new(path, run)) else { return Ok(()) };
+    let is_new = |path: &Path, run: &Run| {
+        step.before
+            .run(path)
+            .is_none_or(|old| old.incarnation != run.incarnation)
+    };
+    let mut placed = step
+        .after
+        .members
+        .keys()
+        .filter_map(|path| Some((path, step.after.run(path)?)));
+    let Some((path, run)) = placed.by_ref().find(|(path, run)| is_new(path, run)) else {
+        return Ok(());
+    };
     if placed.any(|(path, run)| is_new(path, run)) || run.after.is_some() || is_placed_with_others(step, path) {
         return Ok(());
     }
@@ -63,25 +84,37 @@ fn the_best_node_is_chosen(step: Step<'_>) -> Result<(), String> {
     if run.stopping == Some(StopReason::Update) {
         return Ok(()); // It was placed with the spec that it had before its turn in a rolling update.
     }
-    let fitting = step.after.nodes.iter().filter(|(name, node)| fits(step.after, path, run, name, node));
+    let fitting = step
+        .after
+        .nodes
+        .iter()
+        .filter(|(name, node)| fits(step.after, path, run, name, node));
     let best = fitting.min_by_key(|(name, node)| rank(step.after, path, run, name, node));
     match best {
         Some((name, _)) if *name == run.node => Ok(()),
         None if goes_back(step, path, run) => Ok(()),
-        best => Err(format!("placement takes the best node: {path} went to {}, best is {best:?}", run.node)),
+        best => Err(format!(
+            "placement takes the best node: {path} went to {}, best is {best:?}",
+            run.node
+        )),
     }
 }
 
 /// The wait for an upgraded node ends with the placement, so only the earlier state shows it.
 fn was_tied_to(step: Step<'_>, path: &Path, node: &NodeName) -> bool {
-    step.before.process(path).is_some_and(|process| process.only_node() == Some(node))
+    step.before
+        .process(path)
+        .is_some_and(|process| process.only_node() == Some(node))
 }
 
 /// Whether a child that ran on a drained node starts there again.
 fn goes_back(step: Step<'_>, path: &Path, run: &Run) -> bool {
     let ran_there = step.before.run(path).is_some_and(|old| old.node == run.node)
         || crate::invariants::homes::is_pinned(step.after, path, &run.node);
-    let place = step.before.process(path).and_then(|process| process.reservation.as_ref());
+    let place = step
+        .before
+        .process(path)
+        .and_then(|process| process.reservation.as_ref());
     let is_drained = step.after.nodes.get(&run.node).is_some_and(|node| node.drained);
     is_drained && (ran_there || place.is_some_and(|place| place.node == run.node))
 }
@@ -91,7 +124,10 @@ fn is_placed_with_others(step: Step<'_>, path: &Path) -> bool {
     let mut above = path.parent();
     let mut with_others = false;
     while let Some(at) = above {
-        let supervisors = [step.before, step.after].map(|cluster| cluster.supervisor(&at)).into_iter().flatten();
+        let supervisors = [step.before, step.after]
+            .map(|cluster| cluster.supervisor(&at))
+            .into_iter()
+            .flatten();
         with_others |= supervisors.into_iter().any(|one| {
             let is_settled = one.group().is_none_or(|group| *group == Group::Settled);
             one.colocate || one.strategy.is_group() || !is_settled
@@ -101,7 +137,9 @@ fn is_placed_with_others(step: Step<'_>, path: &Path) -> bool {
     // Room that is kept for a group counts; where it changed in this step, it may have been another when the place was chosen.
     let kept = |cluster: &Cluster| {
         let sessions = cluster.nodes.values().flat_map(|node| node.sessions.values());
-        sessions.flat_map(|session| session.reserved.iter().cloned()).collect::<Vec<_>>()
+        sessions
+            .flat_map(|session| session.reserved.iter().cloned())
+            .collect::<Vec<_>>()
     };
     with_others || kept(step.before) != kept(step.after)
 }
@@ -114,7 +152,9 @@ fn whereabouts<'a>(cluster: &'a Cluster, path: &Path) -> Option<&'a NodeName> {
 
 /// The node for which a run is planned that has no place there yet.
 fn destination<'a>(cluster: &'a Cluster, path: &Path) -> Option<&'a NodeName> {
-    let run = cluster.run(path).filter(|_| cluster.process(path).is_some_and(|one| one.reservation.is_none()))?;
+    let run = cluster
+        .run(path)
+        .filter(|_| cluster.process(path).is_some_and(|one| one.reservation.is_none()))?;
     Some(&run.plan.as_ref()?.destination.as_ref()?.node)
 }
 
@@ -132,12 +172,20 @@ fn counted_on<'a>(cluster: &'a Cluster, path: &Path, placed: &Path) -> Option<&'
 fn those_placed_in_one_go_are_spread(step: Step<'_>) -> Result<(), String> {
     let parents: BTreeSet<Path> = step.after.members.keys().filter_map(Path::parent).collect();
     for parent in parents {
-        let siblings = step.after.members.keys().filter(|path| path.parent().as_ref() == Some(&parent));
+        let siblings = step
+            .after
+            .members
+            .keys()
+            .filter(|path| path.parent().as_ref() == Some(&parent));
         let siblings: Vec<&Path> = siblings.filter(|path| spread_key(step.after, path).is_some()).collect();
         // One that lost the place to which it was to move is where it ran, and nothing was chosen.
         let runs_on = |path: &Path| {
             let [before, after] = [step.before, step.after].map(|cluster| cluster.run(path).map(|run| run.incarnation));
-            after == before && step.after.process(path).is_some_and(|process| process.reservation.is_none())
+            after == before
+                && step
+                    .after
+                    .process(path)
+                    .is_some_and(|process| process.reservation.is_none())
         };
         // A member of a group gives up another place for the node on which it has just ended.
         let returns = |path: &Path| {
@@ -152,8 +200,14 @@ fn those_placed_in_one_go_are_spread(step: Step<'_>) -> Result<(), String> {
             whereabouts(step.after, path) != whereabouts(step.before, path) && !runs_on(path) && !returns(path)
         };
         let is_there = |path: &Path| whereabouts(step.after, path).is_some();
-        let new: Vec<&Path> = siblings.iter().copied().filter(|path| is_there(path) && is_new(path)).collect();
-        let Some(first) = new.first().and_then(|path| step.after.process(path)) else { continue };
+        let new: Vec<&Path> = siblings
+            .iter()
+            .copied()
+            .filter(|path| is_there(path) && is_new(path))
+            .collect();
+        let Some(first) = new.first().and_then(|path| step.after.process(path)) else {
+            continue;
+        };
         let wishes = |spec: &ProcessSpec| (spec.place.clone(), spec.slots);
         let alike = |path: &&Path| {
             let process = step.after.process(path);
@@ -164,12 +218,23 @@ fn those_placed_in_one_go_are_spread(step: Step<'_>) -> Result<(), String> {
         let run = |cluster: &Cluster, path: &Path| cluster.run(path).map(|run| run.incarnation);
         let starts =
             |cluster: &Cluster| cluster.supervisor(&parent).and_then(|one| one.group()) == Some(&Group::Starting);
-        let has_place = |path: &Path| step.after.process(path).is_some_and(|process| process.reservation.is_some());
+        let has_place = |path: &Path| {
+            step.after
+                .process(path)
+                .is_some_and(|process| process.reservation.is_some())
+        };
         let group_begins = starts(step.after) && !starts(step.before);
         let begins =
             |path: &&Path| run(step.after, path) != run(step.before, path) || (group_begins && has_place(path));
-        if siblings.iter().copied().filter(begins).chain(new.iter().copied()).all(|path| alike(&path)) {
-            new.iter().try_for_each(|path| has_no_better_value(step, path, &siblings))?;
+        if siblings
+            .iter()
+            .copied()
+            .filter(begins)
+            .chain(new.iter().copied())
+            .all(|path| alike(&path))
+        {
+            new.iter()
+                .try_for_each(|path| has_no_better_value(step, path, &siblings))?;
         }
     }
     Ok(())
@@ -177,8 +242,17 @@ fn those_placed_in_one_go_are_spread(step: Step<'_>) -> Result<(), String> {
 
 /// A node that returns reserves slots for the children that it has lost and that still wait.
 fn is_reserved_by_its_returning_node(step: Step<'_>, path: &Path) -> bool {
-    let Some(place) = step.after.process(path).and_then(|process| process.reservation.as_ref()) else { return false };
-    let cause = step.after.member(path).and_then(|member| member.last_cause()?.innermost());
+    let Some(place) = step
+        .after
+        .process(path)
+        .and_then(|process| process.reservation.as_ref())
+    else {
+        return false;
+    };
+    let cause = step
+        .after
+        .member(path)
+        .and_then(|member| member.last_cause()?.innermost());
     step.before.session(&place.node, place.session).is_none()
         && step.after.pending_at(path).is_some()
         && cause.is_some_and(|cause| cause.class == CauseClass::NodeLost && cause.node.as_ref() == Some(&place.node))
@@ -189,29 +263,49 @@ fn spread_key<'a>(cluster: &'a Cluster, path: &Path) -> Option<&'a str> {
 }
 
 fn has_no_better_value(step: Step<'_>, path: &Path, siblings: &[&Path]) -> Result<(), String> {
-    let (Some(process), Some(key), Some(chosen)) =
-        (step.after.process(path), spread_key(step.after, path), whereabouts(step.after, path))
-    else {
+    let (Some(process), Some(key), Some(chosen)) = (
+        step.after.process(path),
+        spread_key(step.after, path),
+        whereabouts(step.after, path),
+    ) else {
         return Ok(());
     };
-    let is_sent_there = step.after.run(path).is_some_and(|run| run.stopping == Some(StopReason::Rebalance));
+    let is_sent_there = step
+        .after
+        .run(path)
+        .is_some_and(|run| run.stopping == Some(StopReason::Rebalance));
     if is_sent_there || process.spec.on_every_node || was_tied_to(step, path, chosen) {
         return Ok(()); // The rules had no choice.
     }
     let value = |node: &NodeName| {
-        step.after.nodes.get(node)?.labels.iter().find(|label| label.key == key).map(|l| l.value.clone())
+        step.after
+            .nodes
+            .get(node)?
+            .labels
+            .iter()
+            .find(|label| label.key == key)
+            .map(|l| l.value.clone())
     };
-    let alike = siblings.iter().filter(|other| spread_key(step.after, other) == Some(key));
+    let alike = siblings
+        .iter()
+        .filter(|other| spread_key(step.after, other) == Some(key));
     let theirs: Vec<&NodeName> = alike.filter_map(|other| counted_on(step.after, other, path)).collect();
     let crowd = |node: &NodeName| theirs.iter().filter(|other| value(other) == value(node)).count();
     let place = &process.spec.place;
     let preferred = |node: &Node| place.prefer.iter().filter(|label| node.labels.contains(label)).count();
     let had_room = |cluster: &Cluster, name: &NodeName| {
-        let used = |node: &Node| node.sessions.values().map(|session| u64::from(session.used)).sum::<u64>();
+        let used = |node: &Node| {
+            node.sessions
+                .values()
+                .map(|session| u64::from(session.used))
+                .sum::<u64>()
+        };
         let node = cluster.nodes.get(name);
         node.is_none_or(|node| used(node) + u64::from(process.spec.slots) <= u64::from(node.slots))
     };
-    let Some(there) = step.after.nodes.get(chosen).filter(|node| !node.drained) else { return Ok(()) };
+    let Some(there) = step.after.nodes.get(chosen).filter(|node| !node.drained) else {
+        return Ok(());
+    };
     for (name, node) in &step.after.nodes {
         let could_go = node.current.is_some()
             && !node.drained
@@ -238,47 +332,83 @@ fn has_no_better_value(step: Step<'_>, path: &Path, siblings: &[&Path]) -> Resul
 
 /// Such a node may have been full in the middle of the step.
 fn has_released_a_place(step: Step<'_>, name: &NodeName) -> bool {
-    let sessions = step.before.nodes.get(name).into_iter().flat_map(|node| node.sessions.values());
-    sessions.flat_map(|session| &session.reserved).any(|path| whereabouts(step.after, path) != Some(name))
+    let sessions = step
+        .before
+        .nodes
+        .get(name)
+        .into_iter()
+        .flat_map(|node| node.sessions.values());
+    sessions
+        .flat_map(|session| &session.reserved)
+        .any(|path| whereabouts(step.after, path) != Some(name))
 }
 
 /// What a node takes besides this run.
 fn others(node: &Node, name: &NodeName, run: &Run) -> (u64, usize) {
     let used: u64 = node.sessions.values().map(|session| u64::from(session.used)).sum();
-    let children: usize = node.sessions.values().map(|session| session.assigned.len() + session.reserved.len()).sum();
-    if *name == run.node { (used - u64::from(run.slots), children - 1) } else { (used, children) }
+    let children: usize = node
+        .sessions
+        .values()
+        .map(|session| session.assigned.len() + session.reserved.len())
+        .sum();
+    if *name == run.node {
+        (used - u64::from(run.slots), children - 1)
+    } else {
+        (used, children)
+    }
 }
 
 fn fits(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node) -> bool {
-    let Some(process) = cluster.process(path) else { return false };
+    let Some(process) = cluster.process(path) else {
+        return false;
+    };
     let room = others(node, name, run).0 + u64::from(process.spec.slots) <= u64::from(node.slots);
     node.current.is_some()
         && !node.drained
         && room
         && process.may_run_on(name)
         && (!process.spec.on_every_node || path.name() == name.as_str())
-        && process.spec.exec.as_ref().is_none_or(|exec| exec.node.as_ref() == Some(name))
-        && process.spec.place.require.iter().all(|label| node.labels.contains(label))
+        && process
+            .spec
+            .exec
+            .as_ref()
+            .is_none_or(|exec| exec.node.as_ref() == Some(name))
+        && process
+            .spec
+            .place
+            .require
+            .iter()
+            .all(|label| node.labels.contains(label))
         && node.can_enforce(process.spec.needed_abilities())
         && node.too_old_for(&process.spec).is_none()
 }
 
 fn rank(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node) -> ([bool; 3], i64, u32, [usize; 3]) {
-    let Some(process) = cluster.process(path) else { return Default::default() };
+    let Some(process) = cluster.process(path) else {
+        return Default::default();
+    };
     let place = &process.spec.place;
     let preferred = place.prefer.iter().filter(|label| node.labels.contains(label)).count();
     let penalty = process.refusals.get(name).map_or(0, |refusal| {
         let minutes = cluster.head.now.saturating_sub(refusal.at).as_secs() / 60;
         if minutes >= 32 { 0 } else { refusal.count >> minutes }
     });
-    let value =
-        |node: &Node, key: &str| node.labels.iter().find(|label| label.key == key).map(|label| label.value.clone());
+    let value = |node: &Node, key: &str| {
+        node.labels
+            .iter()
+            .find(|label| label.key == key)
+            .map(|label| label.value.clone())
+    };
     let parent = path.parent().unwrap_or_else(|| path.clone());
     let crowd = place.spread.as_ref().map_or(0, |key| {
-        let siblings =
-            cluster.members.keys().filter(|other| **other != *path && other.parent().as_ref() == Some(&parent));
+        let siblings = cluster
+            .members
+            .keys()
+            .filter(|other| **other != *path && other.parent().as_ref() == Some(&parent));
         let alike = siblings.filter(|other| {
-            cluster.process(other).is_some_and(|process| process.spec.place.spread.as_ref() == Some(key))
+            cluster
+                .process(other)
+                .is_some_and(|process| process.spec.place.spread.as_ref() == Some(key))
         });
         let there = alike.filter_map(|other| cluster.nodes.get(counted_on(cluster, other, path)?));
         there.filter(|other| value(other, key) == value(node, key)).count()
@@ -287,19 +417,45 @@ fn rank(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node)
     let is_counted = cluster.head.rules >= 7 && cluster.supervisor(&parent).is_some_and(|above| above.is_pool);
     let is_fellow = |other: &&Path| is_counted && *other != path && other.parent().as_ref() == Some(&parent);
     let fellows = cluster.members.keys().filter(is_fellow);
-    let workers = fellows.filter(|other| counted_on(cluster, other, path) == Some(name)).count();
-    let incoming = cluster.members.keys().filter(|other| destination(cluster, other) == Some(name)).count();
-    let is_last = [process.refused_by.contains(name), node.is_late, node.is_avoided(cluster.head.now)];
-    (is_last, preferred, penalty, [crowd, workers, others(node, name, run).1 + incoming])
+    let workers = fellows
+        .filter(|other| counted_on(cluster, other, path) == Some(name))
+        .count();
+    let incoming = cluster
+        .members
+        .keys()
+        .filter(|other| destination(cluster, other) == Some(name))
+        .count();
+    let is_last = [
+        process.refused_by.contains(name),
+        node.is_late,
+        node.is_avoided(cluster.head.now),
+    ];
+    (
+        is_last,
+        preferred,
+        penalty,
+        [crowd, workers, others(node, name, run).1 + incoming],
+    )
 }
 
 /// A temporary child that a node could not start is not over while another node, the first to be tried after it, could.
 fn what_never_started_is_tried_elsewhere(step: Step<'_>) -> Result<(), String> {
-    let Some(Observation::Exited { exit: Exit { how: ExitHow::StartFailed(_), .. }, .. }) = step.word() else {
+    let Some(Observation::Exited {
+        exit: Exit {
+            how: ExitHow::StartFailed(_),
+            ..
+        },
+        ..
+    }) = step.word()
+    else {
         return Ok(());
     };
-    let Some((path, run)) = step.meant().filter(|(_, run)| run.stopping.is_none()) else { return Ok(()) };
-    let (Some(member), Some(process)) = (step.before.member(path), step.before.process(path)) else { return Ok(()) };
+    let Some((path, run)) = step.meant().filter(|(_, run)| run.stopping.is_none()) else {
+        return Ok(());
+    };
+    let (Some(member), Some(process)) = (step.before.member(path), step.before.process(path)) else {
+        return Ok(());
+    };
     let above = || std::iter::successors(path.parent(), Path::parent).filter_map(|at| step.before.supervisor(&at));
     let goes_on = above().all(|supervisor| supervisor.is_up() && supervisor.taken_down().is_empty());
     let stands_alone = above().all(|supervisor| !supervisor.colocate);
@@ -319,7 +475,12 @@ fn what_never_started_is_tried_elsewhere(step: Step<'_>) -> Result<(), String> {
         used + u64::from(run.slots) <= u64::from(node.slots)
     };
     let another = step.before.nodes.iter().find(|(name, node)| {
-        let has_labels = process.spec.place.require.iter().all(|label| node.labels.contains(label))
+        let has_labels = process
+            .spec
+            .place
+            .require
+            .iter()
+            .all(|label| node.labels.contains(label))
             && node.can_enforce(process.spec.needed_abilities())
             && node.too_old_for(&process.spec).is_none();
         **name != run.node
@@ -329,7 +490,10 @@ fn what_never_started_is_tried_elsewhere(step: Step<'_>) -> Result<(), String> {
             && process.may_run_on(name)
             && had_room(node)
     });
-    let is_over = step.after.process(path).is_some_and(|process| matches!(process.phase, ProcessPhase::Down(_)));
+    let is_over = step
+        .after
+        .process(path)
+        .is_some_and(|process| matches!(process.phase, ProcessPhase::Down(_)));
     match another {
         Some((name, _)) if process.refused_by.is_empty() && is_over => {
             Err(format!("{path} never ran, is over, and was not tried on {name}"))
@@ -341,9 +505,13 @@ fn what_never_started_is_tried_elsewhere(step: Step<'_>) -> Result<(), String> {
 /// A run that waited out a delay when its node was lost or went does not start sooner elsewhere.
 fn a_delay_goes_along_to_another_node(step: Step<'_>, applied: &Applied) -> Result<(), String> {
     for path in step.before.members.keys().filter(|path| !started_anew(applied, path)) {
-        let Some(old) = step.before.run(path).filter(|old| matches!(old.stage, Stage::Assigned)) else { continue };
+        let Some(old) = step.before.run(path).filter(|old| matches!(old.stage, Stage::Assigned)) else {
+            continue;
+        };
         let moves = matches!(old.stopping, None | Some(StopReason::Shutdown));
-        let (Some(process), true) = (step.after.process(path), moves) else { continue };
+        let (Some(process), true) = (step.after.process(path), moves) else {
+            continue;
+        };
         let due = old.since.saturating_add(old.delay);
         let starts = match &process.phase {
             ProcessPhase::Pending(Pending { not_before, .. }) => *not_before,
@@ -352,7 +520,9 @@ fn a_delay_goes_along_to_another_node(step: Step<'_>, applied: &Applied) -> Resu
         };
         let reported = matches!(step.word(), Some(Observation::Exited { .. }));
         if starts < due && !reported && !super::unreachable::is_taken_back(step.before, step.after, path) {
-            return Err(format!("a delay goes along: {path} owed until {due:?} and may start at {starts:?}"));
+            return Err(format!(
+                "a delay goes along: {path} owed until {due:?} and may start at {starts:?}"
+            ));
         }
     }
     Ok(())
@@ -384,15 +554,27 @@ fn starts_after_a_loss_are_braked(step: Step<'_>, applied: &Applied) -> Result<(
 /// No node gets more than fifty lost children at once, apart from those that had a place or start with others.
 fn each_receiver_is_braked(step: Step<'_>) -> Result<(), String> {
     let is_counted = |path: &&Path| {
-        let cause = step.after.member(path).and_then(|member| member.last_cause()?.innermost());
-        step.after.run(path).is_some_and(|run| run.incarnation.0 >= step.before.head.next_incarnation)
+        let cause = step
+            .after
+            .member(path)
+            .and_then(|member| member.last_cause()?.innermost());
+        step.after
+            .run(path)
+            .is_some_and(|run| run.incarnation.0 >= step.before.head.next_incarnation)
             && cause.is_some_and(|cause| cause.class == CauseClass::NodeLost)
             && !is_placed_with_others(step, path)
     };
     for (name, node) in step.after.nodes.iter().filter(|_| step.after.head.rules >= 8) {
-        let count = node.sessions.values().flat_map(|session| &session.assigned).filter(is_counted).count();
+        let count = node
+            .sessions
+            .values()
+            .flat_map(|session| &session.assigned)
+            .filter(is_counted)
+            .count();
         if count > 50 {
-            return Err(format!("a receiver is braked: {name} gets {count} lost children at once"));
+            return Err(format!(
+                "a receiver is braked: {name} gets {count} lost children at once"
+            ));
         }
     }
     Ok(())
@@ -401,7 +583,11 @@ fn each_receiver_is_braked(step: Step<'_>) -> Result<(), String> {
 fn one_loss_is_braked(step: Step<'_>, applied: &Applied, session: Option<SessionId>) -> Result<(), String> {
     const FREE: usize = 50;
     let is_lost = |run: &Run| run.delay.is_zero() && session.is_none_or(|session| session == run.session);
-    let lost = step.before.members.keys().filter(|path| step.before.run(path).is_some_and(is_lost));
+    let lost = step
+        .before
+        .members
+        .keys()
+        .filter(|path| step.before.run(path).is_some_and(is_lost));
     let (mut free, mut held) = (0, Vec::new());
     // A child that a spec has added again starts as a new one.
     let is_new = |path: &Path| step.before.member(path).is_some_and(Member::is_postponed);
@@ -430,7 +616,10 @@ fn one_loss_is_braked(step: Step<'_>, applied: &Applied, session: Option<Session
     if free > FREE {
         return Err(format!("a loss is braked: {free} start at once"));
     }
-    match held.windows(2).find(|pair| pair[1] - pair[0] < Duration::from_millis(20)) {
+    match held
+        .windows(2)
+        .find(|pair| pair[1] - pair[0] < Duration::from_millis(20))
+    {
         Some(pair) => Err(format!("a loss is braked: two start within {:?}", pair[1] - pair[0])),
         None => Ok(()),
     }
@@ -442,15 +631,24 @@ fn what_starts_during_a_brake_is_braked(step: Step<'_>, applied: &Applied) -> Re
     if step.before.head.rate_limited_until <= step.now() {
         return Ok(());
     }
-    let begins = applied.events.iter().filter(|event| event.kind == EventKind::SupervisorStarted);
+    let begins = applied
+        .events
+        .iter()
+        .filter(|event| event.kind == EventKind::SupervisorStarted);
     for path in begins.filter_map(|event| event.path.as_ref()) {
-        let Some(supervisor) = step.after.supervisor(path).filter(|one| !one.strategy.is_group()) else { continue };
+        let Some(supervisor) = step.after.supervisor(path).filter(|one| !one.strategy.is_group()) else {
+            continue;
+        };
         let starts_at_once = |child: &Path| match step.after.process(child).map(|process| &process.phase) {
             Some(ProcessPhase::Assigned(run)) => run.since == step.now() && run.delay.is_zero(),
             Some(ProcessPhase::Pending(pending)) => pending.not_before <= step.now(),
             Some(ProcessPhase::Down(_)) | None => false,
         };
-        let at_once = supervisor.children.iter().filter(|id| starts_at_once(&path.child(id))).count();
+        let at_once = supervisor
+            .children
+            .iter()
+            .filter(|id| starts_at_once(&path.child(id)))
+            .count();
         if at_once > FREE {
             return Err(format!("a loss is braked: {at_once} children of {path} start at once"));
         }
@@ -471,37 +669,61 @@ fn starts_with_its_group(step: Step<'_>, path: &Path) -> bool {
         supervisor.is_some_and(|above| matches!(above.phase, SupervisorPhase::Down(DownReason::Finished)))
     };
     let mut all = std::iter::successors(Some(path.clone()), Path::parent);
-    if all.any(|at| is_over(&at) || step.after.member(&at).is_none_or(|member| member.is_held() || member.removed)) {
+    if all.any(|at| {
+        is_over(&at)
+            || step
+                .after
+                .member(&at)
+                .is_none_or(|member| member.is_held() || member.removed)
+    }) {
         return false;
     }
     let above = std::iter::successors(path.parent(), Path::parent);
     let mut groups = above.filter_map(|above| step.after.supervisor(&above)?.group());
-    groups.find(|group| **group != Group::Settled).is_some_and(|group| match group {
-        Group::TakingDown { not_before, .. } | Group::Pending { pending: Pending { not_before, .. }, .. } => {
-            *not_before <= step.now()
-        }
-        Group::Starting | Group::Settled => true,
-    })
+    groups
+        .find(|group| **group != Group::Settled)
+        .is_some_and(|group| match group {
+            Group::TakingDown { not_before, .. }
+            | Group::Pending {
+                pending: Pending { not_before, .. },
+                ..
+            } => *not_before <= step.now(),
+            Group::Starting | Group::Settled => true,
+        })
 }
 
 /// A spec stops only the runs of processes that it changes or leaves out.
 fn only_what_differs_is_updated(step: Step<'_>, applied: &Applied) -> Result<(), String> {
-    let (Command::Write(write), Ok(Done::Changed(changed))) = (step.command, &applied.outcome) else { return Ok(()) };
+    let (Command::Write(write), Ok(Done::Changed(changed))) = (step.command, &applied.outcome) else {
+        return Ok(());
+    };
     if !matches!(write.change, Change::Apply(_)) {
         return Ok(());
     }
     for path in step.before.members.keys() {
-        let (Some(old), Some(new)) = (step.before.run(path), step.after.run(path)) else { continue };
+        let (Some(old), Some(new)) = (step.before.run(path), step.after.run(path)) else {
+            continue;
+        };
         let restarts = changed.differences.iter().any(|difference| {
             difference.path == *path
-                && matches!(difference.what, DifferenceKind::Restarted | DifferenceKind::Added | DifferenceKind::Moved)
+                && matches!(
+                    difference.what,
+                    DifferenceKind::Restarted | DifferenceKind::Added | DifferenceKind::Moved
+                )
         });
         // What an operator has stopped passes its turn at once.
-        let has_its_turn = (step.before.rollouts.stage(path).or(step.after.rollouts.stage(path)).is_some()
+        let has_its_turn = (step
+            .before
+            .rollouts
+            .stage(path)
+            .or(step.after.rollouts.stage(path))
+            .is_some()
             || pando_supervision::check::is_held_or_removed(step.before, path))
             && step.before.process(path).map(|old| &old.spec) != step.after.wanted_spec(path);
         if old.stopping.is_none() && new.stopping == Some(StopReason::Update) && !restarts && !has_its_turn {
-            return Err(format!("only changed children restart: {path} is stopped for an update"));
+            return Err(format!(
+                "only changed children restart: {path} is stopped for an update"
+            ));
         }
     }
     Ok(())

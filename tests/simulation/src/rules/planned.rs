@@ -33,7 +33,10 @@ pub fn run_with_homes(seed: u64, commands: usize) -> Result<Sim, String> {
 
 fn with_homes(dice: &mut Dice, cluster: &Cluster, change: Change) -> Change {
     let tied = Vec::from_iter(
-        cluster.members.keys().filter(|path| cluster.process(path).is_some_and(|one| one.home.is_some())),
+        cluster
+            .members
+            .keys()
+            .filter(|path| cluster.process(path).is_some_and(|one| one.home.is_some())),
     );
     let nodes = Vec::from_iter(cluster.nodes.keys().cloned());
     let rehome = |path: &Path, home| Change::Planned(PlannedChange::Rehome(path.clone(), home));
@@ -80,13 +83,18 @@ fn with_planned_work(dice: &mut Dice, cluster: &Cluster, change: Change) -> Chan
     match with_policies(dice, cluster, change) {
         Change::Apply(mut spec) => {
             let valid = spec.clone();
-            spec.policies.update.values_mut().for_each(|policy| policy.extra = [0, 1, 1, 2][dice.below(4)]);
+            spec.policies
+                .update
+                .values_mut()
+                .for_each(|policy| policy.extra = [0, 1, 1, 2][dice.below(4)]);
             put_pools_on_every_node(dice, &mut spec.root);
             Change::Apply(if spec.check().is_ok() { spec } else { valid })
         }
-        Change::Revert { tree, to, .. } if dice.once_in(2) => {
-            Change::Planned(PlannedChange::RevertKeepingSizes { tree, to, leftover: Leftover::Refuse })
-        }
+        Change::Revert { tree, to, .. } if dice.once_in(2) => Change::Planned(PlannedChange::RevertKeepingSizes {
+            tree,
+            to,
+            leftover: Leftover::Refuse,
+        }),
         other => other,
     }
 }

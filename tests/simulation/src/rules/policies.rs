@@ -60,7 +60,10 @@ pub(super) fn finish(sim: &mut Sim) -> Result<(), String> {
         for tree in sim.cluster.trees.clone().values() {
             let mut spec = tree.as_ref().clone();
             spec.policies.after.clear();
-            spec.policies.update.values_mut().for_each(|policy| policy.otherwise = Otherwise::Halt);
+            spec.policies
+                .update
+                .values_mut()
+                .for_each(|policy| policy.otherwise = Otherwise::Halt);
             let write = sim.write(1, Change::Apply(spec));
             if let Err(refusal) = sim.step(Command::Write(write))?.outcome {
                 evidence += &format!("\nthe spec without dependencies was refused: {refusal}");
@@ -77,7 +80,9 @@ pub(super) fn finish(sim: &mut Sim) -> Result<(), String> {
             healed => return healed,
         }
     }
-    Err(format!("children still wait for dependencies that were removed{evidence}"))
+    Err(format!(
+        "children still wait for dependencies that were removed{evidence}"
+    ))
 }
 
 pub(super) fn with_policies(dice: &mut Dice, cluster: &Cluster, change: Change) -> Change {
@@ -87,10 +92,17 @@ pub(super) fn with_policies(dice: &mut Dice, cluster: &Cluster, change: Change) 
     let mut spec = match (dice.below(12), dice.pick(&trees), change) {
         (0, Some(tree), _) => {
             let to = dice.once_in(3).then(|| dice.below(6) as u64);
-            return Change::Revert { tree: tree.name.clone(), to, leftover: Leftover::Refuse };
+            return Change::Revert {
+                tree: tree.name.clone(),
+                to,
+                leftover: Leftover::Refuse,
+            };
         }
         (1, ..) if let Some(pool) = dice.pick(&pools) => {
-            return Change::Scale { pool: (*pool).clone(), count: [1, 2, 4][dice.below(3)] };
+            return Change::Scale {
+                pool: (*pool).clone(),
+                count: [1, 2, 4][dice.below(3)],
+            };
         }
         (2, Some(tree), _) => return Change::Apply(tree.as_ref().clone()),
         (3..6, Some(tree), _) => {
@@ -121,7 +133,11 @@ fn new_version(dice: &mut Dice, spec: &mut SupervisorSpec, makes_pools: bool) {
                 new_version(dice, below, makes_pools);
             }
             Work::Process(process) if makes_pools && !child.significant && dice.once_in(3) => {
-                child.work = Work::Pool(Pool { count: 3, intensity: budget(1, 10), process: process.clone() });
+                child.work = Work::Pool(Pool {
+                    count: 3,
+                    intensity: budget(1, 10),
+                    process: process.clone(),
+                });
             }
             Work::Process(process) | Work::Pool(Pool { process, .. }) => {
                 Arc::make_mut(process).command.program = format!("v{}", dice.below(3));
@@ -131,11 +147,21 @@ fn new_version(dice: &mut Dice, spec: &mut SupervisorSpec, makes_pools: bool) {
 }
 
 fn draw_policies(dice: &mut Dice, cluster: &Cluster, spec: &mut TreeSpec) {
-    let own: Vec<Path> = spec.children().into_iter().map(|(path, _)| path).chain([Path::root(&spec.name)]).collect();
+    let own: Vec<Path> = spec
+        .children()
+        .into_iter()
+        .map(|(path, _)| path)
+        .chain([Path::root(&spec.name)])
+        .collect();
     let all: Vec<&Path> = own.iter().chain(cluster.members.keys()).collect();
     for (path, key) in own.iter().flat_map(|path| [0, 1, 2].map(|key| (path, key))) {
         let valid = spec.policies.clone();
-        let TreePolicies { update, after, when_spent, .. } = &mut spec.policies;
+        let TreePolicies {
+            update,
+            after,
+            when_spent,
+            ..
+        } = &mut spec.policies;
         match key {
             0 if dice.once_in(5) != (path.depth() == 1) => {
                 let policy = UpdatePolicy {
@@ -152,7 +178,14 @@ fn draw_policies(dice: &mut Dice, cluster: &Cluster, spec: &mut TreeSpec) {
                 after.insert(path.clone(), needs.collect());
             }
             2 if dice.once_in(3) => {
-                when_spent.insert(path.clone(), if dice.once_in(4) { WhenSpent::Escalate } else { WhenSpent::Hold });
+                when_spent.insert(
+                    path.clone(),
+                    if dice.once_in(4) {
+                        WhenSpent::Escalate
+                    } else {
+                        WhenSpent::Hold
+                    },
+                );
             }
             _ => continue,
         }

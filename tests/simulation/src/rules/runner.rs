@@ -76,12 +76,27 @@ pub struct LocalRun {
 impl LocalRun {
     fn new(path: Path, state: Local) -> Self {
         let (due, started) = (Duration::ZERO, Duration::ZERO);
-        Self { path, state, due, started, ready: None, keep: false, spec: None, kill_at: None, has_crashed: false }
+        Self {
+            path,
+            state,
+            due,
+            started,
+            ready: None,
+            keep: false,
+            spec: None,
+            kill_at: None,
+            has_crashed: false,
+        }
     }
 
     /// The exit code with which it succeeds, if it is a job.
     pub fn success_of_job(&self) -> Option<u8> {
-        self.spec.as_ref().filter(|spec| spec.job.is_some())?.normal_exit.first().copied()
+        self.spec
+            .as_ref()
+            .filter(|spec| spec.job.is_some())?
+            .normal_exit
+            .first()
+            .copied()
     }
 
     fn on_disconnect(&self) -> OnDisconnect {
@@ -143,7 +158,10 @@ impl Runner {
             incarnation: *incarnation,
             stop: None,
         };
-        let (sessions, runs) = (self.former.iter().copied().collect(), self.runs.iter().map(run).collect());
+        let (sessions, runs) = (
+            self.former.iter().copied().collect(),
+            self.runs.iter().map(run).collect(),
+        );
         self.taken_over = self.runs.keys().copied().collect();
         self.say(Observation::Kept { sessions, runs });
         untold.into_iter().for_each(|word| self.say(word));
@@ -181,7 +199,8 @@ impl Runner {
             is_kept
         });
         let runs = &self.runs;
-        self.outbox.retain(|(_, word)| about(word).is_some_and(|incarnation| runs.contains_key(&incarnation)));
+        self.outbox
+            .retain(|(_, word)| about(word).is_some_and(|incarnation| runs.contains_key(&incarnation)));
         self.restart_what_continues();
         self.last_renewal_was(Duration::ZERO);
         match self.runs.is_empty() {
@@ -206,10 +225,30 @@ impl Runner {
     /// Turns the untold exits of runs with `"continue"` into restarts.
     fn restart_what_continues(&mut self) {
         for (_, word) in &mut self.outbox {
-            let Observation::Exited { path, incarnation, exit, .. } = word.clone() else { continue };
-            let is_alone = !self.runs.values().any(|run| run.path == path && run.state != Local::Over);
-            let Some(run) = self.runs.get_mut(&incarnation).filter(|run| run.has_crashed && is_alone) else { continue };
-            let Some((spec, own)) = run.spec.as_ref().and_then(|spec| Some((spec, spec.local_restarts.as_ref()?)))
+            let Observation::Exited {
+                path,
+                incarnation,
+                exit,
+                ..
+            } = word.clone()
+            else {
+                continue;
+            };
+            let is_alone = !self
+                .runs
+                .values()
+                .any(|run| run.path == path && run.state != Local::Over);
+            let Some(run) = self
+                .runs
+                .get_mut(&incarnation)
+                .filter(|run| run.has_crashed && is_alone)
+            else {
+                continue;
+            };
+            let Some((spec, own)) = run
+                .spec
+                .as_ref()
+                .and_then(|spec| Some((spec, spec.local_restarts.as_ref()?)))
             else {
                 continue;
             };
@@ -227,8 +266,12 @@ impl Runner {
     pub fn guard(&mut self, now: Duration, copies: &mut Copies) {
         self.now = now;
         let is_due = |run: &LocalRun| run.state != Local::Over && run.kill_at.is_some_and(|at| at <= now);
-        let due: Vec<_> =
-            self.runs.iter().filter(|(_, run)| is_due(run)).map(|(at, run)| (*at, run.path.clone())).collect();
+        let due: Vec<_> = self
+            .runs
+            .iter()
+            .filter(|(_, run)| is_due(run))
+            .map(|(at, run)| (*at, run.path.clone()))
+            .collect();
         for (incarnation, path) in due {
             self.say(Observation::Stopping { path, incarnation });
             self.exit(incarnation, ExitHow::Signal(Signal::KILL), Some(""), now, copies);
@@ -281,9 +324,16 @@ impl Runner {
                 Action::Start(wanted) => {
                     let keep = wanted.spec.on_disconnect.outlives_lease();
                     if wanted.spec.on_disconnect.delays_replacement() && self.next_number == 1 {
-                        self.say(Observation::Kept { sessions: Vec::new(), runs: Vec::new() });
+                        self.say(Observation::Kept {
+                            sessions: Vec::new(),
+                            runs: Vec::new(),
+                        });
                     }
-                    let from = wanted.after.and_then(|before| self.exits.get(&before)).copied().unwrap_or(now);
+                    let from = wanted
+                        .after
+                        .and_then(|before| self.exits.get(&before))
+                        .copied()
+                        .unwrap_or(now);
                     let due = from.saturating_add(wanted.delay);
                     let run = LocalRun {
                         due,
@@ -302,7 +352,11 @@ impl Runner {
                 }
             }
         }
-        for wanted in desired.run.iter().filter(|wanted| wanted.spec.job.as_ref().is_some_and(|job| job.is_dropped)) {
+        for wanted in desired
+            .run
+            .iter()
+            .filter(|wanted| wanted.spec.job.as_ref().is_some_and(|job| job.is_dropped))
+        {
             self.give_back(wanted.incarnation);
         }
         match self.plan(desired).first() {
@@ -325,7 +379,10 @@ impl Runner {
     }
 
     fn view(&self) -> BTreeMap<Incarnation, (Path, Local)> {
-        self.runs.iter().map(|(incarnation, run)| (*incarnation, (run.path.clone(), run.state))).collect()
+        self.runs
+            .iter()
+            .map(|(incarnation, run)| (*incarnation, (run.path.clone(), run.state)))
+            .collect()
     }
 
     fn set(&mut self, incarnation: Incarnation, path: &Path, state: Local) {
@@ -336,7 +393,9 @@ impl Runner {
     /// A node that goes stops all that runs by itself.
     pub fn stop_alone(&mut self) {
         for incarnation in self.in_state(Local::Running) {
-            let Some(run) = self.runs.get_mut(&incarnation) else { continue };
+            let Some(run) = self.runs.get_mut(&incarnation) else {
+                continue;
+            };
             run.state = Local::Stopping;
             let path = run.path.clone();
             self.say(Observation::Stopping { path, incarnation });
@@ -347,17 +406,30 @@ impl Runner {
     pub fn give_back(&mut self, incarnation: Incarnation) {
         let is_restart = self.exits.contains_key(&incarnation) || self.taken_over.contains(&incarnation);
         let is_waiting = |run: &&mut LocalRun| run.state == Local::Waiting && !is_restart;
-        let Some(run) = self.runs.get_mut(&incarnation).filter(is_waiting).filter(|_| self.session.is_some()) else {
+        let Some(run) = self
+            .runs
+            .get_mut(&incarnation)
+            .filter(is_waiting)
+            .filter(|_| self.session.is_some())
+        else {
             return;
         };
         let path = run.path.clone();
         *run = LocalRun::new(path.clone(), Local::Over);
-        self.say(Observation::GivenBack { path, incarnation, why: "its disk hangs".into() });
+        self.say(Observation::GivenBack {
+            path,
+            incarnation,
+            why: "its disk hangs".into(),
+        });
     }
 
     /// The runs in a state.
     pub fn in_state(&self, state: Local) -> Vec<Incarnation> {
-        self.runs.iter().filter(|(_, run)| run.state == state).map(|(incarnation, _)| *incarnation).collect()
+        self.runs
+            .iter()
+            .filter(|(_, run)| run.state == state)
+            .map(|(incarnation, _)| *incarnation)
+            .collect()
     }
 
     /// Starts a run whose delay is over.
@@ -368,7 +440,9 @@ impl Runner {
         if self.is_held_up(incarnation) {
             return Ok(());
         }
-        let Some(run) = self.runs.get_mut(&incarnation) else { return Ok(()) };
+        let Some(run) = self.runs.get_mut(&incarnation) else {
+            return Ok(());
+        };
         if run.on_disconnect().delays_replacement() && !self.is_known {
             return Ok(()); // Not before the cluster knows of the session.
         }
@@ -383,20 +457,31 @@ impl Runner {
         let is_ready = incarnation.0.is_multiple_of(2) && !self.is_slow;
         run.ready = is_ready.then_some(now);
         let (path, pid) = (run.path.clone(), 1_000 + u32::try_from(incarnation.0).unwrap_or(0));
-        self.say(Observation::Started { path, incarnation, pid, is_ready });
+        self.say(Observation::Started {
+            path,
+            incarnation,
+            pid,
+            is_ready,
+        });
         Ok(())
     }
 
     /// Whether an older copy with `"continue"` still has the path of this run.
     fn is_held_up(&self, incarnation: Incarnation) -> bool {
-        let Some(own) = self.runs.get(&incarnation) else { return false };
+        let Some(own) = self.runs.get(&incarnation) else {
+            return false;
+        };
         let is_copy = |run: &LocalRun| run.on_disconnect() == OnDisconnect::Continue && run.state != Local::Over;
-        self.runs.range(..incarnation).any(|(_, run)| run.path == own.path && is_copy(run))
+        self.runs
+            .range(..incarnation)
+            .any(|(_, run)| run.path == own.path && is_copy(run))
     }
 
     /// A run says that it is ready.
     pub fn ready(&mut self, incarnation: Incarnation, now: Duration) {
-        let Some(run) = self.runs.get_mut(&incarnation) else { return };
+        let Some(run) = self.runs.get_mut(&incarnation) else {
+            return;
+        };
         run.ready = Some(now);
         let path = run.path.clone();
         self.say(Observation::Ready { path, incarnation });
@@ -411,7 +496,9 @@ impl Runner {
         now: Duration,
         copies: &mut Copies,
     ) {
-        let Some(run) = self.runs.get_mut(&incarnation) else { return };
+        let Some(run) = self.runs.get_mut(&incarnation) else {
+            return;
+        };
         let has_started = matches!(run.state, Local::Running | Local::Stopping);
         let out_of_memory = match how {
             ExitHow::Signal(signal) if signal.0 == 9 && incarnation.0.is_multiple_of(2) => OutOfMemory::Yes,
@@ -420,7 +507,11 @@ impl Runner {
         };
         let exit = Exit {
             how,
-            ran: if has_started { now.saturating_sub(run.started) } else { Duration::ZERO },
+            ran: if has_started {
+                now.saturating_sub(run.started)
+            } else {
+                Duration::ZERO
+            },
             healthy: run.ready.map(|ready| now.saturating_sub(ready)),
             out_of_memory,
             left_behind: 0,
@@ -435,7 +526,12 @@ impl Runner {
         let path = run.path.clone();
         copies.end(&path, incarnation);
         self.exits.insert(incarnation, now);
-        self.say(Observation::Exited { path, incarnation, exit, started: Vec::new() });
+        self.say(Observation::Exited {
+            path,
+            incarnation,
+            exit,
+            started: Vec::new(),
+        });
     }
 
     /// Says in its newest word, that of an ending, which hands the worker had started.
@@ -453,6 +549,10 @@ impl Runner {
 
     /// When the next run that waits here may start.
     pub fn next_due(&self) -> Option<Duration> {
-        self.runs.values().filter(|run| run.state == Local::Waiting).map(|run| run.due).min()
+        self.runs
+            .values()
+            .filter(|run| run.state == Local::Waiting)
+            .map(|run| run.due)
+            .min()
     }
 }

@@ -63,7 +63,10 @@ pub struct Sim {
 impl Sim {
     /// Applies a command now and checks everything that must hold.
     pub fn step(&mut self, command: Command) -> Result<Applied, String> {
-        let stamp = Stamp { at: self.now, wall: self.wall() };
+        let stamp = Stamp {
+            at: self.now,
+            wall: self.wall(),
+        };
         self.log.push((stamp, command.clone()));
         self.run_guards();
         let is_due = next_deadline(&self.cluster).is_some_and(|due| due <= self.now);
@@ -97,22 +100,36 @@ impl Sim {
         let before = self.cluster.clone();
         let earlier_events = self.events.len();
         self.check(&before, stamp, command).map_err(|broken| {
-            let events: String =
-                self.events[earlier_events..].iter().map(|event| event.sentence().into_owned() + "\n").collect();
-            format!("{broken}\n\n{}\n{}\nevents:\n{events}", picture(&before), picture(&self.cluster))
+            let events: String = self.events[earlier_events..]
+                .iter()
+                .map(|event| event.sentence().into_owned() + "\n")
+                .collect();
+            format!(
+                "{broken}\n\n{}\n{}\nevents:\n{events}",
+                picture(&before),
+                picture(&self.cluster)
+            )
         })
     }
 
     fn check(&mut self, before: &Cluster, stamp: Stamp, command: Command) -> Result<Applied, String> {
         let applied = apply(&mut self.cluster, stamp, command.clone());
         self.events.extend(applied.events.iter().cloned());
-        if let Some(panicked) = applied.events.iter().find(|event| event.kind == EventKind::RulePanicked) {
+        if let Some(panicked) = applied
+            .events
+            .iter()
+            .find(|event| event.kind == EventKind::RulePanicked)
+        {
             return Err(panicked.sentence().into_owned());
         }
         let held = |broken: Result<(), Vec<String>>| broken.map_err(|broken| broken.join("; "));
         held(invariants::check(&self.cluster))?;
         follow_ups::check_step(&self.cluster, self.log.len())?;
-        let step = Step { before, command: &command, after: &self.cluster };
+        let step = Step {
+            before,
+            command: &command,
+            after: &self.cluster,
+        };
         // A failed update applies the previous spec on top of what the command did. The state in between cannot be seen,
         // so no check can compare with it. Reverts that an operator asks for go through the same code, and are checked.
         let has = |kind| applied.events.iter().any(|event| event.kind == kind);
@@ -121,7 +138,11 @@ impl Sim {
             return self.twice_changes_nothing(stamp, &command, &applied).map(|()| applied);
         }
         held(invariants::check_step(before, &self.cluster))?;
-        self.has_policies |= self.cluster.trees.values().any(|tree| tree.policies != Default::default());
+        self.has_policies |= self
+            .cluster
+            .trees
+            .values()
+            .any(|tree| tree.policies != Default::default());
         self.has_policies |= self.cluster.members.keys().any(|path| self.cluster.is_job(path));
         if !self.has_policies {
             self.ledger.check(step, &applied)?;
@@ -147,7 +168,9 @@ impl Sim {
         let may_differ = matches!(command, Command::Observe { .. });
         if second.outcome != first.outcome && !may_differ {
             let (first, second) = (&first.outcome, second.outcome);
-            return Err(format!("a repeated command is answered the same: {command:?} got {first:?}, then {second:?}"));
+            return Err(format!(
+                "a repeated command is answered the same: {command:?} got {first:?}, then {second:?}"
+            ));
         }
         Ok(())
     }
@@ -156,7 +179,13 @@ impl Sim {
     pub fn write(&mut self, client: u128, change: Change) -> Write {
         let sequence = self.sequences.entry(client).or_default();
         *sequence += 1;
-        Write { client: ClientId(client), sequence: *sequence, lowest_unanswered: *sequence, change, by: None }
+        Write {
+            client: ClientId(client),
+            sequence: *sequence,
+            lowest_unanswered: *sequence,
+            change,
+            by: None,
+        }
     }
 
     /// A machine asks for a session, under a new nonce.
@@ -175,14 +204,24 @@ impl Sim {
 
     /// The same; `was_stopped` where what is proven over was stopped, because the machine was told to go.
     fn join_after(&mut self, node: &NodeName, proven_over: Vec<SessionId>, was_stopped: bool) -> Result<(), String> {
-        let over = self.runners.get_mut(node).map(|runner| std::mem::take(&mut runner.over)).unwrap_or_default();
+        let over = self
+            .runners
+            .get_mut(node)
+            .map(|runner| std::mem::take(&mut runner.over))
+            .unwrap_or_default();
         let proven_over = proven_over.into_iter().chain(over).collect();
-        let Some(mut request) = self.request(node, proven_over) else { return Ok(()) };
+        let Some(mut request) = self.request(node, proven_over) else {
+            return Ok(());
+        };
         if was_stopped {
             request.stopped.clone_from(&request.proven_over);
         }
         let command = match self.announces_versions {
-            true => Command::GrantKnownSession { request, rules: pando_supervision::RULES, enforces: None },
+            true => Command::GrantKnownSession {
+                request,
+                rules: pando_supervision::RULES,
+                enforces: None,
+            },
             false => Command::GrantSession(request),
         };
         let granted = self.step(command)?.outcome;
@@ -196,7 +235,9 @@ impl Sim {
     /// A machine dies, and the cluster learns of it.
     pub fn lose(&mut self, node: &NodeName, proof: EndProof) -> Result<(), String> {
         self.run_guards();
-        let Some(runner) = self.runners.get_mut(node) else { return Ok(()) };
+        let Some(runner) = self.runners.get_mut(node) else {
+            return Ok(());
+        };
         let sessions: Vec<SessionId> = runner.former.iter().copied().chain(runner.session).collect();
         match proof {
             EndProof::Lease => runner.fall_silent(&mut self.copies),
@@ -207,7 +248,11 @@ impl Sim {
             EndProof::Obituary(_) => runner.die(&mut self.copies),
         }
         for session in sessions {
-            self.step(Command::EndSession { node: node.clone(), session, proof: proof.clone() })?;
+            self.step(Command::EndSession {
+                node: node.clone(),
+                session,
+                proof: proof.clone(),
+            })?;
         }
         Ok(())
     }
@@ -230,7 +275,10 @@ impl Sim {
             known.sessions.values().all(|session| session.silent)
         };
         if self.cluster.nodes.get(node).is_some_and(sessions) {
-            self.runners.get_mut(node).into_iter().for_each(|runner| runner.die(&mut self.copies));
+            self.runners
+                .get_mut(node)
+                .into_iter()
+                .for_each(|runner| runner.die(&mut self.copies));
             self.end_ghost_processes(node);
         }
         self.step(Command::Write(write))
@@ -246,19 +294,26 @@ impl Sim {
     /// The guards of a node's older processes report that all is gone.
     pub fn bury_ghosts(&mut self, node: &NodeName) -> Result<(), String> {
         let mine = self.ghosts.iter().filter(|ghost| ghost.name == *node);
-        let sessions: BTreeSet<SessionId> =
-            mine.flat_map(|ghost| ghost.former.iter().chain(&ghost.over).chain(&ghost.session).copied()).collect();
+        let sessions: BTreeSet<SessionId> = mine
+            .flat_map(|ghost| ghost.former.iter().chain(&ghost.over).chain(&ghost.session).copied())
+            .collect();
         self.end_ghost_processes(node);
         for session in sessions {
             let proof = EndProof::Obituary("an older process died".into());
-            self.step(Command::EndSession { node: node.clone(), session, proof })?;
+            self.step(Command::EndSession {
+                node: node.clone(),
+                session,
+                proof,
+            })?;
         }
         Ok(())
     }
 
     /// A machine is told to go.
     pub fn leave(&mut self, node: &NodeName) -> Result<(), String> {
-        let Some(runner) = self.runners.get_mut(node).filter(|runner| !runner.leaving) else { return Ok(()) };
+        let Some(runner) = self.runners.get_mut(node).filter(|runner| !runner.leaving) else {
+            return Ok(());
+        };
         runner.leaving = true;
         runner.say(Observation::Leaving);
         Ok(())
@@ -274,7 +329,9 @@ impl Sim {
     /// A machine that goes and runs nothing any more says so, and is off.
     pub fn finish_leaving(&mut self, node: &NodeName) -> Result<(), String> {
         self.act(node)?;
-        let Some(runner) = self.runners.get_mut(node).filter(|runner| runner.leaving) else { return Ok(()) };
+        let Some(runner) = self.runners.get_mut(node).filter(|runner| runner.leaving) else {
+            return Ok(());
+        };
         if runner.runs.values().any(|run| run.state != Local::Over) {
             return Ok(());
         }
@@ -322,16 +379,30 @@ impl Sim {
             self.ghosts.push(ghost); // What it keeps runs on, and nobody else knows that the rest does not.
         }
         let held = self.runners.get(node).and_then(|runner| runner.session);
-        let granted = self.cluster.nodes.get(node).map(|known| known.sessions.keys().copied().collect::<Vec<_>>());
-        for session in granted.unwrap_or_default().into_iter().filter(|session| Some(*session) != held) {
-            self.step(Command::EndSession { node: node.clone(), session, proof: EndProof::Lease })?;
+        let granted = self
+            .cluster
+            .nodes
+            .get(node)
+            .map(|known| known.sessions.keys().copied().collect::<Vec<_>>());
+        for session in granted
+            .unwrap_or_default()
+            .into_iter()
+            .filter(|session| Some(*session) != held)
+        {
+            self.step(Command::EndSession {
+                node: node.clone(),
+                session,
+                proof: EndProof::Lease,
+            })?;
         }
         Ok(())
     }
 
     /// A runner looks at what should run and acts.
     pub fn act(&mut self, node: &NodeName) -> Result<(), String> {
-        let Some(runner) = self.runners.get_mut(node) else { return Ok(()) };
+        let Some(runner) = self.runners.get_mut(node) else {
+            return Ok(());
+        };
         let Some(session) = runner.session else { return Ok(()) };
         match desired(&self.cluster, node, session, self.log.len() as u64) {
             Some(desired) => runner.act(&desired, self.now),
@@ -344,7 +415,9 @@ impl Sim {
 
     /// A runner starts what is due.
     pub fn start_due(&mut self, node: &NodeName) -> Result<(), String> {
-        let Some(runner) = self.runners.get_mut(node) else { return Ok(()) };
+        let Some(runner) = self.runners.get_mut(node) else {
+            return Ok(());
+        };
         for incarnation in runner.in_state(Local::Waiting) {
             if runner.runs[&incarnation].due <= self.now {
                 runner.start(incarnation, self.now, &mut self.copies)?;
@@ -355,13 +428,26 @@ impl Sim {
 
     /// A runner's oldest word reaches the cluster. Whether there was one.
     pub fn deliver_one(&mut self, node: &NodeName) -> Result<bool, String> {
-        let Some(runner) = self.runners.get_mut(node) else { return Ok(false) };
-        let Some(session) = runner.session else { return Ok(false) };
-        let Some((number, observation)) = runner.outbox.pop_front() else { return Ok(false) };
+        let Some(runner) = self.runners.get_mut(node) else {
+            return Ok(false);
+        };
+        let Some(session) = runner.session else {
+            return Ok(false);
+        };
+        let Some((number, observation)) = runner.outbox.pop_front() else {
+            return Ok(false);
+        };
         runner.told.push((session, number, observation.clone()));
-        let word = Command::Observe { node: node.clone(), session, number, observation: observation.clone() };
+        let word = Command::Observe {
+            node: node.clone(),
+            session,
+            number,
+            observation: observation.clone(),
+        };
         let is_over = self.step(word)?.outcome == Err(Rejection::SessionOver(session));
-        let Some(runner) = self.runners.get_mut(node) else { return Ok(false) };
+        let Some(runner) = self.runners.get_mut(node) else {
+            return Ok(false);
+        };
         match is_over {
             true => {
                 runner.outbox.push_front((number, observation)); // Told by nobody yet.
@@ -374,7 +460,12 @@ impl Sim {
 
     /// Lets every runner act, start what is due, end what should end, and tell of it, until nothing more happens.
     pub fn settle(&mut self) -> Result<(), String> {
-        let nodes: Vec<NodeName> = self.runners.keys().filter(|node| !self.silent.contains(*node)).cloned().collect();
+        let nodes: Vec<NodeName> = self
+            .runners
+            .keys()
+            .filter(|node| !self.silent.contains(*node))
+            .cloned()
+            .collect();
         // Each round starts or stops at least one member, and no member needs that more than a few times.
         for _ in 0..50 + 10 * self.cluster.members.len() {
             let mut moved = false;
@@ -396,9 +487,17 @@ impl Sim {
     /// What was started is ready, what is to stop stops.
     pub fn behave(&mut self, node: &NodeName) {
         let now = self.now;
-        let Some(runner) = self.runners.get_mut(node) else { return };
+        let Some(runner) = self.runners.get_mut(node) else {
+            return;
+        };
         for incarnation in runner.in_state(Local::Stopping) {
-            runner.exit(incarnation, ExitHow::Signal(Signal::TERM), Some(""), now, &mut self.copies);
+            runner.exit(
+                incarnation,
+                ExitHow::Signal(Signal::TERM),
+                Some(""),
+                now,
+                &mut self.copies,
+            );
         }
         for incarnation in runner.in_state(Local::Running) {
             if self.jobs_succeed

@@ -19,14 +19,19 @@ pub fn tree(name: &str, edit: impl FnOnce(&mut SupervisorSpec), children: Vec<Ch
 
 /// A tree from TOML: the keys of its root, then the id and the further keys of each process.
 pub fn written(root: &str, children: &[(&str, &str)]) -> TreeSpec {
-    let children = children.iter().map(|(id, keys)| format!("\n[[children]]\nid = '{id}'\ncommand = ['true']\n{keys}"));
+    let children = children
+        .iter()
+        .map(|(id, keys)| format!("\n[[children]]\nid = '{id}'\ncommand = ['true']\n{keys}"));
     let text = root.to_owned() + &children.collect::<String>();
     spec_file::parse("spec.toml", Format::Toml, &text).unwrap_or_else(|error| panic!("{error}"))
 }
 
 /// A process.
 pub fn process(id: &str, edit: impl FnOnce(&mut ChildSpec, &mut ProcessSpec)) -> ChildSpec {
-    let mut spec = ProcessSpec::new(Command { program: "true".into(), args: vec![id.into()] });
+    let mut spec = ProcessSpec::new(Command {
+        program: "true".into(),
+        args: vec![id.into()],
+    });
     let mut child = plain_child(id, Work::Process(Arc::new(spec.clone())));
     edit(&mut child, &mut spec);
     child.work = Work::Process(Arc::new(spec));
@@ -54,7 +59,10 @@ pub fn nested(id: &str, edit: impl FnOnce(&mut ChildSpec, &mut SupervisorSpec), 
 
 /// A budget.
 pub fn budget(max_restarts: u32, seconds: u64) -> Intensity {
-    Intensity::Limited { max_restarts, within: Duration::from_secs(seconds) }
+    Intensity::Limited {
+        max_restarts,
+        within: Duration::from_secs(seconds),
+    }
 }
 
 /// A path.
@@ -69,10 +77,22 @@ pub fn ms(count: u64) -> Duration {
 
 fn plain_supervisor(children: Vec<ChildSpec>) -> SupervisorSpec {
     let (strategy, intensity) = (Strategy::OneForOne, Intensity::default());
-    SupervisorSpec { strategy, intensity, auto_shutdown: AutoShutdown::Never, colocate: false, children }
+    SupervisorSpec {
+        strategy,
+        intensity,
+        auto_shutdown: AutoShutdown::Never,
+        colocate: false,
+        children,
+    }
 }
 
 fn plain_child(id: &str, work: Work) -> ChildSpec {
     let (restart, backoff) = (Restart::Permanent, Backoff::default());
-    ChildSpec { id: id.parse().expect("a name"), restart, backoff, significant: false, work }
+    ChildSpec {
+        id: id.parse().expect("a name"),
+        restart,
+        backoff,
+        significant: false,
+        work,
+    }
 }

@@ -100,7 +100,9 @@ fn match_keep(supervisor: &mut SupervisorSpec, together: bool) {
 }
 
 fn draw_children(dice: &mut Dice, depth: usize, most: usize, prefix: &str) -> Vec<ChildSpec> {
-    (0..1 + dice.below(most)).map(|n| draw_child(dice, depth, &format!("{prefix}{n}"))).collect()
+    (0..1 + dice.below(most))
+        .map(|n| draw_child(dice, depth, &format!("{prefix}{n}")))
+        .collect()
 }
 
 fn draw_child(dice: &mut Dice, depth: usize, id: &str) -> ChildSpec {
@@ -182,8 +184,16 @@ fn draw_rule(dice: &mut Dice) -> ExitRule {
         1 => ExitMatch::Code(1),
         _ => ExitMatch::Signal(Signal::KILL),
     };
-    let actions = [ExitAction::Ignore, ExitAction::Restart, ExitAction::Stop, ExitAction::Escalate];
-    ExitRule { when, action: actions[dice.below(4)] }
+    let actions = [
+        ExitAction::Ignore,
+        ExitAction::Restart,
+        ExitAction::Stop,
+        ExitAction::Escalate,
+    ];
+    ExitRule {
+        when,
+        action: actions[dice.below(4)],
+    }
 }
 
 fn draw_label(dice: &mut Dice) -> Label {
@@ -208,8 +218,15 @@ fn vary_supervisor(dice: &mut Dice, spec: &mut SupervisorSpec, depth: usize) {
         7 => {
             spec.children[at].work = match spec.children[at].work.clone() {
                 Work::Process(process) => {
-                    let process = Arc::new(ProcessSpec { intensity: None, ..process.as_ref().clone() });
-                    Work::Pool(Pool { count: 2, intensity: draw_intensity(dice), process })
+                    let process = Arc::new(ProcessSpec {
+                        intensity: None,
+                        ..process.as_ref().clone()
+                    });
+                    Work::Pool(Pool {
+                        count: 2,
+                        intensity: draw_intensity(dice),
+                        process,
+                    })
                 }
                 Work::Pool(pool) => Work::Process(pool.process),
                 supervisor @ Work::Supervisor(_) => supervisor,

@@ -113,7 +113,10 @@ impl World {
             if self.is_ready(text) {
                 return;
             }
-            let next = self.sim.next_time().unwrap_or_else(|| panic!("{text} waits for nothing: {:?}", self.row(text)));
+            let next = self
+                .sim
+                .next_time()
+                .unwrap_or_else(|| panic!("{text} waits for nothing: {:?}", self.row(text)));
             self.advance(next.saturating_sub(self.sim.now));
         }
         panic!("{text} never runs: {:?}", self.row(text));
@@ -193,12 +196,20 @@ impl World {
 
     /// The restarts at and below a path that a budget has paid for.
     pub fn charged(&self, text: &str) -> u64 {
-        self.sim.cluster.walk(&path(text)).iter().map(|at| self.member(at.as_str()).charged_restarts()).sum()
+        self.sim
+            .cluster
+            .walk(&path(text))
+            .iter()
+            .map(|at| self.member(at.as_str()).charged_restarts())
+            .sum()
     }
 
     /// A member.
     pub fn member(&self, text: &str) -> &Member {
-        self.sim.cluster.member(&path(text)).unwrap_or_else(|| panic!("there is no {text}"))
+        self.sim
+            .cluster
+            .member(&path(text))
+            .unwrap_or_else(|| panic!("there is no {text}"))
     }
 
     /// The run of a child.
@@ -213,7 +224,10 @@ impl World {
 
     /// The row of a member in `pando tree`.
     pub fn row(&self, text: &str) -> TreeRow {
-        report::tree(&self.sim.cluster, Some(&path(text))).into_iter().next().unwrap_or_else(|| panic!("no {text}"))
+        report::tree(&self.sim.cluster, Some(&path(text)))
+            .into_iter()
+            .next()
+            .unwrap_or_else(|| panic!("no {text}"))
     }
 
     /// Whether a child is ready.
@@ -234,7 +248,11 @@ impl World {
     /// How many events of a kind there were about a path.
     pub fn count(&self, kind: EventKind, text: &str) -> usize {
         let about: Path = path(text);
-        self.sim.events.iter().filter(|event| event.kind == kind && event.path.as_ref() == Some(&about)).count()
+        self.sim
+            .events
+            .iter()
+            .filter(|event| event.kind == kind && event.path.as_ref() == Some(&about))
+            .count()
     }
 }
 

@@ -22,22 +22,48 @@ pub fn parts() -> Vec<Part> {
     let open = path(20);
     let mut parts = vec![Part::Mailbox(open.clone(), Box::new(mailbox()))];
     parts.push(Part::Worker(open.clone(), open.clone(), Arc::new(worker())));
-    let accusation = Accusation { worker: path(20), cause: chain(), open: BTreeSet::from([4, 5]), explained: true };
+    let accusation = Accusation {
+        worker: path(20),
+        cause: chain(),
+        open: BTreeSet::from([4, 5]),
+        explained: true,
+    };
     parts.push(Part::Accusation(open.clone(), 2, Arc::new(accusation)));
     parts.push(Part::Risky(open.clone(), 3, node()));
-    let messages = (1..).zip(states()).map(|(number, state)| Part::Message(open.clone(), number, message(state)));
+    let messages = (1..)
+        .zip(states())
+        .map(|(number, state)| Part::Message(open.clone(), number, message(state)));
     parts.extend(messages);
     let letters = (20..).zip(DeathKind::ALL);
     parts.extend(letters.map(|(number, kind)| Part::DeadLetter(open.clone(), number, Arc::new(letter(kind)))));
-    parts.push(Part::EndedId(open.clone(), (Duration::from_secs(2), 30), "order-30".into(), None));
-    let replies = [Ok(Some("done".into())), Ok(None), Err("it was purged by an operator".to_owned())];
+    parts.push(Part::EndedId(
+        open.clone(),
+        (Duration::from_secs(2), 30),
+        "order-30".into(),
+        None,
+    ));
+    let replies = [
+        Ok(Some("done".into())),
+        Ok(None),
+        Err("it was purged by an operator".to_owned()),
+    ];
     let replies = (31..).zip(replies).map(|(number, reply)| {
-        Part::Reply(open.clone(), (Duration::from_secs(3), number), Arc::new(StoredReply { to: node(), reply }))
+        Part::Reply(
+            open.clone(),
+            (Duration::from_secs(3), number),
+            Arc::new(StoredReply { to: node(), reply }),
+        )
     });
     parts.extend(replies);
     let leftovers = [Leftover::Refuse, Leftover::DeadLetter, Leftover::Purge];
     let closed = (21..).zip(leftovers).map(|(number, leftover)| {
-        Part::Mailbox(path(number), Box::new(Mailbox { closed: Some(leftover), ..Mailbox::default() }))
+        Part::Mailbox(
+            path(number),
+            Box::new(Mailbox {
+                closed: Some(leftover),
+                ..Mailbox::default()
+            }),
+        )
     });
     parts.extend(closed);
     parts.push(Part::Message(path(23), 1, message(State::Culprit)));
@@ -49,12 +75,23 @@ pub fn whole() -> Mailbox {
     let state = from_parts(super::parts()).unwrap();
     let mut mailbox = state.mailbox(&path(20)).unwrap().clone();
     mailbox.queues.again_by_attempts.clear(); // This index is never written.
-    Mailbox { free: [(1_u64, path(20))].into_iter().collect(), ..mailbox }
+    Mailbox {
+        free: [(1_u64, path(20))].into_iter().collect(),
+        ..mailbox
+    }
 }
 
 pub fn held() -> Delivery {
     let (incarnation, began, at) = (Incarnation(5), 1_700_000_000_000, Duration::from_millis(61_500));
-    Delivery { mailbox: path(20), message: 8, worker: path(20), incarnation, began, at, is_probe: false }
+    Delivery {
+        mailbox: path(20),
+        message: 8,
+        worker: path(20),
+        incarnation,
+        began,
+        at,
+        is_probe: false,
+    }
 }
 
 /// Without what has parts of its own, and without what follows from them.
@@ -66,7 +103,16 @@ fn mailbox() -> Mailbox {
         ended_keys: Default::default(),
         paused: true,
         sweeps: [Chore::PurgeWaiting, Chore::Review, Chore::SetAside, Chore::PurgeDead]
-            .map(|chore| (chore, Sweep { after: 4, upto: 300, count: 2 }))
+            .map(|chore| {
+                (
+                    chore,
+                    Sweep {
+                        after: 4,
+                        upto: 300,
+                        count: 2,
+                    },
+                )
+            })
             .into(),
         named: 300,
         accused: 2,
@@ -104,18 +150,31 @@ fn worker() -> Worker {
         incarnation: Incarnation(5),
         node: node(),
         session: SessionId(3),
-        readiness: Readiness { starts: true, prefetch: 16 },
+        readiness: Readiness {
+            starts: true,
+            prefetch: 16,
+        },
         stopping: true,
         alone: true,
         succeeded: true,
-        pace: Pace { since: Duration::from_secs(69), settled: 310, ahead: 25, known: true, ..Pace::default() },
+        pace: Pace {
+            since: Duration::from_secs(69),
+            settled: 310,
+            ahead: 25,
+            known: true,
+            ..Pace::default()
+        },
         held: Default::default(),
         has_handled: false,
     };
     Worker {
         run: Some(run),
         done: 280,
-        streak: vec![Strike { message: 4, life: 2, crashes: 3 }],
+        streak: vec![Strike {
+            message: 4,
+            life: 2,
+            crashes: 3,
+        }],
         sick: true,
         failures: None,
         setbacks: None,
@@ -138,11 +197,20 @@ fn states() -> [State; 8] {
 
 fn message(state: State) -> Message {
     let trouble = (state != State::Fresh).then(|| Arc::new(trouble()));
-    Message { content: content(None), failure_record: trouble, state }
+    Message {
+        content: content(None),
+        failure_record: trouble,
+        state,
+    }
 }
 
 fn content(id: Option<Arc<str>>) -> Content {
-    let label = MessageLabel { id, headers: mail::headers(), asks: Some(node()), ..MessageLabel::default() };
+    let label = MessageLabel {
+        id,
+        headers: mail::headers(),
+        asks: Some(node()),
+        ..MessageLabel::default()
+    };
     Content::new(vec![0, 0xff].into(), label, Duration::from_secs(1), 1_700_000_000_000)
 }
 
@@ -198,7 +266,11 @@ fn attempt(payer: Payer) -> Attempt {
         incarnation: Incarnation(5),
         began: 1_700_000_000_000,
         ended: 1_700_000_000_012,
-        how: if payer == Payer::Nobody { AttemptEnd::Returned } else { AttemptEnd::Crashed },
+        how: if payer == Payer::Nobody {
+            AttemptEnd::Returned
+        } else {
+            AttemptEnd::Crashed
+        },
         class: Some(CauseClass::Crash),
         why: "exit code 1 after 12 ms".into(),
         stderr: "boom\n".into(),

@@ -16,12 +16,18 @@ pub fn parts() -> Vec<Part> {
     let (time, why) = (Duration::from_millis(1_500), || Some("it has failed".to_owned()));
     let spec = Arc::new(super::super::trees().remove(1));
     let rollout = |otherwise| Rollout {
-        policy: UpdatePolicy { otherwise, ..UpdatePolicy::default() },
+        policy: UpdatePolicy {
+            otherwise,
+            ..UpdatePolicy::default()
+        },
         is_revert: true,
         halted: why(),
         wake: Some(time),
     };
-    let replacement = |stage| Replacement { relapses: 1, ..Replacement::new(path(10), 3, stage) };
+    let replacement = |stage| Replacement {
+        relapses: 1,
+        ..Replacement::new(path(10), 3, stage)
+    };
     let trial_start = Some((path(11), Incarnation(5), time));
     vec![
         Part::KeptSpec(KeptSpec {
@@ -36,15 +42,30 @@ pub fn parts() -> Vec<Part> {
         }),
         Part::Rollout(path(10), rollout(Otherwise::Halt)),
         Part::Rollout(path(11), rollout(Otherwise::Revert)),
-        Part::Replacement(path(12), replacement(ReplacementStage::Outdated { is_down: true, is_unproven: false })),
+        Part::Replacement(
+            path(12),
+            replacement(ReplacementStage::Outdated {
+                is_down: true,
+                is_unproven: false,
+            }),
+        ),
         Part::Replacement(
             path(13),
-            replacement(ReplacementStage::OnTrial { deadline: time * 2, passes: Some((Incarnation(5), time)) }),
+            replacement(ReplacementStage::OnTrial {
+                deadline: time * 2,
+                passes: Some((Incarnation(5), time)),
+            }),
         ),
         Part::Replacement(path(14), replacement(ReplacementStage::Passed)),
         Part::DependencyWait(
             path(10),
-            DependencyWait { since: time, trial_start, is_proven: true, opens: time * 2, wake: Some(time * 3) },
+            DependencyWait {
+                since: time,
+                trial_start,
+                is_proven: true,
+                opens: time * 2,
+                wake: Some(time * 3),
+            },
         ),
         Part::Dependent(path(12), time, path(10)),
         Part::Spawned(path(10), Arc::new([("user".into(), "alice".into())].into())),

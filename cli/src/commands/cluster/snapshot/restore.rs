@@ -31,6 +31,11 @@ pub async fn restore(connection: &Connection, path: &Path, backup: &mut Verified
 }
 
 async fn store(connection: &Connection, file: FileCall) -> Result<(), Failure> {
-    let attempt = async || connection.file_call(file.clone()).await.map(|_| WaitProgress::There(()));
+    let attempt = async || {
+        connection
+            .file_call(file.clone())
+            .await
+            .map(|_| WaitProgress::There(()))
+    };
     waiting::until("the voters to store a file", Instant::now(), STEP_LIMIT, attempt).await
 }

@@ -58,10 +58,14 @@ async fn save_once(
     is_stale: bool,
     has_written: &mut bool,
 ) -> Result<BackupSummary, Failure> {
-    let mut file =
-        (!is_standard_stream(path)).then(|| BackupWriter::create(path)).transpose().map_err(Failure::usage)?;
+    let mut file = (!is_standard_stream(path))
+        .then(|| BackupWriter::create(path))
+        .transpose()
+        .map_err(Failure::usage)?;
     let (mut encoder, mut summary) = (BackupEncoder::default(), BackupSummary::default());
-    let mut items = connection.stream(if is_stale { Call::StaleBackup } else { Call::Backup }).await?;
+    let mut items = connection
+        .stream(if is_stale { Call::StaleBackup } else { Call::Backup })
+        .await?;
     loop {
         let item = match items.next().await {
             Err(ClientError::Protocol { endpoint, .. }) if is_stale => {
@@ -78,7 +82,11 @@ async fn save_once(
                 stderr::eprint_message(note);
                 continue;
             }
-            _ => return Err(Failure::unreached(anyhow!("the node stopped before the end of the backup: try again"))),
+            _ => {
+                return Err(Failure::unreached(anyhow!(
+                    "the node stopped before the end of the backup: try again"
+                )));
+            }
         };
         match &mut file {
             Some(_) if record == BackupRecord::End => {}
@@ -88,13 +96,19 @@ async fn save_once(
                 let bytes = encoder.encode(&record).map_err(Failure::failed)?;
                 // The runtime must keep the connection alive while a slow pipe blocks.
                 let write = move || io::stdout().write_all(&bytes).and_then(|()| io::stdout().flush());
-                tokio::task::spawn_blocking(write).await.map_err(Failure::failed)?.map_err(Failure::failed)?;
+                tokio::task::spawn_blocking(write)
+                    .await
+                    .map_err(Failure::failed)?
+                    .map_err(Failure::failed)?;
             }
         }
         match record {
             BackupRecord::Summary(own) => summary = own,
             BackupRecord::End => {
-                return file.map_or(Ok(()), BackupWriter::finish).map(|()| summary).map_err(Failure::failed);
+                return file
+                    .map_or(Ok(()), BackupWriter::finish)
+                    .map(|()| summary)
+                    .map_err(Failure::failed);
             }
             BackupRecord::State(_) | BackupRecord::File(_) => {}
         }

@@ -39,7 +39,11 @@ pub async fn check(connection: &Connection, cluster: &ClusterRow, node: &NodeNam
     } else {
         match connection.handover(node, HandoverStep::Check).await {
             Ok(status) => {
-                return Ok(UpgradeWay { obstacle: status.obstacle, guard: Some(status.guard), stage: status.stage });
+                return Ok(UpgradeWay {
+                    obstacle: status.obstacle,
+                    guard: Some(status.guard),
+                    stage: status.stage,
+                });
             }
             Err(failure) if matches!(failure.rejection(), Some(Rejection::BadRequest(_))) => {
                 "the node that answers this command is too old for a handover".into()
@@ -47,7 +51,11 @@ pub async fn check(connection: &Connection, cluster: &ClusterRow, node: &NodeNam
             Err(failure) => return Err(failure),
         }
     };
-    Ok(UpgradeWay { obstacle: Some(obstacle), guard: None, stage: HandoverStage::Idle })
+    Ok(UpgradeWay {
+        obstacle: Some(obstacle),
+        guard: None,
+        stage: HandoverStage::Idle,
+    })
 }
 
 /// Says what the handover will interrupt.
@@ -65,7 +73,11 @@ pub async fn hand_over(connection: &Connection, node: &NodeName, force: bool, li
         "{node} extends its lease to at least {HANDOVER_LEASE:?} for the handover; if its machine dies now, the failover takes that long\n"
     ))?;
     let status = follow(connection, node, earlier, limit).await?;
-    if status.guard == status.running { Ok(()) } else { name_guard(&status.guard) }
+    if status.guard == status.running {
+        Ok(())
+    } else {
+        name_guard(&status.guard)
+    }
 }
 
 /// Reports the last handover of a node that already runs its installed build. It waits for one that is under way.
@@ -80,7 +92,9 @@ pub async fn report_last(
             follow(connection, node, None, limit).await?;
         }
         HandoverStage::Failed(why) => {
-            stderr::eprint_message(format_args!("pando: warning: the last handover of {node} has failed: {why}"));
+            stderr::eprint_message(format_args!(
+                "pando: warning: the last handover of {node} has failed: {why}"
+            ));
         }
         HandoverStage::Idle | HandoverStage::Done { .. } => {}
     }
@@ -103,7 +117,9 @@ async fn follow(
         let Ok(status) = connection.handover(node, HandoverStep::Watch).await else {
             return match session_of(connection, node).await? {
                 Some(_) => Ok(WaitProgress::NotYet("its new program does not answer yet".into())),
-                None => Err(failed("it is down, and its children start again as after a crash: read the node's log")),
+                None => Err(failed(
+                    "it is down, and its children start again as after a crash: read the node's log",
+                )),
             };
         };
         if earlier.as_ref() == Some(&status) {
@@ -121,7 +137,10 @@ async fn follow(
         }
     };
     let (kept, status) = waiting::until(&format!("the handover of {node}"), asked, limit, poll).await?;
-    emit(&format!("{node} runs {}; children that kept running: {kept}\n", status.running))?;
+    emit(&format!(
+        "{node} runs {}; children that kept running: {kept}\n",
+        status.running
+    ))?;
     Ok(status)
 }
 
@@ -141,7 +160,9 @@ async fn begin(connection: &Connection, node: &NodeName, force: bool) -> Result<
 
 /// Says that the guard has another build than its node.
 pub fn name_guard(build: &str) -> Result<(), Failure> {
-    emit(&format!("its guard still runs {build}; --restart replaces the guard too\n"))
+    emit(&format!(
+        "its guard still runs {build}; --restart replaces the guard too\n"
+    ))
 }
 
 #[cfg(test)]
@@ -160,7 +181,13 @@ mod tests {
     fn node_with(stages: Vec<HandoverStage>) -> ScriptedCluster {
         let watched = AtomicUsize::new(0);
         ScriptedCluster::start(1, move |call, _| {
-            if matches!(call, Call::Handover { step: HandoverStep::Begin { .. }, .. }) {
+            if matches!(
+                call,
+                Call::Handover {
+                    step: HandoverStep::Begin { .. },
+                    ..
+                }
+            ) {
                 return ScriptedAnswer::Answer(Box::new(Err(Rejection::Unknown)));
             }
             let mut status = HandoverStatus::default();
@@ -177,8 +204,17 @@ mod tests {
 
     #[tokio::test]
     async fn a_handover_is_followed_although_the_reply_to_its_start_is_lost() {
-        for earlier in [HandoverStage::Idle, DONE, HandoverStage::Failed("its disk hangs".into())] {
-            let stages = vec![earlier.clone(), earlier, HandoverStage::Busy("it has just begun".into()), DONE];
+        for earlier in [
+            HandoverStage::Idle,
+            DONE,
+            HandoverStage::Failed("its disk hangs".into()),
+        ] {
+            let stages = vec![
+                earlier.clone(),
+                earlier,
+                HandoverStage::Busy("it has just begun".into()),
+                DONE,
+            ];
             hand_over_without_reply(stages, AMPLE).await.unwrap();
         }
     }
@@ -186,16 +222,26 @@ mod tests {
     #[tokio::test]
     async fn a_repeated_upgrade_ends_as_the_handover_that_is_under_way() {
         let busy = HandoverStage::Busy("it renews its lease".into());
-        for (end, succeeds) in [(DONE, true), (HandoverStage::Failed("its lease has ended".into()), false)] {
+        for (end, succeeds) in [
+            (DONE, true),
+            (HandoverStage::Failed("its lease has ended".into()), false),
+        ] {
             let cluster = node_with(vec![busy.clone(), end]);
             let connection = Connection::to(&cluster.context()).unwrap();
-            assert_eq!(report_last(&connection, &"n1".parse().unwrap(), &busy, AMPLE).await.is_ok(), succeeds);
+            assert_eq!(
+                report_last(&connection, &"n1".parse().unwrap(), &busy, AMPLE)
+                    .await
+                    .is_ok(),
+                succeeds
+            );
         }
     }
 
     #[tokio::test]
     async fn the_success_of_an_earlier_handover_does_not_count_after_a_lost_reply() {
-        let failure = hand_over_without_reply(vec![DONE], Duration::from_secs(2)).await.unwrap_err();
+        let failure = hand_over_without_reply(vec![DONE], Duration::from_secs(2))
+            .await
+            .unwrap_err();
         assert!(failure.error.unwrap().to_string().contains("shows no new handover"));
     }
 }

@@ -35,7 +35,11 @@ pub fn draw(model: &Model, pane: Pane, appearance: Appearance, area: Rect, buffe
         return;
     }
     heading(model, pane, appearance, Rect { height: 1, ..area }, buffer);
-    let below = Rect { y: area.y + 1, height: area.height - 1, ..area };
+    let below = Rect {
+        y: area.y + 1,
+        height: area.height - 1,
+        ..area
+    };
     let height = usize::from(area.height.saturating_sub(layout::above_rows(pane)));
     let chosen = model.pane == pane;
     match pane {
@@ -106,7 +110,9 @@ fn of_node(row: &NodeRow, model: &Model) -> Vec<Cell> {
 
 /// The rows that are drawn, as cells.
 fn cells<T: ListRow>(list: &List<T>, height: usize, cells: impl Fn(usize, &T) -> Vec<Cell>) -> Vec<Vec<Cell>> {
-    list.window(height).filter_map(|at| list.shown(at).map(|row| cells(at, row))).collect()
+    list.window(height)
+        .filter_map(|at| list.shown(at).map(|row| cells(at, row)))
+        .collect()
 }
 
 /// The place of the chosen row among those that are drawn; `None` where keys are for another pane.
@@ -137,7 +143,11 @@ fn show(
     buffer: &mut Buffer,
 ) {
     if rows.is_empty() {
-        let at = Rect { x: area.x + 2, width: area.width.saturating_sub(2), ..area };
+        let at = Rect {
+            x: area.x + 2,
+            width: area.width.saturating_sub(2),
+            ..area
+        };
         return line(empty, appearance.style(Style::Dim), at, buffer);
     }
     table::draw(columns, rows, chosen, appearance, area, buffer);
@@ -159,7 +169,11 @@ fn events(model: &Model, is_chosen: bool, appearance: Appearance, area: Rect, bu
             line(">", appearance.style(Style::Bold), row, buffer);
         }
         let time = timestamp::short(event.at, human::now());
-        let begin = Rect { x: row.x + 2, width: row.width.saturating_sub(2), ..row };
+        let begin = Rect {
+            x: row.x + 2,
+            width: row.width.saturating_sub(2),
+            ..row
+        };
         line(&time, appearance.style(Style::Dim), begin, buffer);
         let available = usize::from(begin.width).saturating_sub(time.len() + 2);
         let right = begin.right().saturating_sub(available as u16);
@@ -170,7 +184,11 @@ fn events(model: &Model, is_chosen: bool, appearance: Appearance, area: Rect, bu
         line(
             &text::cut_end(&one_line(&event.text), available),
             style,
-            Rect { x: right, width: available as u16, ..begin },
+            Rect {
+                x: right,
+                width: available as u16,
+                ..begin
+            },
             buffer,
         );
     }
@@ -185,17 +203,47 @@ fn heading(model: &Model, pane: Pane, appearance: Appearance, area: Rect, buffer
         Pane::Events => ("Events", model.events.len(), model.events.at()),
     };
     let is_chosen = model.pane == pane;
-    let (bar, style) = if is_chosen { ("━", Style::Bold) } else { ("─", Style::Dim) };
+    let (bar, style) = if is_chosen {
+        ("━", Style::Bold)
+    } else {
+        ("─", Style::Dim)
+    };
     let heading_style = appearance.style(style);
     line(&bar.repeat(usize::from(area.width)), heading_style, area, buffer);
-    let filter = if model.filter.is_empty() { String::new() } else { format!(", only {:?}", model.filter) };
+    let filter = if model.filter.is_empty() {
+        String::new()
+    } else {
+        format!(", only {:?}", model.filter)
+    };
     let available = usize::from(area.width).saturating_sub(4);
     let name = text::cut_end(&format!(" {name}{filter} "), available);
-    line(&name, heading_style, Rect { x: area.x + 2, width: area.width.saturating_sub(2), ..area }, buffer);
-    let place = if is_chosen && len > 0 { format!(" {} of {len} ", at + 1) } else { format!(" {len} ") };
+    line(
+        &name,
+        heading_style,
+        Rect {
+            x: area.x + 2,
+            width: area.width.saturating_sub(2),
+            ..area
+        },
+        buffer,
+    );
+    let place = if is_chosen && len > 0 {
+        format!(" {} of {len} ", at + 1)
+    } else {
+        format!(" {len} ")
+    };
     let taken = text::width(&name) + text::width(&place) + 6;
     if taken < usize::from(area.width) {
         let x = area.right() - 2 - text::width(&place) as u16;
-        line(&place, heading_style, Rect { x, width: area.right() - x, ..area }, buffer);
+        line(
+            &place,
+            heading_style,
+            Rect {
+                x,
+                width: area.right() - x,
+                ..area
+            },
+            buffer,
+        );
     }
 }

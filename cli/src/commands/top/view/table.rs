@@ -27,12 +27,20 @@ pub fn draw(
 ) {
     let available = usize::from(area.width).saturating_sub(GAP);
     let widths = widths(columns, rows, available);
-    let headings: Vec<Cell> = columns.iter().map(|(heading, _)| Cell::styled(*heading, output::Style::Dim)).collect();
+    let headings: Vec<Cell> = columns
+        .iter()
+        .map(|(heading, _)| Cell::styled(*heading, output::Style::Dim))
+        .collect();
     let all = std::iter::once((&headings, false))
         .chain(rows.iter().enumerate().map(|(index, row)| (row, chosen == Some(index))));
     for (y, (cells, is_chosen)) in (area.y..area.bottom()).zip(all) {
         if is_chosen {
-            line(">", appearance.style(output::Style::Bold), Rect { y, height: 1, ..area }, buffer);
+            line(
+                ">",
+                appearance.style(output::Style::Bold),
+                Rect { y, height: 1, ..area },
+                buffer,
+            );
         }
         let mut x = usize::from(area.x) + GAP;
         for (index, (cell, &width)) in cells.iter().zip(&widths).enumerate() {
@@ -40,13 +48,22 @@ pub fn draw(
                 continue;
             }
             let Ok(from) = u16::try_from(x) else { break };
-            let at = Rect { x: from, y, width: area.right().saturating_sub(from), height: 1 };
+            let at = Rect {
+                x: from,
+                y,
+                width: area.right().saturating_sub(from),
+                height: 1,
+            };
             let mut style = appearance.style(cell.style());
             if is_chosen {
                 style = style.add_modifier(Modifier::BOLD | Modifier::REVERSED);
             }
             // Names differ at their ends; sentences and numbers are read from the beginning.
-            let shown = if index == 0 { text::cut(cell.text(), width) } else { text::cut_end(cell.text(), width) };
+            let shown = if index == 0 {
+                text::cut(cell.text(), width)
+            } else {
+                text::cut_end(cell.text(), width)
+            };
             line(&shown, style, at, buffer);
             x += width + GAP;
         }
@@ -56,13 +73,17 @@ pub fn draw(
 /// How wide each column is; 0: it is left out.
 fn widths(columns: &[ColumnHeading], rows: &[Vec<Cell>], available: usize) -> Vec<usize> {
     let full: Vec<usize> = (0..columns.len())
-        .map(|index| match rows.iter().map(|row| text::width(row[index].text())).max() {
-            None | Some(0) => 0,
-            Some(widest) => widest.max(columns[index].0.len()),
-        })
+        .map(
+            |index| match rows.iter().map(|row| text::width(row[index].text())).max() {
+                None | Some(0) => 0,
+                Some(widest) => widest.max(columns[index].0.len()),
+            },
+        )
         .collect();
     let mut widths = full.clone();
-    let (Some(&first), Some(last)) = (full.first(), full.len().checked_sub(1)) else { return widths };
+    let (Some(&first), Some(last)) = (full.first(), full.len().checked_sub(1)) else {
+        return widths;
+    };
     // A long name is cut before it costs columns, and gets back what they leave.
     widths[0] = first.min((available * 2 / 5).max(20));
     while taken(&widths) > available {
@@ -102,10 +123,19 @@ mod tests {
 
     #[test]
     fn where_room_is_short_the_last_column_is_cut_then_others_are_left_out_and_the_name_is_cut_last() {
-        let rows = [row(["/shop/ingest/feed", "4711", "healthy", "no node of the cluster has disk=ssd"])];
+        let rows = [row([
+            "/shop/ingest/feed",
+            "4711",
+            "healthy",
+            "no node of the cluster has disk=ssd",
+        ])];
         assert_eq!(widths(&COLUMNS, &rows, 69), [17, 4, 7, 35]);
         assert_eq!(widths(&COLUMNS, &rows, 60), [17, 4, 7, 26], "the last is cut");
-        assert_eq!(widths(&COLUMNS, &rows, 50), [17, 0, 7, 20], "the number of the process goes first");
+        assert_eq!(
+            widths(&COLUMNS, &rows, 50),
+            [17, 0, 7, 20],
+            "the number of the process goes first"
+        );
         assert_eq!(widths(&COLUMNS, &rows, 30), [17, 0, 7, 0]);
         assert_eq!(widths(&COLUMNS, &rows, 20), [11, 0, 7, 0]);
         assert_eq!(widths(&COLUMNS, &rows, 0), [1, 0, 7, 0]);

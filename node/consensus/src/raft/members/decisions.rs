@@ -85,7 +85,10 @@ pub fn next_step(change: &MemberChange, now: &MembershipView) -> Step {
             )),
             (Some(_), None) => Step::Done,
             (old, Some(new)) => match may_promote(now, new, old.map(|old| old.raft_id)) {
-                Ok(()) => Step::Vote { new: new.raft_id, instead_of: old.map(|old| old.raft_id) },
+                Ok(()) => Step::Vote {
+                    new: new.raft_id,
+                    instead_of: old.map(|old| old.raft_id),
+                },
                 Err(why) => Step::Refuse(why),
             },
         },
@@ -96,9 +99,10 @@ pub fn next_step(change: &MemberChange, now: &MembershipView) -> Step {
                 Ok(()) => Step::Demote(voter.raft_id),
                 Err(why) => Step::Refuse(why),
             },
-            (None, Some(learner)) => {
-                Step::Drop { id: learner.raft_id, hears: learner.answers == Some(true) && learner.lag != Some(0) }
-            }
+            (None, Some(learner)) => Step::Drop {
+                id: learner.raft_id,
+                hears: learner.answers == Some(true) && learner.lag != Some(0),
+            },
         },
     }
 }
@@ -115,21 +119,34 @@ pub fn replacement(
     let voter = of_name().find(|member| member.role == MemberRole::Voter);
     let learners = of_name().filter(|member| member.role == MemberRole::Learner);
     if voter.is_some_and(|voter| voter.raft_id == actual.raft_id) {
-        return learners.map(|learner| VoterReplacement::Drop(learner.raft_id)).collect();
+        return learners
+            .map(|learner| VoterReplacement::Drop(learner.raft_id))
+            .collect();
     }
-    let mut todo: Vec<_> =
-        learners.filter(|l| l.raft_id != actual.raft_id).map(|l| VoterReplacement::Drop(l.raft_id)).collect();
+    let mut todo: Vec<_> = learners
+        .filter(|l| l.raft_id != actual.raft_id)
+        .map(|l| VoterReplacement::Drop(l.raft_id))
+        .collect();
     let known = of_name().find(|member| member.raft_id == actual.raft_id);
-    let address = of_name().next().map(|member| member.address.clone()).unwrap_or_default();
+    let address = of_name()
+        .next()
+        .map(|member| member.address.clone())
+        .unwrap_or_default();
     match (known, voter) {
         // The node has an unknown Raft id but already has a log. That log may come from another cluster, so do not add
         // the node.
         (None, _) if actual.initialised => return Vec::new(),
         (None, Some(_)) if !is_over => return Vec::new(),
         (None, _) if now.ensure_known(actual.rules).is_err() => {}
-        (None, _) => todo.push(VoterReplacement::Learn { id: actual.raft_id, address }),
+        (None, _) => todo.push(VoterReplacement::Learn {
+            id: actual.raft_id,
+            address,
+        }),
         (Some(new), Some(old)) if is_over && may_promote(now, new, Some(old.raft_id)).is_ok() => {
-            todo.push(VoterReplacement::Vote { new: new.raft_id, instead_of: old.raft_id });
+            todo.push(VoterReplacement::Vote {
+                new: new.raft_id,
+                instead_of: old.raft_id,
+            });
         }
         (Some(_), _) => {}
     }
@@ -165,7 +182,9 @@ fn may_promote(now: &MembershipView, new: &MemberRow, instead_of: Option<RaftId>
     }
     after.insert(new.raft_id);
     if after.len() > MOST_VOTERS {
-        return Err(format!("there are {MOST_VOTERS} voters already, which is the maximum: remove one first"));
+        return Err(format!(
+            "there are {MOST_VOTERS} voters already, which is the maximum: remove one first"
+        ));
     }
     if new.answers != Some(true) {
         return Err(format!("it does not answer at {}: start it, or remove it", new.address));
@@ -187,8 +206,11 @@ fn may_promote(now: &MembershipView, new: &MemberRow, instead_of: Option<RaftId>
 
 /// Checks that a voter may be removed.
 fn may_remove(now: &MembershipView, voter: &MemberRow) -> Result<(), String> {
-    let after: BTreeSet<RaftId> =
-        now.voters().map(|other| other.raft_id).filter(|other| *other != voter.raft_id).collect();
+    let after: BTreeSet<RaftId> = now
+        .voters()
+        .map(|other| other.raft_id)
+        .filter(|other| *other != voter.raft_id)
+        .collect();
     if after.is_empty() {
         return Err("it is the only voter, and a cluster has at least one: promote another one first".into());
     }
@@ -198,7 +220,11 @@ fn may_remove(now: &MembershipView, voter: &MemberRow) -> Result<(), String> {
 /// Checks that a majority of these voters answers now.
 fn ensure_majority(now: &MembershipView, voters: &BTreeSet<RaftId>) -> Result<(), String> {
     let member = |id: &RaftId| now.members.iter().find(|member| member.raft_id == *id);
-    let silent: Vec<_> = voters.iter().filter_map(member).filter(|member| member.answers != Some(true)).collect();
+    let silent: Vec<_> = voters
+        .iter()
+        .filter_map(member)
+        .filter(|member| member.answers != Some(true))
+        .collect();
     let there = voters.len() - silent.len();
     let needed = voters.len() / 2 + 1;
     if there >= needed {
@@ -251,25 +277,49 @@ mod tests {
     /// A member at the address `NAME:1` that answers and has no lag.
     fn member(name: &str, raft_id: RaftId, role: MemberRole) -> MemberRow {
         let address = format!("{name}:1");
-        MemberRow { name: named(name), raft_id, role, address, lag: Some(0), answers: Some(true) }
+        MemberRow {
+            name: named(name),
+            raft_id,
+            role,
+            address,
+            lag: Some(0),
+            answers: Some(true),
+        }
     }
 
     fn silent(name: &str, raft_id: RaftId, role: MemberRole) -> MemberRow {
-        MemberRow { answers: Some(false), lag: Some(900_000), ..member(name, raft_id, role) }
+        MemberRow {
+            answers: Some(false),
+            lag: Some(900_000),
+            ..member(name, raft_id, role)
+        }
     }
 
     /// A view in which the first member leads.
     fn membership_view(members: Vec<MemberRow>) -> MembershipView {
         let known = members.iter().map(|member| (member.raft_id, RULES)).collect();
-        MembershipView { leader: members[0].raft_id, members, entry: None, rules: RULES, known }
+        MembershipView {
+            leader: members[0].raft_id,
+            members,
+            entry: None,
+            rules: RULES,
+            known,
+        }
     }
 
     fn three() -> Vec<MemberRow> {
-        vec![member("n1", 1, MemberRole::Voter), member("n2", 2, MemberRole::Voter), member("n3", 3, MemberRole::Voter)]
+        vec![
+            member("n1", 1, MemberRole::Voter),
+            member("n2", 2, MemberRole::Voter),
+            member("n3", 3, MemberRole::Voter),
+        ]
     }
 
     fn add(name: &str, address: &str) -> MemberChange {
-        MemberChange::Add { name: named(name), address: address.into() }
+        MemberChange::Add {
+            name: named(name),
+            address: address.into(),
+        }
     }
 
     fn promote(name: &str) -> MemberChange {
@@ -308,13 +358,33 @@ mod tests {
         let learner = || member("n4", 4, MemberRole::Learner);
         assert_eq!(
             next_step(&promote("n4"), &membership_view(with(learner()))),
-            Step::Vote { new: 4, instead_of: None }
+            Step::Vote {
+                new: 4,
+                instead_of: None
+            }
         );
         refused(&promote("n4"), three(), "`pando cluster members add n4 HOST:PORT`");
-        refused(&promote("n4"), with(silent("n4", 4, MemberRole::Learner)), "does not answer at n4:1");
-        refused(&promote("n4"), with(MemberRow { lag: Some(CAUGHT_UP + 1), ..learner() }), "1001 entries behind");
-        refused(&promote("n4"), with(MemberRow { lag: None, ..learner() }), "an unknown number of entries");
-        let mut seven: Vec<_> = (1..=7).map(|id| member(&format!("n{id}"), id, MemberRole::Voter)).collect();
+        refused(
+            &promote("n4"),
+            with(silent("n4", 4, MemberRole::Learner)),
+            "does not answer at n4:1",
+        );
+        refused(
+            &promote("n4"),
+            with(MemberRow {
+                lag: Some(CAUGHT_UP + 1),
+                ..learner()
+            }),
+            "1001 entries behind",
+        );
+        refused(
+            &promote("n4"),
+            with(MemberRow { lag: None, ..learner() }),
+            "an unknown number of entries",
+        );
+        let mut seven: Vec<_> = (1..=7)
+            .map(|id| member(&format!("n{id}"), id, MemberRole::Voter))
+            .collect();
         seven.push(member("n8", 8, MemberRole::Learner));
         refused(&promote("n8"), seven, "7 voters already");
         // The voters are n1 to n3, and n2 and n3 are down. Promoting the learner n4 must be refused: only n1 and n4
@@ -322,13 +392,21 @@ mod tests {
         let mut cut = with(learner());
         cut[1] = silent("n2", 2, MemberRole::Voter);
         cut[2] = silent("n3", 3, MemberRole::Voter);
-        refused(&promote("n4"), cut, "there would be 4 voters, of which 2 answer, but 3 are needed: start n2, n3");
+        refused(
+            &promote("n4"),
+            cut,
+            "there would be 4 voters, of which 2 answer, but 3 are needed: start n2, n3",
+        );
     }
 
     #[test]
     fn a_voter_is_removed_only_if_a_majority_of_the_others_answers() {
         assert_eq!(next_step(&remove("n3"), &membership_view(three())), Step::Demote(3));
-        assert_eq!(next_step(&remove("n1"), &membership_view(three())), Step::HandOver, "the leader");
+        assert_eq!(
+            next_step(&remove("n1"), &membership_view(three())),
+            Step::HandOver,
+            "the leader"
+        );
         let mut with_dead = three();
         with_dead[1] = silent("n2", 2, MemberRole::Voter);
         refused(
@@ -341,30 +419,59 @@ mod tests {
             Step::Demote(2),
             "the dead one itself may go"
         );
-        refused(&remove("n1"), vec![member("n1", 1, MemberRole::Voter)], "the only voter");
+        refused(
+            &remove("n1"),
+            vec![member("n1", 1, MemberRole::Voter)],
+            "the only voter",
+        );
         let learners = |learner| membership_view([three(), vec![learner]].concat());
         let fresh = member("n4", 4, MemberRole::Learner);
-        assert_eq!(next_step(&remove("n4"), &learners(fresh.clone())), Step::Drop { id: 4, hears: false });
+        assert_eq!(
+            next_step(&remove("n4"), &learners(fresh.clone())),
+            Step::Drop { id: 4, hears: false }
+        );
         let behind = MemberRow { lag: Some(2), ..fresh };
-        assert_eq!(next_step(&remove("n4"), &learners(behind)), Step::Drop { id: 4, hears: true });
+        assert_eq!(
+            next_step(&remove("n4"), &learners(behind)),
+            Step::Drop { id: 4, hears: true }
+        );
     }
 
     #[test]
     fn a_voter_that_lost_its_data_is_replaced_learner_first_once_its_session_is_over() {
-        let actual = |raft_id, initialised| Introduction { name: named("n3"), raft_id, initialised, rules: RULES };
+        let actual = |raft_id, initialised| Introduction {
+            name: named("n3"),
+            raft_id,
+            initialised,
+            rules: RULES,
+        };
         let n3 = named("n3");
         let mut now = membership_view(three());
         assert_eq!(replacement(&n3, &actual(3, true), true, &now), [], "it is who it was");
         now.members[2] = silent("n3", 3, MemberRole::Voter);
         let empty = actual(30, false);
-        assert_eq!(replacement(&n3, &empty, false, &now), [], "something may still run under its session");
+        assert_eq!(
+            replacement(&n3, &empty, false, &now),
+            [],
+            "something may still run under its session"
+        );
         assert_eq!(replacement(&n3, &actual(30, true), true, &now), [], "foreign data");
-        let learn = VoterReplacement::Learn { id: 30, address: "n3:1".into() };
+        let learn = VoterReplacement::Learn {
+            id: 30,
+            address: "n3:1".into(),
+        };
         assert_eq!(replacement(&n3, &empty, true, &now), [learn]);
         // The voter n3 has lost its data, and was added again as a learner with the new Raft id 30. It has received
         // entries since, so it no longer reports an empty log. It must still be promoted once it has caught up.
-        now.members.push(MemberRow { lag: Some(CAUGHT_UP + 1), ..member("n3", 30, MemberRole::Learner) });
-        assert_eq!(replacement(&n3, &actual(30, true), true, &now), [], "it has not caught up");
+        now.members.push(MemberRow {
+            lag: Some(CAUGHT_UP + 1),
+            ..member("n3", 30, MemberRole::Learner)
+        });
+        assert_eq!(
+            replacement(&n3, &actual(30, true), true, &now),
+            [],
+            "it has not caught up"
+        );
         now.members[3].lag = Some(3);
         let vote = VoterReplacement::Vote { new: 30, instead_of: 3 };
         assert_eq!(replacement(&n3, &actual(30, true), true, &now), [vote]);
@@ -372,13 +479,22 @@ mod tests {
         // with the newest id 31 added.
         assert_eq!(
             replacement(&n3, &actual(31, false), true, &now),
-            [VoterReplacement::Drop(30), VoterReplacement::Learn { id: 31, address: "n3:1".into() }]
+            [
+                VoterReplacement::Drop(30),
+                VoterReplacement::Learn {
+                    id: 31,
+                    address: "n3:1".into()
+                }
+            ]
         );
         // n3 is now a member twice: as a voter with its new Raft id 30, and as a learner with the id 3 that it had
         // before it lost its data. The learner must be removed.
         now.members[2].role = MemberRole::Learner;
         now.members[3].role = MemberRole::Voter;
-        assert_eq!(replacement(&n3, &actual(30, true), true, &now), [VoterReplacement::Drop(3)]);
+        assert_eq!(
+            replacement(&n3, &actual(30, true), true, &now),
+            [VoterReplacement::Drop(3)]
+        );
     }
 
     #[test]
@@ -398,10 +514,18 @@ mod tests {
         // A voter that lost its data is not replaced while it runs a release that does not know the cluster's version
         // of the rules.
         let n3 = named("n3");
-        let actual = |rules| Introduction { name: n3.clone(), raft_id: 30, initialised: false, rules };
+        let actual = |rules| Introduction {
+            name: n3.clone(),
+            raft_id: 30,
+            initialised: false,
+            rules,
+        };
         now.members[2] = silent("n3", 3, MemberRole::Voter);
         assert_eq!(replacement(&n3, &actual(RULES - 1), true, &now), []);
-        let learn = VoterReplacement::Learn { id: 30, address: "n3:1".into() };
+        let learn = VoterReplacement::Learn {
+            id: 30,
+            address: "n3:1".into(),
+        };
         assert_eq!(replacement(&n3, &actual(RULES), true, &now), [learn]);
         now.members.push(member("n3", 30, MemberRole::Learner));
         let vote = VoterReplacement::Vote { new: 30, instead_of: 3 };
@@ -417,7 +541,12 @@ mod tests {
         now.members[1] = silent("n2", 2, MemberRole::Voter);
         now.members[2] = silent("n3", 3, MemberRole::Voter);
         now.members.push(silent("n3", 30, MemberRole::Learner));
-        let actual = Introduction { name: named("n3"), raft_id: 30, initialised: true, rules: RULES };
+        let actual = Introduction {
+            name: named("n3"),
+            raft_id: 30,
+            initialised: true,
+            rules: RULES,
+        };
         assert_eq!(replacement(&named("n3"), &actual, true, &now), []);
     }
 }

@@ -15,7 +15,16 @@ fn start_task(voter: &TestVoter, configured: Configured) -> mpsc::Sender<ChangeR
     let published = voter.published.clone();
     let write_gate = WriteGate::default();
     tokio::spawn(
-        MembershipTask { raft, peers, configured, session_is_over: LIMIT, published, changes, write_gate }.run(),
+        MembershipTask {
+            raft,
+            peers,
+            configured,
+            session_is_over: LIMIT,
+            published,
+            changes,
+            write_gate,
+        }
+        .run(),
     );
     sender
 }
@@ -26,20 +35,45 @@ async fn a_node_whose_addition_was_never_committed_still_counts_as_empty() {
     let old = TestVoter::start(&cluster, 1).await;
     let new = TestVoter::start(&cluster, 2).await;
     let leader_id = LeaderId { term: 1, node_id: 1 };
-    let vote = Vote { leader_id, committed: true };
+    let vote = Vote {
+        leader_id,
+        committed: true,
+    };
     let log_id = LogId { leader_id, index: 0 };
     let addition = Membership::new(vec![[1].into()], BTreeMap::from([old.member(), new.member()])).unwrap();
-    let entries = vec![Entry { log_id, payload: EntryPayload::Membership(addition) }];
-    let has_data = async || introduce_new_member(&old.peers, &new.name, &new.address).await.unwrap().initialised;
+    let entries = vec![Entry {
+        log_id,
+        payload: EntryPayload::Membership(addition),
+    }];
+    let has_data = async || {
+        introduce_new_member(&old.peers, &new.name, &new.address)
+            .await
+            .unwrap()
+            .initialised
+    };
 
-    let append = AppendEntriesRequest { vote, prev_log_id: None, entries, leader_commit: None };
+    let append = AppendEntriesRequest {
+        vote,
+        prev_log_id: None,
+        entries,
+        leader_commit: None,
+    };
     new.raft.append_entries(append).await.unwrap().unwrap();
     assert!(new.raft.is_initialized().await.unwrap());
     assert!(!has_data().await);
 
-    let commit = AppendEntriesRequest { vote, prev_log_id: Some(log_id), entries: vec![], leader_commit: Some(log_id) };
+    let commit = AppendEntriesRequest {
+        vote,
+        prev_log_id: Some(log_id),
+        entries: vec![],
+        leader_commit: Some(log_id),
+    };
     new.raft.append_entries(commit).await.unwrap().unwrap();
-    new.raft.wait(Some(LIMIT)).applied_index(Some(0), "the addition").await.unwrap();
+    new.raft
+        .wait(Some(LIMIT))
+        .applied_index(Some(0), "the addition")
+        .await
+        .unwrap();
     assert!(has_data().await);
 }
 
@@ -52,7 +86,12 @@ async fn a_change_that_was_left_half_done_is_finished() {
     // Retry the write. On a busy machine the answers to heartbeats may be late, and the leader refuses writes
     // meanwhile.
     let written = async {
-        while leader.raft.append_membership(joint.clone(), EntryPayload::Blank, []).await.is_err() {
+        while leader
+            .raft
+            .append_membership(joint.clone(), EntryPayload::Blank, [])
+            .await
+            .is_err()
+        {
             sleep(PAUSE).await;
         }
     };
@@ -61,7 +100,12 @@ async fn a_change_that_was_left_half_done_is_finished() {
     let is_finished = |now: &openraft::RaftMetrics<Types>| {
         *now.committed_membership_config.membership().get_joint_config() == [BTreeSet::from([1])]
     };
-    leader.raft.wait(Some(LIMIT)).metrics(is_finished, "one set of voters").await.unwrap();
+    leader
+        .raft
+        .wait(Some(LIMIT))
+        .metrics(is_finished, "one set of voters")
+        .await
+        .unwrap();
 }
 
 #[tokio::test]
@@ -76,5 +120,7 @@ async fn a_configured_voter_that_is_no_member_is_told_that_the_cluster_exists() 
             sleep(PAUSE).await;
         }
     };
-    timeout(LIMIT, announced).await.expect("it could begin a second cluster");
+    timeout(LIMIT, announced)
+        .await
+        .expect("it could begin a second cluster");
 }

@@ -16,20 +16,43 @@ fn link_to_silence(cluster: &Cluster, lane: Lane) -> (Node, Node, Link) {
     let near = cluster.node("n1");
     let far = cluster.node("n2");
     let limit = Duration::from_millis(300);
-    let deadlines = Deadlines { open: limit, prompt: LIMIT, silence: limit, heartbeats_carry_commits: false };
-    let voter = Voter { name: "n2".parse().ok(), address: far.address.clone() };
-    let link = Network { deadlines, ..network(&near.peers) }.link(lane, 2, &voter);
+    let deadlines = Deadlines {
+        open: limit,
+        prompt: LIMIT,
+        silence: limit,
+        heartbeats_carry_commits: false,
+    };
+    let voter = Voter {
+        name: "n2".parse().ok(),
+        address: far.address.clone(),
+    };
+    let link = Network {
+        deadlines,
+        ..network(&near.peers)
+    }
+    .link(lane, 2, &voter);
     (near, far, link)
 }
 
 fn at(index: u64) -> LogId {
-    LogId { leader_id: LeaderId { term: 1, node_id: 1 }.to_committed(), index }
+    LogId {
+        leader_id: LeaderId { term: 1, node_id: 1 }.to_committed(),
+        index,
+    }
 }
 
 fn heartbeat() -> AppendEntriesRequest<Types> {
     let leader_id = LeaderId { term: 1, node_id: 1 };
-    let vote = Vote { leader_id, committed: true };
-    AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None }
+    let vote = Vote {
+        leader_id,
+        committed: true,
+    };
+    AppendEntriesRequest {
+        vote,
+        prev_log_id: None,
+        entries: Vec::new(),
+        leader_commit: None,
+    }
 }
 
 #[tokio::test]
@@ -40,15 +63,23 @@ async fn an_append_stream_may_idle_but_not_owe_an_answer() {
     let input = stream::unfold(queue, |mut queue| async move { Some((queue.recv().await?, queue)) }).boxed();
     let mut answers = link.stream_append(input, RPCOption::new(LIMIT)).await.unwrap();
     let mut follower = timeout(LIMIT, far.streams.recv()).await.unwrap().unwrap();
-    assert!(timeout(Duration::from_millis(800), answers.next()).await.is_err(), "an idle stream was given up");
+    assert!(
+        timeout(Duration::from_millis(800), answers.next()).await.is_err(),
+        "an idle stream was given up"
+    );
 
     requests.send(heartbeat()).await.unwrap();
     assert_eq!(follower.reader.expect::<wire::AppendHeader>().await.unwrap().to, 2);
     follower.writer.send(&AppendAnswer::Matches(None)).await.unwrap();
-    assert!(matches!(timeout(LIMIT, answers.next()).await.unwrap(), Some(Ok(Ok(None)))));
+    assert!(matches!(
+        timeout(LIMIT, answers.next()).await.unwrap(),
+        Some(Ok(Ok(None)))
+    ));
 
     requests.send(heartbeat()).await.unwrap();
-    let stalled = timeout(LIMIT, answers.next()).await.expect("a stalled stream was not given up");
+    let stalled = timeout(LIMIT, answers.next())
+        .await
+        .expect("a stalled stream was not given up");
     assert!(matches!(stalled, Some(Err(RPCError::Unreachable(_)))));
     assert!(answers.next().await.is_none());
 }
@@ -58,14 +89,22 @@ async fn the_commit_index_goes_with_the_next_entries_or_soon_alone() {
     let cluster = Cluster::new("grove");
     let (_near, mut far, mut link) = link_to_silence(&cluster, Lane::Raft);
     let of = |entries: u64| {
-        let entries = (0..entries).map(|index| Entry { log_id: at(index), payload: EntryPayload::Blank }).collect();
+        let entries = (0..entries)
+            .map(|index| Entry {
+                log_id: at(index),
+                payload: EntryPayload::Blank,
+            })
+            .collect();
         AppendEntriesRequest { entries, ..heartbeat() }
     };
     let input = stream::iter([of(0), of(1), of(0), of(2), of(0)]).chain(stream::pending());
     let _answers = link.stream_append(input.boxed(), RPCOption::new(LIMIT)).await.unwrap();
     let mut follower = timeout(LIMIT, far.streams.recv()).await.unwrap().unwrap();
     for expected in [0, 1, 2, 0] {
-        let header = timeout(LIMIT, follower.reader.expect::<wire::AppendHeader>()).await.unwrap().unwrap();
+        let header = timeout(LIMIT, follower.reader.expect::<wire::AppendHeader>())
+            .await
+            .unwrap()
+            .unwrap();
         assert_eq!(header.entries, expected);
         for _ in 0..expected {
             follower.reader.next_body().await.unwrap();
@@ -83,7 +122,10 @@ async fn an_empty_append_is_held_if_heartbeats_carry_the_commit_index() {
     let mut answers = link.stream_append(input, RPCOption::new(LIMIT)).await.unwrap();
     let mut follower = timeout(LIMIT, far.streams.recv()).await.unwrap().unwrap();
     requests.send(heartbeat()).await.unwrap();
-    timeout(LIMIT, follower.reader.expect::<wire::AppendHeader>()).await.expect("the first one is sent").unwrap();
+    timeout(LIMIT, follower.reader.expect::<wire::AppendHeader>())
+        .await
+        .expect("the first one is sent")
+        .unwrap();
     follower.writer.send(&AppendAnswer::Matches(None)).await.unwrap();
     assert!(matches!(timeout(LIMIT, answers.next()).await, Ok(Some(Ok(Ok(None))))));
     requests.send(heartbeat()).await.unwrap();
@@ -111,7 +153,10 @@ async fn heartbeats_share_a_stream_until_one_is_given_up() {
     let cluster = Cluster::new("grove");
     let (_near, mut far, mut link) = link_to_silence(&cluster, Lane::Heartbeat);
     let mut send_heartbeat = async || {
-        let mut answers = link.stream_append(stream::iter([heartbeat()]), RPCOption::new(LIMIT)).await.unwrap();
+        let mut answers = link
+            .stream_append(stream::iter([heartbeat()]), RPCOption::new(LIMIT))
+            .await
+            .unwrap();
         answers.next().await
     };
     let mut first = None;
@@ -124,8 +169,9 @@ async fn heartbeats_share_a_stream_until_one_is_given_up() {
             follower.reader.expect::<wire::AppendHeader>().await.unwrap();
             follower.writer.send(&AppendAnswer::Matches(None)).await.unwrap();
         };
-        let (answered, ()) =
-            timeout(LIMIT, async { tokio::join!(send_heartbeat(), answer) }).await.expect("another stream");
+        let (answered, ()) = timeout(LIMIT, async { tokio::join!(send_heartbeat(), answer) })
+            .await
+            .expect("another stream");
         assert!(matches!(answered, Some(Ok(Ok(None)))));
     }
     let mut first = first.unwrap();
@@ -147,14 +193,38 @@ fn large_snapshot() -> openraft::Snapshot<CommittedLeaderId, Membership, Snapsho
         let argument = format!("{sequence}{}", "x".repeat(60_000));
         let text = format!("name = 't{sequence}'\n[[children]]\nid = 'a'\ncommand = ['true', '{argument}']");
         let change = Change::Apply(spec_file::parse("t.toml", Format::Toml, &text).unwrap());
-        let write = Write { client: ClientId(1), sequence, lowest_unanswered: sequence, change, by: None };
-        apply(&mut state, Stamp { at: Duration::ZERO, wall: 0 }, Command::Write(write)).outcome.unwrap();
+        let write = Write {
+            client: ClientId(1),
+            sequence,
+            lowest_unanswered: sequence,
+            change,
+            by: None,
+        };
+        apply(
+            &mut state,
+            Stamp {
+                at: Duration::ZERO,
+                wall: 0,
+            },
+            Command::Write(write),
+        )
+        .outcome
+        .unwrap();
     }
     let folder = tempfile::tempdir().unwrap();
-    let header = Header { applied: Some(at(9)), ..Header::default() };
-    let snapshot = SnapshotStore::open(folder.path()).unwrap().write(&header, &state).unwrap();
+    let header = Header {
+        applied: Some(at(9)),
+        ..Header::default()
+    };
+    let snapshot = SnapshotStore::open(folder.path())
+        .unwrap()
+        .write(&header, &state)
+        .unwrap();
     assert!(snapshot.size() > 2 * CHUNK_BYTES as u64);
-    openraft::Snapshot { meta: header.meta(), snapshot }
+    openraft::Snapshot {
+        meta: header.meta(),
+        snapshot,
+    }
 }
 
 #[tokio::test]
@@ -165,7 +235,9 @@ async fn a_snapshot_of_several_chunks_arrives_and_is_installed() {
     let sent = large_snapshot();
     let mut link = network(&leader.peers).link(Lane::Raft, 2, &follower.member().1);
     let (_, state) = sent.snapshot.read().unwrap();
-    link.full_snapshot(heartbeat().vote, sent, std::future::pending(), RPCOption::new(LIMIT)).await.unwrap();
+    link.full_snapshot(heartbeat().vote, sent, std::future::pending(), RPCOption::new(LIMIT))
+        .await
+        .unwrap();
     let installed = follower.published.borrow();
     assert!(installed.applied == Some(at(9)) && installed.cluster == state);
 }
@@ -182,10 +254,15 @@ async fn a_snapshot_ends_without_progress_and_when_it_is_cancelled() {
     assert!(matches!(stalled, Err(StreamingError::Unreachable(_))));
 
     let cancelled = std::future::ready(ReplicationClosed::new("told to"));
-    let sent = link.full_snapshot(vote, snapshot, cancelled, RPCOption::new(LIMIT)).await;
+    let sent = link
+        .full_snapshot(vote, snapshot, cancelled, RPCOption::new(LIMIT))
+        .await;
     assert!(matches!(sent, Err(StreamingError::Closed(_))));
     let mut first = timeout(LIMIT, far.streams.recv()).await.unwrap().unwrap();
-    assert!(matches!(first.reader.expect::<Envelope>().await.unwrap().request, Request::Snapshot(_)));
+    assert!(matches!(
+        first.reader.expect::<Envelope>().await.unwrap().request,
+        Request::Snapshot(_)
+    ));
     let cut = async { while first.reader.expect::<Chunk>().await.is_ok_and(|chunk| !chunk.last) {} };
     timeout(LIMIT, cut).await.expect("a cut snapshot goes on");
 }
@@ -195,7 +272,10 @@ fn deadlines_follow_the_longest_election_and_frequent_heartbeats_carry_the_commi
     let [lan, wan] = [(50, 300), (500, 3_000)]
         .map(|(heartbeat, election)| Deadlines::of(Duration::from_millis(heartbeat), Duration::from_millis(election)));
     assert_eq!((lan.open, lan.silence), (Duration::from_millis(400), SHORTEST_SILENCE));
-    assert_eq!((lan.heartbeats_carry_commits, wan.heartbeats_carry_commits), (true, false));
+    assert_eq!(
+        (lan.heartbeats_carry_commits, wan.heartbeats_carry_commits),
+        (true, false)
+    );
 }
 
 #[tokio::test]
@@ -206,12 +286,20 @@ async fn an_append_for_another_id_or_from_another_leader_is_refused_with_the_rea
     // n3 claims the Raft id of n1. The follower must refuse both.
     for (to, node, because) in [(7, 3, "is for Raft id 7"), (2, 1, "belongs to n1")] {
         let mut link = network(&claimant.peers).link(Lane::Raft, to, &follower.member().1);
-        let vote = Vote { leader_id: LeaderId { term: 99, node_id: node }, committed: true };
+        let vote = Vote {
+            leader_id: LeaderId {
+                term: 99,
+                node_id: node,
+            },
+            committed: true,
+        };
         let request = AppendEntriesRequest { vote, ..heartbeat() };
         let input = stream::iter([request]);
         let mut answers = link.stream_append(input, RPCOption::new(LIMIT)).await.unwrap();
         let refused = timeout(LIMIT, answers.next()).await.unwrap();
-        let Some(Err(RPCError::Unreachable(why))) = refused else { panic!("{refused:?}") };
+        let Some(Err(RPCError::Unreachable(why))) = refused else {
+            panic!("{refused:?}")
+        };
         assert!(why.to_string().contains(because), "{why}");
     }
 }

@@ -28,24 +28,52 @@ type Machine = StateMachine;
 /// Applies a command like the real state machine, except that [`POISON`] changes the state and then panics.
 fn apply_or_panic(cluster: &mut Cluster, stamp: Stamp, command: Command) -> Applied {
     if command == POISON {
-        apply(cluster, Stamp { at: stamp.at + Duration::from_secs(1000), ..stamp }, Command::Tick);
+        apply(
+            cluster,
+            Stamp {
+                at: stamp.at + Duration::from_secs(1000),
+                ..stamp
+            },
+            Command::Tick,
+        );
         panic!("this command is {}", "poison");
     }
     apply(cluster, stamp, command)
 }
 
-const RULES: Rules = Rules { apply, version: |_| 1, known: 1 };
-const PANICKING_RULES: Rules = Rules { apply: apply_or_panic, ..RULES };
+const RULES: Rules = Rules {
+    apply,
+    version: |_| 1,
+    known: 1,
+};
+const PANICKING_RULES: Rules = Rules {
+    apply: apply_or_panic,
+    ..RULES
+};
 
 fn batch(seconds: u64, commands: Vec<Command>) -> Sealed {
-    Sealed::new(&Batch { stamp: Stamp { at: Duration::from_secs(seconds), wall: seconds }, commands }).unwrap()
+    Sealed::new(&Batch {
+        stamp: Stamp {
+            at: Duration::from_secs(seconds),
+            wall: seconds,
+        },
+        commands,
+    })
+    .unwrap()
 }
 
 /// The state after one `Command::Tick`, which only advances the clock, at each of these times.
 fn ticked(seconds: impl IntoIterator<Item = u64>) -> Cluster {
     let mut cluster = Cluster::default();
     for at in seconds {
-        apply(&mut cluster, Stamp { at: Duration::from_secs(at), wall: at }, Command::Tick);
+        apply(
+            &mut cluster,
+            Stamp {
+                at: Duration::from_secs(at),
+                wall: at,
+            },
+            Command::Tick,
+        );
     }
     cluster
 }
@@ -131,12 +159,24 @@ struct Node {
 impl Node {
     async fn start(folder: &Path, rules: Rules) -> Self {
         let snapshots = SnapshotStore::open(folder).unwrap();
-        let options = LogOptions { file_bytes: 4096, fills_ahead: true, ..LogOptions::default() };
+        let options = LogOptions {
+            file_bytes: 4096,
+            fills_ahead: true,
+            ..LogOptions::default()
+        };
         let log = LogStore::open(&folder.join("log"), &options).unwrap();
         let (machine, published, _) = Machine::open(snapshots.clone(), rules).unwrap();
-        log.ensure_follows(published.borrow().applied.as_ref().map(|id| id.index)).unwrap();
+        log.ensure_follows(published.borrow().applied.as_ref().map(|id| id.index))
+            .unwrap();
         let [heartbeat, election_min, election_max] = [30, 100, 200].map(Duration::from_millis);
-        let config = raft_config("shop", &RaftTimes { heartbeat, election_min, election_max });
+        let config = raft_config(
+            "shop",
+            &RaftTimes {
+                heartbeat,
+                election_min,
+                election_max,
+            },
+        );
         let config = Arc::new(config.validate().unwrap());
         let raft = Raft::new(1, config, Alone, log.clone(), machine).await.unwrap();
         if !raft.is_initialized().await.unwrap() {
@@ -144,8 +184,15 @@ impl Node {
         }
         let wait = raft.wait(Some(LIMIT));
         let led = wait.state(ServerState::Leader, "it leads").await.unwrap();
-        wait.applied_index_at_least(led.last_log_index, "all of the log is applied").await.unwrap();
-        Self { raft, log, snapshots, published }
+        wait.applied_index_at_least(led.last_log_index, "all of the log is applied")
+            .await
+            .unwrap();
+        Self {
+            raft,
+            log,
+            snapshots,
+            published,
+        }
     }
 
     async fn write(&self, batch: Sealed) -> Vec<Outcome> {
@@ -188,7 +235,16 @@ async fn what_was_answered_is_there_after_a_kill() {
     let before = node.state();
     let again = Node::start(killed.path(), RULES).await;
     assert_eq!(again.state(), before);
-    assert_eq!(again.published.borrow().membership.membership().voter_ids().collect::<Vec<_>>(), [1]);
+    assert_eq!(
+        again
+            .published
+            .borrow()
+            .membership
+            .membership()
+            .voter_ids()
+            .collect::<Vec<_>>(),
+        [1]
+    );
     node.raft.shutdown().await.unwrap();
     again.raft.shutdown().await.unwrap();
 }
@@ -222,7 +278,9 @@ async fn by_bytes_a_snapshot_is_taken_the_log_is_cut_and_a_restart_finds_the_sam
             }
         }
     };
-    let seen = tokio::time::timeout(LIMIT * 3, write_much).await.expect("the log is cut");
+    let seen = tokio::time::timeout(LIMIT * 3, write_much)
+        .await
+        .expect("the log is cut");
     assert!(seen.purged <= seen.snapshot, "{:?} {:?}", seen.purged, seen.snapshot);
     retaining.abort();
     assert!(retaining.await.unwrap_err().is_cancelled());
@@ -258,21 +316,38 @@ async fn a_panic_in_the_rules_is_answered_counted_and_survived_also_by_a_restart
 #[tokio::test]
 async fn a_state_under_rules_that_this_build_does_not_know_stops_the_node() {
     let folder = tempfile::tempdir().unwrap();
-    let newer = Rules { version: |_| 2, known: 2, ..RULES };
+    let newer = Rules {
+        version: |_| 2,
+        known: 2,
+        ..RULES
+    };
     let node = Node::start(folder.path(), newer).await;
     node.raft.trigger().snapshot().await.unwrap();
-    node.raft.wait(Some(LIMIT)).metrics(|seen| seen.snapshot.is_some(), "a snapshot").await.unwrap();
+    node.raft
+        .wait(Some(LIMIT))
+        .metrics(|seen| seen.snapshot.is_some(), "a snapshot")
+        .await
+        .unwrap();
     let killed = as_killed(folder.path());
     let older = Rules { known: 1, ..newer };
-    let refused = Machine::open(SnapshotStore::open(killed.path()).unwrap(), older).err().unwrap();
-    assert!(matches!(refused, StorageError::NewerRules { found: 2, known: 1 }), "{refused}");
+    let refused = Machine::open(SnapshotStore::open(killed.path()).unwrap(), older)
+        .err()
+        .unwrap();
+    assert!(
+        matches!(refused, StorageError::NewerRules { found: 2, known: 1 }),
+        "{refused}"
+    );
     node.raft.shutdown().await.unwrap();
 }
 
 #[tokio::test]
 async fn a_log_that_raises_the_rules_beyond_what_this_build_knows_is_refused_before_anything_is_written() {
     let folder = tempfile::tempdir().unwrap();
-    let newer = Rules { version: |cluster| cluster.head.rules, known: 2, ..RULES };
+    let newer = Rules {
+        version: |cluster| cluster.head.rules,
+        known: 2,
+        ..RULES
+    };
     let node = Node::start(folder.path(), newer).await;
     node.write(batch(1, vec![Command::Tick])).await;
     node.write(batch(1, vec![Command::Tick, Command::RaiseRules(2)])).await;
@@ -286,17 +361,27 @@ async fn a_log_that_raises_the_rules_beyond_what_this_build_knows_is_refused_bef
         refused.contains("the state uses rules of version 2, but this build only knows versions up to 1"),
         "{refused}"
     );
-    assert!(refused.contains("nothing was changed. Start the newer version of pando-node that ran here"), "{refused}");
+    assert!(
+        refused.contains("nothing was changed. Start the newer version of pando-node that ran here"),
+        "{refused}"
+    );
     assert_eq!(contents(killed.path()), before);
     assert!(log.ensure_known_rules(None, 2).is_ok());
-    assert!(log.ensure_known_rules(raised, 1).is_ok(), "what a snapshot covers is checked by its header");
+    assert!(
+        log.ensure_known_rules(raised, 1).is_ok(),
+        "what a snapshot covers is checked by its header"
+    );
 }
 
 /// The name and the content of every file in a data folder.
 fn contents(folder: &Path) -> BTreeMap<std::ffi::OsString, Vec<u8>> {
-    let files = ["", "log"].into_iter().flat_map(|part| fs::read_dir(folder.join(part)).unwrap());
+    let files = ["", "log"]
+        .into_iter()
+        .flat_map(|part| fs::read_dir(folder.join(part)).unwrap());
     let files = files.map(|file| file.unwrap().path()).filter(|path| path.is_file());
-    files.map(|path| (path.file_name().unwrap().to_owned(), fs::read(&path).unwrap())).collect()
+    files
+        .map(|path| (path.file_name().unwrap().to_owned(), fs::read(&path).unwrap()))
+        .collect()
 }
 
 #[tokio::test]
@@ -306,7 +391,11 @@ async fn a_snapshot_is_installed_whole_or_not_at_all() {
     node.write(batch(7, vec![Command::Tick])).await;
     let applied = node.published.borrow().applied;
     node.raft.trigger().snapshot().await.unwrap();
-    node.raft.wait(Some(LIMIT)).metrics(|seen| seen.snapshot == applied, "a snapshot of all").await.unwrap();
+    node.raft
+        .wait(Some(LIMIT))
+        .metrics(|seen| seen.snapshot == applied, "a snapshot of all")
+        .await
+        .unwrap();
     let RaftSnapshot { meta, snapshot } = node.raft.get_snapshot().await.unwrap().unwrap();
 
     let store = SnapshotStore::open(folders[1].path()).unwrap();
@@ -316,7 +405,10 @@ async fn a_snapshot_is_installed_whole_or_not_at_all() {
     }
     let received = receiver.finish().unwrap();
     let (mut machine, published, _) = Machine::open(store.clone(), RULES).unwrap();
-    let other = SnapshotMeta { last_log_id: None, ..meta.clone() };
+    let other = SnapshotMeta {
+        last_log_id: None,
+        ..meta.clone()
+    };
     assert!(machine.install_snapshot(&other, received.clone()).await.is_err());
     assert!(store.current().is_none() && published.borrow().applied.is_none());
     machine.install_snapshot(&meta, received).await.unwrap();
@@ -330,7 +422,10 @@ async fn a_snapshot_is_installed_whole_or_not_at_all() {
 
 /// An entry as a leader of the first term writes it.
 fn entry(index: u64, payload: EntryPayload<Sealed, Membership>) -> Entry {
-    Entry { log_id: LogId::new(crate::raft::types::LeaderId { term: 1, node_id: 1 }, index), payload }
+    Entry {
+        log_id: LogId::new(crate::raft::types::LeaderId { term: 1, node_id: 1 }, index),
+        payload,
+    }
 }
 
 #[test]
@@ -346,17 +441,39 @@ fn cluster_time_goes_on_from_the_newest_stamp_whatever_is_applied_after_it() {
         };
         let tick = |seconds| EntryPayload::Normal(batch(seconds, vec![Command::Tick]));
         let membership = || EntryPayload::Membership(Membership::default());
-        let entries = [(1, tick(100)), (2, EntryPayload::Blank), (3, membership()), (4, tick(50))];
+        let entries = [
+            (1, tick(100)),
+            (2, EntryPayload::Blank),
+            (3, membership()),
+            (4, tick(50)),
+        ];
         for (index, payload) in entries {
-            machine.apply(futures_util::stream::iter([Ok((entry(index, payload), None))])).await.unwrap();
-            assert_eq!(now(), second * 100 + second * 7 * u32::try_from(index - 1).unwrap(), "entry {index}");
+            machine
+                .apply(futures_util::stream::iter([Ok((entry(index, payload), None))]))
+                .await
+                .unwrap();
+            assert_eq!(
+                now(),
+                second * 100 + second * 7 * u32::try_from(index - 1).unwrap(),
+                "entry {index}"
+            );
             tokio::time::sleep(second * 7).await;
         }
         let mut built = machine.get_snapshot_builder().await;
         for (taken, expected) in [(101, 128), (200, 200)] {
-            apply(&mut built.cluster, Stamp { at: second * taken, wall: 0 }, Command::Tick);
+            apply(
+                &mut built.cluster,
+                Stamp {
+                    at: second * taken,
+                    wall: 0,
+                },
+                Command::Tick,
+            );
             let snapshot = built.build_snapshot().await.unwrap();
-            machine.install_snapshot(&snapshot.meta, snapshot.snapshot).await.unwrap();
+            machine
+                .install_snapshot(&snapshot.meta, snapshot.snapshot)
+                .await
+                .unwrap();
             assert_eq!(now(), second * expected, "a snapshot of {taken} s");
         }
     });

@@ -30,23 +30,35 @@ impl From<TermLeader> for types::LeaderId {
 
 impl From<types::LogId> for LogId {
     fn from(types::LogId { leader_id, index }: types::LogId) -> Self {
-        Self { leader: leader_id.into(), index }
+        Self {
+            leader: leader_id.into(),
+            index,
+        }
     }
 }
 impl From<LogId> for types::LogId {
     fn from(LogId { leader, index }: LogId) -> Self {
-        Self { leader_id: leader.into(), index }
+        Self {
+            leader_id: leader.into(),
+            index,
+        }
     }
 }
 
 impl From<types::Vote> for Vote {
     fn from(types::Vote { leader_id, committed }: types::Vote) -> Self {
-        Self { leader: leader_id.into(), committed }
+        Self {
+            leader: leader_id.into(),
+            committed,
+        }
     }
 }
 impl From<Vote> for types::Vote {
     fn from(Vote { leader, committed }: Vote) -> Self {
-        Self { leader_id: leader.into(), committed }
+        Self {
+            leader_id: leader.into(),
+            committed,
+        }
     }
 }
 
@@ -79,23 +91,34 @@ pub fn entry_in(body: &[u8]) -> Result<types::Entry, InvalidMessage> {
         Payload::Blank => EntryPayload::Blank,
         Payload::Batch(batch) => {
             let id = codec::encode::<FRAME_LIMIT>(&log_id).map_err(invalid)?;
-            let sealed = body[1..].strip_prefix(&id[1..]).and_then(|rest| Sealed::received(body[0], rest, batch));
+            let sealed = body[1..]
+                .strip_prefix(&id[1..])
+                .and_then(|rest| Sealed::received(body[0], rest, batch));
             EntryPayload::Normal(
                 sealed.ok_or_else(|| InvalidMessage("a number that takes more bytes than it needs".into()))?,
             )
         }
         Payload::Membership(membership) => EntryPayload::Membership(membership.try_into()?),
     };
-    Ok(types::Entry { log_id: log_id.into(), payload })
+    Ok(types::Entry {
+        log_id: log_id.into(),
+        payload,
+    })
 }
 
 impl From<&types::Membership> for Membership {
     fn from(membership: &types::Membership) -> Self {
         let nodes = membership.nodes().map(|(id, Voter { name, address })| {
-            let member = RaftMember { name: name.clone(), address: address.clone() };
+            let member = RaftMember {
+                name: name.clone(),
+                address: address.clone(),
+            };
             (*id, member)
         });
-        Self { configs: membership.get_joint_config().clone(), nodes: nodes.collect() }
+        Self {
+            configs: membership.get_joint_config().clone(),
+            nodes: nodes.collect(),
+        }
     }
 }
 impl TryFrom<Membership> for types::Membership {
@@ -104,41 +127,77 @@ impl TryFrom<Membership> for types::Membership {
         if configs.is_empty() && nodes.is_empty() {
             return Ok(Self::default());
         }
-        let nodes: BTreeMap<RaftId, Voter> =
-            nodes.into_iter().map(|(id, RaftMember { name, address })| (id, Voter { name, address })).collect();
+        let nodes: BTreeMap<RaftId, Voter> = nodes
+            .into_iter()
+            .map(|(id, RaftMember { name, address })| (id, Voter { name, address }))
+            .collect();
         Self::new(configs, nodes).map_err(|error| InvalidMessage(error.to_string()))
     }
 }
 
 impl From<VoteRequest<Types>> for Ballot {
-    fn from(VoteRequest { vote, last_log_id, leadership_transfer_from }: VoteRequest<Types>) -> Self {
-        Self { vote: vote.into(), last: last_log_id.map(LogId::from), transfer: leadership_transfer_from.is_some() }
+    fn from(
+        VoteRequest {
+            vote,
+            last_log_id,
+            leadership_transfer_from,
+        }: VoteRequest<Types>,
+    ) -> Self {
+        Self {
+            vote: vote.into(),
+            last: last_log_id.map(LogId::from),
+            transfer: leadership_transfer_from.is_some(),
+        }
     }
 }
 /// Converts a received vote request into openraft's type, and treats it as part of an ordinary election. The `transfer`
 /// flag is dropped. To mark a transfer of leadership, openraft needs the old leader's vote, which a `Ballot` does not
 /// carry.
 impl From<Ballot> for VoteRequest<Types> {
-    fn from(Ballot { vote, last, transfer: _ }: Ballot) -> Self {
+    fn from(
+        Ballot {
+            vote,
+            last,
+            transfer: _,
+        }: Ballot,
+    ) -> Self {
         Self::new(vote.into(), last.map(Into::into))
     }
 }
 
 impl From<VoteResponse<Types>> for VoteAnswer {
-    fn from(VoteResponse { vote, vote_granted, last_log_id }: VoteResponse<Types>) -> Self {
-        Self { vote: vote.into(), granted: vote_granted, last: last_log_id.map(LogId::from) }
+    fn from(
+        VoteResponse {
+            vote,
+            vote_granted,
+            last_log_id,
+        }: VoteResponse<Types>,
+    ) -> Self {
+        Self {
+            vote: vote.into(),
+            granted: vote_granted,
+            last: last_log_id.map(LogId::from),
+        }
     }
 }
 impl From<VoteAnswer> for VoteResponse<Types> {
     fn from(VoteAnswer { vote, granted, last }: VoteAnswer) -> Self {
-        Self { vote: vote.into(), vote_granted: granted, last_log_id: last.map(Into::into) }
+        Self {
+            vote: vote.into(),
+            vote_granted: granted,
+            last_log_id: last.map(Into::into),
+        }
     }
 }
 
 impl From<&TransferLeaderRequest<Types>> for Transfer {
     fn from(request: &TransferLeaderRequest<Types>) -> Self {
         let last = request.last_log_id().copied().map(LogId::from);
-        Self { from: (*request.from_leader()).into(), to: *request.to_node_id(), last }
+        Self {
+            from: (*request.from_leader()).into(),
+            to: *request.to_node_id(),
+            last,
+        }
     }
 }
 impl From<Transfer> for TransferLeaderRequest<Types> {
@@ -151,12 +210,14 @@ impl From<Transfer> for TransferLeaderRequest<Types> {
 pub fn transfer_answer(response: TransferLeaderResponse<Types>) -> TransferAnswer {
     match response {
         Ok(()) => TransferAnswer::Accepted,
-        Err(TransferLeaderError::VoteChanged { expected, actual }) => {
-            TransferAnswer::VoteChanged { expected: expected.into(), actual: actual.into() }
-        }
-        Err(TransferLeaderError::LogNotFlushed { expected, actual }) => {
-            TransferAnswer::NotFlushed { expected: expected.map(LogId::from), actual: actual.map(LogId::from) }
-        }
+        Err(TransferLeaderError::VoteChanged { expected, actual }) => TransferAnswer::VoteChanged {
+            expected: expected.into(),
+            actual: actual.into(),
+        },
+        Err(TransferLeaderError::LogNotFlushed { expected, actual }) => TransferAnswer::NotFlushed {
+            expected: expected.map(LogId::from),
+            actual: actual.map(LogId::from),
+        },
     }
 }
 
@@ -164,12 +225,14 @@ pub fn transfer_answer(response: TransferLeaderResponse<Types>) -> TransferAnswe
 pub fn transfer_response(answer: TransferAnswer) -> TransferLeaderResponse<Types> {
     Err(match answer {
         TransferAnswer::Accepted => return Ok(()),
-        TransferAnswer::VoteChanged { expected, actual } => {
-            TransferLeaderError::VoteChanged { expected: expected.into(), actual: actual.into() }
-        }
-        TransferAnswer::NotFlushed { expected, actual } => {
-            TransferLeaderError::LogNotFlushed { expected: expected.map(Into::into), actual: actual.map(Into::into) }
-        }
+        TransferAnswer::VoteChanged { expected, actual } => TransferLeaderError::VoteChanged {
+            expected: expected.into(),
+            actual: actual.into(),
+        },
+        TransferAnswer::NotFlushed { expected, actual } => TransferLeaderError::LogNotFlushed {
+            expected: expected.map(Into::into),
+            actual: actual.map(Into::into),
+        },
     })
 }
 
@@ -187,7 +250,10 @@ pub fn append_answer(result: AppendResult<Types>) -> AppendAnswer {
 pub fn append_result(answer: AppendAnswer) -> Result<AppendResult<Types>, String> {
     Ok(match answer {
         AppendAnswer::Matches(matching) => Ok(matching.map(Into::into)),
-        AppendAnswer::Conflict(at) => Err(AppendError::Conflict { log_id: at.into(), hint: None }),
+        AppendAnswer::Conflict(at) => Err(AppendError::Conflict {
+            log_id: at.into(),
+            hint: None,
+        }),
         AppendAnswer::HigherVote(vote) => Err(AppendError::HigherVote(vote.into())),
         AppendAnswer::Refused(why) => return Err(why),
     })
@@ -195,7 +261,12 @@ pub fn append_result(answer: AppendAnswer) -> Result<AppendResult<Types>, String
 
 /// The header of an append to the voter `to`.
 pub fn append_header(to: RaftId, request: &AppendEntriesRequest<Types>) -> Result<AppendHeader, InvalidMessage> {
-    let AppendEntriesRequest { vote, prev_log_id, entries, leader_commit } = request;
+    let AppendEntriesRequest {
+        vote,
+        prev_log_id,
+        entries,
+        leader_commit,
+    } = request;
     let count =
         u32::try_from(entries.len()).map_err(|_| InvalidMessage(format!("{} entries at once", entries.len())))?;
     Ok(AppendHeader {
@@ -209,7 +280,13 @@ pub fn append_header(to: RaftId, request: &AppendEntriesRequest<Types>) -> Resul
 
 /// Builds openraft's append request from a received header and its entries.
 pub fn append_request(header: AppendHeader, entries: Vec<types::Entry>) -> AppendEntriesRequest<Types> {
-    let AppendHeader { to: _, vote, previous, committed, entries: _ } = header;
+    let AppendHeader {
+        to: _,
+        vote,
+        previous,
+        committed,
+        entries: _,
+    } = header;
     AppendEntriesRequest {
         vote: vote.into(),
         prev_log_id: previous.map(Into::into),
@@ -221,7 +298,10 @@ pub fn append_request(header: AppendHeader, entries: Vec<types::Entry>) -> Appen
 impl SnapshotHeader {
     /// The header for a snapshot that the leader with this vote sends.
     pub fn new(vote: types::Vote, meta: &SnapshotMeta) -> Self {
-        let SnapshotMeta { last_log_id, last_membership } = meta;
+        let SnapshotMeta {
+            last_log_id,
+            last_membership,
+        } = meta;
         Self {
             vote: vote.into(),
             last: last_log_id.map(LogId::from),
@@ -232,9 +312,20 @@ impl SnapshotHeader {
 
     /// Returns the leader's vote and the metadata of the snapshot. This fails if the membership is invalid.
     pub fn into_parts(self) -> Result<(types::Vote, SnapshotMeta), InvalidMessage> {
-        let Self { vote, last, membership_at, membership } = self;
+        let Self {
+            vote,
+            last,
+            membership_at,
+            membership,
+        } = self;
         let last_membership = StoredMembership::new(membership_at.map(Into::into), membership.try_into()?);
-        Ok((vote.into(), SnapshotMeta { last_log_id: last.map(Into::into), last_membership }))
+        Ok((
+            vote.into(),
+            SnapshotMeta {
+                last_log_id: last.map(Into::into),
+                last_membership,
+            },
+        ))
     }
 }
 
@@ -250,13 +341,24 @@ mod tests {
     use super::*;
 
     fn log_id(index: u64) -> types::LogId {
-        types::LogId { leader_id: types::LeaderId { term: 3, node_id: 9 }, index }
+        types::LogId {
+            leader_id: types::LeaderId { term: 3, node_id: 9 },
+            index,
+        }
     }
 
     fn members(ids: [u64; 2]) -> types::Membership {
         let nodes: BTreeMap<RaftId, Voter> = ids
             .into_iter()
-            .map(|id| (id, Voter { name: format!("n{id}").parse().ok(), address: format!("host{id}:7070") }))
+            .map(|id| {
+                (
+                    id,
+                    Voter {
+                        name: format!("n{id}").parse().ok(),
+                        address: format!("host{id}:7070"),
+                    },
+                )
+            })
             .collect();
         types::Membership::new(vec![BTreeSet::from(ids)], nodes).unwrap()
     }
@@ -268,33 +370,61 @@ mod tests {
 
     #[test]
     fn an_append_with_every_kind_of_entry_comes_back_equal() {
-        let batch = Batch { stamp: Stamp { at: Duration::from_secs(5), wall: 7 }, commands: vec![Command::Tick] };
+        let batch = Batch {
+            stamp: Stamp {
+                at: Duration::from_secs(5),
+                wall: 7,
+            },
+            commands: vec![Command::Tick],
+        };
         let payloads = [
             EntryPayload::Blank,
             EntryPayload::Normal(Sealed::new(&batch).unwrap()),
             EntryPayload::Membership(members([9, 10])),
         ];
-        let entries: Vec<types::Entry> =
-            (1..).zip(payloads).map(|(index, payload)| types::Entry { log_id: log_id(index), payload }).collect();
+        let entries: Vec<types::Entry> = (1..)
+            .zip(payloads)
+            .map(|(index, payload)| types::Entry {
+                log_id: log_id(index),
+                payload,
+            })
+            .collect();
         let request = AppendEntriesRequest::<Types> {
-            vote: types::Vote { leader_id: types::LeaderId { term: 3, node_id: 9 }, committed: true },
+            vote: types::Vote {
+                leader_id: types::LeaderId { term: 3, node_id: 9 },
+                committed: true,
+            },
             prev_log_id: Some(log_id(0)),
             entries: entries.clone(),
             leader_commit: None,
         };
         let header = append_header(10, &request).unwrap();
-        let bodies = entries.iter().map(|entry| entry_frame(entry).unwrap().split_off(codec::LENGTH_BYTES));
+        let bodies = entries
+            .iter()
+            .map(|entry| entry_frame(entry).unwrap().split_off(codec::LENGTH_BYTES));
         let received: Vec<types::Entry> = bodies.map(|body| entry_in(&body).unwrap()).collect();
         let back = append_request(over_the_wire(&header), received);
-        assert_eq!((back.prev_log_id, back.leader_commit, back.vote.committed), (Some(log_id(0)), None, true));
+        assert_eq!(
+            (back.prev_log_id, back.leader_commit, back.vote.committed),
+            (Some(log_id(0)), None, true)
+        );
         assert_eq!(back.entries, entries);
     }
 
     #[test]
     fn a_snapshot_header_comes_back_equal_with_and_without_a_membership() {
-        let vote = types::Vote { leader_id: types::LeaderId { term: 3, node_id: 9 }, committed: true };
+        let vote = types::Vote {
+            leader_id: types::LeaderId { term: 3, node_id: 9 },
+            committed: true,
+        };
         let last_membership = StoredMembership::new(Some(log_id(2)), members([9, 10]));
-        for meta in [SnapshotMeta { last_log_id: Some(log_id(8)), last_membership }, SnapshotMeta::default()] {
+        for meta in [
+            SnapshotMeta {
+                last_log_id: Some(log_id(8)),
+                last_membership,
+            },
+            SnapshotMeta::default(),
+        ] {
             let header = over_the_wire(&SnapshotHeader::new(vote, &meta));
             assert_eq!(header.into_parts().unwrap(), (vote, meta));
         }
@@ -302,36 +432,71 @@ mod tests {
 
     #[test]
     fn a_follower_reuses_its_decoded_batch_once_and_the_leader_decodes_its_own_bytes() {
-        let batch = Batch { stamp: Stamp { at: Duration::from_secs(5), wall: 7 }, commands: vec![Command::Tick; 3] };
+        let batch = Batch {
+            stamp: Stamp {
+                at: Duration::from_secs(5),
+                wall: 7,
+            },
+            commands: vec![Command::Tick; 3],
+        };
         let sealed = Sealed::new(&batch).unwrap();
         assert!(!sealed.is_open());
-        let entry = types::Entry { log_id: log_id(300), payload: EntryPayload::Normal(sealed.clone()) };
+        let entry = types::Entry {
+            log_id: log_id(300),
+            payload: EntryPayload::Normal(sealed.clone()),
+        };
         let body = entry_frame(&entry).unwrap().split_off(codec::LENGTH_BYTES);
-        let EntryPayload::Normal(received) = entry_in(&body).unwrap().payload else { panic!("no batch") };
+        let EntryPayload::Normal(received) = entry_in(&body).unwrap().payload else {
+            panic!("no batch")
+        };
         let also = received.clone();
         assert!(also.is_open());
-        assert_eq!((received.bytes(), received.open().unwrap()), (sealed.bytes(), batch.clone()));
+        assert_eq!(
+            (received.bytes(), received.open().unwrap()),
+            (sealed.bytes(), batch.clone())
+        );
         assert!(!also.is_open());
         assert_eq!((also.open().unwrap(), sealed.open().unwrap()), (batch.clone(), batch));
     }
 
     #[test]
     fn an_entry_with_an_overlong_encoding_of_its_id_is_invalid() {
-        let batch = Sealed::new(&Batch { stamp: Stamp { at: Duration::ZERO, wall: 7 }, commands: vec![] }).unwrap();
-        let entry = types::Entry { log_id: log_id(5), payload: EntryPayload::Normal(batch) };
+        let batch = Sealed::new(&Batch {
+            stamp: Stamp {
+                at: Duration::ZERO,
+                wall: 7,
+            },
+            commands: vec![],
+        })
+        .unwrap();
+        let entry = types::Entry {
+            log_id: log_id(5),
+            payload: EntryPayload::Normal(batch),
+        };
         let body = entry_frame(&entry).unwrap().split_off(codec::LENGTH_BYTES);
         assert_eq!(entry_in(&body).unwrap(), entry);
         // Build a copy of the entry in which the log index 5 takes three bytes instead of one. The index is the fourth
         // byte, after the version, term and node. In the codec, the byte 251 means that a two-byte number follows.
         let longer = [&body[..3], &[251, 5, 0], &body[4..]].concat();
-        assert!(codec::decode::<Entry, FRAME_LIMIT>(&longer).is_ok(), "the codec takes it");
-        assert!(entry_in(&longer).unwrap_err().to_string().contains("takes more bytes than it needs"));
+        assert!(
+            codec::decode::<Entry, FRAME_LIMIT>(&longer).is_ok(),
+            "the codec takes it"
+        );
+        assert!(
+            entry_in(&longer)
+                .unwrap_err()
+                .to_string()
+                .contains("takes more bytes than it needs")
+        );
     }
 
     #[test]
     fn the_largest_index_is_refused_in_an_entry_and_in_an_answer() {
         for (index, is_possible) in [(u64::MAX - 1, true), (u64::MAX, false)] {
-            let entry = types::Entry { log_id: log_id(index), payload: EntryPayload::Blank };
+            let entry = types::Entry {
+                log_id: log_id(index),
+                payload: EntryPayload::Blank,
+            };
             let body = entry_frame(&entry).unwrap().split_off(codec::LENGTH_BYTES);
             assert_eq!(entry_in(&body).is_ok(), is_possible);
             let body = codec::encode::<FRAME_LIMIT>(&AppendAnswer::Conflict(log_id(index).into())).unwrap();
@@ -341,29 +506,56 @@ mod tests {
 
     #[test]
     fn a_membership_without_its_voters_is_invalid() {
-        let broken = Membership { configs: vec![BTreeSet::from([1])], nodes: BTreeMap::new() };
+        let broken = Membership {
+            configs: vec![BTreeSet::from([1])],
+            nodes: BTreeMap::new(),
+        };
         assert!(types::Membership::try_from(broken).is_err());
     }
 
     #[test]
     fn answers_come_back_equal() {
-        let vote = types::Vote { leader_id: types::LeaderId { term: 3, node_id: 9 }, committed: false };
+        let vote = types::Vote {
+            leader_id: types::LeaderId { term: 3, node_id: 9 },
+            committed: false,
+        };
         let results: [AppendResult<Types>; 4] = [
             Ok(None),
             Ok(Some(log_id(4))),
-            Err(AppendError::Conflict { log_id: log_id(4), hint: None }),
+            Err(AppendError::Conflict {
+                log_id: log_id(4),
+                hint: None,
+            }),
             Err(AppendError::HigherVote(vote)),
         ];
         for result in results {
             assert_eq!(append_result(over_the_wire(&append_answer(result.clone()))), Ok(result));
         }
-        let responses: [TransferLeaderResponse<Types>; 2] =
-            [Ok(()), Err(TransferLeaderError::LogNotFlushed { expected: Some(log_id(1)), actual: None })];
+        let responses: [TransferLeaderResponse<Types>; 2] = [
+            Ok(()),
+            Err(TransferLeaderError::LogNotFlushed {
+                expected: Some(log_id(1)),
+                actual: None,
+            }),
+        ];
         for response in responses {
-            assert_eq!(transfer_response(over_the_wire(&transfer_answer(response.clone()))), response);
+            assert_eq!(
+                transfer_response(over_the_wire(&transfer_answer(response.clone()))),
+                response
+            );
         }
-        let ballot = VoteRequest::<Types> { vote, last_log_id: None, leadership_transfer_from: None };
-        assert!(Ballot::from(VoteRequest { leadership_transfer_from: Some(vote), ..ballot.clone() }).transfer);
+        let ballot = VoteRequest::<Types> {
+            vote,
+            last_log_id: None,
+            leadership_transfer_from: None,
+        };
+        assert!(
+            Ballot::from(VoteRequest {
+                leadership_transfer_from: Some(vote),
+                ..ballot.clone()
+            })
+            .transfer
+        );
         assert_eq!(VoteRequest::from(over_the_wire(&Ballot::from(ballot.clone()))), ballot);
     }
 }

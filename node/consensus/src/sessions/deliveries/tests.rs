@@ -12,38 +12,90 @@ use super::super::fixture::{FakeControlPlane, node, simulated};
 use super::*;
 
 async fn write(plane: &FakeControlPlane, sequence: u64, change: Change) {
-    let write = Write { client: ClientId(1), sequence, lowest_unanswered: sequence, change, by: None };
+    let write = Write {
+        client: ClientId(1),
+        sequence,
+        lowest_unanswered: sequence,
+        change,
+        by: None,
+    };
     plane.control.propose(Command::Write(write)).await.unwrap().unwrap();
 }
 
 async fn send(plane: &FakeControlPlane, sequence: u64) {
     let messages = vec![NewMessage::of("x")];
-    write(plane, sequence, Change::Send { to: "/t/a".parse().unwrap(), messages, asks: None }).await;
+    write(
+        plane,
+        sequence,
+        Change::Send {
+            to: "/t/a".parse().unwrap(),
+            messages,
+            asks: None,
+        },
+    )
+    .await;
 }
 
 /// Grants a session, and starts a worker under it that is ready for messages.
 async fn with_worker(plane: &FakeControlPlane) -> SessionId {
-    plane.control.propose(Command::RaiseRules(RULES)).await.unwrap().unwrap();
+    plane
+        .control
+        .propose(Command::RaiseRules(RULES))
+        .await
+        .unwrap()
+        .unwrap();
     let session = plane.grant(1).await;
-    let mut spec = ProcessSpec::new(pando_protocol::spec::Command { program: "true".into(), args: vec![] });
+    let mut spec = ProcessSpec::new(pando_protocol::spec::Command {
+        program: "true".into(),
+        args: vec![],
+    });
     spec.mailbox = Some(MailboxSpec::default());
     let id = "a".parse().unwrap();
     let restart = Restart::Permanent;
     let backoff = Backoff::default();
-    let children = vec![ChildSpec { id, restart, backoff, significant: false, work: Work::Process(spec.into()) }];
+    let children = vec![ChildSpec {
+        id,
+        restart,
+        backoff,
+        significant: false,
+        work: Work::Process(spec.into()),
+    }];
     let strategy = Strategy::OneForOne;
     let intensity = Intensity::default();
-    let root = SupervisorSpec { strategy, intensity, auto_shutdown: AutoShutdown::Never, colocate: false, children };
+    let root = SupervisorSpec {
+        strategy,
+        intensity,
+        auto_shutdown: AutoShutdown::Never,
+        colocate: false,
+        children,
+    };
     write(plane, 1, Change::Apply(TreeSpec::new("t".parse().unwrap(), root))).await;
     let path: pando_protocol::ids::Path = "/t/a".parse().unwrap();
     let incarnation = plane.control.cluster().run(&path).unwrap().incarnation;
-    let readiness = Readiness { starts: true, prefetch: 16 };
+    let readiness = Readiness {
+        starts: true,
+        prefetch: 16,
+    };
     let messages = [
-        Observation::Started { path: path.clone(), incarnation, pid: 1, is_ready: false },
-        Observation::WorkerReady { path, incarnation, readiness },
+        Observation::Started {
+            path: path.clone(),
+            incarnation,
+            pid: 1,
+            is_ready: false,
+        },
+        Observation::WorkerReady {
+            path,
+            incarnation,
+            readiness,
+        },
     ];
     for (number, observation) in (1..).zip(messages) {
-        let observed = Command::Observe { node: node(), session, number, observation };
+        let observed = Command::Observe {
+            node: node(),
+            session,
+            number,
+            observation,
+        };
         plane.control.propose(observed).await.unwrap().unwrap();
     }
     session
@@ -61,7 +113,9 @@ fn a_runner_gets_each_missing_delivery_once_and_waiting_ones_share_a_message() {
         let (answer, mut from_leader) = mpsc::channel(1);
         drop(tokio::spawn(serve(node(), messages, answer, plane.control.clone())));
         let mut next = async || {
-            let message = tokio::time::timeout(Duration::from_secs(60), from_leader.recv()).await.expect("silent");
+            let message = tokio::time::timeout(Duration::from_secs(60), from_leader.recv())
+                .await
+                .expect("silent");
             match message {
                 Some(LeaderWord::Hands { session: of, hands }) if of == session => {
                     hands.into_iter().map(|hand| hand.number).collect::<Vec<_>>()
@@ -69,14 +123,28 @@ fn a_runner_gets_each_missing_delivery_once_and_waiting_ones_share_a_message() {
                 other => panic!("{other:?} instead of messages"),
             }
         };
-        to_leader.send(RunnerWord::Holds { session, hand: 1, window: None }).await.unwrap();
+        to_leader
+            .send(RunnerWord::Holds {
+                session,
+                hand: 1,
+                window: None,
+            })
+            .await
+            .unwrap();
         tokio::time::sleep(Duration::from_secs(1)).await;
         send(&plane, 5).await;
         send(&plane, 6).await;
         assert_eq!(next().await, [2, 3], "the first it has");
         assert_eq!(next().await, [4, 5], "what came while that was not taken goes together");
         plane.lead_again();
-        to_leader.send(RunnerWord::Holds { session, hand: 1, window: None }).await.unwrap();
+        to_leader
+            .send(RunnerWord::Holds {
+                session,
+                hand: 1,
+                window: None,
+            })
+            .await
+            .unwrap();
         tokio::time::sleep(Duration::from_secs(1)).await;
         send(&plane, 7).await;
         assert_eq!(next().await, [6], "whoever leads, what was told is told");
@@ -89,7 +157,16 @@ fn a_full_window_holds_messages_back_until_one_is_settled() {
         let plane = FakeControlPlane::start();
         let session = with_worker(&plane).await;
         let messages = vec![NewMessage::of(vec![0; 300_000]); 5];
-        write(&plane, 2, Change::Send { to: "/t/a".parse().unwrap(), messages, asks: None }).await;
+        write(
+            &plane,
+            2,
+            Change::Send {
+                to: "/t/a".parse().unwrap(),
+                messages,
+                asks: None,
+            },
+        )
+        .await;
         let (to_leader, messages) = mpsc::channel(8);
         let (answer, mut from_leader) = mpsc::channel(1);
         drop(tokio::spawn(serve(node(), messages, answer, plane.control.clone())));
@@ -102,12 +179,27 @@ fn a_full_window_holds_messages_back_until_one_is_settled() {
             }
             numbers
         };
-        to_leader.send(RunnerWord::Holds { session, hand: 1, window: Some(800_000) }).await.unwrap();
+        to_leader
+            .send(RunnerWord::Holds {
+                session,
+                hand: 1,
+                window: Some(800_000),
+            })
+            .await
+            .unwrap();
         assert_eq!(sent().await, [2, 3], "the message from an earlier stream counts too");
-        let observation = Observation::Settled(vec![Settlement { hand: 2, word: Word::Done { reply: None } }]);
+        let observation = Observation::Settled(vec![Settlement {
+            hand: 2,
+            word: Word::Done { reply: None },
+        }]);
         plane
             .control
-            .propose(Command::Observe { node: node(), session, number: 3, observation })
+            .propose(Command::Observe {
+                node: node(),
+                session,
+                number: 3,
+                observation,
+            })
             .await
             .unwrap()
             .unwrap();
@@ -120,14 +212,29 @@ fn a_runner_that_knows_the_rules_gets_their_version_once_before_its_messages() {
     simulated(async {
         let plane = FakeControlPlane::start();
         let session = with_worker(&plane).await;
-        let knows = Command::NodeKnows { node: node(), session, rules: RULES, enforces: None };
+        let knows = Command::NodeKnows {
+            node: node(),
+            session,
+            rules: RULES,
+            enforces: None,
+        };
         plane.control.propose(knows).await.unwrap().unwrap();
         let (to_leader, messages) = mpsc::channel(8);
         let (answer, mut from_leader) = mpsc::channel(1);
         drop(tokio::spawn(serve(node(), messages, answer, plane.control.clone())));
-        let mut next =
-            async || tokio::time::timeout(Duration::from_secs(60), from_leader.recv()).await.expect("silent");
-        to_leader.send(RunnerWord::Holds { session, hand: 0, window: None }).await.unwrap();
+        let mut next = async || {
+            tokio::time::timeout(Duration::from_secs(60), from_leader.recv())
+                .await
+                .expect("silent")
+        };
+        to_leader
+            .send(RunnerWord::Holds {
+                session,
+                hand: 0,
+                window: None,
+            })
+            .await
+            .unwrap();
         send(&plane, 2).await;
         assert_eq!(next().await, Some(LeaderWord::Rules(RULES)));
         assert!(matches!(next().await, Some(LeaderWord::Hands { .. })));

@@ -13,7 +13,9 @@ const BEAT: Duration = Duration::from_millis(200);
 async fn beat(plane: &FakeControlPlane, session: SessionId, time: Duration) -> Vec<LeaderWord> {
     let (answer, mut answers) = mpsc::channel(1_000);
     for number in 0..u64::try_from(time.as_millis() / BEAT.as_millis()).unwrap() {
-        plane.lease_task.beat((node(), session), number, Duration::ZERO, answer.clone());
+        plane
+            .lease_task
+            .beat((node(), session), number, Duration::ZERO, answer.clone());
         tokio::time::sleep(BEAT).await;
     }
     let mut received = Vec::new();
@@ -41,18 +43,28 @@ fn a_session_that_beats_stands_and_one_that_is_silent_ends_after_lease_and_margi
 
 #[test]
 fn only_a_large_cluster_proves_beats_with_rounds_of_their_own_and_no_beat_is_answered_without_a_proof() {
-    for (nodes, proof_kind) in [(MANY_NODES - 1, Proof::NextHeartbeat), (MANY_NODES, Proof::ImmediateHeartbeat)] {
+    for (nodes, proof_kind) in [
+        (MANY_NODES - 1, Proof::NextHeartbeat),
+        (MANY_NODES, Proof::ImmediateHeartbeat),
+    ] {
         simulated(async {
             let plane = FakeControlPlane::start();
             for number in 2..=nodes {
                 let node = format!("n{number}").parse().unwrap();
                 let address = format!("n{number}:1");
-                let grant = Command::GrantSession(SessionRequest { node, address, ..request(1) });
+                let grant = Command::GrantSession(SessionRequest {
+                    node,
+                    address,
+                    ..request(1)
+                });
                 plane.control.propose(grant).await.unwrap().unwrap();
             }
             let session = plane.grant(1).await;
             plane.lease_task.granted((node(), session)).await;
-            assert_eq!(beat(&plane, session, BEAT).await, [LeaderWord::Answer { session, number: 0 }]);
+            assert_eq!(
+                beat(&plane, session, BEAT).await,
+                [LeaderWord::Answer { session, number: 0 }]
+            );
             assert_eq!(*plane.proofs.lock().unwrap(), [proof_kind]);
             plane.proves.store(false, Ordering::Relaxed);
             assert_eq!(beat(&plane, session, BEAT * 3).await, []);
@@ -78,7 +90,11 @@ fn only_a_proof_of_leadership_tells_a_runner_that_its_session_is_over() {
     simulated(async {
         let plane = FakeControlPlane::start();
         plane.proves.store(false, Ordering::Relaxed);
-        assert_eq!(beat(&plane, SessionId(77), BEAT * 3).await, [], "it may have been granted by a later leader");
+        assert_eq!(
+            beat(&plane, SessionId(77), BEAT * 3).await,
+            [],
+            "it may have been granted by a later leader"
+        );
         plane.proves.store(true, Ordering::Relaxed);
         let over = LeaderWord::Over { session: SessionId(77) };
         assert_eq!(beat(&plane, SessionId(77), BEAT).await, [over]);
@@ -149,12 +165,22 @@ fn a_leader_without_a_majority_ends_no_session_and_counts_afresh_when_it_is_back
 fn a_silent_session_with_a_stored_lease_is_late_outlasts_an_election_and_is_answered_again() {
     simulated(async {
         let plane = FakeControlPlane::start();
-        plane.control.propose(Command::RaiseRules(pando_supervision::RULES)).await.unwrap().unwrap();
+        plane
+            .control
+            .propose(Command::RaiseRules(pando_supervision::RULES))
+            .await
+            .unwrap()
+            .unwrap();
         let session = plane.grant(1).await;
         let observation = pando_protocol::session::Observation::Lease(LEASE * 30);
         plane
             .control
-            .propose(Command::Observe { node: node(), session, number: 1, observation })
+            .propose(Command::Observe {
+                node: node(),
+                session,
+                number: 1,
+                observation,
+            })
             .await
             .unwrap()
             .unwrap();
@@ -177,13 +203,33 @@ fn a_silent_session_with_a_stored_lease_is_late_outlasts_an_election_and_is_answ
 fn many_nodes_are_advised_a_longer_lease_and_those_that_keep_the_old_one_end_in_one_command() {
     simulated(async {
         let plane = FakeControlPlane::start();
-        plane.control.propose(Command::RaiseRules(pando_supervision::RULES)).await.unwrap().unwrap();
+        plane
+            .control
+            .propose(Command::RaiseRules(pando_supervision::RULES))
+            .await
+            .unwrap()
+            .unwrap();
         for number in 1..=201 {
             let node = format!("n{number}").parse().unwrap();
-            plane.control.propose(Command::GrantSession(SessionRequest { node, ..request(1) })).await.unwrap().unwrap();
+            plane
+                .control
+                .propose(Command::GrantSession(SessionRequest { node, ..request(1) }))
+                .await
+                .unwrap()
+                .unwrap();
         }
         tokio::time::sleep(LEASE + MARGIN + BEAT * 2).await;
-        assert_eq!((plane.control.lease_in_use(LEASE), plane.ends_proposed()), (LEASE * 2, 1));
-        assert!(plane.control.cluster().nodes.values().all(|node| node.sessions.is_empty()));
+        assert_eq!(
+            (plane.control.lease_in_use(LEASE), plane.ends_proposed()),
+            (LEASE * 2, 1)
+        );
+        assert!(
+            plane
+                .control
+                .cluster()
+                .nodes
+                .values()
+                .all(|node| node.sessions.is_empty())
+        );
     });
 }

@@ -31,38 +31,77 @@ impl Runner {
             plane.control.clone(),
             plane.lease_task.clone(),
         )));
-        let mut runner = Self { to_leader, from_leader, session: SessionId(0) };
+        let mut runner = Self {
+            to_leader,
+            from_leader,
+            session: SessionId(0),
+        };
         runner.to_leader.send(RunnerWord::Ask(request(1))).await.unwrap();
-        let LeaderWord::Granted { nonce: 1, session } = runner.receive().await else { panic!("not granted") };
+        let LeaderWord::Granted { nonce: 1, session } = runner.receive().await else {
+            panic!("not granted")
+        };
         runner.session = session;
         assert!(matches!(runner.receive().await, LeaderWord::Desired(desired) if desired.run.is_empty()));
         let change = Change::Apply(one_child());
-        let write = Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change, by: None };
+        let write = Write {
+            client: ClientId(1),
+            sequence: 1,
+            lowest_unanswered: 1,
+            change,
+            by: None,
+        };
         plane.control.propose(Command::Write(write)).await.unwrap().unwrap();
-        let LeaderWord::Desired(desired) = runner.receive().await else { panic!("not told") };
+        let LeaderWord::Desired(desired) = runner.receive().await else {
+            panic!("not told")
+        };
         assert_eq!(desired.run.len(), 1);
         (runner, desired)
     }
 
     async fn receive(&mut self) -> LeaderWord {
-        tokio::time::timeout(Duration::from_secs(60), self.from_leader.recv()).await.expect("silent").expect("ended")
+        tokio::time::timeout(Duration::from_secs(60), self.from_leader.recv())
+            .await
+            .expect("silent")
+            .expect("ended")
     }
 
     async fn observe(&self, number: u64, observation: Observation) {
-        self.to_leader.send(RunnerWord::Observe { session: self.session, number, observation }).await.unwrap();
+        self.to_leader
+            .send(RunnerWord::Observe {
+                session: self.session,
+                number,
+                observation,
+            })
+            .await
+            .unwrap();
     }
 }
 
 fn one_child() -> TreeSpec {
-    let command = pando_protocol::spec::Command { program: "true".into(), args: vec![] };
+    let command = pando_protocol::spec::Command {
+        program: "true".into(),
+        args: vec![],
+    };
     let work = Work::Process(ProcessSpec::new(command).into());
     let id = "a".parse().unwrap();
     let restart = Restart::Permanent;
     let backoff = Backoff::default();
     let strategy = Strategy::OneForOne;
     let intensity = Intensity::default();
-    let children = vec![ChildSpec { id, restart, backoff, significant: false, work }];
-    let root = SupervisorSpec { strategy, intensity, auto_shutdown: AutoShutdown::Never, colocate: false, children };
+    let children = vec![ChildSpec {
+        id,
+        restart,
+        backoff,
+        significant: false,
+        work,
+    }];
+    let root = SupervisorSpec {
+        strategy,
+        intensity,
+        auto_shutdown: AutoShutdown::Never,
+        colocate: false,
+        children,
+    };
     TreeSpec::new("t".parse().unwrap(), root)
 }
 
@@ -72,7 +111,12 @@ fn exited(desired: &Desired) -> Observation {
     let ran = Duration::from_millis(5);
     let how = ExitHow::Code(1);
     let exit = Exit::new(how, ran);
-    Observation::Exited { path, incarnation, exit, started: Vec::new() }
+    Observation::Exited {
+        path,
+        incarnation,
+        exit,
+        started: Vec::new(),
+    }
 }
 
 #[test]
@@ -81,9 +125,17 @@ fn the_new_desired_state_is_sent_before_the_confirmation_of_an_observation() {
         let plane = FakeControlPlane::start();
         let (mut runner, first) = Runner::start(&plane).await;
         runner.observe(1, exited(&first)).await;
-        let LeaderWord::Desired(next) = runner.receive().await else { panic!("not told what to run next") };
+        let LeaderWord::Desired(next) = runner.receive().await else {
+            panic!("not told what to run next")
+        };
         assert!(next.run[0].incarnation > first.run[0].incarnation);
-        assert_eq!(runner.receive().await, LeaderWord::Applied { session: runner.session, through: 1 });
+        assert_eq!(
+            runner.receive().await,
+            LeaderWord::Applied {
+                session: runner.session,
+                through: 1
+            }
+        );
     });
 }
 
@@ -94,11 +146,33 @@ fn an_observation_that_makes_the_rules_panic_does_not_block_later_ones() {
         let (mut runner, first) = Runner::start(&plane).await;
         plane.panics_on_exit.store(true, Ordering::Relaxed);
         runner.observe(1, exited(&first)).await;
-        assert_eq!(runner.receive().await, LeaderWord::Applied { session: runner.session, through: 1 });
+        assert_eq!(
+            runner.receive().await,
+            LeaderWord::Applied {
+                session: runner.session,
+                through: 1
+            }
+        );
         let path = first.run[0].path.clone();
         let incarnation = first.run[0].incarnation;
-        runner.observe(2, Observation::Started { path, incarnation, pid: 5, is_ready: false }).await;
-        assert_eq!(runner.receive().await, LeaderWord::Applied { session: runner.session, through: 2 });
+        runner
+            .observe(
+                2,
+                Observation::Started {
+                    path,
+                    incarnation,
+                    pid: 5,
+                    is_ready: false,
+                },
+            )
+            .await;
+        assert_eq!(
+            runner.receive().await,
+            LeaderWord::Applied {
+                session: runner.session,
+                through: 2
+            }
+        );
     });
 }
 
@@ -127,8 +201,13 @@ fn a_leader_without_a_majority_hoards_no_grants_and_grants_the_newest_request_wh
         // granted.
         to_leader.send(RunnerWord::Ask(request(21))).await.unwrap();
         to_leader.send(RunnerWord::Ask(request(22))).await.unwrap();
-        let received = tokio::time::timeout(Duration::from_secs(60), from_leader.recv()).await.expect("silent");
-        assert!(matches!(received, Some(LeaderWord::Granted { nonce: 22, .. })), "{received:?}");
+        let received = tokio::time::timeout(Duration::from_secs(60), from_leader.recv())
+            .await
+            .expect("silent");
+        assert!(
+            matches!(received, Some(LeaderWord::Granted { nonce: 22, .. })),
+            "{received:?}"
+        );
         assert_eq!(plane.grants_proposed(), [22]);
     });
 }
@@ -151,7 +230,11 @@ fn a_request_that_is_asked_in_one_leadership_is_not_granted_in_another() {
         tokio::time::sleep(Duration::from_millis(10)).await;
         plane.lead_again();
         tokio::time::sleep(Duration::from_secs(1)).await;
-        assert_eq!(plane.epochs_of_grants(), [Some(1)], "which the proposer of the second leadership refuses");
+        assert_eq!(
+            plane.epochs_of_grants(),
+            [Some(1)],
+            "which the proposer of the second leadership refuses"
+        );
     });
 }
 
@@ -161,7 +244,11 @@ fn a_message_about_another_session_gets_the_desired_state_of_that_session() {
         let plane = FakeControlPlane::start();
         let (mut runner, first) = Runner::start(&plane).await;
         let second = plane.grant(2).await;
-        let holds = |session| RunnerWord::Holds { session, hand: 0, window: None };
+        let holds = |session| RunnerWord::Holds {
+            session,
+            hand: 0,
+            window: None,
+        };
         runner.to_leader.send(holds(second)).await.unwrap();
         assert!(matches!(runner.receive().await, LeaderWord::Desired(desired) if desired.session == second));
         runner.to_leader.send(holds(first.session)).await.unwrap();
@@ -176,8 +263,16 @@ fn a_repeated_observation_is_proposed_again_only_after_it_has_failed() {
         let (mut runner, first) = Runner::start(&plane).await;
         let path = first.run[0].path.clone();
         let incarnation = first.run[0].incarnation;
-        let started = Observation::Started { path, incarnation, pid: 5, is_ready: false };
-        let applied = |through| LeaderWord::Applied { session: first.session, through };
+        let started = Observation::Started {
+            path,
+            incarnation,
+            pid: 5,
+            is_ready: false,
+        };
+        let applied = |through| LeaderWord::Applied {
+            session: first.session,
+            through,
+        };
         plane.stalls.send_replace(true);
         for _ in 0..5 {
             for number in 1..=3 {
@@ -217,12 +312,24 @@ fn settlements_wait_for_their_budget_and_the_desired_state_is_sent_meanwhile() {
         let permit = plane.control.mail.reserve_for_settlements(u64::MAX).await;
         runner.observe(1, Observation::Settled(Vec::new())).await;
         let change = Change::Delete("t".parse().unwrap());
-        let write = Write { client: ClientId(1), sequence: 2, lowest_unanswered: 2, change, by: None };
+        let write = Write {
+            client: ClientId(1),
+            sequence: 2,
+            lowest_unanswered: 2,
+            change,
+            by: None,
+        };
         plane.control.propose(Command::Write(write)).await.unwrap().unwrap();
         assert!(matches!(runner.receive().await, LeaderWord::Desired(_)));
         assert_eq!(plane.observations_proposed(), [0; 0]);
         drop(permit);
-        assert_eq!(runner.receive().await, LeaderWord::Applied { session: runner.session, through: 1 });
+        assert_eq!(
+            runner.receive().await,
+            LeaderWord::Applied {
+                session: runner.session,
+                through: 1
+            }
+        );
     });
 }
 
@@ -245,8 +352,13 @@ fn a_second_process_of_a_node_is_refused_while_the_first_one_lives_and_granted_o
         let (answers, _answered) = mpsc::channel(1_000);
         let mut refused = 0;
         for number in 0..30 {
-            plane.lease_task.beat((node(), first.session), number, Duration::ZERO, answers.clone());
-            to_leader.send(RunnerWord::Ask(request(100 + number / 5))).await.unwrap();
+            plane
+                .lease_task
+                .beat((node(), first.session), number, Duration::ZERO, answers.clone());
+            to_leader
+                .send(RunnerWord::Ask(request(100 + number / 5)))
+                .await
+                .unwrap();
             tokio::time::sleep(BEAT).await;
             while let Ok(message) = from_leader.try_recv() {
                 assert!(
@@ -266,7 +378,11 @@ fn a_second_process_of_a_node_is_refused_while_the_first_one_lives_and_granted_o
             tokio::time::sleep(BEAT).await;
         }
         let granted = plane.grants_proposed();
-        assert_eq!(granted[..2], [1, 200], "the first one has been silent for longer than anybody who lives");
+        assert_eq!(
+            granted[..2],
+            [1, 200],
+            "the first one has been silent for longer than anybody who lives"
+        );
     });
 }
 

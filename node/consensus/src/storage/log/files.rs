@@ -1,5 +1,8 @@
 //! Reads and writes the files of the Raft log. Every function here may block on the disk.
-#![expect(clippy::disallowed_methods, reason = "runs at the start of a node, and then on the storage thread")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "runs at the start of a node, and then on the storage thread"
+)]
 
 mod opening;
 
@@ -60,9 +63,15 @@ impl LogFiles {
 
     pub(super) fn extent(&self) -> LogExtent {
         let LogPositions { purged, last, .. } = self.positions;
-        let files =
-            self.segments.iter().map(|file| FileExtent { last: file.last.map(|id| id.index), bytes: file.used });
-        LogExtent { purged: purged.map(|id| id.index), last: last.map(|id| id.index), files: files.collect() }
+        let files = self.segments.iter().map(|file| FileExtent {
+            last: file.last.map(|id| id.index),
+            bytes: file.used,
+        });
+        LogExtent {
+            purged: purged.map(|id| id.index),
+            last: last.map(|id| id.index),
+            files: files.collect(),
+        }
     }
 
     /// Reads the entries from `from` up to but not including `to`. The read stops after the entry that reaches `limit`
@@ -74,7 +83,10 @@ impl LogFiles {
             let (id, stored) = record.map_err(StorageError::io("read the log in", &self.folder))?;
             let payload = decode_payload(&stored)
                 .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, not_understood(id.index, &error)))?;
-            entries.push(Entry { log_id: id.into(), payload });
+            entries.push(Entry {
+                log_id: id.into(),
+                payload,
+            });
             bytes += stored.len();
             if bytes >= limit {
                 break;
@@ -106,9 +118,9 @@ impl LogFiles {
         match change {
             LogChange::None => Ok(()),
             LogChange::Vote(vote) => add(SaveVote(*vote)),
-            LogChange::Append(entries) => {
-                entries.iter().try_for_each(|(id, payload)| add(Append(*id, payload.clone())))
-            }
+            LogChange::Append(entries) => entries
+                .iter()
+                .try_for_each(|(id, payload)| add(Append(*id, payload.clone()))),
             LogChange::Truncate(last) => add(TruncateAfter(*last)),
             LogChange::Purge(through) => add(PurgeUpto(*through)),
         }
@@ -128,7 +140,9 @@ impl LogFiles {
 
     /// Deletes the older files that have only purged entries. The purge must be flushed.
     pub(super) fn delete_purged(&mut self) -> io::Result<()> {
-        let Some(purged) = self.positions.purged else { return Ok(()) };
+        let Some(purged) = self.positions.purged else {
+            return Ok(());
+        };
         while self.segments.len() > 1 && self.segments[0].last <= Some(purged) {
             fs::remove_file(&self.segments[0].path)?;
             self.segments.remove(0);
@@ -146,7 +160,8 @@ impl LogFiles {
         let record = Record::Action(action);
         let position = self.end() + self.unwritten.len() as u64;
         let length = record.encode(&mut self.unwritten)?;
-        self.follow(&record, position, length).map_err(|why| io::Error::new(io::ErrorKind::InvalidInput, why))?;
+        self.follow(&record, position, length)
+            .map_err(|why| io::Error::new(io::ErrorKind::InvalidInput, why))?;
         if self.newest().used + self.unwritten.len() as u64 >= options.file_bytes as u64 {
             self.flush(options)?;
             self.begin_file()?;
@@ -185,7 +200,11 @@ impl LogFiles {
     fn stored(&self, from: u64, to: u64) -> impl Iterator<Item = io::Result<(StoredLogId, Bytes)>> {
         self.places.range(from..to).map(|(index, &(position, length))| {
             let missing = || io::Error::new(io::ErrorKind::InvalidData, format!("log entry {index} is missing"));
-            let file = self.segments.iter().rfind(|file| file.start <= position).ok_or_else(missing)?;
+            let file = self
+                .segments
+                .iter()
+                .rfind(|file| file.start <= position)
+                .ok_or_else(missing)?;
             match Record::decode(file.read(position, length)?.as_slice())? {
                 Record::Action(Append(id, RecordedPayload(payload))) if id.index == *index => Ok((id, payload)),
                 _ => Err(missing()),

@@ -92,7 +92,10 @@ impl OpenLog {
     }
 
     pub fn files(&self) -> io::Result<&LogFiles> {
-        self.files.as_ref().filter(|_| self.fatal.is_none()).ok_or_else(|| self.refusal())
+        self.files
+            .as_ref()
+            .filter(|_| self.fatal.is_none())
+            .ok_or_else(|| self.refusal())
     }
 
     /// Adds a write for the next [`Self::flush`].
@@ -111,7 +114,9 @@ impl OpenLog {
                 Err(error) => self.fatal = Some(error),
             }
         }
-        std::mem::take(&mut self.unsynced).into_iter().for_each(|write| write.answer.send(Err(self.refusal())));
+        std::mem::take(&mut self.unsynced)
+            .into_iter()
+            .for_each(|write| write.answer.send(Err(self.refusal())));
         true
     }
 
@@ -128,7 +133,9 @@ impl OpenLog {
     }
 
     fn write(&mut self) -> io::Result<()> {
-        let Some(files) = &mut self.files else { return Err(self.refusal()) };
+        let Some(files) = &mut self.files else {
+            return Err(self.refusal());
+        };
         for write in &self.unsynced {
             files.change(write.committed, &write.change, &self.options)?;
         }
@@ -177,11 +184,17 @@ impl OpenLog {
 
     /// The error for every call after a fatal one, with the folder in its message.
     fn refusal(&self) -> io::Error {
-        let Some(first) = &self.fatal else { return io::ErrorKind::StorageFull.into() };
+        let Some(first) = &self.fatal else {
+            return io::ErrorKind::StorageFull.into();
+        };
         let copy = io::Error::new(first.kind(), first.to_string());
         if first.kind() == io::ErrorKind::InvalidInput && first.raw_os_error().is_none() {
             let what = format!("a change by Raft does not fit its records ({copy})");
-            return StorageError::Contradiction { path: self.folder.clone(), what }.into();
+            return StorageError::Contradiction {
+                path: self.folder.clone(),
+                what,
+            }
+            .into();
         }
         StorageError::io("write the log in", &self.folder)(copy).into()
     }
@@ -189,6 +202,8 @@ impl OpenLog {
 
 impl std::fmt::Debug for OpenLog {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("OpenLog").field("folder", &self.folder).finish_non_exhaustive()
+        f.debug_struct("OpenLog")
+            .field("folder", &self.folder)
+            .finish_non_exhaustive()
     }
 }

@@ -22,7 +22,12 @@ pub(super) struct LogPositions {
 impl LogPositions {
     /// Follows a record. If Raft cannot have made that change, this changes nothing and says why.
     pub fn follow(&mut self, record: &Record) -> Result<(), String> {
-        let Self { vote, purged, committed, last } = *self;
+        let Self {
+            vote,
+            purged,
+            committed,
+            last,
+        } = *self;
         let action = match record {
             Record::Action(action) => action,
             Record::Checkpoint(state) => {

@@ -19,7 +19,10 @@ pub(super) fn cut_at(log: &Path, end: u64) -> io::Result<()> {
         }
         let file = File::options().write(true).open(&path)?;
         if file.metadata()?.len() < end - start {
-            return Err(io::Error::other(format!("{} has lost records that were synced", path.display())));
+            return Err(io::Error::other(format!(
+                "{} has lost records that were synced",
+                path.display()
+            )));
         }
         file.set_len(end - start)?;
         return file.sync_all();

@@ -3,7 +3,10 @@
 //! If a write makes a file grow, its sync also commits the journal of the file system, and the disk flushes twice. So
 //! small writes go into zeros that an earlier write has put there. Blocks that are only allocated would not do, because
 //! the file system records their first use in its journal too.
-#![expect(clippy::disallowed_methods, reason = "runs at the start of a node, and then on the storage thread")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "runs at the start of a node, and then on the storage thread"
+)]
 
 use std::fs::{self, File};
 use std::io;
@@ -50,7 +53,16 @@ impl Segment {
     pub fn open(path: PathBuf, start: u64) -> io::Result<Self> {
         let file = File::options().read(true).write(true).open(&path)?;
         let length = file.metadata()?.len();
-        Ok(Self { path, start, used: 0, last: None, marks_writes: false, file, length, allocates_at: 0 })
+        Ok(Self {
+            path,
+            start,
+            used: 0,
+            last: None,
+            marks_writes: false,
+            file,
+            length,
+            allocates_at: 0,
+        })
     }
 
     /// The position after the last record.
@@ -91,7 +103,10 @@ impl Segment {
     fn fill_until(&mut self, end: u64) -> io::Result<()> {
         while self.length < end {
             let count = (PAGE - self.length % PAGE).min(end - self.length);
-            match self.file.write_all_at(&[0; PAGE as usize][..count as usize], self.length) {
+            match self
+                .file
+                .write_all_at(&[0; PAGE as usize][..count as usize], self.length)
+            {
                 Ok(()) => self.length += count,
                 // The records have found room, and must not wait for the zeros.
                 Err(error) if room::is_lacking(&error) => break,

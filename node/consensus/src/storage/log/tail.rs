@@ -20,7 +20,11 @@ impl Tail {
     /// Appends entries, and then drops the oldest ones until the rest takes at most `most` bytes.
     pub(super) fn extend(&mut self, entries: Vec<Entry>, most: usize) {
         for entry in entries {
-            if self.entries.back().is_some_and(|last| last.log_id.index + 1 != entry.log_id.index) {
+            if self
+                .entries
+                .back()
+                .is_some_and(|last| last.log_id.index + 1 != entry.log_id.index)
+            {
                 *self = Self::default();
             }
             self.bytes += weight(&entry);
@@ -68,5 +72,10 @@ impl Tail {
 
 /// The approximate size of an entry in memory, in bytes.
 pub(super) fn weight(entry: &Entry) -> usize {
-    OVERHEAD + if let EntryPayload::Normal(sealed) = &entry.payload { sealed.bytes().len() } else { 0 }
+    OVERHEAD
+        + if let EntryPayload::Normal(sealed) = &entry.payload {
+            sealed.bytes().len()
+        } else {
+            0
+        }
 }

@@ -37,15 +37,34 @@ fn entry(term: u64, index: u64, weight: usize) -> Entry {
     let tree = |n: usize| -> TreeName { format!("t{n}").parse().unwrap() };
     let command = |n: usize| {
         let change = Change::Delete(tree(n));
-        Command::Write(Write { client: ClientId(1), sequence: n as u64, lowest_unanswered: 0, change, by: None })
+        Command::Write(Write {
+            client: ClientId(1),
+            sequence: n as u64,
+            lowest_unanswered: 0,
+            change,
+            by: None,
+        })
     };
     let commands = (0..weight).map(command).collect();
-    let batch = Batch { stamp: Stamp { at: Duration::from_millis(index), wall: 1 }, commands };
-    Entry { log_id: id(term, index), payload: EntryPayload::Normal(Sealed::new(&batch).unwrap()) }
+    let batch = Batch {
+        stamp: Stamp {
+            at: Duration::from_millis(index),
+            wall: 1,
+        },
+        commands,
+    };
+    Entry {
+        log_id: id(term, index),
+        payload: EntryPayload::Normal(Sealed::new(&batch).unwrap()),
+    }
 }
 
 fn log_files(folder: &Path) -> Vec<PathBuf> {
-    segment::list(folder).unwrap().into_iter().map(|(_, path)| path).collect()
+    segment::list(folder)
+        .unwrap()
+        .into_iter()
+        .map(|(_, path)| path)
+        .collect()
 }
 
 fn open(folder: &Path) -> Result<LogStore, StorageError> {
@@ -67,11 +86,18 @@ async fn purge(log: &mut LogStore, through: LogId) {
 /// A log of one file that holds every kind of record.
 async fn small_log(folder: &Path) -> PathBuf {
     let mut log = open(folder).unwrap();
-    let vote = Vote { leader_id: LeaderId { term: 1, node_id: 7 }, committed: true };
+    let vote = Vote {
+        leader_id: LeaderId { term: 1, node_id: 7 },
+        committed: true,
+    };
     RaftLogStorage::<Types>::save_vote(&mut log, &vote).await.unwrap();
     append(&mut log, (0..3).map(|index| entry(1, index, 1)).collect()).await;
-    RaftLogStorage::<Types>::save_committed(&mut log, Some(id(1, 1))).await.unwrap();
-    RaftLogStorage::<Types>::truncate_after(&mut log, Some(id(1, 1))).await.unwrap();
+    RaftLogStorage::<Types>::save_committed(&mut log, Some(id(1, 1)))
+        .await
+        .unwrap();
+    RaftLogStorage::<Types>::truncate_after(&mut log, Some(id(1, 1)))
+        .await
+        .unwrap();
     append(&mut log, vec![entry(2, 2, 1)]).await;
     purge(&mut log, id(1, 0)).await;
     append(&mut log, vec![entry(2, 3, 1)]).await;
@@ -110,7 +136,11 @@ async fn every_flipped_bit_refuses_to_open_and_is_named() {
     let good = fs::read(&path).unwrap();
     let (spoiled, path) = copy(&path, &good);
     let bounds = record_bounds(&good);
-    assert_eq!(bounds.len() - 1, 10, "checkpoint, vote, 3 entries, commit, truncation, entry, purge, entry");
+    assert_eq!(
+        bounds.len() - 1,
+        10,
+        "checkpoint, vote, 3 entries, commit, truncation, entry, purge, entry"
+    );
     let file = fs::OpenOptions::new().write(true).open(&path).unwrap();
     for (record, span) in bounds.windows(2).enumerate() {
         let begin = span[0];
@@ -122,10 +152,19 @@ async fn every_flipped_bit_refuses_to_open_and_is_named() {
             for (at, bit) in (begin..after).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
                 file.write_all_at(&[good[at] ^ (1 << bit)], at as u64).unwrap();
                 let refused = open(spoiled.path()).err();
-                let Some(StorageError::Damaged { path: named, offset, place, .. }) = &refused else {
+                let Some(StorageError::Damaged {
+                    path: named,
+                    offset,
+                    place,
+                    ..
+                }) = &refused
+                else {
                     panic!("bit {bit} of byte {at} of {end} in record {record}: {refused:?}");
                 };
-                assert_eq!((named, *offset, place), (&path, begin as u64, &format!("record {record}")));
+                assert_eq!(
+                    (named, *offset, place),
+                    (&path, begin as u64, &format!("record {record}"))
+                );
                 assert_eq!(io::Error::from(refused.unwrap()).kind(), io::ErrorKind::InvalidData);
                 assert_eq!(file.metadata().unwrap().len(), end as u64, "a refused log was cut");
                 file.write_all_at(&good[at..=at], at as u64).unwrap();
@@ -171,8 +210,15 @@ async fn a_torn_end_is_cut_and_what_was_acknowledged_before_stays() {
 
 /// A log of several files.
 async fn long_log(folder: &Path) -> LogStore {
-    let mut log =
-        LogStore::open(folder, &LogOptions { file_bytes: 4096, fills_ahead: true, ..LogOptions::default() }).unwrap();
+    let mut log = LogStore::open(
+        folder,
+        &LogOptions {
+            file_bytes: 4096,
+            fills_ahead: true,
+            ..LogOptions::default()
+        },
+    )
+    .unwrap();
     for index in 0..400 {
         append(&mut log, vec![entry(1, index, 3)]).await;
     }
@@ -186,7 +232,9 @@ async fn a_last_file_that_ends_inside_its_first_record_is_removed() {
     let folder = tempfile::tempdir().unwrap();
     drop(long_log(folder.path()).await);
     let files = log_files(folder.path());
-    let [.., before, last] = files.as_slice() else { panic!("{files:?}") };
+    let [.., before, last] = files.as_slice() else {
+        panic!("{files:?}")
+    };
     fs::remove_file(last).unwrap();
     let mut log = open(folder.path()).unwrap();
     let whole = all(&mut log).await;
@@ -198,7 +246,11 @@ async fn a_last_file_that_ends_inside_its_first_record_is_removed() {
         fs::write(name, &begun[..bytes]).unwrap();
         let mut log = open(folder.path()).unwrap();
         assert_eq!(all(&mut log).await, whole);
-        let cut = Cut { path: name.clone(), offset: 0, bytes: bytes as u64 };
+        let cut = Cut {
+            path: name.clone(),
+            offset: 0,
+            bytes: bytes as u64,
+        };
         assert_eq!(log.cuts(), Vec::from_iter((bytes > 0).then_some(cut)));
     }
 }
@@ -228,7 +280,10 @@ async fn a_torn_file_that_is_not_the_last_refuses_to_open() {
     let bytes = fs::read(&files[1]).unwrap();
     fs::write(&files[1], &bytes[..bytes.len() - 3]).unwrap();
     let refused = open(folder.path()).unwrap_err();
-    assert!(matches!(&refused, StorageError::Damaged { path, .. } if *path == files[1]), "{refused}");
+    assert!(
+        matches!(&refused, StorageError::Damaged { path, .. } if *path == files[1]),
+        "{refused}"
+    );
 }
 
 #[tokio::test]
@@ -252,11 +307,20 @@ async fn a_read_for_replication_is_bounded_in_bytes_and_never_empty() {
     let mut log = open(folder.path()).unwrap();
     // The first five entries have about 300 KiB each. The sixth alone has more bytes than one read should return.
     let weights = [20_000, 20_000, 20_000, 20_000, 20_000, 120_000, 1];
-    append(&mut log, (0u64..).zip(weights).map(|(index, weight)| entry(1, index, weight)).collect()).await;
+    append(
+        &mut log,
+        (0u64..)
+            .zip(weights)
+            .map(|(index, weight)| entry(1, index, weight))
+            .collect(),
+    )
+    .await;
     let mut next = 0;
     let mut reads = vec![];
     while next < weights.len() as u64 {
-        let read = RaftLogReader::<Types>::limited_get_log_entries(&mut log, next, 7).await.unwrap();
+        let read = RaftLogReader::<Types>::limited_get_log_entries(&mut log, next, 7)
+            .await
+            .unwrap();
         next += read.len() as u64;
         reads.push(read.len());
     }
@@ -275,7 +339,12 @@ async fn purging_gives_space_back_and_the_rest_survives() {
     assert!(after.files.len() < before.files.len() / 2, "{after:?}");
     assert_eq!((after.purged, after.last), (Some(300), Some(400)));
     assert!(log.ensure_follows(Some(300)).is_ok());
-    assert!(log.ensure_follows(Some(299)).unwrap_err().to_string().contains("its first entry is 301"));
+    assert!(
+        log.ensure_follows(Some(299))
+            .unwrap_err()
+            .to_string()
+            .contains("its first entry is 301")
+    );
     drop(log);
     let mut log = open(folder.path()).unwrap();
     assert_eq!(all(&mut log).await.len(), 100);
@@ -291,7 +360,10 @@ async fn an_empty_log_beside_a_snapshot_is_refused() {
     assert!(refused.contains("the log that belongs to it is gone"), "{refused}");
     // A log with a vote but no entries must be accepted beside a snapshot. A new voter has such a log after it has
     // caught up through a snapshot.
-    let vote = Vote { leader_id: LeaderId { term: 1, node_id: 8 }, committed: true };
+    let vote = Vote {
+        leader_id: LeaderId { term: 1, node_id: 8 },
+        committed: true,
+    };
     RaftLogStorage::<Types>::save_vote(&mut log, &vote).await.unwrap();
     assert!(log.ensure_follows(Some(7)).is_ok());
 }
@@ -313,10 +385,17 @@ async fn what_is_committed_beyond_the_log_is_not_written() {
     let folder = tempfile::tempdir().unwrap();
     let mut log = open(folder.path()).unwrap();
     append(&mut log, vec![entry(1, 0, 1)]).await;
-    RaftLogStorage::<Types>::save_committed(&mut log, Some(id(1, 9))).await.unwrap();
+    RaftLogStorage::<Types>::save_committed(&mut log, Some(id(1, 9)))
+        .await
+        .unwrap();
     assert_eq!(RaftLogStorage::<Types>::read_committed(&mut log).await.unwrap(), None);
-    RaftLogStorage::<Types>::save_committed(&mut log, Some(id(1, 0))).await.unwrap();
-    assert_eq!(RaftLogStorage::<Types>::read_committed(&mut log).await.unwrap(), Some(id(1, 0)));
+    RaftLogStorage::<Types>::save_committed(&mut log, Some(id(1, 0)))
+        .await
+        .unwrap();
+    assert_eq!(
+        RaftLogStorage::<Types>::read_committed(&mut log).await.unwrap(),
+        Some(id(1, 0))
+    );
 }
 
 #[tokio::test]
@@ -327,15 +406,24 @@ async fn a_log_whose_newest_entry_is_of_a_newer_format_is_refused_in_words_and_s
     let (id, RecordedPayload(payload)) = record(&entry(1, 1, 1)).unwrap();
     let mut newer = payload.to_vec();
     newer[0] = pando_protocol::codec::EXTENDED_VERSION + 1;
-    log.write(&mut log.state(), LogChange::Append(vec![(id, RecordedPayload(newer.into()))]), drop);
+    log.write(
+        &mut log.state(),
+        LogChange::Append(vec![(id, RecordedPayload(newer.into()))]),
+        drop,
+    );
     drop(log);
     let path = only_file(folder.path());
     let before = fs::read(&path).unwrap();
     let refused = open(folder.path()).unwrap_err().to_string();
-    let expected =
-        format!("{} uses codec version 3 (newer than 2), since its entry 1 at the latest", folder.path().display());
+    let expected = format!(
+        "{} uses codec version 3 (newer than 2), since its entry 1 at the latest",
+        folder.path().display()
+    );
     assert!(refused.starts_with(&expected), "{refused}");
-    assert!(refused.contains("nothing was changed. Start the newer version of pando-node that ran here"), "{refused}");
+    assert!(
+        refused.contains("nothing was changed. Start the newer version of pando-node that ran here"),
+        "{refused}"
+    );
     assert_eq!(fs::read(&path).unwrap(), before);
 }
 
@@ -346,24 +434,43 @@ async fn after_a_failed_write_the_log_takes_no_more_and_names_the_first_reason()
     fs::rename(folder.path().join("log"), folder.path().join("moved")).unwrap();
     // Provoke a failed write. This large entry fills the newest log file, and the next file cannot be created because
     // the folder was just renamed.
-    log.write(&mut log.state(), LogChange::Append(vec![record(&entry(1, 400, 2_000)).unwrap()]), drop);
+    log.write(
+        &mut log.state(),
+        LogChange::Append(vec![record(&entry(1, 400, 2_000)).unwrap()]),
+        drop,
+    );
     let first = format!("{:#}", anyhow::Error::new(log.sync().await.unwrap_err()));
-    assert!(first.contains("cannot write the log in") && first.contains("No such file"), "{first}");
+    assert!(
+        first.contains("cannot write the log in") && first.contains("No such file"),
+        "{first}"
+    );
     fs::rename(folder.path().join("moved"), folder.path().join("log")).unwrap();
-    let vote = Vote { leader_id: LeaderId { term: 2, node_id: 7 }, committed: false };
-    assert_eq!(format!("{:#}", anyhow::Error::new(log.save_vote(&vote).await.unwrap_err())), first);
+    let vote = Vote {
+        leader_id: LeaderId { term: 2, node_id: 7 },
+        committed: false,
+    };
+    assert_eq!(
+        format!("{:#}", anyhow::Error::new(log.save_vote(&vote).await.unwrap_err())),
+        first
+    );
 }
 
 #[tokio::test]
 async fn while_the_disk_hangs_changes_return_and_can_be_read_until_too_much_is_unsynced() {
     let folder = tempfile::tempdir().unwrap();
     let disk = Disk::new(folder.path());
-    let options = LogOptions { flush_queue_bytes: 10_000, ..LogOptions::default() };
+    let options = LogOptions {
+        flush_queue_bytes: 10_000,
+        ..LogOptions::default()
+    };
     let mut log = LogStore::open(folder.path(), &options).unwrap().on(disk.clone());
     let thaw = log.freeze();
     let mut changes = log.clone();
     let at_once = async {
-        changes.append((0..4).map(|index| entry(1, index, 1)), IOFlushed::noop()).await.unwrap();
+        changes
+            .append((0..4).map(|index| entry(1, index, 1)), IOFlushed::noop())
+            .await
+            .unwrap();
         changes.save_committed(Some(id(1, 1))).await.unwrap();
         changes.truncate_after(Some(id(1, 2))).await.unwrap();
         changes.append([entry(2, 3, 1)], IOFlushed::noop()).await.unwrap();
@@ -373,7 +480,11 @@ async fn while_the_disk_hangs_changes_return_and_can_be_read_until_too_much_is_u
     let mut expected = vec![entry(1, 1, 1), entry(1, 2, 1), entry(2, 3, 1)];
     assert_eq!(at_once.now_or_never().as_ref(), Some(&expected));
     let mut large = Box::pin(changes.append([entry(2, 4, 2_000)], IOFlushed::noop()));
-    assert!(tokio::time::timeout(Duration::from_millis(50), &mut large).await.is_err());
+    assert!(
+        tokio::time::timeout(Duration::from_millis(50), &mut large)
+            .await
+            .is_err()
+    );
     assert!(disk.delay() >= Duration::from_millis(50));
     drop(thaw);
     large.await.unwrap();
@@ -382,7 +493,10 @@ async fn while_the_disk_hangs_changes_return_and_can_be_read_until_too_much_is_u
     assert_eq!(all(&mut log).await, expected);
     drop(log);
     let mut log = open(folder.path()).unwrap();
-    assert_eq!((all(&mut log).await, log.read_committed().await.unwrap()), (expected, Some(id(1, 1))));
+    assert_eq!(
+        (all(&mut log).await, log.read_committed().await.unwrap()),
+        (expected, Some(id(1, 1)))
+    );
 }
 
 #[tokio::test]
@@ -392,7 +506,10 @@ async fn committed_entries_are_never_cut_and_the_refusal_says_that_the_cluster_h
     append(&mut log, (0..6).map(|index| entry(1, index, 1)).collect()).await;
     log.save_committed(Some(id(1, 4))).await.unwrap();
     let refused = log.truncate_after(Some(id(1, 1))).await.unwrap_err().to_string();
-    assert!(refused.starts_with("the cluster has lost acknowledged changes: the entries 2 to 4 in "), "{refused}");
+    assert!(
+        refused.starts_with("the cluster has lost acknowledged changes: the entries 2 to 4 in "),
+        "{refused}"
+    );
     drop(log);
     assert_eq!(all(&mut open(folder.path()).unwrap()).await.len(), 6);
 }
@@ -401,14 +518,21 @@ async fn committed_entries_are_never_cut_and_the_refusal_says_that_the_cluster_h
 async fn a_current_leader_with_another_entry_in_the_place_of_a_committed_one_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     let mut log = open(folder.path()).unwrap();
-    let leader = |term| Vote { leader_id: LeaderId { term, node_id: 7 }, committed: true };
+    let leader = |term| Vote {
+        leader_id: LeaderId { term, node_id: 7 },
+        committed: true,
+    };
     log.save_vote(&leader(4)).await.unwrap();
     append(&mut log, (0..6).map(|index| entry(1, index, 1)).collect()).await;
     log.save_committed(Some(id(1, 4))).await.unwrap();
     log.ensure_agrees(&leader(5), [id(1, 2), id(1, 4), id(5, 5)]).unwrap();
-    log.ensure_agrees(&leader(3), [id(3, 4)]).expect("a former leader proves nothing");
+    log.ensure_agrees(&leader(3), [id(3, 4)])
+        .expect("a former leader proves nothing");
     let refused = log.ensure_agrees(&leader(5), [id(1, 2), id(5, 3)]).unwrap_err();
-    assert!(matches!(refused, StorageError::LostByCluster { first: 3, last: 4, .. }), "{refused}");
+    assert!(
+        matches!(refused, StorageError::LostByCluster { first: 3, last: 4, .. }),
+        "{refused}"
+    );
     assert_eq!(log.extent().await.unwrap_err().to_string(), refused.to_string());
 }
 
@@ -416,7 +540,11 @@ async fn a_current_leader_with_another_entry_in_the_place_of_a_committed_one_is_
 async fn a_log_is_read_from_the_disk_and_not_from_the_page_cache() {
     let read_from_disk = || {
         let counters = fs::read_to_string("/proc/thread-self/io").ok()?;
-        counters.lines().find_map(|line| line.strip_prefix("read_bytes: "))?.parse::<u64>().ok()
+        counters
+            .lines()
+            .find_map(|line| line.strip_prefix("read_bytes: "))?
+            .parse::<u64>()
+            .ok()
     };
     let folder = tempfile::tempdir().unwrap();
     let file = small_log(folder.path()).await;
@@ -429,5 +557,8 @@ async fn a_log_is_read_from_the_disk_and_not_from_the_page_cache() {
     // Find out whether the file system has a disk at all, by checking whether the uncached read above has reached one.
     // On a file system in memory, the assertion below is skipped.
     let has_disk = read_from_disk() > opened;
-    assert!(opened > before || !has_disk, "{before:?} bytes before, and {opened:?} after");
+    assert!(
+        opened > before || !has_disk,
+        "{before:?} bytes before, and {opened:?} after"
+    );
 }

@@ -46,7 +46,8 @@ struct Syncs {
 impl Syncs {
     fn note_queued(&mut self, disk: &Disk) {
         self.unanswered += 1;
-        self.current.get_or_insert_with(|| (disk.clone(), disk.sync_operation()));
+        self.current
+            .get_or_insert_with(|| (disk.clone(), disk.sync_operation()));
     }
 
     /// Notes the end of a sync that has covered this many writes.
@@ -78,7 +79,13 @@ impl StorageThread {
                 thread = Some(builder.spawn(move || work(&shared, &timed, &closing, queue))?);
             }
         }
-        Ok(Self { jobs, thread, log, is_closing, syncs })
+        Ok(Self {
+            jobs,
+            thread,
+            log,
+            is_closing,
+            syncs,
+        })
     }
 
     /// Direct access to the files, for the start of a node. This blocks while the thread works on them.
@@ -117,7 +124,12 @@ impl StorageThread {
     ) {
         lock(&self.syncs).note_queued(disk);
         let answer = Answer::new(answer);
-        _ = self.jobs.send(StorageJob::Write(LogWrite { committed, change, disk: disk.clone(), answer }));
+        _ = self.jobs.send(StorageJob::Write(LogWrite {
+            committed,
+            change,
+            disk: disk.clone(),
+            answer,
+        }));
     }
 }
 
@@ -158,7 +170,9 @@ fn work(log: &Mutex<OpenLog>, syncs: &Mutex<Syncs>, is_closing: &AtomicBool, mut
             jobs.push_back(queue.blocking_recv().unwrap_or(StorageJob::Close));
         }
         jobs.extend(std::iter::from_fn(|| queue.try_recv().ok()));
-        let Some(writes) = begin_writes(&mut lock(log), &mut jobs) else { return };
+        let Some(writes) = begin_writes(&mut lock(log), &mut jobs) else {
+            return;
+        };
         while !lock(log).flush() {
             if is_closing.load(Ordering::Relaxed) {
                 return;
@@ -183,7 +197,9 @@ async fn simulate(
         let has_writes = jobs.iter().any(|job| matches!(job, StorageJob::Write(..)));
         simulator.wait(if has_writes { Work::Write } else { Work::Read }).await;
         while !jobs.is_empty() {
-            let Some(writes) = begin_writes(&mut lock(&log), &mut jobs) else { return };
+            let Some(writes) = begin_writes(&mut lock(&log), &mut jobs) else {
+                return;
+            };
             while !lock(&log).flush() {
                 tokio::time::sleep(room::RETRY_EVERY).await;
             }

@@ -50,7 +50,10 @@ pub struct Header {
 impl Header {
     /// The metadata of the snapshot in openraft's form.
     pub fn meta(&self) -> SnapshotMeta {
-        SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() }
+        SnapshotMeta {
+            last_log_id: self.applied,
+            last_membership: self.membership.clone(),
+        }
     }
 }
 
@@ -63,7 +66,13 @@ struct StoredHeader {
 }
 
 impl From<&Header> for StoredHeader {
-    fn from(Header { applied, membership, rules }: &Header) -> Self {
+    fn from(
+        Header {
+            applied,
+            membership,
+            rules,
+        }: &Header,
+    ) -> Self {
         Self {
             applied: applied.as_ref().map(StoredLogId::from),
             members_at: membership.log_id().as_ref().map(StoredLogId::from),
@@ -74,10 +83,23 @@ impl From<&Header> for StoredHeader {
 }
 impl TryFrom<StoredHeader> for Header {
     type Error = String;
-    fn try_from(StoredHeader { applied, members_at, members, rules }: StoredHeader) -> Result<Self, String> {
+    fn try_from(
+        StoredHeader {
+            applied,
+            members_at,
+            members,
+            rules,
+        }: StoredHeader,
+    ) -> Result<Self, String> {
         let id = |id: Option<StoredLogId>| id.map(|id| id.checked().map(LogId::from)).transpose();
-        let members = members.try_into().map_err(|e| format!("its membership is impossible: {e}"))?;
-        Ok(Self { applied: id(applied)?, membership: StoredMembership::new(id(members_at)?, members), rules })
+        let members = members
+            .try_into()
+            .map_err(|e| format!("its membership is impossible: {e}"))?;
+        Ok(Self {
+            applied: id(applied)?,
+            membership: StoredMembership::new(id(members_at)?, members),
+            rules,
+        })
     }
 }
 
@@ -114,7 +136,11 @@ pub enum ReadError {
 ///
 /// The error is [`io::ErrorKind::FileTooLarge`] if one item of `parts` takes more than [`SECTION_LIMIT`] bytes.
 pub fn write(out: impl Write, header: &Header, parts: impl Iterator<Item = Part>) -> io::Result<u64> {
-    let mut blocks = BlockWriter { out, number: 0, bytes: MAGIC.len() as u64 };
+    let mut blocks = BlockWriter {
+        out,
+        number: 0,
+        bytes: MAGIC.len() as u64,
+    };
     blocks.out.write_all(&MAGIC)?;
     blocks.write_value(HEADER, &StoredHeader::from(header))?;
     let footer = write_sections(&mut blocks, parts)?;
@@ -225,7 +251,9 @@ impl<I: Read> Reader<I> {
         reader.fill(&mut magic)?;
         if magic[..MAGIC_VERSION] == MAGIC[..MAGIC_VERSION] && is_newer(magic[MAGIC_VERSION]) {
             let [found, known] = [magic, MAGIC].map(|magic| char::from(magic[MAGIC_VERSION]));
-            return Err(ReadError::Newer(format!("snapshot format {found} (newer than {known})")));
+            return Err(ReadError::Newer(format!(
+                "snapshot format {found} (newer than {known})"
+            )));
         }
         if magic != MAGIC {
             return Err(reader.damage(format!(
@@ -296,7 +324,10 @@ impl<I: Read> Reader<I> {
         };
         let length = u32::from_le_bytes(*length) as usize;
         let Some(bytes) = rest.get(..length) else {
-            return Err(self.damage(format!("a part claims {length} bytes, but only {} are left", rest.len())));
+            return Err(self.damage(format!(
+                "a part claims {length} bytes, but only {} are left",
+                rest.len()
+            )));
         };
         let part = codec::decode::<Part, SECTION_LIMIT>(bytes);
         self.position += LENGTH_BYTES + length;
@@ -362,6 +393,10 @@ impl<I: Read> Reader<I> {
             (0, _) => "header".into(),
             (number, _) => format!("section {number}"),
         };
-        ReadError::Damaged(Damage { offset: self.offset, place, what })
+        ReadError::Damaged(Damage {
+            offset: self.offset,
+            place,
+            what,
+        })
     }
 }

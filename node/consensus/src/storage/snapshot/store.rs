@@ -57,7 +57,14 @@ impl SnapshotStore {
         folder::sync(folder).map_err(StorageError::io("sync the folder", folder))?;
         let folder = folder.to_owned();
         let current = Mutex::new(current);
-        Ok(Self { shared: Arc::new(Shared { folder, current, adopting: Mutex::new(()), made: AtomicU64::new(0) }) })
+        Ok(Self {
+            shared: Arc::new(Shared {
+                folder,
+                current,
+                adopting: Mutex::new(()),
+                made: AtomicU64::new(0),
+            }),
+        })
     }
 
     /// The current snapshot, or `None` if there is none yet.
@@ -71,10 +78,18 @@ impl SnapshotStore {
     /// If the new snapshot cannot be written or verified, the current one stays.
     pub fn write(&self, header: &Header, cluster: &Cluster) -> Result<Snapshot, StorageError> {
         let mut unfinished = self.unfinished()?;
-        let written = format::write(BufWriter::with_capacity(64 << 10, &mut unfinished), header, parts(cluster));
+        let written = format::write(
+            BufWriter::with_capacity(64 << 10, &mut unfinished),
+            header,
+            parts(cluster),
+        );
         written.map_err(|error| match error.kind() {
             io::ErrorKind::FileTooLarge => StorageError::TooLarge(error.to_string()),
-            _ => StorageError::Io { doing: "write", path: unfinished.path.clone(), source: error },
+            _ => StorageError::Io {
+                doing: "write",
+                path: unfinished.path.clone(),
+                source: error,
+            },
         })?;
         let snapshot = unfinished.into_snapshot(header.clone())?;
         snapshot.verify()?;
@@ -84,7 +99,10 @@ impl SnapshotStore {
 
     /// Begins to receive a snapshot from another node.
     pub fn receive(&self) -> Result<SnapshotReceiver, StorageError> {
-        Ok(SnapshotReceiver { unfinished: DropOnDiskThread::new(self.unfinished()?), received: 0 })
+        Ok(SnapshotReceiver {
+            unfinished: DropOnDiskThread::new(self.unfinished()?),
+            received: 0,
+        })
     }
 
     /// Makes `snapshot` the current one and syncs that change, unless the current one is as new or newer. This does not
@@ -93,11 +111,18 @@ impl SnapshotStore {
     /// After an error, the disk has either the old or the new snapshot, and that file is intact.
     pub fn adopt(&self, snapshot: &Snapshot) -> Result<(), StorageError> {
         let _adopting = self.shared.adopting.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.current().is_some_and(|current| current.header().applied >= snapshot.header().applied) {
+        if self
+            .current()
+            .is_some_and(|current| current.header().applied >= snapshot.header().applied)
+        {
             return Ok(());
         }
         let folder = &self.shared.folder;
-        let mut unadopted = snapshot.content.unadopted.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unadopted = snapshot
+            .content
+            .unadopted
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         if let Some(from) = unadopted.as_ref() {
             let to = folder.join(CURRENT);
             fs::rename(from, &to).map_err(StorageError::io("rename a new snapshot to", &to))?;
@@ -110,10 +135,24 @@ impl SnapshotStore {
 
     fn unfinished(&self) -> Result<Unfinished, StorageError> {
         let number = self.shared.made.fetch_add(1, Ordering::Relaxed);
-        let path = self.shared.folder.join(format!("{UNFINISHED_PREFIX}{number}{UNFINISHED_SUFFIX}"));
-        let opened = OpenOptions::new().read(true).write(true).create(true).truncate(true).mode(0o600).open(&path);
+        let path = self
+            .shared
+            .folder
+            .join(format!("{UNFINISHED_PREFIX}{number}{UNFINISHED_SUFFIX}"));
+        let opened = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(&path);
         let file = opened.map_err(StorageError::io("create", &path))?;
-        Ok(Unfinished { file, path, is_handed_over: false, unsynced: 0 })
+        Ok(Unfinished {
+            file,
+            path,
+            is_handed_over: false,
+            unsynced: 0,
+        })
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Snapshot>> {
@@ -135,9 +174,15 @@ impl SnapshotReceiver {
         self.received += chunk.len() as u64;
         if self.received > RECEIVE_LIMIT {
             let what = format!("more than {RECEIVE_LIMIT} bytes");
-            return Err(StorageError::BadTransfer { offset: self.received, place: "end".into(), what });
+            return Err(StorageError::BadTransfer {
+                offset: self.received,
+                place: "end".into(),
+                what,
+            });
         }
-        self.unfinished.write_all(chunk).map_err(StorageError::io("write", &self.unfinished.path))
+        self.unfinished
+            .write_all(chunk)
+            .map_err(StorageError::io("write", &self.unfinished.path))
     }
 
     /// Syncs and verifies the received snapshot. It replaces the current snapshot only when it is passed to
@@ -146,12 +191,16 @@ impl SnapshotReceiver {
         let unverified = self.unfinished.into_inner().into_snapshot(Header::default())?;
         match unverified.verify() {
             Ok(header) => Ok(unverified.with_header(header)),
-            Err(StorageError::Damaged { offset, place, what, .. }) => {
-                Err(StorageError::BadTransfer { offset, place, what })
-            }
+            Err(StorageError::Damaged {
+                offset, place, what, ..
+            }) => Err(StorageError::BadTransfer { offset, place, what }),
             Err(StorageError::NewerFormat { what, .. }) => {
                 let what = format!("it uses {what}, which this build does not know: run the leader's version here too");
-                Err(StorageError::BadTransfer { offset: 0, place: "beginning".into(), what })
+                Err(StorageError::BadTransfer {
+                    offset: 0,
+                    place: "beginning".into(),
+                    what,
+                })
             }
             Err(other) => Err(other),
         }
@@ -184,13 +233,23 @@ impl Unfinished {
     fn into_snapshot(mut self, header: Header) -> Result<Snapshot, StorageError> {
         let path = &self.path;
         self.file.sync_all().map_err(StorageError::io("sync", path))?;
-        let bytes = self.file.metadata().map_err(StorageError::io("read the size of", path))?.len();
+        let bytes = self
+            .file
+            .metadata()
+            .map_err(StorageError::io("read the size of", path))?
+            .len();
         let file = self.file.try_clone().map_err(StorageError::io("open", path))?;
         let unadopted = Mutex::new(Some(path.clone()));
         let adopted = path.with_file_name(CURRENT);
         self.is_handed_over = true;
         Ok(Snapshot {
-            content: Arc::new(DropOnDiskThread::new(SnapshotContent { header, bytes, file, unadopted, adopted })),
+            content: Arc::new(DropOnDiskThread::new(SnapshotContent {
+                header,
+                bytes,
+                file,
+                unadopted,
+                adopted,
+            })),
         })
     }
 }
@@ -236,9 +295,18 @@ fn open_current(path: &Path) -> Result<Option<Snapshot>, StorageError> {
     let file = match File::open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(source) => return Err(StorageError::Io { doing: "open", path: path.to_owned(), source }),
+        Err(source) => {
+            return Err(StorageError::Io {
+                doing: "open",
+                path: path.to_owned(),
+                source,
+            });
+        }
     };
-    let bytes = file.metadata().map_err(StorageError::io("read the size of", path))?.len();
+    let bytes = file
+        .metadata()
+        .map_err(StorageError::io("read the size of", path))?
+        .len();
     let content = SnapshotContent {
         header: Header::default(),
         bytes,
@@ -246,7 +314,9 @@ fn open_current(path: &Path) -> Result<Option<Snapshot>, StorageError> {
         unadopted: Mutex::new(None),
         adopted: path.to_owned(),
     };
-    let snapshot = Snapshot { content: Arc::new(DropOnDiskThread::new(content)) };
+    let snapshot = Snapshot {
+        content: Arc::new(DropOnDiskThread::new(content)),
+    };
     let header = read_header(snapshot.reader()).map_err(|error| snapshot.refused(error))?;
     Ok(Some(snapshot.with_header(header)))
 }

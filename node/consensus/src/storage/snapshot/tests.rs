@@ -10,14 +10,28 @@ use crate::types::{LeaderId, LogId, Membership, Voter};
 
 fn header(index: u64) -> Header {
     let id = |index| LogId::new(LeaderId { term: 3, node_id: 7 }, index);
-    let voter = Voter { name: Some("n1".parse().unwrap()), address: "n1:4600".into() };
+    let voter = Voter {
+        name: Some("n1".parse().unwrap()),
+        address: "n1:4600".into(),
+    };
     let members = Membership::new(vec![BTreeSet::from([7])], BTreeMap::from([(7, voter)])).unwrap();
-    Header { applied: Some(id(index)), membership: StoredMembership::new(Some(id(1)), members), rules: 1 }
+    Header {
+        applied: Some(id(index)),
+        membership: StoredMembership::new(Some(id(1)), members),
+        rules: 1,
+    }
 }
 
 fn cluster(seconds: u64) -> Cluster {
     let mut cluster = Cluster::default();
-    apply(&mut cluster, Stamp { at: Duration::from_secs(seconds), wall: 0 }, Command::Tick);
+    apply(
+        &mut cluster,
+        Stamp {
+            at: Duration::from_secs(seconds),
+            wall: 0,
+        },
+        Command::Tick,
+    );
     cluster
 }
 
@@ -26,8 +40,10 @@ fn file(folder: &Path) -> PathBuf {
 }
 
 fn names(folder: &Path) -> Vec<String> {
-    let mut names: Vec<_> =
-        fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+    let mut names: Vec<_> = fs::read_dir(folder)
+        .unwrap()
+        .map(|entry| entry.unwrap().file_name().into_string().unwrap())
+        .collect();
     names.sort();
     names
 }
@@ -35,7 +51,10 @@ fn names(folder: &Path) -> Vec<String> {
 #[test]
 fn a_snapshot_comes_back_after_a_restart_and_leaves_nothing_else() {
     let folder = tempfile::tempdir().unwrap();
-    SnapshotStore::open(folder.path()).unwrap().write(&header(9), &cluster(5)).unwrap();
+    SnapshotStore::open(folder.path())
+        .unwrap()
+        .write(&header(9), &cluster(5))
+        .unwrap();
     fs::write(folder.path().join("snapshot-3.tmp"), "half").unwrap();
     let current = SnapshotStore::open(folder.path()).unwrap().current().unwrap();
     assert_eq!(current.header(), &header(9));
@@ -50,7 +69,11 @@ fn an_older_snapshot_never_replaces_a_newer_one() {
     store.write(&header(9), &cluster(5)).unwrap();
     let older = store.write(&header(8), &cluster(4)).unwrap();
     assert_eq!(store.current().unwrap().header(), &header(9));
-    assert_eq!(older.read().unwrap().1, cluster(4), "it stays readable for whoever holds it");
+    assert_eq!(
+        older.read().unwrap().1,
+        cluster(4),
+        "it stays readable for whoever holds it"
+    );
     drop(older);
     assert_eq!(names(folder.path()), ["snapshot"]);
 }
@@ -72,22 +95,35 @@ fn spoiled(good: &[u8]) -> impl Iterator<Item = (String, Vec<u8>)> + '_ {
         (format!("bit {} of byte {}", at % 8, at / 8), bad)
     });
     let cuts = (0..good.len()).map(|end| (format!("cut at {end}"), good[..end].to_vec()));
-    flips.chain(cuts).chain([("a byte too many".into(), [good, &[0]].concat())])
+    flips
+        .chain(cuts)
+        .chain([("a byte too many".into(), [good, &[0]].concat())])
 }
 
 #[test]
 fn every_flipped_bit_cut_and_surplus_byte_is_refused_with_its_place() {
     let folder = tempfile::tempdir().unwrap();
-    SnapshotStore::open(folder.path()).unwrap().write(&header(9), &cluster(5)).unwrap();
+    SnapshotStore::open(folder.path())
+        .unwrap()
+        .write(&header(9), &cluster(5))
+        .unwrap();
     let good = fs::read(file(folder.path())).unwrap();
     for (what, bad) in spoiled(&good) {
         fs::write(file(folder.path()), &bad).unwrap();
         let read = SnapshotStore::open(folder.path()).and_then(|store| store.current().unwrap().read());
-        if bad.get(7).is_some_and(|version| version.is_ascii_digit() && *version > good[7]) {
-            assert!(matches!(read, Err(StorageError::NewerFormat { .. })), "{what}: {read:?}");
+        if bad
+            .get(7)
+            .is_some_and(|version| version.is_ascii_digit() && *version > good[7])
+        {
+            assert!(
+                matches!(read, Err(StorageError::NewerFormat { .. })),
+                "{what}: {read:?}"
+            );
             continue;
         }
-        let Err(StorageError::Damaged { path, offset, .. }) = &read else { panic!("{what}: {read:?}") };
+        let Err(StorageError::Damaged { path, offset, .. }) = &read else {
+            panic!("{what}: {read:?}")
+        };
         assert_eq!(*path, file(folder.path()));
         assert!(*offset <= good.len() as u64);
         let text = read.unwrap_err().to_string();
@@ -120,14 +156,21 @@ fn a_transfer_arrives_whole_or_is_refused_and_leaves_nothing() {
         let mut receiving = receiver.receive().unwrap();
         receiving.push(&bad).unwrap();
         let refused = receiving.finish();
-        assert!(matches!(refused, Err(StorageError::BadTransfer { .. })), "{what}: {refused:?}");
+        assert!(
+            matches!(refused, Err(StorageError::BadTransfer { .. })),
+            "{what}: {refused:?}"
+        );
     }
     assert_eq!(names(folder.path()), ["other", "snapshot"]);
 }
 
 #[test]
 fn a_large_state_is_cut_into_sections_and_chunks() {
-    let many = || std::iter::repeat_with(|| pando_supervision::parts::parts(&cluster(5))).flatten().take(300_000);
+    let many = || {
+        std::iter::repeat_with(|| pando_supervision::parts::parts(&cluster(5)))
+            .flatten()
+            .take(300_000)
+    };
     let mut bytes = vec![];
     let size = format::write(&mut bytes, &header(9), many()).unwrap();
     assert_eq!(size, bytes.len() as u64);
@@ -142,8 +185,13 @@ fn a_large_state_is_cut_into_sections_and_chunks() {
     bytes[last_section] ^= 1;
     let (_, mut reader) = Reader::open(&bytes[..]).unwrap();
     let damage = std::iter::from_fn(|| reader.next_part().transpose()).find_map(Result::err);
-    let Some(ReadError::Damaged(damage)) = damage else { panic!("{damage:?}") };
-    assert!(damage.place.starts_with("section ") && damage.place != "section 1", "{damage:?}");
+    let Some(ReadError::Damaged(damage)) = damage else {
+        panic!("{damage:?}")
+    };
+    assert!(
+        damage.place.starts_with("section ") && damage.place != "section 1",
+        "{damage:?}"
+    );
 }
 
 #[test]
@@ -162,7 +210,10 @@ fn header_and_footer_keep_their_bytes() {
 #[test]
 fn a_snapshot_of_a_newer_format_is_refused_in_words_and_the_folder_stays_as_it_is() {
     let folder = tempfile::tempdir().unwrap();
-    SnapshotStore::open(folder.path()).unwrap().write(&header(9), &cluster(5)).unwrap();
+    SnapshotStore::open(folder.path())
+        .unwrap()
+        .write(&header(9), &cluster(5))
+        .unwrap();
     let good = fs::read(file(folder.path())).unwrap();
     fs::write(folder.path().join("snapshot-3.tmp"), "half").unwrap();
     let magic = [&b"PANDOSN2"[..], &good[8..]].concat();
@@ -172,10 +223,16 @@ fn a_snapshot_of_a_newer_format_is_refused_in_words_and_the_folder_stays_as_it_i
     body[1] = pando_protocol::codec::EXTENDED_VERSION + 1;
     let checksum = crc32c::crc32c_append(crc32c::crc32c(&0u64.to_le_bytes()), &body).to_le_bytes();
     let codec = [&good[..16], &body, &checksum, &good[16 + length + 4..]].concat();
-    for (bytes, what) in [(magic, "snapshot format 2 (newer than 1)"), (codec, "codec version 3 (newer than 2)")] {
+    for (bytes, what) in [
+        (magic, "snapshot format 2 (newer than 1)"),
+        (codec, "codec version 3 (newer than 2)"),
+    ] {
         fs::write(file(folder.path()), &bytes).unwrap();
         let refused = SnapshotStore::open(folder.path()).unwrap_err().to_string();
-        assert!(refused.contains(&format!("snapshot uses {what}, which this build")), "{refused}");
+        assert!(
+            refused.contains(&format!("snapshot uses {what}, which this build")),
+            "{refused}"
+        );
         assert!(
             refused.contains("nothing was changed. Start the newer version of pando-node that ran here"),
             "{refused}"
@@ -186,6 +243,9 @@ fn a_snapshot_of_a_newer_format_is_refused_in_words_and_the_folder_stays_as_it_i
         let mut receiving = SnapshotStore::open(other.path()).unwrap().receive().unwrap();
         receiving.push(&bytes).unwrap();
         let refused = receiving.finish().unwrap_err().to_string();
-        assert!(refused.contains(&format!("it uses {what}, which this build")), "{refused}");
+        assert!(
+            refused.contains(&format!("it uses {what}, which this build")),
+            "{refused}"
+        );
     }
 }

@@ -53,7 +53,11 @@ struct ReplyJson {
 )]
 pub async fn ask(request: ApiRequest, body: Body) -> ApiResult {
     let (AskParams { timeout, fail_fast }, begun) = (request.params()?, Instant::now());
-    let (of, by, limit) = (request.path()?, request.caller.reply_name(), wait_limit(timeout.as_deref(), DEFAULT_WAIT)?);
+    let (of, by, limit) = (
+        request.path()?,
+        request.caller.reply_name(),
+        wait_limit(timeout.as_deref(), DEFAULT_WAIT)?,
+    );
     let _waiting = request.may_linger()?;
     let (id, number, sent) = single_message(&request, body, Some(by.clone())).await?;
     // Attempts that ended before this request do not count for `fail_fast`.
@@ -61,7 +65,15 @@ pub async fn ask(request: ApiRequest, body: Body) -> ApiResult {
     let (mut pause, mut seen) = (SHORTEST_PAUSE, sentences::attempts(0, None));
     let (kind, why) = loop {
         sleep(pause).await;
-        match request.read(Query::Asked { of: of.clone(), number, by: by.clone() }).await.map(|(found, _)| found) {
+        match request
+            .read(Query::Asked {
+                of: of.clone(),
+                number,
+                by: by.clone(),
+            })
+            .await
+            .map(|(found, _)| found)
+        {
             Ok(Found::Asked(Asked::Done { reply })) => return outcome(&ReplyJson::new(id, reply)),
             Ok(Found::Asked(Asked::Dead { why })) => break (ProblemKind::NoReply, why),
             Ok(Found::Asked(Asked::Unknown)) => break (ProblemKind::NoReply, sentences::REPLY_FORGOTTEN.into()),
@@ -90,6 +102,10 @@ impl ReplyJson {
             Some(Shown::Base64(encoded)) => (None, Some(encoded)),
             None => (None, None),
         };
-        Self { id, reply, reply_base64 }
+        Self {
+            id,
+            reply,
+            reply_base64,
+        }
     }
 }

@@ -27,7 +27,9 @@ use crate::http::problem::{ProblemKind, malformed};
 const MAX_BACKUP: u64 = 4 << 30;
 
 pub fn routes() -> ApiRoutes {
-    ApiRoutes::default().routes(routes!(save_backup)).routes(routes!(restore_backup))
+    ApiRoutes::default()
+        .routes(routes!(save_backup))
+        .routes(routes!(restore_backup))
 }
 
 /// Streams a backup, like `pando cluster snapshot save`. If it fails halfway, the connection breaks.
@@ -41,7 +43,9 @@ async fn save_backup(request: ApiRequest) -> ApiResult {
     if let [Item::Failed(refusal)] = &first[..] {
         return Err(refusal.clone().into());
     }
-    let rest = stream::unfold(items, async |mut items| Some((stream::iter(items.next().await?), items)));
+    let rest = stream::unfold(items, async |mut items| {
+        Some((stream::iter(items.next().await?), items))
+    });
     let mut encoder = BackupEncoder::default();
     let body = stream::iter(first).chain(rest.flatten()).map(move |item| match item {
         Item::Backup(record) => encoder.encode(&record),
@@ -87,7 +91,9 @@ async fn receive(request: &ApiRequest, body: Body) -> ApiResult<DropOnDiskThread
     let mut file = request.api.files.scratch_file().await.map_err(no_room)?;
     let (announced, mut parts, mut length) = (body.size_hint().lower(), body.into_data_stream(), 0);
     while announced.max(length) <= MAX_BACKUP {
-        let Some(part) = timeout(REQUEST_LIMIT, parts.next()).await.map_err(stalled)? else { return Ok(file) };
+        let Some(part) = timeout(REQUEST_LIMIT, parts.next()).await.map_err(stalled)? else {
+            return Ok(file);
+        };
         let part = part.map_err(|error| malformed(format!("the body cannot be read: {error}")))?;
         length += part.len() as u64;
         file = DiskThreads::Bulk

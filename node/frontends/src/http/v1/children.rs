@@ -37,7 +37,10 @@ pub struct ChangedJson {
 /// Makes a change, and answers with what it did.
 pub async fn changed(request: &ApiRequest, change: Change) -> ApiResult {
     let Changed { differences, event, .. } = request.api.change(&request.caller, change).await?;
-    outcome(&ChangedJson { differences: differences.into_iter().map(Into::into).collect(), event })
+    outcome(&ChangedJson {
+        differences: differences.into_iter().map(Into::into).collect(),
+        event,
+    })
 }
 
 /// Starts a stopped tree, supervisor or child.
@@ -80,7 +83,14 @@ struct ScaleParams {
 )]
 async fn scale(request: ApiRequest) -> ApiResult {
     let ScaleParams { count } = request.params()?;
-    changed(&request, Change::Scale { pool: request.path()?, count }).await
+    changed(
+        &request,
+        Change::Scale {
+            pool: request.path()?,
+            count,
+        },
+    )
+    .await
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -107,7 +117,14 @@ struct KilledJson {
 )]
 async fn kill(request: ApiRequest) -> ApiResult {
     let signal = parsed(request.params::<KillParams>()?.signal.as_deref(), input::signal)?.unwrap_or(Signal::KILL);
-    signalled(&request, Call::Kill { path: request.path()?, signal }).await
+    signalled(
+        &request,
+        Call::Kill {
+            path: request.path()?,
+            signal,
+        },
+    )
+    .await
 }
 
 /// Sends one child or worker its reload signal. This does not wait: `live.reloading` in the tree shows the progress.

@@ -47,7 +47,11 @@ async fn get_status(request: ApiRequest) -> ApiResult {
     let (nodes, second) = read!(request, Query::Nodes, Nodes);
     let (trees, third) = read!(request, Query::Roots, Tree);
     // An older voter that answers for an agent does not know this query.
-    let troubles = match request.api.query(&request.caller, Query::Troubles, Freshness::Stale).await {
+    let troubles = match request
+        .api
+        .query(&request.caller, Query::Troubles, Freshness::Stale)
+        .await
+    {
         Ok((Found::Troubles(troubles), _)) => troubles,
         _ => Vec::new(),
     };
@@ -58,7 +62,12 @@ async fn get_status(request: ApiRequest) -> ApiResult {
     if let Ok((Found::Problems(problems), _)) = request.read(Query::Problems(None)).await {
         cluster.problems = Some(problems);
     }
-    let status = StatusJson { cluster, nodes, trees, view: weakest([first, second, third]) };
+    let status = StatusJson {
+        cluster,
+        nodes,
+        trees,
+        view: weakest([first, second, third]),
+    };
     request.show(&status, &status.view)
 }
 
@@ -82,7 +91,11 @@ async fn list_problems(request: ApiRequest) -> ApiResult {
 async fn get_cluster(request: ApiRequest) -> ApiResult {
     let (cluster, view) = read!(request, Query::Cluster, Cluster);
     let has_id = cluster.rules >= Some(pando_protocol::added::CLUSTER_ID.since);
-    let id = if has_id { read!(request, Query::ClusterId, ClusterId).0 } else { None };
+    let id = if has_id {
+        read!(request, Query::ClusterId, ClusterId).0
+    } else {
+        None
+    };
     request.show(
         &ClusterStatusJson {
             cluster: pando_protocol::json::ClusterJson::from(cluster).with_id(id),
@@ -191,7 +204,18 @@ struct UpgradeParams {
 )]
 async fn upgrade_node(request: ApiRequest) -> ApiResult {
     let (UpgradeParams { dry_run, force }, node) = (request.params()?, request.name()?);
-    match request.api.reply(&request.caller, Call::Upgrade { node, restart: !dry_run, force }).await? {
+    match request
+        .api
+        .reply(
+            &request.caller,
+            Call::Upgrade {
+                node,
+                restart: !dry_run,
+                force,
+            },
+        )
+        .await?
+    {
         Reply::Installed(build) => outcome(&build),
         _ => Err(mismatch().into()),
     }
@@ -231,7 +255,14 @@ struct MembersChangedJson {
 )]
 async fn add_member(request: ApiRequest) -> ApiResult {
     let address = input::address(&request.params::<LearnerParams>()?.address).map_err(malformed)?;
-    change_members(&request, MemberChange::Add { name: request.name()?, address }).await
+    change_members(
+        &request,
+        MemberChange::Add {
+            name: request.name()?,
+            address,
+        },
+    )
+    .await
 }
 
 /// Promotes a learner to voter.
@@ -256,5 +287,8 @@ async fn change_members(request: &ApiRequest, change: MemberChange) -> ApiResult
     let Reply::MembersChanged(now) = request.api.reply(&request.caller, Call::Members(change)).await? else {
         return Err(mismatch().into());
     };
-    outcome(&MembersChangedJson { changed: now.changed, members: now.members.into_iter().map(Into::into).collect() })
+    outcome(&MembersChangedJson {
+        changed: now.changed,
+        members: now.members.into_iter().map(Into::into).collect(),
+    })
 }

@@ -70,7 +70,13 @@ async fn list_dead_letters(request: ApiRequest) -> ApiResult {
 )]
 async fn get_dead_letter(request: ApiRequest) -> ApiResult {
     let IdParams { id } = request.params()?;
-    match request.read(Query::DeadLetter { of: request.path()?, id }).await? {
+    match request
+        .read(Query::DeadLetter {
+            of: request.path()?,
+            id,
+        })
+        .await?
+    {
         (Found::DeadLetters { mut letters, .. }, view) => {
             request.show(&DeadLetterJson::from(letters.pop().ok_or_else(mismatch)?), &view)
         }
@@ -112,8 +118,16 @@ struct MovedJson {
     responses((status = 200, body = MovedJson))
 )]
 async fn redrive(request: ApiRequest) -> ApiResult {
-    let (from, rate) = (request.path()?, request.params::<RedriveParams>()?.rate.map(NonZeroU32::get));
-    move_all(&request, rate, |letters| Change::Redrive { from: from.clone(), letters, rate }).await
+    let (from, rate) = (
+        request.path()?,
+        request.params::<RedriveParams>()?.rate.map(NonZeroU32::get),
+    );
+    move_all(&request, rate, |letters| Change::Redrive {
+        from: from.clone(),
+        letters,
+        rate,
+    })
+    .await
 }
 
 /// Deletes dead letters for good.
@@ -127,17 +141,26 @@ async fn purge_dead_letters(request: ApiRequest) -> ApiResult {
     if !request.params::<MoveParams>()?.dry_run {
         PurgeParams::confirm(&request, filter(&request)?.is_some())?;
     }
-    move_all(&request, None, |letters| Change::PurgeDead { from: from.clone(), letters }).await
+    move_all(&request, None, |letters| Change::PurgeDead {
+        from: from.clone(),
+        letters,
+    })
+    .await
 }
 
 /// Moves the dead letters in batches, so that no entry of the log takes long.
 async fn move_all(request: &ApiRequest, rate: Option<u32>, change: impl Fn(Letters) -> Change) -> ApiResult {
     let (MoveParams { dry_run, mut after }, filter) = (request.params()?, filter(request)?.unwrap_or_default());
     if dry_run && after > 0 {
-        return Err(malformed("a dry run counts all matching dead letters: leave out the parameter after"));
+        return Err(malformed(
+            "a dry run counts all matching dead letters: leave out the parameter after",
+        ));
     }
     if dry_run {
-        return outcome(&MovedJson { count: matching(request, 0, 1, false).await?.1, next: None });
+        return outcome(&MovedJson {
+            count: matching(request, 0, 1, false).await?.1,
+            next: None,
+        });
     }
     request.caller.check_change(change(filter.clone()))?;
     refuse_unknown(request, &filter.ids).await?;
@@ -145,7 +168,9 @@ async fn move_all(request: &ApiRequest, rate: Option<u32>, change: impl Fn(Lette
     let batches = async {
         loop {
             let (batch, ..) = matching(request, after, u32::MAX, false).await?;
-            let Some(last) = batch.last().map(|letter| letter.number) else { return ApiResult::Ok(None) };
+            let Some(last) = batch.last().map(|letter| letter.number) else {
+                return ApiResult::Ok(None);
+            };
             if begun.elapsed() + pause > MOVE_LIMIT {
                 return Ok(Some(after));
             }
@@ -173,7 +198,10 @@ async fn refuse_unknown(request: &ApiRequest, ids: &[String]) -> ApiResult<()> {
     }
     let (found, ..) = matching(request, 0, u32::MAX, false).await?;
     for id in ids.iter().filter(|id| found.iter().all(|letter| letter.id != **id)) {
-        let query = Query::DeadLetter { of: request.path()?, id: id.clone() };
+        let query = Query::DeadLetter {
+            of: request.path()?,
+            id: id.clone(),
+        };
         match request.api.query(&request.caller, query, Freshness::Linearizable).await {
             Err(Rejection::WrongState { why, .. }) if !why.starts_with(UNKNOWN_MESSAGE) => {}
             other => _ = other?,
@@ -190,16 +218,38 @@ async fn matching(
     whole: bool,
 ) -> ApiResult<(Vec<DeadLetterRow>, u64, ViewAge)> {
     let letters = filter(request)?.unwrap_or_default();
-    match request.read(Query::DeadLetters { of: request.path()?, letters, after, limit, whole }).await? {
+    match request
+        .read(Query::DeadLetters {
+            of: request.path()?,
+            letters,
+            after,
+            limit,
+            whole,
+        })
+        .await?
+    {
         (Found::DeadLetters { letters, total }, view) => Ok((letters, total, view)),
         _ => Err(mismatch().into()),
     }
 }
 
 fn filter(request: &ApiRequest) -> ApiResult<Option<Letters>> {
-    let LetterParams { cause, worker, older_than, text, key } = request.params()?;
+    let LetterParams {
+        cause,
+        worker,
+        older_than,
+        text,
+        key,
+    } = request.params()?;
     let worker = parsed(worker.as_deref(), input::path)?;
     let older_than = parsed(older_than.as_deref(), human::parse_duration)?;
-    let letters = Letters { ids: IdsParams::of(request).id, cause, worker, older_than, text, key };
+    let letters = Letters {
+        ids: IdsParams::of(request).id,
+        cause,
+        worker,
+        older_than,
+        text,
+        key,
+    };
     Ok((letters != Letters::default()).then_some(letters))
 }

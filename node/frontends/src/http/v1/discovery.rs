@@ -22,7 +22,9 @@ use super::{ApiResult, ApiRoutes};
 const METRICS_PORT: u16 = 7480;
 
 pub fn routes() -> ApiRoutes {
-    ApiRoutes::default().routes(routes!(discover_nodes)).routes(routes!(discover_children))
+    ApiRoutes::default()
+        .routes(routes!(discover_nodes))
+        .routes(routes!(discover_children))
 }
 
 /// A target in the format of Prometheus.
@@ -47,10 +49,16 @@ struct NodeTargetParams {
     responses((status = 200, body = Vec<TargetGroupJson>))
 )]
 async fn discover_nodes(request: ApiRequest) -> ApiResult {
-    let port = request.params::<NodeTargetParams>()?.port.map_or(METRICS_PORT, NonZeroU16::get);
+    let port = request
+        .params::<NodeTargetParams>()?
+        .port
+        .map_or(METRICS_PORT, NonZeroU16::get);
     let nodes = nodes(&request, &request.caller).await?;
     request.json(
-        &nodes.values().map(|node| TargetGroupJson::on(node, Some(port), &request.api.cluster)).collect::<Vec<_>>(),
+        &nodes
+            .values()
+            .map(|node| TargetGroupJson::on(node, Some(port), &request.api.cluster))
+            .collect::<Vec<_>>(),
     )
 }
 
@@ -76,7 +84,12 @@ struct ChildTargetParams {
     responses((status = 200, body = Vec<TargetGroupJson>))
 )]
 async fn discover_children(request: ApiRequest) -> ApiResult {
-    let ChildTargetParams { path, port, add_index, port_name } = request.params()?;
+    let ChildTargetParams {
+        path,
+        port,
+        add_index,
+        port_name,
+    } = request.params()?;
     let path = parsed(path.as_deref(), input::path)?.or_else(|| request.caller.within.clone());
     let query = Query::Tree(path.clone());
     let rows = match last_known(&request, query).await {
@@ -106,12 +119,20 @@ async fn discover_children(request: ApiRequest) -> ApiResult {
         group.label("incarnation", row.incarnation?.to_string());
         Some(group)
     };
-    block_in_place(|| request.json(&LazyList(rows.iter().filter(|row| row.pid.is_some()).filter_map(target))))
+    block_in_place(|| {
+        request.json(&LazyList(
+            rows.iter().filter(|row| row.pid.is_some()).filter_map(target),
+        ))
+    })
 }
 
 /// Without a leader, this gives the last known state, even if that lacks the path.
 async fn last_known(request: &ApiRequest, query: Query) -> Result<Found, Rejection> {
-    let (found, _) = match request.api.query(&request.caller, query.clone(), Freshness::Linearizable).await {
+    let (found, _) = match request
+        .api
+        .query(&request.caller, query.clone(), Freshness::Linearizable)
+        .await
+    {
         Err(Rejection::NoLeader { .. }) => request.api.query(&request.caller, query, Freshness::Stale).await?,
         answer => answer?,
     };
@@ -120,9 +141,10 @@ async fn last_known(request: &ApiRequest, query: Query) -> Result<Found, Rejecti
 
 async fn named_ports(request: &ApiRequest, path: Option<Path>, name: &str) -> ApiResult<BTreeMap<Incarnation, u16>> {
     match last_known(request, Query::Where(path)).await {
-        Ok(Found::Instances(rows)) => {
-            Ok(rows.iter().filter_map(|row| row.incarnation.zip(*row.ports.get(name)?)).collect())
-        }
+        Ok(Found::Instances(rows)) => Ok(rows
+            .iter()
+            .filter_map(|row| row.incarnation.zip(*row.ports.get(name)?))
+            .collect()),
         Ok(_) => Err(mismatch().into()),
         Err(Rejection::NoSuchPath { .. }) => Ok(BTreeMap::new()),
         Err(refusal) => Err(refusal.into()),
@@ -140,13 +162,19 @@ impl TargetGroupJson {
     fn on(node: &NodeRow, port: Option<u16>, cluster: &str) -> Self {
         let host = host_of(&node.address);
         let target = port.map_or_else(|| host.to_owned(), |port| format!("{host}:{port}"));
-        let mut group = Self { targets: vec![target], labels: BTreeMap::new() };
+        let mut group = Self {
+            targets: vec![target],
+            labels: BTreeMap::new(),
+        };
         group.label("cluster", cluster);
         group.label("node", &node.name);
         group.label("node_role", node.role);
         group.label("node_state", node.state);
         for (key, value) in node.labels.iter().filter_map(|label| label.split_once('=')) {
-            group.label(&format!("node_label_{}", key.replace(|c: char| !c.is_ascii_alphanumeric(), "_")), value);
+            group.label(
+                &format!("node_label_{}", key.replace(|c: char| !c.is_ascii_alphanumeric(), "_")),
+                value,
+            );
         }
         group
     }

@@ -41,7 +41,11 @@ pub struct RouteInputs {
 pub fn inputs_of(method: &Method, route: &str) -> Option<&'static RouteInputs> {
     static INPUTS: LazyLock<HashMap<String, RouteInputs>> = LazyLock::new(|| {
         let inputs = |operation: &Value| {
-            let all = operation["parameters"].as_array().into_iter().flatten().filter(|one| one["in"] == "query");
+            let all = operation["parameters"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter(|one| one["in"] == "query");
             let name = |one: &Value| one["name"].as_str().map(String::from);
             RouteInputs {
                 parameters: all.clone().filter_map(name).collect(),
@@ -67,7 +71,11 @@ fn generated() -> Value {
 fn operations(document: &Value) -> impl Iterator<Item = (&String, &String, &Value)> {
     let routes = document["paths"].as_object().into_iter().flatten();
     routes.flat_map(|(route, methods)| {
-        methods.as_object().into_iter().flatten().map(move |(method, one)| (route, method, one))
+        methods
+            .as_object()
+            .into_iter()
+            .flatten()
+            .map(move |(method, one)| (route, method, one))
     })
 }
 
@@ -86,8 +94,12 @@ fn document() -> Value {
         schemas[name] = schema;
     }
     let problem = |lowest: u16| {
-        let kinds = PROBLEMS.iter().filter(|(status, ..)| (lowest..lowest + 100).contains(status));
-        let lines: Vec<_> = kinds.map(|(status, name, title)| format!("- {status} `{name}`: {title}.")).collect();
+        let kinds = PROBLEMS
+            .iter()
+            .filter(|(status, ..)| (lowest..lowest + 100).contains(status));
+        let lines: Vec<_> = kinds
+            .map(|(status, name, title)| format!("- {status} `{name}`: {title}."))
+            .collect();
         json!({ "description": lines.join("\n"), "content": { PROBLEM_JSON: { "schema": { "$ref": "#/components/schemas/Problem" } } } })
     };
     let statuses: BTreeMap<_, _> = PROBLEMS.iter().map(|(status, name, _)| (name, status)).collect();
@@ -139,9 +151,14 @@ fn completed(route: &str, mut operation: Value) -> Value {
             ),
             _ => ("^[a-z0-9-]{1,63}$", format!("The name of the {name}.")),
         };
-        let (name, schema) = (name.trim_start_matches('*'), json!({ "type": "string", "pattern": pattern }));
-        parameters
-            .insert(0, json!({ "name": name, "in": "path", "required": true, "description": text, "schema": schema }));
+        let (name, schema) = (
+            name.trim_start_matches('*'),
+            json!({ "type": "string", "pattern": pattern }),
+        );
+        parameters.insert(
+            0,
+            json!({ "name": name, "in": "path", "required": true, "description": text, "schema": schema }),
+        );
     }
     operation["parameters"] = parameters.into();
     operation

@@ -27,7 +27,9 @@ use crate::http::problem::{HttpProblem, ProblemKind, malformed};
 const CATCH_UP: Duration = Duration::from_secs(1);
 
 pub fn routes() -> ApiRoutes {
-    ApiRoutes::default().routes(routes!(list_events)).routes(routes!(stream_events))
+    ApiRoutes::default()
+        .routes(routes!(list_events))
+        .routes(routes!(stream_events))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -60,7 +62,10 @@ async fn list_events(request: ApiRequest) -> ApiResult {
     let limit = request.params::<PageParams>()?.limit()? as usize;
     let PollParams { wait, skip_gaps } = request.params()?;
     let wait = wait_limit(wait.as_deref(), Duration::ZERO)?;
-    let mut cursor = EventCursor { skips_gaps: skip_gaps, ..EventCursor::of(&request, None).await? };
+    let mut cursor = EventCursor {
+        skips_gaps: skip_gaps,
+        ..EventCursor::of(&request, None).await?
+    };
     let mut rows = cursor.stored(&request, limit).await?;
     if rows.is_empty() && !wait.is_zero() {
         let (_waiting, end) = (request.may_linger()?, Instant::now() + wait);
@@ -73,7 +78,11 @@ async fn list_events(request: ApiRequest) -> ApiResult {
     }
     let rows: Vec<_> = rows.into_iter().map(EventJson::from).collect();
     // Of the events before the newest ones, only some are left.
-    let gaps = if cursor.after + (EVENTS_KEPT as u64) < cursor.latest { "&skip_gaps=true" } else { "" };
+    let gaps = if cursor.after + (EVENTS_KEPT as u64) < cursor.latest {
+        "&skip_gaps=true"
+    } else {
+        ""
+    };
     Ok(request.linked(request.json(&rows)?, Some(format!("{}{gaps}", cursor.after))))
 }
 
@@ -125,20 +134,40 @@ impl EventCursor {
                 .map_err(|_| malformed(format!("{text:?} is neither the number of an event nor `latest`")))?,
         };
         if after > latest
-            && timeout_at(Instant::now() + CATCH_UP, newest_event(request, after - 1, true)).await.is_err()
+            && timeout_at(Instant::now() + CATCH_UP, newest_event(request, after - 1, true))
+                .await
+                .is_err()
         {
             // If this node is cut off, the event may well exist.
-            let (_, view) = request.api.query(&request.unlimited(), Query::Cluster, Freshness::Linearizable).await?;
+            let (_, view) = request
+                .api
+                .query(&request.unlimited(), Query::Cluster, Freshness::Linearizable)
+                .await?;
             return Err(match view.confirmed {
                 true => too_old(&format!("there is no event {after}, and the newest is {latest}")),
                 false => ProblemKind::NoLeader.because(sentences::unconfirmed(&view)),
             });
         }
-        Ok(Self { after, latest, path, skips_gaps: false })
+        Ok(Self {
+            after,
+            latest,
+            path,
+            skips_gaps: false,
+        })
     }
 
     async fn open(&self, request: &ApiRequest, follow: bool) -> ApiResult<ItemStream> {
-        Ok(request.api.items(&request.caller, Call::Events { after: self.after, last: None, follow }).await?)
+        Ok(request
+            .api
+            .items(
+                &request.caller,
+                Call::Events {
+                    after: self.after,
+                    last: None,
+                    follow,
+                },
+            )
+            .await?)
     }
 
     /// Takes matching events that have happened already.
@@ -173,7 +202,9 @@ impl EventCursor {
 
     fn matches(&self, row: &EventRow) -> bool {
         let Some(wanted) = &self.path else { return true };
-        row.path.as_ref().is_some_and(|path| path.is_within(wanted) || wanted.is_within(path))
+        row.path
+            .as_ref()
+            .is_some_and(|path| path.is_within(wanted) || wanted.is_within(path))
     }
 
     /// The next server-sent events. After a silence it is only the position, from which the client can resume.
@@ -193,7 +224,17 @@ impl EventCursor {
 
 /// The number of the newest event above `after`. With `follow`, this waits until there is one.
 async fn newest_event(request: &ApiRequest, after: u64, follow: bool) -> ApiResult<u64> {
-    let mut items = request.api.items(&request.unlimited(), Call::Events { after, last: Some(1), follow }).await?;
+    let mut items = request
+        .api
+        .items(
+            &request.unlimited(),
+            Call::Events {
+                after,
+                last: Some(1),
+                follow,
+            },
+        )
+        .await?;
     match items.next().await.and_then(|mut batch| batch.pop()) {
         Some(Item::Event(row)) => Ok(row.number),
         Some(Item::Failed(refusal)) => Err(refusal.into()),

@@ -30,8 +30,14 @@ struct StoredFileJson {
 )]
 pub async fn store_file(request: ApiRequest, body: Body) -> ApiResult {
     let (content, _reserved) = request.body(body, MAX_SENT_FILE).await?;
-    match request.api.reply(&request.caller, Call::Files(FileCall::Store(content))).await? {
-        Reply::Files(FileReply::Stored(checksum)) => outcome(&StoredFileJson { sha256: checksum.to_string() }),
+    match request
+        .api
+        .reply(&request.caller, Call::Files(FileCall::Store(content)))
+        .await?
+    {
+        Reply::Files(FileReply::Stored(checksum)) => outcome(&StoredFileJson {
+            sha256: checksum.to_string(),
+        }),
         _ => Err(mismatch().into()),
     }
 }

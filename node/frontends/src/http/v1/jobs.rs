@@ -64,7 +64,11 @@ struct RunParams {
 )]
 async fn run_job(request: ApiRequest) -> ApiResult {
     let time = parsed(request.params::<RunParams>()?.time.as_deref(), timestamp::of_run)?;
-    changed(&request, Change::Job(request.path()?, time.map_or(JobAction::Run, JobAction::RunFor))).await
+    changed(
+        &request,
+        Change::Job(request.path()?, time.map_or(JobAction::Run, JobAction::RunFor)),
+    )
+    .await
 }
 
 /// Pauses the schedule of a cron job. A run that has begun goes on.

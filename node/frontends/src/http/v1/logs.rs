@@ -70,23 +70,47 @@ enum LogItemJson {
     responses((status = 200, content((LogItemJson = "application/x-ndjson"), (String = "text/event-stream"))))
 )]
 pub async fn read_logs(request: ApiRequest) -> ApiResult {
-    let (LogParams { follow, tail, since, until }, path) = (request.params()?, request.path()?);
+    let (
+        LogParams {
+            follow,
+            tail,
+            since,
+            until,
+        },
+        path,
+    ) = (request.params()?, request.path()?);
     let mut call = LogRequest::below(path.clone(), tail, follow, parsed(since.as_deref(), timestamp::since)?);
     call.options.until = parsed(until.as_deref(), timestamp::since)?;
     timestamp::check_span(call.options.since, call.options.until, follow).map_err(malformed)?;
-    call.options.resume = request.header("last-event-id")?.filter(|id| !id.is_empty()).map(position_of).transpose()?;
-    let wants_events = request.header("accept")?.is_some_and(|kinds| kinds.to_ascii_lowercase().contains(EVENT_STREAM));
+    call.options.resume = request
+        .header("last-event-id")?
+        .filter(|id| !id.is_empty())
+        .map(position_of)
+        .transpose()?;
+    let wants_events = request
+        .header("accept")?
+        .is_some_and(|kinds| kinds.to_ascii_lowercase().contains(EVENT_STREAM));
     let progress = wants_events.then(|| LogProgress::new(call.clone(), Duration::from_millis(human::now())));
     let waiting = request.may_linger()?;
     let mut items = request.api.items(&request.caller, call.into()).await?;
     let first = first_items(&mut items).await?;
     let begin = (Some(first), items, LogText { path, progress }, waiting);
     let body = unfold(begin, async |(first, mut items, mut form, waiting)| {
-        let batch =
-            if first.is_some() { first } else { timeout(KEEP_ALIVE, items.next()).await.unwrap_or(Some(vec![])) };
+        let batch = if first.is_some() {
+            first
+        } else {
+            timeout(KEEP_ALIVE, items.next()).await.unwrap_or(Some(vec![]))
+        };
         Some((Ok::<_, Infallible>(form.of(batch?)), (None, items, form, waiting)))
     });
-    Ok(streamed(if wants_events { EVENT_STREAM } else { "application/x-ndjson" }, body))
+    Ok(streamed(
+        if wants_events {
+            EVENT_STREAM
+        } else {
+            "application/x-ndjson"
+        },
+        body,
+    ))
 }
 
 /// Turns the items of one stream into text.
@@ -112,8 +136,14 @@ impl LogText {
             let mut new = Vec::new();
             progress.receive(item, &mut new);
             for item in new {
-                let kind = if matches!(item, Item::Failed(_)) { "event: problem\n" } else { "" };
-                let data = line(item, &self.path).map(|json| format!("{kind}data: {json}")).unwrap_or_default();
+                let kind = if matches!(item, Item::Failed(_)) {
+                    "event: problem\n"
+                } else {
+                    ""
+                };
+                let data = line(item, &self.path)
+                    .map(|json| format!("{kind}data: {json}"))
+                    .unwrap_or_default();
                 text += &format!("id: {}\n{data}\n", id_of(progress.position()));
             }
         }
@@ -133,8 +163,10 @@ fn position_of(id: &str) -> ApiResult<LogResume> {
         let why = "this stream has too many logs to be resumed: ask again with `since`, or follow a narrower path";
         return Err(ProblemKind::TooOld.because(why));
     }
-    let position =
-        BASE64_URL_SAFE_NO_PAD.decode(id).ok().and_then(|bytes| codec::decode::<_, MAX_ID_BYTES>(&bytes).ok());
+    let position = BASE64_URL_SAFE_NO_PAD
+        .decode(id)
+        .ok()
+        .and_then(|bytes| codec::decode::<_, MAX_ID_BYTES>(&bytes).ok());
     position.ok_or_else(|| malformed("Last-Event-ID is no id from a stream of logs: send the last id unchanged"))
 }
 
@@ -156,7 +188,9 @@ fn line(item: Item, path: &Path) -> Option<String> {
     Some(json_line(&match item {
         Item::Log(line) => LogItemJson::Line(LogJson::new(line, path)),
         Item::Note(note) => LogItemJson::Note { note },
-        Item::Failed(refusal) => LogItemJson::Failed { problem: refusal.into() },
+        Item::Failed(refusal) => LogItemJson::Failed {
+            problem: refusal.into(),
+        },
         _ => return None,
     }))
 }

@@ -105,7 +105,16 @@ pub struct IdParams {
 )]
 async fn get_message(request: ApiRequest) -> ApiResult {
     let (IdParams { id }, of) = (request.params()?, request.path()?);
-    let refusal = match request.try_read(&request.caller, Query::Message { of: of.clone(), id: id.clone() }).await? {
+    let refusal = match request
+        .try_read(
+            &request.caller,
+            Query::Message {
+                of: of.clone(),
+                id: id.clone(),
+            },
+        )
+        .await?
+    {
         Ok((Found::Messages(mut rows), view)) => {
             return request.show(&MessageJson::from(rows.pop().ok_or_else(mismatch)?), &view);
         }
@@ -135,7 +144,9 @@ pub struct IdsParams {
 
 impl IdsParams {
     pub fn of(request: &ApiRequest) -> Self {
-        Self { id: request.repeated("id") }
+        Self {
+            id: request.repeated("id"),
+        }
     }
 }
 
@@ -174,8 +185,14 @@ pub struct PurgedJson {
 async fn purge_messages(request: ApiRequest) -> ApiResult {
     let (from, ids) = (request.path()?, IdsParams::of(&request).id);
     PurgeParams::confirm(&request, !ids.is_empty())?;
-    let change = if ids.is_empty() { Change::PurgeWaiting(from) } else { Change::PurgeMessages { from, ids } };
-    outcome(&PurgedJson { count: moved(&request, change).await? })
+    let change = if ids.is_empty() {
+        Change::PurgeWaiting(from)
+    } else {
+        Change::PurgeMessages { from, ids }
+    };
+    outcome(&PurgedJson {
+        count: moved(&request, change).await?,
+    })
 }
 
 /// Redrives or purges messages, or deletes states, and returns their number.

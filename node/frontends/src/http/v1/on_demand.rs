@@ -35,7 +35,11 @@ pub fn routes() -> ApiRoutes {
 async fn spawn(request: ApiRequest, body: Body) -> ApiResult {
     let (text, _reserved) = request.body(body, MAX_VALUES_BODY).await?;
     let values: Option<ParameterValues> = if text.is_empty() { None } else { from_json(&text)? };
-    changed(&request, Change::OnDemand(OnDemandChange::Spawn(request.path()?, values.unwrap_or_default()))).await
+    changed(
+        &request,
+        Change::OnDemand(OnDemandChange::Spawn(request.path()?, values.unwrap_or_default())),
+    )
+    .await
 }
 
 /// Stops a spawned child, then forgets it.
@@ -61,7 +65,10 @@ struct TaskParams {
 )]
 async fn start_task(request: ApiRequest, body: Body) -> ApiResult {
     let tree: TreeName = request.name()?;
-    let time = parsed(request.params::<TaskParams>()?.abandon_after.as_deref(), human::parse_duration)?;
+    let time = parsed(
+        request.params::<TaskParams>()?.abandon_after.as_deref(),
+        human::parse_duration,
+    )?;
     // Parsing takes time, so a caller without the right is refused first.
     request.caller.check_change(renewal(tree.clone()))?;
     let (text, _reserved) = request.body(body, spec_file::MAX_FILE as usize).await?;

@@ -35,7 +35,10 @@ impl PageParams {
 
     /// The position in a list whose rows are numbered.
     pub fn after_number(&self) -> ApiResult<u64> {
-        self.after.as_deref().map_or(Ok(0), str::parse).map_err(|_| malformed("after: expected the number of a row"))
+        self.after
+            .as_deref()
+            .map_or(Ok(0), str::parse)
+            .map_err(|_| malformed("after: expected the number of a row"))
     }
 }
 
@@ -56,7 +59,10 @@ impl ApiRequest {
                 }
             };
             let end = rows.len().min(start + params.limit()? as usize);
-            Ok(self.linked(self.show(&&rows[start..end], view)?, (end < rows.len()).then(|| key(&rows[end - 1]))))
+            Ok(self.linked(
+                self.show(&&rows[start..end], view)?,
+                (end < rows.len()).then(|| key(&rows[end - 1])),
+            ))
         };
         if is_long { block_in_place(cut) } else { cut() }
     }
@@ -68,8 +74,10 @@ impl ApiRequest {
         let Some(after) = after else { return response };
         let given = self.uri.query().unwrap_or_default().split('&');
         let is_position = |pair: &str| pair.starts_with("after=") || pair.starts_with("skip_gaps=");
-        let kept: String =
-            given.filter(|pair| !pair.is_empty() && !is_position(pair)).flat_map(|pair| [pair, "&"]).collect();
+        let kept: String = given
+            .filter(|pair| !pair.is_empty() && !is_position(pair))
+            .flat_map(|pair| [pair, "&"])
+            .collect();
         ([(LINK, format!("<?{kept}after={after}>; rel=\"next\""))], response).into_response()
     }
 }

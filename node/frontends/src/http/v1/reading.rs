@@ -28,7 +28,10 @@ pub struct StaleParams {
 /// With `at PATH`, it reads a list like [`ApiRequest::read_list`].
 macro_rules! read {
     ($request:expr, $query:expr, $variant:ident, at $at:expr) => {
-        match $request.read_list($at, $query, pando_protocol::message::Found::$variant(Vec::new())).await? {
+        match $request
+            .read_list($at, $query, pando_protocol::message::Found::$variant(Vec::new()))
+            .await?
+        {
             (pando_protocol::message::Found::$variant(found), view) => (found, view),
             _ => return Err(pando_node_api::mismatch().into()),
         }
@@ -51,7 +54,11 @@ impl ApiRequest {
     /// Works like [`Self::read`], but leaves a refusal of the cluster to the route.
     pub async fn try_read(&self, caller: &Caller, query: Query) -> ApiResult<Result<(Found, ViewAge), Rejection>> {
         let StaleParams { stale } = self.params()?;
-        let freshness = if stale { Freshness::Stale } else { Freshness::Linearizable };
+        let freshness = if stale {
+            Freshness::Stale
+        } else {
+            Freshness::Linearizable
+        };
         match self.api.query(caller, query, freshness).await {
             Ok((_, view)) if !view.confirmed && !stale => Err(ProblemKind::NoLeader.because(unconfirmed(&view))),
             answer => Ok(answer),
@@ -65,7 +72,9 @@ impl ApiRequest {
         query: fn(Option<Path>) -> Query,
         none: Found,
     ) -> ApiResult<(Found, ViewAge)> {
-        let (None, Some(within)) = (&at, &self.caller.within) else { return self.read(query(at)).await };
+        let (None, Some(within)) = (&at, &self.caller.within) else {
+            return self.read(query(at)).await;
+        };
         match self.read(query(Some(within.clone()))).await {
             Err(problem) if problem.is_not_found() => {
                 Ok((none, self.try_read(&self.unlimited(), Query::Cluster).await??.1))
@@ -76,7 +85,10 @@ impl ApiRequest {
 
     /// The caller without its limit to a path. Use it only for facts that say nothing about other paths.
     pub fn unlimited(&self) -> Caller {
-        Caller { within: None, ..self.caller.clone() }
+        Caller {
+            within: None,
+            ..self.caller.clone()
+        }
     }
 
     /// Answers with data that was read.
@@ -87,8 +99,16 @@ impl ApiRequest {
     /// Answers with JSON that may be large. This can fail, so it is not for the outcome of a change.
     pub fn json(&self, value: &impl Serialize) -> ApiResult {
         let text = json_line(value);
-        let reserved = (text.len() > LARGE).then(|| self.api.reserve_answer(text.len())).transpose()?;
-        Ok(([(CONTENT_TYPE, "application/json")], Bytes::from_owner(ReservedText { text, _reserved: reserved }))
+        let reserved = (text.len() > LARGE)
+            .then(|| self.api.reserve_answer(text.len()))
+            .transpose()?;
+        Ok((
+            [(CONTENT_TYPE, "application/json")],
+            Bytes::from_owner(ReservedText {
+                text,
+                _reserved: reserved,
+            }),
+        )
             .into_response())
     }
 }

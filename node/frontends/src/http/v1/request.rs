@@ -43,7 +43,10 @@ pub struct RouteState {
 
 impl RouteState {
     pub fn new(api: Arc<Api>) -> Self {
-        Self { api, waiting: Arc::new(Semaphore::new(MAX_WAITING)) }
+        Self {
+            api,
+            waiting: Arc::new(Semaphore::new(MAX_WAITING)),
+        }
     }
 }
 
@@ -64,12 +67,18 @@ impl FromRequestParts<Arc<RouteState>> for ApiRequest {
 
     async fn from_request_parts(parts: &mut Parts, state: &Arc<RouteState>) -> ApiResult<Self> {
         let caller = Box::pin(authenticate(parts, &state.api)).await?;
-        let in_route = RawPathParams::from_request_parts(parts, state).await.map_err(malformed)?;
+        let in_route = RawPathParams::from_request_parts(parts, state)
+            .await
+            .map_err(malformed)?;
         Ok(Self {
             api: state.api.clone(),
             caller,
             uri: parts.uri.clone(),
-            subject: in_route.iter().next().map(|(_, value)| value.to_owned()).unwrap_or_default(),
+            subject: in_route
+                .iter()
+                .next()
+                .map(|(_, value)| value.to_owned())
+                .unwrap_or_default(),
             parameters: documented_parameters(parts, &route_of(&parts.uri, &in_route))?,
             headers: std::mem::take(&mut parts.headers),
             waiting: state.waiting.clone(),
@@ -90,7 +99,9 @@ impl ApiRequest {
 
     /// A group of query parameters.
     pub fn params<T: DeserializeOwned>(&self) -> ApiResult<T> {
-        let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(&self.parameters).finish();
+        let query = form_urlencoded::Serializer::new(String::new())
+            .extend_pairs(&self.parameters)
+            .finish();
         let uri: Uri = format!("/?{query}").parse().map_err(malformed)?;
         Query::try_from_uri(&uri).map(|Query(params)| params).map_err(|error| {
             let why = std::error::Error::source(&error).map_or_else(|| error.body_text(), ToString::to_string);
@@ -100,18 +111,32 @@ impl ApiRequest {
 
     /// All values of a query parameter that may be repeated.
     pub fn repeated(&self, name: &str) -> Vec<String> {
-        self.parameters.iter().filter(|(given, _)| given == name).map(|(_, value)| value.clone()).collect()
+        self.parameters
+            .iter()
+            .filter(|(given, _)| given == name)
+            .map(|(_, value)| value.clone())
+            .collect()
     }
 
     pub fn header(&self, name: &str) -> ApiResult<Option<&str>> {
-        let text = self.headers.get(name).map(|value| str::from_utf8(value.as_bytes())).transpose();
+        let text = self
+            .headers
+            .get(name)
+            .map(|value| str::from_utf8(value.as_bytes()))
+            .transpose();
         text.map_err(|_| malformed(format!("the header {name} is not UTF-8")))
     }
 
     /// Reads a body of at most `limit` bytes. Keep the reservation until the request is answered.
     pub async fn body(&self, body: Body, limit: usize) -> ApiResult<(Bytes, Reserved)> {
-        if self.headers.get(CONTENT_ENCODING).is_some_and(|encoding| encoding != "identity") {
-            return Err(malformed("compressed bodies are not supported: send the body without Content-Encoding"));
+        if self
+            .headers
+            .get(CONTENT_ENCODING)
+            .is_some_and(|encoding| encoding != "identity")
+        {
+            return Err(malformed(
+                "compressed bodies are not supported: send the body without Content-Encoding",
+            ));
         }
         let too_large =
             || ProblemKind::TooLarge.because(format!("the body is too large: this route takes at most {limit} bytes"));
@@ -132,7 +157,11 @@ impl ApiRequest {
     pub fn may_linger(&self) -> ApiResult<OwnedSemaphorePermit> {
         self.waiting.clone().try_acquire_owned().map_err(|_| {
             let why = format!("{MAX_WAITING} requests are waiting or streaming already");
-            Rejection::Busy { node: self.api.own.clone(), why }.into()
+            Rejection::Busy {
+                node: self.api.own.clone(),
+                why,
+            }
+            .into()
         })
     }
 }
@@ -146,7 +175,9 @@ pub fn parsed<T>(text: Option<&str>, parse: fn(&str) -> Result<T, String>) -> Ap
 pub fn wait_limit(text: Option<&str>, default: Duration) -> ApiResult<Duration> {
     let limit = parsed(text, human::parse_duration)?.unwrap_or(default);
     if limit > MAX_WAIT {
-        return Err(malformed(format!("a request may wait for at most {MAX_WAIT:?}: ask again after that time")));
+        return Err(malformed(format!(
+            "a request may wait for at most {MAX_WAIT:?}: ask again after that time"
+        )));
     }
     Ok(limit)
 }
@@ -170,19 +201,30 @@ fn route_of(uri: &Uri, in_route: &RawPathParams) -> String {
 /// Refuses unknown and empty parameters. If a mistyped filter or `dry_run` were ignored, a request would do more than was meant.
 fn documented_parameters(parts: &Parts, route: &str) -> ApiResult<Vec<(String, String)>> {
     let Query(mut given) = Query::<Vec<(String, String)>>::try_from_uri(&parts.uri).map_err(malformed)?;
-    let Some(inputs) = document::inputs_of(&parts.method, route) else { return Ok(given) };
+    let Some(inputs) = document::inputs_of(&parts.method, route) else {
+        return Ok(given);
+    };
     for (name, value) in &mut given {
         let known = &inputs.parameters;
         if !known.contains(name) {
-            let known = if known.is_empty() { "none".into() } else { known.join(", ") };
-            return Err(malformed(format!("unknown parameter {name:?}: this route takes {known}")));
+            let known = if known.is_empty() {
+                "none".into()
+            } else {
+                known.join(", ")
+            };
+            return Err(malformed(format!(
+                "unknown parameter {name:?}: this route takes {known}"
+            )));
         }
         if value.is_empty() {
-            return Err(malformed(format!("the parameter {name} has no value: write {name}=VALUE, with %23 for a #")));
+            return Err(malformed(format!(
+                "the parameter {name} has no value: write {name}=VALUE, with %23 for a #"
+            )));
         }
         if inputs.switches.contains(name) {
-            *value =
-                switch(value).map_err(|why| malformed(format!("the parameter {name} is wrong: {why}")))?.to_string();
+            *value = switch(value)
+                .map_err(|why| malformed(format!("the parameter {name} is wrong: {why}")))?
+                .to_string();
         }
     }
     Ok(given)
@@ -194,12 +236,19 @@ pub async fn without_unread_body(request: Request) -> ApiResult<Request> {
         return Ok(request);
     }
     let (mut parts, body) = request.into_parts();
-    let in_route = RawPathParams::from_request_parts(&mut parts, &()).await.map_err(malformed)?;
+    let in_route = RawPathParams::from_request_parts(&mut parts, &())
+        .await
+        .map_err(malformed)?;
     let inputs = document::inputs_of(&parts.method, &route_of(&parts.uri, &in_route));
-    let Some(inputs) = inputs.filter(|inputs| !inputs.has_body) else { return Ok(Request::from_parts(parts, body)) };
+    let Some(inputs) = inputs.filter(|inputs| !inputs.has_body) else {
+        return Ok(Request::from_parts(parts, body));
+    };
     if let Ok(text) = collect(Limited::new(body, MAX_IDLE_BODY)).await.map_err(stalled)? {
-        let marks: Vec<u8> =
-            input::without_bom(&text).iter().copied().filter(|one| !one.is_ascii_whitespace()).collect();
+        let marks: Vec<u8> = input::without_bom(&text)
+            .iter()
+            .copied()
+            .filter(|one| !one.is_ascii_whitespace())
+            .collect();
         if matches!(&marks[..], b"" | b"{}" | b"null") {
             return Ok(Request::from_parts(parts, Body::empty()));
         }
@@ -208,7 +257,9 @@ pub async fn without_unread_body(request: Request) -> ApiResult<Request> {
         names if names.is_empty() => "it has no parameters either, so leave the body out".into(),
         names => format!("put its parameters ({names}) into the query, as in ?NAME=VALUE"),
     };
-    Err(malformed(format!("this route takes no body: {advice}; nothing was changed")))
+    Err(malformed(format!(
+        "this route takes no body: {advice}; nothing was changed"
+    )))
 }
 
 fn stalled(_: Elapsed) -> HttpProblem {

@@ -33,14 +33,18 @@ impl WhenParams {
     pub fn of(request: &ApiRequest) -> ApiResult<Option<SendTime>> {
         let when = match request.params()? {
             Self { delay: None, at: None } => return Ok(None),
-            Self { delay: Some(delay), at: None } => SendTime::parse_delay(&delay),
+            Self {
+                delay: Some(delay),
+                at: None,
+            } => SendTime::parse_delay(&delay),
             // The plus sign of an offset arrives as a blank unless the client has escaped it.
-            Self { delay: None, at: Some(at) } => {
-                SendTime::parse_time(&at).or_else(|error| match at.rsplit_once(' ') {
-                    Some((time, offset)) => SendTime::parse_time(&format!("{time}+{offset}")).or(Err(error)),
-                    None => Err(error),
-                })
-            }
+            Self {
+                delay: None,
+                at: Some(at),
+            } => SendTime::parse_time(&at).or_else(|error| match at.rsplit_once(' ') {
+                Some((time, offset)) => SendTime::parse_time(&format!("{time}+{offset}")).or(Err(error)),
+                None => Err(error),
+            }),
             Self { .. } => Err("give either delay or at, not both".into()),
         };
         when.map(Some).map_err(malformed)
@@ -58,15 +62,22 @@ async fn list_scheduled(request: ApiRequest) -> ApiResult {
     let after = page.after.as_deref().map_or(Some((0, 0)), position);
     let after =
         after.ok_or_else(|| malformed("after: expected the due time and the number of a row, as DUE-NUMBER"))?;
-    let query = |after, limit, whole| Query::Scheduled { of: of.clone(), after, limit, whole };
+    let query = |after, limit, whole| Query::Scheduled {
+        of: of.clone(),
+        after,
+        limit,
+        whole,
+    };
     let (rows, view) = read!(request, query(after, page.limit()?, true), Messages);
     let mut next = rows.last().map(MessageRow::due_position);
     if let Some(last) = next {
         let (further, _) = read!(request, query(last, 1, false), Messages);
         next = next.filter(|_| !further.is_empty());
     }
-    Ok(request
-        .linked(request.show(&MessageJson::list(rows), &view)?, next.map(|(due, number)| format!("{due}-{number}"))))
+    Ok(request.linked(
+        request.show(&MessageJson::list(rows), &view)?,
+        next.map(|(due, number)| format!("{due}-{number}")),
+    ))
 }
 
 fn position(text: &str) -> Option<(u64, u64)> {
@@ -81,7 +92,12 @@ fn position(text: &str) -> Option<(u64, u64)> {
     responses((status = 200, body = PurgedJson))
 )]
 async fn cancel_scheduled(request: ApiRequest) -> ApiResult {
-    let (from, ids) = (request.path()?, Some(IdsParams::of(&request).id).filter(|ids| !ids.is_empty()));
+    let (from, ids) = (
+        request.path()?,
+        Some(IdsParams::of(&request).id).filter(|ids| !ids.is_empty()),
+    );
     PurgeParams::confirm(&request, ids.is_some())?;
-    outcome(&PurgedJson { count: moved(&request, Change::CancelScheduled { from, ids }).await? })
+    outcome(&PurgedJson {
+        count: moved(&request, Change::CancelScheduled { from, ids }).await?,
+    })
 }

@@ -30,7 +30,10 @@ const MAX_JSON: usize = 4 << 20;
 const HEADER_OVERHEAD: u64 = 32;
 
 pub fn routes() -> ApiRoutes {
-    ApiRoutes::default().routes(routes!(send_message)).routes(routes!(send_lines)).routes(routes!(send_batch))
+    ApiRoutes::default()
+        .routes(routes!(send_message))
+        .routes(routes!(send_lines))
+        .routes(routes!(send_batch))
 }
 
 /// Any bytes.
@@ -106,12 +109,18 @@ async fn send_lines(request: ApiRequest, body: Body) -> ApiResult {
     if input::is_wide_text(&text) {
         return Err(ProblemKind::BadMessage.because("the body looks like UTF-16 or UTF-32: send the lines as UTF-8"));
     }
-    let lines = input::without_bom(&text).split_inclusive(|byte| *byte == b'\n').map(|line| {
-        let line = line.strip_suffix(b"\n").unwrap_or(line);
-        Ok(NewMessage::of(line.strip_suffix(b"\r").unwrap_or(line).to_vec()))
-    });
+    let lines = input::without_bom(&text)
+        .split_inclusive(|byte| *byte == b'\n')
+        .map(|line| {
+            let line = line.strip_suffix(b"\n").unwrap_or(line);
+            Ok(NewMessage::of(line.strip_suffix(b"\r").unwrap_or(line).to_vec()))
+        });
     let messages = labelled(&request, lines)?;
-    outcome(&SentJson::new(request.path()?, None, &submit(&request, messages).await?))
+    outcome(&SentJson::new(
+        request.path()?,
+        None,
+        &submit(&request, messages).await?,
+    ))
 }
 
 /// Sends several messages, each with its own id, key and headers. Either all are accepted or none.
@@ -128,10 +137,23 @@ async fn send_batch(request: ApiRequest, body: Body) -> ApiResult {
         if from_json::<Vec<IgnoredAny>>(&text)?.len() > MAX_BATCH {
             return Err(too_large());
         }
-        labelled(&request, from_json::<Vec<NewMessageJson>>(&text)?.into_iter().map(NewMessageJson::decode))
+        labelled(
+            &request,
+            from_json::<Vec<NewMessageJson>>(&text)?
+                .into_iter()
+                .map(NewMessageJson::decode),
+        )
     };
-    let messages = if text.len() > LARGE { block_in_place(parse) } else { parse() }?;
-    outcome(&SentJson::new(request.path()?, None, &submit(&request, messages).await?))
+    let messages = if text.len() > LARGE {
+        block_in_place(parse)
+    } else {
+        parse()
+    }?;
+    outcome(&SentJson::new(
+        request.path()?,
+        None,
+        &submit(&request, messages).await?,
+    ))
 }
 
 /// Sends the body as one message, and returns its id and number.
@@ -142,7 +164,11 @@ pub async fn single_message(
 ) -> ApiResult<(String, u64, Sent)> {
     let (id, headers) = labels(request)?;
     let (payload, _reserved) = request.body(body, MAX_PAYLOAD).await?;
-    let message = NewMessage { id: id.as_deref().map(Into::into), headers, payload: Vec::from(payload).into() };
+    let message = NewMessage {
+        id: id.as_deref().map(Into::into),
+        headers,
+        payload: Vec::from(payload).into(),
+    };
     let sent = match asks {
         Some(by) => sent(request, Change::ask(request.path()?, message, by)).await?,
         None => submit(request, vec![message]).await?,
@@ -152,7 +178,11 @@ pub async fn single_message(
 }
 
 async fn submit(request: &ApiRequest, messages: Vec<NewMessage>) -> ApiResult<Sent> {
-    sent(request, Change::send(request.path()?, messages, WhenParams::of(request)?)).await
+    sent(
+        request,
+        Change::send(request.path()?, messages, WhenParams::of(request)?),
+    )
+    .await
 }
 
 async fn sent(request: &ApiRequest, change: Change) -> ApiResult<Sent> {
@@ -171,7 +201,9 @@ fn labelled(
     let (mut batch, mut bytes) = (Vec::new(), 0);
     for (index, message) in (0..).zip(messages) {
         let mut message = message.map_err(|why| Rejection::BadMessage { index, why })?;
-        message.id = message.id.or_else(|| id.as_ref().map(|id| format!("{id}#{}", index + 1).into()));
+        message.id = message
+            .id
+            .or_else(|| id.as_ref().map(|id| format!("{id}#{}", index + 1).into()));
         for (name, value) in &headers {
             message.headers.entry(name.clone()).or_insert_with(|| value.clone());
         }
@@ -186,9 +218,13 @@ fn labelled(
 
 /// The idempotency key, and the headers for all messages. Those include the key and the expiry.
 fn labels(request: &ApiRequest) -> ApiResult<(Option<String>, Headers)> {
-    let given = MessageParams { header: request.repeated("header") };
+    let given = MessageParams {
+        header: request.repeated("header"),
+    };
     let context = ContextParams {
-        idempotency_key: request.header("idempotency-key")?.map(|key| key.trim_matches('"').into()),
+        idempotency_key: request
+            .header("idempotency-key")?
+            .map(|key| key.trim_matches('"').into()),
         traceparent: request.header("traceparent")?.map(Into::into),
     };
     let mut headers = Headers::new();
@@ -203,7 +239,11 @@ fn labels(request: &ApiRequest) -> ApiResult<(Option<String>, Headers)> {
     if let Some(parent) = context.traceparent {
         headers.entry("traceparent".into()).or_insert(parent);
     }
-    let template = NewMessage { id: None, headers, payload: Payload::default() };
+    let template = NewMessage {
+        id: None,
+        headers,
+        payload: Payload::default(),
+    };
     let template = request.params::<KeyParams>()?.apply(template).map_err(malformed)?;
     Ok((context.idempotency_key, template.headers))
 }
@@ -226,7 +266,9 @@ impl KeyParams {
 
 fn too_large() -> HttpProblem {
     let limits = format!("{MAX_BATCH} messages and {MAX_BATCH_BYTES} bytes of payloads, ids and headers");
-    ProblemKind::TooLarge.because(format!("one request takes at most {limits}: split it; nothing was sent"))
+    ProblemKind::TooLarge.because(format!(
+        "one request takes at most {limits}: split it; nothing was sent"
+    ))
 }
 
 impl NewMessageJson {
@@ -236,7 +278,15 @@ impl NewMessageJson {
             (None, Some(encoded)) => Payload::from_base64(&encoded)?,
             _ => return Err("it needs either payload or payload_base64".into()),
         };
-        let message = NewMessage { id: self.id.map(Into::into), headers: self.headers, payload };
-        KeyParams { key: self.key, expires: self.expires }.apply(message)
+        let message = NewMessage {
+            id: self.id.map(Into::into),
+            headers: self.headers,
+            payload,
+        };
+        KeyParams {
+            key: self.key,
+            expires: self.expires,
+        }
+        .apply(message)
     }
 }

@@ -22,7 +22,9 @@ use super::{ApiResult, ApiRoutes};
 use crate::http::problem::{ProblemKind, malformed};
 
 pub fn routes() -> ApiRoutes {
-    ApiRoutes::default().routes(routes!(apply, delete_tree, list_specs)).routes(routes!(revert))
+    ApiRoutes::default()
+        .routes(routes!(apply, delete_tree, list_specs))
+        .routes(routes!(revert))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -66,12 +68,20 @@ async fn apply(request: ApiRequest, body: Body) -> ApiResult {
     let (ApplyParams { dry_run }, leftover) = (request.params()?, leftover(&request)?);
     let tree: TreeName = request.name()?;
     // Parsing takes time, so a caller who may not even read the tree is refused first.
-    request.caller.may(&Call::Read { query: Query::Tree(Some(Path::root(&tree))), freshness: Freshness::Stale })?;
+    request.caller.may(&Call::Read {
+        query: Query::Tree(Some(Path::root(&tree))),
+        freshness: Freshness::Stale,
+    })?;
     let (text, _reserved) = request.body(body, spec_file::MAX_FILE as usize).await?;
-    let mut spec = request.api.in_turn(move || spec_file::read_from("spec", None, &text[..])).await??;
+    let mut spec = request
+        .api
+        .in_turn(move || spec_file::read_from("spec", None, &text[..]))
+        .await??;
     if spec.name != tree {
-        return Err(ProblemKind::BadSpec
-            .because(format!("the spec is named {}, but the URL names {tree}: make them the same", spec.name)));
+        return Err(ProblemKind::BadSpec.because(format!(
+            "the spec is named {}, but the URL names {tree}: make them the same",
+            spec.name
+        )));
     }
     fit_to_rules(&request, &mut spec).await?;
     let warnings = spec.warnings().iter().map(sentences::warning).collect();
@@ -79,17 +89,26 @@ async fn apply(request: ApiRequest, body: Body) -> ApiResult {
         (read!(request, Query::Diff(spec), Differences).0, None)
     } else {
         await_downloads(&request, &spec).await?;
-        let applied = request.api.change(&request.caller, Change::apply(spec, leftover)).await?;
+        let applied = request
+            .api
+            .change(&request.caller, Change::apply(spec, leftover))
+            .await?;
         (applied.differences, Some(applied.event))
     };
-    outcome(&AppliedJson { differences: differences.into_iter().map(Into::into).collect(), event, warnings })
+    outcome(&AppliedJson {
+        differences: differences.into_iter().map(Into::into).collect(),
+        event,
+        warnings,
+    })
 }
 
 /// Keeps a spec acceptable that names SIGTERM for an image, although older rules cannot store that.
 pub(super) async fn fit_to_rules(request: &ApiRequest, spec: &mut TreeSpec) -> ApiResult<()> {
     if spec.stops_image_with_sigterm()
-        && let (Found::Cluster(cluster), _) =
-            request.api.query(&request.unlimited(), Query::Cluster, Freshness::Stale).await?
+        && let (Found::Cluster(cluster), _) = request
+            .api
+            .query(&request.unlimited(), Query::Cluster, Freshness::Stale)
+            .await?
         && cluster.rules < Some(IMAGE_SIGNALS.since)
     {
         spec.leave_out_explicit_sigterm();
@@ -133,12 +152,23 @@ struct RevertParams {
 )]
 async fn revert(request: ApiRequest) -> ApiResult {
     let RevertParams { to } = request.params()?;
-    changed(&request, Change::Revert { tree: request.name()?, to, leftover: leftover(&request)? }).await
+    changed(
+        &request,
+        Change::Revert {
+            tree: request.name()?,
+            to,
+            leftover: leftover(&request)?,
+        },
+    )
+    .await
 }
 
 fn leftover(request: &ApiRequest) -> ApiResult<Leftover> {
     match request.params()? {
-        LeftoverParams { dead_letter: true, purge: true } => Err(malformed("choose either dead_letter or purge")),
+        LeftoverParams {
+            dead_letter: true,
+            purge: true,
+        } => Err(malformed("choose either dead_letter or purge")),
         LeftoverParams { dead_letter: true, .. } => Ok(Leftover::DeadLetter),
         LeftoverParams { purge: true, .. } => Ok(Leftover::Purge),
         LeftoverParams { .. } => Ok(Leftover::Refuse),

@@ -15,7 +15,9 @@ use super::{ApiResult, ApiRoutes};
 use crate::http::problem::ProblemKind;
 
 pub fn routes() -> ApiRoutes {
-    ApiRoutes::default().routes(routes!(list_states, delete_states)).routes(routes!(get_state, delete_state))
+    ApiRoutes::default()
+        .routes(routes!(list_states, delete_states))
+        .routes(routes!(get_state, delete_state))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -41,7 +43,12 @@ struct KeysParams {
 )]
 async fn list_states(request: ApiRequest) -> ApiResult {
     let (of, page) = (request.path()?, request.params::<PageParams>()?);
-    let query = |after, limit, whole| Query::Keys { of: of.clone(), after, limit, whole };
+    let query = |after, limit, whole| Query::Keys {
+        of: of.clone(),
+        after,
+        limit,
+        whole,
+    };
     let limit = page.limit()?;
     let (rows, view) = keys(&request, query(page.after.unwrap_or_default(), limit, true)).await?;
     let next = match rows.last() {
@@ -72,11 +79,16 @@ async fn get_state(request: ApiRequest) -> ApiResult {
 )]
 async fn delete_state(request: ApiRequest) -> ApiResult {
     let OneKeyParams { key } = request.params()?;
-    let change = Change::DeleteStates { from: request.path()?, keys: Some(vec![key]) };
+    let change = Change::DeleteStates {
+        from: request.path()?,
+        keys: Some(vec![key]),
+    };
     request.caller.check_change(change.clone())?;
     // The cluster would refuse a key without state too, but a client could not tell that from a busy key.
     existing(&request).await?;
-    outcome(&PurgedJson { count: moved(&request, change).await? })
+    outcome(&PurgedJson {
+        count: moved(&request, change).await?,
+    })
 }
 
 /// Deletes the state of several keys, or of all keys, for good. Either all are deleted or none.
@@ -86,19 +98,31 @@ async fn delete_state(request: ApiRequest) -> ApiResult {
     responses((status = 200, body = PurgedJson))
 )]
 async fn delete_states(request: ApiRequest) -> ApiResult {
-    let given = KeysParams { key: request.repeated("key") };
+    let given = KeysParams {
+        key: request.repeated("key"),
+    };
     let (from, keys) = (request.path()?, Some(given.key).filter(|keys| !keys.is_empty()));
     PurgeParams::confirm(&request, keys.is_some())?;
-    outcome(&PurgedJson { count: moved(&request, Change::DeleteStates { from, keys }).await? })
+    outcome(&PurgedJson {
+        count: moved(&request, Change::DeleteStates { from, keys }).await?,
+    })
 }
 
 /// The key that the request names, if it has state.
 async fn existing(request: &ApiRequest) -> ApiResult<(KeyRow, ViewAge)> {
     let (OneKeyParams { key }, of) = (request.params()?, request.path()?);
-    let (mut rows, view) = keys(request, Query::Key { of: of.clone(), key: key.clone() }).await?;
+    let (mut rows, view) = keys(
+        request,
+        Query::Key {
+            of: of.clone(),
+            key: key.clone(),
+        },
+    )
+    .await?;
     let missing = || {
-        ProblemKind::NotFound
-            .because(format!("the key {key:?} of {of} has no state: GET /v1/states{of} lists the keys"))
+        ProblemKind::NotFound.because(format!(
+            "the key {key:?} of {of} has no state: GET /v1/states{of} lists the keys"
+        ))
     };
     Ok((rows.pop().filter(|row| row.bytes.is_some()).ok_or_else(missing)?, view))
 }

@@ -18,5 +18,10 @@ pub fn streamed<S>(content_type: &'static str, pieces: S) -> Response
 where
     S: TryStream<Ok: Into<Bytes>, Error: Into<BoxError>> + Send + 'static,
 {
-    ([(CONTENT_TYPE, content_type)], [("x-accel-buffering", "no")], Body::from_stream(pieces)).into_response()
+    (
+        [(CONTENT_TYPE, content_type)],
+        [("x-accel-buffering", "no")],
+        Body::from_stream(pieces),
+    )
+        .into_response()
 }

@@ -19,7 +19,9 @@ use super::{ApiResult, ApiRoutes};
 use crate::http::problem::ProblemKind;
 
 pub fn routes() -> ApiRoutes {
-    ApiRoutes::default().routes(routes!(list_tokens)).routes(routes!(create_token, revoke_token))
+    ApiRoutes::default()
+        .routes(routes!(list_tokens))
+        .routes(routes!(create_token, revoke_token))
 }
 
 /// Lists the tokens without their secrets.
@@ -41,8 +43,20 @@ async fn list_tokens(request: ApiRequest) -> ApiResult {
 /// Lists the tokens if the leader is too old to know their creators.
 async fn list_without_creators(request: ApiRequest) -> ApiResult {
     // Under older rules no token has the role `operator`, and the leader may not know the exact query.
-    let is_upgrading = request.api.control.as_ref().is_some_and(|control| control.cluster().head.rules < TEAMS.since);
-    let (rows, view) = read!(request, if is_upgrading { Query::Tokens(None) } else { Query::AllTokens }, Tokens);
+    let is_upgrading = request
+        .api
+        .control
+        .as_ref()
+        .is_some_and(|control| control.cluster().head.rules < TEAMS.since);
+    let (rows, view) = read!(
+        request,
+        if is_upgrading {
+            Query::Tokens(None)
+        } else {
+            Query::AllTokens
+        },
+        Tokens
+    );
     let rows: Vec<_> = rows.into_iter().map(|row| ListedToken::new(row, None)).collect();
     request.page(rows, |row| row.name.as_str(), &view)
 }
@@ -67,9 +81,18 @@ struct TokenParams {
 )]
 async fn create_token(request: ApiRequest) -> ApiResult {
     let (TokenParams { role, path, days }, name) = (request.params()?, request.name::<TokenName>()?);
-    let (path, days) = (parsed(path.as_deref(), input::path)?, days.unwrap_or(DEFAULT_TOKEN_DAYS));
+    let (path, days) = (
+        parsed(path.as_deref(), input::path)?,
+        days.unwrap_or(DEFAULT_TOKEN_DAYS),
+    );
     let token = new_secret().map_err(|error| ProblemKind::Internal.because(error))?;
-    let change = TokenChange::Create { name: name.clone(), role, path, days, hash: TokenHash::of(&token) };
+    let change = TokenChange::Create {
+        name: name.clone(),
+        role,
+        path,
+        days,
+        hash: TokenHash::of(&token),
+    };
     request.api.change(&request.caller, Change::Token(change)).await?;
     outcome(&NewTokenJson { name, token })
 }

@@ -63,7 +63,11 @@ async fn get_tree(request: ApiRequest) -> ApiResult {
 }
 
 async fn tree_page(request: &ApiRequest, at: Option<Path>) -> ApiResult {
-    let query = if request.params::<UsageParams>()?.usage { Query::Usage } else { Query::Tree };
+    let query = if request.params::<UsageParams>()?.usage {
+        Query::Usage
+    } else {
+        Query::Tree
+    };
     let (rows, view) = read!(request, query, Tree, at at);
     request.page(rows, |row| row.path.as_str(), &view)
 }

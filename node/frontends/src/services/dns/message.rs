@@ -85,7 +85,11 @@ impl DnsQuery {
     /// Returns `None` for anything that must get no reply.
     pub fn read(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader(bytes);
-        let mut query = Self { id: reader.number()?, flags: reader.number()?, ..Self::default() };
+        let mut query = Self {
+            id: reader.number()?,
+            flags: reader.number()?,
+            ..Self::default()
+        };
         let counts = [reader.number()?, reader.number()?, reader.number()?, reader.number()?];
         if query.flags & RESPONSE != 0 {
             return None;
@@ -106,7 +110,10 @@ impl DnsQuery {
             let (labels, is_whole) = reader.name()?;
             (self.kind, class) = (reader.number()?, reader.number()?);
             if counts[0] == 1 && is_whole {
-                self.labels = labels.iter().map(|label| String::from_utf8_lossy(label).to_ascii_lowercase()).collect();
+                self.labels = labels
+                    .iter()
+                    .map(|label| String::from_utf8_lossy(label).to_ascii_lowercase())
+                    .collect();
                 self.question = start[..start.len() - reader.0.len()].to_vec();
             }
         }
@@ -131,7 +138,9 @@ impl DnsQuery {
 
     /// The most bytes that a reply over UDP may have.
     pub fn datagram_limit(&self) -> u16 {
-        self.edns.map_or(0, |(size, _)| size).clamp(PLAIN_REPLY_BYTES, LONGEST_DATAGRAM)
+        self.edns
+            .map_or(0, |(size, _)| size)
+            .clamp(PLAIN_REPLY_BYTES, LONGEST_DATAGRAM)
     }
 
     /// The reply of at most `limit` bytes. Additional records are left out first, which needs no flag (RFC 2181, section
@@ -142,10 +151,15 @@ impl DnsQuery {
         let records = found.unwrap_or_default();
         let opt = self.edns.map_or_else(Vec::new, |(_, flags)| {
             let fields = [OPT, QUERY_BYTES, (code >> 4) << 8, flags & DNSSEC_OK, 0];
-            [0].into_iter().chain(fields.into_iter().flat_map(u16::to_be_bytes)).collect()
+            [0].into_iter()
+                .chain(fields.into_iter().flat_map(u16::to_be_bytes))
+                .collect()
         });
         let bytes = [&[0; HEADER_BYTES][..], &self.question].concat();
-        let mut writer = Writer { bytes, size_limit: usize::from(limit) - opt.len() };
+        let mut writer = Writer {
+            bytes,
+            size_limit: usize::from(limit) - opt.len(),
+        };
         let (mut answers, mut targets) = (0, Vec::new());
         for record in &records {
             let start = writer.bytes.len();
@@ -164,15 +178,28 @@ impl DnsQuery {
         // The SOA record tells a resolver for how long it may keep a negative answer (RFC 2308).
         let has_authority = is_from_zone && records.is_empty() && writer.add(&Record::Authority.bytes(ZONE));
         let mut additional = usize::from(!opt.is_empty());
-        for (target, addresses) in targets.into_iter().filter(|(at, _)| !is_truncated && *at <= usize::from(!POINTER)) {
-            let all: Vec<u8> = addresses.iter().flat_map(|ip| Record::Address(*ip).bytes(&pointer(target))).collect();
+        for (target, addresses) in targets
+            .into_iter()
+            .filter(|(at, _)| !is_truncated && *at <= usize::from(!POINTER))
+        {
+            let all: Vec<u8> = addresses
+                .iter()
+                .flat_map(|ip| Record::Address(*ip).bytes(&pointer(target)))
+                .collect();
             additional += if writer.add(&all) { addresses.len() } else { 0 };
         }
         let flag = |is_set: bool, flag: u16| if is_set { flag } else { 0 };
         let flags = RESPONSE | self.flags & (OPCODE | REPEATED) | code & 0xf;
         let flags = flags | flag(is_from_zone, AUTHORITATIVE) | flag(is_truncated, TRUNCATED);
         let questions = u16::from(!self.question.is_empty());
-        let header = [self.id, flags, questions, answers as u16, has_authority.into(), additional as u16];
+        let header = [
+            self.id,
+            flags,
+            questions,
+            answers as u16,
+            has_authority.into(),
+            additional as u16,
+        ];
         writer.bytes[..HEADER_BYTES].copy_from_slice(header.map(u16::to_be_bytes).as_flattened());
         [writer.bytes, opt].concat()
     }
@@ -195,7 +222,9 @@ impl Record {
             Self::Service { port, target, .. } => {
                 let (priority, weight) = (0, 1);
                 let numbers = [priority, weight, *port].into_iter().flat_map(u16::to_be_bytes);
-                let labels = target.split('.').flat_map(|label| [label.len() as u8].into_iter().chain(label.bytes()));
+                let labels = target
+                    .split('.')
+                    .flat_map(|label| [label.len() as u8].into_iter().chain(label.bytes()));
                 (SRV, numbers.chain(labels).chain([0]).collect())
             }
             Self::NameServer(_) => (NS, ZONE.to_vec()),
@@ -206,7 +235,15 @@ impl Record {
             }
         };
         let length = (data.len() as u16).to_be_bytes();
-        [owner, &kind.to_be_bytes(), &INTERNET.to_be_bytes(), &TTL.to_be_bytes(), &length, &data].concat()
+        [
+            owner,
+            &kind.to_be_bytes(),
+            &INTERNET.to_be_bytes(),
+            &TTL.to_be_bytes(),
+            &length,
+            &data,
+        ]
+        .concat()
     }
 }
 
@@ -272,7 +309,11 @@ mod tests {
     /// Whether the reply is truncated, and its numbers of answers and of additional records.
     fn reply_for(workers: u16, opts: &[(u16, u8)]) -> (bool, u8, u8) {
         let addresses = vec![IpAddr::from([10, 0, 0, 1])];
-        let record = |port| Record::Service { port, target: "w.web.shop.pando".into(), addresses: addresses.clone() };
+        let record = |port| Record::Service {
+            port,
+            target: "w.web.shop.pando".into(),
+            addresses: addresses.clone(),
+        };
         let query = DnsQuery::read(&query(opts)).unwrap();
         let reply = query.reply(Ok((0..workers).map(record).collect()), query.datagram_limit());
         assert!(reply.len() <= opts.first().map_or(512, |(size, _)| usize::from(*size).max(512)));
@@ -295,7 +336,10 @@ mod tests {
         let whole = query(&[(1_232, 0)]);
         assert_eq!(error(&whole), Some(None));
         for length in 0..whole.len() {
-            assert_eq!(error(&whole[..length]), (length >= HEADER_BYTES).then_some(Some(ErrorCode::Format)));
+            assert_eq!(
+                error(&whole[..length]),
+                (length >= HEADER_BYTES).then_some(Some(ErrorCode::Format))
+            );
         }
         assert_eq!(error(&query(&[(1_232, 1)])), Some(Some(ErrorCode::BadVersion)));
         assert_eq!(error(&query(&[(512, 0), (512, 0)])), Some(Some(ErrorCode::Format)));

@@ -49,7 +49,12 @@ struct Endpoint {
 
 impl ClusterZone {
     pub fn new(api: Arc<Api>, advertise: String, listens_on: Option<IpAddr>) -> Self {
-        Self { api, advertise, listens_on, recent: Mutex::default() }
+        Self {
+            api,
+            advertise,
+            listens_on,
+            recent: Mutex::default(),
+        }
     }
 
     /// The records of a type. A node that cannot know them fails, so that the resolver asks another node.
@@ -67,14 +72,33 @@ impl ClusterZone {
         let (mut records, mut seen, mut lacks_some) = (Vec::new(), BTreeSet::new(), false);
         for Endpoint { name, host, port } in endpoints {
             let addresses = &addresses[&host];
-            let asked = addresses.iter().filter(|address| is_asked(if address.is_ipv4() { A } else { AAAA }));
-            records.extend(asked.filter(|address| seen.insert(**address)).copied().map(Record::Address));
-            lacks_some |= if kind == SRV { port == Some(None) } else { addresses.is_empty() };
+            let asked = addresses
+                .iter()
+                .filter(|address| is_asked(if address.is_ipv4() { A } else { AAAA }));
+            records.extend(
+                asked
+                    .filter(|address| seen.insert(**address))
+                    .copied()
+                    .map(Record::Address),
+            );
+            lacks_some |= if kind == SRV {
+                port == Some(None)
+            } else {
+                addresses.is_empty()
+            };
             if let Some(port) = port.flatten().filter(|_| is_asked(SRV) && is_name(&name)) {
-                records.push(Record::Service { port, target: name, addresses: addresses.clone() });
+                records.push(Record::Service {
+                    port,
+                    target: name,
+                    addresses: addresses.clone(),
+                });
             }
         }
-        if records.is_empty() && lacks_some { Err(ErrorCode::ServerFailure) } else { Ok(records) }
+        if records.is_empty() && lacks_some {
+            Err(ErrorCode::ServerFailure)
+        } else {
+            Ok(records)
+        }
     }
 
     /// The records of the name `pando`. It also names this server, because every name below it may belong to a tree.
@@ -84,8 +108,16 @@ impl ClusterZone {
             None => resolve(host_of(&self.advertise).into()).await.1,
         };
         let mut records = vec![(SOA, Record::Authority), (NS, Record::NameServer(addresses.clone()))];
-        records.extend(addresses.into_iter().map(|ip| (if ip.is_ipv4() { A } else { AAAA }, Record::Address(ip))));
-        records.into_iter().filter(|(kind, _)| is_asked(*kind)).map(|(_, record)| record).collect()
+        records.extend(
+            addresses
+                .into_iter()
+                .map(|ip| (if ip.is_ipv4() { A } else { AAAA }, Record::Address(ip))),
+        );
+        records
+            .into_iter()
+            .filter(|(kind, _)| is_asked(*kind))
+            .map(|(_, record)| record)
+            .collect()
     }
 
     async fn find(&self, labels: &[String]) -> Result<Vec<Endpoint>, ErrorCode> {
@@ -98,34 +130,62 @@ impl ClusterZone {
             ["pando", path @ ..] => (path, None),
             _ => return Err(ErrorCode::Refused),
         };
-        let path: Path = format!("/{}", labels.join("/")).parse().map_err(|_| ErrorCode::NoSuchName)?;
+        let path: Path = format!("/{}", labels.join("/"))
+            .parse()
+            .map_err(|_| ErrorCode::NoSuchName)?;
         let routes = self.routes().await?;
-        let Some(service) = routes.services.iter().find(|service| port.is_none() && service.path == path) else {
+        let Some(service) = routes
+            .services
+            .iter()
+            .find(|service| port.is_none() && service.path == path)
+        else {
             return self.instances(&path, port, &routes).await;
         };
         let ip = service.address.ip();
-        let host = if ip.is_unspecified() { host_of(&self.advertise).into() } else { ip.to_string() };
-        Ok(vec![Endpoint { name: name_of(&path), host, port: Some(Some(service.address.port())) }])
+        let host = if ip.is_unspecified() {
+            host_of(&self.advertise).into()
+        } else {
+            ip.to_string()
+        };
+        Ok(vec![Endpoint {
+            name: name_of(&path),
+            host,
+            port: Some(Some(service.address.port())),
+        }])
     }
 
     /// A node that has just started waits for its first routes. Without them it would take a service for a plain child.
     async fn routes(&self) -> Result<Arc<RoutingTable>, ErrorCode> {
         let mut routes = self.api.directory.routes();
         let known = timeout(LEADER_LIMIT, routes.wait_for(|routes| routes.index > 0)).await;
-        known.ok().and_then(Result::ok).map(|routes| routes.clone()).ok_or(ErrorCode::ServerFailure)
+        known
+            .ok()
+            .and_then(Result::ok)
+            .map(|routes| routes.clone())
+            .ok_or(ErrorCode::ServerFailure)
     }
 
     /// A voter that has not caught up since its start asks the leader, because its own state may be days old.
     async fn read_instances(&self) -> Option<Vec<InstanceRow>> {
         let viewer = Caller::new(self.api.own.clone(), Role::Viewer);
         let read = |freshness| self.api.query(&viewer, Query::Where(None), freshness);
-        let is_behind = self.api.freshness.as_ref().is_some_and(|tracker| !tracker.seen().has_caught_up);
+        let is_behind = self
+            .api
+            .freshness
+            .as_ref()
+            .is_some_and(|tracker| !tracker.seen().has_caught_up);
         let answer = if is_behind && self.api.holds_state() {
-            timeout(LEADER_LIMIT, read(Freshness::Linearizable)).await.ok()?.ok().filter(|(_, view)| view.confirmed)
+            timeout(LEADER_LIMIT, read(Freshness::Linearizable))
+                .await
+                .ok()?
+                .ok()
+                .filter(|(_, view)| view.confirmed)
         } else {
             read(Freshness::Stale).await.ok()
         };
-        let (Found::Instances(rows), _) = answer? else { return None };
+        let (Found::Instances(rows), _) = answer? else {
+            return None;
+        };
         Some(rows)
     }
 
@@ -156,8 +216,14 @@ impl ClusterZone {
         rows.retain(|row| port.is_none_or(|port| row.ports.contains_key(port)));
         rows.shuffle(&mut rand::rng());
         let endpoint = |row: &InstanceRow| {
-            let port = port.or(row.main_port.as_deref()).and_then(|name| row.ports.get(name).copied());
-            Some(Endpoint { name: name_of(&own_path(row, routes)), host: row.host.clone()?, port })
+            let port = port
+                .or(row.main_port.as_deref())
+                .and_then(|name| row.ports.get(name).copied());
+            Some(Endpoint {
+                name: name_of(&own_path(row, routes)),
+                host: row.host.clone()?,
+                port,
+            })
         };
         Ok(rows.into_iter().take(MOST_INSTANCES).filter_map(endpoint).collect())
     }
@@ -166,7 +232,11 @@ impl ClusterZone {
 /// The name of a single child with a service means the service, so the process itself counts as worker 0.
 fn own_path(row: &InstanceRow, routes: &RoutingTable) -> Path {
     let is_hidden = row.service.is_some() && routes.services.iter().any(|service| service.path == row.path);
-    if is_hidden { row.path.child(&ChildId::index(0)) } else { row.path.clone() }
+    if is_hidden {
+        row.path.child(&ChildId::index(0))
+    } else {
+        row.path.clone()
+    }
 }
 
 fn name_of(path: &Path) -> String {
@@ -174,6 +244,18 @@ fn name_of(path: &Path) -> String {
 }
 
 async fn resolve(host: String) -> (String, Vec<IpAddr>) {
-    let found = timeout(LOOKUP_LIMIT, tokio::net::lookup_host((host.trim_matches(['[', ']']).to_owned(), 0))).await;
-    (host, found.into_iter().flatten().flatten().map(|address| address.ip()).collect())
+    let found = timeout(
+        LOOKUP_LIMIT,
+        tokio::net::lookup_host((host.trim_matches(['[', ']']).to_owned(), 0)),
+    )
+    .await;
+    (
+        host,
+        found
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|address| address.ip())
+            .collect(),
+    )
 }

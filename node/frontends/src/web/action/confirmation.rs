@@ -49,10 +49,21 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
     if let PageAction::Scale(pool) = &action
         && address.text("workers").is_empty()
     {
-        return Ok(PageContent::new("", &title, size_form(&title, pool_size(pool, &visit.survey)?, cancel, visit)));
+        return Ok(PageContent::new(
+            "",
+            &title,
+            size_form(&title, pool_size(pool, &visit.survey)?, cancel, visit),
+        ));
     }
-    let ActionEffect { affected, until, spec, summary, detail, names, letters: _ } =
-        effect(&action, visit, Duration::MAX)?;
+    let ActionEffect {
+        affected,
+        until,
+        spec,
+        summary,
+        detail,
+        names,
+        letters: _,
+    } = effect(&action, visit, Duration::MAX)?;
     let is_harsh = matches!(
         action,
         PageAction::Stop(_) | PageAction::PurgeDead(_) | PageAction::PurgeWaiting(_) | PageAction::DeleteState(..)
@@ -105,8 +116,16 @@ fn size_form(title: &str, size: usize, cancel: Markup, visit: &PageVisit) -> Mar
 /// Works out the effect. Letters that died after `until` are left alone, because the user has not seen them.
 pub fn effect(action: &PageAction, visit: &PageVisit, until: Duration) -> Result<ActionEffect, Rejection> {
     let survey = &*visit.survey;
-    let waiting = |path| survey.mailbox(path).map(|row| counted(row.waiting, "waiting message", "waiting messages"));
-    let plain = |summary, detail: &str| ActionEffect { summary, detail: detail.into(), ..ActionEffect::default() };
+    let waiting = |path| {
+        survey
+            .mailbox(path)
+            .map(|row| counted(row.waiting, "waiting message", "waiting messages"))
+    };
+    let plain = |summary, detail: &str| ActionEffect {
+        summary,
+        detail: detail.into(),
+        ..ActionEffect::default()
+    };
     Ok(match action {
         PageAction::Start(path) => {
             let explanation = survey.explain(path)?;
@@ -129,9 +148,10 @@ pub fn effect(action: &PageAction, visit: &PageVisit, until: Duration) -> Result
                           The restart budget and the backoff are reset.";
             on_children("restarts", children(path, survey)?, detail.into())
         }
-        PageAction::Scale(pool) => {
-            scale(pool_size(pool, survey)?, visit.address.required::<NonZeroU32>("workers")?.get() as usize)
-        }
+        PageAction::Scale(pool) => scale(
+            pool_size(pool, survey)?,
+            visit.address.required::<NonZeroU32>("workers")?.get() as usize,
+        ),
         PageAction::Revert(root) => revert(root, visit.address.optional("spec")?, survey)?,
         PageAction::Drain(node) => drain(node, survey)?,
         PageAction::Undrain(node) => plain(
@@ -145,16 +165,21 @@ pub fn effect(action: &PageAction, visit: &PageVisit, until: Duration) -> Result
             format!("This holds back {} and all new ones.", waiting(path)?),
             "Workers finish the messages that they have. Producers can keep sending.",
         ),
-        PageAction::Resume(path) => {
-            plain(format!("This delivers {}.", waiting(path)?), "New messages are delivered again too.")
-        }
+        PageAction::Resume(path) => plain(
+            format!("This delivers {}.", waiting(path)?),
+            "New messages are delivered again too.",
+        ),
         PageAction::Job(path, action) => {
             survey.explain(path)?;
             let (verb, detail) = match action {
-                JobAction::Run => ("starts a run", "A time of its schedule is skipped while that run has not ended."),
-                JobAction::Pause => {
-                    ("pauses the schedule", "A run that has begun goes on. You can still run the job yourself.")
-                }
+                JobAction::Run => (
+                    "starts a run",
+                    "A time of its schedule is skipped while that run has not ended.",
+                ),
+                JobAction::Pause => (
+                    "pauses the schedule",
+                    "A run that has begun goes on. You can still run the job yourself.",
+                ),
                 _ => ("resumes the schedule", "The times that have passed are not made up."),
             };
             plain(format!("This {verb} of {path}."), detail)
@@ -165,9 +190,10 @@ pub fn effect(action: &PageAction, visit: &PageVisit, until: Duration) -> Result
                 .into(),
             ..on_letters("redrives", path, until, visit)?
         },
-        PageAction::PurgeDead(path) => {
-            ActionEffect { detail: "This cannot be undone.".into(), ..on_letters("deletes", path, until, visit)? }
-        }
+        PageAction::PurgeDead(path) => ActionEffect {
+            detail: "This cannot be undone.".into(),
+            ..on_letters("deletes", path, until, visit)?
+        },
         PageAction::DeleteState(path, key) => delete_state(path, key, survey)?,
         PageAction::PurgeWaiting(path) => ActionEffect {
             affected: survey.mailbox(path)?.waiting,
@@ -190,7 +216,12 @@ fn children(path: &Path, survey: &StateSurvey) -> Result<Vec<Path>, Rejection> {
         let mut way_up = std::iter::successors(Some(row.path.clone()), Path::parent).take_while(|at| at != path);
         row.kind == Kind::Process && !way_up.any(is_held)
     };
-    Ok(survey.subtree(path).iter().filter(is_affected).map(|row| row.path.clone()).collect())
+    Ok(survey
+        .subtree(path)
+        .iter()
+        .filter(is_affected)
+        .map(|row| row.path.clone())
+        .collect())
 }
 
 fn on_children(verb: &str, children: Vec<Path>, detail: String) -> ActionEffect {
@@ -225,11 +256,20 @@ fn revert(root: &Path, to: Option<u64>, survey: &StateSurvey) -> Result<ActionEf
 }
 
 fn delete_state(path: &Path, key: &str, survey: &StateSurvey) -> Result<ActionEffect, Rejection> {
-    let bytes = mail::report::key(&survey.cluster, path, key)?.0.pop().and_then(|row| row.bytes);
-    let missing = || Rejection::WrongState { path: path.clone(), why: format!("has no state for the key {key:?}") };
+    let bytes = mail::report::key(&survey.cluster, path, key)?
+        .0
+        .pop()
+        .and_then(|row| row.bytes);
+    let missing = || Rejection::WrongState {
+        path: path.clone(),
+        why: format!("has no state for the key {key:?}"),
+    };
     Ok(ActionEffect {
         affected: 1,
-        summary: format!("This deletes the state of one key, which has {}.", size(bytes.ok_or_else(missing)?)),
+        summary: format!(
+            "This deletes the state of one key, which has {}.",
+            size(bytes.ok_or_else(missing)?)
+        ),
         detail: "This cannot be undone. The messages of the key stay, and the next one finds no state.".into(),
         names: vec![excerpt(key)],
         ..ActionEffect::default()
@@ -243,10 +283,17 @@ fn drain(node: &NodeName, survey: &StateSurvey) -> Result<ActionEffect, Rejectio
         "Each child stops as soon as another node has room for it, and starts there. Groups restart together. \
          {node} gets no new children until you undrain it."
     );
-    let is_temporary =
-        |path: &&Path| survey.cluster.member(path).is_some_and(|member| member.restart == Restart::Temporary);
+    let is_temporary = |path: &&Path| {
+        survey
+            .cluster
+            .member(path)
+            .is_some_and(|member| member.restart == Restart::Temporary)
+    };
     if let temporary @ 1.. = children.iter().filter(is_temporary).count() {
-        detail += &format!(" {} for good.", counted(temporary, "temporary child ends", "temporary children end"));
+        detail += &format!(
+            " {} for good.",
+            counted(temporary, "temporary child ends", "temporary children end")
+        );
     }
     Ok(on_children("interrupts", children, detail))
 }
@@ -255,8 +302,21 @@ pub fn pool_size(pool: &Path, survey: &StateSurvey) -> Result<usize, Rejection> 
     survey.explain(pool)?;
     let supervisor = survey.cluster.supervisor(pool).filter(|supervisor| supervisor.is_pool);
     let why = "is not a pool: only a child with the key count can be scaled".into();
-    let workers = supervisor.ok_or(Rejection::WrongState { path: pool.clone(), why })?.children.iter();
-    Ok(workers.filter(|id| survey.cluster.member(&pool.child(id)).is_some_and(|worker| !worker.removed)).count())
+    let workers = supervisor
+        .ok_or(Rejection::WrongState {
+            path: pool.clone(),
+            why,
+        })?
+        .children
+        .iter();
+    Ok(workers
+        .filter(|id| {
+            survey
+                .cluster
+                .member(&pool.child(id))
+                .is_some_and(|worker| !worker.removed)
+        })
+        .count())
 }
 
 fn scale(from: usize, to: usize) -> ActionEffect {
@@ -264,7 +324,10 @@ fn scale(from: usize, to: usize) -> ActionEffect {
     ActionEffect {
         affected: from.abs_diff(to) as u64,
         summary: format!("This {verb} {}.", counted(from.abs_diff(to), "worker", "workers")),
-        detail: format!("The pool then has {}, until its spec is applied again.", counted(to, "worker", "workers")),
+        detail: format!(
+            "The pool then has {}, until its spec is applied again.",
+            counted(to, "worker", "workers")
+        ),
         ..ActionEffect::default()
     }
 }
@@ -272,7 +335,9 @@ fn scale(from: usize, to: usize) -> ActionEffect {
 fn on_letters(verb: &str, path: &Path, until: Duration, visit: &PageVisit) -> Result<ActionEffect, Rejection> {
     let (mut effect, mailbox) = (ActionEffect::default(), visit.survey.cluster.mailbox(path));
     for number in letters::selected(path, visit)? {
-        let Some(letter) = mailbox.and_then(|mailbox| mailbox.dead.get(&number)).filter(|letter| letter.at <= until)
+        let Some(letter) = mailbox
+            .and_then(|mailbox| mailbox.dead.get(&number))
+            .filter(|letter| letter.at <= until)
         else {
             continue;
         };
@@ -284,7 +349,11 @@ fn on_letters(verb: &str, path: &Path, until: Duration, visit: &PageVisit) -> Re
     }
     let all = visit.survey.mailbox(path)?.dead;
     effect.affected = effect.letters.len() as u64;
-    let part = if effect.affected < all { format!("{} of ", number(effect.affected)) } else { String::new() };
+    let part = if effect.affected < all {
+        format!("{} of ", number(effect.affected))
+    } else {
+        String::new()
+    };
     effect.summary = format!("This {verb} {part}{}.", counted(all, "dead letter", "dead letters"));
     Ok(effect)
 }

@@ -24,25 +24,39 @@ pub fn selected(path: &Path, visit: &PageVisit) -> Result<Vec<u64>, Rejection> {
         let kind = DeathKind::KNOWN.iter().copied().find(|kind| kind.as_str() == word);
         kind.ok_or_else(|| Rejection::BadRequest(format!("{word:?} is not a cause of dead letters")))
     });
-    let numbers = address.text("number").split(',').filter(|number| !number.is_empty()).map(|number| {
-        number
-            .trim()
-            .parse()
-            .map_err(|_| Rejection::BadRequest(format!("{number:?} is not the number of a dead letter")))
-    });
+    let numbers = address
+        .text("number")
+        .split(',')
+        .filter(|number| !number.is_empty())
+        .map(|number| {
+            number
+                .trim()
+                .parse()
+                .map_err(|_| Rejection::BadRequest(format!("{number:?} is not the number of a dead letter")))
+        });
     let numbers = numbers.collect::<Result<Vec<u64>, _>>()?;
     // Without numbers, the action would cover all letters.
     if numbers.is_empty() && !address.text("ticked").is_empty() {
-        return Err(Rejection::BadRequest("no dead letter is selected: go back, and tick at least one".into()));
+        return Err(Rejection::BadRequest(
+            "no dead letter is selected: go back, and tick at least one".into(),
+        ));
     }
-    let letters = Letters { cause: cause.transpose()?, ..numbered(&numbers) };
+    let letters = Letters {
+        cause: cause.transpose()?,
+        ..numbered(&numbers)
+    };
     let (text, group) = (address.text("text"), address.optional::<u32>("error")?);
-    let mailbox = cluster.mailbox(path).ok_or_else(|| Rejection::NoMailbox { path: path.clone(), nearest: None })?;
+    let mailbox = cluster.mailbox(path).ok_or_else(|| Rejection::NoMailbox {
+        path: path.clone(),
+        nearest: None,
+    })?;
     let is_meant = |letter: &DeadLetter| {
         group.is_none_or(|group| group_of(error_of(letter)) == group) && (text.is_empty() || mentions(letter, text))
     };
     let found = mail::select(mailbox, &letters, 0, cluster.head.now);
-    Ok(found.filter(|number| mailbox.dead.get(number).is_some_and(|letter| is_meant(letter))).collect())
+    Ok(found
+        .filter(|number| mailbox.dead.get(number).is_some_and(|letter| is_meant(letter)))
+        .collect())
 }
 
 fn mentions(letter: &DeadLetter, text: &str) -> bool {
@@ -64,5 +78,8 @@ pub fn batches(numbers: &[u64]) -> impl Iterator<Item = Letters> {
 }
 
 fn numbered(numbers: &[u64]) -> Letters {
-    Letters { ids: numbers.iter().map(|number| format!("#{number}")).collect(), ..Letters::default() }
+    Letters {
+        ids: numbers.iter().map(|number| format!("#{number}")).collect(),
+        ..Letters::default()
+    }
 }

@@ -27,10 +27,19 @@ type Numbered<'a> = (u64, &'a DeadLetter);
 pub fn cards(row: &MailboxRow, visit: &PageVisit) -> Result<Markup, Rejection> {
     let (path, address) = (&row.path, &visit.address);
     let letter = |number| Some((number, &**visit.survey.cluster.mailbox(path)?.dead.get(&number)?));
-    let mut found: Vec<Numbered<'_>> = letters::selected(path, visit)?.into_iter().rev().filter_map(letter).collect();
+    let mut found: Vec<Numbered<'_>> = letters::selected(path, visit)?
+        .into_iter()
+        .rev()
+        .filter_map(letter)
+        .collect();
     let groups = groups(&found, visit);
     sorting::sort(address, &mut found, |(number, letter), column| match column {
-        "id" => SortKey::text(letter.content.id().map_or_else(|| format!("#{number:020}"), ToString::to_string)),
+        "id" => SortKey::text(
+            letter
+                .content
+                .id()
+                .map_or_else(|| format!("#{number:020}"), ToString::to_string),
+        ),
         "cause" => SortKey::text(letter.kind.as_str()),
         "error" => SortKey::text(shortened(error_of(letter), PAYLOAD_SHOWN)),
         _ => SortKey::number(letter.wall),
@@ -53,7 +62,11 @@ pub fn cards(row: &MailboxRow, visit: &PageVisit) -> Result<Markup, Rejection> {
         let key = keys::link(path, letter.content.key().map(|key| &**key));
         (number.to_string(), [name, key, ago(letter.wall), html! { (variant_name(letter.kind)) }, error])
     });
-    let if_empty = if row.dead == 0 { "There are no dead letters." } else { "No dead letter matches this filter." };
+    let if_empty = if row.dead == 0 {
+        "There are no dead letters."
+    } else {
+        "No dead letter matches this filter."
+    };
     let columns = [
         ("Id", "name sorts"),
         ("Key", "wide"),
@@ -85,19 +98,33 @@ pub fn cards(row: &MailboxRow, visit: &PageVisit) -> Result<Markup, Rejection> {
 fn groups(newest_first: &[Numbered<'_>], visit: &PageVisit) -> Markup {
     let mut groups = BTreeMap::<u32, (usize, &DeadLetter, u64)>::new();
     for (_, letter) in newest_first {
-        let (count, _, first) = groups.entry(group_of(error_of(letter))).or_insert((0, letter, letter.wall));
+        let (count, _, first) = groups
+            .entry(group_of(error_of(letter)))
+            .or_insert((0, letter, letter.wall));
         (*count, *first) = (*count + 1, letter.wall.min(*first));
     }
     let mut groups: Vec<_> = groups.into_iter().collect();
     groups.sort_by_key(|(_, (count, ..))| std::cmp::Reverse(*count));
-    let all = visit.address.clone().with("done", "").with("page", "").with("error", "");
+    let all = visit
+        .address
+        .clone()
+        .with("done", "")
+        .with("page", "")
+        .with("error", "");
     let rows = groups.iter().take(GROUPS_SHOWN).map(|(group, (count, newest, first))| {
         let error = html! { a href=(all.clone().with("error", group)) { (excerpt(error_of(newest))) } };
         let first = html! { (clock(*first)) " UTC, " (ago(*first)) };
-        (group.to_string(), [error, html! { (number(*count)) }, first, ago(newest.wall)])
+        (
+            group.to_string(),
+            [error, html! { (number(*count)) }, first, ago(newest.wall)],
+        )
     });
-    let columns =
-        [("Error", "text"), ("Letters", "number"), ("First", "number wide muted"), ("Last", "number wide muted")];
+    let columns = [
+        ("Error", "text"),
+        ("Letters", "number"),
+        ("First", "number wide muted"),
+        ("Last", "number wide muted"),
+    ];
     let is_narrowed = !visit.address.text("error").is_empty();
     let tools = html! {
         @if is_narrowed { a href=(all) { "All errors" } }

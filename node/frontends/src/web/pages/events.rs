@@ -28,7 +28,11 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
     let (range, pager) = paged(address, events.len());
     let mut kinds = EventKind::ALL.map(EventKind::as_str);
     kinds.sort_unstable();
-    let tools = filter(address, "Filter by text or user", choice(address, "kind", "all kinds", &kinds));
+    let tools = filter(
+        address,
+        "Filter by text or user",
+        choice(address, "kind", "all kinds", &kinds),
+    );
     let body = html! {
         h1 { "Events" @if let Some(path) = &path { " of " (path) } @if let Some(node) = &node { " on " (node) } }
         (card("Newest first", tools, html! { (list(events[range].iter().copied())) (pager) }))
@@ -41,7 +45,11 @@ pub fn recent(path: Option<&Path>, node: Option<&NodeName>, visit: &PageVisit) -
     let all = PageAddress::of("events")
         .with("path", path.map_or("", Path::as_str))
         .with("node", node.map_or("", NodeName::as_str));
-    card("Recent events", html! { a href=(all) { "All events" } }, list(about(path, node, visit).take(RECENT)))
+    card(
+        "Recent events",
+        html! { a href=(all) { "All events" } },
+        list(about(path, node, visit).take(RECENT)),
+    )
 }
 
 fn about<'a>(path: Option<&Path>, node: Option<&NodeName>, visit: &'a PageVisit) -> impl Iterator<Item = &'a Event> {
@@ -54,15 +62,24 @@ fn about<'a>(path: Option<&Path>, node: Option<&NodeName>, visit: &'a PageVisit)
 fn list<'a>(events: impl Iterator<Item = &'a Event>) -> Markup {
     let rows = events.map(|event| {
         let row = report::event_row(event);
-        let subject =
-            row.path.map(|path| PageAddress::at("tree", &path)).or(row.node.as_ref().map(PageAddress::of_node));
+        let subject = row
+            .path
+            .map(|path| PageAddress::at("tree", &path))
+            .or(row.node.as_ref().map(PageAddress::of_node));
         let text = html! {
             a.plain href=[subject] { (sentence(&shortened(&row.text, TEXT_BYTES))) }
             @if let Some(by) = row.by { " " span.chip { "by " (by) } }
         };
-        (row.number.to_string(), [ago(row.at), badge(tone(event.kind), &row.kind.replace('_', " ")), text])
+        (
+            row.number.to_string(),
+            [ago(row.at), badge(tone(event.kind), &row.kind.replace('_', " ")), text],
+        )
     });
-    table([("When", "muted"), ("Kind", "wide"), ("What happened", "text")], rows, "There are no such events.")
+    table(
+        [("When", "muted"), ("Kind", "wide"), ("What happened", "text")],
+        rows,
+        "There are no such events.",
+    )
 }
 
 fn tone(kind: EventKind) -> PageTone {

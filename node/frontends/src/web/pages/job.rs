@@ -23,7 +23,13 @@ pub fn actions(job: &JobRow, visit: &PageVisit) -> Vec<PageAction> {
         let is_held = visit.survey.cluster.member(&job.path).is_some_and(Member::is_held);
         return is_held.then(|| PageAction::Start(path())).into_iter().collect();
     }
-    let pause = job.cron.as_ref().map(|_| if job.paused { JobAction::Resume } else { JobAction::Pause });
+    let pause = job.cron.as_ref().map(|_| {
+        if job.paused {
+            JobAction::Resume
+        } else {
+            JobAction::Pause
+        }
+    });
     let pause = pause.map(|action| PageAction::Job(visit.survey.cluster.owner_of_schedule(&job.path), action));
     let run = (!job.active).then(|| PageAction::Job(path(), JobAction::Run));
     let stop = (job.active || job.cron.is_some()).then(|| PageAction::Stop(path()));

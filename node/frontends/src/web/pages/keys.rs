@@ -37,7 +37,10 @@ pub fn list_page(visit: &PageVisit) -> Result<PageContent, Rejection> {
     let has_more = rows.len() > PAGE_ROWS;
     rows.truncate(PAGE_ROWS);
     let start = PageAddress::at("keys", &path);
-    let next = rows.last().filter(|_| has_more).map(|last| start.clone().with("after", &last.key));
+    let next = rows
+        .last()
+        .filter(|_| has_more)
+        .map(|last| start.clone().with("after", &last.key));
     let finder = html! {
         form.filter action=(PageAddress::of("key")) {
             input type="hidden" name="path" value=(path);
@@ -64,7 +67,10 @@ pub fn list_page(visit: &PageVisit) -> Result<PageContent, Rejection> {
 
 pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
     let (path, key) = (visit.address.path()?, visit.address.key()?);
-    let row = report::key(&visit.survey.cluster, &path, key)?.0.pop().unwrap_or_default();
+    let row = report::key(&visit.survey.cluster, &path, key)?
+        .0
+        .pop()
+        .unwrap_or_default();
     let title = format!("Key {}", excerpt(key));
     let body = html! {
         div.head {
@@ -105,9 +111,18 @@ fn key_table(path: &Path, rows: &[KeyRow], visit: &PageVisit) -> Markup {
         ];
         (row.key.clone(), cells)
     });
-    let columns =
-        [("Key", "name"), ("Messages", "number"), ("Held by", ""), ("Size", "number wide"), ("State", "text wide")];
-    table(columns, rows, "There are no keys here. A message gets one with `pando send --key`.")
+    let columns = [
+        ("Key", "name"),
+        ("Messages", "number"),
+        ("Held by", ""),
+        ("Size", "number wide"),
+        ("State", "text wide"),
+    ];
+    table(
+        columns,
+        rows,
+        "There are no keys here. A message gets one with `pando send --key`.",
+    )
 }
 
 /// The link to the dead letter that holds a key.

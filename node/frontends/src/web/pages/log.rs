@@ -27,9 +27,16 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
 }
 
 pub fn stored_page(visit: &PageVisit) -> Result<PageContent, Rejection> {
-    let (address, path, found) = (&visit.address, visit.address.path()?, visit.stored.clone().unwrap_or_default());
+    let (address, path, found) = (
+        &visit.address,
+        visit.address.path()?,
+        visit.stored.clone().unwrap_or_default(),
+    );
     let first = found.end - found.lines.len();
-    let neighbours = [("Older", first > 0, first), ("Newer", found.end < found.matches, found.end + LINES_KEPT)];
+    let neighbours = [
+        ("Older", first > 0, first),
+        ("Newer", found.end < found.matches, found.end + LINES_KEPT),
+    ];
     let lines = html! {
         div #lines role="log" aria-label="Log lines" tabindex="0" {
             @if found.lines.is_empty() { p { span { "No stored line matches." } } }
@@ -55,7 +62,12 @@ pub fn stored_page(visit: &PageVisit) -> Result<PageContent, Rejection> {
 pub fn lines(visit: &PageVisit) -> Markup {
     let text = visit.address.text("text").to_lowercase();
     let matches = |item: &Item| !matches!(item, Item::Log(line) if !line.line.to_lowercase().contains(&text));
-    let items: Vec<_> = visit.tail.iter().flat_map(|tail| &tail.items).filter(|(_, item)| matches(item)).collect();
+    let items: Vec<_> = visit
+        .tail
+        .iter()
+        .flat_map(|tail| &tail.items)
+        .filter(|(_, item)| matches(item))
+        .collect();
     let body = html! {
         // A screen reader would never finish reading out a busy log.
         div #lines role="log" aria-live="off" aria-label="Log lines" tabindex="0" {
@@ -72,8 +84,9 @@ pub fn lines(visit: &PageVisit) -> Markup {
             }
         }
     };
-    let stored =
-        PageAddress::of("stored-log").with("path", visit.address.text("path")).with("text", visit.address.text("text"));
+    let stored = PageAddress::of("stored-log")
+        .with("path", visit.address.text("path"))
+        .with("text", visit.address.text("text"));
     let tools = html! {
         a #stored href=(stored) { @if text.is_empty() { "Older lines" } @else { "Search older lines too" } }
         (filter(&visit.address, "Filter lines", html! {}))

@@ -50,12 +50,31 @@ pub fn list_page(visit: &PageVisit) -> PageContent {
         ("Oldest", "number wide sorts"),
     ];
     let rows = mailboxes[range].iter().map(|row| {
-        let [waiting, in_flight, dead, sent, done] =
-            [row.waiting, row.in_flight, row.dead, row.enqueued_per_minute, row.done_per_minute]
-                .map(|count| html! { (number(count)) });
-        let (name, (tone, state)) =
-            (html! { a href=(PageAddress::at("mailbox", &row.path)) { (row.path) } }, state(row, visit));
-        (row.path.to_string(), [name, badge(tone, state), waiting, in_flight, dead, sent, done, oldest(row, visit)])
+        let [waiting, in_flight, dead, sent, done] = [
+            row.waiting,
+            row.in_flight,
+            row.dead,
+            row.enqueued_per_minute,
+            row.done_per_minute,
+        ]
+        .map(|count| html! { (number(count)) });
+        let (name, (tone, state)) = (
+            html! { a href=(PageAddress::at("mailbox", &row.path)) { (row.path) } },
+            state(row, visit),
+        );
+        (
+            row.path.to_string(),
+            [
+                name,
+                badge(tone, state),
+                waiting,
+                in_flight,
+                dead,
+                sent,
+                done,
+                oldest(row, visit),
+            ],
+        )
     });
     let if_empty = match visit.survey.mailboxes() {
         [] => "There are no mailboxes. A child gets one with the key mailbox in its spec.",
@@ -63,13 +82,21 @@ pub fn list_page(visit: &PageVisit) -> PageContent {
     };
     let list = html! { (sortable_table(Some(address), columns, rows, if_empty)) (pager) };
     let tools = filter(address, "Filter by path", choice(address, "show", "all", &["problems"]));
-    PageContent::new("Mailboxes", "Mailboxes", html! { h1 { "Mailboxes" } (card("Queues", tools, list)) })
+    PageContent::new(
+        "Mailboxes",
+        "Mailboxes",
+        html! { h1 { "Mailboxes" } (card("Queues", tools, list)) },
+    )
 }
 
 pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
     let row = visit.survey.mailbox(&visit.address.path()?)?;
     let (path, (tone, state)) = (&row.path, state(row, visit));
-    let toggle = if row.paused { PageAction::Resume } else { PageAction::Pause };
+    let toggle = if row.paused {
+        PageAction::Resume
+    } else {
+        PageAction::Pause
+    };
     let body = html! {
         div.head {
             h1 { "Mailbox " (path) } (badge(tone, state))
@@ -118,26 +145,55 @@ fn oldest(row: &MailboxRow, visit: &PageVisit) -> Markup {
 }
 
 fn queue(row: &MailboxRow, visit: &PageVisit) -> Result<Markup, Rejection> {
-    let first =
-        report::messages(&visit.survey.cluster, &row.path, Page { after: 0, limit: SHOWN as u32, whole: false })?;
+    let first = report::messages(
+        &visit.survey.cluster,
+        &row.path,
+        Page {
+            after: 0,
+            limit: SHOWN as u32,
+            whole: false,
+        },
+    )?;
     let rows = first.iter().map(|message| {
-        let (link, payload) =
-            (message::link(&row.path, message.number, &message.id), html! { samp { (excerpt(&message.payload)) } });
+        let (link, payload) = (
+            message::link(&row.path, message.number, &message.id),
+            html! { samp { (excerpt(&message.payload)) } },
+        );
         let key = keys::link_of(&row.path, &message.headers);
-        let stored = visit.survey.cluster.mailbox(&row.path).and_then(|mailbox| mailbox.messages.get(message.number));
+        let stored = visit
+            .survey
+            .cluster
+            .mailbox(&row.path)
+            .and_then(|mailbox| mailbox.messages.get(message.number));
         let error = stored.and_then(|stored| error_of_attempt(stored.failure_record.as_ref()?.attempts.last()?));
         let payload = html! { (payload) @if let Some(error) = error { br; "Last error: " samp { (excerpt(error)) } } };
         (
             message.number.to_string(),
-            [link, key, ago(message.enqueued), html! { (variant_name(message.state)) }, payload],
+            [
+                link,
+                key,
+                ago(message.enqueued),
+                html! { (variant_name(message.state)) },
+                payload,
+            ],
         )
     });
     let table = table(
-        [("Id", "name"), ("Key", "wide"), ("Sent", "wide muted"), ("State", "wide"), ("Payload", "text")],
+        [
+            ("Id", "name"),
+            ("Key", "wide"),
+            ("Sent", "wide muted"),
+            ("State", "wide"),
+            ("Payload", "text"),
+        ],
         rows,
         "No message waits.",
     );
-    Ok(card("Oldest messages", PageAction::PurgeWaiting(row.path.clone()).button(visit), table))
+    Ok(card(
+        "Oldest messages",
+        PageAction::PurgeWaiting(row.path.clone()).button(visit),
+        table,
+    ))
 }
 
 fn workers(row: &MailboxRow) -> Markup {
@@ -149,11 +205,28 @@ fn workers(row: &MailboxRow) -> Markup {
             (false, None) => badge(PageTone::Warning, "not ready"),
             (false, Some(_)) => badge(PageTone::Good, "ready"),
         };
-        let (held, done) = (html! { (worker.in_flight) " of " (worker.prefetch) }, html! { (number(worker.done)) });
-        (worker.path.to_string(), [member_link(&worker.path), state, node_link(worker.node.as_ref()), held, done])
+        let (held, done) = (
+            html! { (worker.in_flight) " of " (worker.prefetch) },
+            html! { (number(worker.done)) },
+        );
+        (
+            worker.path.to_string(),
+            [
+                member_link(&worker.path),
+                state,
+                node_link(worker.node.as_ref()),
+                held,
+                done,
+            ],
+        )
     });
-    let columns =
-        [("Worker", "name"), ("State", ""), ("Node", "wide"), ("In flight", "number wide"), ("Done", "number")];
+    let columns = [
+        ("Worker", "name"),
+        ("State", ""),
+        ("Node", "wide"),
+        ("In flight", "number wide"),
+        ("Done", "number"),
+    ];
     card(
         "Workers",
         html! { a href=(PageAddress::at("tree", &row.path)) { "All workers" } },

@@ -50,7 +50,10 @@ fn breadcrumbs(path: &Path) -> Markup {
 
 fn buttons(row: &TreeRow, visit: &PageVisit) -> Markup {
     let (path, cluster) = (&row.path, &visit.survey.cluster);
-    let is_parent_up = path.parent().and_then(|parent| cluster.supervisor(&parent)).is_none_or(Supervisor::is_up);
+    let is_parent_up = path
+        .parent()
+        .and_then(|parent| cluster.supervisor(&parent))
+        .is_none_or(Supervisor::is_up);
     let actions: &[fn(Path) -> PageAction] = match row.state {
         _ if !is_parent_up => &[],
         State::Failed => &[PageAction::Restart],
@@ -62,7 +65,10 @@ fn buttons(row: &TreeRow, visit: &PageVisit) -> Markup {
         None => actions.iter().map(|action| action(path.clone())).collect(),
     };
     let root = Path::root(&path.tree());
-    let mailbox = [Some(path.clone()), path.parent()].into_iter().flatten().find(|at| cluster.mailbox(at).is_some());
+    let mailbox = [Some(path.clone()), path.parent()]
+        .into_iter()
+        .flatten()
+        .find(|at| cluster.mailbox(at).is_some());
     html! {
         a.button href=(PageAddress::at("timeline", path)) { "Timeline" }
         @if visit.survey.shows(&root) { a.button href=(PageAddress::at("spec", &root)) { "Spec" } }
@@ -99,7 +105,17 @@ fn figures(row: &TreeRow, visit: &PageVisit) -> Markup {
 }
 
 fn explanation_card(explanation: &Explanation, visit: &PageVisit) -> Markup {
-    let Explanation { row, now, next, gives_up, last, node_losses, avoided_nodes, update, .. } = explanation;
+    let Explanation {
+        row,
+        now,
+        next,
+        gives_up,
+        last,
+        node_losses,
+        avoided_nodes,
+        update,
+        ..
+    } = explanation;
     let status = trees::live(row, visit).map(LiveRun::status_text).unwrap_or_default();
     let facts = html! {
         dl.facts {
@@ -126,7 +142,11 @@ fn explanation_card(explanation: &Explanation, visit: &PageVisit) -> Markup {
 
 fn history(path: &Path, visit: &PageVisit) -> Markup {
     let rows = report::history(&visit.survey.cluster, path).unwrap_or_default();
-    let shown = if visit.address.text("history") == "all" { rows.len() } else { ENDINGS_SHOWN };
+    let shown = if visit.address.text("history") == "all" {
+        rows.len()
+    } else {
+        ENDINGS_SHOWN
+    };
     let more = html! {
         @if rows.len() > shown {
             a href={ (PageAddress::at("tree", path).with("history", "all")) "#history" } {

@@ -107,9 +107,15 @@ pub fn content(title: &str, text: &str, base64: Option<&str>, bytes: u64) -> Mar
             @if shown.len() > PAYLOAD_BYTES { ". This is the beginning; the command line shows all of it." }
         }
     };
-    let indented = Some(shown).filter(|text| base64.is_none() && text.len() <= PAYLOAD_BYTES).and_then(indented_json);
+    let indented = Some(shown)
+        .filter(|text| base64.is_none() && text.len() <= PAYLOAD_BYTES)
+        .and_then(indented_json);
     let remark = html! { @if indented.is_some() { span.chip { "JSON, indented" } } (remark) };
-    card(title, remark, output(&indented.map_or_else(|| shortened(shown, PAYLOAD_BYTES), Into::into)))
+    card(
+        title,
+        remark,
+        output(&indented.map_or_else(|| shortened(shown, PAYLOAD_BYTES), Into::into)),
+    )
 }
 
 fn headline(error: &str) -> &str {

@@ -44,7 +44,11 @@ pub fn list_page(visit: &PageVisit) -> PageContent {
         ("Action", "number"),
     ];
     let rows = nodes[range].iter().map(|row| {
-        let tone = if row.used < row.slots { PageTone::Good } else { PageTone::Warning };
+        let tone = if row.used < row.slots {
+            PageTone::Good
+        } else {
+            PageTone::Warning
+        };
         let slots = html! {
             span.share { (bar(tone, row.used.into(), row.slots.into())) (number(row.used)) " of " (number(row.slots)) }
         };
@@ -52,10 +56,23 @@ pub fn list_page(visit: &PageVisit) -> PageContent {
         let (children, address) = (html! { (number(row.children)) }, html! { (row.address) });
         (
             row.name.to_string(),
-            [node_link(Some(&row.name)), state(row), role, children, slots, labels(row), address, button(row, visit)],
+            [
+                node_link(Some(&row.name)),
+                state(row),
+                role,
+                children,
+                slots,
+                labels(row),
+                address,
+                button(row, visit),
+            ],
         )
     });
-    let if_empty = if text.is_empty() { "No node has joined yet." } else { "Nothing matches this filter." };
+    let if_empty = if text.is_empty() {
+        "No node has joined yet."
+    } else {
+        "Nothing matches this filter."
+    };
     let list = html! { (sortable_table(Some(&visit.address), columns, rows, if_empty)) (pager) };
     let body = html! { h1 { "Nodes" } (card("Machines", filter(&visit.address, "Filter by name, label or state", html! {}), list)) };
     PageContent::new("Nodes", "Nodes", body)
@@ -63,9 +80,19 @@ pub fn list_page(visit: &PageVisit) -> PageContent {
 
 pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
     let row = visit.survey.node(&visit.address.required("node")?)?;
-    let children = visit.survey.rows().iter().filter(|child| child.node.as_ref() == Some(&row.name));
-    let build = cluster_row(visit)
-        .and_then(|cluster| cluster.builds.iter().find(|build| build.node == row.name)?.build.as_ref());
+    let children = visit
+        .survey
+        .rows()
+        .iter()
+        .filter(|child| child.node.as_ref() == Some(&row.name));
+    let build = cluster_row(visit).and_then(|cluster| {
+        cluster
+            .builds
+            .iter()
+            .find(|build| build.node == row.name)?
+            .build
+            .as_ref()
+    });
     let avoided = pando_supervision::report::avoided_nodes(&visit.survey.cluster);
     let avoided = avoided.into_iter().find(|avoided| avoided.node == row.name);
     let details = html! {
@@ -114,8 +141,17 @@ fn labels(row: &NodeRow) -> Markup {
 }
 
 fn button(row: &NodeRow, visit: &PageVisit) -> Markup {
-    let is_drained = visit.survey.cluster.nodes.get(&row.name).is_some_and(|node| node.drained);
-    let action = if is_drained { PageAction::Undrain } else { PageAction::Drain };
+    let is_drained = visit
+        .survey
+        .cluster
+        .nodes
+        .get(&row.name)
+        .is_some_and(|node| node.drained);
+    let action = if is_drained {
+        PageAction::Undrain
+    } else {
+        PageAction::Drain
+    };
     action(row.name.clone()).button(visit)
 }
 
@@ -130,9 +166,15 @@ fn role(row: &NodeRow, visit: &PageVisit) -> &'static str {
 
 fn lag(row: &NodeRow, visit: &PageVisit) -> String {
     let lag = cluster_row(visit).and_then(|cluster| cluster.voters.iter().find(|voter| voter.name == row.name)?.lag);
-    lag.filter(|lag| *lag > 0).map(|lag| counted(lag, "entry behind", "entries behind")).unwrap_or_default()
+    lag.filter(|lag| *lag > 0)
+        .map(|lag| counted(lag, "entry behind", "entries behind"))
+        .unwrap_or_default()
 }
 
 fn cluster_row(visit: &PageVisit) -> Option<&ClusterRow> {
-    if let Found::Cluster(row) = visit.remote.as_deref()? { Some(row) } else { None }
+    if let Found::Cluster(row) = visit.remote.as_deref()? {
+        Some(row)
+    } else {
+        None
+    }
 }

@@ -15,13 +15,23 @@ pub fn page(visit: &PageVisit) -> PageContent {
     let ProblemList { all, first, .. } = survey.problems();
     let count = all.len();
     let (urgent, intended) = first.split_at(first.partition_point(|problem| problem.tone < PageTone::Quiet));
-    let mut roots: Vec<&TreeRow> = survey.rows().iter().filter(|row| row.path.depth() == survey.top()).collect();
-    roots.sort_by_key(|row| trees::tone(row, visit));
-    let tree_rows = roots
+    let mut roots: Vec<&TreeRow> = survey
+        .rows()
         .iter()
-        .take(TREES_SHOWN)
-        .map(|row| (row.path.to_string(), [member_link(&row.path), trees::health(row, visit), trees::readiness(row)]));
-    let tree_table = table([("Tree", "name"), ("Health", ""), ("Ready", "")], tree_rows, trees::NO_TREES);
+        .filter(|row| row.path.depth() == survey.top())
+        .collect();
+    roots.sort_by_key(|row| trees::tone(row, visit));
+    let tree_rows = roots.iter().take(TREES_SHOWN).map(|row| {
+        (
+            row.path.to_string(),
+            [member_link(&row.path), trees::health(row, visit), trees::readiness(row)],
+        )
+    });
+    let tree_table = table(
+        [("Tree", "name"), ("Health", ""), ("Ready", "")],
+        tree_rows,
+        trees::NO_TREES,
+    );
     let body = html! {
         div class={ "hero " (urgent.first().map_or(PageTone::Good, |worst| worst.tone).class()) } {
             h1 aria-live="polite" {
@@ -49,8 +59,13 @@ pub fn page(visit: &PageVisit) -> PageContent {
 
 fn totals(roots: &[&TreeRow], visit: &PageVisit) -> Markup {
     let (nodes, mailboxes) = (visit.survey.nodes(), visit.survey.mailboxes());
-    let (ready, configured) = roots.iter().fold((0, 0), |(ready, all), row| (ready + row.alive, all + row.configured));
-    let up = nodes.iter().filter(|row| !matches!(row.state, NodeState::Down | NodeState::Unreachable)).count();
+    let (ready, configured) = roots
+        .iter()
+        .fold((0, 0), |(ready, all), row| (ready + row.alive, all + row.configured));
+    let up = nodes
+        .iter()
+        .filter(|row| !matches!(row.state, NodeState::Down | NodeState::Unreachable))
+        .count();
     html! {
         div.figures {
             (figure("Children ready", number(ready), &format!("of {}", number(configured))))
@@ -62,7 +77,16 @@ fn totals(roots: &[&TreeRow], visit: &PageVisit) -> Markup {
 }
 
 fn entry(problem: &ProblemCard, visit: &PageVisit) -> Markup {
-    let ProblemCard { tone, label, title, address, facts, since, stderr, action } = problem;
+    let ProblemCard {
+        tone,
+        label,
+        title,
+        address,
+        facts,
+        since,
+        stderr,
+        action,
+    } = problem;
     let lines: Vec<&str> = stderr.lines().collect();
     html! {
         article class={ "problem " (tone.class()) } data-key={ (address) " " (label) } {

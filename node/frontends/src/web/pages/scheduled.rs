@@ -32,18 +32,50 @@ pub fn schedules(row: &MailboxRow) -> Markup {
         ("Payload", "text wide"),
         ("Problem", "text wide"),
     ];
-    card("Schedules", first_of(row.schedules.len() as u64), table(columns, rows, "It has no schedules."))
+    card(
+        "Schedules",
+        first_of(row.schedules.len() as u64),
+        table(columns, rows, "It has no schedules."),
+    )
 }
 
 pub fn messages(row: &MailboxRow, visit: &PageVisit) -> Result<Markup, Rejection> {
-    let page = Page { after: 0, limit: SHOWN as u32, whole: false };
-    let rows = report::scheduled(&visit.survey.cluster, &row.path, 0, page)?.into_iter().map(|one| {
-        let (link, due) = (message::link(&row.path, one.number, &one.id), one.due.map(moment).unwrap_or_default());
-        let key = keys::link_of(&row.path, &one.headers);
-        (one.number.to_string(), [link, key, due, ago(one.enqueued), html! { samp { (excerpt(&one.payload)) } }])
-    });
-    let columns = [("Id", "name"), ("Key", "wide"), ("Due", ""), ("Sent", "wide muted"), ("Payload", "text wide")];
-    Ok(card("Scheduled messages", first_of(row.scheduled), table(columns, rows, "No message is scheduled.")))
+    let page = Page {
+        after: 0,
+        limit: SHOWN as u32,
+        whole: false,
+    };
+    let rows = report::scheduled(&visit.survey.cluster, &row.path, 0, page)?
+        .into_iter()
+        .map(|one| {
+            let (link, due) = (
+                message::link(&row.path, one.number, &one.id),
+                one.due.map(moment).unwrap_or_default(),
+            );
+            let key = keys::link_of(&row.path, &one.headers);
+            (
+                one.number.to_string(),
+                [
+                    link,
+                    key,
+                    due,
+                    ago(one.enqueued),
+                    html! { samp { (excerpt(&one.payload)) } },
+                ],
+            )
+        });
+    let columns = [
+        ("Id", "name"),
+        ("Key", "wide"),
+        ("Due", ""),
+        ("Sent", "wide muted"),
+        ("Payload", "text wide"),
+    ];
+    Ok(card(
+        "Scheduled messages",
+        first_of(row.scheduled),
+        table(columns, rows, "No message is scheduled."),
+    ))
 }
 
 /// A point in time, to the second.

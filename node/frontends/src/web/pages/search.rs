@@ -18,8 +18,11 @@ pub fn page(visit: &PageVisit) -> PageContent {
     let (survey, text) = (&*visit.survey, visit.address.text("q"));
     let lower = text.to_lowercase();
     // Tables show a run as `n2/17`, and sentences as `incarnation 17`.
-    let number =
-        lower.rsplit([' ', '/', '#']).next().filter(|_| !lower.starts_with('/')).and_then(|last| last.parse().ok());
+    let number = lower
+        .rsplit([' ', '/', '#'])
+        .next()
+        .filter(|_| !lower.starts_with('/'))
+        .and_then(|last| last.parse().ok());
     let hits = messages(text, survey)
         .chain(number.into_iter().flat_map(|number| runs(number, survey)))
         .chain(names(&lower, survey));
@@ -41,37 +44,50 @@ pub fn page(visit: &PageVisit) -> PageContent {
 }
 
 fn messages(id: &str, survey: &StateSurvey) -> impl Iterator<Item = SearchHit> {
-    survey.cluster.mail.iter().filter(|(path, _)| survey.shows(path)).filter_map(move |(path, mailbox)| {
-        let number = mailbox.find(id)?;
-        let (link, state) = if mailbox.dead.contains_key(&number) {
-            (message::link(path, number, id), badge(PageTone::Bad, "dead letter"))
-        } else if mailbox.messages.get(number).is_some() {
-            (message::link(path, number, id), badge(PageTone::Quiet, "not done yet"))
-        } else if mailbox.scheduled.messages.contains_key(&number) {
-            (message::link(path, number, id), badge(PageTone::Quiet, "scheduled"))
-        } else {
-            mailbox.ids.get(id)?;
-            (html! { (excerpt(id)) }, badge(PageTone::Good, "done"))
-        };
-        Some([link, html! { "message to " (path) }, state])
-    })
+    survey
+        .cluster
+        .mail
+        .iter()
+        .filter(|(path, _)| survey.shows(path))
+        .filter_map(move |(path, mailbox)| {
+            let number = mailbox.find(id)?;
+            let (link, state) = if mailbox.dead.contains_key(&number) {
+                (message::link(path, number, id), badge(PageTone::Bad, "dead letter"))
+            } else if mailbox.messages.get(number).is_some() {
+                (message::link(path, number, id), badge(PageTone::Quiet, "not done yet"))
+            } else if mailbox.scheduled.messages.contains_key(&number) {
+                (message::link(path, number, id), badge(PageTone::Quiet, "scheduled"))
+            } else {
+                mailbox.ids.get(id)?;
+                (html! { (excerpt(id)) }, badge(PageTone::Good, "done"))
+            };
+            Some([link, html! { "message to " (path) }, state])
+        })
 }
 
 fn runs(number: u64, survey: &StateSurvey) -> Vec<SearchHit> {
     let (wanted, mut hits) = (Some(Incarnation(number)), Vec::new());
     for row in survey.rows() {
-        for (kind, matches) in
-            [("incarnation", row.incarnation == wanted), ("process", row.pid.map(u64::from) == Some(number))]
-        {
+        for (kind, matches) in [
+            ("incarnation", row.incarnation == wanted),
+            ("process", row.pid.map(u64::from) == Some(number)),
+        ] {
             if matches {
                 let what = html! { (kind) " " (number) " on " (node_link(row.node.as_ref())) };
                 hits.push([member_link(&row.path), what, verdict_badge(row.verdict)]);
             }
         }
     }
-    let endings =
-        survey.cluster.members.iter().filter(|(path, _)| survey.shows(path)).flat_map(|(_, member)| &member.history);
-    if let Some(cause) = endings.filter_map(|entry| entry.cause.innermost()).find(|cause| cause.incarnation == wanted) {
+    let endings = survey
+        .cluster
+        .members
+        .iter()
+        .filter(|(path, _)| survey.shows(path))
+        .flat_map(|(_, member)| &member.history);
+    if let Some(cause) = endings
+        .filter_map(|entry| entry.cause.innermost())
+        .find(|cause| cause.incarnation == wanted)
+    {
         hits.push([
             member_link(&cause.path),
             html! { "incarnation " (number) ": " (excerpt(&cause.message)) },
@@ -88,7 +104,10 @@ fn runs(number: u64, survey: &StateSurvey) -> Vec<SearchHit> {
 fn mentioned(number: u64, survey: &StateSurvey) -> Option<SearchHit> {
     let name = format!("incarnation {number}");
     survey.events().rev().find_map(|event| {
-        event.sentence().split_once(&name).filter(|(_, rest)| !rest.starts_with(|next: char| next.is_ascii_digit()))?;
+        event
+            .sentence()
+            .split_once(&name)
+            .filter(|(_, rest)| !rest.starts_with(|next: char| next.is_ascii_digit()))?;
         Some([
             member_link(event.path.as_ref()?),
             html! { (excerpt(&event.sentence())) },
@@ -99,19 +118,39 @@ fn mentioned(number: u64, survey: &StateSurvey) -> Option<SearchHit> {
 
 fn names(text: &str, survey: &StateSurvey) -> impl Iterator<Item = SearchHit> {
     let text = text.trim_end_matches('/');
-    let nodes = survey.nodes().iter().filter(move |row| row.name.as_str().contains(text));
+    let nodes = survey
+        .nodes()
+        .iter()
+        .filter(move |row| row.name.as_str().contains(text));
     let nodes = nodes.map(|row| {
-        [node_link(Some(&row.name)), html! { "node" }, badge(PageTone::of_node(row.state), &variant_name(row.state))]
-    });
-    let mailboxes = survey.cluster.mail.keys().filter(move |path| survey.shows(path) && path.as_str().contains(text));
-    let mailboxes = mailboxes
-        .map(|path| [html! { a href=(PageAddress::at("mailbox", path)) { (path) } }, html! { "mailbox" }, html! {}]);
-    let members = survey.rows().iter().filter(move |row| row.path.as_str().contains(text)).map(|row| {
         [
-            member_link(&row.path),
-            html! { @if row.kind == Kind::Process { "child" } @else { "supervisor" } },
-            verdict_badge(row.verdict),
+            node_link(Some(&row.name)),
+            html! { "node" },
+            badge(PageTone::of_node(row.state), &variant_name(row.state)),
         ]
     });
+    let mailboxes = survey
+        .cluster
+        .mail
+        .keys()
+        .filter(move |path| survey.shows(path) && path.as_str().contains(text));
+    let mailboxes = mailboxes.map(|path| {
+        [
+            html! { a href=(PageAddress::at("mailbox", path)) { (path) } },
+            html! { "mailbox" },
+            html! {},
+        ]
+    });
+    let members = survey
+        .rows()
+        .iter()
+        .filter(move |row| row.path.as_str().contains(text))
+        .map(|row| {
+            [
+                member_link(&row.path),
+                html! { @if row.kind == Kind::Process { "child" } @else { "supervisor" } },
+                verdict_badge(row.verdict),
+            ]
+        });
     nodes.chain(mailboxes).chain(members)
 }

@@ -27,7 +27,10 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
     let (root, kept) = (Path::root(&tree), report::kept_specs(cluster, &tree)?);
     let number_of = |is_meant: fn(&SpecRow) -> bool| kept.iter().find(|row| is_meant(row)).map(|row| row.number);
     let current = number_of(|row| row.current);
-    let earlier = visit.address.optional::<u64>("spec")?.filter(|number| Some(*number) != current);
+    let earlier = visit
+        .address
+        .optional::<u64>("spec")?
+        .filter(|number| Some(*number) != current);
     let text = to_toml(&hidden(report::kept_spec(cluster, &tree, earlier)?));
     let command = format!("pando spec {tree}");
     let remark = html! { span.muted { (sentence(&format!("Values of env are hidden. `{command}` shows an admin everything."))) } };
@@ -48,20 +51,41 @@ fn hidden(mut spec: TreeSpec) -> TreeSpec {
 }
 
 fn revert(root: &Path, number: u64, visit: &PageVisit) -> Result<Markup, Rejection> {
-    let (cluster, title) = (&visit.survey.cluster, format!("What a revert to spec {number} would change"));
+    let (cluster, title) = (
+        &visit.survey.cluster,
+        format!("What a revert to spec {number} would change"),
+    );
     let target = report::kept_spec(cluster, &root.tree(), Some(number))?;
     let differences = match specs::differences(cluster, &target) {
         Ok(differences) => differences,
-        Err(refusal) => return Ok(card(&title, html! {}, html! { p.empty { (sentence(&refusal.to_string())) } })),
+        Err(refusal) => {
+            return Ok(card(
+                &title,
+                html! {},
+                html! { p.empty { (sentence(&refusal.to_string())) } },
+            ));
+        }
     };
-    let mut values = changed_values(&hidden(report::kept_spec(cluster, &root.tree(), None)?), &hidden(target));
-    let rows = differences.iter().take(PAGE_ROWS).map(|Difference { path, what, keys, .. }| {
-        // The values of a pool stand with the first of its workers.
-        let of_pool = path.parent().filter(|_| path.index().is_some());
-        let changed = values.remove(path).or_else(|| values.remove(&of_pool?)).unwrap_or_default();
-        let change = html! { (keys.join(", ")) @for value in &changed { (changed_value(value)) } };
-        (path.to_string(), [html! { (path) }, html! { (variant_name(what)) }, change])
-    });
+    let mut values = changed_values(
+        &hidden(report::kept_spec(cluster, &root.tree(), None)?),
+        &hidden(target),
+    );
+    let rows = differences
+        .iter()
+        .take(PAGE_ROWS)
+        .map(|Difference { path, what, keys, .. }| {
+            // The values of a pool stand with the first of its workers.
+            let of_pool = path.parent().filter(|_| path.index().is_some());
+            let changed = values
+                .remove(path)
+                .or_else(|| values.remove(&of_pool?))
+                .unwrap_or_default();
+            let change = html! { (keys.join(", ")) @for value in &changed { (changed_value(value)) } };
+            (
+                path.to_string(),
+                [html! { (path) }, html! { (variant_name(what)) }, change],
+            )
+        });
     let body = html! {
         (table([("Member", "name"), ("Is", ""), ("Keys", "text")], rows, "No member would change."))
         @if let more @ 1.. = differences.len().saturating_sub(PAGE_ROWS) {
@@ -84,7 +108,14 @@ fn list(root: &Path, kept: &[SpecRow]) -> Markup {
             @if row.previous { (badge(PageTone::Quiet, "previous")) " " }
             @if !row.complete { (badge(PageTone::Warning, "update not finished")) }
         };
-        (row.number.to_string(), [link, html! { @if let Some(at) = row.applied { (when(at)) } }, state])
+        (
+            row.number.to_string(),
+            [link, html! { @if let Some(at) = row.applied { (when(at)) } }, state],
+        )
     });
-    card("Kept specs", html! {}, table([("Number", "name"), ("Applied", "muted"), ("State", "")], rows, ""))
+    card(
+        "Kept specs",
+        html! {},
+        table([("Number", "name"), ("Applied", "muted"), ("State", "")], rows, ""),
+    )
 }

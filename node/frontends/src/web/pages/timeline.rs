@@ -30,9 +30,14 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
     survey.explain(&path)?;
     let minutes = visit.address.optional("minutes")?.unwrap_or(PERIODS[0]);
     if !(1..=1_440).contains(&minutes) {
-        return Err(Rejection::BadRequest("the parameter `minutes` must be from 1 to 1440".into()));
+        return Err(Rejection::BadRequest(
+            "the parameter `minutes` must be from 1 to 1440".into(),
+        ));
     }
-    let axis = TimeAxis { start: survey.wall.saturating_sub(minutes * 60_000), end: survey.wall };
+    let axis = TimeAxis {
+        start: survey.wall.saturating_sub(minutes * 60_000),
+        end: survey.wall,
+    };
     let mut rows: Vec<Row> = runs::find(survey, &path, axis.start).into_iter().collect();
     let left_out = rows.len().saturating_sub(MOST_ROWS);
     rows.sort_by_cached_key(|(_, bars)| {
@@ -81,12 +86,16 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
 fn marks(path: &Path, visit: &PageVisit) -> Vec<TimeMark> {
     let events = visit.survey.cluster.events.values();
     let marks = events.filter_map(|event| match (event.kind, &event.path, &event.node) {
-        (EventKind::TreeApplied, Some(root), _) if !event.is_routine && path.is_within(root) => {
-            Some(TimeMark { at: event.wall, tone: PageTone::Quiet, text: format!("deploy of {root}") })
-        }
-        (EventKind::NodeLost, _, Some(node)) => {
-            Some(TimeMark { at: event.wall, tone: PageTone::Bad, text: format!("{node} lost") })
-        }
+        (EventKind::TreeApplied, Some(root), _) if !event.is_routine && path.is_within(root) => Some(TimeMark {
+            at: event.wall,
+            tone: PageTone::Quiet,
+            text: format!("deploy of {root}"),
+        }),
+        (EventKind::NodeLost, _, Some(node)) => Some(TimeMark {
+            at: event.wall,
+            tone: PageTone::Bad,
+            text: format!("{node} lost"),
+        }),
         _ => None,
     });
     let marks: Vec<_> = marks.collect();
@@ -117,8 +126,10 @@ fn draw_lane(rows: &[Row], top: &Path, axis: TimeAxis, marks: &[TimeMark]) -> Ma
 
 /// The end of a run has a tick, so that a run of a few milliseconds shows too.
 fn draw_bar(bar: &RunBar, axis: TimeAxis) -> Markup {
-    let (from, to) =
-        (axis.percent(bar.start.unwrap_or(0)), axis.percent(bar.ending.as_ref().map_or(axis.end, |end| end.at)));
+    let (from, to) = (
+        axis.percent(bar.start.unwrap_or(0)),
+        axis.percent(bar.ending.as_ref().map_or(axis.end, |end| end.at)),
+    );
     let percent = |value: f64| format!("{value:.2}%");
     html! {
         g class=(bar.tone().class()) {
@@ -141,10 +152,26 @@ fn endings(rows: &[Row]) -> Markup {
             newest.extend(last.map(|end| ((end.at, path, node), (end, series.len()))));
         }
     }
-    let cells = newest.into_iter().rev().take(ENDINGS_NAMED).map(|((at, path, node), (end, count))| {
-        let why = html! { (excerpt(&end.why)) @if count > 1 { " " span.chip { "the last of " (count) } } };
-        (format!("{at} {path}"), [html! { (clock(at)) }, member_link(path), node_link(Some(node)), why])
-    });
-    let columns = [("Time", "muted"), ("Child", "name"), ("Node", "wide"), ("How it ended", "text")];
-    card("Last endings", html! {}, table(columns, cells, "No run has ended in this period."))
+    let cells = newest
+        .into_iter()
+        .rev()
+        .take(ENDINGS_NAMED)
+        .map(|((at, path, node), (end, count))| {
+            let why = html! { (excerpt(&end.why)) @if count > 1 { " " span.chip { "the last of " (count) } } };
+            (
+                format!("{at} {path}"),
+                [html! { (clock(at)) }, member_link(path), node_link(Some(node)), why],
+            )
+        });
+    let columns = [
+        ("Time", "muted"),
+        ("Child", "name"),
+        ("Node", "wide"),
+        ("How it ended", "text"),
+    ];
+    card(
+        "Last endings",
+        html! {},
+        table(columns, cells, "No run has ended in this period."),
+    )
 }

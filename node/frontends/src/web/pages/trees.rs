@@ -72,12 +72,18 @@ pub fn members(mut rows: Vec<&TreeRow>, top: Option<usize>, if_empty: &str, visi
         ("CPU", "number wide sorts"),
         ("Log", "number wide"),
     ];
-    let cells = rows[range].iter().map(|row| (row.path.to_string(), cells(row, top, folded_children(row), visit)));
+    let cells = rows[range]
+        .iter()
+        .map(|row| (row.path.to_string(), cells(row, top, folded_children(row), visit)));
     let table = sortable_table(
         Some(address),
         columns,
         cells,
-        if is_filtered { "Nothing matches this filter." } else { if_empty },
+        if is_filtered {
+            "Nothing matches this filter."
+        } else {
+            if_empty
+        },
     );
     let tools = filter(address, "Filter by path", choice(address, "show", "all", &["problems"]));
     card("Children", tools, html! { (table) (pager) })
@@ -139,7 +145,11 @@ fn worse_below<'a>(row: &TreeRow, visit: &'a PageVisit) -> Option<&'a (PageTone,
 }
 
 pub fn readiness(row: &TreeRow) -> Markup {
-    let tone = if row.alive < row.configured { PageTone::Warning } else { PageTone::Good };
+    let tone = if row.alive < row.configured {
+        PageTone::Warning
+    } else {
+        PageTone::Good
+    };
     html! {
         span.share {
             (bar(tone, row.alive.into(), row.configured.into())) (number(row.alive)) " of " (number(row.configured))
@@ -153,6 +163,11 @@ pub fn uptime(row: &TreeRow, visit: &PageVisit) -> Markup {
 
 /// What the node of a child has said about its current run.
 pub fn live<'a>(row: &TreeRow, visit: &'a PageVisit) -> Option<&'a LiveRun> {
-    let Found::Tree(rows) = visit.remote.as_deref()? else { return None };
-    rows.iter().find(|other| other.incarnation == row.incarnation && other.path == row.path)?.live.as_deref()
+    let Found::Tree(rows) = visit.remote.as_deref()? else {
+        return None;
+    };
+    rows.iter()
+        .find(|other| other.incarnation == row.incarnation && other.path == row.path)?
+        .live
+        .as_deref()
 }

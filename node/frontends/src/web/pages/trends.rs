@@ -17,7 +17,11 @@ type PlotPlan = (&'static str, Unit, &'static [(Metric, &'static str)]);
 const OF_MAILBOX: &[PlotPlan] = &[
     ("Waiting", Unit::Count, &[(Metric::Waiting, "")]),
     ("Oldest", Unit::Seconds, &[(Metric::Oldest, "")]),
-    ("Per minute", Unit::Count, &[(Metric::Sent, "sent"), (Metric::Done, "done")]),
+    (
+        "Per minute",
+        Unit::Count,
+        &[(Metric::Sent, "sent"), (Metric::Done, "done")],
+    ),
     ("Dead letters", Unit::Count, &[(Metric::Dead, "")]),
 ];
 const OF_MEMBER: &[PlotPlan] = &[
@@ -39,7 +43,9 @@ pub fn of_mailbox(path: &Path, survey: &StateSurvey) -> Markup {
 
 /// The plots of a supervisor show the sum of all members below it.
 pub fn of_member(path: &Path, survey: &StateSurvey) -> Markup {
-    plots(OF_MEMBER, Some(path), survey, |own, _| own.is_some_and(|own| own.is_within(path)))
+    plots(OF_MEMBER, Some(path), survey, |own, _| {
+        own.is_some_and(|own| own.is_within(path))
+    })
 }
 
 pub fn of_node(node: &NodeName, survey: &StateSurvey) -> Markup {
@@ -50,15 +56,26 @@ pub fn of_node(node: &NodeName, survey: &StateSurvey) -> Markup {
 pub fn marks(path: Option<&Path>, survey: &StateSurvey) -> Vec<TimeMark> {
     let mark = |(at, mark): &(u64, Mark)| match mark {
         Mark::Deploy(root) if path.is_some_and(|path| !path.is_within(root)) => None,
-        Mark::Deploy(root) => Some(TimeMark { at: *at, tone: PageTone::Quiet, text: format!("deploy of {root}") }),
-        Mark::NodeLost(node) => Some(TimeMark { at: *at, tone: PageTone::Bad, text: format!("{node} lost") }),
+        Mark::Deploy(root) => Some(TimeMark {
+            at: *at,
+            tone: PageTone::Quiet,
+            text: format!("deploy of {root}"),
+        }),
+        Mark::NodeLost(node) => Some(TimeMark {
+            at: *at,
+            tone: PageTone::Bad,
+            text: format!("{node} lost"),
+        }),
     };
     survey.trends.read().marks().filter_map(mark).collect()
 }
 
 /// Names the newest marks, because a phone shows no tooltips.
 pub fn legend(marks: &[TimeMark], axis: TimeAxis) -> Markup {
-    let shown = marks.iter().skip(marks.len().saturating_sub(MARKS_NAMED)).filter(|mark| mark.at >= axis.start);
+    let shown = marks
+        .iter()
+        .skip(marks.len().saturating_sub(MARKS_NAMED))
+        .filter(|mark| mark.at >= axis.start);
     html! { @for mark in shown { (badge(mark.tone, &format!("{} {}", clock(mark.at), mark.text))) } }
 }
 
@@ -70,15 +87,23 @@ fn plots(
 ) -> Markup {
     let (marks, record) = (marks(path, survey), survey.trends.read());
     // The present slot is shown once it is complete.
-    let (has_samples, slot) = (record.last_slot() > 0, record.last_slot().max(survey.wall / SLOT_MS - 1));
+    let (has_samples, slot) = (
+        record.last_slot() > 0,
+        record.last_slot().max(survey.wall / SLOT_MS - 1),
+    );
     let plot = |&(title, unit, metrics): &PlotPlan| {
-        let lines: Vec<_> =
-            metrics.iter().map(|(metric, name)| (*name, record.sum(slot, *metric, &is_chosen))).collect();
+        let lines: Vec<_> = metrics
+            .iter()
+            .map(|(metric, name)| (*name, record.sum(slot, *metric, &is_chosen)))
+            .collect();
         let is_unused = metrics[0].0 == Metric::Connections && lines[0].1.iter().flatten().all(|value| *value == 0);
         (!is_unused).then_some(Plot { title, unit, lines })
     };
     let plots: Vec<Plot> = plans.iter().filter_map(plot).collect();
-    let is_cut = plans.iter().flat_map(|plan| plan.2).any(|(metric, _)| record.is_full(*metric));
+    let is_cut = plans
+        .iter()
+        .flat_map(|plan| plan.2)
+        .any(|(metric, _)| record.is_full(*metric));
     drop(record);
     let axis = TimeAxis::hour_until(slot);
     let body = html! {

@@ -75,7 +75,9 @@ impl SavedChildren {
         options: &ChildOptions,
         inherited: &mut InheritedDescriptors,
     ) -> io::Result<(OwnedFd, Box<dyn GuardProcess>)> {
-        let guard = options.machine.adopt_guard(options, std::mem::take(&mut self.guard), inherited)?;
+        let guard = options
+            .machine
+            .adopt_guard(options, std::mem::take(&mut self.guard), inherited)?;
         Ok((inherited.take(self.link)?, guard))
     }
 }
@@ -91,7 +93,15 @@ impl ChildDriver {
     }
 
     pub(super) fn freeze(self, reply: FreezeReply) {
-        let Self { link, guard, lock, mut table, preparing, reloads, .. } = self;
+        let Self {
+            link,
+            guard,
+            lock,
+            mut table,
+            preparing,
+            reloads,
+            ..
+        } = self;
         table.end_watching();
         _ = reply.send(FrozenChildren {
             unstarted: preparing.waiting(),

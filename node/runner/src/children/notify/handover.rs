@@ -60,6 +60,10 @@ impl NotifySocket {
             reloads: saved.reloads,
         };
         let socket = Arc::new(UnixDatagram::from_std(inherited.take(saved.socket)?.into())?);
-        Ok(Self { socket, name: saved.name, notices: watch::Sender::new(notices) })
+        Ok(Self {
+            socket,
+            name: saved.name,
+            notices: watch::Sender::new(notices),
+        })
     }
 }

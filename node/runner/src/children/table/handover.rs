@@ -61,7 +61,10 @@ impl RunTable {
         let lives = |run: &LocalRun| run.process.is_some() && run.end.is_none() && run.unready.is_none();
         self.events.is_empty()
             && self.gone.is_empty()
-            && self.runs.values().all(|run| lives(run) && !stops_for_handover(&run.spec))
+            && self
+                .runs
+                .values()
+                .all(|run| lives(run) && !stops_for_handover(&run.spec))
     }
 
     /// Ends the checks, and leaves further notifications in their sockets.
@@ -78,7 +81,9 @@ impl RunTable {
     pub async fn save(self, kept: &mut KeptDescriptors) -> Vec<SavedProcess> {
         let mut saved = Vec::new();
         for (incarnation, run) in self.runs {
-            let Some(MainProcess { pid, reaper, started }) = run.process else { continue };
+            let Some(MainProcess { pid, reaper, started }) = run.process else {
+                continue;
+            };
             if let Some(listener) = run.listener {
                 _ = listener.await;
             }
@@ -124,10 +129,21 @@ impl RunTable {
     ) -> io::Result<()> {
         let threads = Pool::Work.handle();
         let _on_them = threads.enter();
-        let SavedProcess { incarnation, path, spec, pid, reaper, .. } = saved;
+        let SavedProcess {
+            incarnation,
+            path,
+            spec,
+            pid,
+            reaper,
+            ..
+        } = saved;
         let now = Instant::now();
         let before = |time| now.checked_sub(time).unwrap_or(now);
-        let memory = PathMemory { newest: incarnation, ended: None, is_on_demand: spec.is_transitory() };
+        let memory = PathMemory {
+            newest: incarnation,
+            ended: None,
+            is_on_demand: spec.is_transitory(),
+        };
         self.memory_of_paths.insert(path.clone(), memory);
         self.logs.count_lost(&path, saved.lost_lines);
 
@@ -135,11 +151,20 @@ impl RunTable {
         let pipes = Pipes::resume(saved.output, inherited)?.awaited(spec.abandon_after().is_some());
         let output = self.capture(pipes, &path, incarnation, log.clone());
         let ports = RunPorts::resume(saved.ports, inherited)?;
-        let notify = saved.notify.map(|notify| NotifySocket::resume(notify, inherited)).transpose()?;
+        let notify = saved
+            .notify
+            .map(|notify| NotifySocket::resume(notify, inherited))
+            .transpose()?;
         let mut run = LocalRun::new(path, spec, saved.setup, ports, notify, None, output);
         run.log = log;
-        run.secret = saved.secret.map(|hash| self.board.secrets.admit(hash, &run.path, &run.spec));
-        run.process = Some(MainProcess { pid, reaper, started: before(saved.age) });
+        run.secret = saved
+            .secret
+            .map(|hash| self.board.secrets.admit(hash, &run.path, &run.spec));
+        run.process = Some(MainProcess {
+            pid,
+            reaper,
+            started: before(saved.age),
+        });
         run.ready_at = saved.ready_for.map(before);
         run.fails_recheck = saved.fails_recheck;
         run.stopping = saved.is_stopping;

@@ -26,7 +26,9 @@ impl Layer {
     /// Returns the path to write an entry to. If the entry is a whiteout, this carries it out and returns `None`.
     pub fn place(&mut self, path: &Path, root: &mut FolderWriter) -> io::Result<Option<PathBuf>> {
         let path = resolve(path, root)?;
-        let Some((folder, name)) = path.parent().zip(path.file_name()) else { return Ok(None) };
+        let Some((folder, name)) = path.parent().zip(path.file_name()) else {
+            return Ok(None);
+        };
         let Some(deleted) = name.as_bytes().strip_prefix(WHITEOUT) else {
             self.written.extend(path.ancestors().map(Path::to_owned));
             return Ok(Some(path));
@@ -49,7 +51,9 @@ impl Layer {
     }
 
     fn delete_lower_in(&self, folder: &Path, root: &mut FolderWriter) -> io::Result<()> {
-        root.names_in(folder)?.iter().try_for_each(|name| self.delete_lower(&folder.join(name), root))
+        root.names_in(folder)?
+            .iter()
+            .try_for_each(|name| self.delete_lower(&folder.join(name), root))
     }
 }
 

@@ -40,7 +40,12 @@ impl PaxRecords {
                 b"name" => found.name = Some(OsStr::from_bytes(value).into()),
                 b"size" | b"realsize" => found.sparse_size = Some(number(value)?),
                 b"offset" | b"numbytes" => found.map.push(number(value)?),
-                b"map" => found.map = value.split(|byte| *byte == b',').map(number).collect::<io::Result<_>>()?,
+                b"map" => {
+                    found.map = value
+                        .split(|byte| *byte == b',')
+                        .map(number)
+                        .collect::<io::Result<_>>()?
+                }
                 b"major" => found.is_map_in_content = number(value)? > 0,
                 _ => {}
             }
@@ -54,20 +59,32 @@ impl PaxRecords {
     /// Writes the content of a sparse file of this size, with zeros for its holes.
     pub fn expand(self, size: u64, content: impl Read, target: &mut impl io::Write) -> io::Result<()> {
         let mut content = BufReader::new(content);
-        let map = if self.is_map_in_content { read_map(&mut content)? } else { self.map };
+        let map = if self.is_map_in_content {
+            read_map(&mut content)?
+        } else {
+            self.map
+        };
         let mut written = 0;
         for part in map.chunks(2).chain([[size, 0].as_slice()]) {
             let &[offset, length] = part else { return Err(damaged()) };
             if offset < written || offset.saturating_add(length) > size {
                 return Err(damaged());
             }
-            written +=
-                io::copy(&mut io::repeat(0).take(offset - written).chain(content.by_ref().take(length)), target)?;
+            written += io::copy(
+                &mut io::repeat(0)
+                    .take(offset - written)
+                    .chain(content.by_ref().take(length)),
+                target,
+            )?;
             if written != offset + length {
                 return Err(damaged());
             }
         }
-        if content.fill_buf()?.is_empty() { Ok(()) } else { Err(damaged()) }
+        if content.fill_buf()?.is_empty() {
+            Ok(())
+        } else {
+            Err(damaged())
+        }
     }
 }
 
@@ -85,7 +102,9 @@ fn read_map(content: &mut impl BufRead) -> io::Result<Vec<u64>> {
     };
     let parts = next()?;
     if parts > MAX_PARTS {
-        return Err(io::Error::other(format!("it has more than {MAX_PARTS} holes: pack it without --sparse")));
+        return Err(io::Error::other(format!(
+            "it has more than {MAX_PARTS} holes: pack it without --sparse"
+        )));
     }
     let map = (0..2 * parts).map(|_| next()).collect::<io::Result<_>>()?;
     io::copy(&mut content.take(used.next_multiple_of(BLOCK) - used), &mut io::sink())?;

@@ -15,7 +15,11 @@ pub(super) struct ZstdFrames<R> {
 
 impl<R: BufRead> ZstdFrames<R> {
     pub fn new(source: R) -> Self {
-        Self { source, decoder: FrameDecoder::new(), is_in_frame: false }
+        Self {
+            source,
+            decoder: FrameDecoder::new(),
+            is_in_frame: false,
+        }
     }
 
     fn begin_frame(&mut self) -> io::Result<()> {
@@ -35,7 +39,11 @@ impl<R: BufRead> ZstdFrames<R> {
     fn end_frame(&mut self) -> io::Result<()> {
         self.is_in_frame = false;
         let stated = self.decoder.get_checksum_from_data();
-        if stated.is_none() || stated == self.decoder.get_calculated_checksum() { Ok(()) } else { Err(damaged()) }
+        if stated.is_none() || stated == self.decoder.get_calculated_checksum() {
+            Ok(())
+        } else {
+            Err(damaged())
+        }
     }
 }
 
@@ -52,7 +60,9 @@ impl<R: BufRead> Read for ZstdFrames<R> {
             } else if self.decoder.is_finished() {
                 self.end_frame()?;
             } else {
-                let decoded = self.decoder.decode_blocks(&mut self.source, BlockDecodingStrategy::UptoBlocks(1));
+                let decoded = self
+                    .decoder
+                    .decode_blocks(&mut self.source, BlockDecodingStrategy::UptoBlocks(1));
                 decoded.map_err(|_| damaged())?;
             }
         }

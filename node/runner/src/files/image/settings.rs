@@ -52,11 +52,23 @@ mod tests {
     fn empty_settings_are_missing_ones_and_an_unknown_signal_is_refused() {
         let read = |json| {
             let mut findings = Findings::default();
-            let settings = serde_json::from_str::<ProcessSettings>(json).unwrap().resolve(&mut findings);
+            let settings = serde_json::from_str::<ProcessSettings>(json)
+                .unwrap()
+                .resolve(&mut findings);
             findings.flaw.map_or(Ok(settings), Err)
         };
         let settings = read(r#"{"Entrypoint": [""], "Cmd": ["app"], "StopSignal": "", "Volumes": null}"#).unwrap();
-        assert_eq!(settings, ImageSettings { command: vec!["app".into()], ..ImageSettings::default() });
-        assert!(read(r#"{"StopSignal": "SIGNONE"}"#).unwrap_err().contains("is no signal"));
+        assert_eq!(
+            settings,
+            ImageSettings {
+                command: vec!["app".into()],
+                ..ImageSettings::default()
+            }
+        );
+        assert!(
+            read(r#"{"StopSignal": "SIGNONE"}"#)
+                .unwrap_err()
+                .contains("is no signal")
+        );
     }
 }

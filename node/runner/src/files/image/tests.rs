@@ -42,7 +42,10 @@ fn unpack_for(architecture: &str, config: &Value) -> io::Result<TempDir> {
     let manifest = json!({ "config": descriptor("config", "config"), "layers": [descriptor("layer", "layer")] });
     let archive = tar_of(&[
         ("index.json", outer.to_string().into()),
-        ("blobs/sha256/index", json!({ "manifests": [attestation, newer, image] }).to_string().into()),
+        (
+            "blobs/sha256/index",
+            json!({ "manifests": [attestation, newer, image] }).to_string().into(),
+        ),
         ("blobs/sha256/manifest", manifest.to_string().into()),
         ("blobs/sha256/config", config.to_string().into()),
         ("blobs/sha256/layer", tar_of(&[("hello", b"world".to_vec())])),
@@ -50,14 +53,19 @@ fn unpack_for(architecture: &str, config: &Value) -> io::Result<TempDir> {
     let folder = tempfile::tempdir()?;
     let file = folder.path().join("image.tar");
     fs::write(&file, archive)?;
-    unpack(File::open(file)?, folder.path())?.flaw.map_or(Ok(folder), |flaw| Err(io::Error::other(flaw)))
+    unpack(File::open(file)?, folder.path())?
+        .flaw
+        .map_or(Ok(folder), |flaw| Err(io::Error::other(flaw)))
 }
 
 #[test]
 fn an_index_leads_to_the_image_for_this_machine_and_to_its_settings() {
     let process = json!({ "Entrypoint": ["sh"], "Cmd": ["-c", "true"], "Env": null, "User": "app", "Labels": {} });
     let folder = unpack_with(&json!({ "os": "linux", "architecture": own_architecture(), "config": process })).unwrap();
-    assert_eq!(fs::read(folder.path().join(CONTENT_FOLDER).join("hello")).unwrap(), b"world");
+    assert_eq!(
+        fs::read(folder.path().join(CONTENT_FOLDER).join("hello")).unwrap(),
+        b"world"
+    );
     let settings: ImageSettings =
         serde_json::from_slice(&fs::read(folder.path().join(SETTINGS_FILE)).unwrap()).unwrap();
     assert_eq!(settings.command, ["sh", "-c", "true"]);
@@ -67,8 +75,13 @@ fn an_index_leads_to_the_image_for_this_machine_and_to_its_settings() {
 
 #[test]
 fn an_image_for_another_platform_is_refused() {
-    let error = unpack_with(&json!({ "os": "windows", "architecture": "amd64" })).unwrap_err().to_string();
-    assert!(error.contains("it is for windows/amd64: build it with --platform linux/"), "{error}");
+    let error = unpack_with(&json!({ "os": "windows", "architecture": "amd64" }))
+        .unwrap_err()
+        .to_string();
+    assert!(
+        error.contains("it is for windows/amd64: build it with --platform linux/"),
+        "{error}"
+    );
 }
 
 #[test]
@@ -80,7 +93,10 @@ fn a_configuration_without_a_platform_is_refused() {
 #[test]
 fn an_index_without_this_platform_is_refused_with_those_that_it_has() {
     let error = unpack_for("mips", &json!({})).unwrap_err().to_string();
-    assert!(error.contains("it is for linux/mips: build it with --platform linux/"), "{error}");
+    assert!(
+        error.contains("it is for linux/mips: build it with --platform linux/"),
+        "{error}"
+    );
 }
 
 #[test]
@@ -94,6 +110,16 @@ fn the_layers_must_be_those_that_the_configuration_names() {
     with(&[&right]).unwrap();
     layer.resize(10_240, 0);
     with(&[&id(&layer)]).unwrap();
-    assert!(with(&[&id(b"other")]).unwrap_err().to_string().contains("wrong checksum"));
-    assert!(with(&[&right, &right]).unwrap_err().to_string().contains("instead of 2"));
+    assert!(
+        with(&[&id(b"other")])
+            .unwrap_err()
+            .to_string()
+            .contains("wrong checksum")
+    );
+    assert!(
+        with(&[&right, &right])
+            .unwrap_err()
+            .to_string()
+            .contains("instead of 2")
+    );
 }

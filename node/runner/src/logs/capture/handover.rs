@@ -54,8 +54,19 @@ impl OutputPause {
     pub async fn save(self, kept: &mut KeptDescriptors) -> Option<SavedOutput> {
         let (reply, paused) = oneshot::channel();
         self.0.send(reply).await.ok()?;
-        let PausedOutput(Pipes { stdout, stderr, redirect_stderr, unfinished, .. }) = paused.await.ok()?;
-        Some(SavedOutput { stdout: kept.keep(stdout), stderr: kept.keep(stderr), redirect_stderr, unfinished })
+        let PausedOutput(Pipes {
+            stdout,
+            stderr,
+            redirect_stderr,
+            unfinished,
+            ..
+        }) = paused.await.ok()?;
+        Some(SavedOutput {
+            stdout: kept.keep(stdout),
+            stderr: kept.keep(stderr),
+            redirect_stderr,
+            unfinished,
+        })
     }
 }
 
@@ -69,13 +80,22 @@ impl Pipes {
 
     /// Takes over the pipes of the previous program. If there are none, this makes pipes that have ended.
     pub fn resume(saved: Option<SavedOutput>, inherited: &mut InheritedDescriptors) -> io::Result<Self> {
-        let Some(SavedOutput { stdout, stderr, redirect_stderr, mut unfinished }) = saved else {
+        let Some(SavedOutput {
+            stdout,
+            stderr,
+            redirect_stderr,
+            mut unfinished,
+        }) = saved
+        else {
             return Ok(Self::make(false)?.0);
         };
         unfinished.streams.iter_mut().for_each(Splitter::resume);
         let stdout = Receiver::from_owned_fd(inherited.take(stdout)?)?;
         let stderr = Receiver::from_owned_fd(inherited.take(stderr)?)?;
-        Ok(Self { unfinished, ..Self::new(stdout, stderr, redirect_stderr) })
+        Ok(Self {
+            unfinished,
+            ..Self::new(stdout, stderr, redirect_stderr)
+        })
     }
 }
 
@@ -83,6 +103,12 @@ impl RunOutput {
     pub(super) fn pause(self, pipes: Pipes) -> PausedOutput {
         self.writer.count_lost(&self.path, self.lost);
         let last_errors = self.last_errors.borrow().clone();
-        PausedOutput(Pipes { unfinished: UnfinishedOutput { streams: self.streams, last_errors }, ..pipes })
+        PausedOutput(Pipes {
+            unfinished: UnfinishedOutput {
+                streams: self.streams,
+                last_errors,
+            },
+            ..pipes
+        })
     }
 }

@@ -17,7 +17,11 @@ impl LastLines {
     /// Adds bytes of the stream.
     pub fn push(&mut self, bytes: &[u8]) {
         for piece in bytes.split_inclusive(|byte| *byte == b'\n') {
-            let mut line = self.is_open.then(|| self.lines.pop_back()).flatten().unwrap_or_default();
+            let mut line = self
+                .is_open
+                .then(|| self.lines.pop_back())
+                .flatten()
+                .unwrap_or_default();
             let text = piece.strip_suffix(b"\n").unwrap_or(piece);
             self.is_open = text.len() == piece.len();
             line.extend_from_slice(&text[..text.len().min(MAX_STDERR - line.len())]);
@@ -30,10 +34,16 @@ impl LastLines {
 
     /// The last [`MAX_STDERR`] bytes of the lines.
     pub fn text(&self) -> String {
-        let lines: Vec<String> = self.lines.iter().map(|line| String::from_utf8_lossy(line).into_owned()).collect();
+        let lines: Vec<String> = self
+            .lines
+            .iter()
+            .map(|line| String::from_utf8_lossy(line).into_owned())
+            .collect();
         let text = lines.join("\n");
         let surplus = text.len().saturating_sub(MAX_STDERR);
-        let start = (surplus..text.len()).find(|at| text.is_char_boundary(*at)).unwrap_or(text.len());
+        let start = (surplus..text.len())
+            .find(|at| text.is_char_boundary(*at))
+            .unwrap_or(text.len());
         text[start..].to_owned()
     }
 }
@@ -50,6 +60,10 @@ mod tests {
         }
         assert!(last.text().starts_with("line 10\n") && last.text().ends_with("line 29"));
         last.push("ä".repeat(4000).as_bytes());
-        assert!(last.text().len() <= MAX_STDERR && last.text().ends_with('ä'), "{}", last.text().len());
+        assert!(
+            last.text().len() <= MAX_STDERR && last.text().ends_with('ä'),
+            "{}",
+            last.text().len()
+        );
     }
 }

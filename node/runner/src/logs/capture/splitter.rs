@@ -50,7 +50,10 @@ impl Splitter {
     /// end stays in the buffer.
     pub fn flush(&mut self) -> Option<LinePart> {
         let most = self.line.len().min(LINE_BYTES);
-        let incomplete = self.line[..most].utf8_chunks().last().map_or(0, |chunk| chunk.invalid().len());
+        let incomplete = self.line[..most]
+            .utf8_chunks()
+            .last()
+            .map_or(0, |chunk| chunk.invalid().len());
         let bytes: Vec<u8> = self.line.drain(..most - incomplete).collect();
         self.waiting_since = None;
         self.has_begun = true;
@@ -63,7 +66,10 @@ impl Splitter {
     }
 
     fn end_line(&mut self) -> LinePart {
-        LinePart { bytes: std::mem::take(self).line, continues: false }
+        LinePart {
+            bytes: std::mem::take(self).line,
+            continues: false,
+        }
     }
 }
 
@@ -72,7 +78,10 @@ mod tests {
     use super::*;
 
     fn part(text: &str, continues: bool) -> LinePart {
-        LinePart { bytes: text.into(), continues }
+        LinePart {
+            bytes: text.into(),
+            continues,
+        }
     }
 
     #[test]
@@ -82,7 +91,10 @@ mod tests {
         assert_eq!(splitter.flush(), Some(part("tw", true)));
         assert_eq!(splitter.push(b"\xb6\n"), [part("ö", false)]);
         let long = "x".repeat(LINE_BYTES - 1);
-        assert_eq!(splitter.push(format!("{long}x\n").as_bytes()), [part(&format!("{long}x"), false)]);
+        assert_eq!(
+            splitter.push(format!("{long}x\n").as_bytes()),
+            [part(&format!("{long}x"), false)]
+        );
         assert_eq!(splitter.push(format!("{long}€").as_bytes()), [part(&long, true)]);
         assert_eq!([splitter.finish(), splitter.finish()], [Some(part("€", false)), None]);
     }

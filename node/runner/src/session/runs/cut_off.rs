@@ -51,7 +51,9 @@ impl LocalHealth {
     /// now ended for another reason, the next unhealthy worker gets its turn.
     pub fn ended(&mut self, number: Incarnation) -> Option<String> {
         self.failing.remove(&number);
-        self.stopped.remove(&number).or_else(|| self.turns.remove(&number).and(None))
+        self.stopped
+            .remove(&number)
+            .or_else(|| self.turns.remove(&number).and(None))
     }
 
     pub fn forget(&mut self, number: Incarnation) {
@@ -74,7 +76,15 @@ impl TakenByOrphans {
     /// Whether the given run may start now. It must wait if it needs a path, a port or node capacity that is held by an
     /// orphan, which is an old run that the cluster may have replaced. An orphan itself may always restart, because it
     /// already holds its resources.
-    pub fn admits(&self, Wanted { path, incarnation, spec, .. }: &Wanted) -> bool {
+    pub fn admits(
+        &self,
+        Wanted {
+            path,
+            incarnation,
+            spec,
+            ..
+        }: &Wanted,
+    ) -> bool {
         let has_its_ports = || fixed_ports(path, spec).all(|port| !self.ports.contains(&port));
         self.orphaned.contains(incarnation)
             || (spec.slots <= self.free_slots && !self.paths.contains(path) && has_its_ports())
@@ -107,17 +117,28 @@ impl SessionRuns {
     /// limits (how long a run may continue without a lease renewal) that the guard must be sent. A limit is sent if it
     /// has changed, or if its run came from an older session and must now follow this session's lease.
     pub fn confirm(&mut self, desired: &Desired) -> Vec<(Incarnation, StopLimit)> {
-        let wanted = desired.run.iter().map(|wanted| (wanted.incarnation, Some(Outlives::of(&wanted.spec))));
+        let wanted = desired
+            .run
+            .iter()
+            .map(|wanted| (wanted.incarnation, Some(Outlives::of(&wanted.spec))));
         let mut limits = Vec::new();
         for (number, newest) in wanted.chain(desired.end.iter().map(|ending| (ending.incarnation, None))) {
             let was_orphaned = self.orphaned.remove(&number);
             self.kill_times.remove(&number);
-            let Some(SessionRun { outlives: Outlives::Until(limit), .. }) = self.runs.get_mut(&number) else {
+            let Some(SessionRun {
+                outlives: Outlives::Until(limit),
+                ..
+            }) = self.runs.get_mut(&number)
+            else {
                 continue;
             };
             // Take the `stop_after` limit from the newest spec. A run that is being stopped keeps its old limit,
             // because the cluster uses that one to compute when the run must be gone.
-            let newest = if let Some(Outlives::Until(newest)) = newest { newest } else { *limit };
+            let newest = if let Some(Outlives::Until(newest)) = newest {
+                newest
+            } else {
+                *limit
+            };
             if std::mem::replace(limit, newest) != newest || was_orphaned {
                 limits.push((number, newest));
             }
@@ -131,8 +152,11 @@ impl SessionRuns {
         if self.orphaned.is_empty() || self.delayed.iter().all(|number| self.orphaned.contains(number)) {
             return None;
         }
-        let mut taken =
-            TakenByOrphans { orphaned: self.orphaned.clone(), free_slots: self.slots, ..Default::default() };
+        let mut taken = TakenByOrphans {
+            orphaned: self.orphaned.clone(),
+            free_slots: self.slots,
+            ..Default::default()
+        };
         for (number, held) in &self.runs {
             let Some(spec) = &held.spec else { continue };
             let is_orphaned = self.orphaned.contains(number);
@@ -149,7 +173,10 @@ impl SessionRuns {
 
     /// Notes the result of a liveness check.
     pub fn checked(&mut self, number: Incarnation, failure: Option<&String>) {
-        let continues = self.runs.get(&number).is_some_and(|held| held.outlives == Outlives::AndRestarts);
+        let continues = self
+            .runs
+            .get(&number)
+            .is_some_and(|held| held.outlives == Outlives::AndRestarts);
         if continues && !self.health.stopped.contains_key(&number) {
             self.health.forget(number);
             self.health.failing.extend(failure.map(|why| (number, why.clone())));
@@ -159,7 +186,11 @@ impl SessionRuns {
     /// Returns the runs that must now be stopped for a failed liveness check, at most one for each pool, and marks them
     /// as being stopped.
     pub fn take_unhealthy(&mut self) -> Vec<Incarnation> {
-        let LocalHealth { failing, stopped, turns } = &mut self.health;
+        let LocalHealth {
+            failing,
+            stopped,
+            turns,
+        } = &mut self.health;
         let is_in = |number: &Incarnation, state| self.runs.get(number).is_some_and(|held| held.state == state);
         failing.retain(|number, _| is_in(number, Local::Running));
         if failing.is_empty() {
@@ -184,23 +215,40 @@ impl SessionRuns {
 
     /// Whether this node stopped the last process of the run for failing its liveness check.
     pub fn was_unhealthy(&self, number: Incarnation) -> bool {
-        self.runs.get(&number).is_some_and(|held| held.restarts.failure.is_some())
+        self.runs
+            .get(&number)
+            .is_some_and(|held| held.restarts.failure.is_some())
     }
 
     /// If `observation` is an exit after which this node restarts the run by itself, this schedules the start and
     /// returns the report of the restart. Any other observation is returned unchanged.
     pub fn restart_after(&mut self, observation: Observation) -> Observation {
-        self.plan_restart(&observation).map_or(observation, |restart| Observation::Restarted(Box::new(restart)))
+        self.plan_restart(&observation)
+            .map_or(observation, |restart| Observation::Restarted(Box::new(restart)))
     }
 
     fn plan_restart(&mut self, observation: &Observation) -> Option<LocalRestart> {
-        let Observation::Exited { path, incarnation, exit, .. } = observation else { return None };
-        let held = self.runs.get(incarnation).filter(|held| held.state == Local::Over && held.restarts.is_wanted)?;
+        let Observation::Exited {
+            path,
+            incarnation,
+            exit,
+            ..
+        } = observation
+        else {
+            return None;
+        };
+        let held = self
+            .runs
+            .get(incarnation)
+            .filter(|held| held.state == Local::Over && held.restarts.is_wanted)?;
         let spec = held.spec.clone().filter(|_| held.outlives == Outlives::AndRestarts)?;
         let (restart, backoff) = **spec.local_restarts.as_ref()?;
         let ended = self.exits.get(path).filter(|last| last.incarnation == *incarnation)?.at;
         // Do not restart the run if the cluster has already learned of the exit and assigned the child's next run here.
-        let has_successor = self.runs.values().any(|other| other.path == *path && other.state != Local::Over);
+        let has_successor = self
+            .runs
+            .values()
+            .any(|other| other.path == *path && other.state != Local::Over);
         if has_successor || !restarts_locally(&spec, restart, exit, held.restarts.failure.is_some()) {
             return None;
         }
@@ -214,7 +262,16 @@ impl SessionRuns {
         let path = path.clone();
         let incarnation = *incarnation;
         held.state = Local::Waiting;
-        held.start = Some((ended + delay, Wanted { path: path.clone(), incarnation, after: None, delay, spec }));
+        held.start = Some((
+            ended + delay,
+            Wanted {
+                path: path.clone(),
+                incarnation,
+                after: None,
+                delay,
+                spec,
+            },
+        ));
         self.delayed.insert(incarnation);
         // `acted_on` is 0 if the leader has sent no list of runs since the last session ended. The cluster may then
         // have replaced this run. Mark it as orphaned, which makes new runs wait if they need its resources.

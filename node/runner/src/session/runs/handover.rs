@@ -64,9 +64,14 @@ impl SessionRuns {
 
     /// The runs that must end before a handover.
     pub fn unfit_for_handover(&self) -> Vec<(Path, Incarnation, Local)> {
-        let living = self.runs.iter().filter(|(_, run)| matches!(run.state, Local::Running | Local::Stopping));
+        let living = self
+            .runs
+            .iter()
+            .filter(|(_, run)| matches!(run.state, Local::Running | Local::Stopping));
         let unfit = living.filter(|(_, run)| !PausedStarts::Workers.allows(run));
-        unfit.map(|(number, run)| (run.path.clone(), *number, run.state)).collect()
+        unfit
+            .map(|(number, run)| (run.path.clone(), *number, run.state))
+            .collect()
     }
 
     /// Whether the cluster has not yet decided about a run that has outlived an earlier session.
@@ -84,18 +89,47 @@ impl SessionRuns {
                 Local::Stopping => SavedState::Stopping,
                 Local::Over => SavedState::Over,
             };
-            SavedRun { incarnation, path: run.path, spec: run.spec, outlives: run.outlives, state }
+            SavedRun {
+                incarnation,
+                path: run.path,
+                spec: run.spec,
+                outlives: run.outlives,
+                state,
+            }
         };
-        SavedRuns { acted_on: self.acted_on, runs: self.runs.into_iter().map(save).collect() }
+        SavedRuns {
+            acted_on: self.acted_on,
+            runs: self.runs.into_iter().map(save).collect(),
+        }
     }
 
     pub fn resume(saved: SavedRuns, slots: u32) -> Self {
-        let mut all = Self { acted_on: saved.acted_on, slots, ..Self::default() };
-        for SavedRun { incarnation, path, spec, outlives, state } in saved.runs {
+        let mut all = Self {
+            acted_on: saved.acted_on,
+            slots,
+            ..Self::default()
+        };
+        for SavedRun {
+            incarnation,
+            path,
+            spec,
+            outlives,
+            state,
+        } in saved.runs
+        {
             let state = match state {
                 SavedState::StartsIn(delay) => {
                     if let Some(spec) = spec {
-                        all.schedule_start(Wanted { path, incarnation, after: None, delay, spec }, Instant::now());
+                        all.schedule_start(
+                            Wanted {
+                                path,
+                                incarnation,
+                                after: None,
+                                delay,
+                                spec,
+                            },
+                            Instant::now(),
+                        );
                     }
                     continue;
                 }
@@ -103,7 +137,14 @@ impl SessionRuns {
                 SavedState::Stopping => Local::Stopping,
                 SavedState::Over => Local::Over,
             };
-            all.runs.insert(incarnation, SessionRun { spec, outlives, ..SessionRun::new(path, state) });
+            all.runs.insert(
+                incarnation,
+                SessionRun {
+                    spec,
+                    outlives,
+                    ..SessionRun::new(path, state)
+                },
+            );
         }
         all
     }

@@ -16,7 +16,9 @@ impl SessionRuns {
     pub fn note_last_renewal(&mut self, renewal: Renewal) {
         for (number, held) in &self.runs {
             if let (Outlives::Until(limit), Local::Running | Local::Stopping) = (held.outlives, held.state) {
-                self.kill_times.entry(*number).or_insert(renewal.stop_at(limit.after).plus(limit.grace));
+                self.kill_times
+                    .entry(*number)
+                    .or_insert(renewal.stop_at(limit.after).plus(limit.grace));
             }
         }
     }
@@ -28,6 +30,9 @@ impl SessionRuns {
 
     /// The runs that have not ended, although they had to be killed by the time `by`. Each is returned only once.
     pub fn take_overdue(&mut self, by: BootTime) -> BTreeSet<Incarnation> {
-        self.kill_times.extract_if(.., |_, at| *at <= by).map(|(number, _)| number).collect()
+        self.kill_times
+            .extract_if(.., |_, at| *at <= by)
+            .map(|(number, _)| number)
+            .collect()
     }
 }

@@ -6,7 +6,10 @@ use pando_protocol::spec::{Backoff, Restart, Shutdown};
 use super::*;
 
 fn with(number: u64, path: &str, edit: impl FnOnce(&mut ProcessSpec)) -> Wanted {
-    let mut run = Wanted { path: path.parse().unwrap(), ..wanted(number) };
+    let mut run = Wanted {
+        path: path.parse().unwrap(),
+        ..wanted(number)
+    };
     edit(Arc::make_mut(&mut run.spec));
     run
 }
@@ -14,7 +17,13 @@ fn with(number: u64, path: &str, edit: impl FnOnce(&mut ProcessSpec)) -> Wanted 
 fn continuing(number: u64, path: &str) -> Wanted {
     with(number, path, |spec| {
         spec.on_disconnect = OnDisconnect::Continue;
-        spec.local_restarts = Some(Box::new((Restart::Permanent, Backoff { jitter: 0, ..Backoff::default() })));
+        spec.local_restarts = Some(Box::new((
+            Restart::Permanent,
+            Backoff {
+                jitter: 0,
+                ..Backoff::default()
+            },
+        )));
     })
 }
 
@@ -26,16 +35,29 @@ fn patient(grace: Duration) -> Wanted {
 }
 
 fn exit_of(run: &Wanted) -> ChildEvent {
-    let ChildEvent::Exited { exit, started, age, .. } = exited(0) else { unreachable!() };
+    let ChildEvent::Exited { exit, started, age, .. } = exited(0) else {
+        unreachable!()
+    };
     let path = run.path.clone();
     let incarnation = run.incarnation;
-    ChildEvent::Exited { path, incarnation, exit, started, age, may_be_service_stop: false }
+    ChildEvent::Exited {
+        path,
+        incarnation,
+        exit,
+        started,
+        age,
+        may_be_service_stop: false,
+    }
 }
 
 fn checked(run: &Wanted, failure: Option<&str>) -> ChildEvent {
     let path = run.path.clone();
     let incarnation = run.incarnation;
-    ChildEvent::Observed(Observation::Checked { path, incarnation, failure: failure.map(Into::into) })
+    ChildEvent::Observed(Observation::Checked {
+        path,
+        incarnation,
+        failure: failure.map(Into::into),
+    })
 }
 
 impl World {
@@ -59,8 +81,13 @@ impl World {
         self.answers = true;
         self.pass(BEAT).await;
         self.grant(SECOND).await;
-        let observed =
-            |message| if let RunnerWord::Observe { observation, .. } = message { Some(observation) } else { None };
+        let observed = |message| {
+            if let RunnerWord::Observe { observation, .. } = message {
+                Some(observation)
+            } else {
+                None
+            }
+        };
         self.pass(BEAT / 2).await.into_iter().filter_map(observed).collect()
     }
 }
@@ -82,7 +109,13 @@ fn a_crash_loop_during_an_outage_backs_off_and_is_reported_in_bounded_space() {
             assert_eq!(world.orders(), [Order::Start(1)]);
         }
         let reports = world.reconnect().await;
-        let count = |report: &Observation| if let Observation::Restarted(restart) = report { restart.count } else { 0 };
+        let count = |report: &Observation| {
+            if let Observation::Restarted(restart) = report {
+                restart.count
+            } else {
+                0
+            }
+        };
         assert_eq!((reports.len(), reports.iter().map(count).sum::<u32>()), (17, 100));
     });
 }
@@ -148,7 +181,14 @@ fn the_guard_counts_a_limit_from_a_new_session_only_once_the_log_names_the_run_u
         world.applied(SECOND, 1).await;
         world.desire(SECOND, 10, vec![patient(LEASE)], vec![]).await;
         world.pass(BEAT).await;
-        assert_eq!(world.orders(), [Order::Limit(1, SECOND, BEAT), Order::Limit(1, SECOND, LEASE), Order::Adapt(1)]);
+        assert_eq!(
+            world.orders(),
+            [
+                Order::Limit(1, SECOND, BEAT),
+                Order::Limit(1, SECOND, LEASE),
+                Order::Adapt(1)
+            ]
+        );
     });
 }
 
@@ -157,11 +197,20 @@ fn a_stop_by_the_guard_is_reported_before_the_exit() {
     simulate(Guard::Works, async |world| {
         world.start_all(&[patient(BEAT)]).await;
         world.lose_lease().await;
-        let run = RunId { incarnation: Incarnation(1), probe: 0 };
+        let run = RunId {
+            incarnation: Incarnation(1),
+            probe: 0,
+        };
         world.happens(ChildEvent::Guard(FromGuard::Overdue { run })).await;
         world.happens(exited(1)).await;
         let reports = world.reconnect().await;
-        assert!(matches!(reports[..], [_, Observation::Stopping { .. }, Observation::Exited { .. }]), "{reports:?}");
+        assert!(
+            matches!(
+                reports[..],
+                [_, Observation::Stopping { .. }, Observation::Exited { .. }]
+            ),
+            "{reports:?}"
+        );
         assert_eq!(world.orders(), [Order::EndSession(FIRST)]);
     });
 }

@@ -12,11 +12,23 @@ fn a_node_ends_if_the_cluster_lacks_a_report_that_it_had_confirmed() {
         }
         world.applied(FIRST, 1).await;
         // This answer may be older than the confirmation.
-        world.leader_sends(LeaderWord::Lacks { session: FIRST, refused: 2, expected: 1 }).await;
+        world
+            .leader_sends(LeaderWord::Lacks {
+                session: FIRST,
+                refused: 2,
+                expected: 1,
+            })
+            .await;
         world.pass(BEAT).await;
         assert!(!world.running.as_ref().unwrap().is_finished());
         world.happens(exited(1)).await;
-        world.leader_sends(LeaderWord::Lacks { session: FIRST, refused: 3, expected: 1 }).await;
+        world
+            .leader_sends(LeaderWord::Lacks {
+                session: FIRST,
+                refused: 3,
+                expected: 1,
+            })
+            .await;
         assert!(matches!(world.ended().await, Err(RunnerError::WentBack(_))));
     });
 }
@@ -56,11 +68,24 @@ fn a_former_leader_that_has_sent_an_old_list_may_lead_again_later() {
     simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
         let former: NodeName = "n8".parse().unwrap();
-        let old = LeaderWord::Desired(Desired { session: FIRST, index: 4, run: vec![], end: vec![] });
-        world.from_voters.send(VoterEvent::Message(former.clone(), old)).await.unwrap();
+        let old = LeaderWord::Desired(Desired {
+            session: FIRST,
+            index: 4,
+            run: vec![],
+            end: vec![],
+        });
+        world
+            .from_voters
+            .send(VoterEvent::Message(former.clone(), old))
+            .await
+            .unwrap();
         world.pass(LEASE * 10).await;
         let (session, number) = world.next_beat().await;
-        world.from_voters.send(VoterEvent::Message(former, LeaderWord::Answer { session, number })).await.unwrap();
+        world
+            .from_voters
+            .send(VoterEvent::Message(former, LeaderWord::Answer { session, number }))
+            .await
+            .unwrap();
         tokio::time::sleep(BEAT).await;
         assert!(!world.running.as_ref().unwrap().is_finished());
     });

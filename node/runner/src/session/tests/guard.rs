@@ -82,10 +82,21 @@ fn a_run_that_waits_for_a_late_guard_is_given_back_only_under_rules_that_know_th
             world.pass(LEASE).await;
             world.guard_does(Guard::Hangs);
             world.pass(LEASE - BEAT * 3).await;
-            assert_eq!(world.orders(), Vec::from_iter(is_given_back.then_some(Order::Withdraw(1))));
+            assert_eq!(
+                world.orders(),
+                Vec::from_iter(is_given_back.then_some(Order::Withdraw(1)))
+            );
             let incarnation = Incarnation(1);
-            world.happens(ChildEvent::Observed(Observation::NeverStarted { path: path(), incarnation })).await;
-            assert_eq!(matches!(world.observed().await.2, Observation::GivenBack { .. }), is_given_back);
+            world
+                .happens(ChildEvent::Observed(Observation::NeverStarted {
+                    path: path(),
+                    incarnation,
+                }))
+                .await;
+            assert_eq!(
+                matches!(world.observed().await.2, Observation::GivenBack { .. }),
+                is_given_back
+            );
         });
     }
 }
@@ -99,8 +110,16 @@ fn a_run_whose_reaper_comes_too_late_is_given_back_only_under_rules_that_know_th
             let incarnation = Incarnation(1);
             let run = pando_node_guard::messages::RunId { incarnation, probe: 0 };
             world.happens(ChildEvent::Guard(FromGuard::TooLate { run })).await;
-            world.happens(ChildEvent::Observed(Observation::NeverStarted { path: path(), incarnation })).await;
-            assert_eq!(matches!(world.observed().await.2, Observation::GivenBack { .. }), is_given_back);
+            world
+                .happens(ChildEvent::Observed(Observation::NeverStarted {
+                    path: path(),
+                    incarnation,
+                }))
+                .await;
+            assert_eq!(
+                matches!(world.observed().await.2, Observation::GivenBack { .. }),
+                is_given_back
+            );
         });
     }
 }
@@ -130,7 +149,10 @@ fn no_session_is_asked_for_while_the_guard_may_not_have_ended_the_last_one() {
         world.guard_does(Guard::Hangs);
         world.over(FIRST).await;
         assert_eq!(world.pass(LINGER_LIMIT * 2).await, []);
-        assert_eq!(world.orders(), [Order::EndSession(FIRST), Order::Fence(FenceScope::Session)]);
+        assert_eq!(
+            world.orders(),
+            [Order::EndSession(FIRST), Order::Fence(FenceScope::Session)]
+        );
         world.happens(ChildEvent::GuardLost { nothing_left: false }).await;
         assert!(matches!(world.ended().await, Err(RunnerError::NotCleanedUp(_))));
     });

@@ -32,7 +32,13 @@ fn a_grown_lease_has_rare_beats_and_is_given_up_only_after_it_has_run_out() {
     simulate(Guard::Works, async |world| {
         advise(world, 7, GROWN).await;
         let nonce = world.asked().await.nonce;
-        world.leader_sends(LeaderWord::GrantedFor { nonce, session: FIRST, lease: GROWN }).await;
+        world
+            .leader_sends(LeaderWord::GrantedFor {
+                nonce,
+                session: FIRST,
+                lease: GROWN,
+            })
+            .await;
         advise(world, 6, Duration::ZERO).await;
         assert_eq!(world.pass(GROWN * 2 + BEAT).await, [], "older advice does not count");
         assert_eq!(world.next_beat().await, (FIRST, 22));

@@ -10,9 +10,16 @@ fn a_leaving_node_starts_no_newly_assigned_run_and_then_reports_that_it_left() {
         // The cluster assigns run 2 before it learns of the shutdown, and withdraws it afterwards.
         world.desire(FIRST, 6, vec![wanted(1), wanted(2)], vec![]).await;
         world.pass(BEAT / 2).await;
-        assert_eq!(world.orders(), [], "nothing more is started, and nothing stopped unasked");
+        assert_eq!(
+            world.orders(),
+            [],
+            "nothing more is started, and nothing stopped unasked"
+        );
         world.desire(FIRST, 7, vec![], vec![1, 2]).await;
-        let promise = Observation::NeverStarted { path: path(), incarnation: Incarnation(2) };
+        let promise = Observation::NeverStarted {
+            path: path(),
+            incarnation: Incarnation(2),
+        };
         assert_eq!(world.observed().await, (FIRST, 2, promise));
         assert_eq!(world.orders(), [Order::Stop(1)]);
         world.happens(exited(1)).await;

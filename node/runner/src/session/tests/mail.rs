@@ -21,11 +21,17 @@ fn hands(numbers: &[u64]) -> Vec<Hand> {
 }
 
 fn done(hand: u64) -> Settlement {
-    Settlement { hand, word: Word::Done { reply: None } }
+    Settlement {
+        hand,
+        word: Word::Done { reply: None },
+    }
 }
 
 fn settles(run: u64, hands: &[u64]) -> ChildEvent {
-    ChildEvent::Settled { incarnation: Incarnation(run), settlements: hands.iter().copied().map(done).collect() }
+    ChildEvent::Settled {
+        incarnation: Incarnation(run),
+        settlements: hands.iter().copied().map(done).collect(),
+    }
 }
 
 fn settled(hands: &[u64]) -> Observation {
@@ -33,8 +39,13 @@ fn settled(hands: &[u64]) -> Observation {
 }
 
 fn with_reply(hand: u64, bytes: usize) -> ChildEvent {
-    let message = Word::Done { reply: Some(vec![b'x'; bytes].into()) };
-    ChildEvent::Settled { incarnation: Incarnation(1), settlements: vec![Settlement { hand, word: message }] }
+    let message = Word::Done {
+        reply: Some(vec![b'x'; bytes].into()),
+    };
+    ChildEvent::Settled {
+        incarnation: Incarnation(1),
+        settlements: vec![Settlement { hand, word: message }],
+    }
 }
 
 #[test]
@@ -42,11 +53,24 @@ fn deliveries_are_passed_on_once_even_if_a_new_leader_repeats_them() {
     simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
         for numbers in [&[1, 2][..], &[1, 2, 3], &[2], &[5]] {
-            world.leader_sends(LeaderWord::Hands { session: FIRST, hands: hands(numbers) }).await;
+            world
+                .leader_sends(LeaderWord::Hands {
+                    session: FIRST,
+                    hands: hands(numbers),
+                })
+                .await;
         }
-        world.leader_sends(LeaderWord::Hands { session: SECOND, hands: hands(&[9]) }).await;
+        world
+            .leader_sends(LeaderWord::Hands {
+                session: SECOND,
+                hands: hands(&[9]),
+            })
+            .await;
         world.pass(BEAT).await;
-        assert_eq!(world.orders(), [Order::Hand(vec![1, 2]), Order::Hand(vec![3]), Order::Hand(vec![5])]);
+        assert_eq!(
+            world.orders(),
+            [Order::Hand(vec![1, 2]), Order::Hand(vec![3]), Order::Hand(vec![5])]
+        );
     });
 }
 
@@ -57,7 +81,10 @@ fn a_running_worker_gets_a_changed_mailbox_without_a_restart() {
         let mut spec = wanted(1).spec.as_ref().clone();
         spec.mailbox = Some(MailboxSpec::default());
         for index in [6, 7] {
-            let changed = Wanted { spec: Arc::new(spec.clone()), ..wanted(1) };
+            let changed = Wanted {
+                spec: Arc::new(spec.clone()),
+                ..wanted(1)
+            };
             world.desire(FIRST, index, vec![changed], vec![]).await;
         }
         world.pass(BEAT).await;
@@ -69,13 +96,27 @@ fn a_running_worker_gets_a_changed_mailbox_without_a_restart() {
 fn a_new_session_counts_its_hands_from_one() {
     simulate(Guard::Works, async |world| {
         world.grant(FIRST).await;
-        world.leader_sends(LeaderWord::Hands { session: FIRST, hands: hands(&[7]) }).await;
+        world
+            .leader_sends(LeaderWord::Hands {
+                session: FIRST,
+                hands: hands(&[7]),
+            })
+            .await;
         world.over(FIRST).await;
         world.happens(gone(FIRST)).await;
         world.grant(SECOND).await;
-        world.leader_sends(LeaderWord::Hands { session: SECOND, hands: hands(&[1]) }).await;
+        world
+            .leader_sends(LeaderWord::Hands {
+                session: SECOND,
+                hands: hands(&[1]),
+            })
+            .await;
         world.pass(BEAT).await;
-        let handed: Vec<_> = world.orders().into_iter().filter(|order| matches!(order, Order::Hand(_))).collect();
+        let handed: Vec<_> = world
+            .orders()
+            .into_iter()
+            .filter(|order| matches!(order, Order::Hand(_)))
+            .collect();
         assert_eq!(handed, [Order::Hand(vec![7]), Order::Hand(vec![1])]);
     });
 }
@@ -84,7 +125,10 @@ fn a_new_session_counts_its_hands_from_one() {
 fn what_is_settled_while_a_batch_is_on_its_way_goes_together_after_it() {
     simulate(Guard::Works, async |world| {
         world.runs(&[1, 2]).await;
-        let readiness = Readiness { starts: true, prefetch: 9 };
+        let readiness = Readiness {
+            starts: true,
+            prefetch: 9,
+        };
         world
             .happens(ChildEvent::Observed(Observation::WorkerReady {
                 path: path(),
@@ -92,7 +136,11 @@ fn what_is_settled_while_a_batch_is_on_its_way_goes_together_after_it() {
                 readiness,
             }))
             .await;
-        let ready = Observation::WorkerReady { path: path(), incarnation: Incarnation(1), readiness };
+        let ready = Observation::WorkerReady {
+            path: path(),
+            incarnation: Incarnation(1),
+            readiness,
+        };
         assert_eq!(world.observed().await, (FIRST, 1, ready));
         world.happens(settles(1, &[1])).await;
         assert_eq!(world.observed().await, (FIRST, 2, settled(&[1])));
@@ -108,14 +156,34 @@ fn what_is_settled_while_a_batch_is_on_its_way_goes_together_after_it() {
 fn effects_become_a_failure_until_the_leader_has_named_rules_that_know_them() {
     simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
-        let with_effects = |hand| vec![Settlement { hand, word: Word::DoneWith(Box::default()) }];
-        world.happens(ChildEvent::Settled { incarnation: Incarnation(1), settlements: with_effects(1) }).await;
-        let Observation::Settled(batch) = world.observed().await.2 else { panic!("no settlements") };
-        assert!(matches!(&batch[0].word, Word::Failed { error } if error.contains("upgrade")), "{batch:?}");
+        let with_effects = |hand| {
+            vec![Settlement {
+                hand,
+                word: Word::DoneWith(Box::default()),
+            }]
+        };
+        world
+            .happens(ChildEvent::Settled {
+                incarnation: Incarnation(1),
+                settlements: with_effects(1),
+            })
+            .await;
+        let Observation::Settled(batch) = world.observed().await.2 else {
+            panic!("no settlements")
+        };
+        assert!(
+            matches!(&batch[0].word, Word::Failed { error } if error.contains("upgrade")),
+            "{batch:?}"
+        );
         world.applied(FIRST, 1).await;
         world.leader_sends(LeaderWord::Rules(7)).await;
         world.pass(BEAT / 4).await;
-        world.happens(ChildEvent::Settled { incarnation: Incarnation(1), settlements: with_effects(2) }).await;
+        world
+            .happens(ChildEvent::Settled {
+                incarnation: Incarnation(1),
+                settlements: with_effects(2),
+            })
+            .await;
         assert_eq!(world.observed().await.2, Observation::Settled(with_effects(2)));
     });
 }
@@ -126,20 +194,47 @@ fn all_settlements_of_a_run_are_reported_before_its_exit() {
         world.runs(&[1]).await;
         world.happens(settles(1, &[1])).await;
         world.happens(settles(1, &[2])).await;
-        let ChildEvent::Exited { path, incarnation, exit, age, may_be_service_stop, .. } = exited(1) else {
+        let ChildEvent::Exited {
+            path,
+            incarnation,
+            exit,
+            age,
+            may_be_service_stop,
+            ..
+        } = exited(1)
+        else {
             unreachable!()
         };
         let started = vec![3];
         let end = exit.clone();
         world
-            .happens(ChildEvent::Exited { path, incarnation, exit, started: started.clone(), age, may_be_service_stop })
+            .happens(ChildEvent::Exited {
+                path,
+                incarnation,
+                exit,
+                started: started.clone(),
+                age,
+                may_be_service_stop,
+            })
             .await;
         world.happens(settles(1, &[4])).await;
         assert_eq!(world.observed().await, (FIRST, 1, settled(&[1])));
         assert_eq!(world.observed().await, (FIRST, 2, settled(&[2])));
         let path = super::path();
         let incarnation = Incarnation(1);
-        assert_eq!(world.observed().await, (FIRST, 3, Observation::Exited { path, incarnation, exit: end, started }));
+        assert_eq!(
+            world.observed().await,
+            (
+                FIRST,
+                3,
+                Observation::Exited {
+                    path,
+                    incarnation,
+                    exit: end,
+                    started
+                }
+            )
+        );
         world.applied(FIRST, 3).await;
         assert_eq!(world.pass(BEAT).await, [], "what comes after the end is late");
     });
@@ -154,7 +249,11 @@ fn a_batch_has_its_bounds_and_a_full_one_does_not_wait() {
         for part in [&many[..1_000], &many[1_000..2_000]] {
             assert_eq!(world.observed().await.2, settled(part));
         }
-        assert_eq!(world.pass(BEAT / 2).await, [], "the rest is not enough to go before that");
+        assert_eq!(
+            world.pass(BEAT / 2).await,
+            [],
+            "the rest is not enough to go before that"
+        );
         world.applied(FIRST, 2).await;
         assert_eq!(world.observed().await.2, settled(&many[2_000..]));
         world.applied(FIRST, 3).await;
@@ -165,7 +264,9 @@ fn a_batch_has_its_bounds_and_a_full_one_does_not_wait() {
         // The worker has returned four results of 400 KiB, and the first was sent alone at once. The other three are
         // more than a full batch of 1 MiB, so the node does not wait for a confirmation. It sends the two that fit.
         for expected in [1, 2] {
-            let Observation::Settled(batch) = world.observed().await.2 else { panic!("no settlements") };
+            let Observation::Settled(batch) = world.observed().await.2 else {
+                panic!("no settlements")
+            };
             assert_eq!(batch.len(), expected);
         }
         world.applied(FIRST, 5).await;
@@ -188,7 +289,13 @@ fn settlements_of_a_session_that_is_over_are_not_reported_under_the_next() {
 }
 
 fn holds_of(orders: Vec<Order>) -> Vec<bool> {
-    let holds = |order| if let Order::HoldWorkers(holds) = order { Some(holds) } else { None };
+    let holds = |order| {
+        if let Order::HoldWorkers(holds) = order {
+            Some(holds)
+        } else {
+            None
+        }
+    };
     orders.into_iter().filter_map(holds).collect()
 }
 
@@ -232,15 +339,29 @@ fn only_the_leader_gets_observations_until_it_falls_silent_and_then_all_voters_g
         world.happens(exited(1)).await;
         assert_eq!(numbers(world.pass(BEAT / 4).await), BTreeSet::from([1, 2]));
         assert_eq!(at_follower(world), BTreeSet::new());
-        assert_eq!(numbers(world.pass(BEAT * 3).await), BTreeSet::from([1, 2]), "again, since nothing is confirmed");
+        assert_eq!(
+            numbers(world.pass(BEAT * 3).await),
+            BTreeSet::from([1, 2]),
+            "again, since nothing is confirmed"
+        );
         assert_eq!(at_follower(world), BTreeSet::new());
         world.answers = false;
         world.pass(BEAT * 6).await;
         assert_eq!(at_follower(world), BTreeSet::from([2]), "the exit");
-        let connected = VoterEvent::Message("n8".parse().unwrap(), LeaderWord::Answer { session: FIRST, number: 1 });
+        let connected = VoterEvent::Message(
+            "n8".parse().unwrap(),
+            LeaderWord::Answer {
+                session: FIRST,
+                number: 1,
+            },
+        );
         world.from_voters.send(connected).await.unwrap();
         world.pass(BEAT / 4).await;
-        assert_eq!(at_follower(world), BTreeSet::from([1, 2]), "the next leader is told all at its first word");
+        assert_eq!(
+            at_follower(world),
+            BTreeSet::from([1, 2]),
+            "the next leader is told all at its first word"
+        );
     });
 }
 
@@ -248,15 +369,31 @@ fn only_the_leader_gets_observations_until_it_falls_silent_and_then_all_voters_g
 fn a_leader_that_answers_late_remains_the_only_voter_that_gets_beats() {
     simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
-        let number = |message| if let RunnerWord::Beat { number, .. } = message { Some(number) } else { None };
+        let number = |message| {
+            if let RunnerWord::Beat { number, .. } = message {
+                Some(number)
+            } else {
+                None
+            }
+        };
         tokio::time::sleep(BEAT * 3 + BEAT / 2).await;
         at_follower(world);
         for _ in 0..10 {
-            let oldest = std::iter::from_fn(|| world.messages.try_recv().ok()).find_map(number).unwrap();
-            world.leader_sends(LeaderWord::Answer { session: FIRST, number: oldest }).await;
+            let oldest = std::iter::from_fn(|| world.messages.try_recv().ok())
+                .find_map(number)
+                .unwrap();
+            world
+                .leader_sends(LeaderWord::Answer {
+                    session: FIRST,
+                    number: oldest,
+                })
+                .await;
             tokio::time::sleep(BEAT).await;
         }
-        assert_eq!(std::iter::from_fn(|| world.at_follower.try_recv().ok()).find_map(number), None);
+        assert_eq!(
+            std::iter::from_fn(|| world.at_follower.try_recv().ok()).find_map(number),
+            None
+        );
     });
 }
 
@@ -277,8 +414,15 @@ fn all_voters_get_observations_at_once_while_the_leader_is_silent() {
 fn a_late_confirmation_from_a_former_leader_does_not_make_it_the_leader_again() {
     simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
-        let answer = LeaderWord::Answer { session: FIRST, number: 1 };
-        world.from_voters.send(VoterEvent::Message("n8".parse().unwrap(), answer)).await.unwrap();
+        let answer = LeaderWord::Answer {
+            session: FIRST,
+            number: 1,
+        };
+        world
+            .from_voters
+            .send(VoterEvent::Message("n8".parse().unwrap(), answer))
+            .await
+            .unwrap();
         world.applied(FIRST, 0).await;
         world.pass(BEAT / 100).await;
         at_follower(world);
@@ -294,7 +438,13 @@ fn at_follower(world: &mut World) -> BTreeSet<u64> {
 }
 
 fn numbers(messages: impl IntoIterator<Item = RunnerWord>) -> BTreeSet<u64> {
-    let number = |message| if let RunnerWord::Observe { number, .. } = message { Some(number) } else { None };
+    let number = |message| {
+        if let RunnerWord::Observe { number, .. } = message {
+            Some(number)
+        } else {
+            None
+        }
+    };
     messages.into_iter().filter_map(number).collect()
 }
 

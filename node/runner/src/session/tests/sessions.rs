@@ -7,7 +7,9 @@ fn a_fenced_session_is_over_at_once_and_the_next_request_proves_it() {
     simulate(Guard::Works, async |world| {
         world.grant(FIRST).await;
         world.pass(BEAT * 3).await;
-        world.happens(ChildEvent::Guard(FromGuard::Fenced { session: FIRST })).await;
+        world
+            .happens(ChildEvent::Guard(FromGuard::Fenced { session: FIRST }))
+            .await;
         world.happens(gone(FIRST)).await;
         let request = world.grant(SECOND).await;
         assert_eq!(request.proven_over, [FIRST]);
@@ -74,8 +76,16 @@ fn a_late_session_whose_beats_get_no_answer_is_left_and_one_that_was_begun_never
         world.granted(&first, FIRST).await;
         let messages = world.pass(LEASE + BEAT * 2).await;
         world.answers = true;
-        let left = RunnerWord::Observe { session: FIRST, number: 1, observation: Observation::Left };
-        assert_eq!(messages.iter().filter(|message| **message == left).count(), 1, "{messages:?}");
+        let left = RunnerWord::Observe {
+            session: FIRST,
+            number: 1,
+            observation: Observation::Left,
+        };
+        assert_eq!(
+            messages.iter().filter(|message| **message == left).count(),
+            1,
+            "{messages:?}"
+        );
         // The declined session never begins, even if a desired state arrives for it.
         world.desire(FIRST, 5, vec![wanted(1)], vec![]).await;
         let request = world.grant(SECOND).await;
@@ -95,18 +105,33 @@ fn a_late_session_that_was_declined_gets_no_beat_if_it_is_granted_again() {
     simulate(Guard::Works, async |world| {
         let first = world.asked().await;
         let newer = |message| {
-            if let RunnerWord::Ask(later) = message { (later.nonce != first.nonce).then_some(later) } else { None }
+            if let RunnerWord::Ask(later) = message {
+                (later.nonce != first.nonce).then_some(later)
+            } else {
+                None
+            }
         };
-        let second = world.pass(LEASE * 2).await.into_iter().find_map(newer).expect("a second request");
+        let second = world
+            .pass(LEASE * 2)
+            .await
+            .into_iter()
+            .find_map(newer)
+            .expect("a second request");
         world.answers = false;
         world.granted(&first, FIRST).await;
         world.granted(&second, SECOND).await;
         world.over(FIRST).await;
         world.granted(&second, SECOND).await;
         let messages = world.pass(LEASE).await;
-        assert!(messages.contains(&RunnerWord::Observe { session: SECOND, number: 1, observation: Observation::Left }));
+        assert!(messages.contains(&RunnerWord::Observe {
+            session: SECOND,
+            number: 1,
+            observation: Observation::Left
+        }));
         assert!(
-            !messages.iter().any(|message| matches!(message, RunnerWord::Beat { session: SECOND, .. })),
+            !messages
+                .iter()
+                .any(|message| matches!(message, RunnerWord::Beat { session: SECOND, .. })),
             "{messages:?}"
         );
     });
@@ -151,7 +176,17 @@ fn a_restart_is_reported_with_the_next_observation_or_after_a_quarter_of_its_del
         const DELAY: Duration = BEAT;
         world.grant(FIRST).await;
         for (number, index) in [(1, 5), (2, 6)] {
-            world.desire(FIRST, index, vec![Wanted { delay: DELAY, ..wanted(number) }], vec![]).await;
+            world
+                .desire(
+                    FIRST,
+                    index,
+                    vec![Wanted {
+                        delay: DELAY,
+                        ..wanted(number)
+                    }],
+                    vec![],
+                )
+                .await;
             world.pass(DELAY).await;
             world.happens(started(number)).await;
             assert_eq!(world.pass(DELAY / 8).await, [], "it may fail again");
@@ -159,13 +194,23 @@ fn a_restart_is_reported_with_the_next_observation_or_after_a_quarter_of_its_del
                 world.happens(exited(number)).await;
                 let messages = world.pass(DELAY / 16).await;
                 let is_first = |message: &RunnerWord| {
-                    matches!(message, RunnerWord::Observe { number: 1, observation: Observation::Started { .. }, .. })
+                    matches!(
+                        message,
+                        RunnerWord::Observe {
+                            number: 1,
+                            observation: Observation::Started { .. },
+                            ..
+                        }
+                    )
                 };
                 assert!(messages.len() == 2 && is_first(&messages[0]), "{messages:?}");
                 world.applied(FIRST, 2).await;
             }
         }
         let messages = world.pass(DELAY / 4).await;
-        assert!(matches!(messages[..], [RunnerWord::Observe { number: 3, .. }]), "{messages:?}");
+        assert!(
+            matches!(messages[..], [RunnerWord::Observe { number: 3, .. }]),
+            "{messages:?}"
+        );
     });
 }

@@ -8,10 +8,17 @@ impl World {
     async fn survive_one_session(&mut self) {
         self.grant(FIRST).await;
         self.desire(FIRST, 5, vec![surviving(1), wanted(2)], vec![]).await;
-        let begun = Observation::Kept { sessions: vec![], runs: vec![] };
+        let begun = Observation::Kept {
+            sessions: vec![],
+            runs: vec![],
+        };
         assert_eq!(self.observed().await, (FIRST, 1, begun));
         self.pass(BEAT / 2).await;
-        assert_eq!(self.orders(), [Order::Start(2)], "nothing that is kept starts before that is applied");
+        assert_eq!(
+            self.orders(),
+            [Order::Start(2)],
+            "nothing that is kept starts before that is applied"
+        );
         self.applied(FIRST, 1).await;
         self.pass(BEAT / 2).await;
         assert_eq!(self.orders(), [Order::Start(1)]);
@@ -33,10 +40,22 @@ fn the_next_session_adopts_a_surviving_run_once_the_other_runs_are_gone() {
         assert_eq!(world.pass(BEAT * 2).await, [], "run 2 may be there still");
         world.happens(exited(2)).await;
         world.happens(gone(FIRST)).await;
-        let expected = Observation::Kept { sessions: vec![FIRST], runs: vec![ending(1)] };
+        let expected = Observation::Kept {
+            sessions: vec![FIRST],
+            runs: vec![ending(1)],
+        };
         assert_eq!(world.observed().await, (SECOND, 1, expected));
-        let expected = Observation::Started { path: path(), incarnation: Incarnation(1), pid: 9, is_ready: false };
-        assert_eq!(world.observed().await, (SECOND, 2, expected), "what happened meanwhile is told after it");
+        let expected = Observation::Started {
+            path: path(),
+            incarnation: Incarnation(1),
+            pid: 9,
+            is_ready: false,
+        };
+        assert_eq!(
+            world.observed().await,
+            (SECOND, 2, expected),
+            "what happened meanwhile is told after it"
+        );
         // The leader does not list run 1 until the cluster has applied its move to the new session. The node must
         // neither stop it nor start it again meanwhile.
         world.desire(SECOND, 8, vec![], vec![]).await;
@@ -77,7 +96,10 @@ fn the_exit_of_a_surviving_run_between_two_sessions_is_reported_under_the_next()
         world.answers = true;
         world.pass(BEAT).await;
         world.grant(SECOND).await;
-        let expected = Observation::Kept { sessions: vec![FIRST], runs: vec![ending(1)] };
+        let expected = Observation::Kept {
+            sessions: vec![FIRST],
+            runs: vec![ending(1)],
+        };
         assert_eq!(world.observed().await, (SECOND, 1, expected));
         let (session, number, observation) = world.observed().await;
         assert!(matches!(observation, Observation::Exited { .. }), "{observation:?}");
@@ -107,10 +129,17 @@ fn an_adoption_names_every_session_that_the_run_may_belong_to() {
         world.answers = true;
         let third = SessionId(3);
         assert_eq!(world.grant(third).await.proven_over, []);
-        let both = Observation::Kept { sessions: vec![FIRST, SECOND], runs: vec![ending(1)] };
+        let both = Observation::Kept {
+            sessions: vec![FIRST, SECOND],
+            runs: vec![ending(1)],
+        };
         let messages = world.pass(BEAT / 2).await;
         assert!(
-            messages.contains(&RunnerWord::Observe { session: third, number: 1, observation: both }),
+            messages.contains(&RunnerWord::Observe {
+                session: third,
+                number: 1,
+                observation: both
+            }),
             "{messages:?}"
         );
     });
@@ -141,8 +170,16 @@ fn a_leaving_node_declines_a_session_that_is_granted_while_its_surviving_runs_st
         world.pass(BEAT).await;
         world.granted(&request, SECOND).await;
         let messages = world.pass(BEAT * 2).await;
-        let left = RunnerWord::Observe { session: SECOND, number: 1, observation: Observation::Left };
-        assert_eq!(messages.iter().filter(|message| **message == left).count(), 1, "{messages:?}");
+        let left = RunnerWord::Observe {
+            session: SECOND,
+            number: 1,
+            observation: Observation::Left,
+        };
+        assert_eq!(
+            messages.iter().filter(|message| **message == left).count(),
+            1,
+            "{messages:?}"
+        );
         world.happens(exited(1)).await;
         world.ended().await.unwrap();
     });

@@ -58,12 +58,16 @@ fn hand(number: u64) -> Hand {
 }
 
 fn done(number: u64) -> Settlement {
-    Settlement { hand: number, word: Word::Done { reply: None } }
+    Settlement {
+        hand: number,
+        word: Word::Done { reply: None },
+    }
 }
 
 impl Scene {
     fn hand(&mut self, numbers: &[u64]) {
-        self.state.deliver(numbers.iter().copied().map(hand).collect(), self.now);
+        self.state
+            .deliver(numbers.iter().copied().map(hand).collect(), self.now);
     }
 
     fn handle_line(&mut self, line: Line<'_>) -> Outputs {
@@ -115,7 +119,12 @@ fn a_worker_that_reports_its_starts_gets_all_messages_and_only_started_ones_are_
     assert_eq!(scene.of("done", 2).settlements, [done(2)]);
     assert_eq!(
         scene.state.remains(),
-        Remains { started: vec![3], blamed: vec![], unstarted: vec![1, 4], refused: None }
+        Remains {
+            started: vec![3],
+            blamed: vec![],
+            unstarted: vec![1, 4],
+            refused: None
+        }
     );
 }
 
@@ -142,14 +151,20 @@ fn what_was_handed_ahead_goes_back_once_the_worker_has_become_slow() {
         assert_eq!(outputs.verdict, None);
         outputs.settlements
     };
-    let untouched = |number| Settlement { hand: number, word: Word::Untouched };
+    let untouched = |number| Settlement {
+        hand: number,
+        word: Word::Untouched,
+    };
     assert_eq!(back(&mut scene), [untouched(3)]);
     // Finishing message 1 makes room for message 4 in the prefetch. So 4 stays although it is not written yet, and only
     // 5 goes back to the mailbox.
     scene.of("done", 1);
     assert_eq!(back(&mut scene), [untouched(5)]);
     assert_eq!(scene.lines(), ["m4"]);
-    assert!(scene.state.deadline().unwrap() > scene.now + LIMIT / 2, "only the worker itself is waited for");
+    assert!(
+        scene.state.deadline().unwrap() > scene.now + LIMIT / 2,
+        "only the worker itself is waited for"
+    );
 }
 
 #[test]
@@ -171,7 +186,13 @@ fn what_was_not_wholly_written_when_the_worker_closed_is_not_started() {
     scene.state.write(&mut Vec::new());
     scene.state.closed(scene.now);
     scene.state.written(scene.now);
-    assert_eq!(scene.state.remains(), Remains { unstarted: vec![1], ..Remains::default() });
+    assert_eq!(
+        scene.state.remains(),
+        Remains {
+            unstarted: vec![1],
+            ..Remains::default()
+        }
+    );
 }
 
 #[test]
@@ -182,7 +203,11 @@ fn the_ready_line_must_come_once_and_first_and_sets_the_readiness() {
         (r#"{"type":"ready","starts":true,"prefetch":3}"#, true, 3),
         (r#"{"type":"ready","prefetch":3}"#, false, 1),
     ] {
-        assert_eq!(silent().send(line).ready, Some(Readiness { starts, prefetch }), "{line}");
+        assert_eq!(
+            silent().send(line).ready,
+            Some(Readiness { starts, prefetch }),
+            "{line}"
+        );
     }
     let mut scene = silent();
     scene.of("started", 1);
@@ -205,16 +230,28 @@ fn settlements_come_out_in_order_with_their_outcomes() {
         r#"{"type":"failed","id":"m5","error":"never","retry":false}"#.to_owned(),
         r#"{"type":"returned","id":"m6"}"#.to_owned(),
     ] {
-        scene.state.handle_line(Line::Whole(line.as_bytes()), scene.now, &mut outputs);
+        scene
+            .state
+            .handle_line(Line::Whole(line.as_bytes()), scene.now, &mut outputs);
     }
     let settlement = |hand, word| Settlement { hand, word };
     assert_eq!(
         outputs.settlements,
         [
-            settlement(4, Word::Done { reply: Some("yes".into()) }),
+            settlement(
+                4,
+                Word::Done {
+                    reply: Some("yes".into())
+                }
+            ),
             done(1),
             done(2),
-            settlement(3, Word::Failed { error: "é".repeat(MAX_FAILURE / 2) }),
+            settlement(
+                3,
+                Word::Failed {
+                    error: "é".repeat(MAX_FAILURE / 2)
+                }
+            ),
             settlement(5, Word::Rejected { error: "never".into() }),
             settlement(6, Word::Returned),
         ]
@@ -225,11 +262,21 @@ fn settlements_come_out_in_order_with_their_outcomes() {
 #[test]
 fn a_reply_that_nobody_waits_for_goes_no_further() {
     let mut scene = starting(&[1]);
-    let unasked = [2, 3].map(|number| Hand { asks: false, ..hand(number) }).to_vec();
+    let unasked = [2, 3]
+        .map(|number| Hand {
+            asks: false,
+            ..hand(number)
+        })
+        .to_vec();
     scene.state.deliver(unasked, scene.now);
     scene.lines();
     let of = |number: u64| format!(r#"{{"type":"done","id":"m{number}","reply":"yes"}}"#);
-    let yes = Settlement { hand: 1, word: Word::Done { reply: Some("yes".into()) } };
+    let yes = Settlement {
+        hand: 1,
+        word: Word::Done {
+            reply: Some("yes".into()),
+        },
+    };
     assert_eq!(scene.send(&of(2)).settlements, [done(2)]);
     assert_eq!(scene.send(&of(1)).settlements, [yes]);
     assert_eq!(scene.send(&of(3)).settlements, [done(3)]);
@@ -247,14 +294,20 @@ fn key_and_state_are_fields_of_the_line_and_no_headers() {
     let mut line = Vec::new();
     scene.state.write(&mut line);
     let line = String::from_utf8(line).unwrap();
-    assert!(line.trim_end().ends_with(r#""headers":{},"key":"alice","state":"7"}"#), "{line}");
+    assert!(
+        line.trim_end().ends_with(r#""headers":{},"key":"alice","state":"7"}"#),
+        "{line}"
+    );
 }
 
 #[test]
 fn effects_lose_a_reply_that_nobody_waits_for_and_reject_their_message_if_they_are_too_large() {
     let mut scene = starting(&[]);
     let keyed = |number| {
-        let mut hand = Hand { asks: number != 4, ..hand(number) };
+        let mut hand = Hand {
+            asks: number != 4,
+            ..hand(number)
+        };
         let mut marks = Marks::default();
         marks.key = Some(format!("k{number}"));
         marks.put_into(&mut hand.headers);
@@ -264,14 +317,27 @@ fn effects_lose_a_reply_that_nobody_waits_for_and_reject_their_message_if_they_a
     scene.lines();
     let mut outcome = |line: &str| scene.send(line).settlements.remove(0).word;
     for (id, reply) in [("m1", Some(Payload::from("yes"))), ("m4", None)] {
-        let sent = outcome(&format!(r#"{{"type":"done","id":"{id}","reply":"yes","delete_state":true}}"#));
-        let Word::DoneWith(effects) = sent else { panic!("{sent:?}") };
+        let sent = outcome(&format!(
+            r#"{{"type":"done","id":"{id}","reply":"yes","delete_state":true}}"#
+        ));
+        let Word::DoneWith(effects) = sent else {
+            panic!("{sent:?}")
+        };
         assert_eq!((&effects.reply, &effects.state), (&reply, &StateChange::Delete));
     }
-    let large = outcome(&format!(r#"{{"type":"done","id":"m2","state":"{}"}}"#, "x".repeat(MAX_STATE + 1)));
+    let large = outcome(&format!(
+        r#"{{"type":"done","id":"m2","state":"{}"}}"#,
+        "x".repeat(MAX_STATE + 1)
+    ));
     assert!(matches!(large, Word::Rejected { error } if error.contains("the new state has")));
-    let later = Word::RetryAfter { error: "busy".into(), after: LIMIT };
-    assert_eq!(outcome(r#"{"type":"failed","id":"m3","error":"busy","retry_after_ms":30000}"#), later);
+    let later = Word::RetryAfter {
+        error: "busy".into(),
+        after: LIMIT,
+    };
+    assert_eq!(
+        outcome(r#"{"type":"failed","id":"m3","error":"busy","retry_after_ms":30000}"#),
+        later
+    );
 }
 
 #[test]
@@ -279,14 +345,26 @@ fn a_worker_may_have_own_fields_with_the_names_of_effects_if_its_message_has_no_
     let mut scene = starting(&[1, 2, 3, 4, 5, 6]);
     scene.lines();
     let mut outcome = |number: u64, fields: &str| {
-        scene.send(&format!(r#"{{"type":"done","id":"m{number}",{fields}}}"#)).settlements.remove(0).word
+        scene
+            .send(&format!(r#"{{"type":"done","id":"m{number}",{fields}}}"#))
+            .settlements
+            .remove(0)
+            .word
     };
-    let own = [r#""state":"finished""#, r#""state":{"step":3}"#, r#""send":true"#, r#""send":[{"mail":"a"},["b"]]"#];
+    let own = [
+        r#""state":"finished""#,
+        r#""state":{"step":3}"#,
+        r#""send":true"#,
+        r#""send":[{"mail":"a"},["b"]]"#,
+    ];
     for (number, fields) in (1..).zip(own) {
         assert_eq!(outcome(number, fields), Word::Done { reply: None }, "{fields}");
     }
     assert!(matches!(outcome(5, r#""send":[{"to":"/t/m"}]"#), Word::DoneWith(_)));
-    assert!(matches!(outcome(6, r#""send":[{"to":"/t/m"},null]"#), Word::Rejected { .. }));
+    assert!(matches!(
+        outcome(6, r#""send":[{"to":"/t/m"},null]"#),
+        Word::Rejected { .. }
+    ));
 }
 
 #[test]
@@ -306,15 +384,35 @@ fn a_started_message_without_progress_is_hung_and_no_other_is_blamed() {
     scene.of("started", 2);
     assert_eq!(scene.after(LIMIT - Duration::from_secs(1)), None);
     scene.of("progress", 2);
-    let hung = KillReason::Hung { limit: LIMIT, deliveries: [1].into() };
+    let hung = KillReason::Hung {
+        limit: LIMIT,
+        deliveries: [1].into(),
+    };
     assert_eq!(scene.after(Duration::from_secs(1)), Some(hung));
     assert_eq!(scene.after(LIMIT), None, "said once");
     assert_eq!(
         scene.state.remains(),
-        Remains { started: vec![1, 2], blamed: vec![1], unstarted: vec![], refused: None }
+        Remains {
+            started: vec![1, 2],
+            blamed: vec![1],
+            unstarted: vec![],
+            refused: None
+        }
     );
-    assert_eq!(scene.of("done", 1).settlements, [done(1)], "what it settles before its end counts");
-    assert_eq!(scene.state.remains(), Remains { started: vec![2], blamed: vec![], unstarted: vec![], refused: None });
+    assert_eq!(
+        scene.of("done", 1).settlements,
+        [done(1)],
+        "what it settles before its end counts"
+    );
+    assert_eq!(
+        scene.state.remains(),
+        Remains {
+            started: vec![2],
+            blamed: vec![],
+            unstarted: vec![],
+            refused: None
+        }
+    );
 }
 
 #[test]
@@ -322,10 +420,19 @@ fn another_handling_timeout_counts_for_what_is_worked_on_too() {
     let mut scene = starting(&[1]);
     scene.lines();
     scene.of("started", 1);
-    scene.state.change(WorkerLimits { handling_timeout: LIMIT * 3, ..LIMITS });
+    scene.state.change(WorkerLimits {
+        handling_timeout: LIMIT * 3,
+        ..LIMITS
+    });
     assert_eq!(scene.after(LIMIT * 2), None);
     scene.state.change(LIMITS);
-    assert_eq!(scene.after(Duration::ZERO), Some(KillReason::Hung { limit: LIMIT, deliveries: [1].into() }));
+    assert_eq!(
+        scene.after(Duration::ZERO),
+        Some(KillReason::Hung {
+            limit: LIMIT,
+            deliveries: [1].into()
+        })
+    );
 }
 
 #[test]
@@ -361,7 +468,10 @@ fn one_that_holds_messages_and_starts_none_is_idle_and_those_that_it_got_are_rep
         assert_eq!(scene.after(Duration::from_secs(1)), Some(KillReason::Idle(LIMIT)));
         assert_eq!(
             scene.state.remains(),
-            Remains { unstarted: if reads { vec![1, 2] } else { vec![] }, ..Remains::default() }
+            Remains {
+                unstarted: if reads { vec![1, 2] } else { vec![] },
+                ..Remains::default()
+            }
         );
     }
 }
@@ -385,10 +495,17 @@ fn a_worker_that_is_not_ready_in_time_is_killed_if_its_run_waits_for_that() {
     let mut scene = silent();
     assert_eq!(scene.state.deadline(), Some(scene.now + READY_WITHIN));
     assert_eq!(scene.after(READY_WITHIN), Some(KillReason::Unready(READY_WITHIN)));
-    let mut otherwise = WorkerState::new(WorkerLimits { ready_within: None, ..LIMITS });
+    let mut otherwise = WorkerState::new(WorkerLimits {
+        ready_within: None,
+        ..LIMITS
+    });
     otherwise.begun(scene.now);
     assert_eq!(otherwise.deadline(), None);
-    assert_eq!(WorkerState::new(LIMITS).deadline(), None, "not before its process begins");
+    assert_eq!(
+        WorkerState::new(LIMITS).deadline(),
+        None,
+        "not before its process begins"
+    );
 }
 
 #[test]
@@ -401,7 +518,15 @@ fn a_worker_that_closes_its_socket_and_lives_on_is_killed_and_its_started_messag
     assert_eq!(scene.lines(), [""; 0]);
     assert_eq!(scene.after(CLOSED_TIMEOUT / 2), None, "its death may be on its way");
     assert_eq!(scene.after(CLOSED_TIMEOUT / 2), Some(KillReason::Closed));
-    assert_eq!(scene.state.remains(), Remains { started: vec![1], blamed: vec![1], unstarted: vec![], refused: None });
+    assert_eq!(
+        scene.state.remains(),
+        Remains {
+            started: vec![1],
+            blamed: vec![1],
+            unstarted: vec![],
+            refused: None
+        }
+    );
 }
 
 #[test]
@@ -410,8 +535,14 @@ fn nonsense_is_answered_and_changes_nothing() {
     scene.lines();
     let invalid = "error: this is no JSON object";
     let not_held = r#"error: "m9" is not held by this worker"#;
-    assert_eq!((scene.send("hello"), scene.lines()), (Outputs::default(), vec![invalid.to_owned()]));
-    assert_eq!((scene.of("done", 9), scene.lines()), (Outputs::default(), vec![not_held.to_owned()]));
+    assert_eq!(
+        (scene.send("hello"), scene.lines()),
+        (Outputs::default(), vec![invalid.to_owned()])
+    );
+    assert_eq!(
+        (scene.of("done", 9), scene.lines()),
+        (Outputs::default(), vec![not_held.to_owned()])
+    );
     assert_eq!(scene.of("progress", 1), Outputs::default());
     assert_eq!(scene.lines(), [r#"error: "m1" was not started"#]);
     scene.handle_line(Line::TooLong);
@@ -428,7 +559,10 @@ fn progress_that_crosses_with_the_end_of_its_message_does_no_harm() {
     scene.lines();
     scene.of("started", 1);
     scene.of("failed", 1);
-    let again = Hand { id: "m1".into(), ..hand(2) };
+    let again = Hand {
+        id: "m1".into(),
+        ..hand(2)
+    };
     for _ in 0..2 {
         for _ in 0..=NONSENSE_IN_A_RUN {
             assert_eq!(scene.of("progress", 1), Outputs::default());
@@ -438,7 +572,10 @@ fn progress_that_crosses_with_the_end_of_its_message_does_no_harm() {
     }
     assert_eq!(
         scene.state.remains(),
-        Remains { unstarted: vec![2], ..Remains::default() },
+        Remains {
+            unstarted: vec![2],
+            ..Remains::default()
+        },
         "nor does it start the next attempt"
     );
 }
@@ -447,7 +584,10 @@ fn progress_that_crosses_with_the_end_of_its_message_does_no_harm() {
 fn a_reply_that_is_too_large_leaves_the_message_held() {
     let mut scene = starting(&[1]);
     scene.lines();
-    let line = format!(r#"{{"type":"done","id":"m1","reply":"{}"}}"#, "x".repeat(MAX_PAYLOAD + 1));
+    let line = format!(
+        r#"{{"type":"done","id":"m1","reply":"{}"}}"#,
+        "x".repeat(MAX_PAYLOAD + 1)
+    );
     assert_eq!(scene.send(&line), Outputs::default());
     assert!(scene.lines()[0].contains("expected at most"));
     assert_eq!(scene.of("done", 1).settlements, [done(1)]);
@@ -463,11 +603,23 @@ fn nonsense_in_a_row_is_too_much_and_blames_no_message() {
     }
     let verdict = scene.send("hello").verdict;
     assert_eq!(verdict, Some(KillReason::InvalidLines("this is no JSON object".into())));
-    assert_eq!(scene.state.remains(), Remains { started: vec![1], blamed: vec![], unstarted: vec![], refused: None });
+    assert_eq!(
+        scene.state.remains(),
+        Remains {
+            started: vec![1],
+            blamed: vec![],
+            unstarted: vec![],
+            refused: None
+        }
+    );
     for _ in 0..100_000 {
         assert_eq!(scene.send("hello"), Outputs::default(), "said once");
     }
-    assert_eq!(scene.lines().len(), NONSENSE_IN_A_ROW as usize, "who does not read is not answered for ever");
+    assert_eq!(
+        scene.lines().len(),
+        NONSENSE_IN_A_ROW as usize,
+        "who does not read is not answered for ever"
+    );
 }
 
 #[test]
@@ -496,20 +648,38 @@ fn a_stopping_worker_gets_one_stop_line_no_further_messages_and_no_timeouts() {
     scene.state.closed(scene.now);
     assert_eq!(scene.after(LIMIT * 9), None);
     assert_eq!(scene.of("done", 1).settlements, [done(1)]);
-    assert_eq!(scene.of("returned", 2).settlements, [Settlement { hand: 2, word: Word::Returned }]);
+    assert_eq!(
+        scene.of("returned", 2).settlements,
+        [Settlement {
+            hand: 2,
+            word: Word::Returned
+        }]
+    );
 }
 
 #[test]
 fn a_worker_that_does_not_read_gets_a_few_lines_at_a_time_and_the_rest_stays_as_it_came() {
     let mut scene = starting(&[]);
     let payload: Payload = vec![b'x'; 10_000].into();
-    let deliveries = (1..=100).map(|number| Hand { payload: payload.clone(), ..hand(number) }).collect();
+    let deliveries = (1..=100)
+        .map(|number| Hand {
+            payload: payload.clone(),
+            ..hand(number)
+        })
+        .collect();
     scene.state.deliver(deliveries, scene.now);
     let mut bytes = Vec::new();
     scene.state.write(&mut bytes);
-    assert!((WRITE_BYTES..WRITE_BYTES + 20_000).contains(&bytes.len()), "{}", bytes.len());
+    assert!(
+        (WRITE_BYTES..WRITE_BYTES + 20_000).contains(&bytes.len()),
+        "{}",
+        bytes.len()
+    );
     scene.state.write(&mut bytes);
-    assert!(bytes.len() < WRITE_BYTES + 20_000, "nothing more before that is written");
+    assert!(
+        bytes.len() < WRITE_BYTES + 20_000,
+        "nothing more before that is written"
+    );
 }
 
 #[test]
@@ -524,7 +694,13 @@ fn the_time_for_which_a_worker_is_held_up_does_not_count_and_what_had_passed_bef
     scene.state.hold_up(false, scene.now);
     assert_eq!(scene.state.deadline(), Some(scene.now + LIMIT / 2));
     assert_eq!(scene.after(LIMIT / 4), None);
-    assert_eq!(scene.after(LIMIT / 4), Some(KillReason::Hung { limit: LIMIT, deliveries: [1].into() }));
+    assert_eq!(
+        scene.after(LIMIT / 4),
+        Some(KillReason::Hung {
+            limit: LIMIT,
+            deliveries: [1].into()
+        })
+    );
 }
 
 #[test]
@@ -579,13 +755,19 @@ fn the_last_refused_line_is_evidence() {
     scene.send("I am\x1b ready");
     assert_eq!(scene.after(READY_WITHIN), Some(KillReason::Unready(READY_WITHIN)));
     let refused = scene.state.remains().refused.unwrap();
-    assert!(refused.starts_with("the node refused the line `I am\u{fffd} ready`: "), "{refused}");
+    assert!(
+        refused.starts_with("the node refused the line `I am\u{fffd} ready`: "),
+        "{refused}"
+    );
 }
 
 /// A ready worker in a pool, with ten messages queued for it. `more` is added to the JSON fields of its `ready` line.
 fn in_pool(more: &str) -> Scene {
     let mut scene = silent();
-    scene.state.change(WorkerLimits { is_in_pool: true, ..LIMITS });
+    scene.state.change(WorkerLimits {
+        is_in_pool: true,
+        ..LIMITS
+    });
     scene.send(&format!(r#"{{"type":"ready","starts":true{more}}}"#));
     scene.hand(&(1..=10).collect::<Vec<_>>());
     scene
@@ -607,7 +789,11 @@ fn in_a_pool_no_message_waits_behind_a_long_job() {
     assert_eq!(scene.lines(), ["m1"]);
     scene.of("started", 1);
     assert_eq!((scene.lines().len(), at_deadline(&mut scene)), (0, (Some(1), 9)));
-    assert_eq!(at_deadline(&mut scene), (Some(u32::MAX), 0), "a trial opens, but other workers took everything");
+    assert_eq!(
+        at_deadline(&mut scene),
+        (Some(u32::MAX), 0),
+        "a trial opens, but other workers took everything"
+    );
     scene.lines();
     scene.now += Duration::from_secs(2);
     scene.hand(&[11, 12]);
@@ -651,7 +837,13 @@ fn if_a_worker_is_silent_after_a_start_all_its_started_messages_are_suspects() {
     scene.of("started", 1);
     scene.after(LIMIT * 3 / 4);
     scene.of("started", 2);
-    assert_eq!(scene.after(LIMIT / 4), Some(KillReason::Hung { limit: LIMIT, deliveries: [1, 2].into() }));
+    assert_eq!(
+        scene.after(LIMIT / 4),
+        Some(KillReason::Hung {
+            limit: LIMIT,
+            deliveries: [1, 2].into()
+        })
+    );
 }
 
 #[test]
@@ -664,7 +856,13 @@ fn a_worker_that_can_cancel_is_killed_only_if_it_does_not_end_the_hung_handler()
     assert_eq!(scene.lines(), ["cancel m1", "cancel m2"]);
     let failed = scene.send(r#"{"type":"failed","id":"m1","error":"killed"}"#);
     assert_eq!(failed.settlements[0].word, Word::Hung { error: "killed".into() });
-    assert_eq!(scene.after(LIMIT), Some(KillReason::Hung { limit: LIMIT, deliveries: [2].into() }));
+    assert_eq!(
+        scene.after(LIMIT),
+        Some(KillReason::Hung {
+            limit: LIMIT,
+            deliveries: [2].into()
+        })
+    );
 }
 
 #[test]
@@ -672,8 +870,15 @@ fn a_worker_that_becomes_sick_loses_the_messages_that_it_has_not_received() {
     let mut scene = ready(r#"{"type":"ready","starts":true,"prefetch":1}"#, &[1, 2, 3, 4, 5, 6, 7]);
     let mut untouched = Vec::new();
     while let Some(id) = scene.lines().pop() {
-        let results = scene.send(&format!(r#"{{"type":"failed","id":"{id}","error":"no"}}"#)).settlements;
-        untouched.extend(results.iter().filter(|one| one.word == Word::Untouched).map(|one| one.hand));
+        let results = scene
+            .send(&format!(r#"{{"type":"failed","id":"{id}","error":"no"}}"#))
+            .settlements;
+        untouched.extend(
+            results
+                .iter()
+                .filter(|one| one.word == Word::Untouched)
+                .map(|one| one.hand),
+        );
     }
     assert_eq!(untouched, [6, 7]);
 }

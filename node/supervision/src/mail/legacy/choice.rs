@@ -12,7 +12,10 @@ use crate::probes::count_visit;
 /// Chooses the next delivery, if any is possible. `elsewhere` lists the nodes on which another mailbox is testing
 /// whether one of its messages kills nodes.
 pub(in crate::mail) fn choose(mailbox: &Mailbox, elsewhere: &BTreeSet<NodeName>, now: Duration) -> Option<Choice> {
-    let mut closed = Closed { nodes: mailbox.risky.values().collect(), worker: None };
+    let mut closed = Closed {
+        nodes: mailbox.risky.values().collect(),
+        worker: None,
+    };
     match trial(mailbox, &closed, elsewhere, now) {
         Some(Trial::Now(choice)) => return Some(choice),
         Some(Trial::OnceEmpty(node)) => _ = closed.nodes.insert(node),
@@ -68,7 +71,12 @@ fn able<'m>(mailbox: &'m Mailbox, closed: &'m Closed<'_>, now: Duration) -> impl
         };
         mailbox.workers.get(*path).is_some_and(|worker| is_able(worker))
     };
-    mailbox.free.iter().map(|(_, path)| path).inspect(|_| count_visit()).filter(is_able)
+    mailbox
+        .free
+        .iter()
+        .map(|(_, path)| path)
+        .inspect(|_| count_visit())
+        .filter(is_able)
 }
 
 /// The workers that may get a message that has failed or is suspected of a crash.
@@ -78,7 +86,12 @@ fn able<'m>(mailbox: &'m Mailbox, closed: &'m Closed<'_>, now: Duration) -> impl
 /// because its node would only buffer the message.
 fn able_for_accused<'m>(mailbox: &'m Mailbox, closed: &'m Closed<'_>, now: Duration) -> impl Iterator<Item = &'m Path> {
     let no_other = mailbox.well == 0;
-    let would_be_ahead = |path: &Path| mailbox.workers.get(path).is_some_and(|worker| has_enough(mailbox, worker));
+    let would_be_ahead = |path: &Path| {
+        mailbox
+            .workers
+            .get(path)
+            .is_some_and(|worker| has_enough(mailbox, worker))
+    };
     let is_able = move |path: &&Path| (no_other || !mailbox.streaks.contains(*path)) && !would_be_ahead(path);
     able(mailbox, closed, now).filter(is_able)
 }
@@ -99,7 +112,13 @@ fn trial<'m>(
     elsewhere: &BTreeSet<NodeName>,
     now: Duration,
 ) -> Option<Trial<'m>> {
-    let Queues { fresh, again, risky, suspects, .. } = &mailbox.queues;
+    let Queues {
+        fresh,
+        again,
+        risky,
+        suspects,
+        ..
+    } = &mailbox.queues;
     let number = risky.first()?;
     let others_wait = !(fresh.is_empty() && again.is_empty() && suspects.is_empty());
     if others_wait && !mailbox.risky.is_empty() {
@@ -114,7 +133,12 @@ fn trial<'m>(
     let node_of = |path: &Path| Some(&mailbox.workers.get(path)?.run.as_ref()?.node);
     let is_open = |path: &&Path| node_of(path).is_some_and(|node| !elsewhere.contains(node));
     let candidates: Vec<&Path> = able_for_accused(mailbox, closed, now).filter(is_open).collect();
-    let held_beside = |path: &Path| node_of(path).and_then(|node| held.get(node)).copied().unwrap_or_default();
+    let held_beside = |path: &Path| {
+        node_of(path)
+            .and_then(|node| held.get(node))
+            .copied()
+            .unwrap_or_default()
+    };
     let least = candidates.iter().map(|path| held_beside(path)).min()?;
     let mut best = candidates.into_iter().filter(|path| held_beside(path) == least);
     let first = best.next()?;
@@ -143,9 +167,13 @@ fn probe(mailbox: &Mailbox, closed: &Closed<'_>) -> Option<Choice> {
 /// Chooses an idle worker to retry alone the oldest message that may have caused a crash. If no worker is idle, the
 /// second value names the worker that must finish its messages first.
 fn alone(mailbox: &Mailbox, closed: &Closed<'_>, now: Duration) -> (Option<Choice>, Option<Path>) {
-    let Some(number) = mailbox.queues.suspects.first() else { return (None, None) };
+    let Some(number) = mailbox.queues.suspects.first() else {
+        return (None, None);
+    };
     let mut candidates = able_for_accused(mailbox, closed, now);
-    let Some(first) = candidates.next() else { return (None, None) };
+    let Some(first) = candidates.next() else {
+        return (None, None);
+    };
     let is_empty = |path: &Path| mailbox.workers.get(path).is_some_and(|worker| worker.held() == 0);
     if !is_empty(first) {
         return (None, Some(first.clone()));
@@ -185,7 +213,9 @@ impl Mailbox {
         after: Option<Duration>,
         trial_at: u32,
     ) -> State {
-        let Some(failure_record) = &message.failure_record else { return State::Fresh };
+        let Some(failure_record) = &message.failure_record else {
+            return State::Fresh;
+        };
         if self.spec.max_attempts.are_spent(self.counted(number, failure_record)) {
             return State::Undecided;
         }
@@ -204,14 +234,19 @@ impl Mailbox {
         if failure_record.undecided == 0 {
             return failure_record.charged;
         }
-        let crashes = self.crashes_on(number, failure_record.life).filter(|(_, worker, _)| !worker.sick);
+        let crashes = self
+            .crashes_on(number, failure_record.life)
+            .filter(|(_, worker, _)| !worker.sick);
         failure_record.charged + crashes.map(|(.., crashes)| crashes).sum::<u32>()
     }
 
     /// The workers that have crashed on this message since their last success. Each comes with the number of those
     /// crashes whose blame is not decided yet.
     pub(super) fn crashes_on(&self, number: u64, life: u32) -> impl Iterator<Item = (&Path, &Worker, u32)> {
-        let workers = self.streaks.iter().filter_map(|path| Some((path, self.workers.get(path)?.as_ref())));
+        let workers = self
+            .streaks
+            .iter()
+            .filter_map(|path| Some((path, self.workers.get(path)?.as_ref())));
         workers.filter_map(move |(path, worker)| Some((path, worker, worker.crashes_on(number, life)?)))
     }
 }

@@ -60,10 +60,16 @@ impl Mail<'_> {
         is_ruled: bool,
     ) -> Option<String> {
         let at = self.mailbox_with(worker)?;
-        let why_free = run.stopping.map(StopReason::as_str).or(is_ruled.then_some("a rule of on_exit is for its exit"));
+        let why_free = run
+            .stopping
+            .map(StopReason::as_str)
+            .or(is_ruled.then_some("a rule of on_exit is for its exit"));
         self.mail_changed(&at);
         let ended = self.mailbox(&at).worker(worker, |worker| {
-            let is_it = worker.run.as_ref().is_some_and(|known| known.incarnation == run.incarnation);
+            let is_it = worker
+                .run
+                .as_ref()
+                .is_some_and(|known| known.incarnation == run.incarnation);
             if is_it { worker.run.take() } else { None }
         })?;
         let started: BTreeSet<&u64> = started.iter().collect();
@@ -104,7 +110,11 @@ impl Mail<'_> {
         let (id, life) = (message.content.shown_id(number), message.life());
         let payer = if mailbox.workers.get(worker)?.sick {
             Payer::Worker
-        } else if message.failure_record.as_ref().is_some_and(|failure_record| failure_record.guilty) {
+        } else if message
+            .failure_record
+            .as_ref()
+            .is_some_and(|failure_record| failure_record.guilty)
+        {
             Payer::Message
         } else {
             Payer::Undecided
@@ -126,14 +136,22 @@ impl Mail<'_> {
             return None;
         }
         self.suspect(at, worker);
-        Some(payer_text(at, &id, if self.has_rules_4() { payer } else { Payer::Message }))
+        Some(payer_text(
+            at,
+            &id,
+            if self.has_rules_4() { payer } else { Payer::Message },
+        ))
     }
 
     /// Marks a worker as sick if it has crashed on `suspect_after` different messages in a row. Those messages are then
     /// retried.
     fn suspect(&mut self, at: &Path, worker: &Path) {
-        let Some(mailbox) = self.cluster.mailbox(at) else { return };
-        let Some(known) = mailbox.workers.get(worker) else { return };
+        let Some(mailbox) = self.cluster.mailbox(at) else {
+            return;
+        };
+        let Some(known) = mailbox.workers.get(worker) else {
+            return;
+        };
         let different = known.different();
         let enough = u32::try_from(different).unwrap_or(u32::MAX) >= mailbox.spec.suspect_after;
         if !enough || known.sick {
@@ -142,7 +160,11 @@ impl Mail<'_> {
         let streak = known.streak.clone();
         self.mailbox(at).worker(worker, |worker| worker.sick = true);
         let back = streak.into_iter().filter(|strike| self.goes_free(at, *strike)).count();
-        let back = if back == 0 { String::new() } else { format!("; {back} that were dead letters for it are back") };
+        let back = if back == 0 {
+            String::new()
+        } else {
+            format!("; {back} that were dead letters for it are back")
+        };
         let text = format!(
             "{worker} crashed on {different} different messages of {at} with no success between: it is taken for sick, gets one message \
              at a time, and pays for its crashes itself until it succeeds or is replaced by another version{back}"
@@ -153,7 +175,11 @@ impl Mail<'_> {
     /// Lets a message be retried, because the worker that crashed on it has turned out to be sick. Returns whether the
     /// message was a dead letter and has been revived.
     fn goes_free(&mut self, at: &Path, strike: Strike) -> bool {
-        let Strike { message: number, life, crashes: _ } = strike;
+        let Strike {
+            message: number,
+            life,
+            crashes: _,
+        } = strike;
         let mailbox = self.mailbox(at);
         if mailbox.closed.is_some() {
             // Do not retry the message. Closing the mailbox already purges its messages or makes them dead letters.
@@ -164,7 +190,10 @@ impl Mail<'_> {
             self.put_back(at, number, false);
             return false;
         }
-        mailbox.dead.get(&number).is_some_and(|letter| letter.failure_record.life == life)
+        mailbox
+            .dead
+            .get(&number)
+            .is_some_and(|letter| letter.failure_record.life == life)
             && mailbox.revive_innocent(number)
     }
 
@@ -182,7 +211,12 @@ impl Mail<'_> {
         mailbox.accused += 1;
         let name = mailbox.accused;
         let open: BTreeSet<u64> = several.iter().map(|(number, _)| *number).collect();
-        let accusation = Accusation { worker: worker.clone(), cause: cause.clone(), open, explained: false };
+        let accusation = Accusation {
+            worker: worker.clone(),
+            cause: cause.clone(),
+            open,
+            explained: false,
+        };
         mailbox.accusations.insert(name, Arc::new(accusation));
         for (number, held) in several {
             let attempt = self.crash_attempt(held, run, cause, Payer::OneOfSeveral);
@@ -204,17 +238,27 @@ impl Mail<'_> {
     /// was the last of those and all were harmless, the worker's restart budget is charged for the original crash.
     pub(super) fn absolve(&mut self, at: &Path, number: u64, verdict: Finding) {
         let mailbox = self.mailbox(at);
-        let name = mailbox.messages.get(number).and_then(|message| message.failure_record.as_ref()?.accusation);
+        let name = mailbox
+            .messages
+            .get(number)
+            .and_then(|message| message.failure_record.as_ref()?.accusation);
         let Some(name) = name else { return };
         mailbox.failure_record(number, |failure_record| failure_record.accusation = None);
-        let Some(accusation) = mailbox.accusations.get_mut(&name) else { return };
+        let Some(accusation) = mailbox.accusations.get_mut(&name) else {
+            return;
+        };
         let accusation = Arc::make_mut(accusation);
         accusation.open.remove(&number);
         accusation.explained |= verdict != Finding::Innocent;
         if !accusation.open.is_empty() {
             return;
         }
-        let Accusation { worker, cause, explained, .. } = accusation.clone();
+        let Accusation {
+            worker,
+            cause,
+            explained,
+            ..
+        } = accusation.clone();
         mailbox.accusations.remove(&name);
         if self.has_rules_4() {
             let text = match explained {
@@ -239,9 +283,17 @@ impl Mail<'_> {
     pub(super) fn worker_is_well(&mut self, at: &Path, worker: &Path) {
         let (streak, was_sick) = self.end_streak(at, worker);
         for strike in streak {
-            let Strike { message: number, life, crashes } = strike;
+            let Strike {
+                message: number,
+                life,
+                crashes,
+            } = strike;
             let mailbox = self.mailbox(at);
-            if mailbox.messages.get(number).is_some_and(|message| message.life() == life) {
+            if mailbox
+                .messages
+                .get(number)
+                .is_some_and(|message| message.life() == life)
+            {
                 mailbox.failure_record(number, |failure_record| failure_record.guilty = true);
             }
             let payer = if was_sick { Payer::Replaced } else { Payer::Message };
@@ -264,9 +316,13 @@ impl Mail<'_> {
     fn take_strikes(&mut self, at: &Path, number: u64, life: u32) -> Vec<(Path, u32, Payer)> {
         let mailbox = self.mailbox(at);
         let others = mailbox.crashes_on(number, life).filter(|(_, worker, _)| !worker.sick);
-        let others: Vec<_> = others.map(|(path, _, crashes)| (path.clone(), crashes, Payer::Message)).collect();
+        let others: Vec<_> = others
+            .map(|(path, _, crashes)| (path.clone(), crashes, Payer::Message))
+            .collect();
         for (other, ..) in &others {
-            mailbox.worker(other, |worker| worker.streak.retain(|one| (one.message, one.life) != (number, life)));
+            mailbox.worker(other, |worker| {
+                worker.streak.retain(|one| (one.message, one.life) != (number, life))
+            });
         }
         others
     }
@@ -283,14 +339,24 @@ impl Mail<'_> {
     }
 
     fn end_streak(&mut self, at: &Path, worker: &Path) -> (Vec<Strike>, bool) {
-        self.mailbox(at).worker(worker, |worker| (std::mem::take(&mut worker.streak), std::mem::take(&mut worker.sick)))
+        self.mailbox(at).worker(worker, |worker| {
+            (std::mem::take(&mut worker.streak), std::mem::take(&mut worker.sick))
+        })
     }
 
     /// Applies the decided charges for the crashes on one message, and requeues the message if it waits.
     fn decide(&mut self, at: &Path, strike: Strike, crashes: &[(Path, u32, Payer)]) {
-        let Strike { message: number, life, crashes: _ } = strike;
+        let Strike {
+            message: number,
+            life,
+            crashes: _,
+        } = strike;
         let mailbox = self.mailbox(at);
-        if mailbox.messages.get(number).is_none_or(|message| message.life() != life) {
+        if mailbox
+            .messages
+            .get(number)
+            .is_none_or(|message| message.life() != life)
+        {
             mailbox.counters.unpaid += crashes.iter().map(|(_, crashes, _)| u64::from(*crashes)).sum::<u64>();
             // The message has since been handled, redriven, purged or made a dead letter.
             return;
@@ -333,8 +399,12 @@ impl Mail<'_> {
     /// Decides who is charged for the earlier crashes on a message that is about to leave the mailbox's queue.
     /// `handled_by` is the worker that has handled the message, if any.
     pub(super) fn close_strikes(&mut self, at: &Path, number: u64, handled_by: Option<&Path>) {
-        let Some(mailbox) = self.cluster.mailbox(at).filter(|mailbox| !mailbox.streaks.is_empty()) else { return };
-        let Some(message) = mailbox.messages.get(number).filter(|_| self.has_rules_4()) else { return };
+        let Some(mailbox) = self.cluster.mailbox(at).filter(|mailbox| !mailbox.streaks.is_empty()) else {
+            return;
+        };
+        let Some(message) = mailbox.messages.get(number).filter(|_| self.has_rules_4()) else {
+            return;
+        };
         let (life, is_open) = (message.life(), message.counted() > message.charged());
         let payer = |path: &Path, worker: &Worker| match handled_by {
             _ if worker.sick => Payer::Replaced,
@@ -343,10 +413,13 @@ impl Mail<'_> {
             None => Payer::Nobody,
         };
         let open = mailbox.crashes_on(number, life).filter(|_| is_open);
-        let open: Vec<_> = open.map(|(path, worker, crashes)| (path.clone(), crashes, payer(path, worker))).collect();
+        let open: Vec<_> = open
+            .map(|(path, worker, crashes)| (path.clone(), crashes, payer(path, worker)))
+            .collect();
         for (worker, crashes, payer) in open {
             self.assign_crashes(at, number, &worker, crashes, payer);
-            self.mailbox(at).worker(&worker, |worker| worker.is_decided(number, life));
+            self.mailbox(at)
+                .worker(&worker, |worker| worker.is_decided(number, life));
         }
     }
 
@@ -358,21 +431,35 @@ impl Mail<'_> {
     /// of the workers that are not sick. Those crashes still count towards making a worker sick.
     pub(in crate::mail) fn judge(&mut self, at: &Path) {
         let is_due = |mailbox: &&Mailbox| !mailbox.queues.undecided.is_empty() && mailbox.queues.fresh.is_empty();
-        let Some(mailbox) = self.cluster.mailbox(at).filter(is_due) else { return };
+        let Some(mailbox) = self.cluster.mailbox(at).filter(is_due) else {
+            return;
+        };
         let mut due = Vec::new();
         for number in mailbox.queues.undecided.iter() {
-            let Some(life) = mailbox.messages.get(number).map(Message::life) else { continue };
+            let Some(life) = mailbox.messages.get(number).map(Message::life) else {
+                continue;
+            };
             let crashes: Vec<_> = mailbox.crashes_on(number, life).collect();
             if crashes.iter().all(|(_, worker, _)| worker.sick || worker.held() == 0) {
                 let payer = |worker: &Worker| if worker.sick { Payer::Replaced } else { Payer::Message };
-                let crashes = crashes.into_iter().map(|(path, worker, crashes)| (path.clone(), crashes, payer(worker)));
-                due.push((Strike { message: number, life, crashes: 0 }, crashes.collect::<Vec<_>>()));
+                let crashes = crashes
+                    .into_iter()
+                    .map(|(path, worker, crashes)| (path.clone(), crashes, payer(worker)));
+                due.push((
+                    Strike {
+                        message: number,
+                        life,
+                        crashes: 0,
+                    },
+                    crashes.collect::<Vec<_>>(),
+                ));
             }
         }
         for (strike, crashes) in due {
             self.decide(at, strike, &crashes);
             for (worker, ..) in &crashes {
-                self.mailbox(at).worker(worker, |worker| worker.is_decided(strike.message, strike.life));
+                self.mailbox(at)
+                    .worker(worker, |worker| worker.is_decided(strike.message, strike.life));
             }
         }
     }
@@ -413,15 +500,26 @@ impl FailureRecord {
         let is_its = |attempt: &&mut Arc<Attempt>| {
             attempt.payer == Payer::Undecided && attempt.life == life && attempt.worker == *worker
         };
-        self.attempts.iter_mut().filter(is_its).for_each(|attempt| Arc::make_mut(attempt).payer = payer);
+        self.attempts
+            .iter_mut()
+            .filter(is_its)
+            .for_each(|attempt| Arc::make_mut(attempt).payer = payer);
     }
 }
 
 impl Worker {
     fn strike(&mut self, message: u64, life: u32) {
-        match self.streak.iter_mut().find(|strike| (strike.message, strike.life) == (message, life)) {
+        match self
+            .streak
+            .iter_mut()
+            .find(|strike| (strike.message, strike.life) == (message, life))
+        {
             Some(strike) => strike.crashes += 1,
-            None => self.streak.push(Strike { message, life, crashes: 1 }),
+            None => self.streak.push(Strike {
+                message,
+                life,
+                crashes: 1,
+            }),
         }
     }
 
@@ -429,7 +527,10 @@ impl Worker {
     /// so it still counts towards making the worker sick (`suspect_after`).
     fn is_decided(&mut self, message: u64, life: u32) {
         let of_it = |strike: &&mut Strike| (strike.message, strike.life) == (message, life);
-        self.streak.iter_mut().filter(of_it).for_each(|strike| strike.crashes = 0);
+        self.streak
+            .iter_mut()
+            .filter(of_it)
+            .for_each(|strike| strike.crashes = 0);
     }
 }
 

@@ -30,12 +30,21 @@ impl Mail<'_> {
             // alone on a node, ahead of all other messages, and would block them.
             mailbox.failure_record(number, |failure_record| failure_record.node_losses = 0);
         }
-        let is_free = is_sick && mailbox.spec.max_attempts.are_spent(mailbox.messages[number].counted() + 1);
+        let is_free = is_sick
+            && mailbox
+                .spec
+                .max_attempts
+                .are_spent(mailbox.messages[number].counted() + 1);
         let payer = if is_free { Payer::Nobody } else { Payer::Message };
-        self.note_attempt(at, number, self.attempt(delivery, node, AttemptEnd::Failed, error, payer));
+        self.note_attempt(
+            at,
+            number,
+            self.attempt(delivery, node, AttemptEnd::Failed, error, payer),
+        );
         if is_free {
             // Mark the message as tried, so that it waits among the retries and does not block untried messages.
-            self.mailbox(at).failure_record(number, |failure_record| failure_record.accused = true);
+            self.mailbox(at)
+                .failure_record(number, |failure_record| failure_record.accused = true);
         } else {
             self.charge_message(at, number);
         }
@@ -44,19 +53,31 @@ impl Mail<'_> {
 
     /// Records a failure of the worker, and pauses the worker if it is sick. Returns whether it is sick.
     fn count_failure(&mut self, delivery: &Delivery, error: &str) -> bool {
-        let Delivery { mailbox: at, message: number, worker, .. } = delivery;
+        let Delivery {
+            mailbox: at,
+            message: number,
+            worker,
+            ..
+        } = delivery;
         let (now, mailbox) = (self.now(), self.mailbox(at));
-        let mut shared = mailbox.worker(worker, |worker| worker.failures.take()).unwrap_or_default();
+        let mut shared = mailbox
+            .worker(worker, |worker| worker.failures.take())
+            .unwrap_or_default();
         let failures = Arc::make_mut(&mut shared);
-        let is_known_bad =
-            mailbox.messages[*number].failure_record.as_ref().is_some_and(|failure_record| failure_record.guilty);
+        let is_known_bad = mailbox.messages[*number]
+            .failure_record
+            .as_ref()
+            .is_some_and(|failure_record| failure_record.guilty);
         if !is_known_bad && (!failures.sick || failures.messages.len() < MESSAGES_KEPT) {
             failures.messages.insert(*number);
         }
         failures.last = *number;
         if !failures.sick && failures.messages.len() >= mailbox.spec.suspect_after as usize {
             failures.sick = true;
-            failures.messages.iter().for_each(|number| _ = mailbox.revive_innocent(*number));
+            failures
+                .messages
+                .iter()
+                .for_each(|number| _ = mailbox.revive_innocent(*number));
         }
         if failures.sick && mailbox.workers[worker].held() == 0 {
             failures.pauses = failures.pauses.saturating_add(1);
@@ -81,10 +102,15 @@ impl Mail<'_> {
     /// sick.
     pub(super) fn end_failures(&mut self, at: &Path, worker: &Path, failures: &Failures) {
         for number in &failures.messages {
-            self.mailbox(at).failure_record(*number, |failure_record| failure_record.guilty = true);
+            self.mailbox(at)
+                .failure_record(*number, |failure_record| failure_record.guilty = true);
         }
         if failures.announced {
-            self.event(EventKind::WorkerWell, worker, format!("{worker} is well again: it handled a message of {at}"));
+            self.event(
+                EventKind::WorkerWell,
+                worker,
+                format!("{worker} is well again: it handled a message of {at}"),
+            );
         }
     }
 }
@@ -94,20 +120,33 @@ impl Mailbox {
     /// otherwise cycles through the retries. So a few bad messages cannot make a recovered worker look sick.
     pub(super) fn next_to_try(&self, failures: &Failures) -> Option<u64> {
         let (fresh, again) = (&self.queues.fresh, &self.queues.again);
-        let untried = if failures.pauses.is_multiple_of(2) { fresh.first() } else { fresh.last() };
-        untried.or_else(|| again.first_after(failures.last)).or_else(|| again.first())
+        let untried = if failures.pauses.is_multiple_of(2) {
+            fresh.first()
+        } else {
+            fresh.last()
+        };
+        untried
+            .or_else(|| again.first_after(failures.last))
+            .or_else(|| again.first())
     }
 
     /// The paused workers, each with the end of its pause.
     pub(in crate::mail) fn legacy_pauses(&self) -> impl Iterator<Item = (&Path, Duration)> {
-        self.failing.iter().filter_map(|path| Some((path, self.workers[path].failing()?.paused_until?)))
+        self.failing
+            .iter()
+            .filter_map(|path| Some((path, self.workers[path].failing()?.paused_until?)))
     }
 
     pub(in crate::mail) fn end_legacy_pauses(&mut self, now: Duration) {
-        let due: Vec<Path> =
-            self.legacy_pauses().filter(|(_, until)| *until <= now).map(|(path, _)| path.clone()).collect();
+        let due: Vec<Path> = self
+            .legacy_pauses()
+            .filter(|(_, until)| *until <= now)
+            .map(|(path, _)| path.clone())
+            .collect();
         for path in due {
-            self.worker(&path, |worker| Arc::make_mut(worker.failures.get_or_insert_default()).paused_until = None);
+            self.worker(&path, |worker| {
+                Arc::make_mut(worker.failures.get_or_insert_default()).paused_until = None
+            });
         }
     }
 }

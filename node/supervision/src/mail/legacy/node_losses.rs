@@ -16,17 +16,27 @@ use crate::mail::{Delivery, Payer};
 impl Mail<'_> {
     /// Takes back the messages that the workers of a lost session held, and counts the node loss against them.
     pub(in crate::mail) fn legacy_mail_lost(&mut self, node: &NodeName, session: SessionId, how: &str) {
-        let Some(session) = self.cluster.session_mut(node, session) else { return };
+        let Some(session) = self.cluster.session_mut(node, session) else {
+            return;
+        };
         let deliveries: Vec<(u64, Delivery)> = std::mem::take(&mut session.deliveries).into_iter().collect();
         let before: Vec<u32> = deliveries.iter().map(|(_, held)| self.losses_of(held)).collect();
         let most = before.iter().copied().max().unwrap_or_default();
         let is_one = before.iter().filter(|losses| **losses == most).count() == 1;
         let (has_rules_4, mut positions) = (self.has_rules_4(), BTreeMap::new());
         for ((delivery, held), before) in deliveries.iter().zip(before) {
-            let Delivery { mailbox: at, message: number, worker, .. } = held;
+            let Delivery {
+                mailbox: at,
+                message: number,
+                worker,
+                ..
+            } = held;
             self.mail_changed(at);
             let was_tried = self.end_trial(at, *number);
-            let position = *positions.entry(worker).and_modify(|position| *position += 1).or_insert(0);
+            let position = *positions
+                .entry(worker)
+                .and_modify(|position| *position += 1)
+                .or_insert(0);
             let spec = &self.mailbox(at).spec;
             let counts = !has_rules_4 || position < spec.prefetch.saturating_add(UNREPORTED);
             let losses = before + u32::from(counts);
@@ -62,7 +72,10 @@ impl Mail<'_> {
     }
 
     fn losses_of(&self, held: &Delivery) -> u32 {
-        let message = self.cluster.mailbox(&held.mailbox).and_then(|mailbox| mailbox.messages.get(held.message));
+        let message = self
+            .cluster
+            .mailbox(&held.mailbox)
+            .and_then(|mailbox| mailbox.messages.get(held.message));
         message
             .and_then(|message| message.failure_record.as_ref())
             .map_or(0, |failure_record| failure_record.node_losses)

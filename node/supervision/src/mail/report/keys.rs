@@ -33,7 +33,10 @@ pub fn keys(
 pub fn key(cluster: &Cluster, of: &Path, key: &str) -> Result<(Vec<KeyRow>, KeySummary), Rejection> {
     let mailbox = any_mailbox(cluster, of)?;
     let is_known = mailbox.keys.state(key).is_some() || mailbox.keys.line(key).is_some();
-    Ok((is_known.then(|| row(mailbox, key, true)).into_iter().collect(), mailbox.key_summary()))
+    Ok((
+        is_known.then(|| row(mailbox, key, true)).into_iter().collect(),
+        mailbox.key_summary(),
+    ))
 }
 
 fn row(mailbox: &Mailbox, key: &str, whole: bool) -> KeyRow {
@@ -48,7 +51,10 @@ fn row(mailbox: &Mailbox, key: &str, whole: bool) -> KeyRow {
         }
     }
     if let Some(line) = mailbox.keys.line(key) {
-        row.held_by = mailbox.dead.get(&line.first).map(|letter| letter.content.shown_id(line.first));
+        row.held_by = mailbox
+            .dead
+            .get(&line.first)
+            .map(|letter| letter.content.shown_id(line.first));
         row.messages = line.count_behind() as u64 + u64::from(row.held_by.is_none());
     }
     row

@@ -65,7 +65,10 @@ impl Children {
 
     /// The child at `position` and all later ones. The result is empty if `position` is `None`.
     pub(crate) fn tail(&self, position: Option<usize>) -> Tail<'_> {
-        Tail { children: self, from: position }
+        Tail {
+            children: self,
+            from: position,
+        }
     }
 
     pub(crate) fn push(&mut self, id: ChildId) {
@@ -96,7 +99,9 @@ impl<'a> Tail<'a> {
 
     /// The children in start order.
     pub fn iter(self) -> impl Iterator<Item = &'a ChildId> {
-        self.from.into_iter().flat_map(move |from| self.children.ids.range(from..).map(|(_, id)| id))
+        self.from
+            .into_iter()
+            .flat_map(move |from| self.children.ids.range(from..).map(|(_, id)| id))
     }
 
     /// Whether the tail includes the child with this name.

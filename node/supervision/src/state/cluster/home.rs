@@ -40,26 +40,42 @@ pub struct HomeFolder {
 impl Process {
     /// The only node that may run the process, because the process stays there or its spec names it.
     pub fn only_node(&self) -> Option<&NodeName> {
-        self.home.as_ref().map(|home| &home.node).or(self.spec.place.node.as_ref())
+        self.home
+            .as_ref()
+            .map(|home| &home.node)
+            .or(self.spec.place.node.as_ref())
     }
 
     /// Whether both the home of the process and its `place.node` allow this node.
     pub fn may_run_on(&self, node: &NodeName) -> bool {
-        self.only_node().into_iter().chain(&self.spec.place.node).all(|only| only == node)
+        self.only_node()
+            .into_iter()
+            .chain(&self.spec.place.node)
+            .all(|only| only == node)
     }
 
     /// The record of the folder, if the process stays with one.
     pub fn home_folder(&self) -> Option<&HomeFolder> {
-        if let Tie::Folder(folder) = &self.home.as_ref()?.tie { Some(folder) } else { None }
+        if let Tie::Folder(folder) = &self.home.as_ref()?.tie {
+            Some(folder)
+        } else {
+            None
+        }
     }
 
     pub(crate) fn home_folder_mut(&mut self) -> Option<&mut HomeFolder> {
-        if let Tie::Folder(folder) = &mut self.home.as_mut()?.tie { Some(folder) } else { None }
+        if let Tie::Folder(folder) = &mut self.home.as_mut()?.tie {
+            Some(folder)
+        } else {
+            None
+        }
     }
 
     /// What the node must do with the marker before it starts the current run.
     pub(crate) fn marker(&self) -> Option<FolderMarker> {
-        let ProcessPhase::Assigned(run) = &self.phase else { return None };
+        let ProcessPhase::Assigned(run) = &self.phase else {
+            return None;
+        };
         let folder = self.home_folder().filter(|_| self.spec.place.stay)?;
         Some(match folder.marked_by {
             Some(first) if first != run.incarnation => FolderMarker::Expect(folder.marker),
@@ -69,8 +85,17 @@ impl Process {
 
     /// Why the current run does not start, if its folder is the reason.
     pub fn wrong_folder(&self) -> Option<String> {
-        let ProcessPhase::Assigned(run) = &self.phase else { return None };
-        let mismatch = self.home_folder()?.mismatch.as_ref().filter(|_| run.stage == Stage::Assigned)?;
-        Some(format!("its folder on {} is not the one in which it ran before: {mismatch}", run.node))
+        let ProcessPhase::Assigned(run) = &self.phase else {
+            return None;
+        };
+        let mismatch = self
+            .home_folder()?
+            .mismatch
+            .as_ref()
+            .filter(|_| run.stage == Stage::Assigned)?;
+        Some(format!(
+            "its folder on {} is not the one in which it ran before: {mismatch}",
+            run.node
+        ))
     }
 }

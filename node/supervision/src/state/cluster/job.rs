@@ -86,7 +86,9 @@ impl Process {
     pub(crate) fn unstarted_time(&self) -> Option<u64> {
         let has_started = matches!(&self.phase, ProcessPhase::Assigned(run) if run.stage != Stage::Assigned);
         let is_requested = self.job.as_ref()?.start == JobStart::Requested;
-        self.occasion().filter(|occasion| occasion.failures == 0 && !has_started && !is_requested)?.time
+        self.occasion()
+            .filter(|occasion| occasion.failures == 0 && !has_started && !is_requested)?
+            .time
     }
 
     /// Whether the job has a run that must not start any more.
@@ -115,14 +117,17 @@ impl Cluster {
 
     /// The schedule of a cron job, or that of its pool.
     pub fn job_schedule(&self, path: &Path) -> Option<&Schedule> {
-        self.timetable
-            .of_job(path)
-            .or_else(|| self.timetable.of_job(&path.parent().filter(|_| self.is_on_every_node(path))?))
+        self.timetable.of_job(path).or_else(|| {
+            self.timetable
+                .of_job(&path.parent().filter(|_| self.is_on_every_node(path))?)
+        })
     }
 
     /// The member whose schedule an operator pauses to pause this job.
     pub fn owner_of_schedule(&self, job: &Path) -> Path {
-        job.parent().filter(|pool| self.is_cron_pool(pool)).unwrap_or_else(|| job.clone())
+        job.parent()
+            .filter(|pool| self.is_cron_pool(pool))
+            .unwrap_or_else(|| job.clone())
     }
 
     /// The job at `path`, or the jobs of all nodes if `path` has one on every node.
@@ -137,7 +142,9 @@ impl Cluster {
 
     /// Whether the member is a job that has failed after a revert, and blocks nothing.
     pub fn is_excused(&self, path: &Path) -> bool {
-        self.process(path).and_then(|process| process.job.as_ref()).is_some_and(|job| job.excuse == JobExcuse::Used)
+        self.process(path)
+            .and_then(|process| process.job.as_ref())
+            .is_some_and(|job| job.excuse == JobExcuse::Used)
     }
 
     /// Whether the member at `path` is a job, with or without a schedule.
@@ -148,7 +155,10 @@ impl Cluster {
     /// The timeout of a job. A new spec changes it at once, although a run keeps the rest of its old spec.
     pub fn job_timeout(&self, path: &Path) -> Option<Duration> {
         let own = self.process(path)?.spec.job.as_ref();
-        self.wanted_spec(path).and_then(|spec| spec.job.as_ref()).or(own)?.timeout
+        self.wanted_spec(path)
+            .and_then(|spec| spec.job.as_ref())
+            .or(own)?
+            .timeout
     }
 
     /// Whether the member is a cron job, and will still be one after it gets the newest spec at the end of its run.

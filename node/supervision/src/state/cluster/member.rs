@@ -102,7 +102,10 @@ impl From<(bool, bool)> for Hold {
 
 impl From<Hold> for (bool, bool) {
     fn from(hold: Hold) -> Self {
-        (matches!(hold, Hold::Stopped | Hold::Quarantined), matches!(hold, Hold::Quarantined | Hold::Lifted))
+        (
+            matches!(hold, Hold::Stopped | Hold::Quarantined),
+            matches!(hold, Hold::Quarantined | Hold::Lifted),
+        )
     }
 }
 
@@ -457,18 +460,28 @@ impl Supervisor {
 
     /// The progress of a group start or restart. It is `None` while the supervisor is not up.
     pub fn group(&self) -> Option<&Group> {
-        if let SupervisorPhase::Up { group, .. } = &self.phase { Some(group) } else { None }
+        if let SupervisorPhase::Up { group, .. } = &self.phase {
+            Some(group)
+        } else {
+            None
+        }
     }
 
     /// The children that the current group restart stops. The result is empty if no restart is stopping children.
     pub fn taken_down(&self) -> Tail<'_> {
-        let Some(Group::TakingDown { from, .. }) = self.group() else { return self.children.tail(None) };
+        let Some(Group::TakingDown { from, .. }) = self.group() else {
+            return self.children.tail(None);
+        };
         self.children.tail(self.children.position(from.as_str()))
     }
 
     /// Makes the current group restart, if there is one, stop `first` and all later children.
     pub(crate) fn take_down_from(&mut self, first: ChildId) {
-        if let SupervisorPhase::Up { group: Group::TakingDown { from, .. }, .. } = &mut self.phase {
+        if let SupervisorPhase::Up {
+            group: Group::TakingDown { from, .. },
+            ..
+        } = &mut self.phase
+        {
             *from = first;
         }
     }
@@ -495,24 +508,42 @@ impl Supervisor {
 impl Member {
     /// The state of the process, if the member is one.
     pub fn process(&self) -> Option<&Process> {
-        if let Body::Process(process) = &self.body { Some(process) } else { None }
+        if let Body::Process(process) = &self.body {
+            Some(process)
+        } else {
+            None
+        }
     }
 
     /// The state of the supervisor, if the member is one.
     pub fn supervisor(&self) -> Option<&Supervisor> {
-        if let Body::Supervisor(supervisor) = &self.body { Some(supervisor) } else { None }
+        if let Body::Supervisor(supervisor) = &self.body {
+            Some(supervisor)
+        } else {
+            None
+        }
     }
 
     /// The current run, if the member is a process and has one.
     pub fn run(&self) -> Option<&Run> {
-        if let ProcessPhase::Assigned(run) = &self.process()?.phase { Some(run) } else { None }
+        if let ProcessPhase::Assigned(run) = &self.process()?.phase {
+            Some(run)
+        } else {
+            None
+        }
     }
 
     /// Why the member is down. It is `None` if the member is not down, or is a failed root.
     pub(crate) fn down_reason(&self) -> Option<DownReason> {
         match self.body {
-            Body::Process(Process { phase: ProcessPhase::Down(reason), .. })
-            | Body::Supervisor(Supervisor { phase: SupervisorPhase::Down(reason), .. }) => Some(reason),
+            Body::Process(Process {
+                phase: ProcessPhase::Down(reason),
+                ..
+            })
+            | Body::Supervisor(Supervisor {
+                phase: SupervisorPhase::Down(reason),
+                ..
+            }) => Some(reason),
             Body::Process(_) | Body::Supervisor(_) => None,
         }
     }
@@ -523,9 +554,18 @@ impl Member {
     /// for that step, the supervisor restarts instead.
     pub(crate) fn let_run(&mut self, replaces: fn(&Then) -> bool) {
         match &mut self.body {
-            Body::Process(Process { phase: ProcessPhase::Down(why), .. })
-            | Body::Supervisor(Supervisor { phase: SupervisorPhase::Down(why), .. }) => *why = DownReason::Supervisor,
-            Body::Supervisor(Supervisor { phase: SupervisorPhase::Stopping { then, .. }, .. }) if replaces(then) => {
+            Body::Process(Process {
+                phase: ProcessPhase::Down(why),
+                ..
+            })
+            | Body::Supervisor(Supervisor {
+                phase: SupervisorPhase::Down(why),
+                ..
+            }) => *why = DownReason::Supervisor,
+            Body::Supervisor(Supervisor {
+                phase: SupervisorPhase::Stopping { then, .. },
+                ..
+            }) if replaces(then) => {
                 *then = Then::Restart;
             }
             Body::Process(_) | Body::Supervisor(_) => {}

@@ -42,7 +42,11 @@ impl RunOutage {
             OnDisconnect::Continue => None,
             OnDisconnect::StopAfter(time) => Some((time, grace_of(spec))),
         };
-        Some(Box::new(Self { stop_after, lost_at: None, replaces: None }))
+        Some(Box::new(Self {
+            stop_after,
+            lost_at: None,
+            replaces: None,
+        }))
     }
 
     /// Records that the run continues under a new spec, by keeping the longer of the old and new `shutdown` timeouts.
@@ -73,7 +77,11 @@ impl Run {
     /// The lost run that this run is to replace. If the lost run's node returns before this run is ready, the lost run
     /// continues instead.
     pub fn replaces(&self) -> Option<&CutOffCopy> {
-        self.outage.as_ref()?.replaces.as_ref().filter(|_| self.stopping.is_none())
+        self.outage
+            .as_ref()?
+            .replaces
+            .as_ref()
+            .filter(|_| self.stopping.is_none())
     }
 }
 

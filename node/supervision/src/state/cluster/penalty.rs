@@ -34,14 +34,18 @@ impl Refusal {
     /// The number of failures that still count at `now`. It halves every minute.
     pub fn count_at(&self, now: Duration) -> u32 {
         let halvings = now.saturating_sub(self.at).as_secs() / PENALTY_HALVES.as_secs();
-        self.count.checked_shr(u32::try_from(halvings).unwrap_or(u32::MAX)).unwrap_or(0)
+        self.count
+            .checked_shr(u32::try_from(halvings).unwrap_or(u32::MAX))
+            .unwrap_or(0)
     }
 }
 
 impl Node {
     /// The node's penalty, unless it has decayed.
     pub fn penalty_at(&self, now: Duration) -> Option<&NodePenalty> {
-        self.penalty.as_deref().filter(|penalty| penalty.setbacks.count_at(now) > 0)
+        self.penalty
+            .as_deref()
+            .filter(|penalty| penalty.setbacks.count_at(now) > 0)
     }
 
     /// Whether the node ranks behind all healthy nodes.

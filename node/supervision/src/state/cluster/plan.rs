@@ -46,7 +46,9 @@ pub enum FileArrival {
 impl RunPlan {
     /// Makes the destination fetch the files again, because the child's files have changed.
     pub(crate) fn forget_files(&mut self) {
-        self.destination.iter_mut().for_each(|destination| destination.files = FileArrival::Awaited);
+        self.destination
+            .iter_mut()
+            .for_each(|destination| destination.files = FileArrival::Awaited);
     }
 }
 
@@ -63,6 +65,10 @@ impl Run {
 
     /// The node that is to take the next run, unless this one is being stopped already.
     pub fn destination(&self) -> Option<&Destination> {
-        self.plan.as_ref().filter(|_| self.stopping.is_none())?.destination.as_ref()
+        self.plan
+            .as_ref()
+            .filter(|_| self.stopping.is_none())?
+            .destination
+            .as_ref()
     }
 }

@@ -28,22 +28,32 @@ impl Links {
             }
         }
         for (holder, needed) in new.into_iter().flat_map(links) {
-            self.dependents.entry(needed.clone()).or_default().insert(holder.clone());
+            self.dependents
+                .entry(needed.clone())
+                .or_default()
+                .insert(holder.clone());
         }
         if !self.on_every_node.is_empty() {
-            old.into_iter().flat_map(on_every_node).for_each(|path| _ = self.on_every_node.remove(&path));
+            old.into_iter()
+                .flat_map(on_every_node)
+                .for_each(|path| _ = self.on_every_node.remove(&path));
         }
         self.on_every_node.extend(new.into_iter().flat_map(on_every_node));
     }
 }
 
 fn links(spec: &TreeSpec) -> impl Iterator<Item = (&Path, &Path)> {
-    spec.policies.after.iter().flat_map(|(holder, all)| all.iter().map(move |needed| (holder, needed)))
+    spec.policies
+        .after
+        .iter()
+        .flat_map(|(holder, all)| all.iter().map(move |needed| (holder, needed)))
 }
 
 fn on_every_node(spec: &TreeSpec) -> impl Iterator<Item = Path> {
     let children = spec.children().into_iter();
-    children.filter(|(_, child)| child.template().is_some_and(|pool| pool.process.on_every_node)).map(|(path, _)| path)
+    children
+        .filter(|(_, child)| child.template().is_some_and(|pool| pool.process.on_every_node))
+        .map(|(path, _)| path)
 }
 
 impl Cluster {
@@ -52,8 +62,9 @@ impl Cluster {
     pub(crate) fn dependents_of<'c>(&'c self, member: &'c Path) -> impl Iterator<Item = &'c Path> {
         let all = &self.index.links.dependents;
         let above = (!all.is_empty()).then(|| upwards(member).skip(1)).into_iter().flatten();
-        let holders =
-            entries_within(all, member).map(|(_, holders)| holders).chain(above.filter_map(|at| all.get(&at)));
+        let holders = entries_within(all, member)
+            .map(|(_, holders)| holders)
+            .chain(above.filter_map(|at| all.get(&at)));
         holders.flatten().filter(|holder| !holder.is_within(member))
     }
 }

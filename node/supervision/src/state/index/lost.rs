@@ -46,7 +46,9 @@ impl LostChildren {
 
     fn remove(&mut self, path: &Path) {
         for node in self.by_child.remove(path).into_iter().flatten() {
-            let Some(children) = self.by_node.get_mut(&node) else { continue };
+            let Some(children) = self.by_node.get_mut(&node) else {
+                continue;
+            };
             children.remove(path);
             if children.is_empty() {
                 self.by_node.remove(&node);
@@ -63,7 +65,9 @@ impl Cluster {
 }
 
 fn nodes_of(cluster: &Cluster, path: &Path) -> Option<BTreeSet<NodeName>> {
-    let ProcessPhase::Pending(pending) = &cluster.process(path)?.phase else { return None };
+    let ProcessPhase::Pending(pending) = &cluster.process(path)?.phase else {
+        return None;
+    };
     let of_copy = pending.cut_off.as_ref().map(|copy| &copy.node);
     let nodes: BTreeSet<NodeName> = lost_node(cluster, path).into_iter().chain(of_copy).cloned().collect();
     (!nodes.is_empty()).then_some(nodes)

@@ -38,16 +38,25 @@ impl Colocated {
             && let Some(by) = stays_with(cluster, path)
         {
             let is_plain = cluster.process(path).is_some() && is_to_run(cluster, path);
-            let request =
-                if is_plain { PlacementRequest::to_start(cluster, path) } else { PlacementRequest::default() };
-            self.0.entry(by).or_default().set(path, Some((turn.clone(), vec![request])));
+            let request = if is_plain {
+                PlacementRequest::to_start(cluster, path)
+            } else {
+                PlacementRequest::default()
+            };
+            self.0
+                .entry(by)
+                .or_default()
+                .set(path, Some((turn.clone(), vec![request])));
         }
     }
 
     /// The waiting children of the colocated supervisor `by`. It is `None` unless all runs below `by` are on one node,
     /// nothing there has a reservation, and only single processes wait.
     pub fn overflow(&self, cluster: &Cluster, by: &Path) -> Option<Overflow> {
-        let queue = self.0.get(by).filter(|queue| queue.lines().all(|(request, _)| request.first().is_some()))?;
+        let queue = self
+            .0
+            .get(by)
+            .filter(|queue| queue.lines().all(|(request, _)| request.first().is_some()))?;
         let sessions = || cluster.nodes.values().flat_map(|node| node.sessions.values());
         if sessions().any(|session| within(&session.reserved, by).next().is_some()) {
             return None;
@@ -55,9 +64,16 @@ impl Colocated {
         let node = only_node(cluster, by, by)?.clone();
         let running = sessions().flat_map(|session| within(&session.assigned, by));
         let lasting = running.filter(|path| is_to_run(cluster, path) && !has_its_last_run(cluster, path));
-        let to_move =
-            PlacementRequest::on_one_node(cluster, lasting, queue.lines().map(|(request, line)| (request, line.len())));
-        Some(Overflow { queue: queue.clone(), node, to_move })
+        let to_move = PlacementRequest::on_one_node(
+            cluster,
+            lasting,
+            queue.lines().map(|(request, line)| (request, line.len())),
+        );
+        Some(Overflow {
+            queue: queue.clone(),
+            node,
+            to_move,
+        })
     }
 }
 
@@ -74,8 +90,18 @@ impl Overflow {
     /// The supervisor's entry in the cluster-wide queue.
     pub(super) fn entry(self, by: &Path) -> Option<(Ticket, Vec<PlacementRequest>)> {
         let first = self.queue.lines().filter_map(|(_, line)| line.get_min()).min()?;
-        let requests = self.queue.lines().map(|(request, _)| request.only_on(&self.node)).chain([self.to_move]);
-        Some((Ticket { path: by.clone(), ..*first }, requests.collect()))
+        let requests = self
+            .queue
+            .lines()
+            .map(|(request, _)| request.only_on(&self.node))
+            .chain([self.to_move]);
+        Some((
+            Ticket {
+                path: by.clone(),
+                ..*first
+            },
+            requests.collect(),
+        ))
     }
 
     /// Iterates over the waiting children that fit into the free slots on the node of their running siblings. Returns

@@ -61,7 +61,10 @@ impl PlacementRequest {
         }
         let mut together: BTreeMap<Path, Vec<&Path>> = BTreeMap::new();
         for path in starting {
-            together.entry(colocated_by(cluster, path).unwrap_or_else(|| path.clone())).or_default().push(path);
+            together
+                .entry(colocated_by(cluster, path).unwrap_or_else(|| path.clone()))
+                .or_default()
+                .push(path);
         }
         let mut pieces = BTreeMap::new();
         for paths in together.into_values() {
@@ -99,7 +102,9 @@ impl PlacementRequest {
             return vec![Self::default()];
         }
         Self::together(cluster, by, |node, all| {
-            let rest = all.iter().filter(|path| cluster.run(path).is_none_or(|run| run.node != *node));
+            let rest = all
+                .iter()
+                .filter(|path| cluster.run(path).is_none_or(|run| run.node != *node));
             [Piece::of(cluster, rest, Some(node))].into()
         })
     }
@@ -140,14 +145,31 @@ impl PlacementRequest {
     /// A copy of the request that only this node can meet.
     pub fn only_on(&self, node: &NodeName) -> Self {
         Self(
-            self.0.iter().map(|(piece, count)| (Piece { node: Some(node.clone()), ..piece.clone() }, *count)).collect(),
+            self.0
+                .iter()
+                .map(|(piece, count)| {
+                    (
+                        Piece {
+                            node: Some(node.clone()),
+                            ..piece.clone()
+                        },
+                        *count,
+                    )
+                })
+                .collect(),
         )
     }
 
     /// A dummy request for no slots on a node with these labels. Requests are sorted by labels first and then by slots.
     /// So a range search that starts at the dummy finds the requests for these labels, the smallest first.
     pub fn least_with(labels: &[Label]) -> Self {
-        Self(vec![(Piece { labels: labels.to_vec(), ..Piece::default() }, 0)])
+        Self(vec![(
+            Piece {
+                labels: labels.to_vec(),
+                ..Piece::default()
+            },
+            0,
+        )])
     }
 
     pub fn first(&self) -> Option<&Piece> {
@@ -159,7 +181,10 @@ impl PlacementRequest {
     pub fn is_met(&self, cluster: &Cluster) -> bool {
         count_visit();
         let has_enough = |(piece, count): &(Piece, u64)| {
-            adds_up_to(*count, open_nodes(cluster).map(|(name, node)| piece.times_on(name, node).min(*count)))
+            adds_up_to(
+                *count,
+                open_nodes(cluster).map(|(name, node)| piece.times_on(name, node).min(*count)),
+            )
         };
         let useful =
             open_nodes(cluster).filter(|(name, node)| self.0.iter().any(|(piece, _)| piece.times_on(name, node) > 0));
@@ -186,7 +211,13 @@ impl Piece {
             abilities = abilities.union(process.spec.needed_abilities());
             slots += u64::from(process.spec.slots);
         }
-        Self { labels: labels.into_iter().cloned().collect(), slots, node: node.cloned(), feature, abilities }
+        Self {
+            labels: labels.into_iter().cloned().collect(),
+            slots,
+            node: node.cloned(),
+            feature,
+            abilities,
+        }
     }
 
     fn times_on(&self, name: &NodeName, node: &Node) -> u64 {
@@ -194,7 +225,11 @@ impl Piece {
             && self.feature.is_none_or(|feature| feature.since <= node.rules)
             && node.can_enforce(self.abilities)
             && self.labels.iter().all(|label| node.labels.contains(label));
-        if suits { free(node).checked_div(self.slots).unwrap_or(u64::MAX) } else { 0 }
+        if suits {
+            free(node).checked_div(self.slots).unwrap_or(u64::MAX)
+        } else {
+            0
+        }
     }
 }
 
@@ -218,5 +253,9 @@ fn adds_up_to(needed: u64, mut amounts: impl Iterator<Item = u64>) -> bool {
 }
 
 fn any_has_reservation(cluster: &Cluster, paths: &[Path]) -> bool {
-    paths.iter().any(|path| cluster.process(path).is_some_and(|process| process.reservation.is_some()))
+    paths.iter().any(|path| {
+        cluster
+            .process(path)
+            .is_some_and(|process| process.reservation.is_some())
+    })
 }

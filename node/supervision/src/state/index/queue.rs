@@ -38,8 +38,10 @@ impl RequestQueue {
         let Some((turn, requests)) = entry else { return };
         let mut shared = Vec::with_capacity(requests.len());
         for request in requests {
-            let request =
-                self.lines.get_key_value(&request).map_or_else(|| Arc::new(request), |(known, _)| known.clone());
+            let request = self
+                .lines
+                .get_key_value(&request)
+                .map_or_else(|| Arc::new(request), |(known, _)| known.clone());
             self.lines.entry(request.clone()).or_default().insert(turn.clone());
             shared.push(request);
         }
@@ -48,10 +50,14 @@ impl RequestQueue {
 
     fn remove(&mut self, path: &Path) {
         // Look the key up before removing it, because `remove` copies parts of a shared map even for a missing key.
-        let Some((turn, requests)) = self.entries.get(path).cloned() else { return };
+        let Some((turn, requests)) = self.entries.get(path).cloned() else {
+            return;
+        };
         self.entries.remove(path);
         for request in requests {
-            let Some(line) = self.lines.get_mut(&request) else { continue };
+            let Some(line) = self.lines.get_mut(&request) else {
+                continue;
+            };
             line.remove(&turn);
             if line.is_empty() {
                 self.lines.remove(&request);
@@ -111,7 +117,9 @@ impl RequestQueue {
         found: &mut BTreeSet<&'a Arc<PlacementRequest>>,
     ) {
         let from = self.lines.range(Arc::new(PlacementRequest::least_with(labels))..);
-        let mut from = from.filter_map(|(request, _)| Some((request, request.first()?))).peekable();
+        let mut from = from
+            .filter_map(|(request, _)| Some((request, request.first()?)))
+            .peekable();
         if from.peek().is_none_or(|(_, piece)| !piece.labels.starts_with(labels)) {
             return;
         }
@@ -143,7 +151,10 @@ pub(crate) struct Pass {
 
 impl Pass {
     pub(super) fn only_on(self, node: NodeName) -> Self {
-        Self { node: Some(node), ..self }
+        Self {
+            node: Some(node),
+            ..self
+        }
     }
 
     /// Makes the iteration yield this entry even if too few slots seem to be free for it.
@@ -160,8 +171,10 @@ impl Pass {
                 if !narrowed.as_ref().unwrap_or(&request).is_met(cluster) {
                     continue;
                 }
-                let next =
-                    self.lines.get(&request).and_then(|line| line.range((Excluded(turn.clone()), Unbounded)).next());
+                let next = self
+                    .lines
+                    .get(&request)
+                    .and_then(|line| line.range((Excluded(turn.clone()), Unbounded)).next());
                 self.heads.extend(next.map(|next| (next.clone(), Some(request))));
             }
             if self.last.replace(turn.clone()).as_ref() != Some(&turn) {

@@ -66,8 +66,10 @@ impl Candidates {
     /// Checks the invariant that the cache has not ruled out any child that a search should find.
     pub(super) fn check(&self, cluster: &Cluster) -> Result<(), String> {
         for ((path, sought), candidates) in &self.searches {
-            let children =
-                &cluster.supervisor(path).ok_or_else(|| format!("{path} is gone and has candidates"))?.children;
+            let children = &cluster
+                .supervisor(path)
+                .ok_or_else(|| format!("{path} is gone and has candidates"))?
+                .children;
             for (position, id) in children.positions().zip(children.iter()) {
                 if !candidates.contains(&position) && sought.matches(cluster, &path.child(id)) {
                     return Err(format!("a search for {sought:?} would miss {path}/{id}"));
@@ -82,17 +84,31 @@ impl WorkingState<'_> {
     /// The last child of a supervisor that has a run, at or below it, under this session. The session must be shutting
     /// down.
     pub fn last_child_on(&mut self, path: &Path, node: &NodeName, id: SessionId) -> Option<Path> {
-        let (children, runs) = (self.supervisor(path)?.children.clone(), self.session(node, id)?.assigned.clone());
+        let (children, runs) = (
+            self.supervisor(path)?.children.clone(),
+            self.session(node, id)?.assigned.clone(),
+        );
         let all = || {
             within(&runs, path)
                 .inspect(|_| count_visit())
                 .filter_map(|run| children.position(name_below(run, path)?))
                 .collect()
         };
-        let candidates = self.0.index.siblings.shutdowns.entry(path.clone()).or_default().entry(id).or_insert_with(all);
+        let candidates = self
+            .0
+            .index
+            .siblings
+            .shutdowns
+            .entry(path.clone())
+            .or_default()
+            .entry(id)
+            .or_insert_with(all);
         loop {
             let child = children.at(*candidates.get_max()?).map(|id| path.child(id));
-            if child.as_ref().is_some_and(|child| within(&runs, child).next().is_some()) {
+            if child
+                .as_ref()
+                .is_some_and(|child| within(&runs, child).next().is_some())
+            {
                 return child;
             }
             candidates.remove_max();
@@ -112,7 +128,11 @@ impl Cluster {
                 None => Box::new(children.iter()),
             };
         let matching = |id| Some(path.child(id)).filter(|child| sought.matches(self, child));
-        if sought == Sought::LastUp { ids.rev().find_map(matching) } else { ids.find_map(matching) }
+        if sought == Sought::LastUp {
+            ids.rev().find_map(matching)
+        } else {
+            ids.find_map(matching)
+        }
     }
 }
 
@@ -123,14 +143,28 @@ impl Transition<'_> {
         if children.len() <= FEW {
             let matching = |id| Some(path.child(id)).filter(|child| self.is_sought(child, sought));
             let mut found = children.iter().filter_map(matching);
-            return if sought == Sought::LastUp { found.next_back() } else { found.next() };
+            return if sought == Sought::LastUp {
+                found.next_back()
+            } else {
+                found.next()
+            };
         }
         self.update_candidates();
         let key = (path.clone(), sought);
-        let mut candidates =
-            self.cluster.0.index.siblings.searches.remove(&key).unwrap_or_else(|| children.positions().collect());
+        let mut candidates = self
+            .cluster
+            .0
+            .index
+            .siblings
+            .searches
+            .remove(&key)
+            .unwrap_or_else(|| children.positions().collect());
         let found = loop {
-            let next = if sought == Sought::LastUp { candidates.get_max() } else { candidates.get_min() };
+            let next = if sought == Sought::LastUp {
+                candidates.get_max()
+            } else {
+                candidates.get_min()
+            };
             let Some(&position) = next else { break None };
             let child = children.at(position).map(|id| path.child(id));
             if child.as_ref().is_some_and(|child| self.is_sought(child, sought)) {
@@ -144,7 +178,10 @@ impl Transition<'_> {
 
     fn is_sought(&mut self, child: &Path, sought: Sought) -> bool {
         let depends_on_children = sought == Sought::FirstUnsettled
-            && self.cluster.supervisor(child).is_some_and(|below| below.group() == Some(&Group::Settled))
+            && self
+                .cluster
+                .supervisor(child)
+                .is_some_and(|below| below.group() == Some(&Group::Settled))
             && self.cluster.member(child).is_some_and(|member| !member.removed);
         if depends_on_children {
             self.find_child(child, sought).is_some()
@@ -165,10 +202,19 @@ impl Transition<'_> {
             for sought in Sought::ALL {
                 let key = (parent.clone(), sought);
                 if self.cluster.index.siblings.searches.contains_key(&key)
-                    && let Some(position) =
-                        self.cluster.supervisor(&parent).and_then(|above| above.children.position(path.name()))
+                    && let Some(position) = self
+                        .cluster
+                        .supervisor(&parent)
+                        .and_then(|above| above.children.position(path.name()))
                 {
-                    self.cluster.0.index.siblings.searches.entry(key).or_default().insert(position);
+                    self.cluster
+                        .0
+                        .index
+                        .siblings
+                        .searches
+                        .entry(key)
+                        .or_default()
+                        .insert(position);
                 }
             }
             changed.insert(parent);

@@ -45,8 +45,14 @@ impl Spread {
             && let Some(node) = next_node(process)
             && let Some(parent) = path.parent()
         {
-            *self.counts.entry((parent.clone(), key.clone())).or_default().entry(node.clone()).or_default() += 1;
-            self.children.insert(path.clone(), ((parent, key.clone()), node.clone()));
+            *self
+                .counts
+                .entry((parent.clone(), key.clone()))
+                .or_default()
+                .entry(node.clone())
+                .or_default() += 1;
+            self.children
+                .insert(path.clone(), ((parent, key.clone()), node.clone()));
         }
     }
 
@@ -84,8 +90,16 @@ impl Spread {
 /// The node on which a process counts when children are spread. That is its reserved node, or else the destination of
 /// its planned move, or else the node on which it runs.
 fn next_node(process: &Process) -> Option<&NodeName> {
-    let run = if let ProcessPhase::Assigned(run) = &process.phase { Some(run) } else { None };
-    process.reservation.as_ref().map(|place| &place.node).or(run.map(|run| planned_node(run).unwrap_or(&run.node)))
+    let run = if let ProcessPhase::Assigned(run) = &process.phase {
+        Some(run)
+    } else {
+        None
+    };
+    process
+        .reservation
+        .as_ref()
+        .map(|place| &place.node)
+        .or(run.map(|run| planned_node(run).unwrap_or(&run.node)))
 }
 
 /// The node to which a run is planned to move. Unlike `Run::destination`, this still returns that node once the run is
@@ -114,8 +128,12 @@ impl Cluster {
     /// For each of `nodes`, the number of other workers of this child's pool on that node. Before version 7 of the
     /// rules, all counts are 0.
     pub(crate) fn workers_on(&self, path: &Path, nodes: &[(&NodeName, &Node)]) -> Vec<u32> {
-        let Some(pool) = pool_of(self, path).filter(|_| self.follows(RULES_7)) else { return vec![0; nodes.len()] };
-        let Spread { workers, worker_counts, .. } = &self.index.spread;
+        let Some(pool) = pool_of(self, path).filter(|_| self.follows(RULES_7)) else {
+            return vec![0; nodes.len()];
+        };
+        let Spread {
+            workers, worker_counts, ..
+        } = &self.index.spread;
         let own = workers.get(path);
         let spares = self.nodes_of_spares(path);
         let mut found = Vec::with_capacity(nodes.len());
@@ -123,7 +141,10 @@ impl Cluster {
         // is much cheaper than a lookup for each node.
         for sorted in nodes.chunk_by(|(one, _), (next, _)| one < next) {
             let [first, last] = [0, sorted.len() - 1].map(|at| (pool.clone(), sorted[at].0.clone()));
-            let mut counts = worker_counts.range(first..=last).map(|((_, node), count)| (node, *count)).peekable();
+            let mut counts = worker_counts
+                .range(first..=last)
+                .map(|((_, node), count)| (node, *count))
+                .peekable();
             for (name, _) in sorted {
                 while counts.next_if(|(node, _)| node < name).is_some() {}
                 let count = counts.next_if(|(node, _)| node == name).map_or(0, |(_, count)| count);
@@ -139,7 +160,10 @@ impl Cluster {
         let Some(pool) = pool_of(self, path).filter(|_| self.follows(RULES_8) && !is_spare(path)) else {
             return Vec::new();
         };
-        let last_first = self.supervisor(pool).into_iter().flat_map(|pool| pool.children.iter().rev());
+        let last_first = self
+            .supervisor(pool)
+            .into_iter()
+            .flat_map(|pool| pool.children.iter().rev());
         last_first
             .map(|id| pool.child(id))
             .take_while(is_spare)
@@ -159,20 +183,29 @@ impl Cluster {
         let own = children.get(path).map(|(_, node)| node);
         let spares = self.nodes_of_spares(path);
         let mut by_value: BTreeMap<&str, u32> = BTreeMap::new();
-        for (name, count) in
-            path.parent().and_then(|parent| counts.get(&(parent, key.to_owned()))).into_iter().flatten()
+        for (name, count) in path
+            .parent()
+            .and_then(|parent| counts.get(&(parent, key.to_owned())))
+            .into_iter()
+            .flatten()
         {
             let Some(node) = self.nodes.get(name) else { continue };
             *by_value.entry(label_value(node, key)).or_default() +=
                 (count - u32::from(own == Some(name))).saturating_sub(times(&spares, name));
         }
-        nodes.iter().map(|(_, node)| by_value.get(label_value(node, key)).copied().unwrap_or(0)).collect()
+        nodes
+            .iter()
+            .map(|(_, node)| by_value.get(label_value(node, key)).copied().unwrap_or(0))
+            .collect()
     }
 }
 
 /// The node's value of the label `key`. It is empty if the node lacks the label, so all such nodes count as one value.
 fn label_value<'a>(node: &'a Node, key: &str) -> &'a str {
-    node.labels.iter().find(|label| label.key == key).map_or("", |label| &label.value)
+    node.labels
+        .iter()
+        .find(|label| label.key == key)
+        .map_or("", |label| &label.value)
 }
 
 fn times(nodes: &[&NodeName], name: &NodeName) -> u32 {

@@ -73,12 +73,16 @@ impl Turns {
     /// The runs at and below `top` that wait for a planned restart or move. Restarts come first, because they need no
     /// free slots.
     pub fn waiting<'a>(&'a self, top: &'a Path) -> impl Iterator<Item = &'a Path> {
-        [&self.restarts, &self.leavers, &self.moves].into_iter().flat_map(|set| within(set, top))
+        [&self.restarts, &self.leavers, &self.moves]
+            .into_iter()
+            .flat_map(|set| within(set, top))
     }
 
     /// Whether no planned work is under way.
     pub fn is_idle(&self) -> bool {
-        [&self.restarts, &self.moves, &self.leavers, &self.spares].iter().all(|set| set.is_empty())
+        [&self.restarts, &self.moves, &self.leavers, &self.spares]
+            .iter()
+            .all(|set| set.is_empty())
     }
 
     pub(super) fn update<'a>(&mut self, cluster: &Cluster, changed: impl Iterator<Item = &'a Path> + Clone) {
@@ -91,8 +95,16 @@ impl Turns {
         // its path.
         let takers = changed.flat_map(|path| [Some(path.clone()), path.parent()]).flatten();
         for at in BTreeSet::from_iter(takers) {
-            let has_room = || within(&self.away, &at).nth(pace_of(cluster, &at).at_once as usize - 1).is_none();
-            let is_due = self.waiting(&at).next().is_some_and(|first| turn_taker(cluster, first) == at) && has_room();
+            let has_room = || {
+                within(&self.away, &at)
+                    .nth(pace_of(cluster, &at).at_once as usize - 1)
+                    .is_none()
+            };
+            let is_due = self
+                .waiting(&at)
+                .next()
+                .is_some_and(|first| turn_taker(cluster, first) == at)
+                && has_room();
             set(&mut self.due, &at, is_due);
         }
     }
@@ -106,13 +118,25 @@ impl Turns {
             ProcessPhase::Down(reason) => *reason == DownReason::Failed,
         });
         let is_held = member.is_some_and(Member::is_held);
-        set(&mut self.away, path, is_away && !is_held && pool_of(cluster, path).is_some());
+        set(
+            &mut self.away,
+            path,
+            is_away && !is_held && pool_of(cluster, path).is_some(),
+        );
         set(&mut self.restarts, path, run.and_then(Run::wish) == Some(Wish::Restart));
         set(&mut self.moves, path, run.and_then(Run::wish) == Some(Wish::Move));
-        set(&mut self.leavers, path, run.is_some_and(|run| leaves_in_turn(cluster, path, run)));
+        set(
+            &mut self.leavers,
+            path,
+            run.is_some_and(|run| leaves_in_turn(cluster, path, run)),
+        );
         set(&mut self.spares, path, process.is_some_and(|process| process.is_spare));
         let destination = run.and_then(|run| run.destination());
-        set(&mut self.fetching, path, destination.is_some_and(|to| to.files != FileArrival::Arrived));
+        set(
+            &mut self.fetching,
+            path,
+            destination.is_some_and(|to| to.files != FileArrival::Arrived),
+        );
         self.set_rest(path, member.and_then(|member| member.supervisor()?.rests_until));
     }
 

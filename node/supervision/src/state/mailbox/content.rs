@@ -54,14 +54,24 @@ struct StoredContent {
     expires: Option<Duration>,
 }
 
-static NO_LABEL: MessageLabel =
-    MessageLabel { id: None, headers: Headers::new(), asks: None, key: None, expires: None };
+static NO_LABEL: MessageLabel = MessageLabel {
+    id: None,
+    headers: Headers::new(),
+    asks: None,
+    key: None,
+    expires: None,
+};
 
 impl Content {
     /// The content of a message that was enqueued at the cluster time `at` and the wall-clock time `wall`.
     pub fn new(payload: Payload, label: MessageLabel, at: Duration, wall: u64) -> Self {
         let label = (label != NO_LABEL).then(|| Arc::new(label));
-        Self { payload, at, wall, label }
+        Self {
+            payload,
+            at,
+            wall,
+            label,
+        }
     }
 
     /// The metadata that the sender added to the payload.
@@ -86,7 +96,10 @@ impl Content {
 
     /// A copy of the content that never expires.
     pub(crate) fn without_expiry(&self) -> Self {
-        let label = MessageLabel { expires: None, ..self.label().clone() };
+        let label = MessageLabel {
+            expires: None,
+            ..self.label().clone()
+        };
         Self::new(self.payload.clone(), label, self.at, self.wall)
     }
 
@@ -97,7 +110,13 @@ impl Content {
 
     /// The bytes that the content counts against the size limits of the mailbox and the cluster.
     pub fn weight(&self) -> u64 {
-        let MessageLabel { id, headers, asks: _, key, expires: _ } = self.label();
+        let MessageLabel {
+            id,
+            headers,
+            asks: _,
+            key,
+            expires: _,
+        } = self.label();
         let headers: usize = headers.iter().map(|(name, value)| name.len() + value.len()).sum();
         let names: usize = id.iter().chain(key).map(|name| name.len()).sum();
         (headers + names + self.payload.len()) as u64 + MESSAGE_OVERHEAD
@@ -105,14 +124,51 @@ impl Content {
 }
 
 impl From<StoredContent> for Content {
-    fn from(StoredContent { id, headers, payload, at, wall, asks, key, expires }: StoredContent) -> Self {
-        Self::new(payload, MessageLabel { id, headers, asks, key, expires }, at, wall)
+    fn from(
+        StoredContent {
+            id,
+            headers,
+            payload,
+            at,
+            wall,
+            asks,
+            key,
+            expires,
+        }: StoredContent,
+    ) -> Self {
+        Self::new(
+            payload,
+            MessageLabel {
+                id,
+                headers,
+                asks,
+                key,
+                expires,
+            },
+            at,
+            wall,
+        )
     }
 }
 
 impl From<Content> for StoredContent {
     fn from(content: Content) -> Self {
-        let MessageLabel { id, headers, asks, key, expires } = content.label().clone();
-        Self { id, headers, payload: content.payload, at: content.at, wall: content.wall, asks, key, expires }
+        let MessageLabel {
+            id,
+            headers,
+            asks,
+            key,
+            expires,
+        } = content.label().clone();
+        Self {
+            id,
+            headers,
+            payload: content.payload,
+            at: content.at,
+            wall: content.wall,
+            asks,
+            key,
+            expires,
+        }
     }
 }

@@ -81,7 +81,10 @@ impl KeyLine {
 impl Keys {
     /// The queue of a key, if it has messages or is blocked by a dead letter.
     pub fn line(&self, key: &str) -> Option<&KeyLine> {
-        self.entries.get(key).map(|entry| &entry.line).filter(|line| !line.is_empty())
+        self.entries
+            .get(key)
+            .map(|entry| &entry.line)
+            .filter(|line| !line.is_empty())
     }
 
     /// The number of keys that have a queue.
@@ -108,19 +111,27 @@ impl Keys {
 
     /// Works like [`Self::states`], without a borrow.
     pub(crate) fn into_states(self) -> impl Iterator<Item = (Arc<str>, Payload)> {
-        self.entries.into_iter().filter_map(|(key, entry)| Some((key, entry.state?)))
+        self.entries
+            .into_iter()
+            .filter_map(|(key, entry)| Some((key, entry.state?)))
     }
 
     /// The keys after this one that have a queue or a state, in order.
     pub fn after<'k>(&'k self, key: &'k str) -> impl Iterator<Item = &'k Arc<str>> {
-        self.entries.range::<_, str>((Excluded(key), Unbounded)).map(|(key, _)| key)
+        self.entries
+            .range::<_, str>((Excluded(key), Unbounded))
+            .map(|(key, _)| key)
     }
 
     /// Adds a message at the end of its key's queue. Returns [`State::Behind`] if it must wait there, or else `state`.
     pub(crate) fn join(&mut self, key: &Arc<str>, number: u64, state: State) -> State {
         self.change(key, |KeyEntry { line, .. }| {
             let last = line.behind.as_ref().and_then(|behind| behind.get_max());
-            let state = if line.is_empty() { state } else { State::Behind(last.map_or(0, |(place, _)| place + 1)) };
+            let state = if line.is_empty() {
+                state
+            } else {
+                State::Behind(last.map_or(0, |(place, _)| place + 1))
+            };
             line.add(number, state);
             state
         })
@@ -167,7 +178,11 @@ impl Keys {
 
     /// Deletes the first `most` states, and returns how many there were.
     pub(crate) fn delete_states(&mut self, most: usize) -> usize {
-        let keys: Vec<_> = self.states().take(most.min(self.state_count)).map(|(key, _)| key.clone()).collect();
+        let keys: Vec<_> = self
+            .states()
+            .take(most.min(self.state_count))
+            .map(|(key, _)| key.clone())
+            .collect();
         keys.iter().for_each(|key| self.set_state(key, None));
         self.first_state = SearchStart(keys.last().cloned());
         keys.len()
@@ -176,7 +191,10 @@ impl Keys {
     /// Changes the entry of a key, and updates the counts of the queues. An empty entry is not kept.
     fn change<T>(&mut self, key: &Arc<str>, change: impl FnOnce(&mut KeyEntry) -> T) -> T {
         let mut new = None;
-        let entry = self.entries.get_mut(key).unwrap_or_else(|| new.insert(KeyEntry::default()));
+        let entry = self
+            .entries
+            .get_mut(key)
+            .unwrap_or_else(|| new.insert(KeyEntry::default()));
         self.line_count -= usize::from(!entry.line.is_empty());
         self.behind -= entry.line.count_behind() as u64;
         let result = change(entry);

@@ -30,7 +30,9 @@ const STALE_FACTOR: u32 = 4;
 /// more in a round trip than it holds. Otherwise its buffer could never grow.
 pub fn ahead_for(commit_time: Duration) -> Duration {
     let round_trip = commit_time.saturating_mul(COMMITS_PER_ROUND_TRIP);
-    round_trip.saturating_add(round_trip.min(MOST_SPARE_TIME)).max(LEAST_AHEAD_FOR)
+    round_trip
+        .saturating_add(round_trip.min(MOST_SPARE_TIME))
+        .max(LEAST_AHEAD_FOR)
 }
 
 /// Measures how quickly one run of a worker finishes messages. A fast run gets messages beyond its prefetch.
@@ -53,13 +55,19 @@ impl Pace {
     /// Begins to measure the speed of a worker that becomes ready at `now`. It gets no messages beyond its prefetch
     /// yet.
     pub fn new(now: Duration) -> Self {
-        Self { since: now, ..Self::default() }
+        Self {
+            since: now,
+            ..Self::default()
+        }
     }
 
     /// The pace of a worker that has proved too slow: its node has returned buffered messages that the worker never
     /// started. Such a worker gets nothing beyond its prefetch until it has been measured again.
     pub fn slow(now: Duration) -> Self {
-        Self { known: true, ..Self::new(now) }
+        Self {
+            known: true,
+            ..Self::new(now)
+        }
     }
 
     /// Counts one message that the worker has finished. Once [`ahead_for`] has passed, this uses the measured
@@ -73,7 +81,13 @@ impl Pace {
         if passed >= span {
             let ahead = u128::from(self.settled) * span.as_nanos() / passed.as_nanos();
             let ahead = u32::try_from(ahead).unwrap_or(u32::MAX).min(MOST_AHEAD);
-            *self = Self { since: now, settled: 0, ahead, known: true, commit_time };
+            *self = Self {
+                since: now,
+                settled: 0,
+                ahead,
+                known: true,
+                commit_time,
+            };
         } else if !self.known {
             // A new worker need not wait for its first measurement to end: it gets one extra message for each that it
             // has finished. Later measurements must run to their end, because a short burst would overstate the
@@ -87,7 +101,10 @@ impl Pace {
     pub fn begin(&mut self, now: Duration, commit_time: Duration) {
         self.commit_time = commit_time;
         if self.is_stale(now) {
-            *self = Self { commit_time, ..Self::new(now) };
+            *self = Self {
+                commit_time,
+                ..Self::new(now)
+            };
         }
     }
 

@@ -28,7 +28,10 @@ impl WorkerIndex {
     /// Builds the index from all workers.
     pub fn of(mailbox: &Mailbox) -> Self {
         let mut index = Self::default();
-        mailbox.workers.iter().for_each(|(path, worker)| index.set(path, worker, true));
+        mailbox
+            .workers
+            .iter()
+            .for_each(|(path, worker)| index.set(path, worker, true));
         index
     }
 
@@ -47,7 +50,10 @@ impl WorkerIndex {
             }
         }
         let quiet = worker.quiet.as_ref().and_then(|quiet| quiet.until);
-        for end in quiet.into_iter().chain(worker.setbacks.as_ref().and_then(|setbacks| setbacks.paused_until)) {
+        for end in quiet
+            .into_iter()
+            .chain(worker.setbacks.as_ref().and_then(|setbacks| setbacks.paused_until))
+        {
             list(&mut self.pause_ends, (end, path.clone()), is_listed);
         }
     }

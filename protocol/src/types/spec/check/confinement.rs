@@ -11,7 +11,11 @@ impl Check {
         for (key, name) in [("user", user), ("group", group)] {
             match name {
                 Some(name) if name.contains(':') => {
-                    self.refuse(at, key, "a name cannot contain a colon: use the two keys user and group");
+                    self.refuse(
+                        at,
+                        key,
+                        "a name cannot contain a colon: use the two keys user and group",
+                    );
                 }
                 Some(name) if !is_account_name(&name) => {
                     self.refuse(
@@ -35,7 +39,12 @@ impl Check {
     /// Refuses resource limits that are out of range. The ranges follow from what the kernel accepts, and from the
     /// least that a program needs to start.
     fn resource_limits(&mut self, at: &Path, limits: ResourceLimits) {
-        let ResourceLimits { memory, millicores, processes, open_files } = limits;
+        let ResourceLimits {
+            memory,
+            millicores,
+            processes,
+            open_files,
+        } = limits;
         if memory.is_some_and(|bytes| !(4 << 20..=1 << 50).contains(&bytes)) {
             self.refuse(
                 at,

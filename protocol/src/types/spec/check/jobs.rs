@@ -9,14 +9,20 @@ use crate::types::spec::{
 
 impl Check {
     pub(super) fn job(&mut self, at: &Path, child: &ChildSpec) {
-        let (Work::Process(spec) | Work::Pool(Pool { process: spec, .. })) = &child.work else { return };
+        let (Work::Process(spec) | Work::Pool(Pool { process: spec, .. })) = &child.work else {
+            return;
+        };
         let Some(job) = &spec.job else { return };
         let own_key = if job.schedule.is_some() { "cron" } else { "job" };
         for (key, why) in conflicts(child, spec) {
             self.refuse(at, key, format!("a child with {own_key} cannot have {why}"));
         }
         if spec.abandon_after().is_some() {
-            self.refuse(at, own_key, "a task cannot be a job too: remove this key, or apply a tree instead");
+            self.refuse(
+                at,
+                own_key,
+                "a task cannot be a job too: remove this key, or apply a tree instead",
+            );
         }
         if let Some(group) = &self.grouped_by {
             let what = format!(
@@ -28,7 +34,11 @@ impl Check {
         if let Some(timeout) = job.timeout {
             self.time(at, "timeout", timeout);
             if timeout.is_zero() {
-                self.refuse(at, "timeout", "zero: no run could finish; remove this key to set no limit");
+                self.refuse(
+                    at,
+                    "timeout",
+                    "zero: no run could finish; remove this key to set no limit",
+                );
             }
         }
         self.count(at, "retries", job.retries, 0..=MAX_RETRIES);

@@ -6,7 +6,16 @@ use crate::types::spec::on_demand::{MAX_PARAMETERS, MAX_SPAWNED, MAX_VALUE_BYTES
 use crate::types::spec::{ChildSpec, Pool, ProcessSpec, Restart, TreeSpec, Work};
 
 impl Check {
-    pub(super) fn template(&mut self, at: &Path, child: &ChildSpec, Pool { count, intensity, process }: &Pool) {
+    pub(super) fn template(
+        &mut self,
+        at: &Path,
+        child: &ChildSpec,
+        Pool {
+            count,
+            intensity,
+            process,
+        }: &Pool,
+    ) {
         self.members += 1;
         let size_key = if process.on_every_node { "count" } else { "max_children" };
         self.count(at, "max_children", *count, 1..=MAX_SPAWNED);
@@ -23,19 +32,43 @@ impl Check {
             self.every_node(at, child, process);
         }
         if child.significant {
-            self.refuse(at, "significant", "a template cannot be significant, because it never ends by itself");
+            self.refuse(
+                at,
+                "significant",
+                "a template cannot be significant, because it never ends by itself",
+            );
         }
         if process.mailbox.is_some() {
-            let kind = if process.on_every_node { "a child on every node" } else { "a template" };
-            let count = if process.on_every_node { "a number in count" } else { "the key count" };
-            self.refuse(at, "mailbox", format!("{kind} cannot have a mailbox: use a pool, with {count}"));
+            let kind = if process.on_every_node {
+                "a child on every node"
+            } else {
+                "a template"
+            };
+            let count = if process.on_every_node {
+                "a number in count"
+            } else {
+                "the key count"
+            };
+            self.refuse(
+                at,
+                "mailbox",
+                format!("{kind} cannot have a mailbox: use a pool, with {count}"),
+            );
         }
         if process.on_every_node {
             self.ports(at, process, Some(1));
         } else if process.port.is_some() {
-            self.refuse(at, "port", "all children of this template would get the same port: remove this key");
+            self.refuse(
+                at,
+                "port",
+                "all children of this template would get the same port: remove this key",
+            );
         } else if process.ports.iter().any(|port| port.number.is_some()) {
-            self.refuse(at, "ports", "all children of this template would get the same port: use \"auto\"");
+            self.refuse(
+                at,
+                "ports",
+                "all children of this template would get the same port: use \"auto\"",
+            );
         } else {
             self.ports(at, process, None);
         }
@@ -49,7 +82,11 @@ impl Check {
 
     fn every_node(&mut self, at: &Path, child: &ChildSpec, process: &ProcessSpec) {
         if child.restart != Restart::Permanent && process.job.is_none() {
-            self.refuse(at, "restart", "a child on every node is always restarted: remove this key");
+            self.refuse(
+                at,
+                "restart",
+                "a child on every node is always restarted: remove this key",
+            );
         }
         if let Some(above) = self.colocated_by.clone().or(self.grouped_by.clone()) {
             let what = format!(
@@ -74,7 +111,11 @@ impl Check {
             self.refuse(at, "count", "only the process of a template can run on every node");
         }
         if matches!(&child.work, Work::Process(process) if process.parameters().is_some()) {
-            self.refuse(at, "parameters", "only a template has parameters: add max_children, or remove this key");
+            self.refuse(
+                at,
+                "parameters",
+                "only a template has parameters: add max_children, or remove this key",
+            );
         }
     }
 
@@ -95,14 +136,22 @@ impl Check {
 }
 
 fn mistake_in(parameters: &Parameters) -> Option<String> {
-    let is_name =
-        |name: &str| !name.is_empty() && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_'));
+    let is_name = |name: &str| {
+        !name.is_empty()
+            && name
+                .bytes()
+                .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_'))
+    };
     let texts = || parameters.keys().chain(parameters.values().flatten());
     if parameters.len() > MAX_PARAMETERS || texts().map(String::len).sum::<usize>() > MAX_VALUE_BYTES {
-        Some(format!("a template may have at most {MAX_PARAMETERS} parameters, with {MAX_VALUE_BYTES} bytes together"))
+        Some(format!(
+            "a template may have at most {MAX_PARAMETERS} parameters, with {MAX_VALUE_BYTES} bytes together"
+        ))
     } else if let Some(name) = parameters.keys().find(|name| !is_name(name)) {
         Some(format!("{name:?} is not the name of a parameter: use a-z, 0-9 and _"))
     } else {
-        texts().any(|text| text.contains('\0')).then(|| "a default cannot contain a NUL character".into())
+        texts()
+            .any(|text| text.contains('\0'))
+            .then(|| "a default cannot contain a NUL character".into())
     }
 }

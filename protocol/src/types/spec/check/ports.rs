@@ -31,9 +31,17 @@ impl Check {
                     "a name must begin with a letter, and have at most 32 letters, digits, - and _",
                 );
             } else if port.name == PLAIN_PORT {
-                self.refuse(at, "ports", "the name \"port\" stands for the key port: choose another one, such as http");
+                self.refuse(
+                    at,
+                    "ports",
+                    "the name \"port\" stands for the key port: choose another one, such as http",
+                );
             } else if !variables.insert(port.variable()) {
-                self.refuse(at, "ports", format!("two ports would set ${}: rename one", port.variable()));
+                self.refuse(
+                    at,
+                    "ports",
+                    format!("two ports would set ${}: rename one", port.variable()),
+                );
             }
             if let Some(number) = port.number {
                 self.fixed_port(at, "ports", number, count);
@@ -70,7 +78,11 @@ impl Check {
         self.count(at, key, port.into(), 1..=u16::MAX.into());
         match count {
             Some(count) if u64::from(port) + u64::from(count) > 1 << 16 => {
-                self.refuse(at, key, format!("{count} workers would need ports above 65535: choose a lower port"));
+                self.refuse(
+                    at,
+                    key,
+                    format!("{count} workers would need ports above 65535: choose a lower port"),
+                );
             }
             None if at.index().is_some() => {
                 let what = "the id of this child is a number, which would be added to its port as in a pool: rename it";
@@ -85,13 +97,25 @@ impl Check {
         self.time(at, "service.wait", service.wait);
         self.time(at, "service.drain", service.drain);
         if spec.allowed_clients.len() > MAX_NETWORKS {
-            self.refuse(at, "service.allow", format!("a service may allow at most {MAX_NETWORKS} networks"));
+            self.refuse(
+                at,
+                "service.allow",
+                format!("a service may allow at most {MAX_NETWORKS} networks"),
+            );
         }
         match spec.served_port() {
             _ if !spec.has_ports() => {
-                self.refuse(at, "service", "the child has no port to forward to: add ports = { http = \"auto\" }");
+                self.refuse(
+                    at,
+                    "service",
+                    "the child has no port to forward to: add ports = { http = \"auto\" }",
+                );
             }
-            None => self.refuse(at, "service", "the child has several ports: choose one with to = \"NAME\""),
+            None => self.refuse(
+                at,
+                "service",
+                "the child has several ports: choose one with to = \"NAME\"",
+            ),
             Some(name) => self.declared_port(at, "service.to", name, spec),
         }
     }
@@ -99,7 +123,11 @@ impl Check {
     pub(super) fn declared_port(&mut self, at: &Path, key: &str, name: &str, spec: &ProcessSpec) {
         if !spec.all_ports().any(|port| port.name == name) {
             let name: String = name.chars().take(40).collect();
-            self.refuse(at, key, format!("the child has no port named {name:?}: use a name from its key ports"));
+            self.refuse(
+                at,
+                key,
+                format!("the child has no port named {name:?}: use a name from its key ports"),
+            );
         }
     }
 }

@@ -42,7 +42,11 @@ impl Check {
                 "leaves the child's own folder by ..: a relative path stays below it; write the whole path, from /";
             self.refuse(at, "cwd", what);
         }
-        if spec.cwd.as_ref().is_some_and(|cwd| cwd.is_empty() || cwd.contains('\0')) {
+        if spec
+            .cwd
+            .as_ref()
+            .is_some_and(|cwd| cwd.is_empty() || cwd.contains('\0'))
+        {
             let what =
                 "not a folder name: it is empty or contains NUL; leave the key out for a folder of the child's own";
             self.refuse(at, "cwd", what);
@@ -66,7 +70,11 @@ impl Check {
             self.refuse(at, "", "only a task can pass its input and output on to a client");
         }
         if spec.exec.is_some() && !(spec.is_attached && self.is_task) {
-            self.refuse(at, "", "only a task with a client can run like another child: use `pando exec`");
+            self.refuse(
+                at,
+                "",
+                "only a task with a client can run like another child: use `pando exec`",
+            );
         }
         if spec.sends_to.len() > MAX_SENDS_TO {
             let what =
@@ -90,7 +98,11 @@ impl Check {
         self.health(at, spec);
         self.confinement(at, spec);
         if spec.place.stay && spec.on_every_node {
-            self.refuse(at, "place.stay", "a child on every node never moves anyway: remove this key");
+            self.refuse(
+                at,
+                "place.stay",
+                "a child on every node never moves anyway: remove this key",
+            );
         } else if spec.place.stay && spec.is_transitory() {
             self.refuse(
                 at,
@@ -99,13 +111,25 @@ impl Check {
             );
         }
         if spec.place.node.is_some() && spec.on_every_node {
-            self.refuse(at, "place.node", "a child on every node cannot name one node: remove this key or count");
+            self.refuse(
+                at,
+                "place.node",
+                "a child on every node cannot name one node: remove this key or count",
+            );
         }
         if spec.place.marker.is_some() {
-            self.refuse(at, "place", "only the cluster sets the marker of a folder: leave it out");
+            self.refuse(
+                at,
+                "place",
+                "only the cluster sets the marker of a folder: leave it out",
+            );
         }
         if spec.place.spread.as_ref().is_some_and(|key| !Label::is_key(key)) {
-            self.refuse(at, "place.spread", "not the key of a label: of the label zone=a, the key is zone");
+            self.refuse(
+                at,
+                "place.spread",
+                "not the key of a label: of the label zone=a, the key is zone",
+            );
         }
         if let (Some(_), Some(group)) = (&spec.place.spread, &self.colocated_by) {
             let what = format!(
@@ -138,8 +162,12 @@ impl Check {
     }
 
     fn environment(&mut self, at: &Path, spec: &ProcessSpec) {
-        let environment: usize =
-            spec.env.iter().chain(&spec.env_files).map(|(name, value)| name.len() + value.len() + 2).sum();
+        let environment: usize = spec
+            .env
+            .iter()
+            .chain(&spec.env_files)
+            .map(|(name, value)| name.len() + value.len() + 2)
+            .sum();
         let bytes = environment
             + command_bytes(&spec.command)
             + spec.image_args().iter().map(|arg| arg.len() + 1).sum::<usize>();
@@ -166,7 +194,11 @@ impl Check {
         match ready {
             Ready::Started => {}
             Ready::Notify { within } => self.ready_within(at, *within),
-            Ready::Exec { command, within, interval } => {
+            Ready::Exec {
+                command,
+                within,
+                interval,
+            } => {
                 self.probe(at, "ready.exec", command);
                 self.ready_times(at, *within, *interval);
             }
@@ -178,7 +210,11 @@ impl Check {
         self.command(at, key, command);
         let bytes = command_bytes(command);
         if bytes > MAX_COMMAND_BYTES {
-            self.refuse(at, key, format!("the probe takes {bytes} bytes: at most {MAX_COMMAND_BYTES} are allowed"));
+            self.refuse(
+                at,
+                key,
+                format!("the probe takes {bytes} bytes: at most {MAX_COMMAND_BYTES} are allowed"),
+            );
         }
     }
 
@@ -188,7 +224,11 @@ impl Check {
         if interval < MIN_BACKOFF {
             let interval = Written(interval);
             let least = Written(MIN_BACKOFF);
-            self.refuse(at, "ready.interval", format!("{interval} is too short: at least {least}"));
+            self.refuse(
+                at,
+                "ready.interval",
+                format!("{interval} is too short: at least {least}"),
+            );
         }
     }
 
@@ -218,7 +258,9 @@ fn leaves_its_folder(cwd: &str) -> bool {
 impl ProcessSpec {
     fn mistake_in_variable_files(&self) -> Option<String> {
         if self.variable_files.len() > MAX_VARIABLE_FILES {
-            return Some(format!("a child may have at most {MAX_VARIABLE_FILES} files of variables"));
+            return Some(format!(
+                "a child may have at most {MAX_VARIABLE_FILES} files of variables"
+            ));
         }
         let is_bad = |path: &&String| !is_plain_path(path) || leaves_its_folder(path);
         let bad = self.variable_files.iter().find(is_bad)?;

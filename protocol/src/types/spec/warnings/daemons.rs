@@ -22,7 +22,9 @@ pub(crate) fn script_warning(name: &str, content: &[u8]) -> Option<String> {
         return None;
     }
     let code = text.lines().filter(|line| !line.trim_start().starts_with('#'));
-    let code: Vec<&str> = code.map(|line| line.split_once(" #").map_or(line, |(code, _)| code)).collect();
+    let code: Vec<&str> = code
+        .map(|line| line.split_once(" #").map_or(line, |(code, _)| code))
+        .collect();
     of_shell_text(&code.join("\n")).map(|warning| format!("has the script {name:?}, in which {warning}"))
 }
 
@@ -36,7 +38,9 @@ fn of_shell_text(text: &str) -> Option<String> {
             .find(|name| CONTAINER_TOOLS.contains(name) || ["systemd-run", "systemctl"].contains(name))?;
         match tool {
             "systemd-run" => words.all(|word| word != "--scope").then(|| tool.to_owned()),
-            _ => words.find(|word| STARTING_WORDS.contains(word)).map(|subcommand| format!("{tool} {subcommand}")),
+            _ => words
+                .find(|word| STARTING_WORDS.contains(word))
+                .map(|subcommand| format!("{tool} {subcommand}")),
         }
     })?;
     Some(format!(

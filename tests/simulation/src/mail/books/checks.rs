@@ -19,12 +19,17 @@ impl Books {
         let (after, now) = (step.after, step.now());
         let mut handed = BTreeSet::new();
         for (number, hand) in hands(after, self.at.as_ref()) {
-            let Some(entry) = self.entries.get(&number) else { return Err(format!("{number} is not known and held")) };
+            let Some(entry) = self.entries.get(&number) else {
+                return Err(format!("{number} is not known and held"));
+            };
             if entry.place == Place::Held(hand.clone()) {
                 continue;
             }
             if entry.place != Place::Waiting {
-                return Err(format!("{number} is handed out to {hand:?} while it is {:?}", entry.place));
+                return Err(format!(
+                    "{number} is handed out to {hand:?} while it is {:?}",
+                    entry.place
+                ));
             }
             if mailbox.paused || self.closed.is_some() {
                 return Err(format!("{number} is handed out of a mailbox that is paused or closed"));
@@ -47,7 +52,10 @@ impl Books {
                 ));
             }
             if self.is_sick(&hand.worker) && self.spec.is_spent(entry.charged + 1, entry.crashes + 1) {
-                if let Some(last) = self.last_attempt.replace(now).filter(|last| now < *last + Duration::from_secs(60))
+                if let Some(last) = self
+                    .last_attempt
+                    .replace(now)
+                    .filter(|last| now < *last + Duration::from_secs(60))
                 {
                     return Err(format!("sick workers get last attempts at {last:?} and at {now:?}"));
                 }
@@ -113,7 +121,9 @@ impl Books {
         };
         let fits = |number: &u64| company(number).is_some_and(|most| holds.len() <= most);
         if holds.iter().any(|number| company(number).is_some()) && !holds.iter().all(fits) {
-            return Err(format!("suspects run apart from others and in halves, but {worker} holds {holds:?}"));
+            return Err(format!(
+                "suspects run apart from others and in halves, but {worker} holds {holds:?}"
+            ));
         }
         Ok(())
     }
@@ -126,7 +136,10 @@ impl Books {
         let has_fresh = self.entries.keys().any(|other| self.is_fresh(*other, mailbox));
         let is_sick = self.is_sick(&hand.worker);
         let is_in_round = matches!(entry.suspicion, Suspicion::Among(_)) && !is_sick && !entry.tried;
-        let in_doubt = self.workers.get(&hand.worker).is_some_and(|standing| !standing.streak.is_empty());
+        let in_doubt = self
+            .workers
+            .get(&hand.worker)
+            .is_some_and(|standing| !standing.streak.is_empty());
         if was_accused && in_doubt && !is_in_round {
             let is_last = self.spec.is_spent(entry.charged + 1, entry.crashes + 1);
             if has_fresh || (is_last && !well.is_empty()) {
@@ -140,14 +153,24 @@ impl Books {
             matches!(mailbox.messages[*other].state, State::Again | State::Culprit)
                 && self.entries[other].charged < entry.charged
         };
-        if let Some(other) = mailbox.messages.keys().find(|other| is_sick && !entry.tried && has_fewer(other)) {
-            return Err(format!("{} is sick and gets {number}, although {other} has fewer attempts", hand.worker));
+        if let Some(other) = mailbox
+            .messages
+            .keys()
+            .find(|other| is_sick && !entry.tried && has_fewer(other))
+        {
+            return Err(format!(
+                "{} is sick and gets {number}, although {other} has fewer attempts",
+                hand.worker
+            ));
         }
         let is_beside = |(other, entry): (&u64, &Entry)| {
             *other != number && matches!(&entry.place, Place::Held(held) if held.node == hand.node)
         };
         if entry.tried && self.entries.iter().any(is_beside) {
-            return Err(format!("{number} is accused of {} losses, and not alone on {}", entry.losses, hand.node));
+            return Err(format!(
+                "{number} is accused of {} losses, and not alone on {}",
+                entry.losses, hand.node
+            ));
         }
         let is_before = |other: &u64| matches!(&self.entries[other].place, Place::Held(held) if held.worker == hand.worker && held.number < hand.number);
         let allowed = mailbox.workers.get(&hand.worker).and_then(|worker| worker.run.as_ref());
@@ -155,12 +178,20 @@ impl Books {
         if was_accused && self.held(&hand.worker).filter(is_before).count() >= allowed as usize {
             return Err(format!("{number} was accused, and is handed ahead: {entry:?}"));
         }
-        let Queues { suspects, risky, culprits, .. } = &mailbox.queues;
+        let Queues {
+            suspects,
+            risky,
+            culprits,
+            ..
+        } = &mailbox.queues;
         let is_plain = suspects.is_empty() && risky.is_empty() && culprits.is_empty() && mailbox.risky.is_empty();
         if entry.last.as_ref() == Some(&hand.worker) && is_plain && !is_sick && !is_in_round {
             let is_idle = |path: &&Path| **path != hand.worker && self.held_by(path) == 0;
             if let Some(other) = well.iter().find(is_idle) {
-                return Err(format!("{number} goes to {} again, and {other} is idle: {entry:?}", hand.worker));
+                return Err(format!(
+                    "{number} goes to {} again, and {other} is idle: {entry:?}",
+                    hand.worker
+                ));
             }
         }
         Ok(())
@@ -172,8 +203,9 @@ impl Books {
         let is_looked_at = mailbox.sweeps.is_empty() && *step.command == Command::Tick;
         for (number, entry) in &self.entries {
             let (message, letter) = (mailbox.messages.get(*number), mailbox.dead.get(number));
-            let trouble =
-                message.and_then(|one| one.failure_record.as_ref()).or(letter.map(|letter| &letter.failure_record));
+            let trouble = message
+                .and_then(|one| one.failure_record.as_ref())
+                .or(letter.map(|letter| &letter.failure_record));
             let undecided = u32::from(entry.is_undecided);
             let there = message.is_some() || letter.is_some();
             let has_reply = mailbox.replied.contains_key(number);
@@ -187,11 +219,17 @@ impl Books {
             });
             let expected = (entry.life, entry.charged, entry.losses, entry.accused, entry.suspicion);
             if there && is != expected {
-                return Err(format!("who pays: {number} is {is:?}, by the books {expected:?}: {trouble:?}"));
+                return Err(format!(
+                    "who pays: {number} is {is:?}, by the books {expected:?}: {trouble:?}"
+                ));
             }
-            let is_undecided = message.and_then(|one| one.failure_record.as_ref()).map_or(0, |one| one.undecided);
+            let is_undecided = message
+                .and_then(|one| one.failure_record.as_ref())
+                .map_or(0, |one| one.undecided);
             if is_undecided != undecided {
-                return Err(format!("{number} has {is_undecided} undecided, by the books {undecided}"));
+                return Err(format!(
+                    "{number} has {is_undecided} undecided, by the books {undecided}"
+                ));
             }
             let state = message.map(|one| one.state);
             let agrees = match &entry.place {
@@ -202,12 +240,17 @@ impl Books {
             };
             if !agrees {
                 let died = letter.map(|letter| &letter.why);
-                return Err(format!("{number} is {state:?}, dead {died:?}, by the books {entry:?}; {trouble:?}"));
+                return Err(format!(
+                    "{number} is {state:?}, dead {died:?}, by the books {entry:?}; {trouble:?}"
+                ));
             }
             if let Some(State::Delayed(until)) = state {
                 let is_right = entry.delay.is_some_and(|(least, most)| (least..=most).contains(&until));
                 if !is_right || (until <= now && is_looked_at) {
-                    return Err(format!("{number} waits until {until:?} at {now:?}, by the books {:?}", entry.delay));
+                    return Err(format!(
+                        "{number} waits until {until:?} at {now:?}, by the books {:?}",
+                        entry.delay
+                    ));
                 }
             }
         }
@@ -222,7 +265,10 @@ impl Books {
             }
         }
         let count = |which: fn(&Entry) -> bool| self.entries.values().filter(|entry| which(entry)).count() as u64;
-        let (done, purged) = (count(|entry| entry.place == Place::Done), count(|entry| entry.place == Place::Purged));
+        let (done, purged) = (
+            count(|entry| entry.place == Place::Done),
+            count(|entry| entry.place == Place::Purged),
+        );
         let ledger = &mailbox.counters;
         if (ledger.enqueued, ledger.done, ledger.purged) != (self.entries.len() as u64, done, purged) {
             return Err(format!(
@@ -236,7 +282,9 @@ impl Books {
     /// Budgets pay for what no message pays for, and for nothing else.
     pub(super) fn budgets(&self, step: Step<'_>, paid: Option<Path>) -> Result<(), String> {
         for (path, member) in &step.after.members {
-            let Some(old) = step.before.member(path).filter(|_| step.after.process(path).is_some()) else { continue };
+            let Some(old) = step.before.member(path).filter(|_| step.after.process(path).is_some()) else {
+                continue;
+            };
             let is_wanted = |member: &pando_supervision::cluster::Member| !member.removed && !member.is_held();
             // One crash too many restarts nothing: it escalates.
             let above = path.parent().and_then(|above| step.after.supervisor(&above));
@@ -250,7 +298,9 @@ impl Books {
             let charged = member.charged_restarts() - old.charged_restarts();
             if charged != expected {
                 let last = member.history.last();
-                return Err(format!("the budget of {path} pays {charged} times, by the books {expected}: {last:?}"));
+                return Err(format!(
+                    "the budget of {path} pays {charged} times, by the books {expected}: {last:?}"
+                ));
             }
         }
         Ok(())

@@ -24,8 +24,12 @@ impl Books {
     pub(super) fn settle(&mut self, node: &NodeName, session: SessionId, hand: u64, word: &Word, step: Step<'_>) {
         let now = step.now();
         let is_it = |entry: &Entry| matches!(&entry.place, Place::Held(held) if (&held.node, held.session, held.number) == (node, session, hand));
-        let Some(number) = self.all(is_it).first().copied() else { return };
-        let Place::Held(held) = self.entry(number).place.clone() else { return };
+        let Some(number) = self.all(is_it).first().copied() else {
+            return;
+        };
+        let Place::Held(held) = self.entry(number).place.clone() else {
+            return;
+        };
         if *word != Word::Untouched {
             let settled = self.settled.entry(held.incarnation).or_default();
             *settled = (settled.0 + 1, now);
@@ -35,7 +39,10 @@ impl Books {
             self.handled.insert(held.incarnation);
         }
         let is_asked = step.before.run(&held.worker).is_some_and(|run| run.stopping.is_some())
-            || step.before.session(node, session).is_some_and(|session| session.leaving);
+            || step
+                .before
+                .session(node, session)
+                .is_some_and(|session| session.leaving);
         match word {
             Word::Done { .. } | Word::DoneWith(_) => {
                 self.end(number, Place::Done, now);
@@ -57,12 +64,18 @@ impl Books {
                 self.reach("rejected");
             }
             Word::Untouched => {
-                let next = hands(step.after, self.at.as_ref()).into_iter().find(|(other, _)| *other == number);
+                let next = hands(step.after, self.at.as_ref())
+                    .into_iter()
+                    .find(|(other, _)| *other == number);
                 match next.filter(|(_, next)| held.is_probe && !next.is_probe && next.incarnation == held.incarnation) {
                     Some((_, next)) => self.entry(number).place = Place::Held(next),
                     None => self.put_back(number, None, now),
                 }
-                self.reach(if held.is_probe { "a node showed that it is alive" } else { "untouched" });
+                self.reach(if held.is_probe {
+                    "a node showed that it is alive"
+                } else {
+                    "untouched"
+                });
             }
             Word::Returned => {
                 self.put_back(number, None, now);
@@ -128,7 +141,9 @@ impl Books {
             self.reach("died without messages too");
         }
         let mailbox = self.at.as_ref().and_then(|at| step.before.mailbox(at));
-        let Some(known) = mailbox.and_then(|mailbox| mailbox.workers.get(path)?.run.as_ref()) else { return false };
+        let Some(known) = mailbox.and_then(|mailbox| mailbox.workers.get(path)?.run.as_ref()) else {
+            return false;
+        };
         let is_recycled = exit.how == ExitHow::Code(0) && self.handled.contains(&run.incarnation);
         let blames_unstarted = !asked && (!started.is_empty() || !is_recycled);
         let mut suspects = Vec::new();
@@ -170,7 +185,9 @@ impl Books {
             }
             self.workers.entry(path.clone()).or_default().quiet = Some((suspects, None));
         } else {
-            suspects.iter().for_each(|number| self.entry(*number).is_undecided = true);
+            suspects
+                .iter()
+                .for_each(|number| self.entry(*number).is_undecided = true);
             self.convict(path, &suspects, now);
         }
         !has_two_payers
@@ -212,7 +229,13 @@ impl Books {
     /// A worker that has survived a second without messages convicts those that it had not started.
     pub(super) fn end_quiet_seconds(&mut self, step: Step<'_>) {
         let now = step.now();
-        for path in self.workers.keys().filter(|_| *step.command == Command::Tick).cloned().collect::<Vec<_>>() {
+        for path in self
+            .workers
+            .keys()
+            .filter(|_| *step.command == Command::Tick)
+            .cloned()
+            .collect::<Vec<_>>()
+        {
             let quiet = &mut self.workers.entry(path.clone()).or_default().quiet;
             if let Some((suspects, _)) = quiet.take_if(|(_, ready)| ready.is_some_and(|ready| ready + SECOND <= now)) {
                 self.convict(&path, &suspects, now);
@@ -232,10 +255,14 @@ impl Books {
                 continue;
             }
             let incarnation = |run: &Run| run.stopping.is_none().then_some(run.incarnation);
-            let (before, after) =
-                (step.before.run(path).and_then(incarnation), step.after.run(path).and_then(incarnation));
+            let (before, after) = (
+                step.before.run(path).and_then(incarnation),
+                step.after.run(path).and_then(incarnation),
+            );
             if after.is_some() && before == after {
-                return Err(format!("{path} gets messages before it has survived a second without them"));
+                return Err(format!(
+                    "{path} gets messages before it has survived a second without them"
+                ));
             }
             self.free_unstarted(path, step.now());
         }
@@ -251,7 +278,9 @@ impl Books {
         let (most, reach) = (self.spec.max_node_losses, self.spec.prefetch as usize + 64);
         for number in lost {
             let entry = self.entry(number);
-            let Place::Held(hand) = entry.place.clone() else { continue };
+            let Place::Held(hand) = entry.place.clone() else {
+                continue;
+            };
             if hand.is_probe {
                 self.put_back(number, None, now);
                 self.reach("lost before its node showed that it is alive");
@@ -281,9 +310,18 @@ impl Books {
         let Some(verdict) = before.filter(|verdict| verdict.at <= step.now() && Some(*verdict) != after) else {
             return Ok(());
         };
-        if step.before.head.loss_watch.last_loss.is_some_and(|last| last + SECOND * 3 > verdict.at)
+        if step
+            .before
+            .head
+            .loss_watch
+            .last_loss
+            .is_some_and(|last| last + SECOND * 3 > verdict.at)
             && step.before.nodes.iter().any(|(name, node)| {
-                let lost = node.penalty.as_ref().filter(|penalty| penalty.awaits_return).map(|one| one.setbacks.at);
+                let lost = node
+                    .penalty
+                    .as_ref()
+                    .filter(|penalty| penalty.awaits_return)
+                    .map(|one| one.setbacks.at);
                 *name != verdict.node && lost.is_some_and(|at| at + SECOND * 3 > verdict.at)
             })
         {
@@ -342,11 +380,15 @@ impl Books {
 
     pub(super) fn die(&mut self, number: u64, kind: DeathKind) {
         self.ended.insert(number);
-        self.entries.entry(number).and_modify(|entry| (entry.place, entry.is_undecided) = (Place::Dead(kind), false));
+        self.entries
+            .entry(number)
+            .and_modify(|entry| (entry.place, entry.is_undecided) = (Place::Dead(kind), false));
     }
 
     pub(super) fn end(&mut self, number: u64, place: Place, now: Duration) {
-        let Some(entry) = self.entries.get_mut(&number) else { return };
+        let Some(entry) = self.entries.get_mut(&number) else {
+            return;
+        };
         (entry.place, entry.is_undecided) = (place, false);
         self.ended.insert(number);
         if entry.place == Place::Purged {

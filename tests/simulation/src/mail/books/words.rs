@@ -34,7 +34,9 @@ impl Books {
                     Ok(None)
                 }
                 Some(Observation::Exited { started, exit, .. }) => {
-                    let Some((path, run)) = step.meant() else { return Ok(None) };
+                    let Some((path, run)) = step.meant() else {
+                        return Ok(None);
+                    };
                     let spec = step.before.process(path).map(|process| &process.spec);
                     let is_ruled = spec.is_some_and(|spec| payers::is_ruled(exit, spec));
                     if is_ruled && run.stopping.is_none() {
@@ -59,7 +61,9 @@ impl Books {
                 Ok(None)
             }
             Command::EndSessions(sessions) => {
-                sessions.iter().for_each(|(node, session, _)| self.lost(node, *session, step));
+                sessions
+                    .iter()
+                    .for_each(|(node, session, _)| self.lost(node, *session, step));
                 Ok(None)
             }
             Command::EndSession { node, session, .. } => {
@@ -86,7 +90,11 @@ impl Books {
     pub(super) fn change(&mut self, step: Step<'_>, change: &Change, changed: &Changed) -> Result<(), String> {
         let now = step.now();
         let at = self.at.clone().ok_or("no mailbox")?;
-        let moved = if let Some(MailChanged::Moved(count)) = &changed.mail { *count } else { 0 };
+        let moved = if let Some(MailChanged::Moved(count)) = &changed.mail {
+            *count
+        } else {
+            0
+        };
         match change {
             Change::Send { to, messages, asks } if *to == at => self.sent(step, messages, asks.is_some(), changed)?,
             Change::Apply(spec) | Change::ApplyLeaving(spec, _) => self.applied(step, spec),
@@ -101,7 +109,8 @@ impl Books {
                 }
                 self.closed = Some(*leftover);
                 if *leftover == Leftover::Purge {
-                    self.begun.extend([(Chore::PurgeWaiting, self.named), (Chore::PurgeDead, self.named)]);
+                    self.begun
+                        .extend([(Chore::PurgeWaiting, self.named), (Chore::PurgeDead, self.named)]);
                 } else {
                     self.begun.insert(Chore::SetAside, self.named);
                 }
@@ -112,9 +121,13 @@ impl Books {
                     return Err(format!("{moved} were redriven, expected {chosen:?}"));
                 }
                 for (turn, number) in (0..).zip(chosen) {
-                    let Some(entry) = self.entries.get_mut(&number) else { continue };
+                    let Some(entry) = self.entries.get_mut(&number) else {
+                        continue;
+                    };
                     entry.begin_life();
-                    let begins = rate.filter(|_| turn > 0).map(|rate| now + Duration::from_secs(1) * turn / rate);
+                    let begins = rate
+                        .filter(|_| turn > 0)
+                        .map(|rate| now + Duration::from_secs(1) * turn / rate);
                     entry.delay = begins.filter(|begins| *begins > now).map(|begins| (begins, begins));
                     self.reach("redriven");
                 }
@@ -124,17 +137,27 @@ impl Books {
                 if chosen.len() as u64 != moved {
                     return Err(format!("{moved} were purged, expected {chosen:?}"));
                 }
-                chosen.into_iter().for_each(|number| self.end(number, Place::Purged, now));
+                chosen
+                    .into_iter()
+                    .for_each(|number| self.end(number, Place::Purged, now));
             }
             Change::PurgeMessages { ids, .. } => {
                 let mut purged = self.all(|entry| entry.place == Place::Waiting);
                 purged.retain(|number| ids.contains(&format!("#{number}")));
-                purged.into_iter().for_each(|number| self.swept(number, Chore::PurgeWaiting, now));
+                purged
+                    .into_iter()
+                    .for_each(|number| self.swept(number, Chore::PurgeWaiting, now));
             }
-            Change::TreatWaiting { numbers, treatment: Treatment::Purge, .. } => {
+            Change::TreatWaiting {
+                numbers,
+                treatment: Treatment::Purge,
+                ..
+            } => {
                 let mut purged = self.all(|entry| entry.place == Place::Waiting);
                 purged.retain(|number| numbers.contains(number));
-                purged.into_iter().for_each(|number| self.swept(number, Chore::PurgeWaiting, now));
+                purged
+                    .into_iter()
+                    .for_each(|number| self.swept(number, Chore::PurgeWaiting, now));
             }
             Change::TreatWaiting { numbers, .. } => {
                 for (_, entry) in self.entries.iter_mut().filter(|(number, _)| numbers.contains(number)) {
@@ -164,7 +187,9 @@ impl Books {
         changed: &Changed,
     ) -> Result<(), String> {
         let mut weight = 0;
-        let Some(MailChanged::Sent(sent)) = &changed.mail else { return Err("a send is not answered as one".into()) };
+        let Some(MailChanged::Sent(sent)) = &changed.mail else {
+            return Err("a send is not answered as one".into());
+        };
         if sent.accepted > 0 {
             if sent.first <= self.highest {
                 return Err(format!("the number {} is used twice", sent.first));
@@ -205,13 +230,27 @@ impl Books {
         if told != known {
             return Err(format!("each id is taken in once: known were {known:?}, told {told:?}"));
         }
-        let holds = self.entries.values().filter(|entry| !matches!(entry.place, Place::Done | Place::Purged)).count();
+        let holds = self
+            .entries
+            .values()
+            .filter(|entry| !matches!(entry.place, Place::Done | Place::Purged))
+            .count();
         if sent.accepted > 0 && holds > self.spec.max_messages as usize {
-            return Err(format!("a mailbox of {} took in more and holds {holds}", self.spec.max_messages));
+            return Err(format!(
+                "a mailbox of {} took in more and holds {holds}",
+                self.spec.max_messages
+            ));
         }
-        let held = self.at.as_ref().and_then(|at| step.before.mailbox(at)).map_or(0, |mailbox| mailbox.bytes);
+        let held = self
+            .at
+            .as_ref()
+            .and_then(|at| step.before.mailbox(at))
+            .map_or(0, |mailbox| mailbox.bytes);
         if sent.accepted > 0 && held + weight > self.spec.max_bytes {
-            return Err(format!("a mailbox of {} bytes held {held} and took in {weight}", self.spec.max_bytes));
+            return Err(format!(
+                "a mailbox of {} bytes held {held} and took in {weight}",
+                self.spec.max_bytes
+            ));
         }
         if !known.is_empty() {
             self.reach("known by its id");
@@ -235,9 +274,16 @@ impl Books {
                 self.replaced(&path, step.now());
             }
         }
-        let Some(mailbox) = mailbox_of(&spec.root, &Path::root(&spec.name), &at) else { return };
+        let Some(mailbox) = mailbox_of(&spec.root, &Path::root(&spec.name), &at) else {
+            return;
+        };
         let was_closed = self.closed.take().is_some();
-        if was_closed && step.before.mailbox(&at).is_some_and(|mailbox| !mailbox.sweeps.is_empty()) {
+        if was_closed
+            && step
+                .before
+                .mailbox(&at)
+                .is_some_and(|mailbox| !mailbox.sweeps.is_empty())
+        {
             self.reach("opened while it was closed");
         }
         let limits = |spec: &MailboxSpec| (spec.max_attempts, spec.max_crashes, spec.max_node_losses);
@@ -249,7 +295,10 @@ impl Books {
 
     /// Takes over how far the state is with what is to be done with all messages, and does it with those.
     pub(super) fn sweep(&mut self, step: Step<'_>, at: &Path) {
-        let was_purged = step.before.mailbox(at).is_some_and(|mailbox| mailbox.closed == Some(Leftover::Purge));
+        let was_purged = step
+            .before
+            .mailbox(at)
+            .is_some_and(|mailbox| mailbox.closed == Some(Leftover::Purge));
         let under_way = |cluster: &Cluster, chore| Some(*cluster.mailbox(at)?.sweeps.get(&chore)?);
         for chore in [Chore::PurgeWaiting, Chore::Review, Chore::SetAside, Chore::PurgeDead] {
             let (before, after) = (under_way(step.before, chore), under_way(step.after, chore));
@@ -272,8 +321,12 @@ impl Books {
             if after.is_some() {
                 self.reach("swept in steps");
             }
-            let numbers: Vec<u64> =
-                self.entries.keys().copied().filter(|number| from < *number && *number <= to).collect();
+            let numbers: Vec<u64> = self
+                .entries
+                .keys()
+                .copied()
+                .filter(|number| from < *number && *number <= to)
+                .collect();
             for number in numbers {
                 self.swept(number, chore, step.now());
             }
@@ -292,7 +345,11 @@ impl Books {
             Chore::PurgeWaiting => {
                 self.end(number, Place::Purged, now);
                 let is_closed = self.closed.is_some();
-                self.reach(if is_closed { "purged with its mailbox" } else { "purged while waiting" });
+                self.reach(if is_closed {
+                    "purged with its mailbox"
+                } else {
+                    "purged while waiting"
+                });
             }
             Chore::Review if self.is_spent(number) => {
                 self.die(number, DeathKind::Attempts);
@@ -311,7 +368,12 @@ impl Books {
     }
 
     pub(super) fn workers_gone(&mut self, after: &Cluster) {
-        let gone: Vec<Path> = self.workers.keys().filter(|path| after.member(path).is_none()).cloned().collect();
+        let gone: Vec<Path> = self
+            .workers
+            .keys()
+            .filter(|path| after.member(path).is_none())
+            .cloned()
+            .collect();
         for path in gone {
             self.replaced(&path, after.head.now);
             self.workers.remove(&path);

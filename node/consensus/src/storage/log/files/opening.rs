@@ -86,13 +86,14 @@ impl LogFiles {
     fn load(&mut self, path: &Path, start: u64, is_last: bool) -> Result<Option<Cut>, StorageError> {
         if !self.segments.is_empty() && self.end() != start {
             let (end, path) = (self.end(), path.display());
-            return Err(
-                self.contradiction(format!("the file before {path} ends at byte {end} of the log: a part is gone"))
-            );
+            return Err(self.contradiction(format!(
+                "the file before {path} ends at byte {end} of the log: a part is gone"
+            )));
         }
         let bytes = fs::read(path).map_err(StorageError::io("read", path))?;
         let ending = damage::scan(path, &bytes, is_last, |record, place| {
-            self.follow(record, start + place.start as u64, place.len()).map_err(|why| self.contradiction(why))
+            self.follow(record, start + place.start as u64, place.len())
+                .map_err(|why| self.contradiction(why))
         })?;
         let offset = ending.offset as u64;
         let mut segment = Segment::open(path.to_owned(), start).map_err(StorageError::io("open", path))?;
@@ -100,7 +101,11 @@ impl LogFiles {
         segment.last = self.positions.last;
         segment.marks_writes = ending.marks_writes;
         self.segments.push(segment);
-        Ok(ending.is_torn.then(|| Cut { path: path.to_owned(), offset, bytes: bytes.len() as u64 - offset }))
+        Ok(ending.is_torn.then(|| Cut {
+            path: path.to_owned(),
+            offset,
+            bytes: bytes.len() as u64 - offset,
+        }))
     }
 
     /// See [`crate::storage::log::LogStore::ensure_known_rules`].
@@ -111,11 +116,18 @@ impl LogFiles {
         for record in self.stored(first, end) {
             let (id, stored) = record.map_err(StorageError::io("read", &self.folder))?;
             let unknown = |error| self.contradiction(not_understood(id.index, &error));
-            let EntryPayload::Normal(sealed) = decode_payload(&stored).map_err(unknown)? else { continue };
-            let raised = sealed.decode().map_err(unknown)?.commands.into_iter().filter_map(|command| match command {
-                Command::RaiseRules(version) => Some(version),
-                _ => None,
-            });
+            let EntryPayload::Normal(sealed) = decode_payload(&stored).map_err(unknown)? else {
+                continue;
+            };
+            let raised = sealed
+                .decode()
+                .map_err(unknown)?
+                .commands
+                .into_iter()
+                .filter_map(|command| match command {
+                    Command::RaiseRules(version) => Some(version),
+                    _ => None,
+                });
             if let Some(found) = raised.max().filter(|version| *version > known) {
                 return Err(StorageError::NewerRules { found, known });
             }
@@ -128,7 +140,9 @@ impl LogFiles {
     fn ensure_contiguous(&self) -> Result<(), StorageError> {
         let LogPositions { purged, last, .. } = self.positions();
         let first = next_index(purged.map(|id| id.index));
-        let Some(last) = last.map(|id| id.index).filter(|last| *last >= first) else { return Ok(()) };
+        let Some(last) = last.map(|id| id.index).filter(|last| *last >= first) else {
+            return Ok(());
+        };
         for index in [first, last] {
             if !self.places.contains_key(&index) {
                 return Err(self.contradiction(format!("entry {index} is missing: a file of the log is gone")));
@@ -141,15 +155,27 @@ impl LogFiles {
     // is enough, because a build never appends after an entry that it cannot read.
     fn ensure_known_format(&self) -> Result<(), StorageError> {
         let last = self.positions().last.map_or(0, |id| id.index);
-        let newest = self.stored(last, last + 1).next().transpose().map_err(StorageError::io("read", &self.folder))?;
+        let newest = self
+            .stored(last, last + 1)
+            .next()
+            .transpose()
+            .map_err(StorageError::io("read", &self.folder))?;
         let Some((_, stored)) = newest else { return Ok(()) };
-        let Some(newer) = decode_payload(&stored).err().as_ref().and_then(newer_codec) else { return Ok(()) };
+        let Some(newer) = decode_payload(&stored).err().as_ref().and_then(newer_codec) else {
+            return Ok(());
+        };
         let what = format!("{newer}, since its entry {last} at the latest");
-        Err(StorageError::NewerFormat { path: self.folder.clone(), what })
+        Err(StorageError::NewerFormat {
+            path: self.folder.clone(),
+            what,
+        })
     }
 
     fn contradiction(&self, what: String) -> StorageError {
-        StorageError::Contradiction { path: self.folder.clone(), what }
+        StorageError::Contradiction {
+            path: self.folder.clone(),
+            what,
+        }
     }
 }
 
@@ -171,7 +197,11 @@ fn take_files_without_records(listed: &mut Vec<(u64, PathBuf)>) -> Result<Vec<Cu
         if !damage::lacks_first_record(&bytes) {
             break;
         }
-        cuts.push(Cut { path: path.clone(), offset: 0, bytes: bytes.len() as u64 });
+        cuts.push(Cut {
+            path: path.clone(),
+            offset: 0,
+            bytes: bytes.len() as u64,
+        });
         listed.pop();
     }
     Ok(cuts)

@@ -4,7 +4,11 @@ use super::*;
 use crate::storage::damage::SECTOR;
 
 fn filling() -> LogOptions {
-    LogOptions { file_bytes: 8 << 10, fills_ahead: true, ..LogOptions::default() }
+    LogOptions {
+        file_bytes: 8 << 10,
+        fills_ahead: true,
+        ..LogOptions::default()
+    }
 }
 
 /// Commits the last entry and appends entries with payloads of these sizes, in one write.
@@ -13,7 +17,13 @@ fn write(files: &mut LogFiles, options: &LogOptions, sizes: &[usize]) {
     let indexes = next_index(last.map(|id| id.index))..;
     let record =
         |(index, size): (u64, &usize)| (StoredLogId::from(&id(1, index)), RecordedPayload(vec![1; *size].into()));
-    files.change(last, &LogChange::Append(indexes.zip(sizes).map(record).collect()), options).unwrap();
+    files
+        .change(
+            last,
+            &LogChange::Append(indexes.zip(sizes).map(record).collect()),
+            options,
+        )
+        .unwrap();
     files.flush(options).unwrap();
 }
 
@@ -32,12 +42,21 @@ impl LastWrite {
     fn new(shift: usize, options: &LogOptions) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let (mut files, _) = LogFiles::open(folder.path()).unwrap();
-        [10, 1_500, 10 + shift].iter().for_each(|size| write(&mut files, options, &[*size]));
+        [10, 1_500, 10 + shift]
+            .iter()
+            .for_each(|size| write(&mut files, options, &[*size]));
         let path = only_file(folder.path());
         let (before, start) = (fs::read(&path).unwrap(), files.end() as usize);
         write(&mut files, options, &[20, 1_200, 30]);
         let (after, end) = (fs::read(&path).unwrap(), files.end() as usize);
-        Self { folder, path, before, after, start, end }
+        Self {
+            folder,
+            path,
+            before,
+            after,
+            start,
+            end,
+        }
     }
 
     /// Each file that a power loss can leave, with the end of its intact records.
@@ -79,7 +98,11 @@ fn any_sectors_of_the_last_write_may_be_missing_wherever_it_begins() {
         let last = LastWrite::new(shift, &filling());
         for (sectors, (torn, intact)) in last.tears().enumerate() {
             assert!(intact >= last.start);
-            assert_eq!(last.scan(&torn).ok(), Some(intact), "shift {shift}, written sectors {sectors:b}");
+            assert_eq!(
+                last.scan(&torn).ok(),
+                Some(intact),
+                "shift {shift}, written sectors {sectors:b}"
+            );
         }
     }
 }
@@ -104,16 +127,29 @@ fn nothing_of_a_torn_write_is_left_behind_the_next_one() {
 #[test]
 fn a_lost_sector_before_the_last_write_is_damage() {
     for fills_ahead in [true, false] {
-        let options = LogOptions { fills_ahead, ..filling() };
+        let options = LogOptions {
+            fills_ahead,
+            ..filling()
+        };
         let last = LastWrite::new(0, &options);
         // A node that has just started does not know the rules yet. Its write must count as a later one too.
-        write(&mut last.open(&last.after).unwrap().0, &LogOptions { fills_ahead: false, ..options }, &[10]);
+        write(
+            &mut last.open(&last.after).unwrap().0,
+            &LogOptions {
+                fills_ahead: false,
+                ..options
+            },
+            &[10],
+        );
         let good = fs::read(&last.path).unwrap();
         for sector in 0..last.end / SECTOR {
             let mut damaged = good.clone();
             damaged[sector * SECTOR..][..SECTOR].fill(0);
             let opened = last.open(&damaged);
-            assert!(matches!(opened, Err(StorageError::Damaged { .. })), "sector {sector}: {opened:?}");
+            assert!(
+                matches!(opened, Err(StorageError::Damaged { .. })),
+                "sector {sector}: {opened:?}"
+            );
             assert!(fs::read(&last.path).unwrap() == damaged, "a refused log was changed");
         }
     }
@@ -125,14 +161,24 @@ fn a_flipped_bit_is_damage_even_in_the_last_write() {
     for at in 0..last.end {
         let mut damaged = last.after.clone();
         damaged[at] ^= 1 << (at % 8);
-        assert!(matches!(last.scan(&damaged), Err(StorageError::Damaged { .. })), "byte {at}");
+        assert!(
+            matches!(last.scan(&damaged), Err(StorageError::Damaged { .. })),
+            "byte {at}"
+        );
     }
 }
 
 #[test]
 fn a_file_loses_its_zeros_if_a_smaller_log_size_ends_it_early() {
     let last = LastWrite::new(0, &filling());
-    write(&mut last.open(&last.after).unwrap().0, &LogOptions { file_bytes: 1_024, ..filling() }, &[10]);
+    write(
+        &mut last.open(&last.after).unwrap().0,
+        &LogOptions {
+            file_bytes: 1_024,
+            ..filling()
+        },
+        &[10],
+    );
     let extent = LogFiles::open(last.folder.path()).unwrap().0.extent();
     assert_eq!((extent.files.len(), extent.last), (2, Some(6)));
 }

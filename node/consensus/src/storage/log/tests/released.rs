@@ -16,13 +16,21 @@ fn open_with_library(folder: &Path) -> RaftLog<Records> {
 }
 
 fn contents(folder: &Path) -> Vec<(u64, Vec<u8>)> {
-    segment::list(folder).unwrap().into_iter().map(|(start, path)| (start, fs::read(path).unwrap())).collect()
+    segment::list(folder)
+        .unwrap()
+        .into_iter()
+        .map(|(start, path)| (start, fs::read(path).unwrap()))
+        .collect()
 }
 
 /// Makes the same changes of every kind in two logs of several files. The library writes the second one.
 fn write_both(fills_ahead: bool) -> [TempDir; 2] {
     let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let options = LogOptions { file_bytes: FILE_BYTES, fills_ahead, ..LogOptions::default() };
+    let options = LogOptions {
+        file_bytes: FILE_BYTES,
+        fills_ahead,
+        ..LogOptions::default()
+    };
     let mut library = open_with_library(folders[1].path());
     for term in 1..=20 {
         let (mut files, _) = LogFiles::open(folders[0].path()).unwrap();
@@ -31,11 +39,16 @@ fn write_both(fills_ahead: bool) -> [TempDir; 2] {
             files.flush(&options).unwrap();
             files.delete_purged().unwrap();
         };
-        let vote = StoredVote { term, node: 7, committed: true };
+        let vote = StoredVote {
+            term,
+            node: 7,
+            committed: true,
+        };
         write(None, LogChange::Vote(vote));
         library.save_vote(vote).unwrap();
-        let records: Vec<_> =
-            (term * 5 - 5..term * 5 + 2).map(|index| record(&entry(term, index, 3)).unwrap()).collect();
+        let records: Vec<_> = (term * 5 - 5..term * 5 + 2)
+            .map(|index| record(&entry(term, index, 3)).unwrap())
+            .collect();
         let (committed, kept) = (records[2].0, records[4].0);
         write(None, LogChange::Append(records.clone()));
         library.append(records).unwrap();
@@ -63,7 +76,11 @@ fn a_log_that_is_not_filled_has_the_same_bytes() {
 fn the_library_reads_a_filled_log() {
     let [ours, theirs] = write_both(true).map(|folder| {
         let log = open_with_library(folder.path());
-        let entries: Vec<_> = log.read(0, 100).map(Result::unwrap).map(|(id, payload)| (id, payload.0)).collect();
+        let entries: Vec<_> = log
+            .read(0, 100)
+            .map(Result::unwrap)
+            .map(|(id, payload)| (id, payload.0))
+            .collect();
         (log.log_state().clone(), entries)
     });
     assert_eq!(ours.1.len(), 32);
