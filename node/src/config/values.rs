@@ -139,14 +139,17 @@ fn size(text: &str) -> Option<u64> {
     Some((number.trim().parse::<f64>().ok()? * f64::from(1 << shift)) as u64)
 }
 
-/// A version of the rules. The first release had version 2.
+/// The version of the rules in the first release. No cluster can be held below it.
+const FIRST_RELEASED_RULES: u32 = 2;
+
+/// A version of the rules.
 pub fn rules(text: &str) -> Result<u32, String> {
     let version = text
         .trim()
         .trim_start_matches(['v', 'V'])
         .parse()
         .ok()
-        .filter(|version| *version >= 2);
+        .filter(|version| *version >= FIRST_RELEASED_RULES);
     version.ok_or_else(|| "expected the version of the rules that `pando cluster status` shows, such as 6".into())
 }
 

@@ -20,7 +20,7 @@ use crate::state::transition::Transition;
 use crate::tree::archives::with_marked_archives;
 use crate::tree::revert::{PoolSizes, revert};
 use crate::tree::specs::SpecOrigin;
-use crate::versions::RULES_3;
+use crate::versions::TIMERS_ONCE_PER_ENTRY;
 
 /// The most bytes that the list of changed members may take in the reply to one request. This keeps the reply within
 /// one network frame.
@@ -34,7 +34,8 @@ pub const DIFFERENCE_BYTES: usize = 2 << 20;
 pub fn apply(cluster: &mut Cluster, stamp: Stamp, command: Command) -> Applied {
     // Decide whether to run the due timers first. The commands of one log entry share a timestamp, and only the first
     // of them runs the timers.
-    let takes_step = stamp.at > cluster.head.now || matches!(command, Command::Tick) || !cluster.follows(RULES_3);
+    let takes_step =
+        stamp.at > cluster.head.now || matches!(command, Command::Tick) || !cluster.follows(TIMERS_ONCE_PER_ENTRY);
     let takes_step = takes_step && !matches!(command, Command::RestartCountdowns);
     // Cluster time never goes back, even if the clock of the leader lags.
     cluster.head.now = cluster.head.now.max(stamp.at);

@@ -30,7 +30,8 @@
 //!
 //! During an upgrade, voters of two builds apply one log. They must reach the same state, including the texts of events.
 //! So any change of behavior after a release needs a higher [`RULES`], and applies only once the state has reached that
-//! version ([`Command::RaiseRules`]). Until then, [`Command::readable_under`] keeps newer commands out of the log.
+//! `versions.rs` names each such change, and says what happened before it. `tests/supervision/recorded_logs.rs` replays
+//! logs of each version.
 //! `tests/supervision/recorded_logs.rs` replays logs of each version.
 
 pub mod apply;
@@ -58,7 +59,4 @@ pub use command::{
 pub use endings::exits::MAX_UNPAID;
 pub use nodes::desired;
 pub use state::cluster;
-
-/// The newest version of the state machine's behavior that this build supports. Raise it with the first change of that
-/// behavior after a release.
-pub const RULES: u32 = versions::RULES_9;
+pub use versions::RULES;

@@ -2,7 +2,7 @@
 
 use crate::command::{Done, EventKind};
 use crate::state::transition::Transition;
-use crate::versions::{RULES_7, RULES_8};
+use crate::versions::{AUTOMATIC_FOLLOW_UPS, REVISED_MAIL_BLAME};
 
 impl Transition<'_> {
     /// Switches the state machine to a newer `version` of its rules, and converts the state that older versions have
@@ -10,7 +10,7 @@ impl Transition<'_> {
     pub(crate) fn raise_rules(&mut self, version: u32) -> Done {
         if version > self.cluster.head.rules {
             self.mail().skip_used_numbers(version);
-            let ends_legacy_mail = version >= RULES_7 && !self.cluster.follows(RULES_7);
+            let ends_legacy_mail = REVISED_MAIL_BLAME.is_in(version) && !self.cluster.follows(REVISED_MAIL_BLAME);
             if ends_legacy_mail {
                 self.mail().close_legacy_cases();
                 self.apply_deferred_charges();
@@ -24,7 +24,7 @@ impl Transition<'_> {
             }
             // Check every tree, node, member and mailbox once, because older versions may have left work undone. For
             // example, after a restore they may not have started the children that run on every node.
-            if version >= RULES_8 {
+            if AUTOMATIC_FOLLOW_UPS.is_in(version) {
                 self.review_everything();
             }
             self.reindex_drained();

@@ -1,5 +1,8 @@
-//! The versions of the rules, which define how the replicated state machine behaves, and the version that each command
-//! needs. A voter cannot read a command of a version newer than its own.
+//! The table of the changes of the rules, and the version that each command needs.
+//!
+//! Voters of different builds apply the same log, and must reach the same state. So each change of behavior has a
+//! [`RuleChange`] here, and the code asks for it with [`Cluster::follows`]. A released change keeps its version forever.
+//! New fields and requests are listed in [`added`] instead. A voter cannot read a command of a newer version.
 
 use pando_protocol::added::{self, Feature};
 use pando_protocol::codec;
@@ -9,38 +12,467 @@ use pando_protocol::spec::ProcessSpec;
 use crate::command::{Command, EndProof};
 use crate::state::cluster::{Cluster, Node};
 
-/// The first version of the state machine's rules after the first release, which had version 2. New behavior must check
-/// the version with [`Cluster::follows`], because older voters apply the same log and must reach the same state.
-pub const RULES_3: u32 = 3;
-/// The version of the rules that allowed new fields in existing encoded types, made spec changes safer, and stopped
-/// reusing message ids.
-pub const RULES_4: u32 = 4;
+/// The newest version of the state machine's behavior that this build supports. Raise it with the first change of that
+/// behavior after a release.
+pub const RULES: u32 = RULES_9;
+
+/// The version of the first release. A new cluster begins at version 1, and is raised from there.
+const RULES_2: u32 = 2;
+/// The version that limited the work of one log entry.
+const RULES_3: u32 = 3;
+/// The version that allowed new fields in encoded types, and made spec changes safer.
+const RULES_4: u32 = 4;
 /// The version that brought backups, tokens, health checks, limits, rolling updates, dependencies and files.
-pub const RULES_5: u32 = 5;
-/// The version of the rules that fixed four things: the health checks of rolling updates, the start of children that
-/// waited for a dependency, cron schedules whose next time cannot be computed, and changes to the parameters of
-/// templates.
-pub const RULES_6: u32 = 6;
-/// The version of the rules that brought cluster ids, children that keep running during an outage, message keys, and
-/// the handling of failed messages that `docs/failed-messages.md` describes.
-pub const RULES_7: u32 = 7;
-/// The version of the rules in which each change to a member, node, tree or mailbox automatically queues its follow-up
-/// work, such as placement or delivery. See `state/agenda.rs`. It also avoids nodes that have had a setback.
-pub const RULES_8: u32 = 8;
+const RULES_5: u32 = 5;
+/// The version of the second release.
+const RULES_6: u32 = 6;
+/// The version of the third release. It also brought cluster ids, and children that keep running during an outage.
+const RULES_7: u32 = 7;
+/// The version of the fourth release.
+const RULES_8: u32 = 8;
 /// The version of release 0.9. It is the only one that may still change.
-pub const RULES_9: u32 = 9;
+const RULES_9: u32 = 9;
+
+/// One change of behavior, with the first version of the rules that has it.
+#[derive(Debug, Clone, Copy)]
+pub struct RuleChange(u32);
+
+// Version 2
+
+/// A spec may have mailboxes and pools.
+/// Before, it was refused.
+pub const MAILBOXES: RuleChange = RuleChange(RULES_2);
+
+// Version 3
+
+/// The due timers run only if the time has advanced, or for a tick.
+/// Before, they ran for every command.
+pub const TIMERS_ONCE_PER_ENTRY: RuleChange = RuleChange(RULES_3);
+
+/// A step ends after a limited amount of work.
+/// Before, it had no limit.
+pub const WORK_IN_STEPS: RuleChange = RuleChange(RULES_3);
+
+/// Free slots are offered only to children that may fit, and reports compute why the others wait.
+/// Before, every start and move was tried, and reports showed the stored reason.
+pub const INDEXED_PLACEMENT: RuleChange = RuleChange(RULES_3);
+
+/// Children that have lost their node get slots before other waiting children.
+/// Before, they had no priority.
+pub const LOST_CHILDREN_FIRST: RuleChange = RuleChange(RULES_3);
+
+/// A long placement queue is held back as a whole.
+/// Before, each entry got its own delay.
+pub const PAUSE_LONG_QUEUES: RuleChange = RuleChange(RULES_3);
+
+/// If a run ends on a node that shuts down, only the affected trees are checked.
+/// Before, all runs of the node were.
+pub const SHUTDOWN_BY_TREE: RuleChange = RuleChange(RULES_3);
+
+/// The children of a pool or template stop at the same time.
+/// Before, they stopped one by one.
+pub const POOLS_STOP_AT_ONCE: RuleChange = RuleChange(RULES_3);
+
+/// A long list of names in a stored text ends in "and N more".
+/// Before, it was complete.
+pub const SHORT_LISTS: RuleChange = RuleChange(RULES_3);
+
+/// The refusal of too large a selection of dead letters says "N or more".
+/// Before, it counted them all.
+pub const ROUGH_LETTER_COUNTS: RuleChange = RuleChange(RULES_3);
+
+// Version 4
+
+/// Work on many children is split into steps, and large supervisors are tried more cheaply.
+/// Before, a command handled all those children at once.
+pub const LARGE_WORK_IN_STEPS: RuleChange = RuleChange(RULES_4);
+
+/// An exit counts as a stop if the child seems to have got the stop signal together with its node.
+/// Before, it counted as the child's own exit.
+pub const SERVICE_STOP_IS_NO_CRASH: RuleChange = RuleChange(RULES_4);
+
+/// A member counts its exits by kind.
+/// Before, it did not.
+pub const COUNT_EXITS: RuleChange = RuleChange(RULES_4);
+
+/// A child records for how long its starts have failed on a node.
+/// Before, that time stayed zero.
+pub const TIME_FAILED_STARTS: RuleChange = RuleChange(RULES_4);
+
+/// A history says who has paid for each crash, even if that is decided later.
+/// Before, it kept its first guess, and merged entries with different payers.
+pub const HISTORY_NAMES_PAYER: RuleChange = RuleChange(RULES_4);
+
+/// A stored text uses the singular for a count of 1.
+/// Before, it used the plural.
+pub const SINGULAR_NOUNS: RuleChange = RuleChange(RULES_4);
+
+/// A new spec restarts or moves a process only if a changed key requires that.
+/// Before, nearly every key restarted it.
+pub const UPDATE_IN_PLACE: RuleChange = RuleChange(RULES_4);
+
+/// Added members wait until the removed ones have ended.
+/// Before, they started at once.
+pub const REMOVE_BEFORE_ADDING: RuleChange = RuleChange(RULES_4);
+
+/// A spec may turn a process into a pool, or back.
+/// Before, it was refused.
+pub const CONVERT_POOLS: RuleChange = RuleChange(RULES_4);
+
+/// An operator cannot start a member of a failed tree.
+/// Before, a stopped member lost its hold and stayed down.
+pub const REFUSE_START_IN_FAILED_TREE: RuleChange = RuleChange(RULES_4);
+
+/// The answer to a start or restart names a supervisor above that stays down.
+/// Before, it ignored that supervisor.
+pub const START_NAMES_OBSTACLE: RuleChange = RuleChange(RULES_4);
+
+/// All mailboxes take their numbers from one sequence.
+/// Before, each counted from 1, so an id could be used again.
+pub const UNIQUE_MESSAGE_NUMBERS: RuleChange = RuleChange(RULES_4);
+
+/// The id of a purged message can be used again at once.
+/// Before, it was remembered like that of a finished message.
+pub const PURGE_FREES_IDS: RuleChange = RuleChange(RULES_4);
+
+/// The answer to a send counts the duplicates by their state.
+/// Before, those counts stayed zero.
+pub const COUNT_DUPLICATES: RuleChange = RuleChange(RULES_4);
+
+/// Dead letters in quick succession share an event.
+/// Before, each had its own.
+pub const THROTTLE_DEATH_EVENTS: RuleChange = RuleChange(RULES_4);
+
+/// A message can die at `max_node_losses`, and a loss counts only if a worker may have begun the message.
+/// Before, it took one more loss, and a loss counted for every held message.
+pub const STRICT_NODE_LOSSES: RuleChange = RuleChange(RULES_4);
+
+/// A worker that keeps reporting failures becomes sick.
+/// Before, only crashes made it sick.
+pub const FAILURES_MAKE_SICK: RuleChange = RuleChange(RULES_4);
+
+/// A message that its node gives back unseen does not count as delivered.
+/// Before, its next delivery was a redelivery.
+pub const UNTOUCHED_IS_UNDELIVERED: RuleChange = RuleChange(RULES_4);
+
+/// The sender gets an error if a reply is too large.
+/// Before, the message seemed to have no reply.
+pub const REPORT_DROPPED_REPLIES: RuleChange = RuleChange(RULES_4);
+
+/// A node may change the prefetch of a ready worker.
+/// Before, only its first report counted.
+pub const CHANGEABLE_PREFETCH: RuleChange = RuleChange(RULES_4);
+
+// Version 5
+
+/// The events of a request name its author.
+/// Before, they named nobody.
+pub const EVENTS_NAME_AUTHORS: RuleChange = RuleChange(RULES_5);
+
+/// A new spec is stored and kept for a revert, even if it changes no member.
+/// Before, such a spec was dropped, and none was kept.
+pub const STORE_EVERY_NEW_SPEC: RuleChange = RuleChange(RULES_5);
+
+/// The loss of a node is evidence against the children that ran there.
+/// Before, no child was suspected.
+pub const SUSPECT_NODE_KILLERS: RuleChange = RuleChange(RULES_5);
+
+/// A temporary child that is stopped before it began gives up its slots on a drained node.
+/// Before, it could return there and be stopped over and over.
+pub const TEMPORARY_LEAVES_DRAINED_NODE: RuleChange = RuleChange(RULES_5);
+
+// Version 6
+
+/// A group leaves a drained node only if its unstarted temporary members fit elsewhere too.
+/// Before, they could pull it back to that node.
+pub const DRAIN_UNSTARTED_MEMBERS: RuleChange = RuleChange(RULES_6);
+
+/// A node's report of its abilities causes placement only if they have changed.
+/// Before, every report did.
+pub const IGNORE_KNOWN_ABILITIES: RuleChange = RuleChange(RULES_6);
+
+/// Another child tests a dependency if the first one hung in its last run.
+/// Before, the others waited for the first.
+pub const REPLACE_HUNG_TRIAL_START: RuleChange = RuleChange(RULES_6);
+
+/// A spec is refused if it leaves a spawned child without a parameter, or a halted update without an old worker.
+/// Before, it was accepted.
+pub const REFUSE_HARMFUL_SPECS: RuleChange = RuleChange(RULES_6);
+
+/// During an update, added workers get the old version only if their pool stays a pool.
+/// Before, a conversion between process and pool counted as growth too.
+pub const CONVERSION_IS_NO_GROWTH: RuleChange = RuleChange(RULES_6);
+
+/// An update accepts a run only after its liveness check has had time to fail.
+/// Before, that wait ended at the deadline of the update.
+pub const UPDATE_AWAITS_LIVENESS: RuleChange = RuleChange(RULES_6);
+
+// Version 7
+
+/// Events with an author are kept longer, and routine ones have their own limit.
+/// Before, the oldest event was always dropped.
+pub const KEEP_REQUEST_EVENTS: RuleChange = RuleChange(RULES_7);
+
+/// A member remembers who has stopped, quarantined or restarted it.
+/// Before, only the event said so.
+pub const REMEMBER_OPERATORS: RuleChange = RuleChange(RULES_7);
+
+/// The event of a spawned child's exit says if the end was normal.
+/// Before, it read like any other exit.
+pub const REPORT_NORMAL_ENDS: RuleChange = RuleChange(RULES_7);
+
+/// The history says whether a child that stops with its supervisor starts again.
+/// Before, it always said "stays down".
+pub const HISTORY_NAMES_NEXT_START: RuleChange = RuleChange(RULES_7);
+
+/// A member counts the restarts that cost no budget.
+/// Before, it did not.
+pub const COUNT_FREE_RESTARTS: RuleChange = RuleChange(RULES_7);
+
+/// A worker's backoff does not grow with a free restart, because its mailbox slows it down already.
+/// Before, it grew.
+pub const FLAT_WORKER_BACKOFF: RuleChange = RuleChange(RULES_7);
+
+/// Failures, crashes and node losses are blamed as `docs/failed-messages.md` describes.
+/// Before, `mail/legacy` decided.
+pub const REVISED_MAIL_BLAME: RuleChange = RuleChange(RULES_7);
+
+/// A node must answer a probe before it gets a message that is suspected of killing nodes.
+/// Before, it got the message at once.
+pub const PROBE_BEFORE_TRIAL: RuleChange = RuleChange(RULES_7);
+
+/// A message may have an expiry, and a key whose state travels with it.
+/// Before, key and expiry were ordinary headers.
+pub const MESSAGE_KEYS: RuleChange = RuleChange(RULES_7);
+
+/// A header marks a message that was delivered earlier.
+/// Before, no delivery had that header.
+pub const MARK_REDELIVERIES: RuleChange = RuleChange(RULES_7);
+
+/// A mailbox above `max_bytes` keeps its replies if they are recent and small.
+/// Before, only the newest was safe.
+pub const SPARE_RECENT_REPLIES: RuleChange = RuleChange(RULES_7);
+
+/// Drains, restarts and updates stop a serving run only if its pool and its dependencies allow that.
+/// Before, drains and restarts did not wait, and updates took no account of them.
+pub const TAKE_TURNS: RuleChange = RuleChange(RULES_7);
+
+/// A healthy child moves only after its next node has fetched its files.
+/// Before, it was stopped first.
+pub const FETCH_BEFORE_MOVE: RuleChange = RuleChange(RULES_7);
+
+/// Colocated children leave a drained node only if the unstarted temporary ones fit elsewhere too.
+/// Before, that was checked only for members of a group.
+pub const DRAIN_UNSTARTED_COLOCATED: RuleChange = RuleChange(RULES_7);
+
+/// A member stops before those that it names in `after`.
+/// Before, only the start order counted.
+pub const DEPENDENTS_STOP_FIRST: RuleChange = RuleChange(RULES_7);
+
+/// Placement counts the workers of the same pool on each node.
+/// Before, those counts were zero.
+pub const SPREAD_WORKERS: RuleChange = RuleChange(RULES_7);
+
+/// A diff shows a child that an operator has stopped as changed.
+/// Before, it could show it as restarted.
+pub const STOPPED_CHILD_ONLY_CHANGES: RuleChange = RuleChange(RULES_7);
+
+/// During an update, the old version does not wait for new or finished dependencies.
+/// Before, it waited for all.
+pub const EXCUSE_OLD_VERSIONS: RuleChange = RuleChange(RULES_7);
+
+/// The time for a new version to become healthy counts from the end of the old run.
+/// Before, it included the stop.
+pub const DEADLINE_AFTER_OLD_RUN: RuleChange = RuleChange(RULES_7);
+
+/// An update counts the new runs that fail before they are ready, so that it can give up early.
+/// Before, it did not count them.
+pub const COUNT_UNREADY_RUNS: RuleChange = RuleChange(RULES_7);
+
+// Version 8
+
+/// Each change of the state leads to all the work that follows from it. See `state/agenda.rs`.
+/// Before, each rule added that work itself, and some was left for a later command.
+pub const AUTOMATIC_FOLLOW_UPS: RuleChange = RuleChange(RULES_8);
+
+/// Events about nodes, failures and crashes are kept longer too.
+/// Before, only those with an author were.
+pub const KEEP_EVENTS_BY_CLASS: RuleChange = RuleChange(RULES_8);
+
+/// The state records who has created a token.
+/// Before, only the event said so.
+pub const REMEMBER_TOKEN_CREATORS: RuleChange = RuleChange(RULES_8);
+
+/// A revocation covers nodes, is refused for a node of the cluster, and tolerates a minute between clocks.
+/// Before, it covered no node, and tolerated a day.
+pub const REVOKE_NODES: RuleChange = RuleChange(RULES_8);
+
+/// A cluster records that a whole backup was restored into it.
+/// Before, it did not.
+pub const MARK_RESTORED_CLUSTERS: RuleChange = RuleChange(RULES_8);
+
+/// A run that its node gives back is placed anew, and its history says so.
+/// Before, it started again in place, as after a requested stop.
+pub const GIVE_BACK_RUNS: RuleChange = RuleChange(RULES_8);
+
+/// `WATCHDOG=trigger` stops a child even if it has no liveness check.
+/// Before, it was ignored then.
+pub const WATCHDOG_WITHOUT_CHECK: RuleChange = RuleChange(RULES_8);
+
+/// A setback gives a node a penalty, for which placement avoids it.
+/// Before, nodes had no penalties.
+pub const AVOID_FAILING_NODES: RuleChange = RuleChange(RULES_8);
+
+/// Placement knows whether the beats of a node are late.
+/// Before, the state did not record that.
+pub const AVOID_LATE_NODES: RuleChange = RuleChange(RULES_8);
+
+/// The state holds the lease of each session, and that for new ones.
+/// Before, it held neither.
+pub const STORE_LEASES: RuleChange = RuleChange(RULES_8);
+
+/// A child or message is convicted of killing a node only after it is clear that no other node was lost too.
+/// Before, the verdict did not wait for that.
+pub const DELAY_VERDICTS: RuleChange = RuleChange(RULES_8);
+
+/// An unfinished teardown stores the kind of the node's loss.
+/// Before, it stored only a text.
+pub const STORE_KIND_OF_LOSS: RuleChange = RuleChange(RULES_8);
+
+/// A copy on a cut-off node is remembered until a replacement is ready.
+/// Before, it was forgotten when the first replacement started or ended.
+pub const KEEP_COPY_UNTIL_READY: RuleChange = RuleChange(RULES_8);
+
+/// A node may report that it stops a child for an upgrade in place.
+/// Before, that report was ignored.
+pub const STOP_FOR_HANDOVER: RuleChange = RuleChange(RULES_8);
+
+/// The node that receives lost children limits the rate of their starts.
+/// Before, all losses shared one limit.
+pub const RATE_LIMIT_BY_RECEIVER: RuleChange = RuleChange(RULES_8);
+
+/// In a large cluster, a returning node gets back its children that still wait.
+/// Before, they took their usual turn.
+pub const RETURN_LOST_CHILDREN: RuleChange = RuleChange(RULES_8);
+
+/// An index finds the waiting children of a lost node.
+/// Before, all waiting members were visited.
+pub const INDEX_LOST_CHILDREN: RuleChange = RuleChange(RULES_8);
+
+/// A pool on every node is matched only with the nodes that have changed.
+/// Before, it was matched with all.
+pub const MATCH_CHANGED_NODES: RuleChange = RuleChange(RULES_8);
+
+/// A pinned child may start again on its drained node, and does not count as an unfinished move meanwhile.
+/// Before, it waited like any other child.
+pub const PINNED_CHILDREN_STAY: RuleChange = RuleChange(RULES_8);
+
+/// In a move, a temporary child that restarts with its supervisor keeps its reservation.
+/// Before, it lost that if it had not started yet.
+pub const RESTARTING_TEMPORARY_KEEPS_SLOTS: RuleChange = RuleChange(RULES_8);
+
+/// A start waits for the restart of a group, even if the strategy is `one_for_one` by now.
+/// Before, it did not wait then.
+pub const JOIN_GROUP_RESTART: RuleChange = RuleChange(RULES_8);
+
+/// A process that has passed an update stays passed if it finishes.
+/// Before, it went on trial again.
+pub const FINISHED_STAYS_PASSED: RuleChange = RuleChange(RULES_8);
+
+/// Spare workers do not count if a regular worker of their pool is placed.
+/// Before, they counted.
+pub const SPARES_DISPLACE_NOBODY: RuleChange = RuleChange(RULES_8);
+
+/// While an update waits for a job, spare workers copy an old worker and its passed jobs.
+/// Before, they got the new spec.
+pub const SPARES_AWAIT_JOBS: RuleChange = RuleChange(RULES_8);
+
+/// A new spec renews the index entries of spare workers.
+/// Before, those could be outdated.
+pub const REINDEX_SPARES: RuleChange = RuleChange(RULES_8);
+
+/// A stored spec marks the archives and images that no older rules have accepted.
+/// Before, none was marked.
+pub const MARK_NEW_ARCHIVES: RuleChange = RuleChange(RULES_8);
+
+/// A spec may have a cron job on every node, or a mailbox above `MAX_MAIL_BYTES`.
+/// Before, it was refused.
+pub const WIDER_SPEC_VALUES: RuleChange = RuleChange(RULES_8);
+
+/// A task may run like a child, for `pando exec`.
+/// Before, it was refused.
+pub const EXEC_TASKS: RuleChange = RuleChange(RULES_8);
+
+/// A job that had succeeded for a spec cannot block a revert to it.
+/// Before, it had to succeed again.
+pub const EXCUSE_REVERTED_JOBS: RuleChange = RuleChange(RULES_8);
+
+/// With `missed = "skip"`, a job counts its missed times, and drops a run that does not start in time.
+/// Before, it counted none, and the run started late.
+pub const SKIP_MISSED_JOBS: RuleChange = RuleChange(RULES_8);
+
+/// A cron job records the first time that it was due.
+/// Before, it knew only the last two.
+pub const REMEMBER_FIRST_JOB_TIME: RuleChange = RuleChange(RULES_8);
+
+/// A pause of a cron job marks its schedule, and drops a waiting run.
+/// Before, it marked only the job.
+pub const PAUSE_JOB_SCHEDULES: RuleChange = RuleChange(RULES_8);
+
+/// A deletion can purge the mail that a deleted tree has left behind.
+/// Before, that tree was unknown.
+pub const PURGE_DELETED_TREES: RuleChange = RuleChange(RULES_8);
+
+/// A message counts its crashes for `max_crashes`.
+/// Before, they counted only as attempts.
+pub const COUNT_MESSAGE_CRASHES: RuleChange = RuleChange(RULES_8);
+
+/// In a mailbox that is half full, a failure replaces the earlier ones of its message.
+/// Before, they stayed.
+pub const FORGET_OLD_FAILURES: RuleChange = RuleChange(RULES_8);
+
+/// The reason of a spent or expired dead letter ends with the last error.
+/// Before, only its attempts showed that.
+pub const LETTERS_NAME_LAST_ERROR: RuleChange = RuleChange(RULES_8);
+
+/// A message is refused if its id is known with another key, or is that of the message that it follows up.
+/// Before, it was dropped as a duplicate.
+pub const REFUSE_CONFLICTING_IDS: RuleChange = RuleChange(RULES_8);
+
+/// A full mailbox still accepts mere duplicates, and messages that may clear the state of a key.
+/// Before, it made no exception.
+pub const FULL_MAILBOX_EXCEPTIONS: RuleChange = RuleChange(RULES_8);
+
+// Version 9
+
+impl RuleChange {
+    /// The first version of the rules that has this change.
+    pub fn version(self) -> u32 {
+        self.0
+    }
+
+    /// Whether this version of the rules has the change.
+    pub fn is_in(self, version: u32) -> bool {
+        version >= self.0
+    }
+}
 
 impl Cluster {
-    /// Whether the cluster follows the rules of this version, or newer ones.
-    pub(crate) fn follows(&self, version: u32) -> bool {
-        self.head.rules >= version
+    /// Whether the rules that the cluster follows have this change.
+    pub(crate) fn follows(&self, change: RuleChange) -> bool {
+        change.is_in(self.head.rules)
     }
 }
 
 impl Node {
+    /// Whether this node's version of Pando has this change.
+    pub(crate) fn knows(&self, change: RuleChange) -> bool {
+        change.is_in(self.rules)
+    }
+
     /// Returns a feature of the spec that this node's version of Pando does not support, if there is one.
     pub fn too_old_for(&self, spec: &ProcessSpec) -> Option<Feature> {
-        (self.rules < crate::RULES)
+        (self.rules < RULES)
             .then(|| codec::newest_demand(spec))?
             .filter(|feature| feature.since > self.rules)
     }
@@ -50,7 +482,7 @@ impl Command {
     /// Checks that every voter can read this command. `current` is the version of the rules that the cluster follows. A
     /// command that needs a newer version is refused with [`Rejection::RulesTooOld`].
     pub fn readable_under(&self, current: u32) -> Result<(), Rejection> {
-        if current >= crate::RULES {
+        if current >= RULES {
             return Ok(());
         }
         let kind = match self {

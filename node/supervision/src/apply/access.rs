@@ -17,7 +17,9 @@ use crate::command::EventKind;
 use crate::state::cluster::Cluster;
 use crate::state::event_facts::EventFacts;
 use crate::state::transition::Transition;
-use crate::versions::{RULES_5, RULES_7, RULES_8};
+use crate::versions::{
+    EVENTS_NAME_AUTHORS, KEEP_REQUEST_EVENTS, REMEMBER_OPERATORS, REMEMBER_TOKEN_CREATORS, REVOKE_NODES,
+};
 
 const DAY_MS: u64 = 86_400_000;
 /// The clock of a computer that revokes may be this far ahead of the leader's. Certificates that another computer makes
@@ -27,7 +29,7 @@ const CLOCK_TOLERANCE_MS: u64 = 60_000;
 impl Transition<'_> {
     /// Applies a change, and names its author in the events that it causes directly.
     pub(crate) fn request_by(&mut self, change: Change, by: Option<Arc<str>>) -> Result<Changed, Rejection> {
-        let by = by.filter(|_| self.cluster.follows(RULES_5));
+        let by = by.filter(|_| self.cluster.follows(EVENTS_NAME_AUTHORS));
         let is_routine = is_routine(&self.cluster, &change);
         // These deletions span several log entries, and may emit their event only at the end, when the requester is no
         // longer known. So prepare an extra event that names the requester now.
@@ -46,7 +48,9 @@ impl Transition<'_> {
             _ => None,
         };
         let new_token = match change.operation() {
-            Operation::Token(TokenChange::Create { hash, .. }) if self.cluster.follows(RULES_8) => Some(*hash),
+            Operation::Token(TokenChange::Create { hash, .. }) if self.cluster.follows(REMEMBER_TOKEN_CREATORS) => {
+                Some(*hash)
+            }
             _ => None,
         };
         let first = self.events().len();
@@ -63,7 +67,7 @@ impl Transition<'_> {
         {
             self.event(EventKind::RemovalRequested, Some(&path), None, text);
         }
-        let has_classes = self.cluster.follows(RULES_7);
+        let has_classes = self.cluster.follows(KEEP_REQUEST_EVENTS);
         self.edit_events(first, |event| {
             // One request can start thousands of supervisors, or end thousands of children that were started on demand.
             // The cluster keeps only a limited number of events. So mark these as routine, which keeps them from
@@ -86,7 +90,7 @@ impl Transition<'_> {
             .iter()
             .find(|event| matches!(event.kind, MemberStopped | MemberQuarantined | MemberRestarted));
         if let Some(path) = event.and_then(|event| event.path.clone())
-            && self.cluster.follows(RULES_7)
+            && self.cluster.follows(REMEMBER_OPERATORS)
             && self
                 .cluster
                 .member(&path)
@@ -136,7 +140,7 @@ impl Transition<'_> {
 
     fn revoke_certificates(&mut self, name: NodeName, now: u64) -> Result<(), Rejection> {
         let wall = self.wall();
-        let covers_nodes = self.cluster.follows(RULES_8);
+        let covers_nodes = self.cluster.follows(REVOKE_NODES);
         if covers_nodes
             && (self.cluster.nodes.contains_key(&name) || self.cluster.head.leadership.members.contains_key(&name))
         {

@@ -19,7 +19,7 @@ use crate::state::cluster::Cluster;
 use crate::state::restore::{RestoreProgress, UnfinishedRestore};
 use crate::state::text::quantity;
 use crate::state::transition::Transition;
-use crate::versions::RULES_8;
+use crate::versions::MARK_RESTORED_CLUSTERS;
 
 /// An unfinished restore is dropped after its client has sent nothing for this long, to free its memory.
 const ABANDONED_AFTER: Duration = Duration::from_secs(600);
@@ -82,7 +82,7 @@ impl Transition<'_> {
         self.replace_state(|mut own| {
             skip_numbers(&mut saved, &own, skipped_seconds);
             advance_time(&mut own, saved.head.now);
-            saved.head.was_restored = own.follows(RULES_8);
+            saved.head.was_restored = own.follows(MARK_RESTORED_CLUSTERS);
             saved.head.grown_lease = own.head.grown_lease;
             merged(saved, own)
         });
@@ -120,7 +120,7 @@ fn ensure_empty(cluster: &Cluster) -> Result<(), Rejection> {
 }
 
 pub(super) fn ensure_rules(cluster: &Cluster, needed: u32) -> Result<(), Rejection> {
-    if cluster.follows(needed) {
+    if cluster.head.rules >= needed {
         return Ok(());
     }
     Err(Rejection::NotRestored(format!(

@@ -11,7 +11,7 @@ use crate::state::cluster::{Cluster, Hold, Run, StopReason};
 use crate::state::history::{OVER_MEMORY, UNSTARTED};
 use crate::state::run_end::{MAX_WHY, RunEnd};
 use crate::state::text::{clipped, human};
-use crate::versions::{RULES_4, RULES_8};
+use crate::versions::{GIVE_BACK_RUNS, SERVICE_STOP_IS_NO_CRASH};
 
 /// The cause of the end of a run.
 pub(crate) fn cause_of(cluster: &Cluster, path: &Path, run: &Run, over: &RunEnd, spec: &ProcessSpec) -> Cause {
@@ -25,7 +25,7 @@ pub(crate) fn cause_of(cluster: &Cluster, path: &Path, run: &Run, over: &RunEnd,
         }
         reason => reason.as_str(),
     });
-    let is_given_back = matches!(over, RunEnd::NeverStarted) && cluster.follows(RULES_8);
+    let is_given_back = matches!(over, RunEnd::NeverStarted) && cluster.follows(GIVE_BACK_RUNS);
     let stopped = stopped.or(is_given_back.then_some("given back by its node"));
     let (class, mut message) = classify(run, stopped, over, spec);
     let (code, signal, stderr) = match over {
@@ -102,7 +102,8 @@ fn remark(exit: &Exit, class: CauseClass) -> Option<String> {
 /// This function guesses that from the exit status. It is needed only if the node has not noticed the shared signal,
 /// because otherwise the node already reports the exit as a stop.
 pub(crate) fn is_service_stop(cluster: &Cluster, path: &Path, run: &Run, exit: &Exit) -> bool {
-    let leaves = cluster.follows(RULES_4) && cluster.session(&run.node, run.session).is_some_and(|node| node.leaving);
+    let leaves = cluster.follows(SERVICE_STOP_IS_NO_CRASH)
+        && cluster.session(&run.node, run.session).is_some_and(|node| node.leaving);
     let Some(process) = leaves.then(|| cluster.process(path)).flatten() else {
         return false;
     };

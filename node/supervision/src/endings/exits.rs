@@ -31,7 +31,10 @@ use crate::tree::escalation::Escalation;
 use crate::tree::isolation::hold_down;
 use crate::tree::rollouts::{count_unready_run, halt_for_failed_child};
 use crate::tree::strategies::{group_decision, is_paid_for};
-use crate::versions::{RULES_4, RULES_5, RULES_6, RULES_7, RULES_8};
+use crate::versions::{
+    COUNT_EXITS, DRAIN_UNSTARTED_MEMBERS, GIVE_BACK_RUNS, HISTORY_NAMES_NEXT_START, HISTORY_NAMES_PAYER,
+    KEEP_EVENTS_BY_CLASS, REPORT_NORMAL_ENDS, TEMPORARY_LEAVES_DRAINED_NODE, TIME_FAILED_STARTS, UPDATE_IN_PLACE,
+};
 
 /// A failed start or a killed reaper may be the node's fault, so this many in a row cost no restart budget. The next
 /// one is charged, so that no child restarts forever for free.
@@ -65,7 +68,8 @@ impl Transition<'_> {
         }
         let mut cause = cause_of(&self.cluster, path, &run, &over, &spec);
         job.iter().for_each(|job| job.add_duration(&mut cause));
-        if cause.class == CauseClass::Normal && spec.parameters().is_some() && self.cluster.follows(RULES_7) {
+        if cause.class == CauseClass::Normal && spec.parameters().is_some() && self.cluster.follows(REPORT_NORMAL_ENDS)
+        {
             self.report(
                 path,
                 Some(&run.node),
@@ -76,7 +80,7 @@ impl Transition<'_> {
         } else {
             let text = format!("{path} ended on {}: {}", run.node, cause.message);
             self.event(EventKind::ChildExited, Some(path), Some(&run.node), text);
-            if cause.class.is_failure() && self.cluster.follows(RULES_8) {
+            if cause.class.is_failure() && self.cluster.follows(KEEP_EVENTS_BY_CLASS) {
                 self.edit_events(self.events().len() - 1, |event| event.is_crash = true);
             }
         }
@@ -102,7 +106,7 @@ impl Transition<'_> {
             RunEnd::Stopped { start_delay } => (ExitKind::Stopped, start_delay),
             RunEnd::Lost { start_delay, .. } => (ExitKind::NodeLost, start_delay),
         };
-        if self.cluster.follows(RULES_4) {
+        if self.cluster.follows(COUNT_EXITS) {
             *self.member(path).exits.entry(kind).or_default() += 1;
         }
         if let Some(job) = job {
@@ -113,7 +117,7 @@ impl Transition<'_> {
             let why = blame
                 .messages
                 .as_deref()
-                .filter(|_| self.cluster.follows(RULES_4))
+                .filter(|_| self.cluster.follows(HISTORY_NAMES_PAYER))
                 .unwrap_or(&why);
             self.stay_down(path, &run, &cause, why, start_delay);
             return self.count_free_restart(path, &run, class, charged);
@@ -328,7 +332,7 @@ impl Transition<'_> {
                 // Slots may be reserved for this child on a drained node, so that it can start there again if no other
                 // node has room. Release them if the child is temporary, because the drain would stop it there again,
                 // over and over.
-                if self.cluster.follows(RULES_5)
+                if self.cluster.follows(TEMPORARY_LEAVES_DRAINED_NODE)
                     && is_temporary(&self.cluster, path)
                     && has_drained_reservation(&self.cluster, path)
                 {
@@ -337,19 +341,19 @@ impl Transition<'_> {
                 // Other temporary members of this child's group may have slots reserved on a drained node, to start
                 // there again if no other node has room. Release those slots. Otherwise this child could be placed on
                 // the drained node together with those members, and the drain would stop it again.
-                if self.cluster.follows(RULES_6) && is_temporary(&self.cluster, path) {
+                if self.cluster.follows(DRAIN_UNSTARTED_MEMBERS) && is_temporary(&self.cluster, path) {
                     temporary_drained_reservations(&self.cluster, path)
                         .iter()
                         .for_each(|member| self.release_reservation(member));
                 }
             }
-            Some(StopReason::Update) if self.cluster.follows(RULES_4) && has_reservation(self.view(), path) => {
+            Some(StopReason::Update) if self.cluster.follows(UPDATE_IN_PLACE) && has_reservation(self.view(), path) => {
                 self.start_again(path, cause, "nobody: we asked for it", start_delay);
             }
             Some(StopReason::Restart) if let Some(by) = self.member(path).operator.clone() => {
                 self.start_again_in_place(path, run, cause, &format!("nobody: {by} restarted it"), start_delay);
             }
-            None if self.cluster.follows(RULES_8) => {
+            None if self.cluster.follows(GIVE_BACK_RUNS) => {
                 let owed = owed(&self.cluster, run).max(start_delay);
                 self.start_again(path, cause, "nobody: its node gave it back", owed);
                 self.reserve_on_drained_node(path, run);
@@ -456,7 +460,7 @@ impl Transition<'_> {
 
     /// Raises this child's penalty for the node of `run`, so that placement prefers other nodes for it.
     pub(crate) fn count_failed_start(&mut self, path: &Path, run: &Run, why: String) {
-        let (now, keeps_time) = (self.now(), self.cluster.follows(RULES_4));
+        let (now, keeps_time) = (self.now(), self.cluster.follows(TIME_FAILED_STARTS));
         let process = self.process(path);
         process.refusals.retain(|_, refusal| refusal.count_at(now) > 0);
         let count = process
@@ -664,7 +668,7 @@ fn after_stop(cluster: &Cluster, path: &Path) -> &'static str {
         _ => None,
     });
     match stops.min_by_key(|(depth, _)| *depth) {
-        _ if !cluster.follows(RULES_7) || is_held_or_removed(cluster, path) => "stays down",
+        _ if !cluster.follows(HISTORY_NAMES_NEXT_START) || is_held_or_removed(cluster, path) => "stays down",
         Some((_, Then::Restart)) if cluster.is_cron_job(path) => "waits for its next time",
         Some((_, Then::Restart)) => "starts again with its supervisor",
         Some((2.., Then::Fail(_) | Then::End(_) | Then::Down(DownReason::Supervisor))) => {

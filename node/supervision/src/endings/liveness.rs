@@ -13,7 +13,7 @@ use crate::state::run_end::MAX_WHY;
 use crate::state::text::clipped;
 use crate::state::transition::Transition;
 use crate::tree::rollouts::note_passed_check;
-use crate::versions::RULES_8;
+use crate::versions::WATCHDOG_WITHOUT_CHECK;
 
 impl Transition<'_> {
     /// Handles a runner's report about the liveness check of `run`.
@@ -23,7 +23,7 @@ impl Transition<'_> {
         }
         let since = run.failing.as_ref().map_or(self.now(), |failing| failing.since);
         // A child with a notify socket can send `WATCHDOG=trigger` even if it has no liveness check.
-        let is_triggered = self.cluster.follows(RULES_8)
+        let is_triggered = self.cluster.follows(WATCHDOG_WITHOUT_CHECK)
             && failure.is_some()
             && self
                 .cluster

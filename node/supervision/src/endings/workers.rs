@@ -10,7 +10,7 @@ use crate::endings::exits::has_begun;
 use crate::state::cluster::{ProcessPhase, Run};
 use crate::state::groups::is_taken_down;
 use crate::state::transition::Transition;
-use crate::versions::RULES_7;
+use crate::versions::{COUNT_FREE_RESTARTS, FLAT_WORKER_BACKOFF};
 
 impl Transition<'_> {
     /// Applies the results that workers report for their messages. Before rules version 7, a result can also decide who
@@ -28,10 +28,9 @@ impl Transition<'_> {
         }
     }
 
-    /// Restarts a worker without charging a restart budget. From version 7 of the state machine on, the backoff delay
-    /// does not grow, because the mailbox already slows down a worker that keeps failing.
+    /// Restarts a worker without charging a restart budget.
     pub(super) fn restart_worker(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, payer: &str) {
-        if !self.cluster.follows(RULES_7) {
+        if !self.cluster.follows(FLAT_WORKER_BACKOFF) {
             return self.restart_uncharged(path, run, cause, payer);
         }
         let delays = std::mem::take(&mut self.member(path).delays);
@@ -45,7 +44,11 @@ impl Transition<'_> {
     /// for that. `charged` is the child's number of charged restarts from before the run ended. If that number has
     /// grown since, this restart was charged.
     pub(super) fn count_free_restart(&mut self, path: &Path, run: &Run, class: CauseClass, charged: u64) {
-        let Some(process) = self.cluster.process(path).filter(|_| self.cluster.follows(RULES_7)) else {
+        let Some(process) = self
+            .cluster
+            .process(path)
+            .filter(|_| self.cluster.follows(COUNT_FREE_RESTARTS))
+        else {
             return;
         };
         let is_down = matches!(process.phase, ProcessPhase::Down(_));

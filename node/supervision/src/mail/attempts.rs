@@ -12,6 +12,7 @@ use super::{ATTEMPT_STDERR, ATTEMPTS_KEPT, Attempt, Delivery, FIRST_KEPT, Failur
 use crate::state::cluster::Run;
 use crate::state::intensity::pseudo_random;
 use crate::state::text::{clipped, quantity};
+use crate::versions::{COUNT_MESSAGE_CRASHES, FORGET_OLD_FAILURES, SINGULAR_NOUNS, STRICT_NODE_LOSSES};
 
 impl Mail<'_> {
     /// Builds the record of an attempt that has just ended.
@@ -76,7 +77,7 @@ impl Mail<'_> {
         // The attempt must be recorded even if the mailbox or the cluster is full. In that case, drop its standard
         // error and shorten its reason.
         let is_full = self.cluster.head.mail_bytes >= self.cluster.mail_capacity();
-        let has_rules_8 = self.has_rules_8();
+        let forgets_failures = self.cluster.follows(FORGET_OLD_FAILURES);
         let mailbox = self.mailbox(at);
         if is_full || mailbox.bytes >= mailbox.spec.max_bytes {
             attempt.stderr.clear();
@@ -84,7 +85,7 @@ impl Mail<'_> {
         }
         // Otherwise the errors of a long outage would fill the mailbox, and it would refuse new messages.
         let saves_room =
-            has_rules_8 && attempt.how == AttemptEnd::Failed && mailbox.bytes >= mailbox.spec.max_bytes / 2;
+            forgets_failures && attempt.how == AttemptEnd::Failed && mailbox.bytes >= mailbox.spec.max_bytes / 2;
         mailbox.failure_record(number, |failure_record| {
             if saves_room {
                 failure_record.forget_failures();
@@ -106,7 +107,7 @@ impl Mail<'_> {
         let message = mailbox.messages.get(number)?;
         let charged = message.charged();
         if mailbox.spec.max_attempts.are_spent(charged) {
-            let attempts = if charged == 1 && self.has_rules_4() {
+            let attempts = if charged == 1 && self.cluster.follows(SINGULAR_NOUNS) {
                 "attempt was"
             } else {
                 "attempts were"
@@ -123,7 +124,7 @@ impl Mail<'_> {
 
     /// Counts a charged attempt towards `max_crashes` too.
     pub(super) fn count_crash(&mut self, at: &Path, number: u64) {
-        if self.has_rules_8() {
+        if self.cluster.follows(COUNT_MESSAGE_CRASHES) {
             self.mailbox(at)
                 .failure_record(number, |failure_record| failure_record.crashes += 1);
         }
@@ -153,7 +154,11 @@ impl Mail<'_> {
 
     pub(super) fn put_back_until(&mut self, at: &Path, number: u64, until: Option<Duration>) {
         let why_spent = self.why_spent(at, number);
-        let (has_rules_4, is_legacy, mailbox) = (self.has_rules_4(), self.is_legacy(), self.mailbox(at));
+        let (is_strict, is_legacy, mailbox) = (
+            self.cluster.follows(STRICT_NODE_LOSSES),
+            self.is_legacy(),
+            self.mailbox(at),
+        );
         mailbox.failure_record(number, |failure_record| failure_record.delivered = true);
         let Some(message) = mailbox.messages.get(number) else {
             return;
@@ -164,7 +169,7 @@ impl Mail<'_> {
         if mailbox.closed.is_some() {
             return self.leave_over(at, number);
         }
-        let trial_at = mailbox.spec.max_node_losses.saturating_sub(has_rules_4.into()).max(1);
+        let trial_at = mailbox.spec.max_node_losses.saturating_sub(is_strict.into()).max(1);
         let state = match is_legacy {
             true => mailbox.legacy_place_of(number, message, until, trial_at),
             false => message.place(until, trial_at),

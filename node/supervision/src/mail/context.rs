@@ -13,7 +13,7 @@ use crate::state::cluster::Cluster;
 use crate::state::event_facts::EventFacts;
 use crate::state::subtree::ByText;
 use crate::state::transition::Transition;
-use crate::versions::{RULES_4, RULES_7, RULES_8};
+use crate::versions::REVISED_MAIL_BLAME;
 
 /// Access to the mailboxes during one command.
 pub(crate) struct Mail<'a> {
@@ -29,18 +29,9 @@ impl Mail<'_> {
         self.cluster.head.now
     }
 
-    pub(super) fn has_rules_4(&self) -> bool {
-        self.cluster.follows(RULES_4)
-    }
-
-    pub(super) fn has_rules_8(&self) -> bool {
-        self.cluster.follows(RULES_8)
-    }
-
-    /// Whether the cluster still runs a version of the state machine before 7, in which the module `legacy` handles
-    /// failed messages.
+    /// Whether the cluster lacks [`REVISED_MAIL_BLAME`], so that the module `legacy` handles failed messages.
     pub(super) fn is_legacy(&self) -> bool {
-        !self.cluster.follows(RULES_7)
+        !self.cluster.follows(REVISED_MAIL_BLAME)
     }
 
     /// Returns the mailbox at `path` for modification, and marks it as changed by the current command. Panics if there

@@ -16,7 +16,7 @@ use super::{DeadLetter, FailureRecord, Mailbox, Message, Payer, State, Suspicion
 use crate::command::EventKind;
 use crate::probes::count_visit;
 use crate::state::text::quantity;
-use crate::versions::RULES_3;
+use crate::versions::{LETTERS_NAME_LAST_ERROR, ROUGH_LETTER_COUNTS, SPARE_RECENT_REPLIES};
 
 /// The most dead letters, messages or keys that one request may redrive or delete. This keeps each log entry quick to
 /// apply.
@@ -36,11 +36,12 @@ impl Mail<'_> {
 
     /// Makes a message a dead letter, which keeps the history of its attempts. Unlike `die`, this adds no event.
     pub(super) fn set_aside(&mut self, at: &Path, number: u64, kind: DeathKind, mut why: String) {
-        let (now, wall, is_legacy) = (self.now(), self.wall, self.is_legacy());
+        let (now, wall, spares_recent) = (self.now(), self.wall, self.cluster.follows(SPARE_RECENT_REPLIES));
         self.legacy_leaves(at, number);
         self.settle_doubt(at, number, Payer::Nobody);
         let is_cluster_full = self.cluster.head.mail_bytes >= self.cluster.mail_capacity();
-        let names_error = self.has_rules_8() && matches!(kind, DeathKind::Attempts | DeathKind::Expired);
+        let names_error =
+            self.cluster.follows(LETTERS_NAME_LAST_ERROR) && matches!(kind, DeathKind::Attempts | DeathKind::Expired);
         let mailbox = self.mailbox(at);
         let Some(message) = mailbox.take_holding_key(number) else {
             return;
@@ -70,7 +71,13 @@ impl Mail<'_> {
             state: _,
         } = message;
         if let Some(to) = content.label().asks.clone() {
-            mailbox.keep_reply(now, number, to, Err(format!("it is a dead letter: {why}")), is_legacy);
+            mailbox.keep_reply(
+                now,
+                number,
+                to,
+                Err(format!("it is a dead letter: {why}")),
+                spares_recent,
+            );
         }
         let failure_record = failure_record.unwrap_or_default();
         *mailbox.counters.died.entry(kind).or_default() += 1;
@@ -151,7 +158,7 @@ impl Mail<'_> {
         if chosen.len() > MOVED_AT_ONCE {
             let count = if *letters == Letters::default() {
                 mailbox.dead.len().to_string()
-            } else if self.cluster.follows(RULES_3) {
+            } else if self.cluster.follows(ROUGH_LETTER_COUNTS) {
                 format!("{} or more", chosen.len())
             } else {
                 (chosen.len() + meant.count()).to_string()

@@ -10,7 +10,7 @@ use super::choice::{Choice, Company, choose};
 use super::context::Mail;
 use super::{Delivery, State, Worker, WorkerRun, legacy};
 use crate::state::cluster::Cluster;
-use crate::versions::RULES_7;
+use crate::versions::{MARK_REDELIVERIES, MESSAGE_KEYS};
 
 impl Mail<'_> {
     /// Delivers as many messages of a mailbox as possible. Returns `true` if it stopped early because one command may
@@ -150,7 +150,7 @@ impl Mail<'_> {
 /// Returns the worker's node if that node is too old to pass the state of a key along with a message.
 pub(super) fn too_old_node<'w>(cluster: &Cluster, worker: &'w Worker) -> Option<&'w NodeName> {
     let node = &worker.run.as_ref()?.node;
-    (cluster.nodes.get(node)?.rules < RULES_7).then_some(node)
+    (!cluster.nodes.get(node)?.knows(MESSAGE_KEYS)).then_some(node)
 }
 
 /// The messages that the workers of a node's session hold, in the order of delivery, beginning after the delivery
@@ -200,7 +200,7 @@ pub fn deliveries(cluster: &Cluster, node: &NodeName, session: SessionId, after:
             .failure_record
             .as_ref()
             .is_some_and(|failure_record| failure_record.delivered || failure_record.life > 1);
-        if was_held && cluster.follows(RULES_7) {
+        if was_held && cluster.follows(MARK_REDELIVERIES) {
             headers.insert(REDELIVERED.into(), "true".into());
         } else {
             headers.remove(REDELIVERED);

@@ -13,6 +13,7 @@ use super::overfull::Size;
 use super::permission::why_forbidden;
 use super::sending::{Accepted, NewIds};
 use crate::state::cluster::Cluster;
+use crate::versions::REFUSE_CONFLICTING_IDS;
 
 impl Mail<'_> {
     /// Marks a message as done, stores the new state of its key and sends its follow-up messages. If any of that is
@@ -87,7 +88,7 @@ impl Mail<'_> {
             check_target(self.cluster, &held.worker, &to).map_err(refused)?;
             let due = self.due_time(Some(SendTime::After(delay)));
             let due = due.map_err(|_| refused(format!("its delay is above {} days", MAX_DELAY.as_secs() / 86_400)))?;
-            let checks_id = message.id.is_some() && self.has_rules_8();
+            let checks_id = message.id.is_some() && self.cluster.follows(REFUSE_CONFLICTING_IDS);
             if checks_id && to == held.mailbox && message.id.as_ref() == own_id {
                 let why = "it has the id of the message that sends it, and would be dropped as a repeat: give it another id, or none";
                 return Err(refused(why.into()));

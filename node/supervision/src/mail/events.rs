@@ -8,6 +8,7 @@ use pando_protocol::ids::Path;
 use super::context::Mail;
 use crate::command::EventKind;
 use crate::state::mailbox::EventThrottle;
+use crate::versions::THROTTLE_DEATH_EVENTS;
 
 /// This many dead letters get an event each. Further ones are reported together, at intervals that double from one
 /// second.
@@ -32,7 +33,7 @@ impl EventThrottle {
 
 impl Mail<'_> {
     pub(super) fn report_death(&mut self, at: &Path, text: String) {
-        if !self.has_rules_4() {
+        if !self.cluster.follows(THROTTLE_DEATH_EVENTS) {
             return self.event(EventKind::MessageDead, at, text);
         }
         let throttle = &mut self.mailbox(at).throttle;

@@ -9,9 +9,9 @@ use pando_protocol::mail::UNKNOWN_MESSAGE;
 use pando_protocol::rejection::Rejection;
 
 use super::context::Mail;
-use super::{Content, ID_OVERHEAD, IDS_KEPT, IDS_KNOWN_FOR, MAIL_RULES, Mailbox, State};
+use super::{Content, ID_OVERHEAD, IDS_KEPT, IDS_KNOWN_FOR, Mailbox, State};
 use crate::command::EventKind;
-use crate::versions::RULES_4;
+use crate::versions::{MAILBOXES, UNIQUE_MESSAGE_NUMBERS};
 
 /// All mailboxes share one sequence of message numbers. Each mailbox reserves blocks of this size, because consecutive
 /// numbers take less memory.
@@ -34,18 +34,18 @@ impl Mail<'_> {
 
     pub(super) fn use_numbers(&mut self, at: &Path, last: u64) {
         self.mailbox(at).named = last;
-        if self.has_rules_4() {
+        if self.cluster.follows(UNIQUE_MESSAGE_NUMBERS) {
             let reserved = &mut self.cluster.head.message_numbers;
             *reserved = last.next_multiple_of(BLOCK).max(*reserved);
         }
     }
 
-    /// Before version 4 of the state machine, each mailbox numbered its messages from 1, and forgot its count when it
-    /// was removed. When the cluster upgrades to version 4 or later, this starts the shared sequence above every number
-    /// that may have been used.
+    /// If the switch to `version` brings [`UNIQUE_MESSAGE_NUMBERS`], starts the shared sequence above every number that
+    /// may have been used. Older rules forgot the count of a mailbox when it was removed.
     pub fn skip_used_numbers(&mut self, version: u32) {
         let cluster = &mut *self.cluster;
-        if version < RULES_4 || !(MAIL_RULES..RULES_4).contains(&cluster.head.rules) {
+        let has_own_numbers = cluster.follows(MAILBOXES) && !cluster.follows(UNIQUE_MESSAGE_NUMBERS);
+        if !has_own_numbers || !UNIQUE_MESSAGE_NUMBERS.is_in(version) {
             return;
         }
         let is_all_known = cluster.events.first_number() == Some(1)

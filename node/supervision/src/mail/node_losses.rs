@@ -17,7 +17,7 @@ use super::context::Mail;
 use super::{Delivery, Payer, State};
 use crate::state::intensity::pseudo_random;
 use crate::state::suspicion::LossWatch;
-use crate::versions::{RULES_7, RULES_8};
+use crate::versions::{DELAY_VERDICTS, PROBE_BEFORE_TRIAL};
 
 /// If a node is lost, only the first `prefetch` messages of each worker, plus this many, are suspected of having killed
 /// it. The margin is needed because the worker may have finished some messages and moved on to later ones, and those
@@ -80,7 +80,7 @@ impl Mail<'_> {
             });
             let most = mailbox.spec.max_node_losses;
             match losses.filter(|losses| was_on_trial && *losses >= most) {
-                Some(losses) if self.cluster.follows(RULES_8) => {
+                Some(losses) if self.cluster.follows(DELAY_VERDICTS) => {
                     let now = self.now();
                     let verdict_after = self.cluster.head.loss_watch.verdict_after();
                     let is_joint = previous_loss.is_some_and(|loss| held.at <= loss && now < loss + verdict_after);
@@ -134,17 +134,23 @@ impl Mail<'_> {
 
     /// Whether this message must wait until the worker's node has shown that it is alive, by returning an empty
     /// delivery (a probe). That is required for a message that is suspected of killing nodes, so that it is not blamed
-    /// for a node that was dead already. Nodes older than version 7 of the state machine cannot answer, and get no
-    /// probe.
+    /// for a node that was dead already. A node that is too old to answer gets no probe.
     pub(super) fn needs_probe(&self, at: &Path, number: u64, worker: &Path) -> bool {
         let failure_record = self
             .cluster
             .mailbox(at)
             .and_then(|mailbox| mailbox.messages.get(number)?.failure_record.as_ref());
-        let node = || self.cluster.nodes.get(&self.cluster.run(worker)?.node);
-        failure_record.is_some_and(|failure_record| failure_record.node_losses > 0)
-            && !self.is_legacy()
-            && node().is_some_and(|node| node.rules >= RULES_7)
+        if !self.cluster.follows(PROBE_BEFORE_TRIAL) || failure_record.is_none_or(|record| record.node_losses == 0) {
+            return false;
+        }
+        let Some(node) = self
+            .cluster
+            .run(worker)
+            .and_then(|run| self.cluster.nodes.get(&run.node))
+        else {
+            return false;
+        };
+        node.knows(PROBE_BEFORE_TRIAL)
     }
 
     /// Delivers a message after the worker's node has proved that it is alive, by returning the empty delivery `probe`.

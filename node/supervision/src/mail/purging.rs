@@ -13,6 +13,7 @@ use super::sending::any_mailbox;
 use super::{Chore, Mailbox, Payer, State};
 use crate::command::EventKind;
 use crate::state::text::{first_few, quantity};
+use crate::versions::PURGE_FREES_IDS;
 
 impl Mail<'_> {
     /// Deletes the selected dead letters, and returns their number.
@@ -84,7 +85,7 @@ impl Mail<'_> {
     }
 
     pub(super) fn purge_letter(&mut self, at: &Path, number: u64) {
-        let (now, is_id_free, mailbox) = (self.now(), self.has_rules_4(), self.mailbox(at));
+        let (now, is_id_free, mailbox) = (self.now(), self.cluster.follows(PURGE_FREES_IDS), self.mailbox(at));
         let Some(letter) = mailbox.dead.remove(&number) else {
             return;
         };

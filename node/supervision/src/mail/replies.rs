@@ -19,7 +19,7 @@ impl Mailbox {
         number: u64,
         to: NodeName,
         reply: Result<Option<Payload>, String>,
-        is_legacy: bool,
+        spares_recent: bool,
     ) {
         let reply = StoredReply { to, reply };
         self.bytes += reply.weight();
@@ -33,7 +33,8 @@ impl Mailbox {
         // Replies count against `max_bytes`, so the oldest are dropped above that limit. The newest always stays, so
         // that its sender can fetch it.
         let is_over = |mailbox: &Self| mailbox.bytes > mailbox.spec.max_bytes && mailbox.replies.len() > 1;
-        while self.replies.len() > MAIL_REPLIES_KEPT || (is_over(self) && (is_legacy || !self.spares_replies(now))) {
+        while self.replies.len() > MAIL_REPLIES_KEPT || (is_over(self) && !(spares_recent && self.spares_replies(now)))
+        {
             self.forget_oldest_reply();
         }
     }

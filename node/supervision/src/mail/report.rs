@@ -22,7 +22,7 @@ use super::{Attempt, Chore, Content, DeadLetter, Mailbox, Message, Payer, State,
 use crate::state::cluster::Cluster;
 use crate::state::schedules::{NextTime, Schedule};
 use crate::state::text::{first_few, human};
-use crate::versions::RULES_4;
+use crate::versions::PURGE_FREES_IDS;
 
 /// The most dead letters, messages or keys in one answer.
 pub const LETTERS_SHOWN: usize = 1_000;
@@ -391,7 +391,7 @@ pub fn message(cluster: &Cluster, of: &Path, id: &str) -> Result<MessageRow, Rej
     found.ok_or_else(|| match mailbox.ids.get(id) {
         // The id is still remembered, but its message is gone and is not a dead letter. So the message is done, because
         // a purge would have forgotten the id.
-        Some(number) if cluster.follows(RULES_4) && !mailbox.dead.contains_key(number) => {
+        Some(number) if cluster.follows(PURGE_FREES_IDS) && !mailbox.dead.contains_key(number) => {
             let why = format!("{FINISHED_MESSAGE} {id:?}: it is done, and its content is no longer kept");
             Rejection::WrongState { path: of.clone(), why }
         }

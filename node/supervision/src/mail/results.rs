@@ -11,7 +11,9 @@ use super::ids::key_hash;
 use super::{Delivery, Pace, Payer, Suspicion};
 use crate::state::event_facts::Recovery;
 use crate::state::text::clipped;
-use crate::versions::RULES_4;
+use crate::versions::{
+    PURGE_FREES_IDS, REFUSE_CONFLICTING_IDS, REPORT_DROPPED_REPLIES, SPARE_RECENT_REPLIES, UNTOUCHED_IS_UNDELIVERED,
+};
 
 /// The delay of a message after a worker first gives it back, and the first pause of a sick worker. Both double with
 /// each repetition.
@@ -66,9 +68,7 @@ impl Mail<'_> {
         });
         match word {
             Word::Done { reply } => self.done(held, reply),
-            // The node gave the message back before any worker saw it, so its next delivery does not count as a
-            // redelivery.
-            Word::Untouched if self.has_rules_4() => self.requeue(at, *number, None),
+            Word::Untouched if self.cluster.follows(UNTOUCHED_IS_UNDELIVERED) => self.requeue(at, *number, None),
             Word::Untouched => self.put_back(at, *number, false),
             Word::DoneWith(effects) => self.done_with(held, node, *effects),
             Word::Failed { error } | Word::RetryAfter { error, .. } if is_legacy => {
@@ -162,7 +162,7 @@ impl Mail<'_> {
         } = held;
         let (number, now) = (*number, self.now());
         let is_dropped = reply.as_ref().is_some_and(|reply| reply.len() > MAX_PAYLOAD);
-        let reply = match is_dropped && self.cluster.follows(RULES_4) {
+        let reply = match is_dropped && self.cluster.follows(REPORT_DROPPED_REPLIES) {
             true => Err(format!(
                 "it is done, but its reply was dropped: it had more than {MAX_PAYLOAD} bytes"
             )),
@@ -196,12 +196,16 @@ impl Mail<'_> {
         reply: Result<Option<Payload>, String>,
         is_purged: bool,
     ) {
-        let (now, is_id_free, is_legacy) = (self.now(), is_purged && self.has_rules_4(), self.is_legacy());
-        let keeps_key = self.has_rules_8() && !is_id_free;
+        let (now, is_id_free, spares_recent) = (
+            self.now(),
+            is_purged && self.cluster.follows(PURGE_FREES_IDS),
+            self.cluster.follows(SPARE_RECENT_REPLIES),
+        );
+        let keeps_key = self.cluster.follows(REFUSE_CONFLICTING_IDS) && !is_id_free;
         let mailbox = self.mailbox(at);
         let Some(message) = mailbox.take(number) else { return };
         if let Some(to) = message.content.label().asks.clone() {
-            mailbox.keep_reply(now, number, to, reply, is_legacy);
+            mailbox.keep_reply(now, number, to, reply, spares_recent);
         }
         mailbox.end_id(now, number, message.content.id(), is_id_free);
         if keeps_key && message.content.id().is_some() {

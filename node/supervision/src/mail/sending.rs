@@ -16,6 +16,7 @@ use super::context::Mail;
 use super::{Content, Mailbox, MessageLabel, State};
 use crate::state::cluster::Cluster;
 use crate::state::nearest::nearest;
+use crate::versions::{COUNT_DUPLICATES, FULL_MAILBOX_EXCEPTIONS, MESSAGE_KEYS, REFUSE_CONFLICTING_IDS};
 
 /// A validated message, whose key and expiry have been taken out of its headers.
 pub(super) struct Accepted {
@@ -25,10 +26,10 @@ pub(super) struct Accepted {
 }
 
 impl Accepted {
-    /// Validates a message, and takes its key and expiry out of its headers. With `is_legacy`, for versions of the
-    /// state machine before 7, those are ordinary headers and stay. An error is a clause such as "its id is empty".
-    pub fn check(mut message: NewMessage, is_legacy: bool) -> Result<Self, String> {
-        let (key, expires) = if is_legacy {
+    /// Validates a message, and takes its key and expiry out of its headers. With `ignores_keys`, for rules without
+    /// [`MESSAGE_KEYS`], those are ordinary headers and stay. An error is a clause such as "its id is empty".
+    pub fn check(mut message: NewMessage, ignores_keys: bool) -> Result<Self, String> {
+        let (key, expires) = if ignores_keys {
             (None, None)
         } else {
             message.take_key_and_expiry()?
@@ -75,12 +76,12 @@ impl Mail<'_> {
     ) -> Result<Sent, Rejection> {
         let mailbox = open_mailbox(self.cluster, to)?;
         check(&messages, asks.is_some())?;
-        let is_legacy = self.is_legacy();
+        let ignores_keys = !self.cluster.follows(MESSAGE_KEYS);
         let checked = (0..).zip(messages).map(|(index, message)| {
-            Accepted::check(message, is_legacy).map_err(|why| Rejection::BadMessage { index, why })
+            Accepted::check(message, ignores_keys).map_err(|why| Rejection::BadMessage { index, why })
         });
         let messages = checked.collect::<Result<Vec<_>, _>>()?;
-        if self.has_rules_8() {
+        if self.cluster.follows(REFUSE_CONFLICTING_IDS) {
             let mut ids = NewIds::default();
             for (index, message) in (0..).zip(&messages) {
                 ids.add(mailbox, message)
@@ -92,7 +93,7 @@ impl Mail<'_> {
         if let Err(full) = room_for(self.cluster, mailbox, to, (messages.len() - known.len()) as u64, weight) {
             let is_repeat = known.len() == messages.len();
             let is_exempt = is_repeat || (due.is_none() && may_clear_state(mailbox, &messages, &known, weight));
-            if !is_exempt || !self.has_rules_8() {
+            if !is_exempt || !self.cluster.follows(FULL_MAILBOX_EXCEPTIONS) {
                 return Err(full);
             }
         }
@@ -127,7 +128,8 @@ impl Mail<'_> {
             .filter(|one| one.number > mailbox.named)
             .for_each(|one| one.number += first - 1 - mailbox.named);
         self.use_numbers(to, first - 1 + accepted);
-        let (has_rules_4, mailbox, mut number) = (self.has_rules_4(), self.mailbox(to), first - 1);
+        let (counts_duplicates, mailbox, mut number) =
+            (self.cluster.follows(COUNT_DUPLICATES), self.mailbox(to), first - 1);
         let mut is_known = known.iter().peekable();
         for (index, message) in messages.into_iter().enumerate() {
             if is_known.next_if(|known| known.index as usize == index).is_some() {
@@ -163,7 +165,7 @@ impl Mail<'_> {
             mailbox.enqueue_rate.count_many(at, accepted);
         }
         let mut duplicates = Duplicates::default();
-        for Known { number, .. } in known.iter().filter(|_| has_rules_4) {
+        for Known { number, .. } in known.iter().filter(|_| counts_duplicates) {
             match mailbox.messages.get(*number).map(|message| message.state) {
                 Some(State::Held(_)) => duplicates.in_flight += 1,
                 Some(_) => duplicates.waiting += 1,

@@ -11,7 +11,7 @@ use super::overfull::CHECK_TARGETS_EVERY;
 use super::{IDS_BYTES, IDS_KNOWN_FOR, Mailbox, REPLIES_KEPT_FOR, SWEPT_AT_ONCE};
 use crate::state::cluster::Cluster;
 use crate::state::steps::{CHILD, NEXT_STEP};
-use crate::versions::RULES_8;
+use crate::versions::AUTOMATIC_FOLLOW_UPS;
 
 /// Old ids and replies are dropped in batches at least this far apart, so that their timers cause few log entries.
 const FORGET_EVERY: Duration = Duration::from_secs(10);
@@ -26,7 +26,7 @@ impl Mail<'_> {
         while let Some(path) = self.agenda.next_delivery() {
             if self.cluster.mail.contains_key(&path) {
                 let is_unfinished = self.expire(&path) || self.deliver(&path);
-                if self.cluster.follows(RULES_8) {
+                if self.cluster.follows(AUTOMATIC_FOLLOW_UPS) {
                     // One worker may be set aside to retry the messages that were involved in a crash. Release it if
                     // none of them is left, because the last one may just have left the queue.
                     self.end_search_if_over(&path);

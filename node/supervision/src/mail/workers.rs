@@ -12,6 +12,7 @@ use super::{Mailbox, Pace, Worker, WorkerRun};
 use crate::probes::count_visit;
 use crate::state::cluster::Run;
 use crate::state::event_facts::Recovery;
+use crate::versions::CHANGEABLE_PREFETCH;
 
 impl Mail<'_> {
     /// Records that a worker is ready for messages. Its node reports this again to lower or restore the prefetch.
@@ -33,7 +34,7 @@ impl Mail<'_> {
             Pace::new(self.now()),
         );
         let (alone, succeeded, held, has_handled) = Default::default();
-        let may_change = self.has_rules_4();
+        let may_change = self.cluster.follows(CHANGEABLE_PREFETCH);
         let new = WorkerRun {
             incarnation,
             node,

@@ -30,7 +30,7 @@ use crate::state::queries::{free, is_drained};
 use crate::state::run_end::{MAX_WHY, RunEnd};
 use crate::state::text::{clipped, human};
 use crate::state::transition::Transition;
-use crate::versions::RULES_8;
+use crate::versions::KEEP_COPY_UNTIL_READY;
 
 /// Whether a node that is cut off restarts a child by itself after this exit. If not, the child waits for the cluster
 /// to decide. `is_unhealthy` means that the node stopped the child for failing its liveness check.
@@ -100,7 +100,10 @@ impl Transition<'_> {
 
     /// Ends a run. If it was a replacement that never became ready, the child's next run replaces the same copy.
     pub(super) fn end_keeping_copy(&mut self, path: &Path, run: Run, end: RunEnd) {
-        let copy = run.replaces().filter(|_| self.cluster.follows(RULES_8)).cloned();
+        let copy = run
+            .replaces()
+            .filter(|_| self.cluster.follows(KEEP_COPY_UNTIL_READY))
+            .cloned();
         let Some(copy) = copy else {
             return self.run_over(path, run, end);
         };

@@ -15,7 +15,7 @@ use crate::state::cluster::{Cluster, Node, Process, ProcessPhase, Run, RunPlan, 
 use crate::state::queries::{is_held_or_removed, is_startable, is_to_run, runs_on};
 use crate::state::text::quantity;
 use crate::state::transition::Transition;
-use crate::versions::RULES_8;
+use crate::versions::PINNED_CHILDREN_STAY;
 
 impl Transition<'_> {
     /// Marks a node as drained, so that it gets no more work and its children move away. Returns the children whose
@@ -56,7 +56,7 @@ impl Transition<'_> {
         let (cluster, mut pins) = (&*self.cluster, Pins::default());
         moves.extend(
             paths
-                .filter(|path| !cluster.follows(RULES_8) || !pins.is_pinned(cluster, path, name))
+                .filter(|path| !cluster.follows(PINNED_CHILDREN_STAY) || !pins.is_pinned(cluster, path, name))
                 .cloned(),
         );
         let difference = |path| Difference::new(path, DifferenceKind::Moved);

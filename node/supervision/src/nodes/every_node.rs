@@ -12,7 +12,7 @@ use crate::state::transition::Transition;
 use crate::state::turns::{has_dependent_on_its_node, old_worker};
 use crate::tree::rollouts::leave_rollout;
 use crate::tree::specs::ensure_room_for;
-use crate::versions::RULES_8;
+use crate::versions::MATCH_CHANGED_NODES;
 
 impl Transition<'_> {
     /// Adds and removes the children with `count = "every_node"` if a node or a spec has changed.
@@ -22,7 +22,7 @@ impl Transition<'_> {
             if !is_for_all && changed.is_empty() {
                 return;
             }
-            let only = Some(&changed).filter(|_| !is_for_all && self.cluster.follows(RULES_8));
+            let only = Some(&changed).filter(|_| !is_for_all && self.cluster.follows(MATCH_CHANGED_NODES));
             for at in &self.cluster.index.links.on_every_node.clone() {
                 self.match_nodes(at, only);
             }

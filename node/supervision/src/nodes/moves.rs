@@ -25,12 +25,15 @@ use crate::state::queries::{
 use crate::state::steps::{CHILD, NEXT_STEP, is_large};
 use crate::state::transition::Transition;
 use crate::state::turns::{Obstacle, awaited_files, leaves_in_turn, own_obstacle};
-use crate::versions::{RULES_3, RULES_6, RULES_7, RULES_8};
+use crate::versions::{
+    DRAIN_UNSTARTED_COLOCATED, DRAIN_UNSTARTED_MEMBERS, FETCH_BEFORE_MOVE, INDEXED_PLACEMENT,
+    RESTARTING_TEMPORARY_KEEPS_SLOTS, TAKE_TURNS,
+};
 
 impl Transition<'_> {
     /// Moves runs off drained nodes. It tries only the runs for which another node has enough free slots.
     pub fn drain_into_free_slots(&mut self) {
-        if !self.cluster.follows(RULES_3) {
+        if !self.cluster.follows(INDEXED_PLACEMENT) {
             return self.try_every_move();
         }
         self.update_index();
@@ -81,7 +84,7 @@ impl Transition<'_> {
         for path in temporary {
             self.end_with_its_group(&path, &mut left_on);
         }
-        if self.cluster.follows(RULES_7) {
+        if self.cluster.follows(TAKE_TURNS) {
             self.take_due_turns();
         }
     }
@@ -175,7 +178,7 @@ impl Transition<'_> {
             let process = self.cluster.process(path).filter(|process| process.spec.has_files());
             let place = process
                 .and_then(|process| process.reservation.clone())
-                .filter(|_| self.cluster.follows(RULES_7));
+                .filter(|_| self.cluster.follows(FETCH_BEFORE_MOVE));
             if let Some(place) = place.filter(|_| self.cluster.healthy_run(path).is_some()) {
                 have_arrived &= self.aim_at(path, &place.node);
             }
@@ -238,7 +241,7 @@ impl Transition<'_> {
     /// Of the colocated supervisors whose children were spread over several nodes, returns those that are worth
     /// checking again: their children may be on one node by now, or one node may have enough free slots for all.
     fn apart_that_may_fit(&mut self) -> Vec<Path> {
-        if self.cluster.placement.apart().is_empty() || !self.cluster.follows(RULES_3) {
+        if self.cluster.placement.apart().is_empty() || !self.cluster.follows(INDEXED_PLACEMENT) {
             return self.cluster.placement.apart().iter().cloned().collect();
         }
         self.update_index();
@@ -389,7 +392,7 @@ pub(crate) fn moving_with(cluster: &Cluster, path: &Path) -> MovePlan {
     // If colocated children move, check that the temporary ones which have not started yet fit on another node too,
     // even if they are in no group. Otherwise such a child could start on the drained node, and its colocated siblings
     // would have to follow it back there.
-    if cluster.follows(RULES_7) && !together.is_empty() {
+    if cluster.follows(DRAIN_UNSTARTED_COLOCATED) && !together.is_empty() {
         unstarted.extend(
             leaving
                 .iter()
@@ -400,7 +403,7 @@ pub(crate) fn moving_with(cluster: &Cluster, path: &Path) -> MovePlan {
         unstarted.dedup();
     }
     // A temporary child in `needing` starts again with its supervisor in any case, so it must keep its reservation.
-    if cluster.follows(RULES_8) {
+    if cluster.follows(RESTARTING_TEMPORARY_KEEPS_SLOTS) {
         unstarted.retain(|path| !needing.contains(path));
     }
     MovePlan {
@@ -417,7 +420,7 @@ fn unstarted_temporaries(cluster: &Cluster, leaving: &BTreeSet<Path>) -> Vec<Pat
     let mut first_taken: BTreeMap<Path, usize> = BTreeMap::new();
     for path in leaving
         .iter()
-        .filter(|path| cluster.follows(RULES_6) && !is_temporary(cluster, path))
+        .filter(|path| cluster.follows(DRAIN_UNSTARTED_MEMBERS) && !is_temporary(cluster, path))
     {
         let Some(parent) = path.parent() else { continue };
         let Some(group) = cluster.supervisor(&parent).filter(|above| above.strategy.is_group()) else {

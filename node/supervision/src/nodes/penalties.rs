@@ -9,7 +9,7 @@ use crate::state::cluster::{NodePenalty, Process, Refusal, Run, Stage, StopReaso
 use crate::state::run_end::{MAX_WHY, RunEnd};
 use crate::state::text::clipped;
 use crate::state::transition::Transition;
-use crate::versions::RULES_8;
+use crate::versions::AVOID_FAILING_NODES;
 
 /// Setbacks within this time count as one. Otherwise one fault would count once for each child that it hits.
 const SAME_SETBACK: Duration = Duration::from_secs(5);
@@ -18,7 +18,12 @@ impl Transition<'_> {
     /// Counts a setback of a node. `why` is a sentence without a full stop.
     pub fn penalize(&mut self, name: &NodeName, why: &str) {
         let now = self.now();
-        let Some(node) = self.cluster.nodes.get(name).filter(|_| self.cluster.follows(RULES_8)) else {
+        let Some(node) = self
+            .cluster
+            .nodes
+            .get(name)
+            .filter(|_| self.cluster.follows(AVOID_FAILING_NODES))
+        else {
             return;
         };
         let earlier = node.penalty_at(now);

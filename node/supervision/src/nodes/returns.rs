@@ -12,7 +12,7 @@ use crate::placement::start_rate_limit::is_limited_by_receiver;
 use crate::state::agenda::FollowUp;
 use crate::state::cluster::Cluster;
 use crate::state::transition::Transition;
-use crate::versions::RULES_8;
+use crate::versions::{INDEX_LOST_CHILDREN, RETURN_LOST_CHILDREN};
 
 /// A cluster with more nodes counts as large. The leader admits this many at once.
 const LARGE_CLUSTER: usize = 100;
@@ -26,7 +26,12 @@ const MOST_LOSSES: u32 = 2;
 impl Transition<'_> {
     /// In a large cluster, gives a returning node those of its children that still wait.
     pub(super) fn return_children(&mut self, name: &NodeName, id: SessionId) {
-        let Some(node) = self.cluster.nodes.get(name).filter(|_| self.cluster.follows(RULES_8)) else {
+        let Some(node) = self
+            .cluster
+            .nodes
+            .get(name)
+            .filter(|_| self.cluster.follows(RETURN_LOST_CHILDREN))
+        else {
             return;
         };
         let keeps_failing = node
@@ -55,9 +60,9 @@ impl Transition<'_> {
         }
     }
 
-    /// The waiting children that this node may have lost, in the order of the queue. Rules before version 8 visit all.
+    /// The waiting children that this node may have lost, in the order of the queue.
     pub(super) fn candidates_to_return(&mut self, name: &NodeName) -> Vec<Path> {
-        if !self.cluster.follows(RULES_8) {
+        if !self.cluster.follows(INDEX_LOST_CHILDREN) {
             return self
                 .cluster
                 .placement
@@ -74,7 +79,7 @@ impl Transition<'_> {
 
     /// The same, but only the members that wait for a timer.
     pub(super) fn delayed_after_loss_of(&mut self, name: &NodeName) -> Vec<Path> {
-        if !self.cluster.follows(RULES_8) {
+        if !self.cluster.follows(INDEX_LOST_CHILDREN) {
             return self.cluster.timers.iter().map(|(_, path)| path.clone()).collect();
         }
         let mut own = self.candidates_to_return(name);

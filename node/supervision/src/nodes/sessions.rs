@@ -18,7 +18,7 @@ use crate::state::queries::{is_drained, is_temporary};
 use crate::state::run_end::RunEnd;
 use crate::state::text::human;
 use crate::state::transition::Transition;
-use crate::versions::{RULES_6, RULES_8};
+use crate::versions::{DRAIN_UNSTARTED_MEMBERS, KEEP_COPY_UNTIL_READY, STOP_FOR_HANDOVER, STORE_LEASES};
 
 /// The most nodes that a cluster can know. Further nodes are refused a session.
 pub const MAX_NODES: usize = 10_000;
@@ -67,7 +67,7 @@ impl Transition<'_> {
         let is_new = granted(&self.cluster, &name, request.nonce).is_none();
         let done = self.grant_session(request)?;
         if let Done::Granted(session) = done {
-            if is_new && rules >= RULES_8 {
+            if is_new && STORE_LEASES.is_in(rules) {
                 self.store_lease(&name, session, self.cluster.head.grown_lease);
             }
             // Record the node's version and abilities. Ignore the error, which only means that the request was a retry
@@ -220,7 +220,7 @@ impl Transition<'_> {
             Observation::GivenBack { path, incarnation, why } => self.given_back(&path, incarnation, node, id, &why),
             Observation::Stopping { path, incarnation } => {
                 let leaves = self.cluster.session(node, id).is_some_and(|session| session.leaving);
-                let is_for_handover = self.cluster.follows(RULES_8)
+                let is_for_handover = self.cluster.follows(STOP_FOR_HANDOVER)
                     && self
                         .cluster
                         .process(&path)
@@ -288,14 +288,17 @@ impl Transition<'_> {
         if let ProcessPhase::Assigned(run) = &mut self.process(path).phase {
             run.stage = Stage::Started { pid, at };
         }
-        if !self.cluster.follows(RULES_8) {
+        if !self.cluster.follows(KEEP_COPY_UNTIL_READY) {
             self.forget_copy(path);
         }
         self.set_timeout(path);
         // A move off a drained node needs slots elsewhere for each temporary group member that has not started yet.
         // This child has now started, so it will never start again and needs no such slots. Try the move again, because
         // the group may fit now.
-        if self.cluster.follows(RULES_6) && is_drained(&self.cluster, node) && is_temporary(&self.cluster, path) {
+        if self.cluster.follows(DRAIN_UNSTARTED_MEMBERS)
+            && is_drained(&self.cluster, node)
+            && is_temporary(&self.cluster, path)
+        {
             self.agenda.add(FollowUp::OfferFreeSlots);
         }
         let after = human(at.saturating_sub(run.since));

@@ -15,7 +15,7 @@ use crate::state::subtree::within;
 use crate::state::text::quantity;
 use crate::state::transition::Transition;
 use crate::tree::stopping::stops_side_by_side;
-use crate::versions::{RULES_3, RULES_7, RULES_8};
+use crate::versions::{DEPENDENTS_STOP_FIRST, SHUTDOWN_BY_TREE, STORE_KIND_OF_LOSS};
 
 impl Transition<'_> {
     /// Handles a node's announcement that it shuts down.
@@ -105,7 +105,7 @@ impl Transition<'_> {
                 after: runs.get_max().cloned(),
                 ..teardown.clone()
             };
-            if !self.cluster.follows(RULES_8) {
+            if !self.cluster.follows(STORE_KIND_OF_LOSS) {
                 rest.kind = rest.kind.in_older_form();
             }
             self.cluster.records().teardowns.push(rest);
@@ -116,7 +116,7 @@ impl Transition<'_> {
 
     /// Continues the shutdown of a node after a run has ended there, by stopping the next run of the same tree.
     pub(super) fn stop_next_run(&mut self, ended: &Path, name: &NodeName, id: SessionId) {
-        if !self.cluster.follows(RULES_3) {
+        if !self.cluster.follows(SHUTDOWN_BY_TREE) {
             return self.stop_last_runs(name, id);
         }
         let Some(session) = self.cluster.session(name, id).filter(|session| session.leaving) else {
@@ -136,7 +136,7 @@ impl Transition<'_> {
             .cluster
             .named_in_after(ended)
             .into_iter()
-            .filter(|_| self.cluster.follows(RULES_7));
+            .filter(|_| self.cluster.follows(DEPENDENTS_STOP_FIRST));
         for tree in BTreeSet::from_iter(needed.map(|needed| needed.tree()).chain([ended.tree()])) {
             let Some(next) = self.next_to_stop(Path::root(&tree), name, id) else {
                 continue;
@@ -156,7 +156,11 @@ impl Transition<'_> {
         let runs = self.cluster.session(name, id)?.assigned.clone();
         // Follow the chain of dependents to its end. Specs with a dependency cycle are refused, so the limit on the
         // number of iterations only guards against a bug.
-        for _ in 0..if self.cluster.follows(RULES_7) { runs.len() } else { 0 } {
+        for _ in 0..if self.cluster.follows(DEPENDENTS_STOP_FIRST) {
+            runs.len()
+        } else {
+            0
+        } {
             let runs_here = |holder: &&Path| within(&runs, holder).next().is_some();
             let Some(holder) = self.cluster.dependents_of(&next).find(runs_here).cloned() else {
                 break;

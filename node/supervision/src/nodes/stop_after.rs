@@ -17,7 +17,7 @@ use crate::state::cluster::{Cluster, Run};
 use crate::state::deferred::LEASE_EXPIRED;
 use crate::state::run_end::RunEnd;
 use crate::state::transition::Transition;
-use crate::versions::RULES_8;
+use crate::versions::RATE_LIMIT_BY_RECEIVER;
 
 /// The time for the kernel to schedule the guard, and for SIGKILL to take effect.
 const KILL_MARGIN: Duration = Duration::from_millis(150);
@@ -64,7 +64,7 @@ impl Transition<'_> {
             Some(_) => "silent beyond stop_after and shutdown",
             None => LEASE_EXPIRED,
         };
-        let start_delay = if self.cluster.follows(RULES_8) {
+        let start_delay = if self.cluster.follows(RATE_LIMIT_BY_RECEIVER) {
             Duration::ZERO // The node that gets the child limits the rate.
         } else {
             further_start_delays(self.cluster.records().head, StartPace::USUAL, 1)

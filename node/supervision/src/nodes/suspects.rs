@@ -22,7 +22,7 @@ use crate::state::subtree::upwards;
 use crate::state::suspicion::{FatalRun, LONGEST_FUSE, LossEvidence, LossWatch, PendingVerdict};
 use crate::state::text::human;
 use crate::state::transition::Transition;
-use crate::versions::{RULES_5, RULES_8};
+use crate::versions::{DELAY_VERDICTS, SUSPECT_NODE_KILLERS};
 
 /// The default of `max_node_losses`: the number of node losses in a row after which a child can be quarantined. Only
 /// the sixth loss begins to delay its restarts, so a test that kills a few nodes is not affected.
@@ -44,7 +44,7 @@ const LONGEST_QUEUE: Duration = Duration::from_secs(60);
 impl Transition<'_> {
     /// Records the length of a lease, which decides how far apart the node losses of one outage can be.
     pub fn note_lease(&mut self, lease: Duration) {
-        if self.cluster.follows(RULES_8) {
+        if self.cluster.follows(DELAY_VERDICTS) {
             Arc::make_mut(&mut self.cluster.records().head.loss_watch).lease = lease;
         }
     }
@@ -62,7 +62,7 @@ impl Transition<'_> {
         is_witnessed: bool,
     ) -> BTreeMap<Path, LossEvidence> {
         let cluster = &*self.cluster;
-        let is_news = |session: &&Session| !session.silent && !session.leaving && cluster.follows(RULES_5);
+        let is_news = |session: &&Session| !session.silent && !session.leaving && cluster.follows(SUSPECT_NODE_KILLERS);
         let Some(session) = cluster.session(node, id).filter(is_news) else {
             return BTreeMap::new();
         };
@@ -97,7 +97,7 @@ impl Transition<'_> {
         let has_room = suspects.len() < MAX_SUSPECTS || suspects.contains(path);
         let mut pause = Duration::ZERO;
         let has_failed_trials = evidence.nodes_of_trials().len() >= TRIALS;
-        if has_failed_trials && self.cluster.follows(RULES_8) {
+        if has_failed_trials && self.cluster.follows(DELAY_VERDICTS) {
             pause = pause_before_trial(&self.cluster, &evidence);
             self.cluster.records().head.await_verdict(node);
         } else if has_failed_trials {

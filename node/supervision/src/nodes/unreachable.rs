@@ -26,12 +26,12 @@ use crate::state::agenda::FollowUp;
 use crate::state::cluster::{ProcessPhase, Run};
 use crate::state::event_facts::EventFacts;
 use crate::state::transition::Transition;
-use crate::versions::RULES_8;
+use crate::versions::AUTOMATIC_FOLLOW_UPS;
 
 impl Transition<'_> {
     /// Marks a run as unreachable: the lease of its node has ended, but it still counts as running.
     pub(super) fn becomes_unreachable(&mut self, path: &Path, name: &NodeName) {
-        if self.cluster.follows(RULES_8) {
+        if self.cluster.follows(AUTOMATIC_FOLLOW_UPS) {
             // This member no longer counts as healthy. Schedule a check of the group and the pool above it, because
             // their next start or restart may depend on its health.
             self.member_for_review(path);

@@ -20,7 +20,7 @@ use crate::state::queries::is_drained;
 use crate::state::steps::CHILD;
 use crate::state::text::human;
 use crate::state::transition::Transition;
-use crate::versions::RULES_3;
+use crate::versions::INDEXED_PLACEMENT;
 
 impl Transition<'_> {
     /// Places a waiting child or group. If no node can take it, it keeps waiting, and the reason is stored with it.
@@ -196,7 +196,7 @@ impl Transition<'_> {
 /// every member below the supervisor. It is `None` if the check does not apply.
 pub(crate) fn first_to_ask(cluster: &Cluster, group: &Path) -> Option<Path> {
     colocated_by(cluster, group)
-        .filter(|_| cluster.follows(RULES_3) && drained_reservations(cluster).next().is_none())?;
+        .filter(|_| cluster.follows(INDEXED_PLACEMENT) && drained_reservations(cluster).next().is_none())?;
     let starting = processes_to_start(cluster, group);
     let has_reservation = |path: &Path| {
         cluster

@@ -11,7 +11,7 @@ use crate::state::cluster::{Cluster, Process};
 use crate::state::groups::{colocated_by, processes_to_start};
 use crate::state::queries::{is_drained, is_temporary, is_to_run};
 use crate::state::transition::Transition;
-use crate::versions::RULES_8;
+use crate::versions::PINNED_CHILDREN_STAY;
 
 /// Finds pinned children. It remembers the answer for each colocated supervisor and node.
 #[derive(Default)]
@@ -54,7 +54,7 @@ fn is_only_node(cluster: &Cluster, process: &Process, node: &NodeName) -> bool {
 impl Transition<'_> {
     /// Reserves slots on a drained node for the pinned children that have run there. `waiting` has children and groups.
     pub fn reserve_for_pinned<'p>(&mut self, waiting: impl IntoIterator<Item = &'p Path>) {
-        if !self.cluster.follows(RULES_8) {
+        if !self.cluster.follows(PINNED_CHILDREN_STAY) {
             return;
         }
         let mut pins = Pins::default();

@@ -9,7 +9,7 @@ use crate::command::EventKind;
 use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Body, Group, Pending, Process, ProcessPhase, Supervisor, SupervisorPhase};
 use crate::state::transition::Transition;
-use crate::versions::RULES_3;
+use crate::versions::PAUSE_LONG_QUEUES;
 
 /// Placement is delayed briefly when nodes return after an outage. If at most this many children and groups wait for a
 /// node, each gets its own timer for that delay. If more wait, the whole placement queue is paused instead.
@@ -115,7 +115,7 @@ impl Transition<'_> {
     pub fn hold_back_what_waits(&mut self, time: Duration) {
         let (now, until) = (self.now(), self.now().saturating_add(time));
         let mut held = self.cluster.placement.waiting().clone();
-        if held.len() > HELD_BACK_ONE_BY_ONE && self.cluster.follows(RULES_3) {
+        if held.len() > HELD_BACK_ONE_BY_ONE && self.cluster.follows(PAUSE_LONG_QUEUES) {
             self.pause_queue(time);
             held = self.agenda.placements().cloned().collect();
         }

@@ -14,7 +14,7 @@ use crate::state::index::lost_node;
 use crate::state::intensity::pseudo_random;
 use crate::state::steps::CHILD;
 use crate::state::transition::Transition;
-use crate::versions::RULES_8;
+use crate::versions::RATE_LIMIT_BY_RECEIVER;
 
 /// The largest random delay, in milliseconds, before the first rate-limited start after a node loss.
 const START_JITTER_MS: u64 = 1_000;
@@ -123,7 +123,7 @@ impl Transition<'_> {
 /// Whether the next start of a child has yet to be booked on its node. A child with a reservation has its turn already,
 /// or starts with its group. Colocated children must not be parted by a wait.
 pub(crate) fn is_limited_by_receiver(cluster: &Cluster, path: &Path) -> bool {
-    cluster.follows(RULES_8)
+    cluster.follows(RATE_LIMIT_BY_RECEIVER)
         && lost_node(cluster, path).is_some()
         && cluster
             .process(path)
@@ -133,7 +133,7 @@ pub(crate) fn is_limited_by_receiver(cluster: &Cluster, path: &Path) -> bool {
 
 /// The delays for the first `count` starts after a node loss.
 pub(crate) fn start_delays(head: &mut Head, pace: StartPace, count: usize) -> Vec<Duration> {
-    let of_other_nodes = if head.rules >= RULES_8 {
+    let of_other_nodes = if RATE_LIMIT_BY_RECEIVER.is_in(head.rules) {
         std::mem::take(&mut head.rate_limited_until)
     } else {
         Duration::ZERO

@@ -17,7 +17,7 @@ use crate::state::queries::is_drained;
 use crate::state::steps::{NEXT_STEP, is_large};
 use crate::state::subtree::upwards;
 use crate::state::transition::Transition;
-use crate::versions::{RULES_3, RULES_4, RULES_8};
+use crate::versions::{INDEX_LOST_CHILDREN, INDEXED_PLACEMENT, LARGE_WORK_IN_STEPS, LOST_CHILDREN_FIRST};
 
 /// The reason shown for a child that waits only because the placement queue is paused.
 pub(crate) const ITS_TURN: &str = "its turn to be placed";
@@ -25,7 +25,7 @@ pub(crate) const ITS_TURN: &str = "its turn to be placed";
 impl Transition<'_> {
     /// Places the children and groups that began to wait, or whose delay ended.
     pub fn place_newcomers(&mut self) {
-        if self.cluster.follows(RULES_3) && self.agenda.placements().len() > 1 {
+        if self.cluster.follows(LOST_CHILDREN_FIRST) && self.agenda.placements().len() > 1 {
             let turns = self
                 .agenda
                 .placements()
@@ -51,7 +51,7 @@ impl Transition<'_> {
     /// Pauses the placement queue briefly if this log entry has used up its allowance of work, so that other commands
     /// get a turn. Returns whether it paused the queue.
     fn pause_if_step_is_over(&mut self) -> bool {
-        let is_over = self.is_step_over() && self.cluster.follows(RULES_4);
+        let is_over = self.is_step_over() && self.cluster.follows(LARGE_WORK_IN_STEPS);
         if is_over {
             self.pause_queue(NEXT_STEP);
         }
@@ -61,7 +61,7 @@ impl Transition<'_> {
     /// Offers the free slots to all waiting children and groups. Returns whether running children may be moved into the
     /// remaining slots. That is false if the queue is paused, or if this log entry has used up its allowance of work.
     pub fn offer_free_slots(&mut self) -> bool {
-        if !self.cluster.follows(RULES_3) {
+        if !self.cluster.follows(INDEXED_PLACEMENT) {
             self.try_each();
             return true;
         }
@@ -126,7 +126,7 @@ impl Transition<'_> {
         let Some(session) = self.cluster.nodes.get(node).and_then(|node| node.current) else {
             return;
         };
-        if !self.cluster.follows(RULES_3)
+        if !self.cluster.follows(LOST_CHILDREN_FIRST)
             || self.cluster.head.rate_limited_until <= self.now()
             || is_drained(&self.cluster, node)
         {
@@ -150,7 +150,7 @@ impl Transition<'_> {
     }
 
     fn has_waiters_without_loss(&mut self) -> bool {
-        if !self.cluster.follows(RULES_8) {
+        if !self.cluster.follows(INDEX_LOST_CHILDREN) {
             return self
                 .cluster
                 .placement

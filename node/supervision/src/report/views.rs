@@ -22,7 +22,7 @@ use crate::state::cluster::{
 };
 use crate::state::dependency_waits::DependencyStage;
 use crate::state::text::millis;
-use crate::versions::RULES_3;
+use crate::versions::INDEXED_PLACEMENT;
 
 /// A child is *looping* once this many of its runs have ended in a row with the backoff at its cap.
 pub const LOOPING: u32 = 3;
@@ -201,10 +201,9 @@ impl<'a> PlacementWait<'a> {
             && !spec.on_every_node
             && home.is_none();
         let reason = pending.waits_for.as_deref().filter(|_| is_plain)?;
-        // Siblings share a row of the report only if they wait for the same reason. From rules version 3 on, the stored
-        // reason may be outdated, and reports compute it from the other fields. So leave the stored reason out of the
-        // comparison.
-        let reason = (!cluster.follows(RULES_3)).then_some(reason);
+        // Siblings share a row of the report only if they wait for the same reason. If reports compute that from the
+        // other fields, the stored reason may be outdated, and is not compared.
+        let reason = (!cluster.follows(INDEXED_PLACEMENT)).then_some(reason);
         Some(Self {
             reason,
             slots: spec.slots,

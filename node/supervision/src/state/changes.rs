@@ -15,7 +15,7 @@ use crate::state::cluster::{
 };
 use crate::state::rollouts::Replacement;
 use crate::state::transition::Transition;
-use crate::versions::{RULES_6, RULES_8};
+use crate::versions::{AUTOMATIC_FOLLOW_UPS, IGNORE_KNOWN_ABILITIES};
 
 /// Members.
 impl Transition<'_> {
@@ -92,7 +92,7 @@ impl Transition<'_> {
     pub fn remove_member(&mut self, path: &Path) {
         self.colocation.clear();
         self.agenda.member_changed(path);
-        if self.cluster.members.len() >= MAX_PATHS && self.cluster.follows(RULES_8) {
+        if self.cluster.members.len() >= MAX_PATHS && self.cluster.follows(AUTOMATIC_FOLLOW_UPS) {
             self.agenda.add(FollowUp::MatchNodes);
         }
         if !self
@@ -199,7 +199,7 @@ impl Transition<'_> {
         if is_new {
             self.agenda.add(FollowUp::MatchNode(name.clone()));
         }
-        if is_new || !self.cluster.follows(RULES_6) {
+        if is_new || !self.cluster.follows(IGNORE_KNOWN_ABILITIES) {
             self.agenda.add(FollowUp::OfferFreeSlots);
         }
         is_new
@@ -259,9 +259,8 @@ impl Transition<'_> {
         self.colocation.clear();
         self.agenda.add(FollowUp::OfferFreeSlots);
         // Schedule every check that the new state may need, such as creating the children of pools with
-        // `count = "every_node"`. Rules before version 8 did not do this, and must still skip it, so that old logs
-        // replay to the same state.
-        if self.cluster.follows(RULES_8) {
+        // `count = "every_node"`.
+        if self.cluster.follows(AUTOMATIC_FOLLOW_UPS) {
             self.review_everything();
         }
     }

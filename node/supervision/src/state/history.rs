@@ -7,7 +7,7 @@ use pando_protocol::ids::Path;
 
 use crate::state::cluster::HistoryEntry;
 use crate::state::transition::Transition;
-use crate::versions::RULES_4;
+use crate::versions::HISTORY_NAMES_PAYER;
 
 /// The maximum number of entries in a member's history. Beyond it, the oldest is dropped.
 pub const HISTORY_KEPT: usize = 100;
@@ -44,7 +44,7 @@ impl Transition<'_> {
     pub fn record(&mut self, path: &Path, entry: HistoryEntry) {
         // Equal history entries in a row are merged. Their `payer` text, which says what was charged, must normally
         // match too. If a restart budget was charged, that text differs with each crash, so it is ignored.
-        let ignores_payer = entry.charged || !self.cluster.follows(RULES_4);
+        let ignores_payer = entry.charged || !self.cluster.follows(HISTORY_NAMES_PAYER);
         // The runs of a job are never merged, so that each keeps its own duration.
         let may_fold = !self.cluster.is_job(path);
         let member = self.member(path);

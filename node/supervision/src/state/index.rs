@@ -24,7 +24,7 @@ use crate::state::subtree::{entries_within, upwards, within};
 use crate::state::transition::Transition;
 use crate::state::turns::leaves_in_turn;
 use crate::state::working_state::WorkingState;
-use crate::versions::RULES_4;
+use crate::versions::LARGE_WORK_IN_STEPS;
 
 mod links;
 mod lost;
@@ -231,7 +231,15 @@ impl Index {
         // Collect the runs that move together, to compute how many free slots make the move worth trying. For a large
         // group, take only the first `LARGE` runs, which is cheaper. The sum is then too low, but that is safe: at
         // worst, the move is tried too early and fails.
-        let leavers = self.leavers(cluster, path, if cluster.follows(RULES_4) { LARGE } else { usize::MAX });
+        let leavers = self.leavers(
+            cluster,
+            path,
+            if cluster.follows(LARGE_WORK_IN_STEPS) {
+                LARGE
+            } else {
+                usize::MAX
+            },
+        );
         let turn = Ticket {
             path: path.clone(),
             ..*leavers.first()?

@@ -29,8 +29,6 @@ pub use pace::{MOST_AHEAD, Pace, ahead_for};
 pub use suspicion::{Quiet, Setbacks, Suspicion};
 pub use worker_index::WorkerIndex;
 
-/// The version of the rules that brought mailboxes and pools.
-pub const MAIL_RULES: u32 = 2;
 /// The maximum number of recorded attempts of a message in total, including those from before its redrives.
 pub const ATTEMPTS_KEPT: usize = 50;
 /// The maximum number of recorded attempts of a message since it was sent or last redriven.

@@ -10,7 +10,7 @@ use pando_protocol::ids::Path;
 use crate::state::cluster::Cluster;
 use crate::state::subtree::entries_within;
 use crate::state::transition::Transition;
-use crate::versions::{RULES_3, RULES_4};
+use crate::versions::{LARGE_WORK_IN_STEPS, WORK_IN_STEPS};
 
 /// The most units of work that the state machine does before it defers the rest and lets other commands run. Moving one
 /// message costs one unit, and this limit is large enough to deliver the largest batch of messages at once.
@@ -27,7 +27,7 @@ pub(crate) const LARGE: usize = 200;
 
 /// The number of children that one step handles.
 pub(crate) fn children_per_step(cluster: &Cluster) -> usize {
-    if cluster.follows(RULES_4) {
+    if cluster.follows(LARGE_WORK_IN_STEPS) {
         STEP / CHILD
     } else {
         usize::MAX
@@ -36,7 +36,7 @@ pub(crate) fn children_per_step(cluster: &Cluster) -> usize {
 
 /// Whether the member at `path` is a [`LARGE`] supervisor.
 pub(crate) fn is_large(cluster: &Cluster, path: &Path) -> bool {
-    cluster.follows(RULES_4) && entries_within(&cluster.members, path).nth(LARGE).is_some()
+    cluster.follows(LARGE_WORK_IN_STEPS) && entries_within(&cluster.members, path).nth(LARGE).is_some()
 }
 
 impl Transition<'_> {
@@ -70,5 +70,5 @@ impl Transition<'_> {
 
 /// Whether this much work fills a step.
 pub(crate) fn is_over(work: usize, cluster: &Cluster) -> bool {
-    work >= STEP && cluster.follows(RULES_3)
+    work >= STEP && cluster.follows(WORK_IN_STEPS)
 }

@@ -6,12 +6,11 @@ use std::time::Duration;
 use pando_protocol::spec::Intensity;
 
 use crate::state::cluster::Cluster;
-use crate::versions::{RULES_3, RULES_4};
+use crate::versions::{SHORT_LISTS, SINGULAR_NOUNS};
 
-/// Joins names with commas, for a text that is stored in the state. From version 3 of the rules on, a long list is cut
-/// short and ends in "and N more".
+/// Joins names with commas, for a text that is stored in the state. A long list is cut short.
 pub(crate) fn listed(cluster: &Cluster, names: impl IntoIterator<Item = impl ToString>) -> String {
-    if cluster.follows(RULES_3) {
+    if cluster.follows(SHORT_LISTS) {
         return first_few(names);
     }
     names
@@ -22,10 +21,10 @@ pub(crate) fn listed(cluster: &Cluster, names: impl IntoIterator<Item = impl ToS
 }
 
 /// Formats a count with its noun. In `words`, `[a|b]` gives the singular and the plural, so `crash[|es]` yields
-/// `1 crash` or `2 crashes`. Before version 4 of the rules, the plural is always used.
+/// `1 crash` or `2 crashes`.
 pub(crate) fn quantity(cluster: &Cluster, count: impl ToString, words: &str) -> String {
     let count = count.to_string();
-    let is_one = count == "1" && cluster.follows(RULES_4);
+    let is_one = count == "1" && cluster.follows(SINGULAR_NOUNS);
     let parts = words.split(['[', ']']).map(|part| {
         part.split_once('|')
             .map_or(part, |(one, many)| if is_one { one } else { many })

@@ -14,7 +14,7 @@ use crate::state::index::StaleEntries;
 use crate::state::placement_queue::FailedRequests;
 use crate::state::spec_change::SpecChange;
 use crate::state::working_state::WorkingState;
-use crate::versions::{RULES_7, RULES_8};
+use crate::versions::{AUTOMATIC_FOLLOW_UPS, KEEP_EVENTS_BY_CLASS, KEEP_REQUEST_EVENTS};
 
 /// The context in which one command from the Raft log is applied: the cluster state, the events so far, the follow-up
 /// work and some caches. All code that changes members or nodes works through it.
@@ -36,7 +36,7 @@ pub(crate) struct Transition<'a> {
 impl<'a> Transition<'a> {
     pub fn new(cluster: &'a mut Cluster, wall: u64) -> Self {
         Self {
-            agenda: Agenda::new(cluster.follows(RULES_8)),
+            agenda: Agenda::new(cluster.follows(AUTOMATIC_FOLLOW_UPS)),
             cluster: WorkingState(cluster),
             failed_requests: FailedRequests::default(),
             spec_change: SpecChange::default(),
@@ -152,8 +152,8 @@ impl Cluster {
             is_crash: false,
             facts: facts.map(Box::new),
         };
-        match self.follows(RULES_7) {
-            true if self.follows(RULES_8) => self.events.push(Arc::new(event.clone())),
+        match self.follows(KEEP_REQUEST_EVENTS) {
+            true if self.follows(KEEP_EVENTS_BY_CLASS) => self.events.push(Arc::new(event.clone())),
             true => self.events.push_keeping_requests(Arc::new(event.clone())),
             false => self.events.push_and_forget(Arc::new(event.clone())),
         }

@@ -13,7 +13,7 @@ use crate::state::groups::{colocated_by, group_of};
 use crate::state::queries::{is_drained, is_temporary};
 use crate::state::rollouts::{Replacement, ReplacementStage};
 use crate::state::subtree::{entries_within, within};
-use crate::versions::RULES_7;
+use crate::versions::TAKE_TURNS;
 
 /// The search for a cycle of dependencies gives up after this many members, and then assumes that there is one.
 const MAX_WAITERS: usize = 64;
@@ -69,7 +69,7 @@ pub(crate) fn pace_of(cluster: &Cluster, pool: &Path) -> UpdatePolicy {
 /// and temporary workers are not moved in this way.
 pub(crate) fn leaves_in_turn(cluster: &Cluster, path: &Path, run: &Run) -> bool {
     run.serves()
-        && cluster.follows(RULES_7)
+        && cluster.follows(TAKE_TURNS)
         && is_drained(cluster, &run.node)
         && pool_of(cluster, path).is_some()
         && colocated_by(cluster, path).is_none()
@@ -160,7 +160,7 @@ pub(crate) fn obstacle_in_pool(cluster: &Cluster, pool: &Path) -> Option<Obstacl
 pub(crate) fn own_obstacle(cluster: &Cluster, path: &Path) -> Option<Obstacle> {
     let run = cluster
         .run(path)
-        .filter(|run| run.serves() && cluster.follows(RULES_7))?;
+        .filter(|run| run.serves() && cluster.follows(TAKE_TURNS))?;
     if let Some(missing) = cluster.missing_dependency(path) {
         return Some(Obstacle::Dependency(missing));
     }

@@ -9,7 +9,7 @@ use pando_protocol::package::PackageKind;
 use pando_protocol::spec::{Pool, ProcessSpec, SupervisorSpec, TreeSpec, Work};
 
 use crate::state::cluster::Cluster;
-use crate::versions::RULES_8;
+use crate::versions::MARK_NEW_ARCHIVES;
 
 /// The archives in the kept specs of a tree that were accepted under older rules.
 #[derive(Debug)]
@@ -49,7 +49,7 @@ impl<'c> OldArchives<'c> {
 /// A client's spec as the cluster stores it.
 pub(crate) fn with_marked_archives(cluster: &Cluster, spec: &TreeSpec) -> TreeSpec {
     let mut marked = spec.clone();
-    if cluster.follows(RULES_8)
+    if cluster.follows(MARK_NEW_ARCHIVES)
         && spec
             .children_with_files()
             .iter()

@@ -16,7 +16,7 @@ use crate::state::steps::CHILD;
 use crate::state::text::millis;
 use crate::state::transition::Transition;
 use crate::tree::jobs::obstacle;
-use crate::versions::RULES_8;
+use crate::versions::{PAUSE_JOB_SCHEDULES, REMEMBER_FIRST_JOB_TIME, SKIP_MISSED_JOBS};
 
 impl Transition<'_> {
     /// Starts the jobs of a schedule that has just taken this step, or counts the times that they skip.
@@ -26,7 +26,7 @@ impl Transition<'_> {
         };
         let skips = matches!(step.reason, StepReason::Missed(_))
             && self.cluster.timetable.schedules[&step.id].spec.missed == Missed::Skip;
-        if skips && !self.cluster.follows(RULES_8) {
+        if skips && !self.cluster.follows(SKIP_MISSED_JOBS) {
             return;
         }
         let jobs = self.cluster.jobs_at(&step.id.mailbox);
@@ -35,7 +35,7 @@ impl Transition<'_> {
             if is_held_or_removed(&self.cluster, path) || self.job(path).paused {
                 continue;
             }
-            if self.cluster.follows(RULES_8) && self.job(path).first_time == 0 {
+            if self.cluster.follows(REMEMBER_FIRST_JOB_TIME) && self.job(path).first_time == 0 {
                 self.job(path).first_time = time;
             }
             let job = self.job(path);
@@ -69,7 +69,7 @@ impl Transition<'_> {
     /// With `missed = "skip"`, drops the runs that have not started in time, and notes when to check the others again.
     pub fn review_waiting_runs(&mut self, id: &ScheduleId) {
         let spec = &self.cluster.timetable.schedules[id].spec;
-        if spec.missed != Missed::Skip || !self.cluster.follows(RULES_8) {
+        if spec.missed != Missed::Skip || !self.cluster.follows(SKIP_MISSED_JOBS) {
             return;
         }
         let allowed = millis(spec.missed_after);
@@ -132,7 +132,7 @@ impl Transition<'_> {
             .cluster
             .timetable
             .id_of_job(path)
-            .filter(|_| self.cluster.follows(RULES_8))
+            .filter(|_| self.cluster.follows(PAUSE_JOB_SCHEDULES))
             .cloned()
         {
             self.cluster
@@ -142,7 +142,7 @@ impl Transition<'_> {
         }
         for job in self.cluster.jobs_at(path) {
             self.job(&job).paused = paused;
-            if paused && self.cluster.follows(RULES_8) {
+            if paused && self.cluster.follows(PAUSE_JOB_SCHEDULES) {
                 self.drop_waiting_run(&job);
             }
         }

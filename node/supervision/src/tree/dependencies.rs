@@ -24,7 +24,7 @@ use crate::state::policies::last_class;
 use crate::state::steps::{CHILD, NEXT_STEP};
 use crate::state::subtree::upwards;
 use crate::state::transition::Transition;
-use crate::versions::{RULES_6, RULES_8};
+use crate::versions::{AUTOMATIC_FOLLOW_UPS, REPLACE_HUNG_TRIAL_START};
 
 /// When a dependency becomes ready, one waiting child starts first to test it. The others follow once that child is
 /// ready and has been up for this long. Readiness alone is not enough, because a child without a readiness check is
@@ -55,7 +55,7 @@ pub(crate) fn advance_dependency_waits(change: &mut Transition<'_>, changed: &BT
             .to_advance
             .extend(related.filter(|at| cluster.dependency_waits.by_dependency().contains_key(at)));
         // A child may test a dependency that it no longer names, for example after a new spec.
-        if cluster.follows(RULES_8) {
+        if cluster.follows(AUTOMATIC_FOLLOW_UPS) {
             dispatcher
                 .to_advance
                 .extend(cluster.dependency_waits.tested_by(path).cloned());
@@ -226,7 +226,10 @@ impl Dispatcher<'_, '_> {
 /// and is not healthy yet. That child may be broken itself, so it must not hold up children that did not hang.
 fn better_trial_start(cluster: &Cluster, at: &Path, wait: &DependencyWait) -> Option<(Duration, Path)> {
     let has_hung = |child: &Path| cluster.member(child).and_then(last_class) == Some(CauseClass::Unhealthy);
-    let (trial_start, ..) = wait.trial_start.as_ref().filter(|_| cluster.follows(RULES_6))?;
+    let (trial_start, ..) = wait
+        .trial_start
+        .as_ref()
+        .filter(|_| cluster.follows(REPLACE_HUNG_TRIAL_START))?;
     if !has_hung(trial_start) || cluster.healthy_run(trial_start).is_some() {
         return None;
     }

@@ -17,7 +17,9 @@ use crate::tree::jobs::{keeps_spec, restarts_job};
 use crate::tree::rollout_plan::{RolloutPlan, ensure_old_versions_stay, plan_rollouts};
 use crate::tree::specs::SpecOrigin;
 use crate::tree::tasks::refuse_to_change_task;
-use crate::versions::{RULES_4, RULES_6, RULES_7};
+use crate::versions::{
+    CONVERT_POOLS, REFUSE_HARMFUL_SPECS, REMOVE_BEFORE_ADDING, STOPPED_CHILD_ONLY_CHANGES, UPDATE_IN_PLACE,
+};
 
 /// The key that turns a process into a pool.
 const CONVERSION: &str = "count";
@@ -43,14 +45,14 @@ pub(crate) fn compare(
         });
     }
     refuse_to_change_task(cluster, spec)?;
-    if origin == SpecOrigin::Apply && cluster.follows(RULES_6) {
+    if origin == SpecOrigin::Apply && cluster.follows(REFUSE_HARMFUL_SPECS) {
         refuse_missing_values(cluster, spec)?;
         ensure_old_versions_stay(cluster, spec)?;
     }
     cluster.index.ports.refuse_conflicts(spec)?;
     let mut found = Vec::new();
     compare_supervisor(cluster, &root, &spec.root, None, &mut found)?;
-    if cluster.follows(RULES_4) {
+    if cluster.follows(REMOVE_BEFORE_ADDING) {
         postpone_additions(cluster, &root, &mut found);
     }
     let plan = plan_rollouts(cluster, spec, origin, &mut found);
@@ -59,7 +61,7 @@ pub(crate) fn compare(
         .iter_mut()
         .filter(|one| one.what == DifferenceKind::Restarted && one.keys != [CONVERSION])
     {
-        if cluster.follows(RULES_7) && is_held_or_removed(cluster, &one.path) {
+        if cluster.follows(STOPPED_CHILD_ONLY_CHANGES) && is_held_or_removed(cluster, &one.path) {
             one.what = DifferenceKind::Changed;
         }
     }
@@ -265,7 +267,7 @@ fn compare_supervisor(
             let is_on_all = template.process.on_every_node;
             return Err(kind_changed(&below, known, kind(!is_on_all), kind(is_on_all)));
         }
-        let converting = known.filter(|known| changes_kind(known, child) && cluster.follows(RULES_4));
+        let converting = known.filter(|known| changes_kind(known, child) && cluster.follows(CONVERT_POOLS));
         match &child.work {
             Work::Pool(pool) if converting.is_some() => {
                 compare_conversion(cluster, &below, child, &pool.process, found)?;
@@ -618,7 +620,7 @@ pub(crate) fn needs_restart(cluster: &Cluster, known: &Process, spec: &ProcessSp
         // These keys take effect only when a process starts. That includes `on_disconnect`, which the guard process
         // receives only at that moment.
         ("command" | "env" | "cwd" | "redirect_stderr" | "reads_problems" | "on_disconnect", _) => true,
-        _ if !cluster.follows(RULES_4) => true,
+        _ if !cluster.follows(UPDATE_IN_PLACE) => true,
         // If a child still waits to start, a restart interrupts nothing, and it ends the child's backoff.
         (_, ProcessPhase::Pending(_) | ProcessPhase::Down(DownReason::Supervisor | DownReason::Failed)) => true,
         (_, ProcessPhase::Assigned(run)) if run.stage == Stage::Assigned && !run.delay.is_zero() => true,

@@ -12,7 +12,7 @@ use crate::state::event_facts::EventFacts;
 use crate::state::queries::free;
 use crate::state::transition::Transition;
 use crate::tree::operators::known;
-use crate::versions::RULES_8;
+use crate::versions::EXEC_TASKS;
 
 /// An event keeps this many characters of the program. It has no arguments, because they may hold secrets.
 const PROGRAM_LENGTH: usize = 200;
@@ -31,11 +31,11 @@ pub(super) fn complete_exec(cluster: &Cluster, spec: &mut TreeSpec) -> Result<()
     let Some(mut exec) = task.exec.clone() else {
         return Ok(());
     };
-    if !cluster.follows(RULES_8) {
+    if !cluster.follows(EXEC_TASKS) {
         let what = "running a command like a child".into();
         return Err(Rejection::RulesTooOld {
             what,
-            needed: RULES_8,
+            needed: EXEC_TASKS.version(),
             current: cluster.head.rules,
             too_old: Vec::new(),
         });
@@ -102,7 +102,7 @@ fn node_of(cluster: &Cluster, path: &Path, child: &Process) -> Result<NodeName, 
     let obstacle = match cluster.nodes.get(name).filter(|node| node.current.is_some()) {
         None => "is down: try again when it is back",
         Some(node) if node.drained => "is drained: undrain it first",
-        Some(node) if node.rules < RULES_8 => "is too old for this: upgrade it",
+        Some(node) if !node.knows(EXEC_TASKS) => "is too old for this: upgrade it",
         Some(node) if free(node) == 0 => "has no free slot for the command: stop another child there",
         Some(_) => return Ok(name.clone()),
     };

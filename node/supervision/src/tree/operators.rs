@@ -18,7 +18,7 @@ use crate::state::transition::Transition;
 use crate::state::turns::{turn_taker, update_policy};
 use crate::tree::isolation::retry_failed_below;
 use crate::tree::rollouts::review_planned_work_below;
-use crate::versions::{RULES_4, RULES_7};
+use crate::versions::{REFUSE_START_IN_FAILED_TREE, START_NAMES_OBSTACLE, TAKE_TURNS};
 
 impl Transition<'_> {
     /// Starts a member that was stopped by an operator or an `on_exit` rule, or that has ended. If the member is up,
@@ -53,7 +53,7 @@ impl Transition<'_> {
         if !parent_up && !was_held {
             return Err(parent_down(path));
         }
-        if fails && *path != root && self.cluster.follows(RULES_4) {
+        if fails && *path != root && self.cluster.follows(REFUSE_START_IN_FAILED_TREE) {
             let why = format!(
                 "cannot run now: its supervisor {root} is not up, because the tree has failed; \
                  `pando restart {root} && pando start {path}` starts both"
@@ -185,7 +185,7 @@ impl Transition<'_> {
         let pool = turn_taker(cluster, path);
         cluster
             .supervisor(&pool)
-            .filter(|pool| pool.is_pool && cluster.follows(RULES_7))?;
+            .filter(|pool| pool.is_pool && cluster.follows(TAKE_TURNS))?;
         let policy = update_policy(cluster, &pool).filter(|_| goes_on(cluster, path))?;
         let mut workers = cluster.walk(path);
         workers.retain(|worker| cluster.process(worker).is_some() && !is_held_or_removed(cluster, worker));
@@ -286,7 +286,7 @@ fn start_difference(cluster: &Cluster, path: &Path, what: DifferenceKind) -> Dif
             .is_some_and(|above| above.is_held() || is_finished(above))
     };
     let (what, waits_for) = match upwards(path).skip(1).filter(stays_down).last() {
-        Some(above) if cluster.follows(RULES_4) => (DifferenceKind::Changed, Some(above)),
+        Some(above) if cluster.follows(START_NAMES_OBSTACLE) => (DifferenceKind::Changed, Some(above)),
         Some(_) | None => (what, cluster.awaited_removal(path)),
     };
     Difference {

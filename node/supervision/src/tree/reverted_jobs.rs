@@ -10,7 +10,7 @@ use crate::state::cluster::{JobExcuse, Member, Process};
 use crate::state::policies::has_succeeded;
 use crate::state::transition::Transition;
 use crate::tree::jobs::has_new_work;
-use crate::versions::RULES_8;
+use crate::versions::EXCUSE_REVERTED_JOBS;
 
 /// A spec remembers the success of this many jobs, so that it still fits into one record of a snapshot.
 const MOST_REMEMBERED: usize = 1_000;
@@ -18,7 +18,7 @@ const MOST_REMEMBERED: usize = 1_000;
 impl Transition<'_> {
     /// Records that a job without a schedule has succeeded for the current spec.
     pub fn remember_success(&mut self, job: &Path) {
-        if self.cluster.follows(RULES_8) {
+        if self.cluster.follows(EXCUSE_REVERTED_JOBS) {
             self.cluster.edit_current_spec(&job.tree(), |kept| {
                 if kept.succeeded_jobs.len() < MOST_REMEMBERED {
                     kept.succeeded_jobs.insert(job.clone());
@@ -34,7 +34,7 @@ impl Transition<'_> {
             .cluster
             .trees
             .get(&new.name)
-            .filter(|_| self.cluster.follows(RULES_8))
+            .filter(|_| self.cluster.follows(EXCUSE_REVERTED_JOBS))
             .cloned()
         else {
             return;

@@ -16,7 +16,7 @@ use crate::state::rollouts::{Replacement, ReplacementStage, Rollout};
 use crate::state::subtree::{entries_within, upwards};
 use crate::tree::diff::{affects_placement, own_keys};
 use crate::tree::specs::SpecOrigin;
-use crate::versions::{RULES_6, RULES_7};
+use crate::versions::{CONVERSION_IS_NO_GROWTH, EXCUSE_OLD_VERSIONS};
 
 /// After this many crashes in a row, a process gets the new spec at once, instead of waiting until the rolling update
 /// reaches it.
@@ -200,7 +200,7 @@ impl RolloutPlanner<'_> {
         let stays_pool = matches!(child.work, Work::Pool(_))
             && cluster.supervisor(at).is_some()
             && cluster.member(at).is_some_and(|member| !member.removed);
-        let grows = is_same && (stays_pool || !cluster.follows(RULES_6));
+        let grows = is_same && (stays_pool || !cluster.follows(CONVERSION_IS_NO_GROWTH));
         let proven = covered()
             .find(|path| grows && !cluster.rollouts.is_unproven(path))
             .and_then(|path| cluster.process(path));
@@ -271,7 +271,7 @@ impl RolloutPlanner<'_> {
         if let Some(known) = former.and_then(|former| former.processes().get(&path)) {
             (replacement.relapses, replacement.unready_runs) = (known.relapses, known.unready_runs);
         }
-        if self.cluster.follows(RULES_7) && matches!(stage, ReplacementStage::Outdated { .. }) {
+        if self.cluster.follows(EXCUSE_OLD_VERSIONS) && matches!(stage, ReplacementStage::Outdated { .. }) {
             replacement.excused = self.excused_dependencies(&path, self.cluster.rollouts.processes().get(&path));
         }
         self.plan.processes.insert(path, replacement);

@@ -35,7 +35,10 @@ use crate::state::turns::{busy_workers, pool_of};
 use crate::tree::isolation::start_if_wanted;
 use crate::tree::revert::{PoolSizes, revert};
 use crate::tree::rollout_plan::RolloutPlan;
-use crate::versions::{RULES_6, RULES_7, RULES_8};
+use crate::versions::{
+    AUTOMATIC_FOLLOW_UPS, COUNT_UNREADY_RUNS, DEADLINE_AFTER_OLD_RUN, FINISHED_STAYS_PASSED, TAKE_TURNS,
+    UPDATE_AWAITS_LIVENESS,
+};
 
 /// A rolling update fails if one process fails this many times after it had been healthy for long enough. Each failure
 /// gives the process a new deadline, so the update might never end without this limit.
@@ -112,7 +115,7 @@ pub(crate) fn halt_for_failed_child(change: &mut Transition<'_>, path: &Path) {
 /// Makes the rolling updates check the processes below a supervisor again. Call it if the supervisor starts or stops,
 /// because that changes whether those processes are meant to run.
 pub(crate) fn review_planned_work_below(change: &mut Transition<'_>, supervisor: &Path) {
-    if change.cluster.follows(RULES_8) {
+    if change.cluster.follows(AUTOMATIC_FOLLOW_UPS) {
         let below = entries_within(change.cluster.rollouts.processes(), supervisor).map(|(path, _)| path.clone());
         change.agenda.add_each(FollowUp::AdvanceWaits, below);
         // Also check the extra workers (`update.extra`) below the supervisor, so that a pool that stops removes them.
@@ -199,7 +202,7 @@ fn advance(change: &mut Transition<'_>, scope: &Path) -> Option<Duration> {
 /// restarts have priority over the update, so this function first stops the pool's workers that wait for one.
 fn has_turn(change: &mut Transition<'_>, path: &Path, policy: UpdatePolicy) -> bool {
     let Some(pool) = pool_of(&change.cluster, path)
-        .filter(|_| change.cluster.follows(RULES_7))
+        .filter(|_| change.cluster.follows(TAKE_TURNS))
         .cloned()
     else {
         return true;
@@ -223,7 +226,7 @@ fn replaced_run(cluster: &Cluster, path: &Path) -> Option<Incarnation> {
     let run = cluster
         .run(path)
         .filter(|run| run.stopping.is_some() && !cluster.is_unreachable(run))?;
-    cluster.follows(RULES_7).then_some(run.incarnation)
+    cluster.follows(DEADLINE_AFTER_OLD_RUN).then_some(run.incarnation)
 }
 
 /// Updates `unready_runs` when a run of the new version ends. The counter grows if the run crashed or was unhealthy
@@ -234,7 +237,7 @@ pub(crate) fn count_unready_run(change: &mut Transition<'_>, path: &Path, run: &
         .rollouts
         .processes()
         .get(path)
-        .filter(|_| cluster.follows(RULES_7))
+        .filter(|_| cluster.follows(COUNT_UNREADY_RUNS))
     else {
         return;
     };
@@ -433,7 +436,7 @@ fn judge(cluster: &Cluster, path: &Path, replacement: &mut Replacement, policy: 
         ReplacementStage::Passed if healthy.is_some() || !(gave_up || is_to_run(cluster, path)) => {}
         // A process that has exited normally is no longer healthy, but its update still counts as successful. Checking
         // it again would be pointless, because the rolling update accepts a finished process at once.
-        ReplacementStage::Passed if has_finished && cluster.follows(RULES_8) => {}
+        ReplacementStage::Passed if has_finished && cluster.follows(FINISHED_STAYS_PASSED) => {}
         ReplacementStage::Passed => {
             let is_unhealthy = cluster.run(path).is_some_and(Run::fails_a_check);
             let has_ended = cluster.run(path).is_none_or(|run| run.since == now);
@@ -455,9 +458,8 @@ fn judge(cluster: &Cluster, path: &Path, replacement: &mut Replacement, policy: 
             }
             let known = passes.filter(|(run, _)| Some(*run) == healthy);
             // A run that hangs looks healthy until its liveness check fails. So the update does not accept the run
-            // until that check has had time to fail, or has passed. Before version 6 of the state machine's rules, this
-            // wait ended at the update's deadline at the latest.
-            let latest = if cluster.follows(RULES_6) {
+            // until that check has had time to fail, or has passed.
+            let latest = if cluster.follows(UPDATE_AWAITS_LIVENESS) {
                 Duration::MAX
             } else {
                 *deadline
@@ -475,7 +477,8 @@ fn judge(cluster: &Cluster, path: &Path, replacement: &mut Replacement, policy: 
                 replacement.stage = ReplacementStage::Passed;
             } else if *deadline <= now {
                 let check = cluster.process(path).and_then(|process| process.spec.alive.as_ref());
-                let is_too_rare = cluster.follows(RULES_6) && check.is_some_and(|check| check.every >= policy.within);
+                let is_too_rare =
+                    cluster.follows(UPDATE_AWAITS_LIVENESS) && check.is_some_and(|check| check.every >= policy.within);
                 let advice = if is_too_rare {
                     ", which must be longer than alive.every"
                 } else {

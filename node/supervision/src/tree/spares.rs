@@ -16,7 +16,7 @@ use crate::state::turns::{busy_workers, missing_spare, spare_paths};
 use crate::tree::isolation::start_if_wanted;
 use crate::tree::rollouts::{leave_rollout, running};
 use crate::tree::specs::ensure_room_for;
-use crate::versions::RULES_8;
+use crate::versions::SPARES_AWAIT_JOBS;
 
 impl Transition<'_> {
     /// Starts the missing spare workers of a pool: the `extra` workers that keep up its capacity while regular ones are
@@ -61,7 +61,7 @@ impl Transition<'_> {
         };
         self.put_child(path, &child);
         self.process(path).is_spare = true;
-        if let Some(old) = model_of_spares(&self.cluster, pool).filter(|_| self.cluster.follows(RULES_8)) {
+        if let Some(old) = model_of_spares(&self.cluster, pool).filter(|_| self.cluster.follows(SPARES_AWAIT_JOBS)) {
             self.process(path).passed_jobs = old.passed_jobs.clone();
         }
         self.cluster.records().index.siblings.forget(pool);
@@ -155,7 +155,7 @@ fn model_of_spares<'c>(cluster: &'c Cluster, pool: &'c Path) -> Option<&'c Proce
 }
 
 fn waits_for_job(cluster: &Cluster, pool: &Path) -> bool {
-    cluster.follows(RULES_8)
+    cluster.follows(SPARES_AWAIT_JOBS)
         && cluster
             .missing_for_update(pool)
             .is_some_and(|needed| cluster.is_job(&needed))

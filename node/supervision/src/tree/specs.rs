@@ -12,7 +12,6 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{Backoff, ChildSpec, Pool, ProcessSpec, Restart, SupervisorSpec, TreeSpec, Work};
 
 use crate::command::EventKind;
-use crate::mail::MAIL_RULES;
 use crate::placement::choice::can_return_alone;
 use crate::placement::drained::has_drained_reservation;
 use crate::placement::homes::refuse_to_uproot;
@@ -36,7 +35,10 @@ use crate::tree::isolation::retry_failed;
 use crate::tree::jobs::keeps_spec;
 use crate::tree::rollout_plan::ensure_old_version_stays;
 use crate::tree::rollouts::begin_rollouts;
-use crate::versions::{RULES_4, RULES_5, RULES_8};
+use crate::versions::{
+    CONVERT_POOLS, MAILBOXES, PURGE_DELETED_TREES, REINDEX_SPARES, STORE_EVERY_NEW_SPEC, UPDATE_IN_PLACE,
+    WIDER_SPEC_VALUES,
+};
 
 /// The request that causes a spec to be applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -96,8 +98,8 @@ impl Transition<'_> {
         }
         // A spec can be new although it differs from no running process. For example, it may undo a rolling update that
         // has not replaced any process yet. Such a spec must still be stored.
-        let is_new =
-            self.cluster.follows(RULES_5) && self.cluster.trees.get(&spec.name).is_none_or(|old| **old != spec);
+        let is_new = self.cluster.follows(STORE_EVERY_NEW_SPEC)
+            && self.cluster.trees.get(&spec.name).is_none_or(|old| **old != spec);
         if differences.is_empty() && !is_new && !matches!(origin, SpecOrigin::Revert(_)) {
             return Ok(differences);
         }
@@ -134,7 +136,7 @@ impl Transition<'_> {
         );
         self.event(EventKind::TreeApplied, Some(&root), None, text);
         self.report_exec(&spec);
-        let before = self.cluster.follows(RULES_4).then(|| self.cluster.clone());
+        let before = self.cluster.follows(UPDATE_IN_PLACE).then(|| self.cluster.clone());
         let postponed = differences
             .iter()
             .filter_map(|one| one.waits_for.as_ref().map(|_| one.path.clone()))
@@ -185,7 +187,7 @@ impl Transition<'_> {
         if is_pool(pool) == self.cluster.member(pool).is_some_and(Member::is_converting) {
             let why = match pool.parent().filter(is_pool) {
                 Some(of) => format!("is a worker of the pool {of}: scale that"),
-                None if self.cluster.follows(RULES_4) && self.cluster.process(pool).is_some() => {
+                None if self.cluster.follows(CONVERT_POOLS) && self.cluster.process(pool).is_some() => {
                     "is no pool: add the key count to its spec and apply that; a worker keeps its mailbox".into()
                 }
                 None if self.cluster.index.links.on_every_node.contains(pool) => {
@@ -287,7 +289,7 @@ impl Transition<'_> {
                 .is_none_or(|member| member.removed || !member.is_spare())
             {
                 self.remove(&path.child(id), None);
-            } else if self.cluster.follows(RULES_8) {
+            } else if self.cluster.follows(REINDEX_SPARES) {
                 // Its entries in the indexes depend on the supervisors above it, which may have changed.
                 self.reindex(&path.child(id));
             }
@@ -569,7 +571,8 @@ impl Transition<'_> {
         let root = Path::root(tree);
         let member = self.cluster.member(&root);
         // A deleted tree may have left dead letters and state behind.
-        let has_remains = self.cluster.follows(RULES_8) && entries_within(&self.cluster.mail, &root).next().is_some();
+        let has_remains =
+            self.cluster.follows(PURGE_DELETED_TREES) && entries_within(&self.cluster.mail, &root).next().is_some();
         if member.is_none() && !(has_remains && leftover == Leftover::Purge) {
             return Err(Rejection::NoSuchTree(tree.clone()));
         }
@@ -733,7 +736,7 @@ fn new_process(spec: &Arc<ProcessSpec>) -> Process {
 /// Refuses a spec with mailboxes, pools or newer values if the cluster still follows a rules version that lacks them.
 fn refuse_before_its_rules(cluster: &Cluster, spec: &TreeSpec) -> Result<(), Rejection> {
     let current = cluster.head.rules;
-    if current < RULES_8
+    if !cluster.follows(WIDER_SPEC_VALUES)
         && let Some(Feature { since, name }) = added::of_values(spec)
     {
         return Err(Rejection::RulesTooOld {
@@ -743,11 +746,11 @@ fn refuse_before_its_rules(cluster: &Cluster, spec: &TreeSpec) -> Result<(), Rej
             too_old: Vec::new(),
         });
     }
-    if current < MAIL_RULES && uses_mail(&spec.root) {
+    if !cluster.follows(MAILBOXES) && uses_mail(&spec.root) {
         let what = format!("tree {} with its mailboxes and pools", spec.name);
         return Err(Rejection::RulesTooOld {
             what,
-            needed: MAIL_RULES,
+            needed: MAILBOXES.version(),
             current,
             too_old: Vec::new(),
         });

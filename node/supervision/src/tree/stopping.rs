@@ -17,7 +17,7 @@ use crate::state::steps::NEXT_STEP;
 use crate::state::subtree::name_below;
 use crate::state::transition::Transition;
 use crate::tree::rollouts::review_planned_work_below;
-use crate::versions::{RULES_3, RULES_7, RULES_8};
+use crate::versions::{AUTOMATIC_FOLLOW_UPS, DEPENDENTS_STOP_FIRST, POOLS_STOP_AT_ONCE};
 
 impl Transition<'_> {
     /// Asks the run of a process to stop. It does nothing if the run is already stopping.
@@ -45,7 +45,7 @@ impl Transition<'_> {
         self.touch(&node, session);
         self.mail().worker_stops(path);
         // The pool may have kept its spare workers only for a planned restart or move of this run.
-        if self.cluster.follows(RULES_8) && !self.cluster.index.turns.spares().is_empty() {
+        if self.cluster.follows(AUTOMATIC_FOLLOW_UPS) && !self.cluster.index.turns.spares().is_empty() {
             self.agenda.add(FollowUp::OfferTurn(path.clone()));
         }
         // A colocated child must start on the node where its siblings run, but a stopping run does not count for that.
@@ -288,7 +288,7 @@ impl Transition<'_> {
 /// sibling depends on that child, the sibling stops first.
 pub(crate) fn first_to_stop(cluster: &Cluster, supervisor: &Path, mut last: Path) -> Path {
     let mut seen = BTreeSet::new();
-    while cluster.follows(RULES_7) && cluster.dependents_of(&last).next().is_some() {
+    while cluster.follows(DEPENDENTS_STOP_FIRST) && cluster.dependents_of(&last).next().is_some() {
         let runs = |holder: &&Path| cluster.member(holder).is_some_and(|member| !member.is_down());
         let sibling = |holder: &Path| Some(supervisor.child(&name_below(holder, supervisor)?.parse().ok()?));
         let mut siblings = cluster.dependents_of(&last).filter(runs).filter_map(sibling);
@@ -305,7 +305,7 @@ pub(crate) fn first_to_stop(cluster: &Cluster, supervisor: &Path, mut last: Path
 
 /// Whether the children of a supervisor stop all at once. Those of a pool or template do, because none depends on another.
 pub(crate) fn stops_side_by_side(cluster: &Cluster, path: &Path) -> bool {
-    cluster.follows(RULES_3)
+    cluster.follows(POOLS_STOP_AT_ONCE)
         && cluster
             .supervisor(path)
             .is_some_and(|supervisor| supervisor.is_pool || supervisor.max_children.is_some())

@@ -28,7 +28,7 @@ use crate::state::queries::{is_down_for, is_startable};
 use crate::state::subtree::upwards;
 use crate::state::text::{listed, when};
 use crate::state::transition::Transition;
-use crate::versions::RULES_8;
+use crate::versions::JOIN_GROUP_RESTART;
 
 impl Transition<'_> {
     /// Begins the first start of a group whose supervisor has just come up. The group then waits for slots for all its
@@ -159,8 +159,7 @@ impl Transition<'_> {
 
     /// Starts a member that is down. In a group, the member waits until the members before it have started.
     pub fn start_in_turn(&mut self, path: &Path) {
-        // A restart of a group goes on even if its strategy has changed to `one_for_one` meanwhile.
-        let restarts_later = self.cluster.follows(RULES_8) && is_taken_down(&self.cluster, path);
+        let restarts_later = self.cluster.follows(JOIN_GROUP_RESTART) && is_taken_down(&self.cluster, path);
         let Some(parent) = path
             .parent()
             .filter(|parent| restarts_later || is_group(&self.cluster, parent))

@@ -28,7 +28,7 @@ use crate::state::turns::{
     Obstacle, awaited_files, busy_workers, on_trial, own_obstacle, pace_of, pool_of, turn_taker,
 };
 use crate::tree::revert::{PoolSizes, revert};
-use crate::versions::RULES_7;
+use crate::versions::{FETCH_BEFORE_MOVE, TAKE_TURNS};
 
 /// When a pool looks for the next worker to move, it skips workers that must wait for a dependent child to leave their
 /// node. The search gives up after skipping this many.
@@ -131,7 +131,7 @@ impl Transition<'_> {
         };
         if run.destination().is_none_or(|known| known.node != *node) {
             // An older node cannot be asked to fetch files in advance.
-            let must_fetch = process.spec.has_files() && self.cluster.nodes[node].rules >= RULES_7;
+            let must_fetch = process.spec.has_files() && self.cluster.nodes[node].knows(FETCH_BEFORE_MOVE);
             let files = if must_fetch {
                 FileArrival::Awaited
             } else {
@@ -152,7 +152,7 @@ impl Transition<'_> {
     /// Continues the planned restarts and moves that the `changed` members may have held up. Those are the ones in the
     /// same pools, and those of children that depend on a changed member.
     pub fn advance_turns(&mut self, changed: &BTreeSet<Path>) {
-        if !self.cluster.follows(RULES_7) {
+        if !self.cluster.follows(TAKE_TURNS) {
             return;
         }
         self.update_index();

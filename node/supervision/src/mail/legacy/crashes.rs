@@ -34,6 +34,7 @@ use crate::mail::{
 };
 use crate::state::agenda::{DeferredCharge, FollowUp};
 use crate::state::cluster::{Run, StopReason};
+use crate::versions::HISTORY_NAMES_PAYER;
 
 /// The result of retrying a message alone, after a worker crashed on it and others at once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -139,7 +140,11 @@ impl Mail<'_> {
         Some(payer_text(
             at,
             &id,
-            if self.has_rules_4() { payer } else { Payer::Message },
+            if self.cluster.follows(HISTORY_NAMES_PAYER) {
+                payer
+            } else {
+                Payer::Message
+            },
         ))
     }
 
@@ -227,7 +232,7 @@ impl Mail<'_> {
             });
             self.put_back(at, *number, false);
         }
-        if self.has_rules_4() {
+        if self.cluster.follows(HISTORY_NAMES_PAYER) {
             return several_text(at, name);
         }
         let count = several.len();
@@ -260,7 +265,7 @@ impl Mail<'_> {
             ..
         } = accusation.clone();
         mailbox.accusations.remove(&name);
-        if self.has_rules_4() {
+        if self.cluster.follows(HISTORY_NAMES_PAYER) {
             let text = match explained {
                 true => "nobody: it worked on several messages, and not all of them proved harmless",
                 false => "none of the messages that it worked on crashed a worker alone",
@@ -402,7 +407,11 @@ impl Mail<'_> {
         let Some(mailbox) = self.cluster.mailbox(at).filter(|mailbox| !mailbox.streaks.is_empty()) else {
             return;
         };
-        let Some(message) = mailbox.messages.get(number).filter(|_| self.has_rules_4()) else {
+        let Some(message) = mailbox
+            .messages
+            .get(number)
+            .filter(|_| self.cluster.follows(HISTORY_NAMES_PAYER))
+        else {
             return;
         };
         let (life, is_open) = (message.life(), message.counted() > message.charged());

@@ -16,6 +16,7 @@ use crate::mail::results::{LONGEST_REST, rest_after};
 use crate::mail::{Delivery, Mailbox, Payer, Worker};
 use crate::state::mailbox::Failures;
 use crate::state::text::clipped;
+use crate::versions::FAILURES_MAKE_SICK;
 
 /// A sick worker remembers at most this many messages on which it failed.
 const MESSAGES_KEPT: usize = 1_000;
@@ -23,7 +24,7 @@ const MESSAGES_KEPT: usize = 1_000;
 impl Mail<'_> {
     pub(in crate::mail) fn legacy_failed(&mut self, delivery: &Delivery, node: &NodeName, error: &str) {
         let (at, number) = (&delivery.mailbox, delivery.message);
-        let is_sick = self.has_rules_4() && self.count_failure(delivery, error);
+        let is_sick = self.cluster.follows(FAILURES_MAKE_SICK) && self.count_failure(delivery, error);
         let mailbox = self.mailbox(at);
         if is_sick {
             // The node has survived the message, so reset its count of node losses. Otherwise it would again be run

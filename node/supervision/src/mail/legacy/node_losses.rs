@@ -12,6 +12,7 @@ use pando_protocol::mail::{AttemptEnd, DeathKind};
 use crate::mail::context::Mail;
 use crate::mail::node_losses::UNREPORTED;
 use crate::mail::{Delivery, Payer};
+use crate::versions::STRICT_NODE_LOSSES;
 
 impl Mail<'_> {
     /// Takes back the messages that the workers of a lost session held, and counts the node loss against them.
@@ -23,7 +24,7 @@ impl Mail<'_> {
         let before: Vec<u32> = deliveries.iter().map(|(_, held)| self.losses_of(held)).collect();
         let most = before.iter().copied().max().unwrap_or_default();
         let is_one = before.iter().filter(|losses| **losses == most).count() == 1;
-        let (has_rules_4, mut positions) = (self.has_rules_4(), BTreeMap::new());
+        let (is_strict, mut positions) = (self.cluster.follows(STRICT_NODE_LOSSES), BTreeMap::new());
         for ((delivery, held), before) in deliveries.iter().zip(before) {
             let Delivery {
                 mailbox: at,
@@ -38,9 +39,9 @@ impl Mail<'_> {
                 .and_modify(|position| *position += 1)
                 .or_insert(0);
             let spec = &self.mailbox(at).spec;
-            let counts = !has_rules_4 || position < spec.prefetch.saturating_add(UNREPORTED);
+            let counts = !is_strict || position < spec.prefetch.saturating_add(UNREPORTED);
             let losses = before + u32::from(counts);
-            let is_fatal = match has_rules_4 {
+            let is_fatal = match is_strict {
                 true => losses >= spec.max_node_losses && (was_tried || deliveries.len() == 1),
                 false => losses > spec.max_node_losses && was_tried && is_one && before == most,
             };

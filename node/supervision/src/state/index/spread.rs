@@ -10,7 +10,7 @@ use pando_protocol::ids::{NodeName, Path};
 use crate::state::cluster::{Body, Cluster, Member, Node, Process, ProcessPhase, Run};
 use crate::state::turns::pool_of;
 use crate::state::working_state::WorkingState;
-use crate::versions::{RULES_7, RULES_8};
+use crate::versions::{SPARES_DISPLACE_NOBODY, SPREAD_WORKERS};
 
 /// A supervisor and a spread key.
 type Siblings = (Path, String);
@@ -125,10 +125,9 @@ impl WorkingState<'_> {
 }
 
 impl Cluster {
-    /// For each of `nodes`, the number of other workers of this child's pool on that node. Before version 7 of the
-    /// rules, all counts are 0.
+    /// For each of `nodes`, the number of other workers of this child's pool on that node.
     pub(crate) fn workers_on(&self, path: &Path, nodes: &[(&NodeName, &Node)]) -> Vec<u32> {
-        let Some(pool) = pool_of(self, path).filter(|_| self.follows(RULES_7)) else {
+        let Some(pool) = pool_of(self, path).filter(|_| self.follows(SPREAD_WORKERS)) else {
             return vec![0; nodes.len()];
         };
         let Spread {
@@ -157,7 +156,7 @@ impl Cluster {
     /// The node of each spare worker beside this regular one. Spares leave soon, so they must not displace it.
     fn nodes_of_spares(&self, path: &Path) -> Vec<&NodeName> {
         let is_spare = |path: &Path| self.member(path).is_some_and(Member::is_spare);
-        let Some(pool) = pool_of(self, path).filter(|_| self.follows(RULES_8) && !is_spare(path)) else {
+        let Some(pool) = pool_of(self, path).filter(|_| self.follows(SPARES_DISPLACE_NOBODY) && !is_spare(path)) else {
             return Vec::new();
         };
         let last_first = self
