@@ -304,7 +304,9 @@ pub(crate) fn with_parts(mut cluster: Cluster, parts: impl Iterator<Item = Part>
             Part::DeadLetter(path, number, letter) => {
                 let mailbox = mailbox(&mut cluster, &path)?;
                 mailbox.ids.extend(letter.content.id().cloned().map(|id| (id, number)));
-                if let Some(key) = letter.content.key().filter(|_| letter.holds_key) {
+                if let Some(key) = letter.content.key()
+                    && letter.holds_key
+                {
                     mailbox.keys.note_holder(key, number);
                 }
                 mailbox.dead.insert(number, letter);

@@ -472,9 +472,11 @@ impl Node {
 
     /// Returns a feature of the spec that this node's version of Pando does not support, if there is one.
     pub fn too_old_for(&self, spec: &ProcessSpec) -> Option<Feature> {
-        (self.rules < RULES)
-            .then(|| codec::newest_demand(spec))?
-            .filter(|feature| feature.since > self.rules)
+        if self.rules >= RULES {
+            return None;
+        }
+        let feature = codec::newest_demand(spec)?;
+        (feature.since > self.rules).then_some(feature)
     }
 }
 
@@ -504,17 +506,14 @@ impl Command {
             Self::Write(write) => added::of_change(&write.change),
             Self::Observe { observation, .. } => added::of_observation(observation),
         };
-        match kind
-            .max(codec::newest_demand(self))
-            .filter(|feature| feature.since > current)
-        {
-            Some(Feature { since, name }) => Err(Rejection::RulesTooOld {
+        match kind.max(codec::newest_demand(self)) {
+            Some(Feature { since, name }) if since > current => Err(Rejection::RulesTooOld {
                 what: name.into(),
                 needed: since,
                 current,
                 too_old: Vec::new(),
             }),
-            None => Ok(()),
+            Some(_) | None => Ok(()),
         }
     }
 }

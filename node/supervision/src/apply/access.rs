@@ -29,7 +29,11 @@ const CLOCK_TOLERANCE_MS: u64 = 60_000;
 impl Transition<'_> {
     /// Applies a change, and names its author in the events that it causes directly.
     pub(crate) fn request_by(&mut self, change: Change, by: Option<Arc<str>>) -> Result<Changed, Rejection> {
-        let by = by.filter(|_| self.cluster.follows(EVENTS_NAME_AUTHORS));
+        let by = if self.cluster.follows(EVENTS_NAME_AUTHORS) {
+            by
+        } else {
+            None
+        };
         let is_routine = is_routine(&self.cluster, &change);
         // These deletions span several log entries, and may emit their event only at the end, when the requester is no
         // longer known. So prepare an extra event that names the requester now.

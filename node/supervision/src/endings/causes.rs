@@ -35,8 +35,11 @@ pub(crate) fn cause_of(cluster: &Cluster, path: &Path, run: &Run, over: &RunEnd,
             if let (Some(ReachedLimit::Processes(most)), false) = (exit.limit, class == CauseClass::Stopped) {
                 message.push_str(&format!("; it had reached its limit of processes ({most})"));
             }
-            let refused = exit.refused_line.iter().filter(|_| class != CauseClass::Stopped);
-            message.extend(refused.map(|line| format!("; {}", clipped(line, MAX_WHY))));
+            if let Some(line) = &exit.refused_line
+                && class != CauseClass::Stopped
+            {
+                message.push_str(&format!("; {}", clipped(line, MAX_WHY)));
+            }
             let stderr = match &exit.stderr {
                 Some(text) => evidence(text).to_owned(),
                 None => last_stderr(cluster, path, &run.node),
@@ -104,7 +107,10 @@ fn remark(exit: &Exit, class: CauseClass) -> Option<String> {
 pub(crate) fn is_service_stop(cluster: &Cluster, path: &Path, run: &Run, exit: &Exit) -> bool {
     let leaves = cluster.follows(SERVICE_STOP_IS_NO_CRASH)
         && cluster.session(&run.node, run.session).is_some_and(|node| node.leaving);
-    let Some(process) = leaves.then(|| cluster.process(path)).flatten() else {
+    if !leaves {
+        return false;
+    }
+    let Some(process) = cluster.process(path) else {
         return false;
     };
     // Shells exit with 128 plus the number of the signal.

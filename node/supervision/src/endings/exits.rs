@@ -114,11 +114,10 @@ impl Transition<'_> {
         }
         let charged = self.member(path).charged_restarts();
         if let Some(why) = self.unwanted(path, &run) {
-            let why = blame
-                .messages
-                .as_deref()
-                .filter(|_| self.cluster.follows(HISTORY_NAMES_PAYER))
-                .unwrap_or(&why);
+            let why = match blame.messages.as_deref() {
+                Some(payer) if self.cluster.follows(HISTORY_NAMES_PAYER) => payer,
+                Some(_) | None => &why,
+            };
             self.stay_down(path, &run, &cause, why, start_delay);
             return self.count_free_restart(path, &run, class, charged);
         }
@@ -127,7 +126,8 @@ impl Transition<'_> {
             CauseClass::Stopped => self.stopped(path, &run, &cause, start_delay),
             CauseClass::NodeLost => self.lost(path, &run, &cause, start_delay),
             CauseClass::Normal | CauseClass::Crash | CauseClass::Unhealthy | CauseClass::ReaperLost
-                if let Some(payer) = blame.messages.as_ref().filter(|_| !blame.is_evidence_against_worker) =>
+                if let Some(payer) = &blame.messages
+                    && !blame.is_evidence_against_worker =>
             {
                 self.restart_worker(path, &run, &cause, payer);
             }
@@ -468,8 +468,10 @@ impl Transition<'_> {
             .get(&run.node)
             .map_or(0, |refusal| refusal.count_at(now))
             .saturating_add(1);
-        let earlier = process.refusals.get(&run.node).filter(|_| keeps_time);
-        let failing_for = earlier.map_or(Duration::ZERO, |earlier| earlier.failing_for + (now - earlier.at));
+        let failing_for = match process.refusals.get(&run.node) {
+            Some(earlier) if keeps_time => earlier.failing_for + (now - earlier.at),
+            Some(_) | None => Duration::ZERO,
+        };
         process.refusals.insert(
             run.node.clone(),
             Refusal {

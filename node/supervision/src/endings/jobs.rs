@@ -190,12 +190,10 @@ impl Transition<'_> {
     fn adopt_new_spec(&mut self, path: &Path) -> (u32, bool, bool) {
         let old = self.process(path).spec.clone();
         let is_removed = self.member(path).removed;
-        let new = self
-            .cluster
-            .wanted_spec(path)
-            .filter(|_| !is_removed)
-            .unwrap_or(&old)
-            .clone();
+        let new = match self.cluster.wanted_spec(path) {
+            Some(wanted) if !is_removed => wanted.clone(),
+            Some(_) | None => old.clone(),
+        };
         if new != old {
             self.release_reservation(path);
             self.process(path).spec = new.clone();

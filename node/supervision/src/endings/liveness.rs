@@ -29,9 +29,10 @@ impl Transition<'_> {
                 .cluster
                 .process(path)
                 .is_some_and(|process| process.spec.alive.is_none() && process.spec.notifies());
-        let why = failure
-            .filter(|_| is_triggered || is_checked(&self.cluster, path))
-            .map(|why| clipped(why, MAX_WHY));
+        let why = match failure {
+            Some(why) if is_triggered || is_checked(&self.cluster, path) => Some(clipped(why, MAX_WHY)),
+            Some(_) | None => None,
+        };
         match (&run.failing, why) {
             (None, Some(why)) => {
                 let text = format!("{path} is unhealthy on {}: the liveness check {why}", run.node);
@@ -55,13 +56,18 @@ impl Transition<'_> {
         if why.is_none() {
             note_passed_check(self, path, run);
         }
-        let Some((pool, index)) = place_in_pool(&self.cluster, path).filter(|_| !is_triggered) else {
+        if is_triggered {
+            return self.stop_if_unhealthy(path);
+        }
+        let Some((pool, index)) = place_in_pool(&self.cluster, path) else {
             return self.stop_if_unhealthy(path);
         };
         self.change_recovery(&pool, |recovery| {
             recovery.restarting.take_if(|restarting| restarting == path);
             recovery.waiting.remove(&(since, index));
-            recovery.waiting.extend(why.map(|_| (since, index)));
+            if why.is_some() {
+                recovery.waiting.insert((since, index));
+            }
         });
     }
 
@@ -71,7 +77,11 @@ impl Transition<'_> {
             .cluster
             .process(path)
             .is_some_and(|process| process.spec.checks().ready.recheck.is_some());
-        let why = failure.filter(|_| is_repeated).map(|why| clipped(why, MAX_WHY));
+        let why = if is_repeated {
+            failure.map(|why| clipped(why, MAX_WHY))
+        } else {
+            None
+        };
         if run.stopping.is_some() || !matches!(run.stage, Stage::Ready { .. }) || run.unready.is_some() == why.is_some()
         {
             return;

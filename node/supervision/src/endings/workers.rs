@@ -44,11 +44,10 @@ impl Transition<'_> {
     /// for that. `charged` is the child's number of charged restarts from before the run ended. If that number has
     /// grown since, this restart was charged.
     pub(super) fn count_free_restart(&mut self, path: &Path, run: &Run, class: CauseClass, charged: u64) {
-        let Some(process) = self
-            .cluster
-            .process(path)
-            .filter(|_| self.cluster.follows(COUNT_FREE_RESTARTS))
-        else {
+        if !self.cluster.follows(COUNT_FREE_RESTARTS) {
+            return;
+        }
+        let Some(process) = self.cluster.process(path) else {
             return;
         };
         let is_down = matches!(process.phase, ProcessPhase::Down(_));

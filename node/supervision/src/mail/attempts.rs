@@ -149,7 +149,9 @@ impl Mail<'_> {
         let jitter = pseudo_random(at, number.rotate_left(8) ^ u64::from(message.counted()));
         // Add up to 25% of jitter, so that messages that failed together are not retried together.
         let wait = wait + wait / 4 / 1024 * u32::try_from(jitter % 1025).unwrap_or_default();
-        self.put_back_until(at, number, Some(now + wait).filter(|_| delayed && !wait.is_zero()));
+        let until = now + wait;
+        let waits = delayed && !wait.is_zero();
+        self.put_back_until(at, number, waits.then_some(until));
     }
 
     pub(super) fn put_back_until(&mut self, at: &Path, number: u64, until: Option<Duration>) {
@@ -219,7 +221,11 @@ impl Attempt {
         let is_output = first.ends_with("(most recent call last):")
             || first.starts_with("exit code ")
             || first.starts_with("signal ");
-        let line = main_line(self.why.trim()).filter(|_| is_output).unwrap_or(first);
+        let line = if is_output {
+            main_line(self.why.trim()).unwrap_or(first)
+        } else {
+            first
+        };
         &line[..line.floor_char_boundary(ERROR_LINE)]
     }
 }

@@ -105,7 +105,9 @@ impl Mail<'_> {
                 suspects.push(held);
                 continue;
             }
-            if let Some(why) = excuse.filter(|_| involved.contains(delivery)) {
+            if let Some(why) = excuse
+                && involved.contains(delivery)
+            {
                 self.note_attempt(
                     at,
                     *number,

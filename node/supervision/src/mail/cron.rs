@@ -102,7 +102,9 @@ impl Mail<'_> {
                 );
             }
         }
-        if let Some(time) = due.filter(|_| !id.is_of_job) {
+        if let Some(time) = due
+            && !id.is_of_job
+        {
             self.fire(&id, &mut schedule, time, is_memory_short);
         }
         if let NextTime::Failed(why) = &schedule.position.next

@@ -46,13 +46,19 @@ impl Mail<'_> {
         let Some(message) = mailbox.take_holding_key(number) else {
             return;
         };
-        let first_of = message
-            .content
-            .key()
-            .filter(|_| !matches!(message.state, State::Behind(_)));
+        let is_first = !matches!(message.state, State::Behind(_));
         let has_failed = !matches!(kind, DeathKind::Expired | DeathKind::Closed);
-        let held = first_of.filter(|_| has_failed && mailbox.spec.hold_failed_keys);
-        let (mut state, holds_key) = (mailbox.state_of(first_of.filter(|_| has_failed)), held.is_some());
+        let failed_key = if is_first && has_failed {
+            message.content.key()
+        } else {
+            None
+        };
+        let held = if mailbox.spec.hold_failed_keys {
+            failed_key
+        } else {
+            None
+        };
+        let (mut state, holds_key) = (mailbox.state_of(failed_key), held.is_some());
         // If the mailbox or cluster is full, the letter keeps no copy of its key's state. Otherwise many small messages
         // for a key with a large state could use unlimited memory.
         if (is_cluster_full || mailbox.bytes >= mailbox.spec.max_bytes) && state.take().is_some() {
@@ -121,9 +127,9 @@ impl Mail<'_> {
         let now = self.now();
         let mailbox = self.mailbox(from);
         for (turn, number) in (0..).zip(&chosen) {
-            let state = match rate.filter(|_| turn > 0) {
-                Some(rate) => State::Delayed(now + Duration::from_secs(1) * turn / rate),
-                None => State::Again,
+            let state = match rate {
+                Some(rate) if turn > 0 => State::Delayed(now + Duration::from_secs(1) * turn / rate),
+                Some(_) | None => State::Again,
             };
             mailbox.revive(*number, state);
         }

@@ -91,7 +91,9 @@ impl Mail<'_> {
         };
         mailbox.bytes -= letter.weight();
         mailbox.counters.purged += 1;
-        if let Some(key) = letter.content.key().filter(|_| letter.holds_key) {
+        if let Some(key) = letter.content.key()
+            && letter.holds_key
+        {
             mailbox.keys.held -= 1;
             mailbox.release_key(key);
         }

@@ -7,10 +7,8 @@ use super::{Content, FailureRecord, Mailbox, Message, Queues, State, Suspicion};
 
 impl Queues {
     fn insert(&mut self, number: u64, message: &Message) {
-        if let Some(time) = message
-            .content
-            .expiry()
-            .filter(|_| !matches!(message.state, State::Held(_)))
+        if let Some(time) = message.content.expiry()
+            && !matches!(message.state, State::Held(_))
         {
             self.expiring.insert((time, number));
         }

@@ -196,12 +196,11 @@ fn blocked(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Option<String> 
     if mailbox.in_flight() > 0 {
         return None;
     }
-    let next = mailbox
-        .queues
-        .delayed
-        .get_min()
-        .map(|(until, _)| human(until.saturating_sub(cluster.head.now)));
-    let next = next.filter(|_| mailbox.waiting() == mailbox.queues.delayed.len() as u64 + mailbox.keys.behind)?;
+    let (until, _) = mailbox.queues.delayed.get_min()?;
+    if mailbox.waiting() != mailbox.queues.delayed.len() as u64 + mailbox.keys.behind {
+        return None;
+    }
+    let next = human(until.saturating_sub(cluster.head.now));
     Some(format!(
         "all that wait are in a delay; the next is due in {next}, or now with `pando mailbox retry {path}`"
     ))
@@ -521,6 +520,7 @@ fn letter(of: &Path, number: u64, letter: &DeadLetter, whole: bool) -> DeadLette
         holds_key: _,
     } = letter;
     let (payload, payload_base64) = if whole { payload(content) } else { Default::default() };
+    let state = if whole { state.clone() } else { None };
     DeadLetterRow {
         id: content.shown_id(number),
         number,
@@ -530,7 +530,7 @@ fn letter(of: &Path, number: u64, letter: &DeadLetter, whole: bool) -> DeadLette
         why: why.clone(),
         died: *wall,
         enqueued: content.wall,
-        headers: marked_headers(content, whole, state.clone().filter(|_| whole), Some(content.wall)),
+        headers: marked_headers(content, whole, state, Some(content.wall)),
         payload,
         payload_base64,
         bytes: content.payload.len() as u64,

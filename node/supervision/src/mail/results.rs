@@ -162,11 +162,14 @@ impl Mail<'_> {
         } = held;
         let (number, now) = (*number, self.now());
         let is_dropped = reply.as_ref().is_some_and(|reply| reply.len() > MAX_PAYLOAD);
-        let reply = match is_dropped && self.cluster.follows(REPORT_DROPPED_REPLIES) {
-            true => Err(format!(
+        let reply = if !is_dropped {
+            Ok(reply)
+        } else if self.cluster.follows(REPORT_DROPPED_REPLIES) {
+            Err(format!(
                 "it is done, but its reply was dropped: it had more than {MAX_PAYLOAD} bytes"
-            )),
-            false => Ok(reply.filter(|_| !is_dropped)),
+            ))
+        } else {
+            Ok(None)
         };
         self.legacy_handled(at, number, worker);
         self.end_message(at, number, reply, false);

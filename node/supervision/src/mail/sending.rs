@@ -117,7 +117,7 @@ impl Mail<'_> {
     ) -> Sent {
         let mailbox = &self.cluster.mail[to];
         let accepted = (messages.len() - known.len()) as u64;
-        let due = due.filter(|_| accepted > 0);
+        let due = if accepted > 0 { due } else { None };
         let (at, wall) = (self.now(), self.wall);
         let first = self.next_number(mailbox, accepted);
         // If an id occurs twice in this request, the second message is a duplicate and is reported with the number of
@@ -165,13 +165,15 @@ impl Mail<'_> {
             mailbox.enqueue_rate.count_many(at, accepted);
         }
         let mut duplicates = Duplicates::default();
-        for Known { number, .. } in known.iter().filter(|_| counts_duplicates) {
-            match mailbox.messages.get(*number).map(|message| message.state) {
-                Some(State::Held(_)) => duplicates.in_flight += 1,
-                Some(_) => duplicates.waiting += 1,
-                None if mailbox.dead.contains_key(number) => duplicates.dead += 1,
-                None if mailbox.scheduled.messages.contains_key(number) => duplicates.scheduled += 1,
-                None => duplicates.done += 1,
+        if counts_duplicates {
+            for Known { number, .. } in &known {
+                match mailbox.messages.get(*number).map(|message| message.state) {
+                    Some(State::Held(_)) => duplicates.in_flight += 1,
+                    Some(_) => duplicates.waiting += 1,
+                    None if mailbox.dead.contains_key(number) => duplicates.dead += 1,
+                    None if mailbox.scheduled.messages.contains_key(number) => duplicates.scheduled += 1,
+                    None => duplicates.done += 1,
+                }
             }
         }
         self.mail_changed(to);

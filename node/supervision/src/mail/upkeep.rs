@@ -104,7 +104,9 @@ impl Mail<'_> {
             if let Some(was) = was {
                 self.cluster.mail_timers.remove(&(was, path.clone()));
             }
-            if let Some(wake) = wake.filter(|_| !is_over) {
+            if let Some(wake) = wake
+                && !is_over
+            {
                 self.cluster.mail_timers.insert((wake, path.clone()));
             }
         }

@@ -35,7 +35,8 @@ use crate::versions::KEEP_COPY_UNTIL_READY;
 /// Whether a node that is cut off restarts a child by itself after this exit. If not, the child waits for the cluster
 /// to decide. `is_unhealthy` means that the node stopped the child for failing its liveness check.
 pub fn restarts_locally(spec: &ProcessSpec, restart: Restart, exit: &Exit, is_unhealthy: bool) -> bool {
-    let is_normal = match rule_for(&exit.how, spec).filter(|_| !is_unhealthy) {
+    let rule = if is_unhealthy { None } else { rule_for(&exit.how, spec) };
+    let is_normal = match rule {
         Some(ExitAction::Restart) => return true,
         Some(ExitAction::Stop | ExitAction::Escalate) => return false,
         Some(ExitAction::Ignore) => true,
@@ -83,7 +84,8 @@ impl Transition<'_> {
     /// If a lost child waits for a new node, remembers `copy`, its old process that may still be running on a cut-off
     /// node.
     pub(super) fn remember_copy(&mut self, path: &Path, copy: Option<CutOffCopy>) {
-        if let Some(copy) = copy.filter(|_| self.cluster.process(path).is_some())
+        if let Some(copy) = copy
+            && self.cluster.process(path).is_some()
             && let ProcessPhase::Pending(pending) = &mut self.process(path).phase
         {
             pending.cut_off = Some(Box::new(copy));
@@ -100,11 +102,10 @@ impl Transition<'_> {
 
     /// Ends a run. If it was a replacement that never became ready, the child's next run replaces the same copy.
     pub(super) fn end_keeping_copy(&mut self, path: &Path, run: Run, end: RunEnd) {
-        let copy = run
-            .replaces()
-            .filter(|_| self.cluster.follows(KEEP_COPY_UNTIL_READY))
-            .cloned();
-        let Some(copy) = copy else {
+        if !self.cluster.follows(KEEP_COPY_UNTIL_READY) {
+            return self.run_over(path, run, end);
+        }
+        let Some(copy) = run.replaces().cloned() else {
             return self.run_over(path, run, end);
         };
         let spec_of = |cluster: &Cluster| cluster.process(path).map(|process| process.spec.clone());

@@ -54,9 +54,10 @@ impl Transition<'_> {
             .map(|(path, _)| path);
         let paths = ran.filter(|path| is_missed_since_it_left(&self.cluster, path, name));
         let (cluster, mut pins) = (&*self.cluster, Pins::default());
+        let pinned_stay = cluster.follows(PINNED_CHILDREN_STAY);
         moves.extend(
             paths
-                .filter(|path| !cluster.follows(PINNED_CHILDREN_STAY) || !pins.is_pinned(cluster, path, name))
+                .filter(|path| !pinned_stay || !pins.is_pinned(cluster, path, name))
                 .cloned(),
         );
         let difference = |path| Difference::new(path, DifferenceKind::Moved);

@@ -22,7 +22,11 @@ impl Transition<'_> {
             if !is_for_all && changed.is_empty() {
                 return;
             }
-            let only = Some(&changed).filter(|_| !is_for_all && self.cluster.follows(MATCH_CHANGED_NODES));
+            let only = if !is_for_all && self.cluster.follows(MATCH_CHANGED_NODES) {
+                Some(&changed)
+            } else {
+                None
+            };
             for at in &self.cluster.index.links.on_every_node.clone() {
                 self.match_nodes(at, only);
             }
@@ -35,7 +39,10 @@ impl Transition<'_> {
             .cluster
             .member(at)
             .is_some_and(|member| !member.removed && member.is_template());
-        let Some(child) = self.cluster.child_spec(at).filter(|_| is_there).cloned() else {
+        if !is_there {
+            return;
+        }
+        let Some(child) = self.cluster.child_spec(at).cloned() else {
             return;
         };
         let Some(template) = child.template() else { return };

@@ -80,7 +80,10 @@ impl Transition<'_> {
             .nodes
             .get(name)
             .ok_or_else(|| Rejection::NoSuchNode(name.clone()))?;
-        let Some(session) = node.current.filter(|_| !node.drained) else {
+        if node.drained {
+            return Ok(Vec::new());
+        }
+        let Some(session) = node.current else {
             return Ok(Vec::new());
         };
         for path in runs_on(node) {

@@ -27,12 +27,11 @@ impl Transition<'_> {
             );
         }
         let is_first = before.members.is_empty();
-        let names: BTreeSet<_> = before
-            .members
-            .keys()
-            .chain(now.members.keys())
-            .filter(|_| !is_first)
-            .collect();
+        let names: BTreeSet<_> = if is_first {
+            BTreeSet::new()
+        } else {
+            before.members.keys().chain(now.members.keys()).collect()
+        };
         for name in names {
             let what = match (before.members.get(name), now.members.get(name)) {
                 (was, is) if was == is => continue,

@@ -41,9 +41,12 @@ impl Transition<'_> {
     }
 
     fn end_session_as(&mut self, name: &NodeName, id: SessionId, kind: TeardownKind) {
-        let Some(ended) = self.cluster.session(name, id).filter(|_| !is_ending(&self.cluster, id)) else {
+        let Some(ended) = self.cluster.session(name, id) else {
             return;
         };
+        if is_ending(&self.cluster, id) {
+            return;
+        }
         // A session is marked `silent` if its lease has expired earlier. The loss of the node was counted then, so it
         // must not be counted again below.
         let was_silent = ended.silent;
@@ -195,7 +198,9 @@ impl Transition<'_> {
             StartPace::USUAL
         };
         let mut delays = delays(self.cluster.records().head, pace, delayed).into_iter();
-        if let Some(how) = how.filter(|_| after.is_none()) {
+        if let Some(how) = how
+            && after.is_none()
+        {
             self.mail().mail_lost(name, *id, how, previous_loss);
         } else if *kind == TeardownKind::Stopped {
             ended.iter().for_each(|path| self.mark_stopped(path));

@@ -173,13 +173,16 @@ impl Transition<'_> {
     /// Whether the nodes reserved for these runs have the children's files. A node that lacks them is asked to fetch
     /// them.
     fn have_files_arrived(&mut self, leaving: &BTreeSet<Path>) -> bool {
+        if !self.cluster.follows(FETCH_BEFORE_MOVE) {
+            return true;
+        }
         let mut have_arrived = true;
         for path in leaving {
             let process = self.cluster.process(path).filter(|process| process.spec.has_files());
-            let place = process
-                .and_then(|process| process.reservation.clone())
-                .filter(|_| self.cluster.follows(FETCH_BEFORE_MOVE));
-            if let Some(place) = place.filter(|_| self.cluster.healthy_run(path).is_some()) {
+            let place = process.and_then(|process| process.reservation.clone());
+            if let Some(place) = place
+                && self.cluster.healthy_run(path).is_some()
+            {
                 have_arrived &= self.aim_at(path, &place.node);
             }
         }
@@ -258,9 +261,12 @@ impl Transition<'_> {
     /// Moves a child that was given back and its colocated siblings to a node that is not avoided, if one can take them
     /// all. Otherwise the siblings would tie the child to the node that cannot start it.
     pub(super) fn move_to_healthy_node(&mut self, path: &Path) {
-        let Some(by) = colocated_by(&self.cluster, path).filter(|_| is_to_run(&self.cluster, path)) else {
+        let Some(by) = colocated_by(&self.cluster, path) else {
             return;
         };
+        if !is_to_run(&self.cluster, path) {
+            return;
+        }
         let whole = ColocatedSet::even_if_none_runs(&self.cluster, &by);
         if let Some((node, session)) = whole.and_then(|whole| whole.healthy_destination()) {
             self.move_colocated(&by, &node, session);
@@ -417,11 +423,11 @@ pub(crate) fn moving_with(cluster: &Cluster, path: &Path) -> MovePlan {
 /// restarted. Such a member starts again with its group, so it must fit on another node too. Otherwise the group would
 /// return to the drained node and be stopped again, over and over.
 fn unstarted_temporaries(cluster: &Cluster, leaving: &BTreeSet<Path>) -> Vec<Path> {
+    if !cluster.follows(DRAIN_UNSTARTED_MEMBERS) {
+        return Vec::new();
+    }
     let mut first_taken: BTreeMap<Path, usize> = BTreeMap::new();
-    for path in leaving
-        .iter()
-        .filter(|path| cluster.follows(DRAIN_UNSTARTED_MEMBERS) && !is_temporary(cluster, path))
-    {
+    for path in leaving.iter().filter(|path| !is_temporary(cluster, path)) {
         let Some(parent) = path.parent() else { continue };
         let Some(group) = cluster.supervisor(&parent).filter(|above| above.strategy.is_group()) else {
             continue;
@@ -456,9 +462,12 @@ fn is_unstarted_temporary(cluster: &Cluster, path: &Path) -> bool {
 /// The later members restart with it, so the slots of those on drained nodes count too. `known` caches, for each group,
 /// the position of the last member that cannot move for this reason.
 fn takes_too_many_along(cluster: &Cluster, path: &Path, known: &mut BTreeMap<Path, Option<usize>>) -> bool {
-    let Some(group) = path.parent().filter(|_| colocated_by(cluster, path).is_none()) else {
+    let Some(group) = path.parent() else {
         return false;
     };
+    if colocated_by(cluster, path).is_some() {
+        return false;
+    }
     let Some(supervisor) = cluster
         .supervisor(&group)
         .filter(|above| above.strategy == Strategy::RestForOne)
@@ -476,10 +485,9 @@ fn takes_too_many_along(cluster: &Cluster, path: &Path, known: &mut BTreeMap<Pat
                 let moves = is_to_leave(cluster, member)
                     && !is_temporary(cluster, member)
                     && !stays_or_has_reservation(cluster, member);
-                needed += cluster
-                    .process(member)
-                    .filter(|_| moves)
-                    .map_or(0, |process| u64::from(process.spec.slots));
+                if moves && let Some(process) = cluster.process(member) {
+                    needed += u64::from(process.spec.slots);
+                }
                 needed > room
             });
         supervisor.children.position(last?.name())

@@ -18,12 +18,10 @@ impl Transition<'_> {
     /// Counts a setback of a node. `why` is a sentence without a full stop.
     pub fn penalize(&mut self, name: &NodeName, why: &str) {
         let now = self.now();
-        let Some(node) = self
-            .cluster
-            .nodes
-            .get(name)
-            .filter(|_| self.cluster.follows(AVOID_FAILING_NODES))
-        else {
+        if !self.cluster.follows(AVOID_FAILING_NODES) {
+            return;
+        }
+        let Some(node) = self.cluster.nodes.get(name) else {
             return;
         };
         let earlier = node.penalty_at(now);

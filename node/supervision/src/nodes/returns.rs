@@ -26,12 +26,10 @@ const MOST_LOSSES: u32 = 2;
 impl Transition<'_> {
     /// In a large cluster, gives a returning node those of its children that still wait.
     pub(super) fn return_children(&mut self, name: &NodeName, id: SessionId) {
-        let Some(node) = self
-            .cluster
-            .nodes
-            .get(name)
-            .filter(|_| self.cluster.follows(RETURN_LOST_CHILDREN))
-        else {
+        if !self.cluster.follows(RETURN_LOST_CHILDREN) {
+            return;
+        }
+        let Some(node) = self.cluster.nodes.get(name) else {
             return;
         };
         let keeps_failing = node
@@ -50,10 +48,8 @@ impl Transition<'_> {
                 continue;
             }
             self.reserve_in_turn(&path, name, id);
-            if let Some(pending) = self
-                .cluster
-                .pending_at(&path)
-                .filter(|_| !is_delayed(&self.cluster, &path))
+            if let Some(pending) = self.cluster.pending_at(&path)
+                && !is_delayed(&self.cluster, &path)
             {
                 self.agenda.add(FollowUp::Place(pending.order, path));
             }

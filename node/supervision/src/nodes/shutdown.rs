@@ -132,12 +132,11 @@ impl Transition<'_> {
         }
         // Continue in the tree of the ended run, and also in the trees of its dependencies. A dependency stops only
         // after the runs that depend on it, so it may have waited for this run.
-        let needed = self
-            .cluster
-            .named_in_after(ended)
-            .into_iter()
-            .filter(|_| self.cluster.follows(DEPENDENTS_STOP_FIRST));
-        for tree in BTreeSet::from_iter(needed.map(|needed| needed.tree()).chain([ended.tree()])) {
+        let mut trees = BTreeSet::from([ended.tree()]);
+        if self.cluster.follows(DEPENDENTS_STOP_FIRST) {
+            trees.extend(self.cluster.named_in_after(ended).iter().map(Path::tree));
+        }
+        for tree in trees {
             let Some(next) = self.next_to_stop(Path::root(&tree), name, id) else {
                 continue;
             };
@@ -154,13 +153,12 @@ impl Transition<'_> {
         self.cluster.member(&root)?;
         let mut next = self.last_run(root, name, id)?;
         let runs = self.cluster.session(name, id)?.assigned.clone();
+        if !self.cluster.follows(DEPENDENTS_STOP_FIRST) {
+            return Some(next);
+        }
         // Follow the chain of dependents to its end. Specs with a dependency cycle are refused, so the limit on the
         // number of iterations only guards against a bug.
-        for _ in 0..if self.cluster.follows(DEPENDENTS_STOP_FIRST) {
-            runs.len()
-        } else {
-            0
-        } {
+        for _ in 0..runs.len() {
             let runs_here = |holder: &&Path| within(&runs, holder).next().is_some();
             let Some(holder) = self.cluster.dependents_of(&next).find(runs_here).cloned() else {
                 break;

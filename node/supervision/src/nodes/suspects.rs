@@ -62,7 +62,10 @@ impl Transition<'_> {
         is_witnessed: bool,
     ) -> BTreeMap<Path, LossEvidence> {
         let cluster = &*self.cluster;
-        let is_news = |session: &&Session| !session.silent && !session.leaving && cluster.follows(SUSPECT_NODE_KILLERS);
+        if !cluster.follows(SUSPECT_NODE_KILLERS) {
+            return BTreeMap::new();
+        }
+        let is_news = |session: &&Session| !session.silent && !session.leaving;
         let Some(session) = cluster.session(node, id).filter(is_news) else {
             return BTreeMap::new();
         };
@@ -128,9 +131,12 @@ impl Transition<'_> {
                 .cluster
                 .evidence(path)
                 .filter(|evidence| evidence.nodes_of_trials().len() >= TRIALS);
-            let Some(evidence) = evidence.filter(|_| !is_held_or_removed(&self.cluster, path)).cloned() else {
+            let Some(evidence) = evidence.cloned() else {
                 continue;
             };
+            if is_held_or_removed(&self.cluster, path) {
+                continue;
+            }
             self.hold(path, Hold::Quarantined);
             self.announce_quarantine(path, &evidence);
             self.member(path).fatal_runs = Some(Arc::new(LossEvidence {

@@ -49,13 +49,12 @@ impl Transition<'_> {
     pub fn take_over(&mut self, name: &NodeName, id: SessionId, former: &[SessionId], left: &[Ending]) {
         let left: BTreeSet<&Ending> = left.iter().collect();
         for older in former.iter().filter(|older| **older < id) {
-            let Some(session) = self
-                .cluster
-                .session(name, *older)
-                .filter(|_| !is_ending(&self.cluster, *older))
-            else {
+            let Some(session) = self.cluster.session(name, *older) else {
                 continue;
             };
+            if is_ending(&self.cluster, *older) {
+                continue;
+            }
             let was_silent = session.silent;
             let is_left = |path: &Path| {
                 let run = self.cluster.run(path).filter(|run| run.survives_disconnect);

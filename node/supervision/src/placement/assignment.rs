@@ -61,10 +61,8 @@ impl Transition<'_> {
                     if kept.is_some() {
                         self.agenda.add(FollowUp::OfferFreeSlots);
                     }
-                    let back = || {
-                        kept.filter(|_| can_use_drained_reservation)
-                            .or_else(|| beside_those_that_wait_for_it(self.view(), path))
-                    };
+                    let kept = if can_use_drained_reservation { kept } else { None };
+                    let back = || kept.or_else(|| beside_those_that_wait_for_it(self.view(), path));
                     chosen.or_else(|reason| back().ok_or(reason))?
                 }
             },
@@ -195,16 +193,18 @@ impl Transition<'_> {
 /// node fits this one process, the group cannot start either. That saves trying the whole group, which would visit
 /// every member below the supervisor. It is `None` if the check does not apply.
 pub(crate) fn first_to_ask(cluster: &Cluster, group: &Path) -> Option<Path> {
-    colocated_by(cluster, group)
-        .filter(|_| cluster.follows(INDEXED_PLACEMENT) && drained_reservations(cluster).next().is_none())?;
+    colocated_by(cluster, group)?;
+    if !cluster.follows(INDEXED_PLACEMENT) || drained_reservations(cluster).next().is_some() {
+        return None;
+    }
     let starting = processes_to_start(cluster, group);
     let has_reservation = |path: &Path| {
         cluster
             .process(path)
             .is_some_and(|process| process.reservation.is_some())
     };
-    starting
-        .first()
-        .filter(|_| !starting.iter().any(has_reservation))
-        .cloned()
+    if starting.iter().any(has_reservation) {
+        return None;
+    }
+    starting.first().cloned()
 }

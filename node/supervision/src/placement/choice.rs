@@ -36,7 +36,11 @@ pub fn choose(view: CachedView<'_>, path: &Path) -> Result<(NodeName, SessionId)
             && exclusion(path, process, name, node).is_none()
             && colocation.as_ref().is_none_or(|together| together.fits(name, node))
     };
-    let own: Option<NodeName> = process.spec.on_every_node.then(|| path.name().parse().ok()).flatten();
+    let own: Option<NodeName> = if process.spec.on_every_node {
+        path.name().parse().ok()
+    } else {
+        None
+    };
     let bound = own.as_ref().map_or(Unbounded, Included);
     let nodes = cluster
         .nodes
@@ -217,7 +221,10 @@ pub(crate) fn could_start_elsewhere(cluster: &Cluster, path: &Path) -> bool {
     let Some(process) = cluster.process(path) else {
         return false;
     };
-    let Some(moving) = moving_along(cluster, path).filter(|_| !process.spec.on_every_node) else {
+    if process.spec.on_every_node {
+        return false;
+    }
+    let Some(moving) = moving_along(cluster, path) else {
         return false;
     };
     let all = || moving.iter().filter_map(|path| cluster.process(path)).chain([process]);

@@ -150,11 +150,15 @@ impl Together {
             Some(None) | None => None,
         };
         let (mut left_on, mut to_come) = (BTreeSet::new(), Vec::new());
-        for (of, known) in self.processes.iter().filter(|_| anchor.is_none()) {
-            let itself = (of == path).then(|| whereabouts(cluster, path, false));
-            let known = itself.as_ref().unwrap_or(known);
-            left_on.extend(known.left_on.iter().cloned());
-            to_come.extend(cluster.process(of).filter(|_| known.is_to_come));
+        if anchor.is_none() {
+            for (of, known) in &self.processes {
+                let itself = (of == path).then(|| whereabouts(cluster, path, false));
+                let known = itself.as_ref().unwrap_or(known);
+                left_on.extend(known.left_on.iter().cloned());
+                if known.is_to_come {
+                    to_come.extend(cluster.process(of));
+                }
+            }
         }
         Colocation {
             cluster,

@@ -95,7 +95,9 @@ pub(crate) fn beside_those_that_wait_for_it(view: CachedView<'_>, path: &Path) -
 
 /// A drained node that can take a child, and on which its colocated siblings run or have a reservation.
 pub(crate) fn beside_those_it_stays_with(view: CachedView<'_>, path: &Path) -> Option<(NodeName, SessionId)> {
-    fits_a_drained_node(view.cluster, path).then_some(())?;
+    if !fits_a_drained_node(view.cluster, path) {
+        return None;
+    }
     let colocation = colocation(view, path)?;
     first_to_return_to(view, path, colocation.left_behind_on())
 }
@@ -105,7 +107,9 @@ pub(crate) fn beside_those_it_stays_with(view: CachedView<'_>, path: &Path) -> O
 /// follow those instead.
 pub(crate) fn beside_its_group(view: CachedView<'_>, path: &Path, starting: &[Path]) -> Option<(NodeName, SessionId)> {
     let cluster = view.cluster;
-    fits_a_drained_node(cluster, path).then_some(())?;
+    if !fits_a_drained_node(cluster, path) {
+        return None;
+    }
     let colocation = colocation(view, path);
     if colocation
         .as_ref()

@@ -16,7 +16,10 @@ pub(crate) fn exclusion(path: &Path, process: &Process, name: &NodeName, node: &
     {
         return Some(format!("is not the node of {}", exec.child));
     }
-    let pool = process.spec.same_port.then(|| path.parent())??;
+    if !process.spec.same_port {
+        return None;
+    }
+    let pool = path.parent()?;
     let present = node
         .sessions
         .values()

@@ -140,8 +140,9 @@ impl<'a> ColocatedSet<'a> {
     /// The reason why a node cannot take all these colocated processes together, or `None` if it can.
     pub fn obstacle(&self, name: &NodeName, node: &Node) -> Option<String> {
         let by = &self.by;
-        let Some(session) = node.current.filter(|_| !node.drained) else {
-            return Some("takes no work".into());
+        let session = match node.current {
+            Some(session) if !node.drained => session,
+            Some(_) | None => return Some("takes no work".into()),
         };
         if let Some(lacks) = self
             .needing

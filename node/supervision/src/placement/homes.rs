@@ -192,7 +192,10 @@ fn node_to_stay_on<'c>(cluster: &'c Cluster, path: &Path, next: &'c ProcessSpec)
 fn colocated_in(spec: &TreeSpec, path: &Path) -> Option<Path> {
     let (mut at, mut supervisor) = (Path::root(&spec.name), &spec.root);
     while !supervisor.colocate {
-        let name = name_below(path, &at).filter(|_| at.depth() + 1 < path.depth())?;
+        let name = name_below(path, &at)?;
+        if at.depth() + 1 >= path.depth() {
+            return None;
+        }
         let child = supervisor.children.iter().find(|child| child.id.as_str() == name)?;
         let Work::Supervisor(below) = &child.work else {
             return None;

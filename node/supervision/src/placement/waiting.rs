@@ -88,9 +88,10 @@ impl Transition<'_> {
     }
 
     fn offer_free_slots_to(&mut self, entry: &Path) {
-        let overflow = self.cluster.index.colocated.overflow(&self.cluster, entry);
-        let overflow = overflow.filter(|_| drained_reservations(&self.cluster).all(|path| path.tree() != entry.tree()));
-        if let Some(mut pass) = overflow.and_then(|overflow| overflow.pass(&self.cluster)) {
+        if let Some(overflow) = self.cluster.index.colocated.overflow(&self.cluster, entry)
+            && drained_reservations(&self.cluster).all(|path| path.tree() != entry.tree())
+            && let Some(mut pass) = overflow.pass(&self.cluster)
+        {
             while let Some(child) = pass.next(&self.cluster)
                 && !self.pause_if_step_is_over()
             {

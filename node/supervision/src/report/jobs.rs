@@ -153,14 +153,16 @@ pub(super) fn adjust_row(cluster: &Cluster, member: &Member, row: &mut TreeRow) 
     if row.verdict == Verdict::Stopped {
         (row.alive, row.configured) = (0, 0);
     }
-    if let Some(waiting) = row
-        .waiting
-        .as_mut()
-        .filter(|_| job.active && !job.paused && job.next.is_some())
+    if let Some(waiting) = row.waiting.as_mut()
+        && job.active
+        && !job.paused
+        && job.next.is_some()
     {
         waiting.push_str(&format!("; then {}", next_time(&job)));
     }
-    if let Some(why) = overdue_now(cluster, &row.path).filter(|_| job.problem.is_none()) {
+    if let Some(why) = overdue_now(cluster, &row.path)
+        && job.problem.is_none()
+    {
         (row.alive, row.verdict) = (0, Verdict::Waiting);
         row.waiting = Some(
             row.waiting

@@ -15,7 +15,10 @@ pub(super) fn of_run(cluster: &Cluster, run: &Run) -> Option<String> {
             "has not been ready for {time} on {node} (incarnation {number}): the readiness check {why}"
         ));
     }
-    let failing = run.failing.as_ref().filter(|_| run.stopping.is_none())?;
+    if run.stopping.is_some() {
+        return None;
+    }
+    let failing = run.failing.as_ref()?;
     let what = match failing.is_stopped {
         true => "is being stopped as unhealthy".into(),
         false => format!(

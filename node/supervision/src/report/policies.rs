@@ -58,7 +58,10 @@ pub(super) fn update_progress(cluster: &Cluster, scope: &Path) -> Option<String>
 /// It is `None` if the update has a different reason to wait: an updated process has not yet been healthy for long
 /// enough.
 fn awaited_worker(cluster: &Cluster, queues: &RolloutQueues, rollout: &Rollout) -> Option<Path> {
-    let (.., next) = queues.outdated.get_min().filter(|_| queues.on_trial.is_empty())?;
+    if !queues.on_trial.is_empty() {
+        return None;
+    }
+    let (.., next) = queues.outdated.get_min()?;
     busy_workers(cluster, pool_of(cluster, next)?, rollout.policy.at_once)
         .first()
         .map(|worker| (*worker).clone())
@@ -98,11 +101,10 @@ fn updates_of<'c>(cluster: &'c Cluster, path: &'c Path) -> impl Iterator<Item = 
 /// What `explain` adds about the updates at or below a member.
 pub(super) fn update_story(cluster: &Cluster, path: &Path) -> Option<String> {
     let Some((scope, rollout)) = updates_of(cluster, path).min_by_key(|(_, rollout)| rollout.halted.is_none()) else {
-        let why = cluster
-            .current_spec(&path.tree())?
-            .restored_because
-            .as_ref()
-            .filter(|_| path.depth() == 1)?;
+        if path.depth() != 1 {
+            return None;
+        }
+        let why = cluster.current_spec(&path.tree())?.restored_because.as_ref()?;
         return Some(format!("the last update was reverted, because {why}"));
     };
     let version = match cluster.rollouts.stage(path) {

@@ -69,7 +69,10 @@ pub(super) fn what_a_turn_waits_for(cluster: &Cluster, path: &Path, run: &Run) -
         (Some(_), _) => "restart".into(),
         (None, _) => return None,
     };
-    let pool = pool_of(cluster, path).filter(|_| run.wish().is_some() || leaves_in_turn(cluster, path, run));
+    let pool = match pool_of(cluster, path) {
+        Some(pool) if run.wish().is_some() || leaves_in_turn(cluster, path, run) => Some(pool),
+        Some(_) | None => None,
+    };
     let obstacle = (own_obstacle(cluster, path).or_else(|| awaited_files(cluster, path)))
         .or_else(|| obstacle_in_pool(cluster, pool?));
     if obstacle.is_none() && run.wish().is_none() && (pool.is_none() || choose(cluster.into(), path).is_err()) {

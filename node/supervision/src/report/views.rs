@@ -200,7 +200,10 @@ impl<'a> PlacementWait<'a> {
             && spec.job.is_none()
             && !spec.on_every_node
             && home.is_none();
-        let reason = pending.waits_for.as_deref().filter(|_| is_plain)?;
+        if !is_plain {
+            return None;
+        }
+        let reason = pending.waits_for.as_deref()?;
         // Siblings share a row of the report only if they wait for the same reason. If reports compute that from the
         // other fields, the stored reason may be outdated, and is not compared.
         let reason = (!cluster.follows(INDEXED_PLACEMENT)).then_some(reason);
@@ -354,10 +357,11 @@ fn own_verdict(member: &Member, row: &TreeRow) -> Verdict {
 /// Whether a member keeps restarting with its backoff at the cap. That ends once a run has lasted for `reset_after`,
 /// because the backoff then starts over.
 fn is_looping(member: &Member, row: &TreeRow) -> bool {
-    let healthy_for = row
-        .uptime_ms
-        .filter(|_| row.state == State::Running)
-        .map(Duration::from_millis);
+    let healthy_for = if row.state == State::Running {
+        row.uptime_ms.map(Duration::from_millis)
+    } else {
+        None
+    };
     member.at_cap >= LOOPING && healthy_for.is_none_or(|healthy| healthy < member.backoff.reset_after)
 }
 

@@ -85,7 +85,9 @@ pub(crate) fn what_a_move_waits_for(cluster: &Cluster, path: &Path, known: &mut 
         return Some(obstacle);
     }
     cluster.nodes.get(&run.node).filter(|node| node.drained)?;
-    if let Some(group) = group_of(cluster, path).filter(|_| is_temporary(cluster, path)) {
+    if let Some(group) = group_of(cluster, path)
+        && is_temporary(cluster, path)
+    {
         return Some(format!(
             "the rest of {group} to leave {}, which is drained: it ends then",
             run.node
@@ -137,11 +139,10 @@ fn what_others_miss(cluster: &Cluster, path: &Path) -> String {
 /// What a colocated supervisor waits for if its children are still on several nodes.
 pub(crate) fn what_gathering_waits_for(cluster: &Cluster, by: &Path) -> Option<String> {
     const SHOWN: usize = 5;
-    let whole = cluster
-        .placement
-        .apart()
-        .contains(by)
-        .then(|| ColocatedSet::of(cluster, by))??;
+    if !cluster.placement.apart().contains(by) {
+        return None;
+    }
+    let whole = ColocatedSet::of(cluster, by)?;
     if let Some(awaits) = whole.awaits() {
         return Some(format!("all of it to be on one node, once {awaits}"));
     }
@@ -168,9 +169,11 @@ impl Reasons {
     /// was last recorded in the state. It is returned unchanged if the member still waits for a delay to end, or if the
     /// cluster lacks [`INDEXED_PLACEMENT`].
     pub fn current(&mut self, cluster: &Cluster, path: &Path, stored: &str) -> String {
+        if !cluster.follows(INDEXED_PLACEMENT) {
+            return stored.to_owned();
+        }
         let waiter = upwards(path).find_map(|at| Some((cluster.pending_at(&at)?.not_before, at)));
-        let waiter =
-            waiter.filter(|(not_before, _)| *not_before <= cluster.head.now && cluster.follows(INDEXED_PLACEMENT));
+        let waiter = waiter.filter(|(not_before, _)| *not_before <= cluster.head.now);
         let Some((_, path)) = waiter else {
             return stored.to_owned();
         };
@@ -262,27 +265,28 @@ pub(crate) fn waiting(cluster: &Cluster, path: &Path, member: &Member, missing: 
 
 /// The entry in the placement queue that a member waits on: its own, or its group's if it starts with that group.
 pub(crate) fn pending_for<'a>(cluster: &'a Cluster, path: &Path) -> Option<&'a Pending> {
-    let with_group = || {
-        path.parent()
-            .filter(|_| is_startable(cluster, path))
-            .and_then(|at| cluster.pending_at(&at))
-    };
-    cluster.pending_at(path).or_else(with_group)
+    if let Some(own) = cluster.pending_at(path) {
+        return Some(own);
+    }
+    if !is_startable(cluster, path) {
+        return None;
+    }
+    cluster.pending_at(&path.parent()?)
 }
 
 /// A member that a new spec adds starts only after the members that it removes have ended. This returns the removed
 /// process that the member at `path` still waits for, if nothing else keeps that member down.
 pub(super) fn awaited(cluster: &Cluster, path: &Path) -> Option<Path> {
-    cluster
-        .awaited_removal(path)
-        .filter(|_| is_startable(cluster, path))
-        .filter(|_| {
-            is_meant_to_run(cluster, path)
-                || path
-                    .parent()
-                    .and_then(|at| cluster.supervisor(&at))
-                    .is_some_and(Supervisor::is_up)
-        })
+    let removed = cluster.awaited_removal(path)?;
+    if !is_startable(cluster, path) {
+        return None;
+    }
+    let is_wanted = is_meant_to_run(cluster, path)
+        || path
+            .parent()
+            .and_then(|at| cluster.supervisor(&at))
+            .is_some_and(Supervisor::is_up);
+    is_wanted.then_some(removed)
 }
 
 /// Describes why a member that is down may not start yet: a removed child must end first, its group is still stopping,
@@ -295,7 +299,10 @@ pub(crate) fn turn(cluster: &Cluster, path: &Path) -> Option<String> {
             .unwrap_or_default();
         return Some(format!("the removed child {removed} must end first{stuck}"));
     }
-    let parent = path.parent().filter(|_| is_startable(cluster, path))?;
+    let parent = path.parent()?;
+    if !is_startable(cluster, path) {
+        return None;
+    }
     let supervisor = cluster.supervisor(&parent)?;
     match supervisor.group()? {
         Group::Settled | Group::Pending { .. } => None,

@@ -106,7 +106,7 @@ impl Transition<'_> {
         } else if self.cluster.is_on_every_node(path) {
             // If the pool was full, any other node may get a child now.
             let had_room = path.parent().is_some_and(|pool| self.cluster.room_in(&pool) > 1);
-            let node = path.name().parse().ok().filter(|_| had_room);
+            let node = if had_room { path.name().parse().ok() } else { None };
             self.agenda.add(node.map_or(FollowUp::MatchNodes, FollowUp::MatchNode));
         }
         self.cluster.update_refused(path);

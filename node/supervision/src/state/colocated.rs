@@ -180,11 +180,11 @@ pub(crate) fn whereabouts(cluster: &Cluster, path: &Path, is_other: bool) -> Whe
     let Some(process) = cluster.process(path) else {
         return Whereabouts::default();
     };
-    let place = process
-        .reservation
-        .as_ref()
-        .map(|place| &place.node)
-        .filter(|_| is_other);
+    let place = if is_other {
+        process.reservation.as_ref().map(|place| &place.node)
+    } else {
+        None
+    };
     let (drained_reservation, place) = match place {
         Some(node) if is_drained(cluster, node) => (place, None),
         Some(_) | None => (None, place),

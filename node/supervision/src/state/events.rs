@@ -104,8 +104,11 @@ impl EventLog {
 
     /// Adds an event with a higher number than all others.
     pub fn push(&mut self, event: Arc<Event>) {
-        let leaving = self.first().filter(|_| self.count() == EVENTS_KEPT);
-        if let Some((class, leaving)) = leaving.and_then(|event| Some((EventClass::of(event)?, event.clone()))) {
+        if let Some(leaving) = self.first()
+            && self.count() == EVENTS_KEPT
+            && let Some(class) = EventClass::of(leaving)
+        {
+            let leaving = leaving.clone();
             let class = &mut self.older_by_class[class as usize];
             class.insert(leaving.number);
             self.older.insert(leaving.number, leaving);

@@ -124,16 +124,17 @@ impl Index {
     /// those runs. For the path of a process it returns only that run, if it is queued on its own.
     pub fn leavers(&self, cluster: &Cluster, entry: &Path, most: usize) -> BTreeSet<Ticket> {
         let moves_nothing = |above: &Supervisor| !above.colocate && above.strategy != Strategy::OneForAll;
-        let supervisor = (!self.to_leave.is_empty()).then(|| cluster.supervisor(entry)).flatten();
+        let supervisor = if self.to_leave.is_empty() {
+            None
+        } else {
+            cluster.supervisor(entry)
+        };
         if supervisor.is_some_and(moves_nothing) {
             return BTreeSet::new();
         }
-        let belongs = |turn: &&Ticket| {
-            moves_as_one(cluster, &turn.path)
-                .filter(|_| !turn.yields)
-                .as_ref()
-                .unwrap_or(&turn.path)
-                == entry
+        let belongs = |turn: &&Ticket| match moves_as_one(cluster, &turn.path) {
+            Some(whole) if !turn.yields => whole == *entry,
+            Some(_) | None => turn.path == *entry,
         };
         if supervisor.is_none() {
             return self.to_leave.get(entry).filter(belongs).cloned().into_iter().collect();
@@ -231,15 +232,12 @@ impl Index {
         // Collect the runs that move together, to compute how many free slots make the move worth trying. For a large
         // group, take only the first `LARGE` runs, which is cheaper. The sum is then too low, but that is safe: at
         // worst, the move is tried too early and fails.
-        let leavers = self.leavers(
-            cluster,
-            path,
-            if cluster.follows(LARGE_WORK_IN_STEPS) {
-                LARGE
-            } else {
-                usize::MAX
-            },
-        );
+        let most = if cluster.follows(LARGE_WORK_IN_STEPS) {
+            LARGE
+        } else {
+            usize::MAX
+        };
+        let leavers = self.leavers(cluster, path, most);
         let turn = Ticket {
             path: path.clone(),
             ..*leavers.first()?
@@ -275,7 +273,10 @@ fn is_refused(member: &Member) -> bool {
 
 /// The position in the placement queue of a child or group. It is `None` unless it waits only for free slots.
 fn due_order(cluster: &Cluster, path: &Path) -> Option<u64> {
-    let pending = (!cluster.placement.waiting().is_empty()).then(|| cluster.pending_at(path))??;
+    if cluster.placement.waiting().is_empty() {
+        return None;
+    }
+    let pending = cluster.pending_at(path)?;
     (!cluster.timers.contains(&(pending.not_before, path.clone()))).then_some(pending.order)
 }
 
@@ -294,7 +295,10 @@ pub(crate) fn turn(cluster: &Cluster, path: &Path, order: u64) -> Ticket {
 /// The node whose loss ended the last run of a child; `None` if that run ended in another way.
 pub(crate) fn lost_node<'a>(cluster: &'a Cluster, path: &Path) -> Option<&'a NodeName> {
     let cause = cluster.member(path)?.last_cause()?.innermost()?;
-    cause.node.as_ref().filter(|_| cause.class == CauseClass::NodeLost)
+    if cause.class != CauseClass::NodeLost {
+        return None;
+    }
+    cause.node.as_ref()
 }
 
 /// The sort key of a run in the queue of runs that must leave a drained node, or `None` if it is not in that queue.

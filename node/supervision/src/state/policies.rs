@@ -156,19 +156,22 @@ impl Cluster {
     /// The restart budget of this process alone, if it has one. That is the `intensity` in its spec. Without that key,
     /// a process that fails without escalating gets a budget as large as its supervisor's.
     pub(crate) fn own_budget(&self, path: &Path) -> Option<Intensity> {
-        let copy = || {
-            Some(
-                self.supervisor(&self.is_isolated(path).then(|| path.parent())??)?
-                    .intensity,
-            )
-        };
-        self.process(path)?.spec.intensity.or_else(copy)
+        if let Some(own) = self.process(path)?.spec.intensity {
+            return Some(own);
+        }
+        if !self.is_isolated(path) {
+            return None;
+        }
+        Some(self.supervisor(&path.parent()?)?.intensity)
     }
 }
 
 /// The policy of the member itself, or of the nearest supervisor above it that has one.
 pub(crate) fn nearest_policy<'p, P>(policies: &'p BTreeMap<Path, P>, path: &Path) -> Option<(&'p Path, &'p P)> {
-    (!policies.is_empty()).then(|| upwards(path).find_map(|at| policies.get_key_value(&at)))?
+    if policies.is_empty() {
+        return None;
+    }
+    upwards(path).find_map(|at| policies.get_key_value(&at))
 }
 
 /// Whether the last run of a member ended normally.

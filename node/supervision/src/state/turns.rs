@@ -124,7 +124,10 @@ pub(crate) fn busy_workers<'c>(cluster: &'c Cluster, pool: &'c Path, most: u32) 
 /// The paths of the `extra` workers that a pool gets during an update, a restart or a move. Their indexes follow those
 /// of the regular workers.
 pub(crate) fn spare_paths(cluster: &Cluster, pool: &Path, extra: u32) -> Vec<Path> {
-    let Some(count) = (extra > 0).then(|| cluster.pool_size(pool)).flatten() else {
+    if extra == 0 {
+        return Vec::new();
+    }
+    let Some(count) = cluster.pool_size(pool) else {
         return Vec::new();
     };
     (count..count + extra)
@@ -158,15 +161,17 @@ pub(crate) fn obstacle_in_pool(cluster: &Cluster, pool: &Path) -> Option<Obstacl
 /// Why a healthy run may not be stopped for a restart or move, apart from the limits of its pool. Either a dependency
 /// of its next run is not ready, or a run that depends on it must leave their drained node first.
 pub(crate) fn own_obstacle(cluster: &Cluster, path: &Path) -> Option<Obstacle> {
-    let run = cluster
-        .run(path)
-        .filter(|run| run.serves() && cluster.follows(TAKE_TURNS))?;
+    if !cluster.follows(TAKE_TURNS) {
+        return None;
+    }
+    let run = cluster.run(path).filter(|run| run.serves())?;
     if let Some(missing) = cluster.missing_dependency(path) {
         return Some(Obstacle::Dependency(missing));
     }
-    is_drained(cluster, &run.node)
-        .then(|| awaited_dependent(cluster, path, run))?
-        .map(Obstacle::Dependent)
+    if !is_drained(cluster, &run.node) {
+        return None;
+    }
+    awaited_dependent(cluster, path, run).map(Obstacle::Dependent)
 }
 
 /// Returns [`Obstacle::Files`] if a run is to move, but the destination node has not fetched the child's files yet.

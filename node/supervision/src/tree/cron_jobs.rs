@@ -120,7 +120,9 @@ impl Transition<'_> {
                 "has no cron schedule to pause or resume: `pando stop {path}` stops it"
             ));
         };
-        if let Some(pool) = path.parent().filter(|_| self.cluster.is_on_every_node(path)) {
+        if let Some(pool) = path.parent()
+            && self.cluster.is_on_every_node(path)
+        {
             return Err(format!(
                 "shares its schedule with other nodes: pause or resume {pool}, or use `pando stop {path}`"
             ));
@@ -128,12 +130,8 @@ impl Transition<'_> {
         if (schedule.is_paused || is_paused(&self.cluster, path)) == paused {
             return Ok(Vec::new());
         }
-        if let Some(id) = self
-            .cluster
-            .timetable
-            .id_of_job(path)
-            .filter(|_| self.cluster.follows(PAUSE_JOB_SCHEDULES))
-            .cloned()
+        if self.cluster.follows(PAUSE_JOB_SCHEDULES)
+            && let Some(id) = self.cluster.timetable.id_of_job(path).cloned()
         {
             self.cluster
                 .records()

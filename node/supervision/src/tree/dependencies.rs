@@ -136,7 +136,11 @@ impl Dispatcher<'_, '_> {
         );
         let dependencies = self.change.cluster.dependencies(child);
         let same = former.map(|(_, wait)| wait).filter(|wait| dependencies.contains(wait));
-        let after_delay = dependencies.first().filter(|_| not_before > now).cloned();
+        let after_delay = if not_before > now {
+            dependencies.first().cloned()
+        } else {
+            None
+        };
         let Some(at) = self.missing(child).or(same).or(after_delay) else {
             return self.let_pass(child);
         };
@@ -226,10 +230,10 @@ impl Dispatcher<'_, '_> {
 /// and is not healthy yet. That child may be broken itself, so it must not hold up children that did not hang.
 fn better_trial_start(cluster: &Cluster, at: &Path, wait: &DependencyWait) -> Option<(Duration, Path)> {
     let has_hung = |child: &Path| cluster.member(child).and_then(last_class) == Some(CauseClass::Unhealthy);
-    let (trial_start, ..) = wait
-        .trial_start
-        .as_ref()
-        .filter(|_| cluster.follows(REPLACE_HUNG_TRIAL_START))?;
+    if !cluster.follows(REPLACE_HUNG_TRIAL_START) {
+        return None;
+    }
+    let (trial_start, ..) = wait.trial_start.as_ref()?;
     if !has_hung(trial_start) || cluster.healthy_run(trial_start).is_some() {
         return None;
     }

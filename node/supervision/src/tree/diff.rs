@@ -184,7 +184,8 @@ fn postpone_additions(cluster: &Cluster, root: &Path, found: &mut [Difference]) 
         // of them under a new name. A new worker of a running pool cannot be, so it skips that wait.
         let parent = one.path.parent().and_then(|parent| cluster.supervisor(&parent));
         let scales_up = parent.is_some_and(|parent| parent.is_pool && parent.is_up());
-        one.waits_for = now.as_ref().or(earlier.filter(|_| !scales_up)).cloned();
+        let earlier = if scales_up { None } else { earlier };
+        one.waits_for = now.as_ref().or(earlier).cloned();
     }
 }
 
@@ -267,14 +268,12 @@ fn compare_supervisor(
             let is_on_all = template.process.on_every_node;
             return Err(kind_changed(&below, known, kind(!is_on_all), kind(is_on_all)));
         }
-        let converting = known.filter(|known| changes_kind(known, child) && cluster.follows(CONVERT_POOLS));
+        let converts = cluster.follows(CONVERT_POOLS) && known.is_some_and(|known| changes_kind(known, child));
         match &child.work {
-            Work::Pool(pool) if converting.is_some() => {
+            Work::Pool(pool) if converts => {
                 compare_conversion(cluster, &below, child, &pool.process, found)?;
             }
-            Work::Process(spec)
-                if converting.is_some() && cluster.supervisor(&below).is_some_and(|known| known.is_pool) =>
-            {
+            Work::Process(spec) if converts && cluster.supervisor(&below).is_some_and(|known| known.is_pool) => {
                 compare_conversion(cluster, &below, child, spec, found)?;
             }
             Work::Supervisor(spec) => compare_supervisor(cluster, &below, spec, Some(child), found)?,
@@ -341,7 +340,7 @@ fn compare_process(
     // A running job keeps its spec until its run ends. So compare the new spec with the one that was applied last,
     // which the job may not have yet.
     let keeps_spec = keeps_spec(process, spec) && !member.removed;
-    let applied = keeps_spec.then(|| cluster.wanted_spec(path)).flatten();
+    let applied = if keeps_spec { cluster.wanted_spec(path) } else { None };
     keys.extend(compared.keys(applied.unwrap_or(&process.spec), spec));
     if member.removed {
         found.push(Difference::new(path.clone(), DifferenceKind::Added));
@@ -369,7 +368,8 @@ fn compare_process(
 fn refuse_to_strand(cluster: &Cluster, path: &Path, spec: &ProcessSpec) -> Result<(), Rejection> {
     let runs = cluster.run(path).is_some_and(|run| run.stopping.is_none());
     let could_take = |node: &Node| node.current.is_some() && has_labels(node, spec) && spec.slots <= node.slots;
-    if let Some(name) = spec.place.node.as_ref().filter(|_| runs)
+    if let Some(name) = spec.place.node.as_ref()
+        && runs
         && !cluster.nodes.get(name).is_some_and(|node| could_take(node))
     {
         let why = format!(

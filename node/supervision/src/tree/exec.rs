@@ -50,10 +50,11 @@ pub(super) fn complete_exec(cluster: &Cluster, spec: &mut TreeSpec) -> Result<()
     let child =
         child.ok_or_else(|| refused("is no child with a program of its own: name one from `pando tree`".into()))?;
     exec.node = Some(node_of(cluster, &exec.child, child).map_err(refused)?);
-    exec.folder_of_run = cluster
-        .run(&exec.child)
-        .filter(|_| child.spec.is_transitory())
-        .map(|run| run.incarnation);
+    exec.folder_of_run = if child.spec.is_transitory() {
+        cluster.run(&exec.child).map(|run| run.incarnation)
+    } else {
+        None
+    };
     let task = Arc::make_mut(task);
     copy_settings(&exec.child, &child.spec, task);
     task.exec = Some(exec);
@@ -90,9 +91,11 @@ fn worker_of(cluster: &Cluster, path: &Path) -> Option<Path> {
 fn node_of(cluster: &Cluster, path: &Path, child: &Process) -> Result<NodeName, String> {
     // If every start has failed, the last one may still have left a folder to look at.
     let last_tried = || cluster.member(path)?.last_cause()?.innermost()?.node.as_ref();
-    let last = last_node(cluster, path)
-        .or_else(last_tried)
-        .filter(|_| !child.spec.is_transitory());
+    let last = if child.spec.is_transitory() {
+        None
+    } else {
+        last_node(cluster, path).or_else(last_tried)
+    };
     let name = cluster
         .run(path)
         .map(|run| &run.node)

@@ -57,8 +57,10 @@ impl Cluster {
     /// A removed member that must end before the member at `path` can start.
     pub fn awaited_removal(&self, path: &Path) -> Option<Path> {
         let is_postponed = |at: Path| self.member(&at).is_some_and(Member::is_postponed);
-        let root =
-            (!self.index.removed.is_empty() && upwards(path).any(is_postponed)).then(|| Path::root(&path.tree()))?;
+        if self.index.removed.is_empty() || !upwards(path).any(is_postponed) {
+            return None;
+        }
+        let root = Path::root(&path.tree());
         let outermost = within(&self.index.removed, &root).next().cloned();
         std::iter::successors(outermost, |removed| self.peek_child(removed, Sought::LastUp)).last()
     }

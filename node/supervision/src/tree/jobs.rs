@@ -147,10 +147,10 @@ impl Transition<'_> {
 
     /// Gives the run of a job the timeout of the newest spec, counted from the start of that run.
     pub fn set_timeout(&mut self, path: &Path) {
-        let run = self
-            .cluster
-            .run(path)
-            .filter(|_| self.cluster.process(path).is_some_and(Process::runs_to_its_end));
+        if !self.cluster.process(path).is_some_and(Process::runs_to_its_end) {
+            return;
+        }
+        let run = self.cluster.run(path);
         let Some(Run {
             stage: Stage::Started { at, .. } | Stage::Ready { at, .. },
             ..

@@ -183,10 +183,13 @@ impl Transition<'_> {
     fn restart_in_turn(&mut self, path: &Path) -> Option<Vec<Difference>> {
         let cluster = &*self.cluster;
         let pool = turn_taker(cluster, path);
-        cluster
-            .supervisor(&pool)
-            .filter(|pool| pool.is_pool && cluster.follows(TAKE_TURNS))?;
-        let policy = update_policy(cluster, &pool).filter(|_| goes_on(cluster, path))?;
+        if !cluster.follows(TAKE_TURNS) || !cluster.supervisor(&pool)?.is_pool {
+            return None;
+        }
+        let policy = update_policy(cluster, &pool)?;
+        if !goes_on(cluster, path) {
+            return None;
+        }
         let mut workers = cluster.walk(path);
         workers.retain(|worker| cluster.process(worker).is_some() && !is_held_or_removed(cluster, worker));
         workers.iter().find(|worker| cluster.healthy_run(worker).is_some())?;

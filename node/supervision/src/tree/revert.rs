@@ -29,7 +29,9 @@ pub(crate) fn revert(
 ) -> Result<Vec<Difference>, Rejection> {
     let KeptSpec { number, spec, .. } = spec_to_restore(&change.cluster, tree, to)?;
     let mut spec = spec.as_ref().clone();
-    if let Some(current) = change.cluster.trees.get(tree).filter(|_| sizes == PoolSizes::Kept) {
+    if let Some(current) = change.cluster.trees.get(tree)
+        && sizes == PoolSizes::Kept
+    {
         spec.keep_sizes_of(current);
     }
     change.apply_spec(spec, leftover, SpecOrigin::Revert(number))

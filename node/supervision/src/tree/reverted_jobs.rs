@@ -30,13 +30,10 @@ impl Transition<'_> {
     /// Call this before `new` replaces the current spec. A job whose work did not change has not run for the current
     /// spec, so its earlier success is recorded now. A job that gets new work loses its excuse.
     pub fn review_jobs_before(&mut self, new: &TreeSpec) {
-        let Some(old) = self
-            .cluster
-            .trees
-            .get(&new.name)
-            .filter(|_| self.cluster.follows(EXCUSE_REVERTED_JOBS))
-            .cloned()
-        else {
+        if !self.cluster.follows(EXCUSE_REVERTED_JOBS) {
+            return;
+        }
+        let Some(old) = self.cluster.trees.get(&new.name).cloned() else {
             return;
         };
         let new_jobs = plain_jobs(new);
@@ -56,7 +53,10 @@ impl Transition<'_> {
     pub fn excuse_jobs(&mut self, tree: &TreeName) {
         let jobs = self.cluster.current_spec(tree).map(|kept| kept.succeeded_jobs.clone());
         for path in jobs.unwrap_or_default() {
-            let excuse = match self.cluster.member(&path).filter(|_| self.cluster.is_job(&path)) {
+            if !self.cluster.is_job(&path) {
+                continue;
+            }
+            let excuse = match self.cluster.member(&path) {
                 Some(member) if member.has_failed_alone() => JobExcuse::Used,
                 Some(member) if !is_done(member) => JobExcuse::Granted,
                 Some(_) | None => continue,

@@ -255,7 +255,11 @@ impl RolloutPlanner<'_> {
     }
 
     fn add_process(&mut self, path: Path, stage: ReplacementStage, scope: &Path, policy: UpdatePolicy) {
-        let former = Some(&self.cluster.rollouts).filter(|_| self.origin == SpecOrigin::Scale);
+        let former = if self.origin == SpecOrigin::Scale {
+            Some(&self.cluster.rollouts)
+        } else {
+            None
+        };
         let is_revert = matches!(self.origin, SpecOrigin::Revert(_));
         self.plan.scopes.entry(scope.clone()).or_insert_with(|| {
             let same = former.and_then(|former| former.scopes().get(scope).cloned());
@@ -328,9 +332,12 @@ impl RolloutPlanner<'_> {
     /// keeping. For example, it keeps crashing, it is stopped, or its version is being reverted.
     fn is_useless(&self, path: &Path) -> bool {
         let cluster = self.cluster;
-        let Some(member) = cluster.member(path).filter(|_| cluster.healthy_run(path).is_none()) else {
+        let Some(member) = cluster.member(path) else {
             return false;
         };
+        if cluster.healthy_run(path).is_some() {
+            return false;
+        }
         matches!(self.origin, SpecOrigin::Revert(_))
             || member.delays >= CRASH_LOOP
             || member.down_reason().is_some_and(|why| why != DownReason::Supervisor)

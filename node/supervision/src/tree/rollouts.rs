@@ -157,11 +157,14 @@ fn advance(change: &mut Transition<'_>, scope: &Path) -> Option<Duration> {
         let policy = running(&change.cluster, scope)?.policy;
         let queues = change.cluster.rollouts.queues().get(scope)?;
         let has_room = queues.on_trial.len() < policy.at_once as usize;
-        let next = queues
-            .outdated
-            .get_min()
-            .filter(|_| has_room)
-            .map(|(.., path)| first_needed(&change.cluster, scope, path));
+        let next = if has_room {
+            queues
+                .outdated
+                .get_min()
+                .map(|(.., path)| first_needed(&change.cluster, scope, path))
+        } else {
+            None
+        };
         match (queues.on_trial.get_min().cloned(), next) {
             _ if change.is_step_over() => return Some(now + NEXT_STEP),
             (Some((due, path)), _) if due <= now => review(change, &path),
@@ -201,10 +204,10 @@ fn advance(change: &mut Transition<'_>, scope: &Path) -> Option<Duration> {
 /// Whether a rolling update may stop this process now without leaving too few workers of its pool available. Drains and
 /// restarts have priority over the update, so this function first stops the pool's workers that wait for one.
 fn has_turn(change: &mut Transition<'_>, path: &Path, policy: UpdatePolicy) -> bool {
-    let Some(pool) = pool_of(&change.cluster, path)
-        .filter(|_| change.cluster.follows(TAKE_TURNS))
-        .cloned()
-    else {
+    if !change.cluster.follows(TAKE_TURNS) {
+        return true;
+    }
+    let Some(pool) = pool_of(&change.cluster, path).cloned() else {
         return true;
     };
     change.take_turns(&pool);
@@ -233,12 +236,10 @@ fn replaced_run(cluster: &Cluster, path: &Path) -> Option<Incarnation> {
 /// before it became ready, and returns to 0 if the run was ready. `class` tells how the run ended.
 pub(crate) fn count_unready_run(change: &mut Transition<'_>, path: &Path, run: &Run, class: CauseClass) {
     let cluster = &*change.cluster;
-    let Some(known) = cluster
-        .rollouts
-        .processes()
-        .get(path)
-        .filter(|_| cluster.follows(COUNT_UNREADY_RUNS))
-    else {
+    if !cluster.follows(COUNT_UNREADY_RUNS) {
+        return;
+    }
+    let Some(known) = cluster.rollouts.processes().get(path) else {
         return;
     };
     let is_new = matches!(known.stage, ReplacementStage::OnTrial { .. }) && known.old_run != Some(run.incarnation);

@@ -23,10 +23,10 @@ impl Transition<'_> {
     /// updated, restarted or moved. Returns whether all spare workers are healthy and have the right spec.
     pub fn provide_spares(&mut self, pool: &Path, extra: u32) -> bool {
         let paths = spare_paths(&self.cluster, pool, extra);
-        let Some(spec) = spec_of_spares(&self.cluster, pool)
-            .filter(|_| !paths.is_empty())
-            .cloned()
-        else {
+        if paths.is_empty() {
+            return true;
+        }
+        let Some(spec) = spec_of_spares(&self.cluster, pool).cloned() else {
             return true;
         };
         let mut has_version = true;
@@ -61,7 +61,9 @@ impl Transition<'_> {
         };
         self.put_child(path, &child);
         self.process(path).is_spare = true;
-        if let Some(old) = model_of_spares(&self.cluster, pool).filter(|_| self.cluster.follows(SPARES_AWAIT_JOBS)) {
+        if self.cluster.follows(SPARES_AWAIT_JOBS)
+            && let Some(old) = model_of_spares(&self.cluster, pool)
+        {
             self.process(path).passed_jobs = old.passed_jobs.clone();
         }
         self.cluster.records().index.siblings.forget(pool);
@@ -76,10 +78,12 @@ impl Transition<'_> {
         let Some(scope) = unfinished_update(&self.cluster, pool).cloned() else {
             return;
         };
-        let Some(rollout) = running(&self.cluster, &scope).filter(|_| self.cluster.rollouts.stage(spare).is_none())
-        else {
+        let Some(rollout) = running(&self.cluster, &scope) else {
             return;
         };
+        if self.cluster.rollouts.stage(spare).is_some() {
+            return;
+        }
         let stage = ReplacementStage::OnTrial {
             deadline: self.now() + rollout.policy.within,
             passes: None,

@@ -139,7 +139,8 @@ impl Transition<'_> {
         let before = self.cluster.follows(UPDATE_IN_PLACE).then(|| self.cluster.clone());
         let postponed = differences
             .iter()
-            .filter_map(|one| one.waits_for.as_ref().map(|_| one.path.clone()))
+            .filter(|one| one.waits_for.is_some())
+            .map(|one| one.path.clone())
             .collect();
         self.spec_change.begin(postponed, std::mem::take(&mut plan.kept_back));
         self.put_supervisor(&root, &spec.root, None);
@@ -439,9 +440,11 @@ impl Transition<'_> {
     /// Runs a process afresh with a new spec, unless an operator has stopped it.
     pub fn restart_for_update(&mut self, path: &Path, spec: &Arc<ProcessSpec>) {
         self.mail().worker_replaced(path);
-        let drained_reservation = has_drained_reservation(&self.cluster, path)
-            .then(|| self.take_reservation(path))
-            .flatten();
+        let drained_reservation = if has_drained_reservation(&self.cluster, path) {
+            self.take_reservation(path)
+        } else {
+            None
+        };
         self.release_reservation(path); // The new spec may need more slots, or another node.
         self.process(path).spec = spec.clone();
         self.cluster.update_spread(path);
@@ -540,7 +543,8 @@ impl Transition<'_> {
     pub fn remove(&mut self, path: &Path, handover: Option<Handover>) {
         for below in self.cluster.walk(path) {
             let member = self.member_for_review(&below);
-            (member.removed, member.handover) = (true, handover.filter(|_| below == *path));
+            member.removed = true;
+            member.handover = if below == *path { handover } else { None };
             let is_spawned = member.is_spawned();
             if !matches!(
                 member.body,

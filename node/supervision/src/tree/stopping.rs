@@ -287,8 +287,11 @@ impl Transition<'_> {
 /// The child of `supervisor` that stops next. This is normally `last`, the last child that still runs. If a running
 /// sibling depends on that child, the sibling stops first.
 pub(crate) fn first_to_stop(cluster: &Cluster, supervisor: &Path, mut last: Path) -> Path {
+    if !cluster.follows(DEPENDENTS_STOP_FIRST) {
+        return last;
+    }
     let mut seen = BTreeSet::new();
-    while cluster.follows(DEPENDENTS_STOP_FIRST) && cluster.dependents_of(&last).next().is_some() {
+    while cluster.dependents_of(&last).next().is_some() {
         let runs = |holder: &&Path| cluster.member(holder).is_some_and(|member| !member.is_down());
         let sibling = |holder: &Path| Some(supervisor.child(&name_below(holder, supervisor)?.parse().ok()?));
         let mut siblings = cluster.dependents_of(&last).filter(runs).filter_map(sibling);

@@ -242,10 +242,11 @@ impl Transition<'_> {
             _ if is_leaving && let Ok(place) = self.choose_node_once(path) => Some(place),
             (Some(Wish::Restart), _) => None,
             (Some(Wish::Move), Some(Destination { node, .. })) if !is_leaving => {
-                let process = self
-                    .cluster
-                    .process(path)
-                    .filter(|_| may_move_alone(&self.cluster, path));
+                let process = if may_move_alone(&self.cluster, path) {
+                    self.cluster.process(path)
+                } else {
+                    None
+                };
                 let known = self
                     .cluster
                     .nodes

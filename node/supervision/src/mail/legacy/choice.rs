@@ -40,7 +40,10 @@ fn probe_failing(mailbox: &Mailbox, closed: &Closed<'_>) -> Option<Choice> {
         // A worker that has crashed since its last success gets work only while a message waits that no worker has tried.
         let has_choice = worker.streak.is_empty() || !mailbox.queues.fresh.is_empty();
         let is_able = has_choice && mailbox.is_free(worker) && !closed.has(path, worker);
-        let number = mailbox.next_to_try(worker.failing().filter(|_| is_able)?)?;
+        if !is_able {
+            return None;
+        }
+        let number = mailbox.next_to_try(worker.failing()?)?;
         Some(Choice::one(number, path.clone(), Company::Any))
     })
 }

@@ -407,11 +407,10 @@ impl Mail<'_> {
         let Some(mailbox) = self.cluster.mailbox(at).filter(|mailbox| !mailbox.streaks.is_empty()) else {
             return;
         };
-        let Some(message) = mailbox
-            .messages
-            .get(number)
-            .filter(|_| self.cluster.follows(HISTORY_NAMES_PAYER))
-        else {
+        if !self.cluster.follows(HISTORY_NAMES_PAYER) {
+            return;
+        }
+        let Some(message) = mailbox.messages.get(number) else {
             return;
         };
         let (life, is_open) = (message.life(), message.counted() > message.charged());
@@ -421,8 +420,11 @@ impl Mail<'_> {
             Some(_) => Payer::Worker,
             None => Payer::Nobody,
         };
-        let open = mailbox.crashes_on(number, life).filter(|_| is_open);
-        let open: Vec<_> = open
+        if !is_open {
+            return;
+        }
+        let open: Vec<_> = mailbox
+            .crashes_on(number, life)
             .map(|(path, worker, crashes)| (path.clone(), crashes, payer(path, worker)))
             .collect();
         for (worker, crashes, payer) in open {

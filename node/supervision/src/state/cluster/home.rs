@@ -76,7 +76,10 @@ impl Process {
         let ProcessPhase::Assigned(run) = &self.phase else {
             return None;
         };
-        let folder = self.home_folder().filter(|_| self.spec.place.stay)?;
+        if !self.spec.place.stay {
+            return None;
+        }
+        let folder = self.home_folder()?;
         Some(match folder.marked_by {
             Some(first) if first != run.incarnation => FolderMarker::Expect(folder.marker),
             Some(_) | None => FolderMarker::Write(folder.marker),
@@ -88,11 +91,10 @@ impl Process {
         let ProcessPhase::Assigned(run) = &self.phase else {
             return None;
         };
-        let mismatch = self
-            .home_folder()?
-            .mismatch
-            .as_ref()
-            .filter(|_| run.stage == Stage::Assigned)?;
+        if run.stage != Stage::Assigned {
+            return None;
+        }
+        let mismatch = self.home_folder()?.mismatch.as_ref()?;
         Some(format!(
             "its folder on {} is not the one in which it ran before: {mismatch}",
             run.node

@@ -105,7 +105,10 @@ impl Process {
 
     /// What has triggered the job's current or pending run. It is `None` if the process is down or is not a job.
     pub fn occasion(&self) -> Option<Occasion> {
-        self.job.as_ref().filter(|_| !self.is_down())?.occasion
+        if self.is_down() {
+            return None;
+        }
+        self.job.as_ref()?.occasion
     }
 }
 
@@ -117,10 +120,13 @@ impl Cluster {
 
     /// The schedule of a cron job, or that of its pool.
     pub fn job_schedule(&self, path: &Path) -> Option<&Schedule> {
-        self.timetable.of_job(path).or_else(|| {
-            self.timetable
-                .of_job(&path.parent().filter(|_| self.is_on_every_node(path))?)
-        })
+        if let Some(own) = self.timetable.of_job(path) {
+            return Some(own);
+        }
+        if !self.is_on_every_node(path) {
+            return None;
+        }
+        self.timetable.of_job(&path.parent()?)
     }
 
     /// The member whose schedule an operator pauses to pause this job.

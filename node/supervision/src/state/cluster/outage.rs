@@ -77,11 +77,10 @@ impl Run {
     /// The lost run that this run is to replace. If the lost run's node returns before this run is ready, the lost run
     /// continues instead.
     pub fn replaces(&self) -> Option<&CutOffCopy> {
-        self.outage
-            .as_ref()?
-            .replaces
-            .as_ref()
-            .filter(|_| self.stopping.is_none())
+        if self.stopping.is_some() {
+            return None;
+        }
+        self.outage.as_ref()?.replaces.as_ref()
     }
 }
 

@@ -60,15 +60,17 @@ impl Run {
 
     /// The restart or move that an operator has requested, unless the run is being stopped already.
     pub fn wish(&self) -> Option<Wish> {
-        self.plan.as_ref().filter(|_| self.stopping.is_none())?.wish
+        if self.stopping.is_some() {
+            return None;
+        }
+        self.plan.as_ref()?.wish
     }
 
     /// The node that is to take the next run, unless this one is being stopped already.
     pub fn destination(&self) -> Option<&Destination> {
-        self.plan
-            .as_ref()
-            .filter(|_| self.stopping.is_none())?
-            .destination
-            .as_ref()
+        if self.stopping.is_some() {
+            return None;
+        }
+        self.plan.as_ref()?.destination.as_ref()
     }
 }

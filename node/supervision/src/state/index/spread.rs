@@ -57,7 +57,10 @@ impl Spread {
     }
 
     fn update_worker(&mut self, path: &Path, member: &Member) {
-        let node = member.process().and_then(next_node).filter(|_| path.index().is_some());
+        let node = match member.process().and_then(next_node) {
+            Some(node) if path.index().is_some() => Some(node),
+            Some(_) | None => None,
+        };
         if self.workers.get(path) == node {
             return;
         }
@@ -73,7 +76,11 @@ impl Spread {
 
     fn update_destination(&mut self, path: &Path, member: &Member) {
         let has_no_reservation = member.process().is_some_and(|process| process.reservation.is_none());
-        let node = member.run().filter(|_| has_no_reservation).and_then(planned_node);
+        let node = if has_no_reservation {
+            member.run().and_then(planned_node)
+        } else {
+            None
+        };
         if self.destinations.get(path) == node {
             return;
         }
@@ -127,7 +134,10 @@ impl WorkingState<'_> {
 impl Cluster {
     /// For each of `nodes`, the number of other workers of this child's pool on that node.
     pub(crate) fn workers_on(&self, path: &Path, nodes: &[(&NodeName, &Node)]) -> Vec<u32> {
-        let Some(pool) = pool_of(self, path).filter(|_| self.follows(SPREAD_WORKERS)) else {
+        if !self.follows(SPREAD_WORKERS) {
+            return vec![0; nodes.len()];
+        }
+        let Some(pool) = pool_of(self, path) else {
             return vec![0; nodes.len()];
         };
         let Spread {
@@ -156,9 +166,12 @@ impl Cluster {
     /// The node of each spare worker beside this regular one. Spares leave soon, so they must not displace it.
     fn nodes_of_spares(&self, path: &Path) -> Vec<&NodeName> {
         let is_spare = |path: &Path| self.member(path).is_some_and(Member::is_spare);
-        let Some(pool) = pool_of(self, path).filter(|_| self.follows(SPARES_DISPLACE_NOBODY) && !is_spare(path)) else {
+        let Some(pool) = pool_of(self, path) else {
             return Vec::new();
         };
+        if !self.follows(SPARES_DISPLACE_NOBODY) || is_spare(path) {
+            return Vec::new();
+        }
         let last_first = self
             .supervisor(pool)
             .into_iter()
