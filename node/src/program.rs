@@ -20,6 +20,7 @@ use pando_node_guard as guard;
 use pando_node_guard::{journal, launcher};
 use pando_node_host::handover::HANDOVER_VERSION;
 use pando_node_host::{builds, threads};
+use pando_protocol::fixed_texts::{NODE_ERROR, NODE_WARNING};
 use rustix::process::{Resource, getrlimit};
 use tracing::Level;
 
@@ -91,7 +92,7 @@ pub fn main(rules: u32) -> ExitCode {
             };
             _ = write!(
                 io::stderr(),
-                "pando-node: {why}: to start a node, write `pando-node run` and then its flags\n\n{HELP}"
+                "{NODE_ERROR}{why}: to start a node, write `pando-node run` and then its flags\n\n{HELP}"
             );
             ExitCode::from(USAGE)
         }
@@ -99,15 +100,11 @@ pub fn main(rules: u32) -> ExitCode {
 }
 
 fn warn(what: String) {
-    _ = writeln!(
-        io::stderr(),
-        "{}pando-node: warning: {what}",
-        journal::priority(Level::WARN)
-    );
+    _ = writeln!(io::stderr(), "{}{NODE_WARNING}{what}", journal::priority(Level::WARN));
 }
 
 fn print_error(why: &str) {
-    _ = writeln!(io::stderr(), "{}pando-node: {why}", journal::priority(Level::ERROR));
+    _ = writeln!(io::stderr(), "{}{NODE_ERROR}{why}", journal::priority(Level::ERROR));
 }
 
 /// Running nodes of earlier builds read this output before they switch to this program, so it can only gain fields.
@@ -136,7 +133,7 @@ fn check(args: &[OsString], rules: u32) -> ExitCode {
     let Err(error) = checked() else {
         return ExitCode::SUCCESS;
     };
-    _ = writeln!(io::stderr(), "pando-node: {error:#}");
+    _ = writeln!(io::stderr(), "{NODE_ERROR}{error:#}");
     ExitCode::from(USAGE)
 }
 
@@ -152,7 +149,7 @@ fn complete(command: impl Future<Output = anyhow::Result<()>>) -> ExitCode {
 
 fn ended(outcome: anyhow::Result<()>) -> ExitCode {
     let Err(error) = outcome else { return ExitCode::SUCCESS };
-    _ = writeln!(io::stderr(), "pando-node: {error:#}");
+    _ = writeln!(io::stderr(), "{NODE_ERROR}{error:#}");
     ExitCode::FAILURE
 }
 

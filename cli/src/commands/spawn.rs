@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use clap::Args;
+use pando_protocol::fixed_texts::is_normal_end;
 use pando_protocol::ids::{ChildId, Path};
 use pando_protocol::message::{Call, Change, Item};
 use pando_protocol::on_demand::{OnDemandChange, assignments};
 use pando_protocol::safe_text::one_line;
-use pando_protocol::sentences::NORMAL_END;
 use pando_protocol::view::EventRow;
 use tokio::time::{Instant, sleep};
 
@@ -80,7 +80,7 @@ async fn report_end(connection: &Connection, child: &Path, mut before: u64) -> R
                 last = Some(event.text);
             }
         }
-        if let Some(text) = last.as_ref().filter(|text| text.ends_with(NORMAL_END)) {
+        if let Some(text) = last.as_ref().filter(|text| is_normal_end(text)) {
             return output::emit(&format!("{}\n", one_line(text)));
         }
         sleep(EVENTS_LAG / 20).await;

@@ -8,13 +8,10 @@ use pando_node_host::threads::{DiskThreads, DropOnDiskThread};
 use pando_node_runner::children::RunBoard;
 pub use pando_node_runner::{Presence, Signalled};
 use pando_node_runner::{RunnerHandle, logs};
+use pando_protocol::fixed_texts::CANNOT_RELOAD;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::logs::LogRequest;
 use pando_protocol::spec::Signal;
-
-/// Why [`LocalChildren::reload`] sends no signal. The voter that asked compares this text only to word its refusal.
-pub const CANNOT_RELOAD: &str =
-    "does not handle SIGHUP, so it was not signalled: set its reload_signal, or use `pando restart`";
 
 /// The children of this node. Cheap to clone.
 #[derive(Debug, Clone)]

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use pando_protocol::fixed_texts::is_node_warning;
 use pando_protocol::session::Build;
 use rustix::process::{Resource, Rlimit, setrlimit};
 use serde::{Deserialize, Serialize};
@@ -172,7 +173,7 @@ async fn check_installed(running: &Build) -> Result<CheckedProgram, String> {
         // Older builds do not know the variable, and print their warnings before the error.
         let reason = stderr
             .lines()
-            .find(|line| !line.starts_with("pando-node: warning: "))
+            .find(|line| !is_node_warning(line))
             .unwrap_or("no message");
         return Err(format!(
             "is older or damaged, or refuses the node's settings ({}): {reason}",

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use pando_node_host::peer::{PeerAnswer, PeerCall};
 use pando_protocol::added::RELOAD;
+use pando_protocol::fixed_texts::is_unhandled_reload;
 use pando_protocol::ids::Path;
 use pando_protocol::message::{Answer, Found, Freshness, Query, Reply};
 use pando_protocol::rejection::Rejection;
@@ -13,7 +14,6 @@ use tokio::time::Instant;
 
 use super::Api;
 use super::forward::no_leader;
-use crate::local::CANNOT_RELOAD;
 
 /// A signal has this long to reach the node that runs the child.
 const SIGNAL_LIMIT: Duration = Duration::from_secs(3);
@@ -89,7 +89,7 @@ impl Api {
         };
         match sent {
             Ok((incarnation, pid)) => Ok(Reply::Killed { incarnation, node, pid }),
-            Err(why) if why == CANNOT_RELOAD => Err(refuse(path, why)),
+            Err(why) if is_unhandled_reload(&why) => Err(refuse(path, why)),
             Err(why) => {
                 let why = format!("was not signalled on {node}: {why}; `pando tree` shows where it runs now");
                 Err(refuse(path, why))

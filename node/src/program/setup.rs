@@ -12,6 +12,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Parser;
 use pando_protocol::client::identity::{CA_FILE, CERTIFICATE_FILE, Identity, IdentityFiles, KEY_FILE, PeerName};
 use pando_protocol::client::node_file::{MAX_NODE_FILE, NodeFile, setting};
+use pando_protocol::fixed_texts::reason_in_node_error;
 use pando_protocol::replace::FileReplacement;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -208,11 +209,7 @@ fn check(node: &NodeFile, settings: &str) -> Result<()> {
         .arg(folder.path().join("identity"))
         .output()?;
     let stderr = String::from_utf8_lossy(&checked.stderr);
-    let reason = stderr
-        .lines()
-        .next()
-        .unwrap_or_default()
-        .trim_start_matches("pando-node: ");
+    let reason = reason_in_node_error(stderr.lines().next().unwrap_or_default());
     ensure!(checked.status.success(), "{reason}");
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::identity::IdentityError;
-use super::quic;
+use crate::types::fixed_texts::is_certificate_mismatch;
 use crate::types::rejection::Rejection;
 
 /// Why a request has no reply.
@@ -48,7 +48,7 @@ pub enum ClientError {
 /// The advice to show if no node was reached. If every attempt failed because the certificates did not match, it tells
 /// the user to check the certificate. Otherwise it tells the user to check the endpoints.
 fn advice(tried: &[(String, String)]) -> &'static str {
-    if !tried.is_empty() && tried.iter().all(|(_, why)| quic::is_certificate_mismatch(why)) {
+    if !tried.is_empty() && tried.iter().all(|(_, why)| is_certificate_mismatch(why)) {
         "use a certificate that the CA of this cluster made: check --identity or PANDO_IDENTITY, or choose its \
          context with --context or PANDO_CONTEXT"
     } else {

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use super::addresses::first_to_answer;
 use super::identity::Identity;
 use super::tls;
+use crate::types::fixed_texts::{CERTIFICATE_REFUSED, OTHER_AUTHORITY};
 
 mod purpose;
 mod queueing;
@@ -351,7 +352,7 @@ pub fn describe(lost: &ConnectionError) -> String {
         },
         ConnectionError::ConnectionClosed(close) => match alert(u64::from(close.error_code)) {
             Some(NO_COMMON_PROTOCOL) => tls::another_version(),
-            Some(alert) => format!("{REFUSED} (TLS alert {alert})"),
+            Some(alert) => format!("{CERTIFICATE_REFUSED} (TLS alert {alert})"),
             None => close.to_string(),
         },
         ConnectionError::ApplicationClosed(close) if !close.reason.is_empty() => {
@@ -361,21 +362,6 @@ pub fn describe(lost: &ConnectionError) -> String {
         ConnectionError::Reset => "the other side was started again".to_owned(),
         other => other.to_string(),
     }
-}
-
-/// The description of a peer whose certificate comes from another CA.
-const OTHER_AUTHORITY: &str = "its certificate was made by another CA than ours";
-/// The description of a peer that refuses our certificate.
-const REFUSED: &str = "the other side refuses the certificate shown";
-
-/// Whether an error text from [`describe`] says that the two sides do not accept each other's certificates. In that
-/// case, the node is running, but the client has the wrong identity. The result only selects the advice in an error
-/// message.
-///
-/// This compares texts because `ClientError::Unreachable` holds only texts, and that public type cannot change.
-/// [`describe`] and this function both use [`OTHER_AUTHORITY`] and [`REFUSED`], so rewording those texts is safe.
-pub(super) fn is_certificate_mismatch(described: &str) -> bool {
-    described == OTHER_AUTHORITY || described.starts_with(REFUSED)
 }
 
 /// Whether the connection ended because one side did not accept the other. In that case, no request on it was

@@ -25,6 +25,7 @@ use self::effects::Effects;
 pub use self::selection::{MessageFilter, Treatment};
 use crate::types::cause::CauseClass;
 use crate::types::codec::table as added;
+pub use crate::types::fixed_texts::{FINISHED_MESSAGE, UNKNOWN_MESSAGE};
 use crate::types::ids::{Incarnation, NodeName, Path};
 use crate::types::schedule::ScheduleRow;
 pub use crate::types::spec::mailbox::{MAX_MAIL_BYTES, MAX_MAILBOX_BYTES};
@@ -47,12 +48,6 @@ pub const MAX_BATCH_BYTES: usize = 2 << 20;
 /// through a field of the worker protocol instead. Senders cannot set this header: its name is invalid for `--header`
 /// and in HTTP, and the cluster refuses it.
 pub const REDELIVERED: &str = "pando=redelivered";
-/// The start of the error text for a message id that the mailbox does not know. Clients match on this text, so it must
-/// never change.
-pub const UNKNOWN_MESSAGE: &str = "knows no message";
-/// The start of the error text for a message that cannot be shown because a worker has finished it. Clients match on
-/// this text, so it must never change.
-pub const FINISHED_MESSAGE: &str = "has finished message";
 
 /// The content of a message, reply or state. Pando does not interpret it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Default)]

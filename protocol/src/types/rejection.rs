@@ -199,28 +199,6 @@ pub enum Rejection {
     NotRestored(String),
 }
 
-/// The words that begin the reason in [`Rejection::forbidden_send`], which refuses a child's send to a mailbox.
-///
-/// That refusal has no variant of its own. It is a `WrongState` that is recognized only by these words. They must never
-/// change, because older nodes send them and the replicated state holds them in stored replies.
-const FORBIDDEN_SEND: &str = "may not send to";
-
-impl Rejection {
-    /// The refusal of a child that is not allowed to send to the mailbox `to`.
-    pub fn forbidden_send(child: Path, to: &Path, why: &str) -> Self {
-        Self::WrongState {
-            path: child,
-            why: format!("{FORBIDDEN_SEND} {to}: {why}"),
-        }
-    }
-
-    /// Whether this refusal says that a child is not allowed to send to a mailbox. It recognizes the result of
-    /// [`Self::forbidden_send`] from a node of any release.
-    pub fn is_forbidden_send(&self) -> bool {
-        matches!(self, Self::WrongState { why, .. } if why.starts_with(FORBIDDEN_SEND))
-    }
-}
-
 fn did_you_mean(path: &Option<Path>) -> String {
     path.as_ref()
         .map(|path| format!(" (did you mean {path}?)"))
@@ -252,25 +230,4 @@ fn list(mistakes: &[SpecMistake]) -> String {
         key => format!("{at}: {key}: {what}"),
     };
     mistakes.iter().map(line).collect::<Vec<_>>().join("; ")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_forbidden_send_keeps_its_released_form() {
-        let child: Path = "/shop/web".parse().unwrap();
-        let wrong_state = |why: &str| Rejection::WrongState {
-            path: child.clone(),
-            why: why.into(),
-        };
-        let released = wrong_state("may not send to /bank/mail: no");
-        assert_eq!(
-            Rejection::forbidden_send(child.clone(), &"/bank/mail".parse().unwrap(), "no"),
-            released
-        );
-        assert!(released.is_forbidden_send());
-        assert!(!wrong_state("is stopped").is_forbidden_send());
-    }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+pub use crate::types::fixed_texts::NORMAL_END;
 use crate::types::human;
 use crate::types::ids::{NodeName, Path};
 use crate::types::message::ViewAge;
@@ -77,10 +78,6 @@ pub fn no_majority_without(node: &NodeName, members: &[MemberRow]) -> Option<Str
         )
     })
 }
-
-/// The suffix of the text of a `child_exited` event if a dynamic child has ended normally. Such a child may be removed
-/// together with its history, so `pando spawn --wait` looks for this suffix to learn how it ended.
-pub const NORMAL_END: &str = ", which is a normal end";
 
 /// The warning for a certificate that ends within 30 days of `now`. Both times count milliseconds since the Unix epoch.
 pub fn certificate_ends(whose: &str, end: u64, now: u64) -> Option<String> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::anyhow;
 use clap::Args;
 use pando_protocol::ids::Path;
-use pando_protocol::mail::{Letters, UNKNOWN_MESSAGE};
+use pando_protocol::mail::Letters;
 use pando_protocol::message::{Change, Freshness};
 use pando_protocol::rejection::Rejection;
 use tokio::time::sleep;
@@ -155,7 +155,7 @@ async fn check_ids(connection: &Connection, which: &DeadLetterFilter) -> Result<
             continue;
         };
         match failure.rejection() {
-            Some(Rejection::WrongState { path, why }) if !why.starts_with(UNKNOWN_MESSAGE) => {
+            Some(refusal @ Rejection::WrongState { path, why }) if !refusal.is_unknown_message() => {
                 eprint_message(format_args!("pando: {path} {why}"));
             }
             _ => return Err(failure.context("nothing was changed")),

@@ -9,8 +9,6 @@ pub const CUT_SHORT: u8 = 125;
 const NOT_STARTED: u8 = 127;
 /// A shell adds the number of a signal to this.
 const BY_SIGNAL: u8 = 128;
-/// The rules put these words into a cause if processes outlived the main process. Released rules never change.
-const KILLED_OTHERS: &str = "; killed ";
 
 pub enum TaskEnding {
     /// The task is not repeated.
@@ -25,13 +23,14 @@ impl TaskEnding {
         if state == State::Stopped {
             return Some(Self::cut_short("the task was stopped by an operator".into()));
         }
+        let cause = last.filter(|_| state == State::Finished)?;
         let Cause {
             class,
             code,
             signal,
             message,
             ..
-        } = last.filter(|_| state == State::Finished)?;
+        } = cause;
         let remark = format!("the task ended: {message}");
         Some(match (class, code, signal) {
             // It may have finished, or only have handled its stop signal.
@@ -41,7 +40,7 @@ impl TaskEnding {
                 code: NOT_STARTED,
                 remark: Some(format!("the task {message}")),
             },
-            (_, Some(code), _) if message.contains(KILLED_OTHERS) => Self::Final {
+            (_, Some(code), _) if cause.has_killed_others() => Self::Final {
                 code: *code,
                 remark: Some(format!("{remark}; its last output may be missing")),
             },

@@ -6,6 +6,7 @@ use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitStatus, Stdio};
 
+use pando_protocol::fixed_texts::{COMMAND_EXITED, COMMAND_SIGNALLED};
 use pando_protocol::keyed::Effects;
 use pando_protocol::mail::MAX_FAILURE;
 use pando_protocol::worker::{Cancellations, Delivery, Failure, TIMEOUT_VARIABLE};
@@ -165,8 +166,8 @@ async fn write(input: Option<ChildStdin>, payload: &[u8]) {
 
 fn describe(status: ExitStatus, last_lines: &str) -> String {
     let how = match (status.code(), status.signal()) {
-        (Some(code), _) => format!("exit code {code}"),
-        (None, Some(signal)) => format!("signal {signal}"),
+        (Some(code), _) => format!("{COMMAND_EXITED}{code}"),
+        (None, Some(signal)) => format!("{COMMAND_SIGNALLED}{signal}"),
         (None, None) => "it ended".into(),
     };
     // The last lines say more than the first ones.

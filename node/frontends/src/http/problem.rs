@@ -6,7 +6,6 @@ use axum::Json;
 use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
-use pando_protocol::mail::UNKNOWN_MESSAGE;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec_file::SpecFileError;
 use pando_protocol::token::TokenRefusal;
@@ -137,7 +136,7 @@ impl From<Rejection> for HttpProblem {
             Rejection::BadMessage { .. } => ProblemKind::BadMessage,
             Rejection::Token(TokenRefusal::Invalid) => ProblemKind::Unauthenticated,
             Rejection::Forbidden { .. } | Rejection::Token(TokenRefusal::Insufficient(_)) => ProblemKind::Forbidden,
-            Rejection::WrongState { why, .. } if why.starts_with(UNKNOWN_MESSAGE) => ProblemKind::NotFound,
+            _ if rejection.is_unknown_message() => ProblemKind::NotFound,
             Rejection::NoSuchPath { .. }
             | Rejection::NoSuchTree(_)
             | Rejection::NoSuchNode(_)

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use pando_node_guard::BootTime;
 use pando_protocol::added::HANDOVER;
+use pando_protocol::fixed_texts::FROZEN;
 use pando_protocol::handover::{HANDOVER_LEASE, HandoverStage};
 use pando_protocol::ids::{Incarnation, SessionId};
 use pando_protocol::session::Observation;
@@ -33,9 +34,6 @@ const LEAST_TIME_LEFT: Duration = Duration::from_secs(50);
 /// The runner checks the progress of a handover this often.
 const CHECK_EVERY: Duration = Duration::from_millis(20);
 
-/// The stage of a frozen runner.
-const FROZEN: &str = "it starts its new program";
-
 /// Lets the rest of the node begin a handover, and shows its progress.
 #[derive(Debug, Clone, Default)]
 pub struct HandoverControl {
@@ -51,7 +49,7 @@ impl HandoverControl {
 
     /// Whether the runner has frozen.
     pub fn is_frozen(&self) -> bool {
-        matches!(&*self.stage.borrow(), HandoverStage::Busy(what) if what == FROZEN)
+        self.stage.borrow().is_frozen()
     }
 
     /// Marks a handover as under way. Returns false if one is under way already.

@@ -3,12 +3,12 @@
 use pando_protocol::cause::{
     Cause, CauseClass, Exit, ExitHow, MAX_STDERR, MAX_STDERR_LINES, OutOfMemory, ReachedLimit,
 };
+use pando_protocol::fixed_texts::{KILLED_OTHERS, OVER_MEMORY, UNSTARTED};
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::live::MemorySize;
 use pando_protocol::spec::{ExitAction, ExitMatch, ProcessSpec, Restart, Signal};
 
 use crate::state::cluster::{Cluster, Hold, Run, StopReason};
-use crate::state::history::{OVER_MEMORY, UNSTARTED};
 use crate::state::run_end::{MAX_WHY, RunEnd};
 use crate::state::text::{clipped, human};
 use crate::versions::{GIVE_BACK_RUNS, SERVICE_STOP_IS_NO_CRASH};
@@ -81,7 +81,7 @@ pub(crate) fn cause_of(cluster: &Cluster, path: &Path, run: &Run, over: &RunEnd,
 fn remark(exit: &Exit, class: CauseClass) -> Option<String> {
     let killed = || {
         format!(
-            "; killed {} process{}",
+            "{KILLED_OTHERS}{} process{}",
             exit.left_behind,
             if exit.left_behind == 1 { "" } else { "es" }
         )

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_protocol::cause::CauseChain;
+use pando_protocol::fixed_texts::is_command_failure;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::mail::{AttemptEnd, DeathKind, MAX_FAILURE};
 
@@ -218,9 +219,7 @@ impl Attempt {
     /// indented.
     pub fn error_line(&self) -> &str {
         let first = self.why.trim().lines().next().unwrap_or_default().trim_end();
-        let is_output = first.ends_with("(most recent call last):")
-            || first.starts_with("exit code ")
-            || first.starts_with("signal ");
+        let is_output = first.ends_with("(most recent call last):") || is_command_failure(first);
         let line = if is_output {
             main_line(self.why.trim()).unwrap_or(first)
         } else {

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pando_protocol::fixed_texts::UNKNOWN_MESSAGE;
 use pando_protocol::ids::Path;
-use pando_protocol::mail::UNKNOWN_MESSAGE;
 use pando_protocol::rejection::Rejection;
 
 use super::context::Mail;

@@ -2,11 +2,12 @@
 
 mod keys;
 
+use pando_protocol::fixed_texts::FINISHED_MESSAGE;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::keyed::Marks;
 use pando_protocol::mail::{
-    AttemptEnd, AttemptRow, DeadLetterRow, FINISHED_MESSAGE, Headers, Letters, MailboxRow, MessageFilter, MessageRow,
-    MessageState, Payload, Shown, WorkerRow,
+    AttemptEnd, AttemptRow, DeadLetterRow, Headers, Letters, MailboxRow, MessageFilter, MessageRow, MessageState,
+    Payload, Shown, WorkerRow,
 };
 use pando_protocol::message::Asked;
 use pando_protocol::rejection::Rejection;

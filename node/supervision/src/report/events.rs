@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 use std::fmt;
 
+use pando_protocol::fixed_texts::NORMAL_END;
 use pando_protocol::ids::{NodeName, Path};
-use pando_protocol::sentences::NORMAL_END;
 use pando_protocol::timestamp;
 
 use crate::command::Event;

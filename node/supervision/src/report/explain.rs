@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use pando_protocol::cause::{Cause, CauseChain, CauseClass};
+use pando_protocol::cause::{Cause, CauseChain};
+use pando_protocol::fixed_texts::AND_IS_READY;
 use pando_protocol::ids::Path;
 use pando_protocol::spec::{Intensity, Restart};
 use pando_protocol::view::{Explanation, Kind, State, TreeRow, Verdict};
@@ -12,8 +13,8 @@ use crate::report::views::{rows, state};
 use crate::report::waiting::{WaitReasons, awaited, is_back, waiting};
 use crate::report::{jobs, liveness, start_failures};
 use crate::state::cluster::{
-    Body, Cluster, CutOffCopy, DownReason, Group, Hold, Member, ProcessPhase, Run, Stage, StopReason, Supervisor,
-    SupervisorPhase, Then,
+    Body, Cluster, CutOffCopy, DownReason, Group, Hold, Member, ProcessPhase, Run, Stage, Supervisor, SupervisorPhase,
+    Then,
 };
 use crate::state::event_facts::EventFacts;
 use crate::state::intensity::Window;
@@ -132,9 +133,7 @@ fn last_ending<'c>(cluster: &'c Cluster, path: &'c Path) -> Option<&'c CauseChai
 
 /// Whether a child was stopped only because another member of its group had ended.
 fn is_for_its_group(cause: &CauseChain) -> bool {
-    cause.innermost().is_some_and(|cause| {
-        cause.class == CauseClass::Stopped && cause.message.starts_with(StopReason::Group.as_str())
-    })
+    cause.innermost().is_some_and(Cause::is_stop_for_group)
 }
 
 /// The outermost supervisor above a member that is not up. The member cannot start before that supervisor does.
@@ -276,7 +275,7 @@ fn run_sentence(run: &Run, now: Duration) -> String {
         }
         (None, Stage::Ready { pid, at }) => {
             let since = human(now.saturating_sub(at));
-            format!("has run on {node} for {since} (incarnation {number}, pid {pid}) and is ready")
+            format!("has run on {node} for {since} (incarnation {number}, pid {pid}){AND_IS_READY}")
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Reports on jobs, for `pando job ls`, `pando tree` and `pando explain`.
 
+use pando_protocol::fixed_texts::without_readiness;
 use pando_protocol::ids::Path;
 use pando_protocol::job::JobRow;
 use pando_protocol::timestamp;
@@ -221,7 +222,7 @@ pub(super) fn story(cluster: &Cluster, path: &Path, member: &Member, now: &str) 
                 "nothing, until {again}, a new start of its supervisor, or a spec that changes its work"
             )),
         ),
-        _ => (now.trim_end_matches(" and is ready").to_owned(), None),
+        _ => (without_readiness(now).to_owned(), None),
     };
     now.extend(job.problem.iter().map(|problem| format!("; {problem}")));
     if cluster.is_excused(path) {

@@ -11,12 +11,6 @@ use crate::versions::HISTORY_NAMES_PAYER;
 
 /// The maximum number of entries in a member's history. Beyond it, the oldest is dropped.
 pub const HISTORY_KEPT: usize = 100;
-/// The prefix of a cause's message if the run exceeded its memory limit. The history checks for it, so that it does not
-/// merge such a kill with an ordinary SIGKILL. The text is part of the stored format, because the released type `Cause`
-/// cannot gain a field.
-pub(crate) const OVER_MEMORY: &str = "out of memory";
-/// The end of a cause's message if the run was stopped before it had a process. It is part of the stored format too.
-pub(crate) const UNSTARTED: &str = "before it started";
 
 impl Transition<'_> {
     /// Records the end of a run in the member's history, with what was charged and decided.
@@ -68,7 +62,7 @@ impl Transition<'_> {
 
 /// Whether the run with this cause has certainly had no process.
 pub(crate) fn never_ran(cause: &Cause) -> bool {
-    cause.class == CauseClass::StartFailed || (cause.class == CauseClass::Stopped && cause.message.ends_with(UNSTARTED))
+    cause.class == CauseClass::StartFailed || cause.is_stop_before_start()
 }
 
 /// The history entry for a single run that ended at the wall-clock time `at`.
@@ -124,7 +118,7 @@ fn is_same(a: &HistoryEntry, b: &HistoryEntry) -> bool {
     // After a normal exit, a crash or the loss of a reaper, the cause's message includes how long the run lasted. That
     // differs each time, so it is not compared. Any other message holds details such as an error, and must match.
     let timed = matches!(class, CauseClass::Normal | CauseClass::Crash | CauseClass::ReaperLost);
-    let same_kind = message.starts_with(OVER_MEMORY) == b_cause.message.starts_with(OVER_MEMORY);
+    let same_kind = a_cause.is_over_memory() == b_cause.is_over_memory();
     same_cause && same_kind && a.charged == b.charged && (timed || *message == b_cause.message)
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pando_node_api::mismatch;
 use pando_protocol::json::DeadLetterJson;
-use pando_protocol::mail::{DeadLetterRow, DeathKind, Letters, UNKNOWN_MESSAGE};
+use pando_protocol::mail::{DeadLetterRow, DeathKind, Letters};
 use pando_protocol::message::{Change, Found, Freshness, Query, ViewAge};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::{human, input};
@@ -203,7 +203,7 @@ async fn refuse_unknown(request: &ApiRequest, ids: &[String]) -> ApiResult<()> {
             id: id.clone(),
         };
         match request.api.query(&request.caller, query, Freshness::Linearizable).await {
-            Err(Rejection::WrongState { why, .. }) if !why.starts_with(UNKNOWN_MESSAGE) => {}
+            Err(refusal @ Rejection::WrongState { .. }) if !refusal.is_unknown_message() => {}
             other => _ = other?,
         }
     }

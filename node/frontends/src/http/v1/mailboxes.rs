@@ -2,7 +2,7 @@
 
 use pando_node_api::mismatch;
 use pando_protocol::json::MessageJson;
-use pando_protocol::mail::{FINISHED_MESSAGE, MailboxRow, MessageFilter, UNKNOWN_MESSAGE};
+use pando_protocol::mail::{MailboxRow, MessageFilter};
 use pando_protocol::message::{Change, Found, MailChanged, Query};
 use pando_protocol::rejection::Rejection;
 use serde::{Deserialize, Serialize};
@@ -122,8 +122,8 @@ async fn get_message(request: ApiRequest) -> ApiResult {
         Err(refusal) => refusal,
     };
     let fate = match &refusal {
-        Rejection::WrongState { why, .. } if why.starts_with(FINISHED_MESSAGE) => MessageFate::Done,
-        Rejection::WrongState { why, .. } if why.starts_with(UNKNOWN_MESSAGE) => MessageFate::Gone,
+        _ if refusal.is_finished_message() => MessageFate::Done,
+        _ if refusal.is_unknown_message() => MessageFate::Gone,
         Rejection::WrongState { .. } => match request.try_read(&request.caller, Query::DeadLetter { of, id }).await? {
             Ok(_) => MessageFate::Dead,
             Err(Rejection::WrongState { .. }) => MessageFate::Gone,

@@ -1,6 +1,7 @@
 //! Finds paths, nodes, message ids, incarnations and process ids.
 
 use maud::{Markup, html};
+use pando_protocol::fixed_texts::names_incarnation;
 use pando_protocol::ids::Incarnation;
 use pando_protocol::view::Kind;
 
@@ -102,12 +103,11 @@ fn runs(number: u64, survey: &StateSurvey) -> Vec<SearchHit> {
 
 /// The history merges equal endings and keeps only the last incarnation of them. The events may still name the others.
 fn mentioned(number: u64, survey: &StateSurvey) -> Option<SearchHit> {
-    let name = format!("incarnation {number}");
+    let names_it = names_incarnation(number);
     survey.events().rev().find_map(|event| {
-        event
-            .sentence()
-            .split_once(&name)
-            .filter(|(_, rest)| !rest.starts_with(|next: char| next.is_ascii_digit()))?;
+        if !names_it(&event.sentence()) {
+            return None;
+        }
         Some([
             member_link(event.path.as_ref()?),
             html! { (excerpt(&event.sentence())) },

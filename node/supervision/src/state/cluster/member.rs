@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use pando_protocol::added;
 use pando_protocol::cause::{CauseChain, CauseClass, ExitKind};
+use pando_protocol::fixed_texts::STOPPED_FOR_GROUP;
 use pando_protocol::ids::{ChildId, Incarnation, NodeName, Path, SessionId};
 use pando_protocol::spec::{AutoShutdown, Backoff, Intensity, ProcessSpec, Restart, Shutdown, Signal, Strategy};
 use serde::{Deserialize, Serialize};
@@ -634,7 +635,7 @@ impl StopReason {
             Self::Removed => "stopped because it was removed",
             Self::Supervisor => "stopped because its supervisor stops",
             Self::Shutdown => "stopped by the shutdown of its node",
-            Self::Group => "stopped because its group restarts",
+            Self::Group => STOPPED_FOR_GROUP,
             Self::Drain => "stopped for the drain of its node",
             Self::Move => "stopped to move with all that it stays together with",
             Self::Disconnect => "stopped because its node was cut off for longer than stop_after",

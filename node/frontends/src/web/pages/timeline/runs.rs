@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use pando_protocol::cause::CauseClass;
+use pando_protocol::fixed_texts::cause_in_event;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::OnDisconnect;
 use pando_supervision::state::event_facts::EventFacts;
@@ -117,7 +118,7 @@ fn ending(cluster: &Cluster, path: &Path, event: &Event) -> Ending {
     let sentence = event.sentence();
     Ending {
         at: event.wall,
-        why: sentence.split_once(": ").map_or(&*sentence, |(_, why)| why).into(),
+        why: cause_in_event(&sentence).into(),
         tone,
     }
 }
