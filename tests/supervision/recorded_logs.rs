@@ -67,9 +67,9 @@ fn a_recorded_log_comes_to_the_state_that_it_came_to_when_its_version_of_the_rul
             found,
             "{} comes to another state than it did: the rules of its version have changed.\n\
              While a cluster is upgraded, voters of two builds apply one log, and have to agree to the byte.\n\
-             Where a release has this version: raise RULES (node/supervision/src/lib.rs), and do what is new only where \
-             `head.rules` of the state says so.\n\
-             Where no release has it yet, and the change is meant: {}",
+             If a release has this version: raise RULES in node/supervision/src/versions.rs, add a RuleChange there, \
+             and do what is new only if the cluster follows it.\n\
+             If no release has it yet, and the change is meant: {}",
             file.strip_prefix(&root).unwrap_or(&file).display(),
             how_to_record()
         );
