@@ -477,7 +477,8 @@ impl Connection {
 
     /// The same within `limit`. Without progress, it ends after [`CALL_LIMIT`]. A line of progress says what takes so long.
     pub async fn change_within(&self, change: Change, limit: Duration) -> Result<Changed, Failure> {
-        let (limit, at_most) = (limit.clamp(SHORTEST_CALL, CALL_LIMIT), limit.min(LONGEST_CALL));
+        let at_most = limit.min(LONGEST_CALL);
+        let limit = limit.clamp(SHORTEST_CALL, CALL_LIMIT);
         let begun = Instant::now();
         let mut changed = std::pin::pin!(self.client.change_patiently(change, limit, at_most));
         let mut progress = ProgressLine::new();

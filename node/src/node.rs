@@ -123,7 +123,9 @@ impl StartedNode {
         let sessions = control
             .clone()
             .map(|control| serve_sessions(control, died, &resources, &mut tasks));
-        if let Some(control) = control.clone().filter(|_| resources.traces.is_on()) {
+        if let Some(control) = control.clone()
+            && resources.traces.is_on()
+        {
             let follow = pando_node_frontends::event_traces::follow(
                 control,
                 resources.traces.clone(),

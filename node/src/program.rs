@@ -120,7 +120,9 @@ fn check(args: &[OsString], rules: u32) -> ExitCode {
         let config = arguments.check()?;
         let (_, identity) = crate::resources::own_identity(&config)?;
         // A running node asks before its upgrade. Before the first start, these files may still be missing.
-        if let Some(https) = config.https.as_ref().filter(|_| !shows_warnings) {
+        if let Some(https) = config.https.as_ref()
+            && !shows_warnings
+        {
             HttpPorts::check(https, &config.identity, identity.cluster())?;
         }
         config.family_warning().into_iter().for_each(warn);

@@ -94,7 +94,10 @@ pub fn notify(lines: &str) {
 pub fn missing_certificate() -> Option<String> {
     std::env::var_os(SOCKET_VARIABLE)?;
     let has_flag = std::env::args_os().any(|word| word.as_bytes().starts_with(b"--identity"));
-    let folder = PathBuf::from(std::env::var_os("PANDO_NODE_IDENTITY").filter(|_| !has_flag)?);
+    if has_flag {
+        return None;
+    }
+    let folder = PathBuf::from(std::env::var_os("PANDO_NODE_IDENTITY")?);
     let shown = folder.display();
     [CERTIFICATE_FILE, KEY_FILE, CA_FILE].into_iter().find_map(|file| match File::open(folder.join(file)).err()?.kind() {
         io::ErrorKind::NotFound => Some(format!(

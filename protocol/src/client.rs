@@ -574,7 +574,10 @@ fn too_large(limit: usize) -> Rejection {
 
 /// Returns a rejection if the node at the other end of `connection` is too old to decode `call`.
 fn too_old(connection: &Connection, call: &Call) -> Option<Rejection> {
-    let feature = quic::speaks_previous_version(connection).then(|| added::beyond_protocol_1(call))??;
+    if !quic::speaks_previous_version(connection) {
+        return None;
+    }
+    let feature = added::beyond_protocol_1(call)?;
     Some(feature.refused_by(identity::PeerName::of(connection).ok()?.node()?))
 }
 

@@ -109,8 +109,12 @@ impl ApplyCommand {
             return Ok(());
         }
         // A new tree has no update that would watch its processes.
-        let policies = spec.policies.update.values().filter(|_| is_new(&root));
-        let healthy_for = policies.map(|policy| policy.healthy_for).max().unwrap_or_default();
+        let healthy_for = if is_new(&root) {
+            let policies = spec.policies.update.values();
+            policies.map(|policy| policy.healthy_for).max().unwrap_or_default()
+        } else {
+            Duration::ZERO
+        };
         let settled = waiting::until_deployed(connection, &root, begun, limit, Some(fingerprint), healthy_for).await?;
         output::emit(&waiting::whole(&root, &settled))
     }

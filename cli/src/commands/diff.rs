@@ -74,7 +74,11 @@ pub async fn show_differences(
             };
             // The values of a pool stand with the first of its workers.
             let below = |one: &Difference| {
-                let of_pool = one.path.parent().filter(|_| one.path.index().is_some());
+                let of_pool = if one.path.index().is_some() {
+                    one.path.parent()
+                } else {
+                    None
+                };
                 values
                     .remove(&one.path)
                     .or_else(|| values.remove(&of_pool?))

@@ -70,9 +70,15 @@ impl ExecCommand {
     }
 
     fn spec(&self) -> Result<TreeSpec, Failure> {
-        let size = terminal::size().filter(|_| !self.no_input && !self.no_terminal);
+        let size = if !self.no_input && !self.no_terminal {
+            terminal::size()
+        } else {
+            None
+        };
         let mut env = assignments(&self.env).map_err(|why| Failure::usage(anyhow!("--env: {why}")))?;
-        if let Some(kind) = size.and_then(|_| std::env::var("TERM").ok()) {
+        if size.is_some()
+            && let Ok(kind) = std::env::var("TERM")
+        {
             env.entry("TERM".into()).or_insert(kind);
         }
         // An interactive shell ignores SIGTERM.

@@ -184,8 +184,10 @@ fn refused_starts(failures: &[(NodeName, String)], avoided: &[StartFailure], col
         text.push_str(&format!("  {}: {}\n", failure.node, one_line(&start_failure(failure))));
     }
     // An older node sends only the reasons.
-    for (node, why) in failures.iter().filter(|_| avoided.is_empty()) {
-        text.push_str(&format!("  {node}: {}\n", one_line(why)));
+    if avoided.is_empty() {
+        for (node, why) in failures.iter() {
+            text.push_str(&format!("  {node}: {}\n", one_line(why)));
+        }
     }
     text
 }

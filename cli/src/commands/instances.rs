@@ -51,6 +51,11 @@ fn render(rows: &[InstanceRow], colour: bool) -> String {
                 (Some(host), None) if name.is_empty() => host.clone(),
                 (Some(host), None) => format!("{host}:?"),
             };
+            let service = if row.served_port.as_deref() == Some(name) {
+                row.service.as_deref()
+            } else {
+                None
+            };
             table.row([
                 row.path.as_str().into(),
                 row.node.as_ref().map(ToString::to_string).unwrap_or_default().into(),
@@ -61,11 +66,7 @@ fn render(rows: &[InstanceRow], colour: bool) -> String {
                 },
                 name.into(),
                 address.into(),
-                row.service
-                    .as_deref()
-                    .filter(|_| row.served_port.as_deref() == Some(name))
-                    .unwrap_or_default()
-                    .into(),
+                service.unwrap_or_default().into(),
             ]);
         }
     }

@@ -227,7 +227,7 @@ fn render(jobs: &[JobRow], now: u64, colour: bool) -> String {
             _ => "finished",
         };
         let text = |text: &Option<String>| one_line(text.as_deref().unwrap_or_default()).into_owned();
-        let next = job.next.filter(|_| !job.paused && !job.stopped);
+        let next = if !job.paused && !job.stopped { job.next } else { None };
         table.row([
             job.path.as_str().into(),
             state.into(),

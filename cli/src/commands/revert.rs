@@ -68,7 +68,8 @@ impl RevertCommand {
             true => Change::Planned(PlannedChange::RevertKeepingSizes { tree, to, leftover }),
             false => Change::Revert { tree, to, leftover },
         };
-        let limit = self.timeout.filter(|_| self.wait).unwrap_or(LONGEST_CALL);
+        let timeout = if self.wait { self.timeout } else { None };
+        let limit = timeout.unwrap_or(LONGEST_CALL);
         let changed = connection.change_within(change, limit).await?;
         let same = format!("{root} has that spec now: no child had to be changed");
         output::emit(&differences::render(

@@ -148,7 +148,8 @@ impl SetupCommand {
     }
 
     fn shared_settings(&self, had_authority: bool) -> Result<SharedSettings, String> {
-        let known = read_shared(&self.ca.join(SHARED_FILE))?.filter(|_| had_authority);
+        let shared = read_shared(&self.ca.join(SHARED_FILE))?;
+        let known = if had_authority { shared } else { None };
         let network = self.network.as_ref().map(|network| network.to_lowercase());
         let network = match (network, known.as_ref().map(|known| &known.network)) {
             (Some(asked), Some(known)) if asked != *known && self.join.is_empty() => {

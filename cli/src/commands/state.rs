@@ -97,7 +97,9 @@ async fn list(connection: &Connection, path: &Path, limit: u32, reading: Reading
         .keys(path.clone(), String::new(), limit, whole, freshness)
         .await?;
     let (mut rows, summary, mut view) = (first.value.keys, first.value.summary, first.view);
-    while let Some(last) = rows.last().filter(|_| rows.len() < limit as usize) {
+    while let Some(last) = rows.last()
+        && rows.len() < limit as usize
+    {
         let left = limit - rows.len() as u32;
         let page = connection
             .keys(path.clone(), last.key.clone(), left, whole, freshness)

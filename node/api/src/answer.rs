@@ -195,7 +195,11 @@ impl Api {
 
     async fn read_within_limits(&self, query: Query, freshness: Freshness) -> Result<EncodedAnswer, Rejection> {
         // The nodes complete the answer about ports, so it cannot be encoded in the queue.
-        let control = self.control.as_ref().filter(|_| !matches!(query, Query::Where(_)));
+        let control = if matches!(query, Query::Where(_)) {
+            None
+        } else {
+            self.control.as_ref()
+        };
         let asked = Instant::now();
         let body = match control.filter(|control| reports::is_long(&control.cluster(), &query)) {
             Some(control) => self.read_long(control, query, freshness).await?,

@@ -159,7 +159,9 @@ impl Api {
     /// Asks the leader, so that a new or revoked token counts at once. Without a leader, the last known state decides.
     pub(super) async fn valid_token(&self, hash: TokenHash) -> Result<Option<TokenRow>, Rejection> {
         let mut freshness = Freshness::Linearizable;
-        if let Some(control) = self.control.as_ref().filter(|_| !self.relays()) {
+        if let Some(control) = self.control.as_ref()
+            && !self.relays()
+        {
             let cluster = control.cluster();
             let has_no_leader = self
                 .freshness

@@ -63,10 +63,11 @@ impl Api {
             let (data, is_full) = (disk.folder().to_owned(), disk.is_full());
             let keep = move || {
                 room::make(&File::open(&data)?, 0);
-                let reserves = [Reserve::Records].into_iter().chain(has_log.then_some(Reserve::Log));
-                reserves
-                    .filter(|_| !is_full)
-                    .try_for_each(|reserve| reserve.fill(&data))
+                let mut reserves = [Reserve::Records].into_iter().chain(has_log.then_some(Reserve::Log));
+                if is_full {
+                    return Ok(());
+                }
+                reserves.try_for_each(|reserve| reserve.fill(&data))
             };
             if let Err(error) = DiskThreads::Bulk.run(keep).await
                 && !std::mem::replace(&mut has_warned, true)

@@ -42,19 +42,24 @@ async fn follow_state(files: NodeFiles, disk: Disk, mut control: Control, freshn
             .run(move || (cluster.sent_files(), BTreeSet::from_iter(stored.list())))
             .await;
         surplus.update(&here - &named, Instant::now());
-        for file in surplus.due(Instant::now()).into_iter().filter(|_| may_delete) {
-            let stored = files.stored.clone();
-            DiskThreads::Bulk
-                .run(move || stored.remove_unused(file, SURPLUS_STAYS))
-                .await;
+        let due = surplus.due(Instant::now());
+        if may_delete {
+            for file in due {
+                let stored = files.stored.clone();
+                DiskThreads::Bulk
+                    .run(move || stored.remove_unused(file, SURPLUS_STAYS))
+                    .await;
+            }
         }
         once_named = &(&once_named | &named) & &here;
         let former = &once_named - &named;
-        for file in former.iter().copied().filter(|_| may_delete && is_short) {
-            let stored = files.stored.clone();
-            DiskThreads::Bulk
-                .run(move || stored.remove_unused(file, FORMER_STAYS))
-                .await;
+        if may_delete && is_short {
+            for file in former.iter().copied() {
+                let stored = files.stored.clone();
+                DiskThreads::Bulk
+                    .run(move || stored.remove_unused(file, FORMER_STAYS))
+                    .await;
+            }
         }
         if let Err(why) = copy(&files, &named - &here).await {
             if pause == LONGEST_PAUSE {

@@ -161,7 +161,10 @@ impl Api {
         let MemberChange::Remove(name) = change else {
             return Ok(());
         };
-        let Some(leaving) = remaining.remove_entry(name).filter(|_| !cluster.trees.is_empty()) else {
+        if cluster.trees.is_empty() {
+            return Ok(());
+        }
+        let Some(leaving) = remaining.remove_entry(name) else {
             return Ok(());
         };
         let mut files = Pool::Read.blocking(move || cluster.sent_files()).await;

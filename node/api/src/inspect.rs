@@ -56,13 +56,15 @@ impl Api {
     }
 
     fn own_state(&self) -> Result<&Control, Rejection> {
-        self.control
-            .as_ref()
-            .filter(|_| self.holds_state())
-            .ok_or_else(|| Rejection::WrongNodeState {
-                node: self.own.clone(),
-                why: "holds no state of the cluster: open the page of a voter, or run `pando dashboard`".into(),
-            })
+        let control = if self.holds_state() {
+            self.control.as_ref()
+        } else {
+            None
+        };
+        control.ok_or_else(|| Rejection::WrongNodeState {
+            node: self.own.clone(),
+            why: "holds no state of the cluster: open the page of a voter, or run `pando dashboard`".into(),
+        })
     }
 }
 

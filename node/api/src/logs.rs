@@ -101,7 +101,10 @@ impl Api {
 
     /// Narrows the request if its path is a process. Returns false if the cluster has no such path.
     fn resolve(&self, request: &mut LogRequest) -> Result<bool, Rejection> {
-        let Some(control) = self.control.as_ref().filter(|_| !self.relays()) else {
+        if self.relays() {
+            return Ok(true);
+        }
+        let Some(control) = self.control.as_ref() else {
             return Ok(true);
         };
         let cluster = control.cluster();
@@ -183,7 +186,7 @@ impl Api {
     }
 
     fn log_nodes(&self) -> LogNodes {
-        let control = self.control.clone().filter(|_| self.holds_state());
+        let control = if self.holds_state() { self.control.clone() } else { None };
         LogNodes {
             own: self.own.clone(),
             children: self.children.clone(),

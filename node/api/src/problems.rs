@@ -148,7 +148,9 @@ impl Api {
         Box::pin(async move {
             loop {
                 tokio::time::sleep(WATCH_EVERY.max(self.problems.cost() * WATCH_SHARE)).await;
-                if let Some(control) = self.control.as_ref().filter(|_| self.holds_state()) {
+                if let Some(control) = self.control.as_ref()
+                    && self.holds_state()
+                {
                     _ = self.list_problems(control, None).await;
                 }
             }

@@ -165,10 +165,12 @@ async fn check_installed(running: &Build) -> Result<CheckedProgram, String> {
     let output = checked
         .map_err(|_| format!("did not answer within {CHECK_LIMIT:?}: try again"))?
         .map_err(|error| format!("cannot be started: {error}; install it again"))?;
-    let Some(program) = serde_json::from_slice::<CheckedProgram>(&output.stdout)
-        .ok()
-        .filter(|_| output.status.success())
-    else {
+    let program = if output.status.success() {
+        serde_json::from_slice::<CheckedProgram>(&output.stdout).ok()
+    } else {
+        None
+    };
+    let Some(program) = program else {
         let stderr = String::from_utf8_lossy(&output.stderr);
         // Older builds do not know the variable, and print their warnings before the error.
         let reason = stderr

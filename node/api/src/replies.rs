@@ -119,7 +119,8 @@ impl Api {
 
     /// The leader and its address, if that is another node.
     async fn other_leader(&self) -> Option<(NodeName, String)> {
-        let leader = match self.control.as_ref().filter(|_| !self.relays()) {
+        let control = if self.relays() { None } else { self.control.as_ref() };
+        let leader = match control {
             Some(control) => control.leadership.borrow().leader.clone()?.name,
             None => match self
                 .own_reply(Call::Read {

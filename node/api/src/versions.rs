@@ -109,7 +109,10 @@ fn check_process(control: &Control, path: Path, spec: &ProcessSpec) -> Result<()
 /// The refusal of a call that cannot be forwarded, because the leader could not read it.
 pub(super) fn unreadable_for(control: &Control, leader: &NodeName, call: &Call) -> Option<Rejection> {
     let is_upgrading = control.published.borrow().cluster.head.rules < RULES;
-    let feature = is_upgrading.then(|| added::beyond_protocol_1(call))??;
+    if !is_upgrading {
+        return None;
+    }
+    let feature = added::beyond_protocol_1(call)?;
     is_older(control, leader, feature.since).then(|| feature.refused_by(leader))
 }
 

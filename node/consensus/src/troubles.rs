@@ -196,7 +196,11 @@ impl Troubles {
     fn own(&self) -> Vec<Trouble> {
         let trouble = |((kind, node), message): (&(TroubleKind, NodeName), &String)| {
             let mut trouble = Trouble::new(kind.as_str(), node.clone(), message.clone(), kind.advice());
-            trouble.path = self.filler.borrow().clone().filter(|_| *kind == TroubleKind::DiskFull);
+            trouble.path = if *kind == TroubleKind::DiskFull {
+                self.filler.borrow().clone()
+            } else {
+                None
+            };
             trouble
         };
         self.found.borrow().iter().map(trouble).collect()

@@ -71,7 +71,9 @@ impl PreparedConfinement {
             set_default(environment, name, &value);
         }
         let warnings = add_variable_files(&order.confinement, environment)?;
-        if let Some(stderr) = output.get(1).filter(|_| order.run.probe == 0) {
+        if let Some(stderr) = output.get(1)
+            && order.run.probe == 0
+        {
             warnings
                 .iter()
                 .for_each(|line| _ = rustix::io::write(stderr, line.as_bytes()));

@@ -199,10 +199,12 @@ fn start(arguments: &[String]) -> Result<(StartedContainer, File), String> {
         .map_err(cannot("make its process 1"))?;
     let config = config::container(&plan, process, mounts, &folder.join("root"), cgroup.as_deref(), first)?;
     fs::write("bundle/config.json", config.to_string()).map_err(cannot("write its settings"))?;
-    let stop_signal = settings
-        .stop_signal
-        .filter(|_| plan.uses_signal_of_image)
-        .unwrap_or(Signal::TERM);
+    let of_image = if plan.uses_signal_of_image {
+        settings.stop_signal
+    } else {
+        None
+    };
+    let stop_signal = of_image.unwrap_or(Signal::TERM);
     Ok((
         StartedContainer {
             program: runc.start(&plan)?,

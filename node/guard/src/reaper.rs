@@ -390,10 +390,15 @@ impl<'a> Reaper<'a> {
 
     /// During a stop, sends the stop signal to each process group that has not received it yet.
     fn send_stop_signal(&mut self) {
-        let Some(signal) = self.stop_signal.filter(|_| self.failure.is_none()) else {
+        if self.failure.is_some() {
+            return;
+        }
+        let Some(signal) = self.stop_signal else {
             return;
         };
-        if let Some(container) = self.container.filter(|_| self.status.is_none()) {
+        if let Some(container) = self.container
+            && self.status.is_none()
+        {
             if self.stopped_alone.insert(container.program) {
                 self.send_signal(if signal == Signal::TERM {
                     container.stop_signal

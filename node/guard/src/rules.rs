@@ -231,10 +231,11 @@ impl GuardRules {
     /// The time after which an accepted start order must no longer be carried out, if it needs a lease.
     pub fn latest_start(&self, order: &StartOrder) -> Option<BootTime> {
         let needs_lease = order.run.probe == 0 && order.outlives != Outlives::AndRestarts;
-        self.sessions
-            .get(&order.session)
-            .filter(|_| needs_lease)
-            .map(|session| session.renewal.kill_at)
+        if needs_lease {
+            self.sessions.get(&order.session).map(|session| session.renewal.kill_at)
+        } else {
+            None
+        }
     }
 
     fn handle_node_message(&mut self, now: BootTime, message: ToGuard) {
@@ -310,7 +311,9 @@ impl GuardRules {
         };
         self.runs.insert(order.run, run);
         self.surviving_runs += usize::from(survives_disconnect);
-        if let Some(session) = self.sessions.get_mut(&order.session).filter(|_| !survives_disconnect) {
+        if let Some(session) = self.sessions.get_mut(&order.session)
+            && !survives_disconnect
+        {
             session.runs.insert(order.run);
         }
         if let (Outlives::Until(limit), 0) = (order.outlives, order.run.probe) {
@@ -399,7 +402,11 @@ impl GuardRules {
     fn stop(&mut self, now: BootTime, run: RunId, signal: Signal, grace: Option<Duration>) {
         self.change(run, |known| {
             known.is_stopping = true;
-            known.kill_at = grace.filter(|_| !known.started).map(|grace| now.plus(grace));
+            known.kill_at = if known.started {
+                None
+            } else {
+                grace.map(|grace| now.plus(grace))
+            };
         });
         self.order(run, ToReaper::Stop { signal, grace });
     }
@@ -590,13 +597,11 @@ impl GuardRules {
             "an obituary must wait until nothing is left"
         );
         let newest = self.newest.filter(|(_, named)| *named).map(|(session, _)| session);
-        let named = self
-            .sessions_with_survivors
-            .iter()
-            .copied()
-            .chain(newest)
-            .filter(|_| end == GuardEnd::NodeDied);
-        let named: BTreeSet<SessionId> = named.collect();
+        let named: BTreeSet<SessionId> = if end == GuardEnd::NodeDied {
+            self.sessions_with_survivors.iter().copied().chain(newest).collect()
+        } else {
+            BTreeSet::new()
+        };
         self.end = Some(GuardEnd::Done);
         // If the node died, its death is reported once for each session under which the cluster may still list runs.
         // There can be several, because a run may outlive its session. Put the newest first, since it most likely has

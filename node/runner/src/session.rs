@@ -342,22 +342,21 @@ impl<P: Processes> Runner<P> {
                 .fold(beat_at, Instant::min)
         };
         let SessionState::Held(session) = &self.state else {
-            let restarts = self
-                .survivors
-                .runs
-                .next_start(false)
-                .filter(|_| self.leaves_since.is_none());
+            let restarts = if self.leaves_since.is_none() {
+                self.survivors.runs.next_start(false)
+            } else {
+                None
+            };
             return restarts
                 .into_iter()
                 .fold(first_check(&self.survivors.runs, [None, None]), Instant::min);
         };
         let check = first_check(&session.runs, [session.outbox.held_until(), Some(session.lease.end())]);
         // A node that shuts down starts no more runs.
-        let starts = session
-            .runs
-            .next_start(session.is_known)
-            .filter(|_| session.leaving.is_none());
-        let starts = starts.filter(|_| self.record.is_saved());
+        if session.leaving.is_some() || !self.record.is_saved() {
+            return check;
+        }
+        let starts = session.runs.next_start(session.is_known);
         starts.into_iter().fold(check, Instant::min)
     }
 

@@ -84,7 +84,8 @@ fn with_variables(mut error: clap::Error, command: &Command, args: &[OsString]) 
         let flag = command
             .get_arguments()
             .find(|flag| flag.get_long() == long.strip_prefix("--"));
-        match flag.and_then(Arg::get_env).filter(|_| !is_given) {
+        let variable = if is_given { None } else { flag.and_then(Arg::get_env) };
+        match variable {
             Some(variable) => format!("{} or {usage}", variable.display()),
             None => usage.clone(),
         }

@@ -16,7 +16,7 @@ use crate::state::cluster::{Cluster, Node};
 /// behavior after a release.
 pub const RULES: u32 = RULES_9;
 
-/// The version of the first release. A new cluster begins at version 1, and is raised from there.
+/// The version of release 0.2. A new cluster begins at version 1, and is raised from there.
 const RULES_2: u32 = 2;
 /// The version that limited the work of one log entry.
 const RULES_3: u32 = 3;
@@ -24,11 +24,11 @@ const RULES_3: u32 = 3;
 const RULES_4: u32 = 4;
 /// The version that brought backups, tokens, health checks, limits, rolling updates, dependencies and files.
 const RULES_5: u32 = 5;
-/// The version of the second release.
+/// The version of release 0.6.
 const RULES_6: u32 = 6;
-/// The version of the third release. It also brought cluster ids, and children that keep running during an outage.
+/// The version of release 0.7. It also brought cluster ids, and children that keep running during an outage.
 const RULES_7: u32 = 7;
-/// The version of the fourth release.
+/// The version of release 0.8.
 const RULES_8: u32 = 8;
 /// The version of release 0.9. It is the only one that may still change.
 const RULES_9: u32 = 9;

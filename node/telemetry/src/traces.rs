@@ -87,7 +87,9 @@ impl Traces {
 
     /// Takes a span that has ended, if its trace is sampled.
     pub fn end(&self, span: Span) {
-        if let Some(on) = self.0.as_deref().filter(|_| span.context.sampled) {
+        if let Some(on) = self.0.as_deref()
+            && span.context.sampled
+        {
             on.sink.take(span);
         }
     }

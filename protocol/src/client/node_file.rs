@@ -32,7 +32,8 @@ impl NodeFile {
                 blocks.push(String::new());
                 is_in_block = true;
             }
-            match blocks.last_mut().filter(|_| is_in_block) {
+            let open_block = if is_in_block { blocks.last_mut() } else { None };
+            match open_block {
                 Some(block) => {
                     block.extend([line, "\n"]);
                     is_in_block = !line.starts_with("-----END ");

@@ -71,7 +71,12 @@ impl PageRequest {
                 ));
             }
         };
-        let Some(body) = body.filter(|_| path.len() + query.len() <= MAX_FORM) else {
+        let body = if path.len() + query.len() <= MAX_FORM {
+            body
+        } else {
+            None
+        };
+        let Some(body) = body else {
             return Err(PageResponse::text(
                 413,
                 &format!("An address or a form may have at most {MAX_FORM} bytes."),

@@ -11,7 +11,9 @@ const EXAMINED: usize = 10;
 /// Improves the parser's syntax errors. If the line of an error has an invisible character or a typographic quote, the
 /// error is replaced with one that points to that character.
 pub(super) fn explain(text: &str, mut findings: Vec<RawMistake>) -> Vec<RawMistake> {
-    if let Some(at) = text.find('\r').filter(|_| !text.trim_end().contains('\n')) {
+    if let Some(at) = text.find('\r')
+        && !text.trim_end().contains('\n')
+    {
         let what = "the lines end with a carriage return (CR) alone: save the file with LF or CRLF line ends";
         return vec![RawMistake::new(at..at + 1, what)];
     }

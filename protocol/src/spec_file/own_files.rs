@@ -60,11 +60,11 @@ impl SpecSources {
 
     fn sent_as(&self, process: &ProcessSpec, path: &Path) -> Sent {
         if let Some(file) = process.files.iter().find(|file| Path::new(&file.to).starts_with(path)) {
-            let content = self
-                .bundle
-                .contents
-                .get(&file.checksum)
-                .filter(|_| Path::new(&file.to) == path);
+            let content = if Path::new(&file.to) == path {
+                self.bundle.contents.get(&file.checksum)
+            } else {
+                None
+            };
             return content.map_or(Sent::Unknown, |content| Sent::Content(content.to_vec()));
         }
         // A later package overwrites an earlier one.

@@ -101,8 +101,11 @@ impl Places {
     /// The position of `backoff.base`, if the error is about `backoff.cap`. If the file leaves the cap at its default,
     /// there is no cap to point to, so the error points to the base that conflicts with it.
     fn conflict_with_default(&self, mistake: &SpecMistake) -> Option<TextSpan> {
-        self.written(&mistake.at, "backoff.base")
-            .filter(|_| mistake.key == "backoff.cap")
+        if mistake.key == "backoff.cap" {
+            self.written(&mistake.at, "backoff.base")
+        } else {
+            None
+        }
     }
 
     /// The text of a validation error. If the backoff's cap is below its base and the file omits one of the two, the

@@ -84,7 +84,8 @@ impl FileSources {
             entries.remove(0);
             to
         } else {
-            let (folder, name) = to.rsplit_once('/').filter(|_| !to.starts_with('/')).unwrap_or(("", to));
+            let parts = if to.starts_with('/') { None } else { to.rsplit_once('/') };
+            let (folder, name) = parts.unwrap_or(("", to));
             let file = ChildFile {
                 to: to.into(),
                 checksum: Checksum([0; 32]),

@@ -305,7 +305,11 @@ impl FromStr for ClusterId {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let number = u64::from_str_radix(text, 16).ok().filter(|_| text.len() == 16);
+        let number = if text.len() == 16 {
+            u64::from_str_radix(text, 16).ok()
+        } else {
+            None
+        };
         number
             .map(Self)
             .ok_or_else(|| "a cluster id has 16 hexadecimal digits".to_owned())

@@ -119,7 +119,10 @@ impl Problem {
 
     /// The subject, if it is a member.
     pub fn path(&self) -> Option<Path> {
-        self.subject.starts_with('/').then(|| self.subject.parse().ok())?
+        if !self.subject.starts_with('/') {
+            return None;
+        }
+        self.subject.parse().ok()
     }
 
     /// The title and the cause as one line, which is safe for a terminal.

@@ -115,9 +115,9 @@ impl DeployWatch {
                 "somebody has replaced this spec, and {root} has its spec {spec} now: `pando events` says who"
             ));
         }
-        if let Some(failure) = failure
-            .as_ref()
-            .filter(|_| settled.reverted.is_none() && settled.failed.is_none())
+        if let Some(failure) = failure.as_ref()
+            && settled.reverted.is_none()
+            && settled.failed.is_none()
         {
             return ReadinessVerdict::Hopeless(failure.clone());
         }

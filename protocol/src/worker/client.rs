@@ -485,7 +485,8 @@ impl Worker {
                 Ok(delivery) => self.waiting.push_back(delivery),
                 Err(ToWorker::Error { error }) => return Err(WorkerError::Refused(error)),
                 Err(ToWorker::Cancel { id }) => {
-                    if let Some(cancellations) = self.cancellations.as_ref().filter(|_| self.in_progress.contains(&id))
+                    if let Some(cancellations) = self.cancellations.as_ref()
+                        && self.in_progress.contains(&id)
                     {
                         cancellations.ids().insert(id);
                     }

@@ -257,7 +257,10 @@ where
 /// Parses the stored state of a key, or returns the default if there is none. A state that cannot be parsed is not the
 /// fault of the message, so the failure lets the message be retried.
 pub(super) fn read_state<S: Default + DeserializeOwned>(state: Option<&Payload>) -> Result<S, Failure> {
-    let Some(state) = state.filter(|_| size_of::<S>() > 0) else {
+    if size_of::<S>() == 0 {
+        return Ok(S::default());
+    }
+    let Some(state) = state else {
         return Ok(S::default());
     };
     serde_json::from_slice(state.bytes())

@@ -73,9 +73,10 @@ impl Redrive {
             }
             .all(redrive)
             .await?;
-            let pace = rate
-                .filter(|_| moved > 1)
-                .map_or_else(String::new, |rate| format!(", {rate} a second"));
+            let pace = match rate {
+                Some(rate) if moved > 1 => format!(", {rate} a second"),
+                _ => String::new(),
+            };
             let what = human::count(moved, "dead letter");
             output::emit(&match moved {
                 0 => nothing(path),

@@ -135,7 +135,11 @@ impl DevCluster {
                         .as_ref()
                         .map_or_else(|error| format!("is lost: {error}"), |status| process::ending(*status));
                     // Who was killed had no time to say why.
-                    let spoke = process.filter(|_| !status.is_ok_and(|status| status.signal() == Some(KILL)));
+                    let spoke = if status.is_ok_and(|status| status.signal() == Some(KILL)) {
+                        None
+                    } else {
+                        process
+                    };
                     let log_tail = spoke
                         .map(|process| process.log_tail(&self.folder, &name))
                         .unwrap_or_default();

@@ -66,7 +66,9 @@ impl DiskCommand {
         nodes
             .value
             .retain(|row| self.node.as_ref().is_none_or(|node| row.name == *node));
-        if let Some(node) = self.node.clone().filter(|_| nodes.value.is_empty()) {
+        if let Some(node) = self.node.clone()
+            && nodes.value.is_empty()
+        {
             nodes.confirmed()?;
             return Err(Rejection::NoSuchNode(node).into());
         }

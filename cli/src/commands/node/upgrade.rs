@@ -154,7 +154,10 @@ impl UpgradeCommand {
         }
         let trees = whole_trees(connection).await?;
         let is_in_place = !self.restart && obstacle.is_none();
-        if let Some(why) = obstacle.filter(|_| !self.restart && installed.is_some()) {
+        if let Some(why) = obstacle
+            && !self.restart
+            && installed.is_some()
+        {
             emit(&format!("the children of {node} must restart, because {why}\n"))?;
         }
         if is_in_place {
@@ -348,7 +351,10 @@ async fn session_of(connection: &Connection, node: &NodeName) -> Result<Option<S
         .iter()
         .find(|row| row.name == *node)
         .ok_or_else(|| Rejection::NoSuchNode(node.clone()))?;
-    Ok(row.session.filter(|_| row.state != NodeState::Leaving))
+    if row.state == NodeState::Leaving {
+        return Ok(None);
+    }
+    Ok(row.session)
 }
 
 fn runs(cluster: &ClusterRow, node: &NodeName, build: &Build) -> bool {

@@ -23,7 +23,10 @@ impl TaskEnding {
         if state == State::Stopped {
             return Some(Self::cut_short("the task was stopped by an operator".into()));
         }
-        let cause = last.filter(|_| state == State::Finished)?;
+        if state != State::Finished {
+            return None;
+        }
+        let cause = last?;
         let Cause {
             class,
             code,

@@ -177,7 +177,8 @@ impl<'c> Task<'c> {
             let has_exited = last
                 .as_ref()
                 .is_some_and(|last| last.code.is_some() || last.signal.is_some());
-            progress.run = run.or(progress.run.take()).filter(|_| !is_lost);
+            let run = run.or(progress.run.take());
+            progress.run = if is_lost { None } else { run };
             progress.over = Some(if has_exited { RETRY_LIMIT } else { Duration::ZERO });
         });
         match (streams.await?, ending) {

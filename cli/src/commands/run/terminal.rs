@@ -8,7 +8,10 @@ use super::input::is_in_background;
 
 /// The size of the caller's terminal. It is `None` unless a task could use it for both input and output.
 pub fn size() -> Option<WindowSize> {
-    let (rows, columns) = crate::terminal::size().filter(|_| io::stdin().is_terminal() && !is_in_background())?;
+    if !io::stdin().is_terminal() || is_in_background() {
+        return None;
+    }
+    let (rows, columns) = crate::terminal::size()?;
     Some(WindowSize {
         rows: rows.try_into().ok()?,
         columns: columns.try_into().ok()?,

@@ -128,7 +128,9 @@ async fn ensure_all_can_be_set(
         return Ok(());
     };
     let busy = present.iter().find(|row| row.messages > 0 && row.held_by.is_none());
-    if let Some(KeyRow { key, .. }) = busy.filter(|_| !mailbox.paused || mailbox.in_flight > 0) {
+    if let Some(KeyRow { key, .. }) = busy
+        && (!mailbox.paused || mailbox.in_flight > 0)
+    {
         return Err(Failure::refused(anyhow!(
             "a message of the key {key:?} may be running: run `pando mailbox pause {path}`, and wait until none is in \
              flight; nothing was changed"

@@ -207,12 +207,10 @@ impl Model {
     /// Folds or unfolds the chosen supervisor, or the other of both. What is folded already, and what has nothing below, leads to
     /// the supervisor above.
     fn fold(&mut self, is_folded: Option<bool>) {
-        let Some(path) = self
-            .tree
-            .chosen()
-            .map(|row| row.path.clone())
-            .filter(|_| self.pane == Pane::Tree)
-        else {
+        if self.pane != Pane::Tree {
+            return;
+        }
+        let Some(path) = self.tree.chosen().map(|row| row.path.clone()) else {
             return;
         };
         let was_folded = self.folded.contains(&path);

@@ -85,7 +85,10 @@ pub(super) async fn serve(
         refuse(connection.reader, connection.writer, error).await;
         return None;
     }
-    state.handover.is_cancelled().then(|| connection.pause())?
+    if !state.handover.is_cancelled() {
+        return None;
+    }
+    connection.pause()
 }
 
 impl Connection {

@@ -215,12 +215,12 @@ impl Outbox {
                     // What is at least as large has no room either. Trying each would cost thousands of writes.
                     let (count, weight) = (part[0].messages.len(), part[0].weight);
                     // But a full mailbox admits a message for a key with state, so other keys are still tried.
-                    let refused_key = part[0]
-                        .messages
-                        .first()
-                        .and_then(NewMessage::key)
-                        .filter(|_| count == 1)
-                        .map(String::from);
+                    let key = if count == 1 {
+                        part[0].messages.first().and_then(NewMessage::key)
+                    } else {
+                        None
+                    };
+                    let refused_key = key.map(String::from);
                     let is_ordinary =
                         |message: &NewMessage| message.key().is_none() || message.key() == refused_key.as_deref();
                     let is_as_large = |other: &mut QueuedRequest| {

@@ -49,7 +49,9 @@ impl ProblemReader {
             }
             Err(refusal) => (Vec::new(), Some(refusal.to_string())),
         };
-        if let Some(why) = doubt.filter(|_| problems.iter().all(|problem| problem.kind != NO_LEADER)) {
+        if let Some(why) = doubt
+            && problems.iter().all(|problem| problem.kind != NO_LEADER)
+        {
             problems.insert(0, Problem::no_leader(why).began(Some(human::now())));
         }
         Ok(Response::Problems {

@@ -46,7 +46,10 @@ pub(super) fn of_member(facts: &Facts<'_>, crashes: &mut CrashTimes, row: &TreeR
             .or_else(|| child.unhealthy())
             .or_else(|| child.crashing(crashes))
             .or_else(|| child.late(member.run()?));
-        found.filter(|_| !is_held_or_removed(facts.cluster, &row.path))
+        if found.is_some() && is_held_or_removed(facts.cluster, &row.path) {
+            return None;
+        }
+        found
     });
     problem.map(|problem| problem.in_family("member"))
 }
@@ -93,11 +96,10 @@ impl Child<'_, '_> {
     }
 
     fn unreachable(&self) -> Option<Problem> {
-        let node = self
-            .row
-            .node
-            .as_ref()
-            .filter(|_| self.row.state == State::Unreachable)?;
+        if self.row.state != State::Unreachable {
+            return None;
+        }
+        let node = self.row.node.as_ref()?;
         let problem = self
             .problem("unreachable", Critical, "is unreachable")
             .because(format!("its node {node} is silent"));

@@ -20,7 +20,13 @@ pub(super) fn of_job(facts: &Facts<'_>, row: &TreeRow, member: &Member) -> Optio
     if job.paused || process.spec.cron().is_none() {
         return None;
     }
-    overdue(facts, &row.path, job).or_else(|| missed(facts, &row.path, job).filter(|_| process.is_down()))
+    overdue(facts, &row.path, job).or_else(|| {
+        if process.is_down() {
+            missed(facts, &row.path, job)
+        } else {
+            None
+        }
+    })
 }
 
 fn failed(facts: &Facts<'_>, path: &Path, member: &Member) -> Problem {

@@ -14,7 +14,11 @@ pub fn error_of(letter: &DeadLetter) -> &str {
         .iter()
         .rev()
         .find(|attempt| attempt.how != AttemptEnd::Returned);
-    let last = last.filter(|_| matches!(letter.kind, DeathKind::Attempts | DeathKind::Rejected));
+    let last = if matches!(letter.kind, DeathKind::Attempts | DeathKind::Rejected) {
+        last
+    } else {
+        None
+    };
     last.and_then(|attempt| error_of_attempt(attempt))
         .unwrap_or(&letter.why)
 }

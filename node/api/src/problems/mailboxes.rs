@@ -154,7 +154,10 @@ fn failing(facts: &Facts<'_>, row: &MailboxRow, mailbox: &Mailbox) -> Option<Pro
 fn full(row: &MailboxRow, mailbox: &Mailbox) -> Option<Problem> {
     let stored = row.scheduled + row.waiting + row.in_flight + row.dead;
     let percent = (stored * 100 / row.max_messages.max(1)).max(row.bytes * 100 / row.max_bytes.max(1));
-    let severity = severity_at(percent).filter(|_| !row.closed)?;
+    if row.closed {
+        return None;
+    }
+    let severity = severity_at(percent)?;
     let state = mailbox.keys.state_bytes;
     let (most, action) = if state * 2 > row.bytes {
         (
@@ -248,7 +251,9 @@ fn dead_letters(row: &MailboxRow, mailbox: &Mailbox) -> Option<Problem> {
 
 /// Why a mailbox delivers nothing. A retry delay alone is no problem.
 pub fn blockage(row: &MailboxRow) -> Option<&String> {
-    row.blocked
-        .as_ref()
-        .filter(|_| row.delayed < row.waiting || row.workers.iter().all(|worker| worker.sick || worker.node.is_none()))
+    if row.delayed < row.waiting || row.workers.iter().all(|worker| worker.sick || worker.node.is_none()) {
+        row.blocked.as_ref()
+    } else {
+        None
+    }
 }

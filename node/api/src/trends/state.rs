@@ -36,12 +36,14 @@ impl StateSampler {
             .collect();
         let (last_slot, before) = std::mem::replace(&mut self.restarts, (slot, counts));
         // The first sample has nothing to compare with.
-        for (path, count) in self.restarts.1.iter().filter(|_| last_slot > 0) {
-            values.push((
-                Metric::Restarts,
-                path.clone(),
-                count.saturating_sub(before.get(path).copied().unwrap_or(0)),
-            ));
+        if last_slot > 0 {
+            for (path, count) in self.restarts.1.iter() {
+                values.push((
+                    Metric::Restarts,
+                    path.clone(),
+                    count.saturating_sub(before.get(path).copied().unwrap_or(0)),
+                ));
+            }
         }
         let mut record = trends.read();
         for event in cluster

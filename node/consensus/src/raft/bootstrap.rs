@@ -192,7 +192,11 @@ pub async fn bootstrap(raft: &Raft, peers: &Peers, beginning: &BootstrapSettings
             rules: 0,
         };
         let answers = ask(peers, configured, introduction).await;
-        let missing = missing_founders(own, &answers).filter(|_| !evidence.cluster_exists());
+        let missing = if evidence.cluster_exists() {
+            None
+        } else {
+            missing_founders(own, &answers)
+        };
         peers.cluster_id_check().note_missing_founders(missing);
         match decide(own, configured, &answers, evidence.cluster_exists()) {
             Decision::Initialise(_) if listens_until.is_some_and(|until| Instant::now() < until) => {

@@ -16,7 +16,9 @@ pub async fn keep_current(raft: Raft, control: Control, directory: Directory) {
     loop {
         let stored = metrics.borrow_and_update().committed_membership_config.clone();
         let leads = leadership.borrow_and_update().leads;
-        if let Some(members) = members_of(&stored).filter(|_| leads) {
+        if let Some(members) = members_of(&stored)
+            && leads
+        {
             // Update this node's list of voter addresses directly. A node normally gets that list by connecting to the
             // leader, even if it is the leader itself. If this node is the only voter and has changed its address, it
             // would keep dialling its old address and never get the new list.

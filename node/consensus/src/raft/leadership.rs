@@ -63,10 +63,11 @@ pub async fn follow(
             &mut leader_term,
             silence,
         );
-        let named_until = leader_term
-            .quorum_acked
-            .filter(|_| now.leader.is_some())
-            .map(|quorum_acked| quorum_acked + silence);
+        let named_until = if now.leader.is_some() {
+            leader_term.quorum_acked.map(|quorum_acked| quorum_acked + silence)
+        } else {
+            None
+        };
         let now = Leadership { votes, ..now };
         debug_assert!(now.term >= before.term, "the term went back");
         if now != before {
@@ -179,14 +180,16 @@ fn read(
             let quorum_acked = quorum_acked.map(|quorum_acked| moment(*quorum_acked));
             let quorum_acked = quorum_acked.or(leader_term.quorum_acked).unwrap_or_else(Instant::now);
             let is_alone = membership.voter_ids().all(|voter| voter == server_metrics.id);
-            leader_term.quorum_acked = Some(quorum_acked).filter(|_| !is_alone);
+            leader_term.quorum_acked = if is_alone { None } else { Some(quorum_acked) };
             leader_term.ready == Some(id)
         }
     };
     let lost_since = leader_term
         .quorum_acked
         .filter(|quorum_acked| quorum_acked.elapsed() >= silence);
-    leader = leader.filter(|_| lost_since.is_none());
+    if lost_since.is_some() {
+        leader = None;
+    }
     let without_since = match (&leader, before.without_since.or(lost_since)) {
         (Some(_), _) => None,
         (None, Some(since)) => Some(since),

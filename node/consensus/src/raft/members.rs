@@ -315,9 +315,12 @@ impl MembershipTask {
             let is_joint = effective.membership().get_joint_config().len() > 1;
             (is_joint && effective.log_id() == committed.log_id()).then_some(*effective.log_id())
         };
-        let Some(entry) = half_done.filter(|_| self.membership_view().is_some()) else {
+        let Some(entry) = half_done else {
             return;
         };
+        if self.membership_view().is_none() {
+            return;
+        }
         // This empty change makes openraft leave the joint configuration. A voter that was being removed stays as a
         // learner, until the request to remove it is repeated.
         match self

@@ -109,7 +109,10 @@ impl Position {
     /// advanced recently or if `should_move` is false.
     fn stuck_for(&mut self, index: u64, should_move: bool) -> Option<String> {
         self.0.take_if(|(known, _)| *known != index || !should_move);
-        let (_, since) = should_move.then(|| *self.0.get_or_insert((index, Instant::now())))?;
+        if !should_move {
+            return None;
+        }
+        let (_, since) = *self.0.get_or_insert((index, Instant::now()));
         let time = since.elapsed();
         (time >= STUCK_AFTER).then(|| human::millis(time.as_secs() * 1_000))
     }

@@ -254,12 +254,10 @@ impl Proposer {
     /// Returns the command that fires the scheduled messages and cron schedules that are due. Returns `None` if none is
     /// due, or if this leader has not yet compared its wall clock with those of the other voters.
     fn scheduled(&self, epoch: u64, hold: JobHold) -> Option<Command> {
-        self.published
-            .borrow()
-            .cluster
-            .timetable
-            .first_due()
-            .filter(|_| self.wall.is_checked(epoch))?;
+        self.published.borrow().cluster.timetable.first_due()?;
+        if !self.wall.is_checked(epoch) {
+            return None;
+        }
         let cluster = self.published.borrow().cluster.clone();
         schedules::due_command(&cluster, self.wall.now(), hold, || {
             is_memory_short(&cluster, &self.capacities)

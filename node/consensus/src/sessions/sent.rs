@@ -61,7 +61,11 @@ impl SentAssignments {
         let mut changed = Vec::new();
         let mut gone = Vec::new();
         for path in self.candidates(since.map(|_| &before), session) {
-            let now = assignment(cluster, &path).filter(|_| session.assigned.contains(&path));
+            let now = if session.assigned.contains(&path) {
+                assignment(cluster, &path)
+            } else {
+                None
+            };
             if now.as_ref() == self.runs.get(&path) {
                 continue;
             }

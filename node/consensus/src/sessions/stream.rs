@@ -389,7 +389,11 @@ impl SessionStream {
         }
         // Leave out the node's enforceable resource limits while the cluster uses rules that are too old to store them.
         // This function runs again after an upgrade, and records them then.
-        let enforces = self.enforces.clone().filter(|_| in_force >= LIMITS_KNOWN.since);
+        let enforces = if in_force >= LIMITS_KNOWN.since {
+            self.enforces.clone()
+        } else {
+            None
+        };
         self.recorded = Some((session, epoch, in_force));
         if cluster
             .nodes
@@ -473,7 +477,12 @@ impl SessionStream {
             self.control.note_lease(self.lease_task.lease).await;
         }
         let in_force = self.control.published.borrow().cluster.head.rules;
-        let command = match self.rules.filter(|_| in_force >= KNOWN_SESSIONS.since) {
+        let known_rules = if in_force >= KNOWN_SESSIONS.since {
+            self.rules
+        } else {
+            None
+        };
+        let command = match known_rules {
             Some(rules) => Command::GrantKnownSession {
                 request,
                 rules,
@@ -522,7 +531,10 @@ impl SessionStream {
     /// The message with the cluster's version of the rules, if this leader has not sent it yet. A node needs it before
     /// it may give a run back.
     fn next_rules(&mut self) -> Option<LeaderWord> {
-        let epoch = self.control.leader_epoch().filter(|_| self.knows_suspect_nodes())?;
+        if !self.knows_suspect_nodes() {
+            return None;
+        }
+        let epoch = self.control.leader_epoch()?;
         let rules = self.control.published.borrow().cluster.head.rules;
         (self.sent_rules.replace((epoch, rules)) != self.sent_rules).then_some(LeaderWord::Rules(rules))
     }
@@ -778,7 +790,10 @@ impl SessionStream {
 
     /// The message with the services' routing table, if the table has changed and this node's turn to get it has come.
     fn next_routes(&mut self) -> Option<LeaderWord> {
-        let routes = self.sends_routes().then(|| self.routes.take())??;
+        if !self.sends_routes() {
+            return None;
+        }
+        let routes = self.routes.take()?;
         Some(match self.rules? >= pando_protocol::added::SERVICE_TERMS.since {
             true => LeaderWord::Routing(routes),
             false => LeaderWord::Routes(routes.without_terms().into()),

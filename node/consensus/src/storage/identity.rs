@@ -315,12 +315,8 @@ fn format(text: &str) -> Option<u32> {
     let (body, checksum) = text.trim_end_matches('\n').rsplit_once('\n')?;
     let is_whole =
         checksum.strip_prefix("checksum ")? == format!("{:08x}", crc32c::crc32c(format!("{body}\n").as_bytes()));
-    text.lines()
-        .next()?
-        .strip_prefix(FORMAT_PREFIX)?
-        .parse()
-        .ok()
-        .filter(|_| is_whole)
+    let format = text.lines().next()?.strip_prefix(FORMAT_PREFIX)?.parse().ok();
+    if is_whole { format } else { None }
 }
 
 #[cfg(test)]

@@ -11,10 +11,8 @@ pub(super) fn check(own: &NodeName, disk: &Disk, troubles: &Troubles) {
     let fullness = disk.fullness();
     let folder = disk.folder().display();
     // Writes that wait for room look slow too.
-    let slow = disk
-        .slowness()
-        .filter(|_| fullness != Fullness::Full)
-        .map(human::duration);
+    let slow = disk.slowness().map(human::duration);
+    let slow = if fullness == Fullness::Full { None } else { slow };
     let slow = slow.map(|time| {
         (
             own.clone(),

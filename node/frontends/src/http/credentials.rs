@@ -30,10 +30,8 @@ impl ViewerCheck {
             return Err(ProblemKind::TlsRequired.because(why));
         }
         // A token costs a question to the leader.
-        if let Some(peer) = parts
-            .extensions
-            .get::<HttpPeer>()
-            .filter(|_| parts.headers.contains_key(AUTHORIZATION))
+        if let Some(peer) = parts.extensions.get::<HttpPeer>()
+            && parts.headers.contains_key(AUTHORIZATION)
         {
             self.rate.admit(peer)?;
         }

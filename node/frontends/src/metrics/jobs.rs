@@ -26,9 +26,10 @@ pub(super) fn of_jobs(registry: &mut Registry, cluster: &Cluster) {
     let is_wanted = |job: &JobRow| !job.paused && !pando_supervision::check::is_held_or_removed(cluster, &job.path);
     let expected_since = |job: &JobRow| {
         let state = cluster.process(&job.path).and_then(|process| process.job.as_ref());
-        state
-            .filter(|_| is_wanted(job))
-            .map_or(0, |state| state.last_times[0] / 1_000)
+        if !is_wanted(job) {
+            return 0;
+        }
+        state.map_or(0, |state| state.last_times[0] / 1_000)
     };
     registry.register_with_unit(
         "job_last_success",

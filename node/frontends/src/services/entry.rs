@@ -201,7 +201,10 @@ impl Forwarder {
                     .filter(move |(_, at)| is_failing(*at) == failing)
             };
             for worker @ (run, at) in in_turn(false).chain(in_turn(true)) {
-                let Some(node) = routes.nodes.get(*at as usize).filter(|_| !failed_nodes.contains(at)) else {
+                if failed_nodes.contains(at) {
+                    continue;
+                }
+                let Some(node) = routes.nodes.get(*at as usize) else {
                     continue;
                 };
                 let is_gone = |now: &RoutingTable| now.service(port).is_none_or(|now| !now.workers.contains(worker));

@@ -64,10 +64,12 @@ async fn carry(forwarder: Arc<Forwarder>, places: Arc<ServicePlaces>, socket: st
             return Err(io::Error::other(format!("{peer} is not a node of the cluster")));
         }
         let _busy = forwarder.handover.busy.token();
-        let Some(_place) = places
-            .take(&forwarder, run)
-            .filter(|_| !forwarder.handover.begun.is_cancelled())
-        else {
+        let place = if forwarder.handover.begun.is_cancelled() {
+            None
+        } else {
+            places.take(&forwarder, run)
+        };
+        let Some(_place) = place else {
             tunnel::answer(&mut tunnel, false).await?;
             // The waiting clients try again and again, so their tunnels would fill the places of other services.
             if places.tunnels.load(Ordering::Relaxed) > forwarder.limit * 7 / 8 {

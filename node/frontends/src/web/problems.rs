@@ -211,12 +211,8 @@ fn planned_for_member(cluster: &Cluster, row: &TreeRow) -> Option<ProblemCard> {
         ),
         _ => return None,
     };
-    let facts = Vec::from_iter(
-        row.waiting
-            .clone()
-            .filter(|_| label == "updating")
-            .map(|progress| ("Now", progress)),
-    );
+    let progress = if label == "updating" { row.waiting.clone() } else { None };
+    let facts = Vec::from_iter(progress.map(|progress| ("Now", progress)));
     Some(ProblemCard {
         facts,
         ..quiet(

@@ -54,10 +54,8 @@ pub async fn search(api: &Arc<Api>, caller: &Caller, address: &PageAddress) -> R
     let search = async move {
         let (mut found, limit) = (StoredLines::default(), Instant::now() + SEARCH_LIMIT);
         loop {
-            let next = timeout_at(limit, stream.next())
-                .await
-                .ok()
-                .filter(|_| Instant::now() < limit);
+            let next = timeout_at(limit, stream.next()).await.ok();
+            let next = if Instant::now() < limit { next } else { None };
             let Some(next) = next else {
                 found.notes.push(
                     "The search took too long, so the newest lines are missing. Open one child, or use `pando logs`."

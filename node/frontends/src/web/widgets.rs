@@ -191,7 +191,8 @@ pub fn sortable_table<const N: usize>(
         @if rows.is_empty() { p.empty { (sentence(if_empty)) } } @else {
             div.scroll { table {
                 thead { tr { @for &column in &used {
-                    (sorting::heading(address.filter(|_| columns[column].1.contains("sorts")), columns[column].0, class(column)))
+                    @let sorted_at = if columns[column].1.contains("sorts") { address } else { None };
+                    (sorting::heading(sorted_at, columns[column].0, class(column)))
                 } } }
                 tbody { @for (key, cells) in &rows {
                     tr data-key=(key) { @for &column in &used { td class=[class(column)] { (cells[column]) } } }

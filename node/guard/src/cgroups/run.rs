@@ -60,15 +60,18 @@ impl RunCgroup {
 
     /// The memory limit or the process limit of the run, if the cgroup's event counters show that the run has hit it.
     pub(crate) fn reached(&self, limits: ResourceLimits) -> Option<ReachedLimit> {
-        let memory = limits
-            .memory
-            .filter(|_| self.had_oom_kill() && self.counter("memory.events", "oom") > Some(0));
-        let processes = limits
-            .processes
-            .filter(|_| self.counter("pids.events", "max") > Some(0));
-        memory
-            .map(ReachedLimit::Memory)
-            .or(processes.map(ReachedLimit::Processes))
+        if let Some(memory) = limits.memory
+            && self.had_oom_kill()
+            && self.counter("memory.events", "oom") > Some(0)
+        {
+            return Some(ReachedLimit::Memory(memory));
+        }
+        if let Some(processes) = limits.processes
+            && self.counter("pids.events", "max") > Some(0)
+        {
+            return Some(ReachedLimit::Processes(processes));
+        }
+        None
     }
 
     /// The memory that the processes of this cgroup use, in bytes and without inactive page cache, and the CPU time

@@ -56,7 +56,10 @@ impl Runc {
             return Ok(Pid::from_child(&runc));
         }
         let status = runc.wait().map_err(cannot("wait for runc"))?;
-        let program = program().filter(|_| status.success()).ok_or_else(|| reason(status))?;
+        if !status.success() {
+            return Err(reason(status));
+        }
+        let program = program().ok_or_else(|| reason(status))?;
         // runc reports success just before the exec, which can still fail.
         if !comes_true(program, || procfs::has_executed(program) == Some(true)) {
             return Err("its program is not for this machine, or the image lacks the interpreter that it names".into());

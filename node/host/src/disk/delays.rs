@@ -87,13 +87,12 @@ impl Delays {
         let is_recent = syncs
             .back()
             .is_some_and(|(ended, _)| ended.elapsed() <= SYNCS_REMEMBERED_FOR);
-        stall.max(
-            syncs
-                .iter()
-                .map(|(_, took)| *took)
-                .max()
-                .filter(|_| is_recent && syncs.len() == SYNCS_IN_A_ROW),
-        )
+        let slowest_sync = if is_recent && syncs.len() == SYNCS_IN_A_ROW {
+            syncs.iter().map(|(_, took)| *took).max()
+        } else {
+            None
+        };
+        stall.max(slowest_sync)
     }
 
     fn lock(&self) -> MutexGuard<'_, Operations> {

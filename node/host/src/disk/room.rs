@@ -62,7 +62,9 @@ pub fn make(file: &File, bytes: u64) -> bool {
     let mut next = NEXT_EVICTION.lock().unwrap_or_else(PoisonError::into_inner);
     let began = Instant::now();
     let is_due = next.is_none_or(|next| next <= began) && !leaves(file, bytes, EVICT_BELOW);
-    if let Some(evict) = EVICTOR.get().filter(|_| is_due) {
+    if let Some(evict) = EVICTOR.get()
+        && is_due
+    {
         evict(&|| leaves(file, bytes, EVICT_UNTIL));
         let rest = (began.elapsed() * REST_FACTOR).min(LONGEST_REST);
         *next = (!leaves(file, bytes, EVICT_BELOW)).then(|| Instant::now() + rest);

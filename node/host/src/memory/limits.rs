@@ -111,7 +111,10 @@ impl CgroupFiles {
 fn number(text: &str, key: &str) -> Option<u64> {
     text.lines().find_map(|line| {
         let mut words = line.split_whitespace();
-        (words.next()? == key).then(|| words.next()?.parse().ok())?
+        if words.next()? != key {
+            return None;
+        }
+        words.next()?.parse().ok()
     })
 }
 

@@ -217,7 +217,9 @@ impl ClusterIdCheck {
             }
         }
         let mut others = self.others();
-        if let Some(address) = theirs.address.clone().filter(|_| peer != own) {
+        if let Some(address) = theirs.address.clone()
+            && peer != own
+        {
             others.advertised.insert(peer.clone(), address);
         }
         Ok(())

@@ -343,7 +343,9 @@ impl Peers {
         }
         let id = dialled.as_ref().map(Connection::stable_id).ok();
         sender.send_replace(Some(dialled));
-        if let Some(id) = id.filter(|_| !lane.purpose().is_urgent()) {
+        if let Some(id) = id
+            && !lane.purpose().is_urgent()
+        {
             tokio::spawn(forget_unused(
                 Arc::downgrade(pool),
                 (lane, name),

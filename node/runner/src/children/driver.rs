@@ -304,7 +304,8 @@ impl ChildDriver {
         let Some((path, spec)) = self.table.running(run) else {
             return;
         };
-        match spec.reload_signal.filter(|_| has_files) {
+        let reload_signal = if has_files { spec.reload_signal } else { None };
+        match reload_signal {
             Some(signal) => _ = self.table.signal(run, signal, &mut self.outbox),
             None if has_files => {}
             None => self.reloads.begin(path.clone(), run, spec.clone()),

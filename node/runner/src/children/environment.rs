@@ -128,12 +128,15 @@ impl BaseEnvironment {
                 .extend(port(Some(&named.name)).map(|number| (named.variable().into(), number.to_string().into())));
         }
         let sets_port = spec.env.contains_key("PORT") || spec.env_files.contains_key("PORT");
+        let index = if spec.parameters().is_none() {
+            run.path.index()
+        } else {
+            None
+        };
+        let main_port = if sets_port { None } else { port(None) };
         let numbers = [
-            (
-                "PANDO_INDEX",
-                run.path.index().filter(|_| spec.parameters().is_none()).map(u128::from),
-            ),
-            ("PORT", port(None).filter(|_| !sets_port).map(u128::from)),
+            ("PANDO_INDEX", index.map(u128::from)),
+            ("PORT", main_port.map(u128::from)),
             // `WATCHDOG_PID` stays unset, so that any process of the run may send `WATCHDOG=1`.
             ("WATCHDOG_USEC", spec.watchdog().map(|every| every.as_micros())),
         ];

@@ -84,10 +84,10 @@ impl GuardQueue {
     /// The next parcel to send.
     pub fn front(&self) -> Option<&Parcel> {
         let start = || {
-            self.starts
-                .front()
-                .filter(|_| self.starting.len() < STARTS_AT_ONCE)
-                .map(|(_, parcel)| parcel)
+            if self.starting.len() >= STARTS_AT_ONCE {
+                return None;
+            }
+            self.starts.front().map(|(_, parcel)| parcel)
         };
         self.parcels.front().map(|(_, parcel)| parcel).or_else(start)
     }

@@ -54,7 +54,8 @@ fn victim(record: &str) -> Option<u32> {
     let (_, text) = record.strip_prefix("3,")?.split_once(';')?;
     let (reason, process) = text.split_once(": Killed process ")?;
     let is_memory = reason.starts_with("Out of memory") || reason.starts_with("Memory cgroup out of memory");
-    process.split(' ').next()?.parse().ok().filter(|_| is_memory)
+    let pid = process.split(' ').next()?.parse().ok();
+    if is_memory { pid } else { None }
 }
 
 #[cfg(test)]

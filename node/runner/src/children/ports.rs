@@ -152,7 +152,11 @@ impl RunPorts {
 
     /// The version of the PROXY protocol that the run expects on this port, if any.
     pub fn proxy_protocol(&self, port: u16) -> Option<ProxyProtocol> {
-        self.proxy_protocol.filter(|_| self.served == Some(port))
+        if self.served == Some(port) {
+            self.proxy_protocol
+        } else {
+            None
+        }
     }
 
     /// Accepts connections from now on.

@@ -239,12 +239,10 @@ impl LocalRun {
 
     /// Starts to wait for the open connections of the run's service, unless the spec allows no time for that.
     pub fn drain(&mut self, incarnation: Incarnation, reporter: &Reporter, board: &RunBoard) {
-        let Some(service) = self
-            .spec
-            .service
-            .as_ref()
-            .filter(|_| self.spec.shutdown != Shutdown::BrutalKill)
-        else {
+        if self.spec.shutdown == Shutdown::BrutalKill {
+            return;
+        }
+        let Some(service) = self.spec.service.as_ref() else {
             return;
         };
         let limit = service.drain;
@@ -346,7 +344,9 @@ impl LocalRun {
     /// Converts the guard's report of the run's end into the cause that is reported to the cluster. If this node killed
     /// the run, the reason for the kill replaces the signal.
     pub fn how(&self, ending: RunEnding) -> ExitHow {
-        if let Some(verdict) = self.verdict.as_ref().filter(|_| self.was_killed_for_verdict(&ending)) {
+        if let Some(verdict) = self.verdict.as_ref()
+            && self.was_killed_for_verdict(&ending)
+        {
             return match verdict {
                 KillReason::Unready(within) => ExitHow::Unready(*within),
                 KillReason::Hung { limit, .. } => ExitHow::Hung(*limit),

@@ -50,9 +50,11 @@ impl SecretBoard {
 
     /// Accepts the secret with this hash until the returned entry is dropped.
     pub(super) fn admit(&self, hash: TokenHash, path: &Path, spec: &ProcessSpec) -> SecretEntry {
-        let pool = path
-            .parent()
-            .filter(|_| path.index().is_some() && spec.parameters().is_none());
+        let pool = if path.index().is_some() && spec.parameters().is_none() {
+            path.parent()
+        } else {
+            None
+        };
         let run = KnownRun {
             path: path.clone(),
             asks_as: pool.unwrap_or_else(|| path.clone()),

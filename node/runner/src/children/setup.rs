@@ -82,8 +82,12 @@ impl RunSetup {
             make_folder,
             outlives: Outlives::of(spec),
             confinement: Box::new(Confinement {
-                run_as: spec.run_as.as_deref().filter(|_| is_plain).cloned(),
-                umask: spec.umask.filter(|_| is_plain),
+                run_as: if is_plain {
+                    spec.run_as.as_deref().cloned()
+                } else {
+                    None
+                },
+                umask: if is_plain { spec.umask } else { None },
                 variable_files: spec.variable_files.to_vec(),
                 inherited: inherited(spec),
                 is_container: !is_plain,
@@ -133,9 +137,10 @@ impl RunSetup {
         if probe > 0 {
             (confinement.limits, confinement.cgroup) = Default::default();
         }
+        let image_args: &[String] = if probe == 0 { &self.image_args } else { &[] };
         let arguments = std::iter::once(&command.program)
             .chain(&command.args)
-            .chain(self.image_args.iter().filter(|_| probe == 0))
+            .chain(image_args)
             .cloned();
         StartOrder {
             run: RunId {
@@ -159,7 +164,12 @@ impl RunSetup {
 /// The working folder, and whether to create it if it is missing. A folder inside the child's own folder is created,
 /// but an absolute path from the spec is not.
 fn working_folder(own: PathBuf, spec: &ProcessSpec) -> (PathBuf, bool) {
-    match spec.cwd.as_deref().filter(|_| spec.image.is_none()).map(FilePath::new) {
+    let cwd = if spec.image.is_none() {
+        spec.cwd.as_deref()
+    } else {
+        None
+    };
+    match cwd.map(FilePath::new) {
         None => (own, true),
         Some(folder) if folder.is_absolute() => (folder.to_owned(), false),
         Some(folder) => (own.join(folder), true),

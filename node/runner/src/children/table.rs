@@ -137,9 +137,12 @@ impl RunTable {
     /// The processes that the node must kill if its guard is late. It is `None` if the runs have ended.
     pub fn victims(&self, scope: FenceScope) -> Option<Victims> {
         let started = |(incarnation, run): (&Incarnation, &LocalRun)| {
+            if run.end.is_some() {
+                return None;
+            }
             Some(StartedRun {
                 incarnation: *incarnation,
-                reaper: run.process.filter(|_| run.end.is_none())?.reaper,
+                reaper: run.process?.reaper,
             })
         };
         match scope {
@@ -294,7 +297,10 @@ impl RunTable {
     fn open_streams(&self, path: &Path, run: Incarnation, spec: &ProcessSpec) -> Result<(Pipes, Vec<OwnedFd>), String> {
         let (pipes, mut ends) =
             Pipes::make(spec.redirect_stderr).map_err(|error| format!("cannot make pipes for its output: {error}"))?;
-        let Some(abandon_after) = spec.abandon_after().filter(|_| spec.is_attached) else {
+        if !spec.is_attached {
+            return Ok((pipes, ends));
+        }
+        let Some(abandon_after) = spec.abandon_after() else {
             return Ok((pipes, ends));
         };
         let pipes = pipes.stored(spec.exec.is_none());
@@ -475,9 +481,11 @@ impl RunTable {
             Shutdown::Grace(grace) => Some(most.map_or(grace, |most| grace.min(most))),
             Shutdown::Infinity => most,
         };
-        run.latest_kill = grace
-            .filter(|_| most.is_none())
-            .map(|grace| Instant::now() + grace + MAX_EXTENSION);
+        run.latest_kill = if most.is_none() {
+            grace.map(|grace| Instant::now() + grace + MAX_EXTENSION)
+        } else {
+            None
+        };
         let (run, signal) = (RunId { incarnation, probe: 0 }, run.spec.stop_signal);
         if outbox.withdraw(run) {
             return self.not_started(incarnation);

@@ -89,7 +89,9 @@ impl Unpacker {
             ArchiveFormat::Zip => self.zip(file).map(|()| Vec::new()),
             ArchiveFormat::Tar => self.tar(&mut file),
         }?;
-        if let Some(folder) = self.writer.lost_folder.take().filter(|_| !self.has_layers()) {
+        if let Some(folder) = self.writer.lost_folder.take()
+            && !self.has_layers()
+        {
             self.note_flaw_in(&folder, "it replaces a folder that is not empty: rename one");
         }
         Ok(checksums)

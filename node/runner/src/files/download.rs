@@ -81,7 +81,10 @@ fn download(file: Checksum, url: &str, headers: &CheckHeaders, cache: &FileFolde
             ureq::Error::ConnectionFailed => (true, "no connection could be made".into()),
             other => (false, other.to_string()),
         };
-        std::thread::sleep(pauses.next().filter(|_| may_pass).ok_or(why)?);
+        if !may_pass {
+            return Err(why);
+        }
+        std::thread::sleep(pauses.next().ok_or(why)?);
     }
     Ok(())
 }

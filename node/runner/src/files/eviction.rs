@@ -33,11 +33,12 @@ impl NodeFiles {
             self.unnamed_in_cache()
                 .map(|(used, file)| (used, Evictable::Cached(file))),
         );
-        all.extend(
-            self.all_unpacked()
-                .filter(|_| running.is_some())
-                .filter_map(|folder| Some((last_use(&folder)?, Evictable::Unpacked(folder)))),
-        );
+        if running.is_some() {
+            all.extend(
+                self.all_unpacked()
+                    .filter_map(|folder| Some((last_use(&folder)?, Evictable::Unpacked(folder)))),
+            );
+        }
         all.sort_by_key(|(used, _)| *used);
         for (_, oldest) in all.into_iter().take_while(|_| !has_room()) {
             match oldest {

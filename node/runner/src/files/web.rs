@@ -73,9 +73,11 @@ fn request(uri: &Uri, headers: &CheckHeaders, proxy: Option<Proxy>, end: Instant
     let (login, host) = authority
         .rsplit_once('@')
         .map_or((None, authority), |(login, host)| (Some(login), host));
-    let login = login
-        .filter(|_| !headers.contains_key("authorization"))
-        .map(|login| ("authorization", basic(login)));
+    let login = if headers.contains_key("authorization") {
+        None
+    } else {
+        login.map(|login| ("authorization", basic(login)))
+    };
     let with_headers = |request: RequestBuilder<WithoutBody>| {
         let all = headers
             .iter()

@@ -162,13 +162,10 @@ impl<P: Processes> Runner<P> {
     /// While the node has no session, this restarts the children with `on_disconnect = "continue"` that have ended or
     /// are unhealthy.
     fn supervise_alone(&mut self) {
-        let Some(session) = self
-            .survivors
-            .sessions()
-            .last()
-            .copied()
-            .filter(|_| self.leaves_since.is_none())
-        else {
+        if self.leaves_since.is_some() {
+            return;
+        }
+        let Some(session) = self.survivors.sessions().last().copied() else {
             return;
         };
         for incarnation in self.survivors.runs.take_unhealthy() {
@@ -304,10 +301,8 @@ impl<P: Processes> Runner<P> {
 
     fn never_started(&mut self, path: Path, incarnation: Incarnation) {
         let stood = self.runs().state_of(incarnation);
-        let withdrawn = self
-            .runs()
-            .withdrawn(incarnation)
-            .filter(|_| stood == Some(Local::Running));
+        let withdrawn = self.runs().withdrawn(incarnation);
+        let withdrawn = if stood == Some(Local::Running) { withdrawn } else { None };
         if self.runs().exited(&path, incarnation, Instant::now(), None) {
             self.observe(match withdrawn {
                 Some(why) => given_back(path, incarnation, why),

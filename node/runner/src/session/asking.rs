@@ -242,9 +242,13 @@ impl<P: Processes> Runner<P> {
             return;
         }
         let asked = match &self.state {
-            SessionState::Asking(asking) => asking
-                .first
-                .filter(|_| asking.nonce == nonce && self.leaves_since.is_none()),
+            SessionState::Asking(asking) => {
+                if asking.nonce == nonce && self.leaves_since.is_none() {
+                    asking.first
+                } else {
+                    None
+                }
+            }
             SessionState::Held(_) => None,
         };
         let lease = asked

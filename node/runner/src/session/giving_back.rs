@@ -38,7 +38,12 @@ impl<P: Processes> Runner<P> {
         let SessionState::Held(session) = &mut self.state else {
             return;
         };
-        let Some(why) = obstacle.filter(|_| self.rules >= SUSPECT_NODES.since && session.leaving.is_none()) else {
+        let obstacle = if self.rules >= SUSPECT_NODES.since && session.leaving.is_none() {
+            obstacle
+        } else {
+            None
+        };
+        let Some(why) = obstacle else {
             if !session.given_back.0.is_empty() && session.runs.unstarted().next().is_none() {
                 session.given_back.0.clear();
             }

@@ -31,7 +31,9 @@ impl<P: Processes> Runner<P> {
                 session.lease.advise(advised);
             }
             let may_report = self.rules >= STORED_LEASES.since && session.leaving.is_none();
-            if let Some(lease) = session.lease.due_report().filter(|_| may_report) {
+            if let Some(lease) = session.lease.due_report()
+                && may_report
+            {
                 tracing::info!(lease = ?lease.max(self.times.lease), "the length of the lease changes");
                 let number = session.observe(&self.voters, self.processes.now(), Observation::Lease(lease));
                 session.lease.reported(number);

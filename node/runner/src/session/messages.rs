@@ -351,7 +351,11 @@ impl HeldSession {
         let age = self.lease.age(now);
         let silence = self.renewed_at.map_or(age, |at| now.since(at));
         let timeout = self.lease.times().leader_timeout();
-        self.leader.as_ref().filter(|_| silence < timeout && age < timeout * 3)
+        if silence < timeout && age < timeout * 3 {
+            self.leader.as_ref()
+        } else {
+            None
+        }
     }
 
     /// The voter to which a report goes, or `None` to send it to all voters because the leader is unknown or silent.

@@ -95,7 +95,10 @@ impl<P: Processes> Runner<P> {
         let SessionState::Held(session) = &mut self.state else {
             return;
         };
-        let Some(adoption) = session.adoption.as_mut().filter(|_| self.record.is_saved()) else {
+        if !self.record.is_saved() {
+            return;
+        }
+        let Some(adoption) = session.adoption.as_mut() else {
             return;
         };
         debug_assert!(

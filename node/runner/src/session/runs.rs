@@ -346,7 +346,9 @@ impl SessionRuns {
             },
         );
         let is_same = before.is_some_and(|before| Some(before.incarnation) == held.after && before.stderr == stderr);
-        if let Some(exit) = exit.filter(|_| is_same) {
+        if let Some(exit) = exit
+            && is_same
+        {
             exit.stderr = None;
         }
         true

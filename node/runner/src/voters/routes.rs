@@ -108,9 +108,12 @@ impl VoterLink {
             return self.find_detour().await;
         };
         let before = acknowledged_packets(&connection);
-        self.find_detour()
-            .await
-            .filter(|_| acknowledged_packets(&connection) == before)
+        let detour = self.find_detour().await;
+        if acknowledged_packets(&connection) == before {
+            detour
+        } else {
+            None
+        }
     }
 
     async fn direct_again(&self) -> (Route, Stream) {

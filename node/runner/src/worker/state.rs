@@ -306,9 +306,10 @@ impl WorkerState {
 
     /// When a failing worker that starts nothing is taken to collect a batch. It then gets its whole prefetch again.
     fn batches_at(&self) -> Option<Instant> {
-        self.idle_since
-            .filter(|_| self.failed.len() > 1)
-            .map(|since| since + BATCH_AFTER)
+        if self.failed.len() <= 1 {
+            return None;
+        }
+        self.idle_since.map(|since| since + BATCH_AFTER)
     }
 
     /// When the first timeout expires that would get the worker killed.
@@ -317,10 +318,8 @@ impl WorkerState {
         if let Some(since) = self.closed_since {
             return Some(since + CLOSED_TIMEOUT);
         }
-        let unready = self
-            .began
-            .filter(|_| self.readiness.is_none())
-            .zip(self.limits.ready_within);
+        let unready_since = if self.readiness.is_none() { self.began } else { None };
+        let unready = unready_since.zip(self.limits.ready_within);
         let hung = self
             .last_progress
             .first()
@@ -454,10 +453,11 @@ impl WorkerState {
         };
         // Report the last invalid line, unless the worker is killed for invalid lines. That kill reason already
         // describes it.
-        let refused = self
-            .refused
-            .clone()
-            .filter(|_| !matches!(self.verdict, Some(KillReason::InvalidLines(_))));
+        let refused = if matches!(self.verdict, Some(KillReason::InvalidLines(_))) {
+            None
+        } else {
+            self.refused.clone()
+        };
         let may_be_the_cause = started.len() < self.concurrency
             && !matches!(
                 self.verdict,
@@ -536,7 +536,10 @@ impl WorkerState {
     fn stalls_at(&self) -> Option<Instant> {
         let is_held_back =
             self.window.is_some() && self.free_capacity() < self.prefetch_left() && !self.last_progress.is_empty();
-        let (_, since, _) = self.waiting.get(self.free_capacity()).filter(|_| is_held_back)?;
+        if !is_held_back {
+            return None;
+        }
+        let (_, since, _) = self.waiting.get(self.free_capacity())?;
         Some(self.last_result.map_or(*since, |last| last.max(*since)) + STALLED_AFTER)
     }
 
@@ -630,7 +633,11 @@ impl WorkerState {
                 let prefetch = if starts { prefetch.unwrap_or(u32::MAX) } else { 1 };
                 let readiness = Readiness { starts, prefetch };
                 self.readiness = Some(readiness);
-                self.concurrency = concurrency.filter(|_| starts).unwrap_or(1).max(1) as usize;
+                self.concurrency = if starts {
+                    concurrency.unwrap_or(1).max(1) as usize
+                } else {
+                    1
+                };
                 if let Some(concurrency) = concurrency.filter(|declared| starts && *declared > self.limits.prefetch) {
                     let prefetch = self.limits.prefetch;
                     tracing::warn!(

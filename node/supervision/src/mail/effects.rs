@@ -82,13 +82,14 @@ impl Mail<'_> {
             .get(held.message)
             .and_then(|own| own.content.id());
         let mut ids = BTreeMap::<Path, NewIds>::new();
+        let refuses_conflicts = self.cluster.follows(REFUSE_CONFLICTING_IDS);
         let check = |(place, follow_up): (u64, FollowUp)| {
             let FollowUp { to, message, delay, .. } = follow_up;
             let refused = |why: String| format!("follow-up {place} cannot be sent: {why}");
             check_target(self.cluster, &held.worker, &to).map_err(refused)?;
             let due = self.due_time(Some(SendTime::After(delay)));
             let due = due.map_err(|_| refused(format!("its delay is above {} days", MAX_DELAY.as_secs() / 86_400)))?;
-            let checks_id = message.id.is_some() && self.cluster.follows(REFUSE_CONFLICTING_IDS);
+            let checks_id = refuses_conflicts && message.id.is_some();
             if checks_id && to == held.mailbox && message.id.as_ref() == own_id {
                 let why = "it has the id of the message that sends it, and would be dropped as a repeat: give it another id, or none";
                 return Err(refused(why.into()));

@@ -94,7 +94,10 @@ impl fmt::Display for TraceContext {
 /// Parses a field of exactly `digits` lowercase hexadecimal digits.
 fn hex(field: &str, digits: usize) -> Option<u128> {
     let is_digit = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
-    (field.len() == digits && field.bytes().all(is_digit)).then(|| u128::from_str_radix(field, 16).ok())?
+    if field.len() != digits || !field.bytes().all(is_digit) {
+        return None;
+    }
+    u128::from_str_radix(field, 16).ok()
 }
 
 /// The same in every process of one build.

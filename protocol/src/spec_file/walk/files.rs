@@ -53,9 +53,9 @@ impl SpecReader<'_> {
             let Some(ResolvedEntry { files: more, package }) = self.unless_refused(item, &entry, resolved) else {
                 continue;
             };
-            process
-                .reloaded_files
-                .extend(more.iter().filter(|_| entry.reload).map(|file| file.to.clone()));
+            if entry.reload {
+                process.reloaded_files.extend(more.iter().map(|file| file.to.clone()));
+            }
             files.extend(more);
             packages.extend(package);
             process.download_headers.extend(entry.into_download_headers());

@@ -85,13 +85,17 @@ impl SpecReader<'_> {
             process, mounts, args, ..
         }: &mut MemberKeys,
     ) {
-        if let Some(entry) = fields.entry("mounts").filter(|_| fields.get("image").is_none()) {
+        if let Some(entry) = fields.entry("mounts")
+            && fields.get("image").is_none()
+        {
             self.refuse(
                 &entry.key_span,
                 "only a container has mounts: add image, or remove this key",
             );
         }
-        if let Some(entry) = fields.entry("args").filter(|_| fields.get("image").is_none()) {
+        if let Some(entry) = fields.entry("args")
+            && fields.get("image").is_none()
+        {
             self.refuse(
                 &entry.key_span,
                 "only a container has args: put the arguments into command, after the program",

@@ -27,40 +27,48 @@ impl SpecReader<'_> {
         self.inherit_zone(fields, &mut keys.schedule);
         let is_job = cron.is_some() || keys.job == Some(true);
         // Finds keys such as `zone` or `retries`, to report them below if the child lacks the `cron` or `job` that they
-        // need. It finds nothing if the child already has a mistake, which may be a misspelled `cron` or `job`.
-        let given = |names: &'static [&'static str]| {
-            names
-                .iter()
-                .filter(move |_| is_readable)
-                .filter_map(move |name| fields.entry(name))
-        };
-        for entry in given(&OF_SCHEDULES).filter(|_| cron.is_none()) {
-            let what = format!(
-                "{} means nothing without cron: add a cron expression, or remove this key",
-                entry.key
-            );
-            self.refuse(&entry.key_span, what);
+        // need. They are not reported if the child already has a mistake, which may be a misspelled `cron` or `job`.
+        let given = |names: &'static [&'static str]| names.iter().filter_map(move |name| fields.entry(name));
+        if is_readable && cron.is_none() {
+            for entry in given(&OF_SCHEDULES) {
+                let what = format!(
+                    "{} means nothing without cron: add a cron expression, or remove this key",
+                    entry.key
+                );
+                self.refuse(&entry.key_span, what);
+            }
         }
-        for entry in given(&OF_JOBS).filter(|_| !is_job) {
-            let what = format!(
-                "only a job has {}: add cron or job = true, or remove this key",
-                entry.key
-            );
-            self.refuse(&entry.key_span, what);
+        if is_readable && !is_job {
+            for entry in given(&OF_JOBS) {
+                let what = format!(
+                    "only a job has {}: add cron or job = true, or remove this key",
+                    entry.key
+                );
+                self.refuse(&entry.key_span, what);
+            }
         }
         if !is_job {
             return;
         }
-        if let Some(entry) = fields.entry("job").filter(|_| keys.job == Some(false)) {
+        if let Some(entry) = fields.entry("job")
+            && keys.job == Some(false)
+        {
             self.refuse(
                 &entry.key_span,
                 "a child with cron is always a job: remove job = false, or remove cron",
             );
         }
-        if let Some(cron) = cron.filter(|_| is_readable && keys.schedule.mistake().is_none())
+        if let Some(cron) = cron
+            && is_readable
+            && keys.schedule.mistake().is_none()
             && let Err(error) = CronTimes::new(&keys.schedule.cron, &keys.schedule.zone)
         {
-            let place = fields.get("zone").filter(|_| error == BadCron::Zone).unwrap_or(cron);
+            let zone = if error == BadCron::Zone {
+                fields.get("zone")
+            } else {
+                None
+            };
+            let place = zone.unwrap_or(cron);
             self.refuse(&place.span, error.to_string());
         }
         if fields.get("restart").is_none() {

@@ -26,7 +26,8 @@ impl SpecReader<'_> {
     /// Reads the path of a dependency. A name without a slash means a sibling. A path may omit its leading slash.
     fn dependency(&mut self, element: &Element) -> Option<Path> {
         let text = self.text(element, "a path such as \"/db/postgres\", or the id of a sibling")?;
-        let path = match self.at.parent().filter(|_| !text.contains('/')) {
+        let parent = if text.contains('/') { None } else { self.at.parent() };
+        let path = match parent {
             Some(parent) => text.parse().map(|id| parent.child(&id)),
             None => format!("/{}", self.in_renamed_tree(text.trim_matches('/'))).parse::<Path>(),
         };

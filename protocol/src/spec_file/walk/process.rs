@@ -78,7 +78,9 @@ impl SpecReader<'_> {
         let path = self.string(element, "a text such as \"work\"")?;
         // Refuse a relative path such as `~/work`, because the node would create a folder that is literally named `~`.
         // An absolute path with such a mistake only gets a warning.
-        if let Some(why) = misleading_path(&path).filter(|_| !path.starts_with('/')) {
+        if let Some(why) = misleading_path(&path)
+            && !path.starts_with('/')
+        {
             self.refuse(&element.span, why);
         }
         Some(path)

@@ -38,7 +38,9 @@ impl SpecReader<'_> {
                 member.restart = Restart::Transient;
             }
         }
-        if let Some(count) = fields.entry("count").filter(|_| member.process.on_demand.is_some()) {
+        if let Some(count) = fields.entry("count")
+            && member.process.on_demand.is_some()
+        {
             let what = "a child is either a pool with count, or a template with max_children and parameters";
             self.refuse(&count.key_span, what);
         }

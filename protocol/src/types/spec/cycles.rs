@@ -73,7 +73,8 @@ fn add_supervisor(at: &Path, spec: &SupervisorSpec, waits: &mut Waits) {
         let path = at.child(&child.id);
         let starts = Milestone::Starts(path.clone());
         let is_ready = Milestone::IsReady(path.clone());
-        let in_order = earlier.replace(is_ready.clone()).filter(|_| spec.strategy.is_group());
+        let previous = earlier.replace(is_ready.clone());
+        let in_order = if spec.strategy.is_group() { previous } else { None };
         waits
             .entry(starts.clone())
             .or_default()

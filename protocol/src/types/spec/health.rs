@@ -135,7 +135,12 @@ impl NetworkCheck {
         if address.contains('@') {
             return Err("a check cannot log in: remove the user and the password, or use exec".into());
         }
-        let (host, port) = match address.rsplit_once(':').filter(|_| !address.ends_with(']')) {
+        let parts = if address.ends_with(']') {
+            None
+        } else {
+            address.rsplit_once(':')
+        };
+        let (host, port) = match parts {
             Some((host, port)) => (host, Some(port)),
             None if address.parse::<i64>().is_ok() => ("", Some(address)),
             None => (address, None),
@@ -144,9 +149,11 @@ impl NetworkCheck {
         let port_name = port
             .map(str::to_ascii_lowercase)
             .filter(|name| NamedPort::is_name(name));
-        let port = port
-            .filter(|_| port_name.is_none())
-            .map(|port| port.parse().unwrap_or(0));
+        let port = if port_name.is_none() {
+            port.map(|port| port.parse().unwrap_or(0))
+        } else {
+            None
+        };
         let check = Self {
             host,
             port,

@@ -133,12 +133,11 @@ impl TreeSpec {
         for (at, (key, what)) in update.iter().filter_map(|(at, policy)| Some((at, policy.mistake()?))) {
             refuse(at, key, what);
         }
-        for (at, work) in children
-            .iter()
-            .filter(|_| update.values().any(|policy| policy.extra > 0))
-        {
-            if let Some(what) = mistake_about_spares(work, self.policies.spares_of(at), update.contains_key(at)) {
-                refuse(at, "update.extra", what);
+        if update.values().any(|policy| policy.extra > 0) {
+            for (at, work) in children.iter() {
+                if let Some(what) = mistake_about_spares(work, self.policies.spares_of(at), update.contains_key(at)) {
+                    refuse(at, "update.extra", what);
+                }
             }
         }
         for (at, dependencies) in after {
@@ -184,7 +183,10 @@ impl TreePolicies {
     /// The key `update` of the member at `path`, or of the nearest supervisor above it that has one.
     pub fn update_of(&self, path: &Path) -> Option<&UpdatePolicy> {
         let mut upwards = std::iter::successors(Some(path.clone()), Path::parent);
-        (!self.update.is_empty()).then(|| upwards.find_map(|at| self.update.get(&at)))?
+        if self.update.is_empty() {
+            return None;
+        }
+        upwards.find_map(|at| self.update.get(&at))
     }
 
     /// How many additional workers the pool at `path` may run while it replaces workers. This is the key

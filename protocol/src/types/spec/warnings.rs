@@ -171,9 +171,8 @@ fn command(Command { program, args }: &Command, spec: &ProcessSpec) -> Option<St
         ));
     }
     let is_expanded = spec.expand_env && program.contains('$');
-    path(program)
-        .filter(|_| !is_expanded)
-        .or_else(|| literal_word(program, args, spec))
+    let of_program = if is_expanded { None } else { path(program) };
+    of_program.or_else(|| literal_word(program, args, spec))
 }
 
 /// Warns about an argument that only a shell or `expand_env` would replace.

@@ -92,10 +92,10 @@ impl OpenLog {
     }
 
     pub fn files(&self) -> io::Result<&LogFiles> {
-        self.files
-            .as_ref()
-            .filter(|_| self.fatal.is_none())
-            .ok_or_else(|| self.refusal())
+        if self.fatal.is_some() {
+            return Err(self.refusal());
+        }
+        self.files.as_ref().ok_or_else(|| self.refusal())
     }
 
     /// Adds a write for the next [`Self::flush`].

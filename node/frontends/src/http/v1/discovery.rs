@@ -101,12 +101,13 @@ async fn discover_children(request: ApiRequest) -> ApiResult {
     };
     // A caller who may see a child may also know its node.
     let nodes = nodes(&request, &request.unlimited()).await?;
-    let named = match port_name.filter(|_| !rows.is_empty()) {
-        Some(name) => Some(named_ports(&request, path, &name.to_ascii_lowercase()).await?),
-        None => None,
+    let named = match port_name {
+        Some(name) if !rows.is_empty() => Some(named_ports(&request, path, &name.to_ascii_lowercase()).await?),
+        _ => None,
     };
     let target = |row: &TreeRow| {
-        let index = row.path.name().parse().ok().filter(|_| add_index).unwrap_or(0);
+        let index = if add_index { row.path.name().parse().ok() } else { None };
+        let index = index.unwrap_or(0);
         let port = match &named {
             Some(ports) => Some(*ports.get(&row.incarnation?)?),
             None => port.map(|port| port.get().saturating_add(index)),

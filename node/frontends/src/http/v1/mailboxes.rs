@@ -85,7 +85,7 @@ async fn list_messages(request: ApiRequest) -> ApiResult {
     let mut next = rows.last().map(|row| row.number);
     if let Some(last) = next {
         let (further, _) = read!(request, query(last, 1, false), Messages);
-        next = next.filter(|_| !further.is_empty());
+        next = if further.is_empty() { None } else { next };
     }
     Ok(request.linked(request.show(&MessageJson::list(rows), &view)?, next))
 }

@@ -72,7 +72,7 @@ async fn list_scheduled(request: ApiRequest) -> ApiResult {
     let mut next = rows.last().map(MessageRow::due_position);
     if let Some(last) = next {
         let (further, _) = read!(request, query(last, 1, false), Messages);
-        next = next.filter(|_| !further.is_empty());
+        next = if further.is_empty() { None } else { next };
     }
     Ok(request.linked(
         request.show(&MessageJson::list(rows), &view)?,

@@ -86,7 +86,10 @@ impl ClusterZone {
             } else {
                 addresses.is_empty()
             };
-            if let Some(port) = port.flatten().filter(|_| is_asked(SRV) && is_name(&name)) {
+            if let Some(port) = port.flatten()
+                && is_asked(SRV)
+                && is_name(&name)
+            {
                 records.push(Record::Service {
                     port,
                     target: name,

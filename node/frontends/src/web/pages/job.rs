@@ -14,7 +14,10 @@ use crate::web::widgets::{ago, figure, number};
 /// The job at `path`, if that member is one.
 pub fn at(path: &Path, visit: &PageVisit) -> Option<JobRow> {
     let cluster = &visit.survey.cluster;
-    cluster.is_job(path).then(|| report::jobs(cluster, Some(path)).pop())?
+    if !cluster.is_job(path) {
+        return None;
+    }
+    report::jobs(cluster, Some(path)).pop()
 }
 
 pub fn actions(job: &JobRow, visit: &PageVisit) -> Vec<PageAction> {
@@ -38,7 +41,7 @@ pub fn actions(job: &JobRow, visit: &PageVisit) -> Vec<PageAction> {
 
 pub fn figures(job: &JobRow) -> Markup {
     html! {
-        @if let Some(next) = job.next.filter(|_| !job.paused && !job.stopped) { (figure("Next run", moment(next), "")) }
+        @if let Some(next) = job.next && !job.paused && !job.stopped { (figure("Next run", moment(next), "")) }
         (figure("Last success", job.last_success.map_or_else(|| html! { "never" }, ago), ""))
         @if job.cron.is_some() { (figure("Skipped times", number(job.skipped), "")) }
     }

@@ -37,10 +37,11 @@ pub fn list_page(visit: &PageVisit) -> Result<PageContent, Rejection> {
     let has_more = rows.len() > PAGE_ROWS;
     rows.truncate(PAGE_ROWS);
     let start = PageAddress::at("keys", &path);
-    let next = rows
-        .last()
-        .filter(|_| has_more)
-        .map(|last| start.clone().with("after", &last.key));
+    let next = if has_more {
+        rows.last().map(|last| start.clone().with("after", &last.key))
+    } else {
+        None
+    };
     let finder = html! {
         form.filter action=(PageAddress::of("key")) {
             input type="hidden" name="path" value=(path);

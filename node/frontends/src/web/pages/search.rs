@@ -19,11 +19,12 @@ pub fn page(visit: &PageVisit) -> PageContent {
     let (survey, text) = (&*visit.survey, visit.address.text("q"));
     let lower = text.to_lowercase();
     // Tables show a run as `n2/17`, and sentences as `incarnation 17`.
-    let number = lower
-        .rsplit([' ', '/', '#'])
-        .next()
-        .filter(|_| !lower.starts_with('/'))
-        .and_then(|last| last.parse().ok());
+    let last_word = if lower.starts_with('/') {
+        None
+    } else {
+        lower.rsplit([' ', '/', '#']).next()
+    };
+    let number = last_word.and_then(|last| last.parse().ok());
     let hits = messages(text, survey)
         .chain(number.into_iter().flat_map(|number| runs(number, survey)))
         .chain(names(&lower, survey));

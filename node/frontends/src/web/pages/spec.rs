@@ -75,7 +75,7 @@ fn revert(root: &Path, number: u64, visit: &PageVisit) -> Result<Markup, Rejecti
         .take(PAGE_ROWS)
         .map(|Difference { path, what, keys, .. }| {
             // The values of a pool stand with the first of its workers.
-            let of_pool = path.parent().filter(|_| path.index().is_some());
+            let of_pool = if path.index().is_some() { path.parent() } else { None };
             let changed = values
                 .remove(path)
                 .or_else(|| values.remove(&of_pool?))

@@ -45,7 +45,11 @@ pub fn members(mut rows: Vec<&TreeRow>, top: Option<usize>, if_empty: &str, visi
         "cpu" => SortKey::Number(usage(row).map(|usage| usage.cpu_percent.into())),
         _ => SortKey::text(&row.path),
     });
-    let top = top.filter(|_| !is_filtered && address.text("sort").is_empty());
+    let top = if !is_filtered && address.text("sort").is_empty() {
+        top
+    } else {
+        None
+    };
     let folds = top.is_some() && rows.len() > PAGE_ROWS;
     let folded_children = |row: &TreeRow| {
         let supervisor =
@@ -108,7 +112,7 @@ fn cells(row: &TreeRow, top: Option<usize>, folded: Option<usize>, visit: &PageV
                 (number(mailbox.waiting)) " waiting" @if mailbox.dead > 0 { ", " (number(mailbox.dead)) " dead" }
             }
         }
-        @if let Some(waiting) = row.waiting.as_ref().filter(|_| row.state != State::Failed) {
+        @if let Some(waiting) = &row.waiting && row.state != State::Failed {
             small { @if row.state != State::Running { "waits: " } (sentence(&excerpt(waiting))) }
         }
         @if let Some(status) = live.map(LiveRun::status_text).filter(|status| !status.is_empty()) {

@@ -69,7 +69,8 @@ pub(super) fn resolve(path: &Path, root: &mut FolderWriter) -> io::Result<PathBu
             b"/" => resolved.clear(),
             b"." => {}
             b".." => _ = resolved.pop(),
-            _ => match root.target_of(&resolved.join(&part)).filter(|_| !ahead.is_empty()) {
+            _ if ahead.is_empty() => resolved.push(part),
+            _ => match root.target_of(&resolved.join(&part)) {
                 Some(_) if links == MAX_LINKS => return Err(io::Error::other("its path has a loop of symbolic links")),
                 Some(target) => {
                     links += 1;

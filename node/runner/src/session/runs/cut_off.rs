@@ -241,7 +241,10 @@ impl SessionRuns {
             .runs
             .get(incarnation)
             .filter(|held| held.state == Local::Over && held.restarts.is_wanted)?;
-        let spec = held.spec.clone().filter(|_| held.outlives == Outlives::AndRestarts)?;
+        if held.outlives != Outlives::AndRestarts {
+            return None;
+        }
+        let spec = held.spec.clone()?;
         let (restart, backoff) = **spec.local_restarts.as_ref()?;
         let ended = self.exits.get(path).filter(|last| last.incarnation == *incarnation)?.at;
         // Do not restart the run if the cluster has already learned of the exit and assigned the child's next run here.
