@@ -30,7 +30,8 @@ pub fn hint_at_staying(sources: &SpecSources) {
 /// Each warning comes with the path that it is about, and is meant to be shown when that path is added. A spec that
 /// changes any budget gets none, because its author knows about budgets.
 pub fn on_default_budgets(spec: &TreeSpec) -> Vec<(Path, String)> {
-    let (root, mut pools) = (Path::root(&spec.name), Vec::new());
+    let root = Path::root(&spec.name);
+    let mut pools = Vec::new();
     if !spec.policies.when_spent.is_empty() || !has_only_defaults(&root, &spec.root, &mut pools) {
         return Vec::new();
     }

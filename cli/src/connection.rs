@@ -492,7 +492,8 @@ impl Connection {
                     human::duration(begun.elapsed())
                 ));
             } else if begun.elapsed() >= PROGRESS_AFTER {
-                let (waited, limit) = (human::duration(begun.elapsed()), human::duration(limit));
+                let waited = human::duration(begun.elapsed());
+                let limit = human::duration(limit);
                 progress.show(&format!("waiting for a leader ({waited} of at most {limit})"));
             }
         };
@@ -611,7 +612,8 @@ impl Connection {
         take: impl FnOnce(Found) -> Option<T>,
     ) -> Result<Read<T>, Failure> {
         let is_repeated = freshness == Freshness::Linearizable && self.waits_for_leader.load(Ordering::Relaxed);
-        let (call, deadline) = (Call::Read { query, freshness }, Instant::now() + CALL_LIMIT);
+        let call = Call::Read { query, freshness };
+        let deadline = Instant::now() + CALL_LIMIT;
         let reply = loop {
             let asked = Instant::now();
             let answer = self.client.call_patiently(call.clone(), CALL_LIMIT, LONGEST_CALL).await;

@@ -53,10 +53,12 @@ pub async fn run(
     let mut last_received = Instant::now();
     let mut again = false;
     let mut has_warned = false;
-    let (mut has_printed, mut has_sought_leader) = (false, false);
+    let mut has_printed = false;
+    let mut has_sought_leader = false;
     loop {
         let end = once(connection, call(again), &mut last_received, &mut |item| {
-            (has_warned, has_printed) = (false, true);
+            has_warned = false;
+            has_printed = true;
             take(item)
         })
         .await?;
@@ -114,7 +116,8 @@ async fn once(
         Ok(items) => items,
         Err(error) => return Ok(StreamEnd::Broke(error)),
     };
-    let (mut text, opened) = (String::new(), Instant::now());
+    let mut text = String::new();
+    let opened = Instant::now();
     loop {
         let ready = if text.len() < PRINTED_AT_ONCE {
             items.next().now_or_never()
@@ -184,7 +187,8 @@ mod tests {
     }
 
     fn event(number: u64) -> EventRow {
-        let (kind, text) = (String::new(), String::new());
+        let kind = String::new();
+        let text = String::new();
         EventRow {
             number,
             cluster_time_ms: 0,

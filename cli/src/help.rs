@@ -106,7 +106,8 @@ pub fn complete(mut command: Command) -> Command {
 }
 
 fn entry(subcommand: &Command) -> String {
-    let (mut text, mut width) = (format!("  {:<1$}", subcommand.get_name(), NAME_WIDTH - 3), 0);
+    let mut text = format!("  {:<1$}", subcommand.get_name(), NAME_WIDTH - 3);
+    let mut width = 0;
     for word in subcommand.get_about().unwrap_or_default().to_string().split(' ') {
         if width + word.len() > TEXT_WIDTH {
             text += &format!("\n{:1$}", "", NAME_WIDTH - 1);

@@ -28,7 +28,8 @@ pub fn key(headers: &Headers) -> String {
 
 /// The key, the expiry, the headers, the payload, and the state that the message met.
 pub fn content(headers: &Headers, payload: &str, base64: Option<&str>, bytes: u64, now: u64, colour: bool) -> String {
-    let (mut text, mut headers) = (String::new(), headers.clone());
+    let mut text = String::new();
+    let mut headers = headers.clone();
     let Marks {
         key, state, expires, ..
     } = Marks::take_from(&mut headers);
@@ -106,7 +107,8 @@ fn describe_attempt(attempt: &AttemptRow, now: u64) -> String {
         format!("not charged: {payer}")
     };
 
-    let (when, took) = (human::ago(*ended, now), human::millis(ended.saturating_sub(*began)));
+    let when = human::ago(*ended, now);
+    let took = human::millis(ended.saturating_sub(*began));
     let mut text =
         format!("  life {life}, {worker} on {node}, incarnation {incarnation}: {how} {when} after {took}; {paid}\n");
     let (first, further) = why.split_once('\n').unwrap_or((why, ""));

@@ -43,14 +43,17 @@ impl ScriptedCluster {
         };
         issue("admin", Role::Admin);
         let node = Identity::load(&issue("node", Role::Node)).unwrap();
-        let (script, asked): (Arc<Script>, _) = (Arc::new(script), Arc::new(AtomicUsize::new(0)));
-        let (mut running, mut endpoints) = (JoinSet::new(), Vec::new());
+        let script: Arc<Script> = Arc::new(script);
+        let asked = Arc::new(AtomicUsize::new(0));
+        let mut running = JoinSet::new();
+        let mut endpoints = Vec::new();
         for _ in 0..nodes {
             let endpoint = quic::bind(&node, "127.0.0.1:0".parse().unwrap(), &Tuning::lan())
                 .unwrap()
                 .endpoint;
             endpoints.push(endpoint.local_addr().unwrap().to_string());
-            let (script, asked) = (script.clone(), asked.clone());
+            let script = script.clone();
+            let asked = asked.clone();
             running.spawn(async move {
                 while let Some(incoming) = endpoint.accept().await {
                     let Ok(connection) = incoming.await else { continue };

@@ -62,7 +62,9 @@ pub async fn until<T>(
             Ok(Ok(WaitProgress::There(value))) => return Ok(value),
             Ok(Ok(WaitProgress::NotYet(seen))) => (code, last_seen) = (Code::Failed, seen),
             Ok(Ok(WaitProgress::UnderWay(seen))) => {
-                (code, last_seen, deadline) = (Code::Failed, seen, Instant::now() + limit);
+                code = Code::Failed;
+                last_seen = seen;
+                deadline = Instant::now() + limit;
             }
             Ok(Ok(WaitProgress::Unsure(seen))) => last_seen = seen,
             Ok(Err(Failure {
@@ -173,14 +175,16 @@ async fn follow(
     limit: WaitLimit,
     mut judge: impl FnMut(Duration, &Deployment) -> ReadinessVerdict,
 ) -> Result<Settled, Failure> {
-    let (mut turns_left, mut last_turn) = (u64::MAX, started);
+    let mut turns_left = u64::MAX;
+    let mut last_turn = started;
     until(&format!("{path} to be whole"), started, limit.time(), async || {
         let Read { value: seen, view } = connection.deployment(path.clone()).await?;
         if !view.confirmed {
             return Ok(WaitProgress::Unsure(unconfirmed(&view)));
         }
         if seen.turns_left < turns_left {
-            (turns_left, last_turn) = (seen.turns_left, Instant::now());
+            turns_left = seen.turns_left;
+            last_turn = Instant::now();
         }
         let is_extended = limit.0.is_none() && (seen.settled.updating || last_turn.elapsed() <= seen.allowance + PAUSE);
         Ok(match progress(judge(started.elapsed(), &seen), seen.settled)? {

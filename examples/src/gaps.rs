@@ -127,7 +127,8 @@ mod tests {
 
     #[test]
     fn a_move_is_told_with_its_gap_and_short_silence_is_not() {
-        let (mut watch, start) = (Watch::new(Duration::from_millis(100)), Instant::now());
+        let mut watch = Watch::new(Duration::from_millis(100));
+        let start = Instant::now();
         assert_eq!(take(&mut watch, start, "n1", 12, 0, 1), "first answer: n1/12");
         assert_eq!(take(&mut watch, start, "n1", 12, 20, 21), "");
         assert_eq!(
@@ -142,7 +143,8 @@ mod tests {
 
     #[test]
     fn an_old_run_that_answers_a_new_question_is_a_second_copy_and_a_late_answer_is_not() {
-        let (mut watch, start) = (Watch::new(Duration::from_millis(100)), Instant::now());
+        let mut watch = Watch::new(Duration::from_millis(100));
+        let start = Instant::now();
         take(&mut watch, start, "n1", 12, 0, 1);
         take(&mut watch, start, "n3", 19, 50, 55);
         assert_eq!(take(&mut watch, start, "n1", 12, 54, 56), "");

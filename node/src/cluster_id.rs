@@ -67,7 +67,9 @@ pub fn load(config: &Config, directory: &Directory, cluster_id_check: &ClusterId
 
 /// Keeps the members in this node's handshake current, and saves its cluster id.
 pub fn keep(cluster_id_check: ClusterIdCheck, directory: &Directory, disk: Disk) -> impl Future<Output = ()> + use<> {
-    let (mut known, mut handshake, mut saved) = (directory.watch(), cluster_id_check.watch(), cluster_id_check.id());
+    let mut known = directory.watch();
+    let mut handshake = cluster_id_check.watch();
+    let mut saved = cluster_id_check.id();
     let show_members = async move {
         loop {
             let members = known.borrow_and_update().members.members.clone();
@@ -111,7 +113,8 @@ pub async fn follow_state(cluster_id_check: ClusterIdCheck, control: Control, fr
         cluster_id_check.update(|handshake| handshake.cluster = id.or(handshake.cluster));
     };
     let show_confirmation = async {
-        let (mut seen, mut leadership) = (freshness.watch(), control.leadership.clone());
+        let mut seen = freshness.watch();
+        let mut leadership = control.leadership.clone();
         loop {
             let is_confirmed = seen.borrow_and_update().leader.is_some();
             cluster_id_check.update(|handshake| handshake.is_confirmed = is_confirmed);

@@ -350,7 +350,8 @@ fn messages_between_nodes(golden: &mut Golden) {
         address: "n1:1".into(),
         votes: true,
     };
-    let (cluster, address) = (Some(pando_protocol::ids::ClusterId(300)), Some("n1:2".into()));
+    let cluster = Some(pando_protocol::ids::ClusterId(300));
+    let address = Some("n1:2".into());
     golden.values(
         "Card",
         &[pando_node_host::transport::cluster_id_check::Handshake {
@@ -619,11 +620,9 @@ const METRICS: [Metric; 11] = [
 ];
 
 fn trends() -> TrendRecord {
-    let (mut record, path, node) = (
-        TrendRecord::default(),
-        || "/t".parse().unwrap(),
-        || "n1".parse().unwrap(),
-    );
+    let mut record = TrendRecord::default();
+    let path = || "/t".parse().unwrap();
+    let node = || "n1".parse().unwrap();
     record.begin(300);
     METRICS
         .into_iter()

@@ -89,7 +89,8 @@ impl StartedNode {
     }
 
     async fn start_parts(config: Config, host: Arc<dyn Host>, mut inheritance: Option<Inheritance>) -> Result<Self> {
-        let (mut early_signals, mut inherited) = (None, InheritedSockets::default());
+        let mut early_signals = None;
+        let mut inherited = InheritedSockets::default();
         if let Some(inheritance) = &mut inheritance {
             let missed = stream::iter(inheritance.record.must_stop.then_some("a request during the handover"));
             early_signals = Some(
@@ -117,8 +118,8 @@ impl StartedNode {
             false => None,
         };
         let control = voter.as_ref().map(|voter| voter.control.clone());
-        let ((obituaries, died), (tunnels, dialled)) =
-            (mpsc::channel(OBITUARIES_WAITING), mpsc::channel(TUNNELS_WAITING));
+        let (obituaries, died) = mpsc::channel(OBITUARIES_WAITING);
+        let (tunnels, dialled) = mpsc::channel(TUNNELS_WAITING);
         tasks.spawn(liveness::serve(tcp, credentials.clone(), obituaries, tunnels, stop.clone()).boxed());
         let sessions = control
             .clone()

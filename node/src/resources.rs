@@ -214,7 +214,8 @@ async fn traces_of(config: &Config, cluster: &str) -> Result<Traces> {
     let Some(collector) = config.collector.clone() else {
         return Ok(Traces::off());
     };
-    let (cluster, node) = (cluster.to_owned(), config.name.clone());
+    let cluster = cluster.to_owned();
+    let node = config.name.clone();
     let traces = tokio::task::spawn_blocking(move || Traces::to(&collector, &cluster, &node)).await?;
     traces.map_err(anyhow::Error::msg).context("cannot send traces")
 }

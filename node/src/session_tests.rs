@@ -24,7 +24,8 @@ const SESSION: SessionId = SessionId(1);
 #[tokio::test]
 async fn what_should_run_arrives_whole_where_no_frame_takes_all_of_it() {
     let cluster = Cluster::new("grove");
-    let (near, mut far) = (cluster.node("n1"), cluster.node("n2"));
+    let near = cluster.node("n1");
+    let mut far = cluster.node("n2");
     let directory = Directory::new(BTreeMap::from([("n2".parse().unwrap(), far.address.clone())]));
     let stop = CancellationToken::new();
     let (_voters, mut received, _tasks) = connect(
@@ -57,7 +58,9 @@ async fn what_should_run_arrives_whole_where_no_frame_takes_all_of_it() {
     let spec = Arc::new(ProcessSpec::new(command));
     let path = |number: u64| format!("/t/a{number}").parse().unwrap();
     let run = (0..25).map(|number| {
-        let (path, incarnation, spec) = (path(number), Incarnation(number), spec.clone());
+        let path = path(number);
+        let incarnation = Incarnation(number);
+        let spec = spec.clone();
         Wanted {
             path,
             incarnation,

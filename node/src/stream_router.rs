@@ -91,7 +91,8 @@ impl StreamHandlers {
 }
 
 async fn serve_raft(service: &Service, stream: IncomingStream) {
-    let (peer, is_append) = (stream.peer.clone(), stream.channel == Channel::RaftAppend);
+    let peer = stream.peer.clone();
+    let is_append = stream.channel == Channel::RaftAppend;
     let served = if is_append {
         service.serve_append(stream).await
     } else {

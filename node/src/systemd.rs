@@ -50,7 +50,8 @@ pub async fn report(children: LocalChildren, troubles: Troubles) {
     }
     let pause = watchdog().map_or(REPORT_EVERY, |limit| REPORT_EVERY.min(limit / 4));
     loop {
-        let (node, presence) = (children.node(), children.presence());
+        let node = children.node();
+        let presence = children.presence();
         let mut status = match presence.session {
             Some(_) => format!("node {node} is up; children: {}", presence.children),
             None => format!("node {node} holds no session: no leader has granted one"),

@@ -155,7 +155,8 @@ impl ControlPlane {
             config.times.election_max * 2,
             state_ended,
         );
-        let (cluster_id_check, disk) = (peers.cluster_id_check().clone(), disk.clone());
+        let cluster_id_check = peers.cluster_id_check().clone();
+        let disk = disk.clone();
         let follow = async move {
             tokio::select! {
                 biased;
@@ -172,7 +173,9 @@ impl ControlPlane {
             fail,
         ));
         let tasks = parts.tasks;
-        let (own, directory, rules) = (config.name.clone(), directory.clone(), config.offered_rules());
+        let own = config.name.clone();
+        let directory = directory.clone();
+        let rules = config.offered_rules();
         let service = Service {
             raft: raft.clone(),
             log: log.clone(),
@@ -302,10 +305,8 @@ async fn start_raft(
     let raft_config = raft_config(credentials.now().cluster(), &raft_times)
         .validate()
         .context("the Raft timeouts are inconsistent")?;
-    let (deadlines, progress) = (
-        Deadlines::of(times.heartbeat, times.election_max),
-        instruments.replication.clone(),
-    );
+    let deadlines = Deadlines::of(times.heartbeat, times.election_max);
+    let progress = instruments.replication.clone();
     let network = Network {
         peers: peers.clone(),
         deadlines,
@@ -476,7 +477,8 @@ async fn run_vital_tasks(
 
 /// Asks the other members how much they can hold, while this node leads.
 async fn ask_capacities(capacities: Capacities, control: Control, peers: Peers) {
-    let (control, peers) = (&control, &peers);
+    let control = &control;
+    let peers = &peers;
     let members = || async move {
         _ = control.leadership.clone().wait_for(|leadership| leadership.leads).await;
         let members = members_of(&control.published.borrow().membership)

@@ -65,7 +65,8 @@ fn wound(body: &mut Vec<u8>, dice: &mut StdRng) {
 fn no_bytes_make_it_panic<T: Serialize + DeserializeOwned + Debug>(name: &str) {
     let mut dice = dice(name);
     let mut honest: Vec<Vec<u8>> = Vec::new();
-    let (mut read, mut refused) = (0u32, 0u32);
+    let mut read = 0u32;
+    let mut refused = 0u32;
     for _ in 0..BODIES {
         let mut body = random(&mut dice);
         if !honest.is_empty() && dice.random_bool(0.7) {
@@ -133,7 +134,9 @@ fn a_stream_of_wounded_frames_gives_bodies_or_an_error_and_keeps_no_more_than_ca
         frame(&"three").unwrap(),
     ]
     .concat();
-    let (mut whole, mut refused, mut waiting) = (0, 0, 0);
+    let mut whole = 0;
+    let mut refused = 0;
+    let mut waiting = 0;
     for _ in 0..BODIES {
         let mut stream = honest.clone();
         if dice.random_bool(0.5) {
@@ -147,7 +150,8 @@ fn a_stream_of_wounded_frames_gives_bodies_or_an_error_and_keeps_no_more_than_ca
         }
         (0..dice.random_range(0..3)).for_each(|_| wound(&mut stream, &mut dice));
         let mut buffer = FrameBuffer::default();
-        let (mut given, mut pieces) = (0, stream.as_slice());
+        let mut given = 0;
+        let mut pieces = stream.as_slice();
         let outcome = loop {
             match buffer.take() {
                 Ok(Some(body)) => {

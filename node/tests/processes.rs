@@ -394,7 +394,8 @@ async fn when_the_guard_dies_a_stopped_reaper_is_killed_too() {
     let mut node = Node::launch().await;
     node.start(1, &sh("setsid sleep 600 & sleep 600"));
     let pid = node.pid_of(1).await;
-    let (reaper, guard) = (parent(pid), parent(parent(pid)));
+    let reaper = parent(pid);
+    let guard = parent(parent(pid));
     kill(reaper, "STOP");
     kill(guard, "KILL");
     node.wait_for("the loss", |event| {
@@ -849,7 +850,8 @@ impl Node {
     }
 
     fn start_at(&self, path: &str, number: u64, spec: &ProcessSpec) {
-        let (path, spec) = (path.parse().unwrap(), Arc::new(spec.clone()));
+        let path = path.parse().unwrap();
+        let spec = Arc::new(spec.clone());
         self.children.order(ChildOrder::Start(RunStart {
             path,
             incarnation: Incarnation(number),

@@ -63,7 +63,8 @@ impl ApplyCommand {
     async fn apply(&self, connection: &Connection, sources: SpecSources) -> Result<(), Failure> {
         connection.send_files(&sources).await?;
         let mut spec = sources.bundle.spec;
-        let (begun, limit) = (Instant::now(), WaitLimit(self.timeout));
+        let begun = Instant::now();
+        let limit = WaitLimit(self.timeout);
         let mut read_sizes = async || match keep_sizes(connection, &mut spec, Freshness::Linearizable).await? {
             Some(view) => Err(no_leader(&view)),
             None => Ok(WaitProgress::There(())),
@@ -76,7 +77,8 @@ impl ApplyCommand {
                 .await
                 .map_err(|why| why.context("the spec was not applied"))?;
         }
-        let (root, fingerprint) = (Path::root(&spec.name), spec.fingerprint());
+        let root = Path::root(&spec.name);
+        let fingerprint = spec.fingerprint();
         let advice = advice::on_default_budgets(&spec);
         let next_times = NextTimes::of(&spec);
         let change = Change::apply(spec.clone(), self.leaving.leftover());

@@ -290,7 +290,8 @@ mod tests {
             .send_one(&path, message, SendMode::Ask, timeout)
             .await
             .unwrap();
-        let (number, begun) = (sent.first, Instant::now());
+        let number = sent.first;
+        let begun = Instant::now();
         let question = AwaitedReply {
             path,
             id: "#17".into(),

@@ -265,8 +265,10 @@ mod tests {
             holder("n1").unwrap(),
             holder(&format!("n2={}", folder.join("elsewhere").display())).unwrap(),
         ];
-        let (viewers, producers) = (vec![holder("eve").unwrap()], vec![holder("till").unwrap()]);
-        let (ca, validity) = (Some(folder.join("ca")), Validity { days: 365 });
+        let viewers = vec![holder("eve").unwrap()];
+        let producers = vec![holder("till").unwrap()];
+        let ca = Some(folder.join("ca"));
+        let validity = Validity { days: 365 };
         CertsCommand {
             subcommand: None,
             ca,
@@ -330,7 +332,8 @@ mod tests {
     #[test]
     fn renewing_finds_what_lies_beside_the_ca_and_takes_the_folders_that_are_named() {
         let folder = tempfile::tempdir().unwrap();
-        let (all, foreign) = (certs(folder.path()), tempfile::tempdir().unwrap());
+        let all = certs(folder.path());
+        let foreign = tempfile::tempdir().unwrap();
         all.make_now(&Target::default()).unwrap();
         CertsCommand {
             nodes: vec![holder("n9").unwrap()],

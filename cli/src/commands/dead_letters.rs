@@ -149,7 +149,8 @@ async fn all(
     freshness: Freshness,
 ) -> Result<Read<Vec<DeadLetterRow>>, Failure> {
     let asked = which.letters();
-    let (mut letters, mut view): (Vec<DeadLetterRow>, Option<ViewAge>) = (Vec::new(), None);
+    let mut letters: Vec<DeadLetterRow> = Vec::new();
+    let mut view: Option<ViewAge> = None;
     loop {
         let after = letters.last().map_or(0, |last| last.number);
         let page = connection

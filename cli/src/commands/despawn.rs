@@ -33,10 +33,8 @@ pub struct DespawnCommand {
 impl DespawnCommand {
     /// Ends the child.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        let (child, begun) = (
-            self.name.map(|name| self.path.child(&name)).unwrap_or(self.path),
-            Instant::now(),
-        );
+        let child = self.name.map(|name| self.path.child(&name)).unwrap_or(self.path);
+        let begun = Instant::now();
         let same = format!("{child} does not exist or is already stopping: nothing was changed");
         let change = Change::OnDemand(OnDemandChange::Despawn(child.clone()));
         if !self.wait {

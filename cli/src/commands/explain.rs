@@ -64,7 +64,8 @@ pub fn render(explanation: &Explanation, colour: bool) -> String {
     let uses = live
         .usage
         .map(|usage| format!("memory {}, CPU {}", usage.memory_text(), usage.cpu_text()));
-    let (status, uses) = (&live.status_text(), &uses.unwrap_or_default());
+    let status = &live.status_text();
+    let uses = &uses.unwrap_or_default();
     for (label, sentence) in [
         ("now", now),
         ("status", status),
@@ -254,7 +255,10 @@ mod tests {
     #[test]
     fn a_failed_tree_is_told_from_the_root_down_to_the_last_words_of_the_process() {
         let mut root = row("/shop", Kind::Supervisor);
-        (root.state, root.verdict, root.alive, root.configured) = (State::Failed, Verdict::Failed, 0, 3);
+        root.state = State::Failed;
+        root.verdict = Verdict::Failed;
+        root.alive = 0;
+        root.configured = 3;
         let chain = CauseChain::of(crash("/shop/ingest/feed", 41, "Traceback\nKeyError: 'price'"))
             .below(escalation("/shop/ingest"))
             .below(escalation("/shop"));

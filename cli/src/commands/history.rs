@@ -116,7 +116,8 @@ mod tests {
     use super::*;
 
     fn cause(path: &str, class: CauseClass, message: &str, stderr: &str) -> CauseRow {
-        let (message, stderr) = (message.into(), stderr.into());
+        let message = message.into();
+        let stderr = stderr.into();
         CauseRow {
             path: path.parse().unwrap(),
             class,
@@ -178,7 +179,9 @@ INCARNATION  NODE  ENDED      COUNT              CAUSE                          
     #[test]
     fn an_escalation_shows_all_levels_below_it() {
         let mut row = crashes();
-        (row.incarnation, row.node, row.count) = (None, None, 1);
+        row.incarnation = None;
+        row.node = None;
+        row.count = 1;
         row.cause = cause("/shop", CauseClass::Escalated, "6 crashes within 10 s", "");
         row.chain = vec![
             cause("/shop/ingest", CauseClass::Escalated, "3 crashes within 5 s", ""),
@@ -189,7 +192,8 @@ INCARNATION  NODE  ENDED      COUNT              CAUSE                          
                 "KeyError",
             ),
         ];
-        (row.payer, row.decision) = ("nobody".into(), "the tree has failed".into());
+        row.payer = "nobody".into();
+        row.decision = "the tree has failed".into();
         let expected = "\
 ENDED      COUNT  CAUSE                              PAID BY  DECISION
 4.0 s ago  1      6 crashes within 10 s [escalated]  nobody   the tree has failed

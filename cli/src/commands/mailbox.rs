@@ -142,11 +142,13 @@ impl MailboxCommand {
             Some(MailboxSubcommand::Show { one, reading }) => show(target, one.path, reading).await,
             Some(MailboxSubcommand::Wait(wait)) => wait.run(target).await,
             Some(MailboxSubcommand::Pause(One { path })) => {
-                let (done, same) = (format!("{path} is paused\n"), format!("{path} is paused already\n"));
+                let done = format!("{path} is paused\n");
+                let same = format!("{path} is paused already\n");
                 change(target, Change::Pause(path), done, same).await
             }
             Some(MailboxSubcommand::Resume(One { path })) => {
-                let (done, same) = (format!("{path} is resumed\n"), format!("{path} is not paused\n"));
+                let done = format!("{path} is resumed\n");
+                let same = format!("{path} is not paused\n");
                 change(target, Change::Resume(path), done, same).await
             }
             Some(MailboxSubcommand::Retry { one, ids, which }) => {

@@ -173,7 +173,8 @@ pub fn start_failure(failure: &StartFailure) -> String {
     } else {
         String::new()
     };
-    let (since, avoided) = (human::millis(*since_ms), human::millis(*avoided_for_ms));
+    let since = human::millis(*since_ms);
+    let avoided = human::millis(*avoided_for_ms);
     format!("{path}{others} {why} (failing since {since} ago; {node} is avoided for another {avoided})")
 }
 
@@ -260,7 +261,11 @@ mod tests {
             state: NodeState::Down,
             ..up.clone()
         };
-        (down.session, down.pid, down.children, down.used, down.losses) = (None, None, 0, 0, 2);
+        down.session = None;
+        down.pid = None;
+        down.children = 0;
+        down.used = 0;
+        down.losses = 2;
         let expected = "\
 NODE  ROLE   STATE  CHILDREN  SLOTS    LOST  LABELS  SESSION  PID   ADDRESS
 n1    voter  up     2         3 of 64        zone=a  s4       4711  127.0.0.1:7601

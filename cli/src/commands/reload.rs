@@ -90,7 +90,8 @@ impl ReloadCommand {
     async fn reload(&self, connection: &Connection, before: &TreeRow) -> Result<(), Failure> {
         let path = &before.path;
         let sent = connection.reload(path.clone()).await?;
-        let (began, mut live) = (Instant::now(), before.live.clone().unwrap_or_default());
+        let began = Instant::now();
+        let mut live = before.live.clone().unwrap_or_default();
         let earlier = live.reloads;
         loop {
             sleep(POLL).await;

@@ -62,8 +62,11 @@ impl RevertCommand {
     }
 
     async fn revert(&self, connection: &Connection) -> Result<(), Failure> {
-        let (root, begun) = (Path::root(&self.tree), Instant::now());
-        let (tree, to, leftover) = (self.tree.clone(), self.to, self.leaving.leftover());
+        let root = Path::root(&self.tree);
+        let begun = Instant::now();
+        let tree = self.tree.clone();
+        let to = self.to;
+        let leftover = self.leaving.leftover();
         let change = match self.keep_size {
             true => Change::Planned(PlannedChange::RevertKeepingSizes { tree, to, leftover }),
             false => Change::Revert { tree, to, leftover },

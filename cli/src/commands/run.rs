@@ -51,7 +51,8 @@ pub struct RunCommand {
 impl RunCommand {
     /// Runs the task, and ends this program with its exit code.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        let (name, time) = (new_name("run")?, self.abandon_after.unwrap_or(ABANDON_AFTER));
+        let name = new_name("run")?;
+        let time = self.abandon_after.unwrap_or(ABANDON_AFTER);
         let sources = self
             .process
             .keys()
@@ -70,7 +71,8 @@ impl RunCommand {
         connection.send_files(&sources).await?;
         let mut interrupts = Interrupts::catch().map_err(Failure::failed)?;
         let most = self.retry.unwrap_or(0);
-        let (mut repeats, mut input) = (1..=most, TaskInput::new(!self.no_input));
+        let mut repeats = 1..=most;
+        let mut input = TaskInput::new(!self.no_input);
         loop {
             let task = Task::new(connection, sources.bundle.spec.name.clone(), time);
             let why = match task

@@ -94,14 +94,13 @@ impl ScheduleCommand {
 
 async fn list(connection: &Connection, path: Option<Path>, limit: u32, reading: Reading) -> Result<(), Failure> {
     let mailboxes = connection.mailboxes(path, reading.freshness()).await?;
-    let (mut upcoming, mut view, whole) = (
-        Upcoming::default(),
-        mailboxes.view,
-        reading.output == OutputFormat::Json,
-    );
+    let mut upcoming = Upcoming::default();
+    let mut view = mailboxes.view;
+    let whole = reading.output == OutputFormat::Json;
     for mailbox in mailboxes.value {
         upcoming.schedules.extend(mailbox.schedules);
-        let (mut left, mut after) = (mailbox.scheduled.min(limit.into()) as u32, (0, 0));
+        let mut left = mailbox.scheduled.min(limit.into()) as u32;
+        let mut after = (0, 0);
         while left > 0 {
             let page = connection
                 .scheduled(mailbox.path.clone(), after, left, whole, reading.freshness())
@@ -111,7 +110,8 @@ async fn list(connection: &Connection, path: Option<Path>, limit: u32, reading: 
                 view = page.view;
             }
             let Some(last) = page.value.last() else { break };
-            (left, after) = (left.saturating_sub(page.value.len() as u32), last.due_position());
+            left = left.saturating_sub(page.value.len() as u32);
+            after = last.due_position();
             upcoming.messages.extend(page.value);
         }
     }

@@ -96,7 +96,9 @@ impl SendCommand {
             bulk::send(sender, &path, lines, in_order, when).await
         })
         .await?;
-        let (accepted, known, due) = (tally.accepted, tally.known, tally.due);
+        let accepted = tally.accepted;
+        let known = tally.known;
+        let due = tally.due;
         match output {
             OutputFormat::Table if accepted == 0 => output::emit(&tally.describe(&path)),
             OutputFormat::Table => output::emit(&(tally.describe(&path) + &timing(when, due))),

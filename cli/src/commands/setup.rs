@@ -245,7 +245,8 @@ fn read_shared(file: &Path) -> Result<Option<SharedSettings>, String> {
 
 /// A node may be one of the voters, but no other two may share a name or an address.
 fn ensure_distinct(nodes: &[Machine], voters: &[Machine]) -> Result<(), String> {
-    let (mut names, mut addresses) = (BTreeSet::new(), BTreeSet::new());
+    let mut names = BTreeSet::new();
+    let mut addresses = BTreeSet::new();
     for Machine { name, address } in nodes.iter().chain(voters.iter().filter(|voter| !nodes.contains(voter))) {
         if !names.insert(name) {
             return Err(format!(
@@ -260,7 +261,8 @@ fn ensure_distinct(nodes: &[Machine], voters: &[Machine]) -> Result<(), String> 
 }
 
 fn steps_for(name: &NodeName, host: &str, file: &Path) -> String {
-    let (file, target) = (shell_word(&file.to_string_lossy()), shell_word(&format!("{host}:")));
+    let file = shell_word(&file.to_string_lossy());
+    let target = shell_word(&format!("{host}:"));
     format!(
         "  scp {file} pando*.deb {target}\n  \
          ssh -t {} 'sudo apt-get install -y ./pando*.deb && sudo pando-node setup {name}.node'\n",

@@ -43,7 +43,8 @@ pub struct SpawnCommand {
 impl SpawnCommand {
     /// Spawns the child.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        let (child, begun) = (self.template.child(&self.name), Instant::now());
+        let child = self.template.child(&self.name);
+        let begun = Instant::now();
         let values = assignments(&self.set).map_err(|why| Failure::usage(anyhow!("--set: {why}")))?;
         let change = Change::OnDemand(OnDemandChange::Spawn(child.clone(), values));
         let same = format!("{child} exists already: nothing was changed");
@@ -72,7 +73,8 @@ impl SpawnCommand {
 
 /// A child that has ended is gone with its history, so only the events after `before` tell whether it succeeded.
 async fn report_end(connection: &Connection, child: &Path, mut before: u64) -> Result<(), Failure> {
-    let (begun, mut last) = (Instant::now(), None);
+    let begun = Instant::now();
+    let mut last = None;
     while begun.elapsed() < EVENTS_LAG {
         for event in events(connection, before, None).await? {
             before = event.number;
@@ -92,16 +94,14 @@ async fn report_end(connection: &Connection, child: &Path, mut before: u64) -> R
 }
 
 async fn events(connection: &Connection, after: u64, last: Option<u32>) -> Result<Vec<EventRow>, Failure> {
-    let (mut items, mut events) = (
-        connection
-            .stream(Call::Events {
-                after,
-                last,
-                follow: false,
-            })
-            .await?,
-        Vec::new(),
-    );
+    let mut items = connection
+        .stream(Call::Events {
+            after,
+            last,
+            follow: false,
+        })
+        .await?;
+    let mut events = Vec::new();
     while let Some(item) = items.next().await? {
         if let Item::Event(event) = item {
             events.push(event);

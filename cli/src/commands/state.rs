@@ -92,11 +92,14 @@ impl StateCommand {
 }
 
 async fn list(connection: &Connection, path: &Path, limit: u32, reading: Reading) -> Result<(), Failure> {
-    let (whole, freshness) = (reading.output == OutputFormat::Json, reading.freshness());
+    let whole = reading.output == OutputFormat::Json;
+    let freshness = reading.freshness();
     let first = connection
         .keys(path.clone(), String::new(), limit, whole, freshness)
         .await?;
-    let (mut rows, summary, mut view) = (first.value.keys, first.value.summary, first.view);
+    let mut rows = first.value.keys;
+    let summary = first.value.summary;
+    let mut view = first.view;
     while let Some(last) = rows.last()
         && rows.len() < limit as usize
     {

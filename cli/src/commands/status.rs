@@ -249,7 +249,8 @@ mod tests {
             verdict: Verdict::Failed,
             ..row("/ladder", Kind::Supervisor)
         };
-        (failed.alive, failed.restart_rate) = (0, 12);
+        failed.alive = 0;
+        failed.restart_rate = 12;
         let cluster = ClusterRow {
             rules: None,
             builds: vec![],

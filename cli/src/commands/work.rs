@@ -79,7 +79,8 @@ impl WorkCommand {
         } else {
             Cancellations::default()
         };
-        let (progress, broken) = (worker.progress(), OnceCell::new());
+        let progress = worker.progress();
+        let broken = OnceCell::new();
         let handle = async |delivery: Delivery| match handler::run(&command, &delivery, &cancellations, || {
             progress.say(&delivery.message.id);
         })

@@ -110,7 +110,8 @@ impl Connection {
         if missing.is_empty() {
             return Ok(());
         }
-        let ((read, mut pieces), package) = (mpsc::channel(1), package.clone());
+        let (read, mut pieces) = mpsc::channel(1);
+        let package = package.clone();
         let reader = tokio::task::spawn_blocking(move || {
             package.read(|piece, content| {
                 (!missing.remove(&piece) || read.blocking_send(content).is_ok()) && !missing.is_empty()

@@ -63,7 +63,8 @@ impl Connection {
         whole: bool,
         freshness: Freshness,
     ) -> Result<Read<SomeLetters>, Failure> {
-        let (of, letters) = (of.clone(), letters.clone());
+        let of = of.clone();
+        let letters = letters.clone();
         let query = Query::DeadLetters {
             of,
             letters,

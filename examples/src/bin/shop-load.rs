@@ -50,7 +50,8 @@ fn main() -> ExitCode {
     ));
     let (answers, received) = channel();
     for candidate in &task.candidates {
-        let (candidate, answers) = (candidate.clone(), answers.clone());
+        let candidate = candidate.clone();
+        let answers = answers.clone();
         // A thread for each name: one that is slow to look up must not hold up the others.
         thread::spawn(move || follow(&candidate, &answers));
     }

@@ -51,7 +51,8 @@ impl Api {
                 .await
                 .map_err(|refusal| self.peers.cluster_id_check().explain(refusal));
         }
-        let (api, holder) = (self.clone(), caller.clone());
+        let api = self.clone();
+        let holder = caller.clone();
         Ok(Answered::Items(ItemStream::spawn(
             pool_of(&call),
             caller.within.clone(),

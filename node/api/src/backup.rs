@@ -42,7 +42,9 @@ impl Api {
             false => self.confirmed_state().await?,
         };
         let (sender, mut records) = mpsc::channel(1);
-        let (own, name, memory) = (self.own.clone(), self.cluster.clone(), self.memory.clone());
+        let own = self.own.clone();
+        let name = self.cluster.clone();
+        let memory = self.memory.clone();
         let encoding = Pool::Read.blocking(move || {
             reports::ensure_memory(&state, ROWS_A_MEMBER, &memory)
                 .map_err(|Busy(why)| Rejection::Busy { node: own, why })?;
@@ -97,7 +99,8 @@ impl Api {
             .as_ref()
             .zip(self.log.clone())
             .ok_or_else(|| refusal("it has no log".into()))?;
-        let (now, own) = (control.published.borrow().clone(), self.own.clone());
+        let now = control.published.borrow().clone();
+        let own = self.own.clone();
         let state =
             Pool::Read.run(async move { SurvivingState::of(own.as_str(), now.cluster, now.applied, log).await });
         let SurvivingState { cluster, warning } = state.await.map_err(|error| refusal(format!("{error:#}")))?;

@@ -86,10 +86,8 @@ impl Api {
                 .get(&caller.name)
                 .copied()
         };
-        let (own, fetched) = (
-            self.control.as_ref().and_then(in_state),
-            self.revocations.lock().1.get(&caller.name).copied(),
-        );
+        let own = self.control.as_ref().and_then(in_state);
+        let fetched = self.revocations.lock().1.get(&caller.name).copied();
         let until = if self.holds_state() {
             own.or(fetched)
         } else {

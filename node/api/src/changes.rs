@@ -63,7 +63,8 @@ impl Api {
         let encoded = codec::encode::<CHANGE_BYTES>(&change).map_err(too_large)?;
         drop(change);
         let begun = Instant::now();
-        let (mut writer, mut may_be_applied) = (self.writers.take(), false);
+        let mut writer = self.writers.take();
+        let mut may_be_applied = false;
         let answer = loop {
             let NumberedWriter { client, sequence, .. } = writer;
             let change = codec::decode::<Change, CHANGE_BYTES>(&encoded).map_err(too_large)?;

@@ -58,7 +58,8 @@ impl Api {
                 unasked = Instant::now() + UNASKED;
                 seen.send_modify(|view| {
                     if leader.is_some() {
-                        (view.confirmed_at, view.has_caught_up) = (began, true);
+                        view.confirmed_at = began;
+                        view.has_caught_up = true;
                     }
                     view.leader = leader;
                 });

@@ -33,7 +33,8 @@ const LONGEST_MEASURING_PAUSE: Duration = Duration::from_secs(1_800);
 impl Api {
     /// Runs the timers for ever.
     pub fn keep_room(self: Arc<Self>) -> BoxFuture<'static, ()> {
-        let (files, board) = (self.files.clone(), self.children.board().clone());
+        let files = self.files.clone();
+        let board = self.children.board().clone();
         let started = Instant::now();
         room::set_evictor(Box::new(move |has_room| {
             files.evict(
@@ -60,7 +61,8 @@ impl Api {
         let has_log = self.control.is_some();
         let mut has_warned = false;
         loop {
-            let (data, is_full) = (disk.folder().to_owned(), disk.is_full());
+            let data = disk.folder().to_owned();
+            let is_full = disk.is_full();
             let keep = move || {
                 room::make(&File::open(&data)?, 0);
                 let mut reserves = [Reserve::Records].into_iter().chain(has_log.then_some(Reserve::Log));
@@ -107,7 +109,8 @@ impl Api {
     }
 
     async fn clear_copies(&self) {
-        let (files, asked) = (self.files.clone(), SystemTime::now());
+        let files = self.files.clone();
+        let asked = SystemTime::now();
         if DiskThreads::Bulk.run(move || files.has_copies()).await
             && let Some(Found::NamedContent(named)) = self.confirmed(Query::NamedContent).await
         {
@@ -122,7 +125,8 @@ impl Api {
             let session = self.children.presence().session;
             sleep(CLEAR_SOON).await;
             if session.is_some() && session == self.children.presence().session {
-                let (data, board) = (self.children.disk().folder().to_owned(), self.children.board().clone());
+                let data = self.children.disk().folder().to_owned();
+                let board = self.children.board().clone();
                 DiskThreads::Bulk
                     .run(move || expiry::remove_expired(&data, &running(&board)))
                     .await;
@@ -142,7 +146,8 @@ impl Api {
             if level == Fullness::Roomy {
                 disk.set_largest_folder(None);
             } else if level > before || due <= Instant::now() {
-                let (survey, data) = (self.survey_folders().await, disk.folder().to_owned());
+                let survey = self.survey_folders().await;
+                let data = disk.folder().to_owned();
                 let began = Instant::now();
                 let folders = on_own_thread(move || Ok(survey.measure(&data)))
                     .await

@@ -112,7 +112,8 @@ impl Api {
         };
         let mut parents: Vec<Option<Path>> = vec![None];
         while !parents.is_empty() {
-            let (data, above) = (self.children.disk().folder().to_owned(), std::mem::take(&mut parents));
+            let data = self.children.disk().folder().to_owned();
+            let above = std::mem::take(&mut parents);
             let list = move || Vec::from_iter(above.iter().flat_map(|parent| subfolders(&data, parent.as_ref())));
             let level = DiskThreads::Read.run(list).await;
             let unknown = Vec::from_iter(level.iter().filter(|path| !kinds.contains_key(*path)).cloned());

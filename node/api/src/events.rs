@@ -113,8 +113,12 @@ mod tests {
     fn with_events(count: u64) -> Cluster {
         let mut cluster = Cluster::default();
         for nonce in 1..=count {
-            let (node, address, role) = ("n1".parse().unwrap(), String::new(), NodeRole::Agent);
-            let (labels, proven_over, stopped) = (vec![], vec![], vec![]);
+            let node = "n1".parse().unwrap();
+            let address = String::new();
+            let role = NodeRole::Agent;
+            let labels = vec![];
+            let proven_over = vec![];
+            let stopped = vec![];
             let request = SessionRequest {
                 node,
                 nonce,

@@ -28,7 +28,8 @@ pub fn run(files: NodeFiles, disk: Disk, control: Control, freshness: FreshnessT
 
 #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
 async fn follow_state(files: NodeFiles, disk: Disk, mut control: Control, freshness: FreshnessTracker) {
-    let (mut surplus, mut pause) = (SurplusFiles::default(), POLL_EVERY);
+    let mut surplus = SurplusFiles::default();
+    let mut pause = POLL_EVERY;
     // The stored files that a spec names, or has named.
     let mut once_named = BTreeSet::new();
     loop {
@@ -36,7 +37,8 @@ async fn follow_state(files: NodeFiles, disk: Disk, mut control: Control, freshn
         // A state that is behind may not name a file yet that this voter has promised to keep.
         let may_delete =
             (is_short || !surplus.due(Instant::now()).is_empty()) && freshness.view().await.leader.is_some();
-        let (cluster, stored) = (control.cluster(), files.stored.clone());
+        let cluster = control.cluster();
+        let stored = files.stored.clone();
         let trees = cluster.trees.clone();
         let (named, here) = DiskThreads::Read
             .run(move || (cluster.sent_files(), BTreeSet::from_iter(stored.list())))
@@ -132,8 +134,10 @@ mod tests {
 
     #[test]
     fn a_file_is_deleted_only_after_no_spec_has_named_it_for_a_whole_hour() {
-        let (mut surplus, start) = (SurplusFiles::default(), Instant::now());
-        let (never_named, named_briefly) = (Checksum::of(b"a"), Checksum::of(b"b"));
+        let mut surplus = SurplusFiles::default();
+        let start = Instant::now();
+        let never_named = Checksum::of(b"a");
+        let named_briefly = Checksum::of(b"b");
         surplus.update([never_named, named_briefly].into(), start);
         surplus.update([never_named].into(), start + SURPLUS_STAYS / 3);
         surplus.update([never_named, named_briefly].into(), start + SURPLUS_STAYS / 2);

@@ -92,10 +92,8 @@ impl Api {
                 continue;
             }
             for file in process.files.iter().filter(|file| file.url.is_some()) {
-                let (suits, call) = (
-                    |_: &NodeName, node: &Node| process.place.require.is_subset(&node.labels),
-                    PeerFileCall::Download(file.clone()),
-                );
+                let suits = |_: &NodeName, node: &Node| process.place.require.is_subset(&node.labels);
+                let call = PeerFileCall::Download(file.clone());
                 downloads.push(self.download_ahead(control, child.clone(), suits, call).boxed());
             }
         }
@@ -104,7 +102,8 @@ impl Api {
 
     /// Refuses a spec unless a majority of the voters has each of its files.
     async fn admit_sent_files(&self, control: &Control, spec: &TreeSpec) -> Result<(), Rejection> {
-        let (files, begun) = (spec.sent_files(), Instant::now());
+        let files = spec.sent_files();
+        let begun = Instant::now();
         if files.is_empty() {
             return Ok(());
         }
@@ -157,7 +156,9 @@ impl Api {
 
     /// Refuses to remove a voter while the remaining voters still have to copy files from it.
     pub(super) async fn admit_removal(&self, control: &Control, change: &MemberChange) -> Result<(), Rejection> {
-        let (mut remaining, cluster, begun) = (voters(control), control.cluster(), Instant::now());
+        let mut remaining = voters(control);
+        let cluster = control.cluster();
+        let begun = Instant::now();
         let MemberChange::Remove(name) = change else {
             return Ok(());
         };
@@ -202,7 +203,8 @@ impl Api {
                 limit: MAX_SENT_FILE as u64,
             });
         }
-        let (file, begun) = (Checksum::of(&content), Instant::now());
+        let file = Checksum::of(&content);
+        let begun = Instant::now();
         let answers = self
             .ask_nodes(voters(control), PeerFileCall::Put(content), FileHolders::is_majority)
             .await;

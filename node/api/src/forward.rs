@@ -95,7 +95,8 @@ impl Api {
     ) -> Forwarded {
         let begun = Instant::now();
         let end = begun + try_limit(call, limit);
-        let (mut was_sent, mut last_seen) = (false, "no leader is known here".to_owned());
+        let mut was_sent = false;
+        let mut last_seen = "no leader is known here".to_owned();
         let mut unanswered = BTreeMap::new();
         loop {
             let left = (if was_sent { limit } else { search }).saturating_sub(begun.elapsed());
@@ -130,7 +131,8 @@ impl Api {
             }
             match outcome {
                 AttemptOutcome::Answered(Err(Rejection::Unknown)) => {
-                    (was_sent, last_seen) = (true, "leadership was lost during the request".into());
+                    was_sent = true;
+                    last_seen = "leadership was lost during the request".into();
                 }
                 // *Busy* would say that nothing was done, but an earlier try may have been applied.
                 AttemptOutcome::Answered(Err(Rejection::Busy { why, .. })) if was_sent => last_seen = why,

@@ -98,7 +98,8 @@ impl Inspection<'_> {
     ///
     /// Fails if the node is busy.
     pub async fn report<T: Send + 'static>(&self, make: impl FnOnce() -> T + Send + 'static) -> Result<T, Rejection> {
-        let (cluster, memory) = (self.control.cluster(), self.api.memory.clone());
+        let cluster = self.control.cluster();
+        let memory = self.api.memory.clone();
         let make = move || reports::ensure_memory(&cluster, 2, &memory).map(|()| make());
         self.api
             .reads

@@ -145,7 +145,8 @@ impl Api {
     }
 
     async fn live_runs_of(&self, node: NodeName, address: &str, scope: &LiveScope) -> Vec<(Incarnation, LiveRun)> {
-        let (below, with_usage) = (scope.below.clone(), scope.with_usage);
+        let below = scope.below.clone();
+        let with_usage = scope.with_usage;
         if node == self.own {
             return self.own_live_runs(below, with_usage).await;
         }

@@ -144,7 +144,8 @@ impl Api {
             follow: false,
             options,
         };
-        let (mut collector, mut notes) = (LogCollector::start(probe, self.log_nodes()), Vec::new());
+        let mut collector = LogCollector::start(probe, self.log_nodes());
+        let mut notes = Vec::new();
         while let Some(items) = collector.next().await {
             for item in items {
                 match item {

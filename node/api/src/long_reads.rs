@@ -111,7 +111,8 @@ impl Api {
         let question = codec::encode::<ANSWER_LIMIT>(&(&query, freshness, &view))
             .map_err(|error| Rejection::BadRequest(error.to_string()))?;
         let live = self.recent_live_runs(control.cluster(), &query).await;
-        let (control, memory) = (control.clone(), self.memory.clone());
+        let control = control.clone();
+        let memory = self.memory.clone();
         let read = move || {
             let cluster = as_of_now(&control);
             if matches!(query, Query::Tree(None) | Query::Usage(None) | Query::Mailboxes(None)) {

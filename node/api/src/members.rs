@@ -10,7 +10,8 @@ use super::forward::LeaderOutcome;
 impl Api {
     /// Changes the members as the leader.
     pub(super) async fn change_members_here(&self, control: &Control, change: MemberChange) -> LeaderOutcome {
-        let (name, what) = (change.name().clone(), participle(&change).to_owned());
+        let name = change.name().clone();
+        let what = participle(&change).to_owned();
         match control.change_members(change).await {
             Ok(changed) => {
                 let members = control.members().await;

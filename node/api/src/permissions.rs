@@ -537,7 +537,8 @@ mod tests {
     fn a_reply_is_asked_for_in_ones_own_name_and_a_node_passes_on_what_others_ask() {
         let of: Path = "/shop/orders".parse().unwrap();
         let calls = |by: &str| {
-            let (by, messages) = (by.parse::<NodeName>().unwrap(), vec![NewMessage::of("hello")]);
+            let by = by.parse::<NodeName>().unwrap();
+            let messages = vec![NewMessage::of("hello")];
             let change = Change::Send {
                 to: of.clone(),
                 messages,

@@ -188,7 +188,8 @@ impl Api {
             .as_ref()
             .map(pando_node_consensus::freshness::FreshnessTracker::seen);
         if let Some(seen) = seen.filter(|seen| !confirmed && seen.leader.is_none()) {
-            (age, leader) = (age.max(seen.age()), None);
+            age = age.max(seen.age());
+            leader = None;
         }
         ViewAge {
             answered_by: self.own.clone(),

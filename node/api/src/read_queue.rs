@@ -136,7 +136,9 @@ mod tests {
 
     /// Begins a read that lasts until the sender is dropped.
     async fn occupy(queue: &ReadQueue) -> (mpsc::Sender<()>, JoinHandle<Result<Bytes, Busy>>) {
-        let ((end, ended), (begin, begun), queue) = (mpsc::channel(), oneshot::channel(), queue.clone());
+        let (end, ended) = mpsc::channel();
+        let (begin, begun) = oneshot::channel();
+        let queue = queue.clone();
         let read = move || {
             begin.send(()).unwrap();
             _ = ended.recv();

@@ -105,7 +105,10 @@ impl Api {
         let reserved = may_be_long(call)
             .then(|| self.reserve_answer(RELAY_BYTES))
             .transpose()?;
-        let (mut refused, mut best, mut was_lost, mut is_unknown) = (None, None, false, false);
+        let mut refused = None;
+        let mut best = None;
+        let mut was_lost = false;
+        let mut is_unknown = false;
         for (name, address) in &self.voters_to_ask() {
             let outcome = tokio::select! {
                 biased;
@@ -230,7 +233,8 @@ impl Api {
             .filter(|name| **name != self.own)
             .map(ToString::to_string)
             .collect();
-        let (own, tried) = (&self.own, others.join(", "));
+        let own = &self.own;
+        let tried = others.join(", ");
         let why = match is_unknown {
             true => {
                 format!(

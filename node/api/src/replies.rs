@@ -91,7 +91,8 @@ impl Api {
         let open = Mutex::new(BTreeMap::new());
         let open = || open.lock().unwrap_or_else(PoisonError::into_inner);
         let writing = async {
-            let (mut batches, mut ticket) = (pin!(requests.ready_chunks(WAITING)), NO_TICKET);
+            let mut batches = pin!(requests.ready_chunks(WAITING));
+            let mut ticket = NO_TICKET;
             while let Some(batch) = batches.next().await {
                 let mut frames = Vec::with_capacity(batch.len());
                 for (notify, awaited) in batch {
@@ -200,10 +201,12 @@ async fn watch_state<T>(
     requests: impl Stream<Item = (T, AwaitedReply)>,
     mut notify: impl FnMut(T, Option<Asked>),
 ) {
-    let (mut requests, mut published, mut leadership) =
-        (pin!(requests), control.published.clone(), control.leadership.clone());
+    let mut requests = pin!(requests);
+    let mut published = control.published.clone();
+    let mut leadership = control.leadership.clone();
     let mut mailboxes = BTreeMap::<Path, WatchedMailbox<T>>::new();
-    let (mut review_at, mut is_idle) = (Instant::now() + REVIEW_EVERY, false);
+    let mut review_at = Instant::now() + REVIEW_EVERY;
+    let mut is_idle = false;
     while control.leads() && !control.is_left_behind(detours) {
         let is_review = tokio::select! {
             biased;
@@ -225,7 +228,8 @@ async fn watch_state<T>(
                 continue;
             }
         };
-        let (cluster, now) = (control.cluster(), Instant::now());
+        let cluster = control.cluster();
+        let now = Instant::now();
         for (path, mailbox) in &mut mailboxes {
             let count = endings(&cluster, path);
             if std::mem::replace(&mut mailbox.endings, count) == count && !is_review {
@@ -246,7 +250,8 @@ async fn watch_state<T>(
             if is_idle && mailboxes.is_empty() {
                 return;
             }
-            (review_at, is_idle) = (now + REVIEW_EVERY, true);
+            review_at = now + REVIEW_EVERY;
+            is_idle = true;
         }
     }
 }

@@ -259,7 +259,8 @@ pub fn ensure_memory(cluster: &Cluster, copies: u64, memory: &Memory) -> Result<
     if reading.used + needed <= reading.usable {
         return Ok(());
     }
-    let (needed, used) = (needed.div_ceil(1 << 20), reading.used >> 20);
+    let needed = needed.div_ceil(1 << 20);
+    let used = reading.used >> 20;
     Err(Busy(format!(
         "a report on all trees needs {needed} MiB of memory, and the node already uses {used} of {reading}"
     )))

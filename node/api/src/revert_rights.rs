@@ -32,7 +32,8 @@ impl Api {
                 return Err(mismatch());
             };
             *to = to.or(all.iter().find(|row| row.previous).map(|row| row.number));
-            let (current, restored) = (self.kept_spec(tree, None).await?, self.kept_spec(tree, *to).await?);
+            let current = self.kept_spec(tree, None).await?;
+            let restored = self.kept_spec(tree, *to).await?;
             if let Some(right) = added_right(&current, &restored, within) {
                 let why = format!(
                     "{caller} allows only {within} and what lies below it, but the revert would {right}: use a token without a path"

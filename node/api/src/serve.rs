@@ -43,7 +43,9 @@ impl Api {
             Ok(received) => received,
             Err(refusal) => return deliver(encoded(&Err(readable(refusal, &stream))), stream).await,
         };
-        let (is_stream, pool, caller) = (call.is_stream(), pool_of(&call), Caller::from(&stream));
+        let is_stream = call.is_stream();
+        let pool = pool_of(&call);
+        let caller = Caller::from(&stream);
         let answered = match &reserved {
             Ok(_) => self.answer(&caller, call).await,
             Err(busy) => Err(busy.clone()),

@@ -18,7 +18,8 @@ impl Api {
         if call.node == self.own {
             return self.task_call_here(call).await;
         }
-        let (path, node) = (call.path.clone(), call.node.clone());
+        let path = call.path.clone();
+        let node = call.node.clone();
         let address = self
             .control
             .as_ref()

@@ -29,7 +29,8 @@ const SLACK: Duration = Duration::from_millis(20);
 /// The api of the voter `n1`, which knows no leader yet.
 fn start(cluster: &Cluster) -> (Api, ControlEnds) {
     let own: NodeName = "n1".parse().unwrap();
-    let (membership, at) = (Arc::default(), Instant::now());
+    let membership = Arc::default();
+    let at = Instant::now();
     let mut state = pando_supervision::Cluster::default();
     state.head.rules = pando_supervision::RULES;
     let (_, published) = watch::channel(Published {
@@ -120,7 +121,9 @@ pub(super) fn write() -> Write {
         args: vec![],
     };
     let work = Work::Process(ProcessSpec::new(program).into());
-    let (id, restart, backoff) = ("web".parse().unwrap(), Restart::Permanent, Backoff::default());
+    let id = "web".parse().unwrap();
+    let restart = Restart::Permanent;
+    let backoff = Backoff::default();
     let children = vec![ChildSpec {
         id,
         restart,
@@ -128,7 +131,8 @@ pub(super) fn write() -> Write {
         significant: false,
         work,
     }];
-    let (strategy, intensity) = (Strategy::OneForOne, Intensity::default());
+    let strategy = Strategy::OneForOne;
+    let intensity = Intensity::default();
     let root = SupervisorSpec {
         strategy,
         intensity,
@@ -149,7 +153,9 @@ pub(super) fn write() -> Write {
 #[tokio::test]
 async fn a_write_whose_reply_is_lost_with_its_leader_goes_unchanged_to_the_next_one() {
     let cluster = Cluster::new("grove");
-    let ((api, ends), mut n2, mut n3) = (start(&cluster), cluster.node("n2"), cluster.node("n3"));
+    let (api, ends) = start(&cluster);
+    let mut n2 = cluster.node("n2");
+    let mut n3 = cluster.node("n3");
     let reply = Ok(Reply::Written(Vec::new()));
     let leaders = async {
         let (first, _silent) = elect_until_asked(&ends, "n2", &mut n2).await;
@@ -193,7 +199,8 @@ async fn a_call_has_no_known_result_if_its_leader_falls_silent_and_none_follows(
     let changes = [(Call::Write(write()), WRITE_LIMIT), (removal(), OPERATION_LIMIT)];
     for (call, limit) in changes.into_iter().chain([None, Some("n2"), Some("n3")].map(transfer)) {
         let cluster = Cluster::new("grove");
-        let ((api, ends), mut n2) = (start(&cluster), cluster.node("n2"));
+        let (api, ends) = start(&cluster);
+        let mut n2 = cluster.node("n2");
         let leader_is_lost = async {
             let _silent = elect_until_asked(&ends, "n2", &mut n2).await;
             elect(&ends, None);
@@ -307,7 +314,8 @@ async fn a_transfer_whose_answers_are_lost_is_judged_by_the_elections_and_tried_
 async fn a_leader_that_did_not_answer_is_no_proof_of_a_transfer_to_itself() {
     let (_, ends) = start(&Cluster::new("grove"));
     elect(&ends, Some(("n2", "n2:1")));
-    let (n2, now) = ("n2".parse::<NodeName>().unwrap(), ends.leadership.borrow());
+    let n2 = "n2".parse::<NodeName>().unwrap();
+    let now = ends.leadership.borrow();
     let asked = BTreeMap::from([(now.term, n2.clone())]);
     assert_eq!(transfer::result_without_answer(&now, Some(&n2), &asked), None);
 }

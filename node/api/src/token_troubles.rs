@@ -51,7 +51,8 @@ mod tests {
     fn a_token_is_warned_of_for_a_week_or_a_quarter_of_its_life() {
         const HOUR: u64 = 3_600_000;
         let warned_hours = |days: u64| {
-            let (name, role) = ("ci".parse().unwrap(), TokenRole::Admin);
+            let name = "ci".parse().unwrap();
+            let role = TokenRole::Admin;
             let token = TokenRow {
                 name,
                 role,

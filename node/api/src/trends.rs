@@ -46,7 +46,8 @@ impl Trends {
     }
 
     pub(super) fn take(&self, node: &NodeName, sample: NodeSample) {
-        let (mut record, slot) = (self.read(), human::now() / SLOT_MS);
+        let mut record = self.read();
+        let slot = human::now() / SLOT_MS;
         for (metric, path, value) in sample.0 {
             record.set(slot, metric, (path, Some(node.clone())), value);
         }
@@ -67,9 +68,11 @@ impl Api {
     }
 
     async fn sample_node(&self, connections: impl Fn() -> Vec<(Path, u64)>) {
-        let (mut machine, mut measured) = (MachineMeter::default(), Instant::now());
+        let mut machine = MachineMeter::default();
+        let mut measured = Instant::now();
         let mut cpu_before = BTreeMap::<Incarnation, u64>::new();
-        let (mut values, timer) = (Vec::new(), SampleTimer::at_random());
+        let mut values = Vec::new();
+        let timer = SampleTimer::at_random();
         (_, machine) = Pool::Read.blocking(move || (machine.read(), machine)).await;
         loop {
             timer.next().await;
@@ -129,7 +132,8 @@ impl Api {
         let mut sampler = StateSampler::default();
         loop {
             until_next(STATE_AT).await;
-            let (trends, troubles) = (self.trends.clone(), self.troubles.all());
+            let trends = self.trends.clone();
+            let troubles = self.troubles.all();
             // Without a leader the state may be old, and a gap is more honest than a flat line.
             let cluster = (self.is_current() == Ok(true)).then(|| as_of_now(control));
             let sample = move || {

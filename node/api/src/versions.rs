@@ -43,7 +43,8 @@ pub(super) fn is_plain(control: &Control, change: &Change) -> bool {
 }
 
 pub(super) async fn await_rules(control: &Control, feature: added::Feature) -> Result<(), Rejection> {
-    let (needed, mut published) = (feature.since, control.published.clone());
+    let needed = feature.since;
+    let mut published = control.published.clone();
     let (current, membership) = {
         let now = published.borrow();
         (now.cluster.head.rules, now.membership.clone())

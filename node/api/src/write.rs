@@ -134,7 +134,8 @@ async fn unless_log_stalls<T>(control: &Control, writing: impl Future<Output = T
             control.instruments.replication.count(),
         )
     };
-    let (mut seen, mut moved) = (position(), Instant::now());
+    let mut seen = position();
+    let mut moved = Instant::now();
     loop {
         if let Ok(written) = tokio::time::timeout(POLL_EVERY, &mut writing).await {
             return Some(written);

@@ -22,7 +22,8 @@ pub async fn follow(control: Control, traces: Traces, cluster: String) {
     let mut applies = Applies::new(cluster);
     let mut letters = TracedDeadLetters::of(&control.published.borrow().cluster);
     // Cluster time, as it was when the newest event came.
-    let (mut event_time, mut at) = (Duration::ZERO, Instant::now());
+    let mut event_time = Duration::ZERO;
+    let mut at = Instant::now();
     let export = |ended: Vec<Span>| {
         if control.leads() {
             ended.into_iter().for_each(|span| traces.end(span));
@@ -58,7 +59,8 @@ pub async fn follow(control: Control, traces: Traces, cluster: String) {
         let mut ended = Vec::new();
         for event in events.iter() {
             ended.extend(applies.handle_event(event, &state));
-            (event_time, at) = (event.at, Instant::now());
+            event_time = event.at;
+            at = Instant::now();
         }
         let is_of_letters = |kind| {
             matches!(

@@ -122,11 +122,10 @@ pub fn metrics(state: Option<(&Control, &FreshnessView)>, here: &Here) -> String
 const FAULTS: [CauseClass; 3] = [CauseClass::Crash, CauseClass::Unhealthy, CauseClass::StartFailed];
 
 fn of_members(registry: &mut Registry, cluster: &Cluster) {
-    let (restarts, endings) = (
-        Family::<OfCause, Counter>::default(),
-        Family::<OfCause, Counter>::default(),
-    );
-    let (alive, configured) = (Family::<OfPath, Gauge>::default(), Family::<OfPath, Gauge>::default());
+    let restarts = Family::<OfCause, Counter>::default();
+    let endings = Family::<OfCause, Counter>::default();
+    let alive = Family::<OfPath, Gauge>::default();
+    let configured = Family::<OfPath, Gauge>::default();
     let failed = Family::<OfTree, Gauge>::default();
     let unreachable = Family::<OfTree, Gauge>::default();
     let looping = Family::<OfTree, Gauge>::default();
@@ -370,7 +369,8 @@ fn of_node(
             age,
         );
     }
-    let (held, running): (Gauge, Gauge) = (Gauge::default(), Gauge::default());
+    let held: Gauge = Gauge::default();
+    let running: Gauge = Gauge::default();
     held.set(i64::from(presence.session.is_some()));
     running.set(i64::try_from(presence.children).unwrap_or(i64::MAX));
     registry.register(
@@ -477,7 +477,9 @@ mod tests {
             })
             .into(),
         );
-        let (id, restart, backoff) = ("a".parse().unwrap(), Restart::Permanent, Backoff::default());
+        let id = "a".parse().unwrap();
+        let restart = Restart::Permanent;
+        let backoff = Backoff::default();
         let children = vec![ChildSpec {
             id,
             restart,
@@ -485,7 +487,8 @@ mod tests {
             significant: false,
             work,
         }];
-        let (strategy, intensity) = (Strategy::OneForOne, Intensity::default());
+        let strategy = Strategy::OneForOne;
+        let intensity = Intensity::default();
         let root = SupervisorSpec {
             strategy,
             intensity,

@@ -168,7 +168,8 @@ fn start(arguments: &[String]) -> Result<(StartedContainer, File), String> {
     let [subcommand, plan, command @ ..] = arguments else {
         return Err(INTERNAL.into());
     };
-    let (plan, runc): (ContainerPlan, _) = (serde_json::from_str(plan).map_err(|_| INTERNAL)?, Runc::find()?);
+    let plan: ContainerPlan = serde_json::from_str(plan).map_err(|_| INTERNAL)?;
+    let runc = Runc::find()?;
     let lock = File::open(plan.image.join(SETTINGS_FILE)).map_err(cannot("open its image"))?;
     let settings: ImageSettings =
         serde_json::from_reader(io::BufReader::new(&lock)).map_err(|error| error.to_string())?;

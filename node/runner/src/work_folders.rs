@@ -33,7 +33,8 @@ pub fn subfolders(data: &FilePath, parent: Option<&Path>) -> Vec<Path> {
 
 /// The bytes and the inodes that these files and folders take. Other file systems that are mounted in them do not count.
 pub fn measure(paths: impl IntoIterator<Item = PathBuf>) -> (u64, u64) {
-    let (mut bytes, mut inodes) = (0, 0);
+    let mut bytes = 0;
+    let mut inodes = 0;
     let mut count = |found: &fs::Metadata| {
         bytes += found.blocks() * 512;
         inodes += 1;

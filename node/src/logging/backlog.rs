@@ -37,7 +37,8 @@ impl Backlog {
         loop {
             let waiting = self.changed.wait_while(self.lock(), |lines| lines.bytes.is_empty());
             let mut lines = waiting.unwrap_or_else(PoisonError::into_inner);
-            let (bytes, dropped) = (std::mem::take(&mut lines.bytes), std::mem::take(&mut lines.dropped));
+            let bytes = std::mem::take(&mut lines.bytes);
+            let dropped = std::mem::take(&mut lines.dropped);
             lines.is_writing = true;
             drop(lines);
             // One write for each line keeps it whole if other processes share the output.
@@ -98,7 +99,9 @@ mod tests {
         for number in 0..LINES {
             (&BACKLOG).write_all(format!("{number:0999}\n").as_bytes()).unwrap();
         }
-        let (mut lines, mut next, mut gaps) = (BufReader::new(reader).lines(), 0, 0);
+        let mut lines = BufReader::new(reader).lines();
+        let mut next = 0;
+        let mut gaps = 0;
         while next < LINES {
             let line = lines.next().unwrap().unwrap();
             if let Some(note) = line.strip_prefix("pando-node: ") {

@@ -24,7 +24,8 @@ pub fn watch(resources: &Resources, control: Option<Control>, runner: RunnerHand
         stop,
         ..
     } = resources;
-    let (own, routes) = (&config.name, directory.routes());
+    let own = &config.name;
+    let routes = directory.routes();
     let is_used = move |node: &NodeName| routes.borrow().node(node).is_some();
     let lease = check_lease(own.clone(), runner.clone(), config.times.lease, troubles.clone());
     // Voters refuse the questions of a node that has not joined yet.

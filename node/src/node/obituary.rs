@@ -21,7 +21,8 @@ pub(super) async fn keep_guard_updated(
     directory: Directory,
     cluster_id_check: ClusterIdCheck,
 ) {
-    let (mut known, mut handshake) = (directory.watch(), cluster_id_check.watch());
+    let mut known = directory.watch();
+    let mut handshake = cluster_id_check.watch();
     loop {
         let cluster = cluster_id_check.id();
         children.order(ChildOrder::SetVoters(obituary_recipients(&own, &directory, cluster)));

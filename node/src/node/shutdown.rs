@@ -72,7 +72,9 @@ impl StartedNode {
         );
         // The first node of a new cluster has no majority, and systemd must not give up on it.
         systemd::ready();
-        let (mut outcome, mut record, mut kept) = (Ok(()), None, KeptDescriptors::default());
+        let mut outcome = Ok(());
+        let mut record = None;
+        let mut kept = KeptDescriptors::default();
         match until_the_end(&mut requests, runner, feeds, voter.as_mut(), &mut tasks).await {
             Ok((Some(FrozenRunner { session, children }), requested_at)) => {
                 host.hold_stop_signals();
@@ -134,7 +136,8 @@ async fn until_the_end(
     voter: Option<&mut ControlPlane>,
     tasks: &mut JoinSet<()>,
 ) -> Result<(Option<FrozenRunner>, Option<Instant>)> {
-    let (stop_requested, leave) = (feeds.stop_requested.clone(), feeds.stop.clone());
+    let stop_requested = feeds.stop_requested.clone();
+    let leave = feeds.stop.clone();
     let mut running = Pool::Lease.handle().spawn(runner.run(feeds));
     let control = voter.as_ref().map(|voter| voter.control.clone());
     let mut fatal = std::pin::pin!(raft_ends(voter));

@@ -72,7 +72,8 @@ impl BackupArguments {
         );
         let mut writer = BackupWriter::create(file)?;
         let state = read_state(node, data, &target.unwrap_or_default()).await?;
-        let (in_use, mut written) = (state.cluster.files_in_use(), Ok(()));
+        let in_use = state.cluster.files_in_use();
+        let mut written = Ok(());
         let files = encode_backup(state.cluster, folder.cluster.clone(), |record| {
             written = writer.add(&record);
             written.is_ok()

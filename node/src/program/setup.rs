@@ -47,7 +47,8 @@ impl SetupArguments {
         let node = read(&self.file).with_context(unusable)?;
         let files = IdentityFiles::new(&self.file, &node.authority, &node.certificate, &node.key);
         let identity = Identity::from_files(&files).with_context(unusable)?;
-        let (folder, settings_file) = (self.into.join("identity"), self.into.join("node.env"));
+        let folder = self.into.join("identity");
+        let settings_file = self.into.join("node.env");
         ensure_no_other_node(&folder, &node, identity.own())?;
         let before = read_if_there(&settings_file)?;
         let old_text = before.as_deref().unwrap_or_default();
@@ -65,7 +66,8 @@ impl SetupArguments {
         };
         store().with_context(|| format!("cannot write into {}; run this command with sudo", self.into.display()))?;
         name_kept_settings(&old, &new, &settings_file)?;
-        let (name, cluster) = (identity.name(), identity.cluster());
+        let name = identity.name();
+        let cluster = identity.cluster();
         let outcome = match self.no_start {
             true => format!("is set up in {}", self.into.display()),
             false => start(before.as_ref() != Some(&settings)).map(|()| "is running".into())?,

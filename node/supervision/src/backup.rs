@@ -78,7 +78,8 @@ pub fn pieces(cluster: &Cluster) -> impl Iterator<Item = Result<Payload, CodecEr
 
 /// Decodes the records in one chunk of a backup. Returns `None` if the chunk is damaged.
 fn parts_of(piece: &Payload) -> Option<Vec<Part>> {
-    let (mut rest, mut parts) = (piece.bytes(), Vec::new());
+    let mut rest = piece.bytes();
+    let mut parts = Vec::new();
     while !rest.is_empty() {
         let (length, after) = rest.split_first_chunk()?;
         let (body, after) = after.split_at_checked(codec::frame_length(*length).ok()?)?;

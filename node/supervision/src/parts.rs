@@ -464,10 +464,8 @@ fn node_parts(name: NodeName, node: &Node) -> impl Iterator<Item = Part> + use<>
 
 /// Takes the runs, reservations and deliveries out of a session, and returns one snapshot record for each.
 fn session_parts(node: &NodeName, id: SessionId, session: &mut Session) -> impl Iterator<Item = Part> + use<> {
-    let (assigned, kept) = (
-        std::mem::take(&mut session.assigned),
-        std::mem::take(&mut session.reserved),
-    );
+    let assigned = std::mem::take(&mut session.assigned);
+    let kept = std::mem::take(&mut session.reserved);
     let deliveries = std::mem::take(&mut session.deliveries);
     let [of_run, of_reservation, of_hand] = [(); 3].map(|()| node.clone());
     let assigned = assigned

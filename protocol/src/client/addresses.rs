@@ -60,7 +60,8 @@ mod tests {
             (&[1, 3], Some(Err(3)), 4),
             (&[], None, 0),
         ] {
-            let (begun, addresses) = (Instant::now(), ports.iter().map(|port| ([127, 0, 0, 1], *port).into()));
+            let begun = Instant::now();
+            let addresses = ports.iter().map(|port| ([127, 0, 0, 1], *port).into());
             assert_eq!(
                 (first_to_answer(addresses, attempt).await, begun.elapsed().as_millis()),
                 (answer, millis)

@@ -147,7 +147,8 @@ impl SendPermit {
     fn take_batch(&mut self, own: &Write) -> Vec<WaitingWrite> {
         let taken = {
             let mut queue = lock(&self.batcher.0.queue);
-            (queue.is_collecting, self.is_collecting) = (false, false);
+            queue.is_collecting = false;
+            self.is_collecting = false;
             take_fitting(own, &mut queue.waiting)
         };
         self.batcher.pass_on();
@@ -277,7 +278,8 @@ fn take_fitting(own: &Write, waiting: &mut VecDeque<WaitingWrite>) -> Vec<Waitin
             continue;
         }
         let (more, larger) = size(&next.write);
-        (messages, bytes) = (messages + more, bytes + larger);
+        messages = messages + more;
+        bytes = bytes + larger;
         if messages > MAX_BATCH || bytes > MAX_BATCH_BYTES as u64 {
             waiting.push_front(next);
             break;
@@ -334,7 +336,9 @@ mod tests {
         );
 
         let second = batcher.permit_or_wait(&write).expect("the second turn");
-        let (gave_up, mut third, mut fourth) = (wait(), wait(), wait());
+        let gave_up = wait();
+        let mut third = wait();
+        let mut fourth = wait();
         drop(gave_up);
         drop(second);
         let Ok(BatchNotice::Permit(permit)) = third.try_recv() else {

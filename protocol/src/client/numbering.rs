@@ -95,7 +95,9 @@ impl Numbering {
             && numbers.last > 0
             && let Ok(id) = draw()
         {
-            (numbers.id, numbers.status, numbers.last) = (ClientId(id), IdStatus::New, 0);
+            numbers.id = ClientId(id);
+            numbers.status = IdStatus::New;
+            numbers.last = 0;
             numbers.unanswered.clear();
         }
         let first = matches!(numbers.status, IdStatus::New).then(|| {

@@ -95,7 +95,8 @@ mod tests {
     #[test]
     fn a_file_is_replaced_whole_and_a_failure_leaves_nothing_behind() {
         let folder = tempfile::tempdir().unwrap();
-        let (file, obstacle) = (folder.path().join("node.id"), folder.path().join("folder"));
+        let file = folder.path().join("node.id");
+        let obstacle = folder.path().join("folder");
         FileReplacement::of(&file).write(b"the longer first content").unwrap();
         FileReplacement::of(&file).write(b"second").unwrap();
         assert_eq!(fs::read(&file).unwrap(), b"second");

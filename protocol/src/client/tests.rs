@@ -45,10 +45,8 @@ fn read() -> Call {
 #[test]
 fn a_handshake_takes_one_round_trip_and_the_fast_key_exchange() {
     let folder = TempDir::new().unwrap();
-    let (node, admin) = (
-        identity(folder.path(), "n1", Role::Node),
-        identity(folder.path(), "me", Role::Admin),
-    );
+    let node = identity(folder.path(), "n1", Role::Node);
+    let admin = identity(folder.path(), "me", Role::Admin);
     let name = any_node("grove").try_into().unwrap();
     let mut client = rustls::ClientConnection::new(tls::client(&admin), name).unwrap();
     let mut server = rustls::ServerConnection::new(tls::server(&node)).unwrap();
@@ -108,7 +106,8 @@ fn bound(folder: &Path, name: &str) -> Endpoint {
 async fn serve(incoming: quinn::Incoming, rule: Arc<Rule>) {
     let Ok(connection) = incoming.await else { return };
     while let Ok((send, receive)) = connection.accept_bi().await {
-        let (mut writer, mut reader) = (FrameWriter::on(&connection, send), FrameReader::new(receive));
+        let mut writer = FrameWriter::on(&connection, send);
+        let mut reader = FrameReader::new(receive);
         assert_eq!(reader.channel().await.unwrap(), Channel::Client);
         let Some(frames) = rule(reader.expect::<Call>().await.unwrap()) else {
             quic::close(&connection, CloseCode::Stopping, "told to");
@@ -169,7 +168,8 @@ async fn a_lost_reply_repeats_the_same_write_elsewhere() {
         Call::Write(write) => lock(seen).push(write),
         other => panic!("{other:?}"),
     };
-    let (at_first, at_second) = (seen.clone(), seen.clone());
+    let at_first = seen.clone();
+    let at_second = seen.clone();
     let first = FakeNode::start(bound(folder.path(), "n1"), move |call| {
         note(&at_first, call);
         None
@@ -350,7 +350,8 @@ async fn items_come_until_the_stream_ends_or_fails() {
 
 #[tokio::test]
 async fn a_foreign_ca_is_refused_by_both_sides_with_what_to_do() {
-    let (folder, foreign) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let folder = TempDir::new().unwrap();
+    let foreign = TempDir::new().unwrap();
     let node = FakeNode::answering(folder.path(), "n1", leader("n1"));
     let client = client(foreign.path(), &[&node.address]);
     let text = client.call(read(), LIMIT).await.unwrap_err().to_string();
@@ -456,7 +457,8 @@ async fn stream_pair(
     PeerName,
     (Endpoint, Endpoint, Connection, Connection),
 ) {
-    let (near, far) = (bound(folder, "n1"), bound(folder, "n2"));
+    let near = bound(folder, "n1");
+    let far = bound(folder, "n2");
     let accepting = tokio::spawn({
         let far = far.clone();
         async move { far.accept().await.unwrap().await.unwrap() }
@@ -765,7 +767,8 @@ async fn an_answer_comes_in_parts_up_to_its_limit() {
 async fn a_reader_waits_for_a_frame_that_keeps_coming_but_not_for_one_that_stops() {
     let folder = TempDir::new().unwrap();
     let (mut writer, mut reader, _, _open) = stream_pair(folder.path()).await;
-    let (silence, text) = (Duration::from_secs(1), "x".repeat(40 * frames::PROGRESS_BYTES));
+    let silence = Duration::from_secs(1);
+    let text = "x".repeat(40 * frames::PROGRESS_BYTES);
     let frame = codec::frame(&text).unwrap();
     reader.limit_silence(Some(silence));
     let sending = async {
@@ -788,7 +791,8 @@ fn slow_node(folder: &Path, takes: Duration, hangs: bool) -> FakeNode {
     let endpoint = bound(folder, "n1");
     let address = endpoint.local_addr().unwrap().to_string();
     let accepting = tokio::spawn(async move {
-        let (connection, mut calls) = (endpoint.accept().await.unwrap().await.unwrap(), JoinSet::new());
+        let connection = endpoint.accept().await.unwrap().await.unwrap();
+        let mut calls = JoinSet::new();
         while let Ok((send, receive)) = connection.accept_bi().await {
             calls.spawn(async move {
                 let mut reader = FrameReader::new(receive);
@@ -806,7 +810,9 @@ fn slow_node(folder: &Path, takes: Duration, hangs: bool) -> FakeNode {
 #[tokio::test]
 async fn a_patient_change_outlasts_its_limit_only_while_its_node_is_alive_and_never_its_hard_limit() {
     let folder = TempDir::new().unwrap();
-    let (limit, takes, path) = (Duration::from_secs(2), Duration::from_secs(9), folder.path());
+    let limit = Duration::from_secs(2);
+    let takes = Duration::from_secs(9);
+    let path = folder.path();
     let change = |hangs, at_most| {
         let node = slow_node(path, takes, hangs);
         let client = client(path, &[&node.address]);
@@ -836,10 +842,8 @@ async fn a_page_may_take_long_while_it_makes_progress() {
     use crate::client::page::{PageReceipt, PageRequest, PageResponse};
 
     let folder = TempDir::new().unwrap();
-    let (endpoint, page) = (
-        bound(folder.path(), "n1"),
-        PageResponse::text(200, &"x".repeat(100_000)),
-    );
+    let endpoint = bound(folder.path(), "n1");
+    let page = PageResponse::text(200, &"x".repeat(100_000));
     let client = client(folder.path(), &[&endpoint.local_addr().unwrap().to_string()]);
     let serving = async {
         let connection = endpoint.accept().await.unwrap().await.unwrap();

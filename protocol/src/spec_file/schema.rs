@@ -29,7 +29,8 @@ pub fn json_schemas() -> BTreeMap<String, Value> {
         ("SpecTask", "command", "A process that runs once."),
     ] {
         let schema = all.0.entry(name.into()).or_default();
-        (schema["required"], schema["description"]) = (json!([required]), text.into());
+        schema["required"] = json!([required]);
+        schema["description"] = text.into();
     }
     all.0
 }

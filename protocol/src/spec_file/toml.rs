@@ -90,7 +90,8 @@ mod tests {
         }
         // Build a document with a table header, a dotted key and an array that are each 70 levels deep. The `toml`
         // crate accepts each of these depths, so Pando's own limit on the total nesting must refuse the document.
-        let (header, keys) = ("h.".repeat(70), "k.".repeat(70));
+        let header = "h.".repeat(70);
+        let keys = "k.".repeat(70);
         let findings = parse(&format!("[{header}h]\n{keys}k = {}1{}", "[".repeat(70), "]".repeat(70))).unwrap_err();
         assert_eq!(findings[0].what, "nested more than 64 levels deep");
     }

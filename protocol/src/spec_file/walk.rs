@@ -37,7 +37,8 @@ pub(super) fn tree(
 ) -> Result<SpecSources, Vec<RawMistake>> {
     let mut reader = SpecReader::new(text, Path::root(&placeholder(0)));
     let options = around.options.cloned();
-    (reader.sources.folder, reader.sources.may_pack) = (around.folder.map(Into::into), options.is_some());
+    reader.sources.folder = around.folder.map(Into::into);
+    reader.sources.may_pack = options.is_some();
     let options = options.unwrap_or_default();
     reader.filled = substitute(text, &mut document, &options.variables)?;
     let document = &document;

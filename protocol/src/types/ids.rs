@@ -67,13 +67,15 @@ fn compare_by_words(one: &str, other: &str) -> Ordering {
         if left != right {
             return left.cmp(&right);
         }
-        (one, other) = (one_rest, other_rest);
+        one = one_rest;
+        other = other_rest;
     }
     while let ([left, one_rest @ ..], [right, other_rest @ ..]) = (one, other) {
         if *left != *right {
             return left.cmp(right);
         }
-        (one, other) = (one_rest, other_rest);
+        one = one_rest;
+        other = other_rest;
     }
     one.len().cmp(&other.len())
 }

@@ -110,7 +110,8 @@ impl LogProgress {
     pub fn request(&mut self, again: bool) -> LogRequest {
         let mut request = self.request.clone();
         if again {
-            (self.has_resumed, self.repeated) = (true, self.last.clone());
+            self.has_resumed = true;
+            self.repeated = self.last.clone();
             request.tail = request.tail.max(OVERLAP);
             request.options.resume = Some(self.resume.clone());
         }
@@ -221,7 +222,8 @@ mod tests {
 
     #[test]
     fn a_stream_resumes_by_position_even_if_the_clock_went_back() {
-        let (mut progress, node) = (progress(), "n1".parse::<NodeName>().unwrap());
+        let mut progress = progress();
+        let node = "n1".parse::<NodeName>().unwrap();
         let start = |positions| Item::LogStart {
             node: node.clone(),
             positions,

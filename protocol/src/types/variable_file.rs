@@ -28,7 +28,9 @@ impl VariableFile {
         let text = String::from_utf8_lossy(content)
             .trim_start_matches('\u{feff}')
             .replace("\r\n", "\n");
-        let (mut file, mut rest, mut seen) = (Self::default(), text.trim_start(), Vec::new());
+        let mut file = Self::default();
+        let mut rest = text.trim_start();
+        let mut seen = Vec::new();
         while !rest.is_empty() {
             let at_line = |what| {
                 format!(

@@ -68,7 +68,8 @@ impl Lines {
             };
             let from = self.from;
             let end = self.scanned + length;
-            (self.from, self.scanned) = (end + 1, end + 1);
+            self.from = end + 1;
+            self.scanned = end + 1;
             if self.skipped.take().is_some() {
                 continue;
             }
@@ -89,7 +90,8 @@ impl Lines {
         if self.skipped.is_none() && length <= self.limit {
             return false;
         }
-        (self.from, self.scanned) = (0, 0);
+        self.from = 0;
+        self.scanned = 0;
         self.bytes.clear();
         let skipped = self.skipped.unwrap_or_default() + length;
         self.skipped = Some(if skipped > self.limit { 0 } else { skipped });

@@ -73,7 +73,8 @@ impl TestMessage {
 
     /// Sets the number of the attempt. After the first one, the message counts as redelivered.
     pub fn attempt(mut self, attempt: u32) -> Self {
-        (self.0.message.attempt, self.0.details.redelivered) = (attempt, attempt > 1);
+        self.0.message.attempt = attempt;
+        self.0.details.redelivered = attempt > 1;
         self
     }
 

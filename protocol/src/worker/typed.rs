@@ -128,7 +128,8 @@ impl<B, S> Incoming<B, S> {
     where
         S: Default,
     {
-        (self.state, self.is_state_deleted) = (S::default(), true);
+        self.state = S::default();
+        self.is_state_deleted = true;
     }
 }
 

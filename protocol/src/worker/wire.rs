@@ -95,7 +95,8 @@ impl Delivery {
             state,
             handling_timeout,
         } = self;
-        let (key, state) = (key.as_deref(), state.as_ref());
+        let key = key.as_deref();
+        let state = state.as_ref();
         write(
             &MessageLine {
                 message,
@@ -302,7 +303,10 @@ impl FromWorker {
             && !id.iter().chain(ids.iter().flatten()).any(|id| has_key(id))
             && !effects::names_a_target(send);
         if is_left_out {
-            (*state, *state_base64, *delete_state, *send) = (None, None, None, None);
+            *state = None;
+            *state_base64 = None;
+            *delete_state = None;
+            *send = None;
         }
         Ok((Self::from_fields(fields)?, is_left_out))
     }

@@ -54,7 +54,8 @@ impl Outbox {
     pub fn push(&self, cluster: &str, state: NoticeState, problem: Problem) {
         let text = match state {
             NoticeState::Open => {
-                let (severity, action) = (problem.severity.as_str(), one_line(&problem.action));
+                let severity = problem.severity.as_str();
+                let action = one_line(&problem.action);
                 format!("[{cluster}] {severity}: {}. To do: {action}", problem.summary())
             }
             NoticeState::Ended => format!("[{cluster}] ended: {}", problem.summary()),
@@ -92,7 +93,8 @@ impl Outbox {
                 continue;
             };
             if let Err(error) = call(command, &notice).await {
-                let (id, wait) = (&notice.problem.id, human::duration(pause));
+                let id = &notice.problem.id;
+                let wait = human::duration(pause);
                 stderr::eprint_message(format_args!(
                     "pando: the call for {id} has failed, and is tried again in {wait}: {error:#}"
                 ));

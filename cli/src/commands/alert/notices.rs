@@ -59,7 +59,8 @@ impl Announcer {
                 .find(|problem| problem.kind == kind)
                 .map(|problem| problem.severity)
         };
-        let (has_leader, cut_from) = (severity_of(NO_LEADER).is_none(), severity_of(TOO_MANY));
+        let has_leader = severity_of(NO_LEADER).is_none();
+        let cut_from = severity_of(TOO_MANY);
         // Without a leader, the rest of the list may be long past.
         problems.retain(|problem| has_leader || problem.kind == NO_LEADER);
         // An earlier process may have announced the problems of the first list, so their ends must not get lost.
@@ -127,7 +128,8 @@ mod tests {
 
     /// Each step has a second, the kinds that are listed then, and the calls that must follow.
     fn play(steps: &[(u64, &str, &str)]) {
-        let (mut announcer, start) = (Announcer::new(Duration::from_secs(60)), Instant::now());
+        let mut announcer = Announcer::new(Duration::from_secs(60));
+        let start = Instant::now();
         for (second, kinds, expected) in steps {
             let problem = |kind: &str| match kind {
                 NO_LEADER | TOO_MANY => Problem::new(kind, "cluster", Severity::Critical, String::new()),

@@ -45,7 +45,8 @@ impl PageGateway {
             .with_context(|| format!("cannot listen on 127.0.0.1:{port} (choose another --port, or leave it out)"))
             .map_err(Failure::failed)?;
         let address = listener.local_addr().map_err(Failure::failed)?;
-        let (key, single_use_key) = (random_key()?, random_key()?);
+        let key = random_key()?;
+        let single_use_key = random_key()?;
         let state = Arc::new(GatewayState {
             client,
             address,

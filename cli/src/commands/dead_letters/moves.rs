@@ -192,8 +192,11 @@ struct DeadLetterBatches<'c> {
 impl DeadLetterBatches<'_> {
     /// Moves all that are meant, and gives how many. A rate holds over all of them, so that more than one answer names takes its time.
     async fn all(self, change: impl Fn(Letters) -> Change) -> Result<u64, Failure> {
-        let (path, asked) = (&self.which.path, self.which.letters());
-        let (mut moved, mut after, mut turn) = (0, 0, Duration::ZERO);
+        let path = &self.which.path;
+        let asked = self.which.letters();
+        let mut moved = 0;
+        let mut after = 0;
+        let mut turn = Duration::ZERO;
         // A change for an id that no message has. It shows whether the caller may do this at all.
         let none = Letters {
             ids: vec!["#0".into()],

@@ -58,9 +58,11 @@ pub fn one(letter: &DeadLetterRow, now: u64, colour: bool) -> String {
         attempts,
         ..
     } = letter;
-    let (bold, why) = (Style::Bold.paint(id, colour), one_line(why));
+    let bold = Style::Bold.paint(id, colour);
+    let why = one_line(why);
     let mut text = format!("message {bold} of {mailbox}: {why} [{cause}]\n");
-    let (sent, died) = (human::ago(*enqueued, now), human::ago(*died, now));
+    let sent = human::ago(*enqueued, now);
+    let died = human::ago(*died, now);
     // Those that are not kept may have been charged, too.
     let least = if letter.attempts_left_out > 0 { "at least " } else { "" };
     let charged = human::count(u64::from(charged(letter)), "attempt");

@@ -67,7 +67,8 @@ impl DevCluster {
             .issue(&admin, Role::Admin, &layout::identity_folder(folder, &admin))
             .map_err(certs::failure)?;
         orphans::adopt().map_err(Failure::failed)?;
-        let (running, exits) = (BTreeMap::new(), JoinSet::new());
+        let running = BTreeMap::new();
+        let exits = JoinSet::new();
         Ok(Self {
             folder: folder.into(),
             layout,

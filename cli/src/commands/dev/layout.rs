@@ -140,7 +140,8 @@ impl DevLayout {
 
     /// The number of voters. Fails if the requested size does not fit the existing cluster.
     fn fitting_voters(&self, folder: &Path, wanted: RequestedSize) -> Result<usize, Failure> {
-        let (nodes, voters) = (self.nodes.len(), self.voters().count());
+        let nodes = self.nodes.len();
+        let voters = self.voters().count();
         let folder = folder.display();
         if wanted.voters.is_some_and(|wanted| wanted != voters) {
             return Err(Failure::usage(anyhow!(
@@ -164,7 +165,8 @@ impl DevLayout {
             Err(error) => return Err(Failure::failed(error).context(format!("{} cannot be read", file.display()))),
         };
         let layout: Self = serde_json::from_str(&text).map_err(|error| {
-            let (file, folder) = (file.display(), folder.display());
+            let file = file.display();
+            let folder = folder.display();
             Failure::failed(anyhow!(
                 "{file} is damaged ({error}): fix it, or remove {folder} to begin with a new cluster"
             ))

@@ -49,7 +49,8 @@ impl PortClaims {
             .take(count)
             .collect();
         if found.len() < count {
-            let (first, last) = (PORTS.start, PORTS.end - 1);
+            let first = PORTS.start;
+            let last = PORTS.end - 1;
             let why = format!(
                 "fewer than {count} of the ports {first} to {last} of 127.0.0.1 are free: stop the programs that use them"
             );
@@ -96,8 +97,10 @@ mod tests {
 
     #[test]
     fn two_clusters_get_different_ports_before_either_has_opened_any() {
-        let (mut one, mut other) = (PortClaims::default(), PortClaims::default());
-        let (first, second) = (one.claim_free(6, &[]).unwrap(), other.claim_free(6, &[]).unwrap());
+        let mut one = PortClaims::default();
+        let mut other = PortClaims::default();
+        let first = one.claim_free(6, &[]).unwrap();
+        let second = other.claim_free(6, &[]).unwrap();
         assert!(
             first.iter().all(|port| !second.contains(port)),
             "{first:?} and {second:?}"

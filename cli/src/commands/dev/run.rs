@@ -132,10 +132,8 @@ async fn missing_within(
     let connection = Connection::to(context)?;
     let mut last = Vec::new();
     while begun.elapsed() < limit {
-        let (nodes, cluster) = (
-            connection.nodes(Freshness::Linearizable).await,
-            connection.cluster(Freshness::Linearizable).await,
-        );
+        let nodes = connection.nodes(Freshness::Linearizable).await;
+        let cluster = connection.cluster(Freshness::Linearizable).await;
         // Leadership may move while nodes come up, so a failed query is simply repeated.
         if let (Ok(nodes), Ok(cluster)) = (nodes, cluster) {
             last = missing(layout, &nodes.value, &cluster.value.voters);

@@ -95,7 +95,8 @@ fn compose(
 }
 
 fn headline(layout: &DevLayout, leader: &NodeName) -> String {
-    let (nodes, voters) = (layout.nodes.len(), layout.voters().count());
+    let nodes = layout.nodes.len();
+    let voters = layout.voters().count();
     let agents = match nodes - voters {
         0 => String::new(),
         1 => " and 1 agent".into(),
@@ -177,7 +178,8 @@ mod tests {
 
     #[test]
     fn the_walk_names_what_is_really_there() {
-        let (voter, agent) = (NodeRole::Voter, NodeRole::Agent);
+        let voter = NodeRole::Voter;
+        let agent = NodeRole::Agent;
         let nodes = vec![
             node("n1", voter, 7000),
             node("n2", voter, 7010),

@@ -19,13 +19,15 @@ pub async fn list(
     limit: Option<u32>,
     reading: Reading,
 ) -> Result<(), Failure> {
-    let (whole, mut left) = (reading.output == OutputFormat::Json, limit.unwrap_or(u32::MAX));
+    let whole = reading.output == OutputFormat::Json;
+    let mut left = limit.unwrap_or(u32::MAX);
     // Senders may be faster than this command, so it lists no more messages than the mailbox has now.
     let mailboxes = connection.mailboxes(Some(path.clone()), reading.freshness()).await?;
     if let Some(row) = mailboxes.value.iter().find(|row| row.path == *path) {
         left = left.min(u32::try_from(row.waiting + row.in_flight).unwrap_or(u32::MAX));
     }
-    let (mut rows, mut view) = (Vec::<MessageRow>::new(), mailboxes.view);
+    let mut rows = Vec::<MessageRow>::new();
+    let mut view = mailboxes.view;
     while left > 0 {
         let after = rows.last().map_or(0, |last| last.number);
         let page = connection
@@ -89,10 +91,8 @@ fn table(rows: &[MessageRow], now: u64) -> Table {
 }
 
 fn one(row: &MessageRow, now: u64, colour: bool) -> String {
-    let (id, sent) = (
-        Style::Bold.paint(&one_line(&row.id), colour),
-        human::ago(row.enqueued, now),
-    );
+    let id = Style::Bold.paint(&one_line(&row.id), colour);
+    let sent = human::ago(row.enqueued, now);
     let charged = human::count(row.charged.into(), "attempt");
     let state = row.due.map_or_else(
         || state(row).into(),

@@ -106,7 +106,8 @@ fn sentences(row: &MailboxRow) -> Vec<(&'static str, String)> {
             format!("\"{}\" in {}, next {}", one.cron, one.zone, one.outlook(human::now())),
         ));
     }
-    let (taken, handled) = (row.enqueued_per_minute, row.done_per_minute);
+    let taken = row.enqueued_per_minute;
+    let handled = row.done_per_minute;
     sentences.push((
         "rates",
         format!("{taken} taken in and {handled} done in the last minute"),
@@ -119,7 +120,8 @@ fn sentences(row: &MailboxRow) -> Vec<(&'static str, String)> {
             human::count(*redelivered, "message")
         ),
     ));
-    let (held, most) = (row.waiting + row.in_flight + row.dead + row.scheduled, row.max_messages);
+    let held = row.waiting + row.in_flight + row.dead + row.scheduled;
+    let most = row.max_messages;
     let usage = format!(
         "{held} of {most} messages, {} of {}",
         bytes(row.bytes),

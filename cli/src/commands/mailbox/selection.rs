@@ -34,7 +34,8 @@ impl FilterFlags {
     /// The filter for the cluster.
     pub fn filter(self) -> MessageFilter {
         let mut filter = MessageFilter::default();
-        (filter.key, filter.text) = (self.key, self.error);
+        filter.key = self.key;
+        filter.text = self.error;
         filter
     }
 }
@@ -95,7 +96,8 @@ async fn matching(connection: &Connection, path: &Path, filter: &MessageFilter) 
         .await?
         .confirmed()?;
     let most: u64 = mailboxes.iter().map(|row| row.waiting + row.in_flight).sum();
-    let (mut numbers, mut in_flight) = (Vec::new(), 0);
+    let mut numbers = Vec::new();
+    let mut in_flight = 0;
     loop {
         let after = numbers.last().copied().unwrap_or(0);
         let page = connection

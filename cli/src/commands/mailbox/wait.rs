@@ -39,7 +39,9 @@ impl Wait {
     /// Waits.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { path, timeout, output } = self;
-        let (begun, goal, mut finished) = (Instant::now(), format!("{path} to be empty"), 0);
+        let begun = Instant::now();
+        let goal = format!("{path} to be empty");
+        let mut finished = 0;
         let rows = with(target, async |connection| {
             waiting::until(&goal, begun, timeout.unwrap_or(STALL_LIMIT), async || {
                 let read = connection

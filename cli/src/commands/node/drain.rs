@@ -302,7 +302,8 @@ mod tests {
 
     #[test]
     fn a_drain_fails_at_once_if_only_a_child_is_missing_that_has_failed_for_good() {
-        let (drained, moving) = ([node(NodeState::Draining, 0)], BTreeSet::from([path("/t/a")]));
+        let drained = [node(NodeState::Draining, 0)];
+        let moving = BTreeSet::from([path("/t/a")]);
         let held = row("/t/a", State::Failed, None);
         assert!(
             judged(

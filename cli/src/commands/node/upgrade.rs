@@ -380,7 +380,8 @@ mod tests {
         );
         assert_eq!(started.elapsed().as_secs(), 10);
 
-        let (started, limit) = (Instant::now(), Duration::from_secs(3));
+        let started = Instant::now();
+        let limit = Duration::from_secs(3);
         let failure = wait_for_reconnects(&voter, 1_000, started, limit).await.unwrap_err();
         assert!(started.elapsed() <= limit);
         assert!(

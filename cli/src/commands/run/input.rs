@@ -45,7 +45,8 @@ impl TaskInput {
             usize::try_from(position.checked_sub(self.start).ok_or_else(gone)?).map_err(io::Error::other)?;
         if offset > KEPT_BYTES || !self.can_repeat() {
             self.kept.drain(..offset.min(self.kept.len()));
-            (self.start, offset) = (position, 0);
+            self.start = position;
+            offset = 0;
         }
         if offset >= self.kept.len()
             && let Some(chunk) = self.chunks.recv().await

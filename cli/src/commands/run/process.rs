@@ -40,7 +40,8 @@ pub struct TaskProcess {
 
 impl TaskProcess {
     pub fn keys(&self) -> Result<Map<String, Value>, String> {
-        let (mut command, mut sent) = (self.command.clone(), self.file.clone());
+        let mut command = self.command.clone();
+        let mut sent = self.file.clone();
         if let Some(program) = command.first_mut()
             && self.cwd.is_none()
             && program.contains('/')

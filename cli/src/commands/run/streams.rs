@@ -50,7 +50,8 @@ impl<'c> TaskStreams<'c> {
         has_terminal: bool,
         on_end: impl Fn(),
     ) -> Result<bool, Failure> {
-        let (mut served, mut is_complete) = (None, true);
+        let mut served = None;
+        let mut is_complete = true;
         loop {
             let news = progress.wait_for(|now| now.run != served || now.over.is_some()).await;
             let Some(run) = news
@@ -89,13 +90,11 @@ impl<'c> TaskStreams<'c> {
     }
 
     async fn print_output(&self, has_terminal: bool) -> Result<bool, Failure> {
-        let (mut next, mut printer) = (
-            0,
-            Printer {
-                has_terminal,
-                ..Printer::default()
-            },
-        );
+        let mut next = 0;
+        let mut printer = Printer {
+            has_terminal,
+            ..Printer::default()
+        };
         loop {
             let pieces = match self.ask(StreamStep::Read(next)).await {
                 Some(TaskReply::Output(pieces)) => pieces,
@@ -138,7 +137,8 @@ impl<'c> TaskStreams<'c> {
 
     /// Repeats a request until the node answers it. Returns `None` if the run is gone.
     async fn ask(&self, step: StreamStep) -> Option<TaskReply> {
-        let (mut progress, failed) = (self.progress.clone(), Notify::new());
+        let mut progress = self.progress.clone();
+        let failed = Notify::new();
         let asking = async {
             let mut pause = PAUSES[0];
             loop {

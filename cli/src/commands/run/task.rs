@@ -135,7 +135,8 @@ impl<'c> Task<'c> {
 
     /// Passes the input and the output on until the task is over.
     async fn watch_streams(&self, input: &mut TaskInput, has_terminal: bool) -> Result<TaskEnding, Failure> {
-        let (progress, output_ended) = (watch::Sender::new(TaskProgress::default()), Notify::new());
+        let progress = watch::Sender::new(TaskProgress::default());
+        let output_ended = Notify::new();
         let on_end = || output_ended.notify_one();
         let mut streams = pin!(TaskStreams::serve(
             self.connection,
@@ -146,7 +147,8 @@ impl<'c> Task<'c> {
             on_end
         ));
         let following = async {
-            let (mut pause, mut has_waited) = (PAUSES[0], false);
+            let mut pause = PAUSES[0];
+            let mut has_waited = false;
             loop {
                 let Explanation { row, last, .. } = self.poll_state().await?;
                 let last = last.as_ref().and_then(CauseChain::innermost);
@@ -195,7 +197,9 @@ impl<'c> Task<'c> {
     /// reads the state before the output. So the last round finds all lines.
     async fn watch_log(&self, input: &mut TaskInput) -> Result<TaskEnding, Failure> {
         let mut output = TaskOutput::new(self.connection, self.path.clone());
-        let (mut pause, mut has_waited, mut has_lost_input) = (PAUSES[0], false, false);
+        let mut pause = PAUSES[0];
+        let mut has_waited = false;
+        let mut has_lost_input = false;
         loop {
             if !has_lost_input
                 && input
@@ -239,7 +243,9 @@ impl<'c> Task<'c> {
 
     /// The state of the task as a leader confirms it. The error says why there will be none.
     async fn poll_state(&self) -> Result<Explanation, String> {
-        let (begun, path, time) = (Instant::now(), &self.path, human::duration(self.abandon_after));
+        let begun = Instant::now();
+        let path = &self.path;
+        let time = human::duration(self.abandon_after);
         let is_deleted = |failure: Failure| {
             matches!(
                 failure.rejection(),

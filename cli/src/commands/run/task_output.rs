@@ -86,7 +86,9 @@ impl<'c> TaskOutput<'c> {
         let Ok(mut items) = self.connection.stream(request.into()).await else {
             return Ok(false);
         };
-        let (mut lines, mut notes, mut has_answered) = (Vec::new(), Vec::new(), false);
+        let mut lines = Vec::new();
+        let mut notes = Vec::new();
+        let mut has_answered = false;
         loop {
             let item = match (lines.len() < PRINTED_AT_ONCE)
                 .then(|| items.next().now_or_never())

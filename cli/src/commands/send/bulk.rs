@@ -63,7 +63,9 @@ struct BulkSender<'c> {
 
 impl<'c> BulkSender<'c> {
     fn new(sender: Sender<'c>, path: &'c Path, when: Option<SendTime>, in_flight: usize) -> Self {
-        let (tally, too_large, begun) = (SendTally::default(), Vec::new(), Instant::now());
+        let tally = SendTally::default();
+        let too_large = Vec::new();
+        let begun = Instant::now();
         Self {
             sender,
             path,
@@ -172,10 +174,8 @@ impl<'c> BulkSender<'c> {
             return;
         }
         self.shown = Instant::now();
-        let (sent, rate) = (
-            messages(self.tally.accepted + self.tally.known),
-            self.tally.rate(self.begun.elapsed()),
-        );
+        let sent = messages(self.tally.accepted + self.tally.known);
+        let rate = self.tally.rate(self.begun.elapsed());
         self.progress.show(&format!("{sent} sent to {} ({rate}/s)", self.path));
     }
 }

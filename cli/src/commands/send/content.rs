@@ -89,7 +89,8 @@ pub fn payload(text: Option<String>, file: Option<&FilePath>) -> Result<Payload,
     };
     if bytes.len() > MAX_PAYLOAD {
         let more = if file.is_some() { "more than " } else { "" };
-        let (size, most) = (bytes.len() - usize::from(file.is_some()), MAX_PAYLOAD);
+        let size = bytes.len() - usize::from(file.is_some());
+        let most = MAX_PAYLOAD;
         return Err(Failure::usage(anyhow!(
             "{of} has {more}{size} bytes: a message has at most {most}"
         )));

@@ -327,7 +327,8 @@ mod tests {
         let file = folder.path().join("lines");
         std::fs::write(&file, text).unwrap();
         let mut lines = LineReader::open(&file, 0, Labels::default()).unwrap();
-        let (mut seen, mut failure) = (0, None);
+        let mut seen = 0;
+        let mut failure = None;
         while failure.is_none() {
             match lines.next_batch().await {
                 Ok(Some(batch)) => seen += batch.messages.len(),

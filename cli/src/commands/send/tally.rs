@@ -60,11 +60,9 @@ impl SendTally {
                 human::count(dead, "dead letter")
             ),
         };
-        let (sent, took, rate) = (
-            messages(self.accepted),
-            human::duration(self.took),
-            self.rate(self.took),
-        );
+        let sent = messages(self.accepted);
+        let took = human::duration(self.took);
+        let rate = self.rate(self.took);
         format!("{sent} sent to {path} in {took} ({rate}/s){known}{dead}\n")
     }
 

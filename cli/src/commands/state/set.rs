@@ -100,7 +100,8 @@ async fn present_keys(
     path: &Path,
     states: &BTreeMap<String, Payload>,
 ) -> Result<Vec<KeyRow>, Failure> {
-    let (mut present, mut after) = (Vec::new(), String::new());
+    let mut present = Vec::new();
+    let mut after = String::new();
     while states.last_key_value().is_some_and(|(last, _)| after < *last) {
         let page = connection
             .keys(path.clone(), after, u32::MAX, false, Freshness::Linearizable)
@@ -141,10 +142,8 @@ async fn ensure_all_can_be_set(
         .filter_map(|row| Some(row.bytes? + row.key.len() as u64 + MESSAGE_OVERHEAD))
         .sum();
     if weight > freed && mailbox.bytes + weight - freed > mailbox.max_bytes {
-        let (needed, most) = (
-            human::bytes(mailbox.bytes + weight - freed),
-            human::bytes(mailbox.max_bytes),
-        );
+        let needed = human::bytes(mailbox.bytes + weight - freed);
+        let most = human::bytes(mailbox.max_bytes);
         return Err(Failure::refused(anyhow!(
             "{path} would hold {needed}, and max_bytes is {most}: raise it; nothing was changed"
         )));
@@ -154,7 +153,9 @@ async fn ensure_all_can_be_set(
 
 /// Splits the states into at least one batch.
 fn batches(states: BTreeMap<String, Payload>) -> Vec<Vec<(String, Payload)>> {
-    let (mut batches, mut batch, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut batches = Vec::new();
+    let mut batch = Vec::new();
+    let mut bytes = 0;
     for (key, state) in states {
         if batch.len() == BATCH_KEYS || bytes >= BATCH_BYTES {
             batches.push(std::mem::take(&mut batch));

@@ -81,7 +81,9 @@ impl<T: ListRow> List<T> {
         let same = self
             .chosen()
             .and_then(|chosen| shown.iter().position(|&index| rows[index].is_same(chosen)));
-        (self.rows, self.shown, self.is_known) = (rows, shown, true);
+        self.rows = rows;
+        self.shown = shown;
+        self.is_known = true;
         self.at = same.unwrap_or(self.at);
         self.stay_inside();
     }

@@ -55,7 +55,8 @@ fn what_runs_on(node: &NodeName, model: &Model) -> String {
     let runs = |row: &&TreeRow| row.node.as_ref() == Some(node);
     let mut text = String::new();
     for row in model.tree.rows().iter().filter(runs) {
-        let (state, verdict) = (tree::state_name(row.state), tree::verdict_name(row.verdict));
+        let state = tree::state_name(row.state);
+        let verdict = tree::verdict_name(row.verdict);
         text.push_str(&format!("{}  {state}, {verdict}\n", row.path));
     }
     match (text.is_empty(), &model.root) {

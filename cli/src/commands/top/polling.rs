@@ -166,7 +166,8 @@ async fn explain(connection: &Connection, path: Path, freshness: Freshness, upda
 
 /// Passes on what a member writes. A broken stream resumes after its last line.
 async fn follow(connection: &Connection, path: Path, updates: &mpsc::Sender<Update>) {
-    let (mut progress, mut again) = (logs::progress(path.clone(), Some(TAIL), true, None), false);
+    let mut progress = logs::progress(path.clone(), Some(TAIL), true, None);
+    let mut again = false;
     loop {
         let call = progress.request(std::mem::replace(&mut again, true)).into();
         let why = match connection.stream(call).await {
@@ -239,7 +240,8 @@ mod tests {
 
     /// Asks for a minute about nodes; answers take so long, and something happens every 10 ms. How often it asked.
     async fn asked_within_a_minute(answers_after: Duration) -> u32 {
-        let (asked, open) = (Cell::new(0), Cell::new(0));
+        let asked = Cell::new(0);
+        let open = Cell::new(0);
         let ask = async || {
             asked.set(asked.get() + 1);
             assert_eq!(open.replace(1), 0, "one question of a kind at a time");

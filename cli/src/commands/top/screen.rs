@@ -77,12 +77,14 @@ async fn drive(
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let colour = output::wants_colour();
-    let (mut next_drawing, mut is_due) = (Instant::now(), true);
+    let mut next_drawing = Instant::now();
+    let mut is_due = true;
     loop {
         is_due |= model.is_to_be_drawn();
         if is_due && Instant::now() >= next_drawing {
             draw(terminal, &mut model, colour).map_err(unusable)?;
-            (next_drawing, is_due) = (Instant::now() + BETWEEN_DRAWINGS, false);
+            next_drawing = Instant::now() + BETWEEN_DRAWINGS;
+            is_due = false;
         }
         tokio::select! {
             biased;

@@ -445,7 +445,8 @@ fn the_question_names_what_is_at_stake() {
     );
     scenario.keys("n");
     let mut failed = shop();
-    (failed[0].state, failed[0].verdict) = (State::Failed, Verdict::Failed);
+    failed[0].state = State::Failed;
+    failed[0].verdict = Verdict::Failed;
     scenario.tree(failed);
     scenario.keys("r");
     assert!(
@@ -589,7 +590,8 @@ fn a_view_that_no_leader_confirmed_says_so_unless_it_was_asked_for() {
         scenario.model = Model::new(None, is_stale_fine, scenario.now);
         let mut answer = scenario.answer(shop());
         if let Ok(read) = &mut answer.result {
-            (read.view.confirmed, read.view.age_ms) = (false, 4_200);
+            read.view.confirmed = false;
+            read.view.age_ms = 4_200;
         }
         scenario.handle_update(Update::Tree(answer));
         let screen = scenario.screen(80, 24);

@@ -59,7 +59,8 @@ pub fn wrapped(text: &str, columns: usize) -> Vec<String> {
                 }
             };
             lines.push(format!("{:margin$}{here}", ""));
-            (rest, margin) = (next, indent);
+            rest = next;
+            margin = indent;
             if rest.is_empty() {
                 break;
             }

@@ -92,7 +92,8 @@ fn summary(model: &Model) -> String {
     };
     let roots: Vec<&TreeRow> = rows.iter().filter(|row| row.path.depth() == base).collect();
     let sum = |of: fn(&TreeRow) -> u32| roots.iter().map(|row| of(row)).sum::<u32>();
-    let (alive, configured) = (sum(|row| row.alive), sum(|row| row.configured));
+    let alive = sum(|row| row.alive);
+    let configured = sum(|row| row.configured);
     let nodes = model.nodes.rows();
     let up = nodes.iter().filter(|row| row.state == NodeState::Up).count();
     let leader = model

@@ -203,16 +203,21 @@ pub mod tests {
             restart_rate: 2,
             ..row("/shop", Kind::Supervisor)
         };
-        (root.alive, root.configured) = (3, 4);
+        root.alive = 3;
+        root.configured = 4;
         let mut ingest = TreeRow {
             verdict: Verdict::Churning,
             ..row("/shop/ingest", Kind::Supervisor)
         };
-        (ingest.alive, ingest.configured) = (2, 2);
+        ingest.alive = 2;
+        ingest.configured = 2;
         let mut feed = process("/shop/ingest/feed", "n2", 9, 3_400);
-        (feed.verdict, feed.restarts, feed.restart_rate) = (Verdict::Churning, 5, 2);
+        feed.verdict = Verdict::Churning;
+        feed.restarts = 5;
+        feed.restart_rate = 2;
         let mut load = row("/shop/load", Kind::Process);
-        (load.state, load.verdict) = (State::Waiting, Verdict::Waiting);
+        load.state = State::Waiting;
+        load.verdict = Verdict::Waiting;
         load.waiting = Some("no node has disk=ssd".into());
         let connection = process("/shop/ingest/connection", "n1", 3, 125_000);
         vec![
@@ -255,7 +260,8 @@ TREE              STATE    NODE  INCARNATION  UPTIME  RESTARTS   VERDICT       W
             mailbox: Some(depth),
             ..row("/shop/orders", Kind::Supervisor)
         };
-        (orders.alive, orders.configured) = (1, 2);
+        orders.alive = 1;
+        orders.configured = 2;
         let worker = process("/shop/orders/0", "n1", 3, 125_000);
         let empty = TreeRow {
             mailbox: Some(MailboxDepth::default()),

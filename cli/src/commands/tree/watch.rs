@@ -132,7 +132,8 @@ struct Screen {
 
 impl Screen {
     fn new(format: OutputFormat) -> Self {
-        let (rows, latest) = (Vec::new(), VecDeque::new());
+        let rows = Vec::new();
+        let latest = VecDeque::new();
         Self {
             picture: Picture::default(),
             format,
@@ -165,7 +166,9 @@ impl Screen {
     fn show(&mut self, rows: Vec<TreeRow>, remark: Option<String>) -> Result<(), Failure> {
         let has_changed = self.is_empty || without_times(&rows) != without_times(&self.rows);
         let is_new_remark = remark.is_some() && remark != self.remark;
-        (self.rows, self.remark, self.is_empty) = (rows, remark, false);
+        self.rows = rows;
+        self.remark = remark;
+        self.is_empty = false;
         if self.is_drawn() {
             return self.picture.draw(&self.drawing());
         }
@@ -214,7 +217,8 @@ mod tests {
     use super::*;
 
     fn event(number: u64, path: Option<&str>) -> EventRow {
-        let (kind, text) = (String::new(), format!("event {number}"));
+        let kind = String::new();
+        let text = format!("event {number}");
         let path = path.map(|path| path.parse().unwrap());
         EventRow {
             number,

@@ -29,9 +29,11 @@ pub struct EffectFiles {
 impl EffectFiles {
     /// Creates the files. That of the state is empty if there is none.
     pub fn new(state_before: Option<Payload>) -> io::Result<Self> {
-        let (state_before, state) = (state_before.unwrap_or_default(), MemoryFile::new("pando-state")?);
+        let state_before = state_before.unwrap_or_default();
+        let state = MemoryFile::new("pando-state")?;
         state.0.write_all_at(state_before.bytes(), 0)?;
-        let (send, retry_after) = (MemoryFile::new("pando-send")?, MemoryFile::new("pando-retry-after")?);
+        let send = MemoryFile::new("pando-send")?;
+        let retry_after = MemoryFile::new("pando-retry-after")?;
         Ok(Self {
             state_before,
             state,

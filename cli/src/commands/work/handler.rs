@@ -84,12 +84,14 @@ async fn until_exit(
         state,
         ..
     } = delivery;
-    let (progress, files) = (ProgressFile::new()?, EffectFiles::new(state.clone())?);
+    let progress = ProgressFile::new()?;
+    let files = EffectFiles::new(state.clone())?;
     let mut child = prepared(command, delivery)
         .env("PANDO_PROGRESS", progress.path())
         .envs(files.variables())
         .spawn()?;
-    let (input, mut pipes) = (child.stdin.take(), HandlerPipes::of(&mut child, details.asked));
+    let input = child.stdin.take();
+    let mut pipes = HandlerPipes::of(&mut child, details.asked);
     let serve = async {
         tokio::join!(
             pending::<Infallible>(),
@@ -202,7 +204,9 @@ mod tests {
             headers,
         };
         let mut delivery = Delivery::new(message);
-        (delivery.details.asked, delivery.key, delivery.state) = (true, Some("alice".into()), Some("7".into()));
+        delivery.details.asked = true;
+        delivery.key = Some("alice".into());
+        delivery.state = Some("7".into());
         run(
             &command.iter().map(ToString::to_string).collect::<Vec<_>>(),
             &delivery,

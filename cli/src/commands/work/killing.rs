@@ -7,7 +7,8 @@ use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 /// Kills a process that has not been reaped yet, its descendants, and the process groups that they lead. A program such
 /// as `timeout` makes a group of its own.
 pub fn kill_tree(top: Pid) {
-    let (mut open, mut found) = (vec![top], Vec::new());
+    let mut open = vec![top];
+    let mut found = Vec::new();
     while let Some(pid) = open.pop() {
         // A stopped process neither starts children nor reaps them, so the ids stay valid.
         _ = kill_process(pid, Signal::STOP);

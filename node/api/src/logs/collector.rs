@@ -33,7 +33,8 @@ pub struct LogCollector {
 impl LogCollector {
     /// Asks every known node. Nodes that are down are included, because each may have run the child.
     pub fn start(request: LogRequest, nodes: LogNodes) -> Self {
-        let (began, next_poll) = (UNIX_EPOCH.elapsed().unwrap_or_default(), Instant::now());
+        let began = UNIX_EPOCH.elapsed().unwrap_or_default();
+        let next_poll = Instant::now();
         let (asked, sources, merge) = Default::default();
         let mut collector = Self {
             request,

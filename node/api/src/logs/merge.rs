@@ -140,7 +140,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_quiet_node_does_not_hold_up_lines_that_are_followed() {
-        let ((_quiet, first), (writing, second)) = (mpsc::channel(1), mpsc::channel(1));
+        let (_quiet, first) = mpsc::channel(1);
+        let (writing, second) = mpsc::channel(1);
         let mut merge = merge_of(vec![first, second], Some(Instant::now()));
         writing.send(lines(&[1])).await.unwrap();
         assert_eq!(merge.next().await, Some(lines(&[1])));

@@ -71,15 +71,18 @@ impl LogSender {
 
     async fn send_own(&mut self, request: LogRequest, children: LocalChildren) -> anyhow::Result<()> {
         let mut lines = children.lines(request).await?;
-        let (mut incarnation, mut at) = (Incarnation(0), Duration::ZERO);
+        let mut incarnation = Incarnation(0);
+        let mut at = Duration::ZERO;
         // An older node knows no remarks, so it gets them as lines of standard error.
         let mut for_older = |item| match item {
             PeerItem::Line(line) => {
-                (incarnation, at) = (line.incarnation, line.at);
+                incarnation = line.incarnation;
+                at = line.at;
                 Some(marked(line))
             }
             PeerItem::Missing(text) | PeerItem::Note(text) | PeerItem::Failed(text) => {
-                let (node, line) = (children.node().clone(), format!("pando: {text}"));
+                let node = children.node().clone();
+                let line = format!("pando: {text}");
                 Some(LogLine {
                     node,
                     incarnation,

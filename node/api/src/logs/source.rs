@@ -142,7 +142,8 @@ impl LogSource {
     }
 
     async fn read_there(&mut self, request: LogRequest) -> Result<(), SourceError> {
-        let (follow, recursive) = (request.follow, request.options.recursive);
+        let follow = request.follow;
+        let recursive = request.options.recursive;
         let mut reader = self.ask(request).await.ok_or(SourceError::Lost)?;
         let mut bytes = 0;
         loop {
@@ -210,7 +211,8 @@ impl LogSource {
     }
 
     fn receive(&mut self, item: PeerItem) {
-        (self.has_answered, self.warning) = (true, None);
+        self.has_answered = true;
+        self.warning = None;
         let item = match item {
             PeerItem::Line(line) => Item::Log(line),
             PeerItem::Start(positions) => Item::LogStart {

@@ -9,7 +9,8 @@ use super::*;
 
 #[tokio::test(start_paused = true)]
 async fn slow_clients_lose_their_turns_and_only_work_that_has_not_begun_is_refused() {
-    let (reads, began) = (LongReads::default(), Instant::now());
+    let reads = LongReads::default();
+    let began = Instant::now();
     for _ in 0..TRANSFERS {
         tokio::spawn(reads.turn(began).await.during(pending::<()>()));
     }
@@ -45,7 +46,8 @@ async fn a_voter_that_is_behind_waits_a_moment_and_one_that_is_far_behind_refuse
         at: Instant::now(),
         panics: 0,
     };
-    let ((publish, published), began) = (watch::channel(state_at(5)), Instant::now());
+    let (publish, published) = watch::channel(state_at(5));
+    let began = Instant::now();
     let refusal = Err(Busy("it is catching up with the leader".into()));
     assert_eq!(until_applied(published.clone(), 5).await, Ok(()));
     assert_eq!(until_applied(published.clone(), 6 + FAR_BEHIND).await, refusal);

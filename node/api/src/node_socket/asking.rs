@@ -27,7 +27,8 @@ pub(super) async fn ask(
     queued: Queued,
     options: AskOptions,
 ) -> Result<Response, SendError> {
-    let (AskOptions { timeout, fail_fast, .. }, begun) = (options, Instant::now());
+    let AskOptions { timeout, fail_fast, .. } = options;
+    let begun = Instant::now();
     let deadline = begun + timeout;
     let taken = timeout_at(deadline.max(begun + SHORTEST_CALL), queued.outcome()).await.map_err(|_| {
         let waited = human::duration(begun.elapsed());
@@ -43,7 +44,8 @@ pub(super) async fn ask(
     };
     // Attempts that ended before this request do not count for `fail_fast`.
     let mut tolerated = (taken.accepted.duplicates == 0).then_some(0);
-    let (mut pause, mut seen) = (SHORTEST_PAUSE, None);
+    let mut pause = SHORTEST_PAUSE;
+    let mut seen = None;
     let (kind, why) = loop {
         // The watch reports only the end of a message, and not its attempts.
         let watched = match fail_fast {

@@ -113,7 +113,8 @@ impl Connection {
         drop(unknown);
         let ended = run.ended.clone();
         let problems = ProblemReader::new(state.api.clone(), &run);
-        let (outbox, mut queues) = (Arc::new(Outbox::new(state.clone(), run)), JoinSet::new());
+        let outbox = Arc::new(Outbox::new(state.clone(), run));
+        let mut queues = JoinSet::new();
         // The reader bounds this channel.
         let (opened, open) = mpsc::unbounded_channel();
         let mut last_error = None;

@@ -170,7 +170,8 @@ impl Outbox {
     /// Writes the asks at the front side by side. Returns whether the leader has answered.
     async fn write_asks(&self, to: &Path, waiting: &mut VecDeque<QueuedRequest>, asks: &Arc<Semaphore>) -> bool {
         let mut first_place = asks.clone().acquire_owned().await.ok();
-        let (mut keys, mut writes) = (BTreeSet::new(), Vec::new());
+        let mut keys = BTreeSet::new();
+        let mut writes = Vec::new();
         while let Some(place) = first_place.take().or_else(|| asks.clone().try_acquire_owned().ok())
             && let Some(request) = waiting.pop_front_if(|request| request.is_ask && request.has_new_key(&mut keys))
         {
@@ -213,7 +214,8 @@ impl Outbox {
                 }
                 Err(full @ Rejection::MailboxFull { .. }) => {
                     // What is at least as large has no room either. Trying each would cost thousands of writes.
-                    let (count, weight) = (part[0].messages.len(), part[0].weight);
+                    let count = part[0].messages.len();
+                    let weight = part[0].weight;
                     // But a full mailbox admits a message for a key with state, so other keys are still tried.
                     let key = if count == 1 {
                         part[0].messages.first().and_then(NewMessage::key)
@@ -241,7 +243,8 @@ impl Outbox {
 
     /// Makes one write of requests that have the same time.
     async fn write(&self, to: &Path, requests: &[QueuedRequest]) -> Result<Sent, Rejection> {
-        let (api, _turn) = (&self.state.api, self.state.writes.acquire().await);
+        let api = &self.state.api;
+        let _turn = self.state.writes.acquire().await;
         let messages = requests.iter().flat_map(|request| &request.messages).cloned().collect();
         let mut sending = Sending::new(to.clone(), messages);
         sending.when = requests[0].when;
@@ -270,7 +273,8 @@ impl QueuedRequest {
 
 /// The sends at the front that fit into one write, and at least the first.
 fn take_mergeable(waiting: &mut VecDeque<QueuedRequest>) -> Vec<QueuedRequest> {
-    let (when, mut weight) = (waiting.front().and_then(|first| first.when), 0);
+    let when = waiting.front().and_then(|first| first.when);
+    let mut weight = 0;
     let fitting = waiting.iter().take_while(|request| {
         weight += request.weight;
         !request.is_ask && request.when == when && weight <= MERGED_BYTES
@@ -281,14 +285,20 @@ fn take_mergeable(waiting: &mut VecDeque<QueuedRequest>) -> Vec<QueuedRequest> {
 
 /// Tells each request its part of the outcome of their write.
 fn accept_all(requests: Vec<QueuedRequest>, sent: &Sent, mut place: Option<OwnedSemaphorePermit>) {
-    let (mut index, mut next, mut known) = (0, sent.first, sent.known.iter().peekable());
+    let mut index = 0;
+    let mut next = sent.first;
+    let mut known = sent.known.iter().peekable();
     for request in requests {
-        let (mut accepted, mut number) = (Accepted::default(), 0);
+        let mut accepted = Accepted::default();
+        let mut number = 0;
         for message in &request.messages {
             if let Some(known) = known.next_if(|known| known.index == index) {
-                (number, accepted.duplicates) = (known.number, accepted.duplicates + 1);
+                number = known.number;
+                accepted.duplicates = accepted.duplicates + 1;
             } else {
-                (number, next, accepted.due) = (next, next + 1, sent.due);
+                number = next;
+                next = next + 1;
+                accepted.due = sent.due;
             }
             accepted
                 .ids

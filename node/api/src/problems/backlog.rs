@@ -32,10 +32,8 @@ pub fn find(cluster: &Cluster, row: &MailboxRow) -> Option<Backlog> {
     let mut messages = cluster.mailbox(&row.path)?.messages.values().take(MOST_SKIPPED);
     let oldest =
         messages.find(|message| !matches!(message.state, State::Held(_) | State::Delayed(_) | State::Behind(_)))?;
-    let (age, due) = (
-        cluster.head.now.saturating_sub(oldest.content.at),
-        row.waiting.saturating_sub(row.delayed),
-    );
+    let age = cluster.head.now.saturating_sub(oldest.content.at);
+    let due = row.waiting.saturating_sub(row.delayed);
     let outlook = outlook(age, due, row.enqueued_per_minute, row.done_per_minute)?;
     let size = format!(
         "The oldest of {} has waited for {}.",

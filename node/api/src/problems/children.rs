@@ -137,7 +137,8 @@ impl Child<'_, '_> {
     }
 
     fn lacks_data(&self) -> Option<Problem> {
-        let (path, process) = (self.path, self.member.process()?);
+        let path = self.path;
+        let process = self.member.process()?;
         let node = process.home_folder().and(process.only_node())?;
         let is_gone = !self.facts.cluster.nodes.contains_key(node) && self.row.waiting.is_some();
         let (cause, action) = match process.wrong_folder() {
@@ -191,7 +192,8 @@ impl Child<'_, '_> {
         if run.awaits_dependency() {
             return self.lacks_dependency(run);
         }
-        let (node, spec) = (&run.node, &self.member.process()?.spec);
+        let node = &run.node;
+        let spec = &self.member.process()?.spec;
         let (since, limit, state) = match run.stage {
             _ if run.stopping.is_some() => return self.slow_stop(run),
             Stage::Ready { .. } => return None,

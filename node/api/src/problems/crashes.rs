@@ -53,7 +53,8 @@ impl CrashTimes {
         let is_crash = |entry| class(entry).is_some_and(CauseClass::is_failure) && !may_be_excused();
         let crashes = since_stop.filter(|entry| entry.charged || is_crash(*entry));
         let crashes: Vec<_> = crashes.take(TIMES_KEPT).collect();
-        let (newest, oldest) = (*crashes.first()?, *crashes.last()?);
+        let newest = *crashes.first()?;
+        let oldest = *crashes.last()?;
         let is_down_from_it = row.state == State::BackingOff && member.history.last() == Some(newest);
         let quiet_for = facts.since(newest.last);
         if quiet_for >= LONGEST_GAP * 2 && !is_down_from_it {
@@ -78,7 +79,8 @@ impl CrashTimes {
 
 /// The first time of the loop that ends at `last`, and its longest gap.
 fn loop_of(times: &BTreeSet<u64>, last: u64) -> (u64, Duration) {
-    let (mut since, mut longest) = (last, Duration::ZERO);
+    let mut since = last;
+    let mut longest = Duration::ZERO;
     for earlier in times.range(..last).rev() {
         let gap = Duration::from_millis(since - earlier);
         if gap > LONGEST_GAP {

@@ -70,7 +70,8 @@ pub(super) fn of_mailbox(facts: &Facts<'_>, row: &MailboxRow, workers: TroubledW
 
 /// All mailboxes share one limit, which they may reach before any of their own.
 pub(super) fn of_all(facts: &Facts<'_>) -> Option<Problem> {
-    let (bytes, capacity) = (facts.cluster.head.mail_bytes, facts.cluster.mail_capacity());
+    let bytes = facts.cluster.head.mail_bytes;
+    let capacity = facts.cluster.mail_capacity();
     let title = "All mailboxes together are running out of room".into();
     Some(
         Problem::new("mailbox_full", "cluster", severity_at(bytes * 100 / capacity)?, title)
@@ -172,7 +173,8 @@ fn full(row: &MailboxRow, mailbox: &Mailbox) -> Option<Problem> {
     } else {
         (String::new(), "add workers")
     };
-    let (bytes, max_bytes) = (human::bytes(row.bytes), human::bytes(row.max_bytes));
+    let bytes = human::bytes(row.bytes);
+    let max_bytes = human::bytes(row.max_bytes);
     Some(
         finding(row, "mailbox_full", severity, "is running out of room for messages")
             .because(format!(

@@ -19,7 +19,8 @@ pub struct StateSampler {
 impl StateSampler {
     /// Completes the slot of the wall-clock time `now`.
     pub fn sample(&mut self, cluster: &Cluster, now: u64, trends: &Trends) {
-        let (slot, mut values) = (now / SLOT_MS, Vec::new());
+        let slot = now / SLOT_MS;
+        let mut values = Vec::new();
         for row in mail::report::mailboxes(cluster, None).unwrap_or_default() {
             let figures = [
                 (Metric::Waiting, row.waiting),

@@ -45,7 +45,8 @@ pub(super) struct TestVoter {
 impl TestVoter {
     /// Starts a voter with an empty data folder. It accepts requests from `n1`.
     pub async fn start(cluster: &Cluster, id: RaftId) -> Self {
-        let (name, folder): (NodeName, _) = (format!("n{id}").parse().unwrap(), tempfile::tempdir().unwrap());
+        let name: NodeName = format!("n{id}").parse().unwrap();
+        let folder = tempfile::tempdir().unwrap();
         let Node {
             address,
             mut streams,

@@ -509,7 +509,8 @@ mod tests {
         let (lane, mut mail) = MailLane::new();
         let (others, mut proposals) = mpsc::channel(8);
         let send = |sequence| {
-            let (to, payload) = ("/t/a".parse().unwrap(), vec![0; 1 << 20]);
+            let to = "/t/a".parse().unwrap();
+            let payload = vec![0; 1 << 20];
             let change = Change::Send {
                 to,
                 messages: vec![NewMessage::of(payload)],

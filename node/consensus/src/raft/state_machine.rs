@@ -504,7 +504,8 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
         let mut pause = Duration::from_secs(1);
         // An error would end Raft, so a snapshot waits for room.
         loop {
-            let (snapshots, header) = (self.snapshots.clone(), self.header.clone());
+            let snapshots = self.snapshots.clone();
+            let header = self.header.clone();
             let began = Instant::now();
             let write = move || {
                 snapshots

@@ -51,7 +51,8 @@ mod tests {
     #[test]
     fn a_thousand_grants_take_their_time_and_none_is_admitted_while_a_hundred_are_not_applied() {
         simulated(async {
-            let (limit, began) = (GrantLimit::new(), Instant::now());
+            let limit = GrantLimit::new();
+            let began = Instant::now();
             for _ in 0..1_000 {
                 limit.permit().await.unwrap().spend();
             }

@@ -341,7 +341,8 @@ mod tests {
 
     #[test]
     fn a_new_leader_honours_a_stored_lease_and_a_shorter_one_counts_from_its_report() {
-        let (start, long) = (Instant::now(), LEASE * 30);
+        let start = Instant::now();
+        let long = LEASE * 30;
         let mut leases = Leases::take_over(start, LEASE, [(key(), long)]);
         assert_eq!(leases.is_late(start, &key(), LEASE), None);
         let now = pass(&mut leases, start, long + MARGIN);

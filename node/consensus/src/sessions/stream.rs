@@ -445,7 +445,8 @@ impl SessionStream {
         match &mut self.pending_grant {
             Some(pending_grant) if pending_grant.epoch == epoch => pending_grant.request = request,
             _ => {
-                let (control, grants) = (self.control.clone(), self.lease_task.grants.clone());
+                let control = self.control.clone();
+                let grants = self.lease_task.grants.clone();
                 let proof = Box::pin(async move {
                     let permit = grants.permit().await?;
                     control.prove(Proof::NextHeartbeat).await.then_some(permit)
@@ -543,7 +544,8 @@ impl SessionStream {
     /// also tells a node without a session how rarely to ask and dial.
     fn next_lease(&mut self) -> Option<LeaderWord> {
         let published = self.control.published.borrow();
-        let (head, index) = (&published.cluster.head, published.applied?.index);
+        let head = &published.cluster.head;
+        let index = published.applied?.index;
         if self.rules?.min(head.rules) < STORED_LEASES.since {
             return None;
         }

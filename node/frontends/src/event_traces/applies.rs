@@ -159,7 +159,8 @@ impl TracedApply {
         let rows = report::tree(state, Some(root)).into_iter().filter(is_awaited);
         let child = |row: TreeRow| {
             let context = context.child_of(row.path.as_str());
-            let (marks, attributes) = (Vec::new(), vec![("pando.path", Value::from(row.path.to_string()))]);
+            let marks = Vec::new();
+            let attributes = vec![("pando.path", Value::from(row.path.to_string()))];
             (
                 row.path,
                 Child {
@@ -210,7 +211,9 @@ impl TracedApply {
         let error = (event.kind == EventKind::ChildExited).then(|| event.sentence().into_owned());
         if next != child.step {
             ended.push(child.step(self.context, event.wall, error));
-            (child.step, child.since, child.steps) = (next, event.wall, child.steps + 1);
+            child.step = next;
+            child.since = event.wall;
+            child.steps = child.steps + 1;
         }
         if next.is_empty()
             && let Some(child) = self.awaited.remove(path)

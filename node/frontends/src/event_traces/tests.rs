@@ -98,7 +98,9 @@ impl Scenario {
     ) -> Vec<Span> {
         let path: pando_protocol::ids::Path = path.parse().unwrap();
         let run = self.cluster.run(&path).expect("a run");
-        let (node, session, incarnation) = (run.node.clone(), run.session, run.incarnation);
+        let node = run.node.clone();
+        let session = run.session;
+        let incarnation = run.incarnation;
         let number = self.cluster.session(&node, session).unwrap().observed + 1;
         self.step(Command::Observe {
             node,

@@ -30,7 +30,8 @@ impl RequestRate {
 
     /// Counts a request, and refuses it if its address has made too many.
     pub(super) fn admit(&self, peer: &HttpPeer) -> Result<(), HttpProblem> {
-        let (address, limit) = (peer.address.ip().to_canonical(), self.limit);
+        let address = peer.address.ip().to_canonical();
+        let limit = self.limit;
         if self.admits(address, Instant::now()) {
             return Ok(());
         }

@@ -160,10 +160,8 @@ fn now(cluster: &Cluster, value: Read<Mailbox>) -> Gauges {
 }
 
 fn deaths(registry: &mut Registry, cluster: &Cluster) {
-    let (dead, died) = (
-        Family::<OfDeath, Gauge>::default(),
-        Family::<OfDeath, Counter>::default(),
-    );
+    let dead = Family::<OfDeath, Gauge>::default();
+    let died = Family::<OfDeath, Counter>::default();
     registry.register(
         "mailbox_dead_letters",
         "Dead letters that are kept, by cause",
@@ -224,7 +222,8 @@ fn times(registry: &mut Registry, cluster: &Cluster) {
         Unit::Seconds,
         oldest.clone(),
     );
-    let (waited, worked) = (SecondsTotal::default(), SecondsTotal::default());
+    let waited = SecondsTotal::default();
+    let worked = SecondsTotal::default();
     registry.register_with_unit(
         "mailbox_hand_out_latency",
         "Total cluster time from accepting messages to their first hand-out. For the mean, divide its rate by the \

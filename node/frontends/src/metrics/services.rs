@@ -10,14 +10,10 @@ use crate::services::{ResetReason, ServiceFigures};
 type Labels<const N: usize> = [(&'static str, String); N];
 
 pub(super) fn of_services(registry: &mut Registry, services: &[ServiceFigures]) {
-    let (clients, limits) = (
-        Family::<Labels<2>, Gauge>::default(),
-        Family::<Labels<1>, Gauge>::default(),
-    );
-    let (accepted, resets) = (
-        Family::<Labels<1>, Counter>::default(),
-        Family::<Labels<2>, Counter>::default(),
-    );
+    let clients = Family::<Labels<2>, Gauge>::default();
+    let limits = Family::<Labels<1>, Gauge>::default();
+    let accepted = Family::<Labels<1>, Counter>::default();
+    let resets = Family::<Labels<2>, Counter>::default();
     for service in services {
         let path = || ("path", service.path.to_string());
         for (state, count) in [

@@ -115,13 +115,14 @@ impl DnsSockets {
     }
 
     async fn accept(self, zone: Arc<ClusterZone>) -> io::Result<()> {
-        let (udp, tcp) = (
-            Arc::new(UdpSocket::from_std(self.udp)?),
-            TcpListener::from_std(self.tcp)?,
-        );
-        let (mut queries, mut connections, mut query) = (JoinSet::new(), JoinSet::new(), vec![0; QUERY_BYTES.into()]);
+        let udp = Arc::new(UdpSocket::from_std(self.udp)?);
+        let tcp = TcpListener::from_std(self.tcp)?;
+        let mut queries = JoinSet::new();
+        let mut connections = JoinSet::new();
+        let mut query = vec![0; QUERY_BYTES.into()];
         loop {
-            let (zone, socket) = (zone.clone(), udp.clone());
+            let zone = zone.clone();
+            let socket = udp.clone();
             tokio::select! {
                 Some(_) = queries.join_next() => {}
                 Some(_) = connections.join_next() => {}

@@ -45,7 +45,8 @@ pub async fn serve(forwarder: Arc<Forwarder>, address: SocketAddr, inherited: Op
         return;
     };
     let own_places = Arc::new(forwarder.places_of_one_service());
-    let (port, mut next_warning) = (address.port(), Instant::now());
+    let port = address.port();
+    let mut next_warning = Instant::now();
     // Each node begins with another worker.
     let mut turn = usize::from(rand::random::<u16>());
     while let Some((client, source)) = handover
@@ -110,7 +111,8 @@ async fn count_queue(listener: &ServiceListener, counters: &ClientCounters) -> I
 impl Forwarder {
     /// Finds a worker for a client that the node's previous program has accepted.
     pub(super) fn resume_client(self: &Arc<Self>, client: std::net::TcpStream) {
-        let (shared, busy) = (self.clone(), self.handover.busy.token());
+        let shared = self.clone();
+        let busy = self.handover.busy.token();
         let serving = async move {
             let _held = (busy, shared.client_places.try_acquire());
             let ends = ClientAddresses {
@@ -133,7 +135,8 @@ impl Forwarder {
 
     async fn forward(&self, mut client: TcpStream, ends: ClientAddresses, turn: usize, counters: &ClientCounters) {
         _ = client.set_nodelay(true).and_then(|()| enable_keepalive(&client));
-        let (port, waiting) = (ends.destination.port(), Counted::new(&counters.waiting));
+        let port = ends.destination.port();
+        let waiting = Counted::new(&counters.waiting);
         let Some(link) = self
             .handover
             .begun
@@ -171,8 +174,11 @@ impl Forwarder {
     /// Tries the workers in turn until one accepts, the service is gone, or its `wait` is over. Nodes that have failed
     /// lately come last. The time in which the last worker is being stopped for its replacement does not count.
     async fn find_worker(&self, ends: ClientAddresses, turn: usize) -> Option<WorkerLink> {
-        let (port, mut excused) = (ends.destination.port(), Duration::ZERO);
-        let (began, mut pause, mut dial_limit) = (Instant::now(), FIRST_PAUSE, self.dial);
+        let port = ends.destination.port();
+        let mut excused = Duration::ZERO;
+        let began = Instant::now();
+        let mut pause = FIRST_PAUSE;
+        let mut dial_limit = self.dial;
         loop {
             let routes = self.routes.borrow().clone();
             let service = routes.service(port)?;

@@ -59,7 +59,8 @@ impl ServiceListener {
                 },
                 Err(taken) => match timeout(HAND_OVER_LIMIT, stand_by(forwarder, &name)).await {
                     Ok(Some((socket, holder))) => {
-                        (copy, pause) = (Some(socket), Duration::ZERO);
+                        copy = Some(socket);
+                        pause = Duration::ZERO;
                         report(forwarder, address, None);
                         until_closed(holder).await;
                         continue;
@@ -104,10 +105,8 @@ impl ServiceListener {
     }
 
     fn share(&mut self, standby: UnixStream, own: &str) {
-        let (sockets, mut space) = (
-            [self.clients.as_fd()],
-            [MaybeUninit::uninit(); cmsg_space!(ScmRights(1))],
-        );
+        let sockets = [self.clients.as_fd()];
+        let mut space = [MaybeUninit::uninit(); cmsg_space!(ScmRights(1))];
         let mut attached = SendAncillaryBuffer::new(&mut space);
         attached.push(SendAncillaryMessage::ScmRights(&sockets));
         if is_same_user(&standby)
@@ -142,7 +141,8 @@ fn listen(address: SocketAddr, copy: Option<OwnedFd>) -> io::Result<TcpListener>
 async fn stand_by(forwarder: &Forwarder, name: &str) -> Option<(OwnedFd, UnixStream)> {
     let holder = UnixStream::connect(name).await.ok().filter(is_same_user)?;
     let receive = || {
-        let (mut address, mut space) = ([0; 512], [MaybeUninit::uninit(); cmsg_space!(ScmRights(1))]);
+        let mut address = [0; 512];
+        let mut space = [MaybeUninit::uninit(); cmsg_space!(ScmRights(1))];
         let mut attached = RecvAncillaryBuffer::new(&mut space);
         let length = recvmsg(
             &holder,

@@ -31,8 +31,10 @@ type Delivered = io::Result<bool>;
 pub async fn directly(client: &mut TcpStream, mut child: ChildConnection) {
     reset(client);
     reset(&child.socket);
-    let ((from_client, to_client), (from_child, to_child)) = (client.split(), child.socket.split());
-    let (up, down) = (Flow::ToChild(&child.traffic), Flow::FromChild(&child.traffic));
+    let (from_client, to_client) = client.split();
+    let (from_child, to_child) = child.socket.split();
+    let up = Flow::ToChild(&child.traffic);
+    let down = Flow::FromChild(&child.traffic);
     let ended = both(copy(from_client, to_child, up), copy(from_child, to_client, down)).await;
     if ended.is_ok() {
         close_normally(client);
@@ -51,7 +53,8 @@ pub async fn for_client(tunnel: &mut Tunnel, client: &mut TcpStream) -> bool {
 
 /// Joins a tunnel and a child. Returns whether the tunnel can carry another connection.
 pub async fn for_child(tunnel: &mut Tunnel, mut child: ChildConnection) -> bool {
-    let (up, down) = (Flow::ToChild(&child.traffic), Flow::FromChild(&child.traffic));
+    let up = Flow::ToChild(&child.traffic);
+    let down = Flow::FromChild(&child.traffic);
     let is_reusable = through(tunnel, &mut child.socket, down, up).await.unwrap_or(false);
     let has_child_left = child.socket.peer_addr().is_err();
     drop(child);
@@ -63,7 +66,8 @@ pub async fn for_child(tunnel: &mut Tunnel, mut child: ChildConnection) -> bool 
 
 async fn through(tunnel: &mut Tunnel, socket: &mut TcpStream, out: Flow<'_>, back: Flow<'_>) -> Delivered {
     reset(socket);
-    let ((from_tunnel, to_tunnel), (from_socket, to_socket)) = (tokio::io::split(tunnel), socket.split());
+    let (from_tunnel, to_tunnel) = tokio::io::split(tunnel);
+    let (from_socket, to_socket) = socket.split();
     let ended = both(pack(from_socket, to_tunnel, out), unpack(from_tunnel, to_socket, back)).await;
     ended.inspect(|_| close_normally(socket))
 }
@@ -101,7 +105,8 @@ impl Flow<'_> {
 
 /// Runs both directions, and returns whether both have delivered everything.
 async fn both(one: impl Future<Output = Delivered>, other: impl Future<Output = Delivered>) -> Delivered {
-    let (one, other) = (pin!(one), pin!(other));
+    let one = pin!(one);
+    let other = pin!(other);
     let (first, rest) = match select(one, other).await {
         Either::Left((first, rest)) => (first?, Either::Left(rest)),
         Either::Right((first, rest)) => (first?, Either::Right(rest)),

@@ -41,7 +41,8 @@ fn update(control: &mut Control, is_new_epoch: bool) -> Duration {
             published.applied.map_or(0, |applied| applied.index),
         )
     };
-    let (old, new) = (control.routes.borrow().clone(), routing_table(&cluster, index));
+    let old = control.routes.borrow().clone();
+    let new = routing_table(&cluster, index);
     let size = new.nodes.len()
         + new
             .services

@@ -79,7 +79,8 @@ impl ReturnPath {
                 _ => {}
             }
         }
-        (path.client_length, path.control_length) = (message.msg_namelen, message.msg_controllen as _);
+        path.client_length = message.msg_namelen;
+        path.control_length = message.msg_controllen as _;
         Ok((length, path))
     }
 
@@ -97,9 +98,12 @@ impl ReturnPath {
     fn message(&mut self, data: &mut libc::iovec) -> libc::msghdr {
         // SAFETY: the struct consists of integers and raw pointers.
         let mut message: libc::msghdr = unsafe { zeroed() };
-        (message.msg_name, message.msg_namelen) = ((&raw mut self.client).cast(), self.client_length);
-        (message.msg_iov, message.msg_iovlen) = (data, 1);
-        (message.msg_control, message.msg_controllen) = ((&raw mut self.control).cast(), self.control_length as _);
+        message.msg_name = (&raw mut self.client).cast();
+        message.msg_namelen = self.client_length;
+        message.msg_iov = data;
+        message.msg_iovlen = 1;
+        message.msg_control = (&raw mut self.control).cast();
+        message.msg_controllen = self.control_length as _;
         message
     }
 }

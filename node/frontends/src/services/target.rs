@@ -22,7 +22,8 @@ const SETUP_LIMIT: Duration = Duration::from_secs(5);
 
 /// Serves each tunnel in a task of its own. Beyond the limit a tunnel is closed, and its node tries another worker.
 pub async fn serve(forwarder: &Arc<Forwarder>, mut tunnels: mpsc::Receiver<std::net::TcpStream>) {
-    let (mut tasks, mut next_warning) = (JoinSet::new(), Instant::now());
+    let mut tasks = JoinSet::new();
+    let mut next_warning = Instant::now();
     let places = Arc::<ServicePlaces>::default();
     loop {
         places.tunnels.store(tasks.len(), Ordering::Relaxed);

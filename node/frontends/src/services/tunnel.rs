@@ -83,7 +83,8 @@ pub async fn next_request(tunnel: &mut Tunnel) -> io::Result<(Incarnation, Strin
         .as_ref()
         .and_then(|chunk| chunk.data().split_first_chunk())
         .ok_or(io::ErrorKind::InvalidData)?;
-    let (run, text) = (Incarnation(u64::from_be_bytes(*run)), String::from_utf8_lossy(port));
+    let run = Incarnation(u64::from_be_bytes(*run));
+    let text = String::from_utf8_lossy(port);
     Ok(match text.split_once(' ') {
         Some((port, client)) => (run, port.into(), Some(ClientAddresses::parse(client)?)),
         None => (run, text.into_owned(), None),

@@ -158,8 +158,10 @@ impl PageAction {
 
     /// The button, if the user may do this. An action on dead letters takes over the filter of the current page.
     pub fn button(&self, visit: &PageVisit) -> Markup {
-        let ((name, label), subject) = (self.names(), self.subject());
-        let (path, node) = (subject.text("path"), subject.text("node"));
+        let (name, label) = self.names();
+        let subject = self.subject();
+        let path = subject.text("path");
+        let node = subject.text("node");
         let mut address = PageAddress::of("action")
             .with("do", name)
             .with("path", path)
@@ -193,11 +195,10 @@ pub async fn submit(api: &Arc<Api>, inspection: &Inspection<'_>, visit: &PageVis
             "Nothing was changed, because no leader answers.".into(),
         ));
     }
-    let (shown, until) = (
-        form.required::<u64>("affected")?,
-        Duration::from_nanos(form.required("until")?),
-    );
-    let (asked, seen) = (action.clone(), visit.clone());
+    let shown = form.required::<u64>("affected")?;
+    let until = Duration::from_nanos(form.required("until")?);
+    let asked = action.clone();
+    let seen = visit.clone();
     let effect = inspection
         .report(move || confirmation::effect(&asked, &seen, until))
         .await??;

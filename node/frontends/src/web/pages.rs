@@ -131,7 +131,8 @@ pub fn has_plots(address: &PageAddress) -> bool {
 
 /// Whether `path` exists and all members below it fit on one page.
 fn is_small(cluster: &Cluster, path: &Path) -> bool {
-    let (mut count, mut open) = (0, vec![path.clone()]);
+    let mut count = 0;
+    let mut open = vec![path.clone()];
     while let Some(next) = open.pop() {
         let Some(supervisor) = cluster.supervisor(&next) else {
             continue;

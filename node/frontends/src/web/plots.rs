@@ -145,7 +145,8 @@ impl Plot {
 
 /// A step for each slot. A slot without samples interrupts the line. `is_closed` returns to the base around each stretch.
 fn outline(values: &[Option<u64>], peak: u64, is_closed: bool) -> String {
-    let (mut path, mut slot) = (String::new(), 0);
+    let mut path = String::new();
+    let mut slot = 0;
     for stretch in values.split(Option::is_none) {
         for (index, equal) in stretch.chunk_by(PartialEq::eq).enumerate() {
             let y = HEIGHT - equal[0].unwrap_or(0) as f64 * HEIGHT / peak.max(1) as f64;

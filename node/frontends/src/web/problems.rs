@@ -161,7 +161,8 @@ fn quiet(label: String, title: String, address: PageAddress, action: Option<Page
 }
 
 fn planned_for_node(row: &NodeRow) -> Option<ProblemCard> {
-    let (name, state) = (&row.name, variant_name(row.state));
+    let name = &row.name;
+    let state = variant_name(row.state);
     let action = match row.state {
         NodeState::Up | NodeState::Down | NodeState::Unreachable => return None,
         NodeState::Leaving => None,

@@ -62,14 +62,16 @@ impl RemoteReports {
 
 impl RemoteReport {
     fn ask(&mut self, api: Arc<Api>, caller: Caller) {
-        let (query, answer) = (self.query.clone(), self.answer.clone());
+        let query = self.query.clone();
+        let answer = self.answer.clone();
         // Only the leader knows how far the voters are.
         let freshness = if query == Query::Cluster {
             Freshness::Linearizable
         } else {
             Freshness::Stale
         };
-        (self.asked, self.task) = (Instant::now(), JoinSet::new());
+        self.asked = Instant::now();
+        self.task = JoinSet::new();
         self.task.spawn(async move {
             let found = timeout(REUSED_FOR / 2, api.query(&caller, query, freshness))
                 .await

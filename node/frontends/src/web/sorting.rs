@@ -43,10 +43,8 @@ pub fn heading(address: Option<&PageAddress>, title: &str, class: Option<&str>) 
     let Some(address) = address else {
         return html! { th scope="col" class=[class] { (title) } };
     };
-    let (name, begins_with_largest) = (
-        title.to_lowercase(),
-        class.is_some_and(|class| class.contains("number")),
-    );
+    let name = title.to_lowercase();
+    let begins_with_largest = class.is_some_and(|class| class.contains("number"));
     let is_descending = Some(order(address))
         .filter(|(column, _)| *column == name)
         .map(|(_, is_descending)| is_descending);

@@ -33,7 +33,8 @@ pub struct StoredLines {
 
 /// Finds the lines with the parameter `text`, in any letter case. The page ends with the match number `end`, or the last.
 pub async fn search(api: &Arc<Api>, caller: &Caller, address: &PageAddress) -> Result<StoredLines, Rejection> {
-    let (path, text) = (address.path()?, address.text("text").to_lowercase());
+    let path = address.path()?;
+    let text = address.text("text").to_lowercase();
     let end = address.optional("end")?.unwrap_or(usize::MAX);
     let options = LogReadOptions {
         recursive: true,
@@ -52,7 +53,8 @@ pub async fn search(api: &Arc<Api>, caller: &Caller, address: &PageAddress) -> R
         )
         .await?;
     let search = async move {
-        let (mut found, limit) = (StoredLines::default(), Instant::now() + SEARCH_LIMIT);
+        let mut found = StoredLines::default();
+        let limit = Instant::now() + SEARCH_LIMIT;
         loop {
             let next = timeout_at(limit, stream.next()).await.ok();
             let next = if Instant::now() < limit { next } else { None };

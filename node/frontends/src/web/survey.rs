@@ -180,7 +180,8 @@ impl SurveyCache {
         within: Option<&Path>,
         may_lag: bool,
     ) -> Arc<StateSurvey> {
-        let (applied, leader) = (inspection.applied(), inspection.view.leader.clone());
+        let applied = inspection.applied();
+        let leader = inspection.view.leader.clone();
         let troubles = if within.is_some() {
             Vec::new()
         } else {

@@ -72,7 +72,8 @@ fn start(api: Arc<Api>, caller: Caller, path: Path) -> TailFollower {
         version: rand::random::<u32>().into(),
         ..LogTail::default()
     });
-    let (used, mut task) = (Arc::new(Notify::new()), JoinSet::new());
+    let used = Arc::new(Notify::new());
+    let mut task = JoinSet::new();
     let uses = used.clone();
     let follow = async move {
         tokio::select! {
@@ -136,7 +137,8 @@ impl LogTail {
 /// A key that all voters give to the same line, because a proxy may send each request of a page to another voter.
 fn key_of(item: &Item) -> Option<u64> {
     let Item::Log(line) = item else { return None };
-    let (position, mut hasher) = (line.position?, DefaultHasher::new());
+    let position = line.position?;
+    let mut hasher = DefaultHasher::new();
     (&line.node, &line.path, position.series, position.offset).hash(&mut hasher);
     Some(hasher.finish())
 }

@@ -127,7 +127,8 @@ pub fn output(text: &str) -> Markup {
 
 /// The time since `at`. The script keeps it counting.
 pub fn since(at: u64) -> Markup {
-    let (full, passed) = (timestamp::full(at), human::now().saturating_sub(at));
+    let full = timestamp::full(at);
+    let passed = human::now().saturating_sub(at);
     html! {
         time.since datetime=(full) title=(full) {
             @if passed < 60_000 { (passed / 1_000) " s" } @else { (human::millis(passed)) }

@@ -28,11 +28,9 @@ pub(super) fn resolve(plan: &ContainerPlan, image: &ImageSettings, private: &Pat
     let mut mounts = plan.mounts.clone();
     for volume in uncovered_volumes(&root, &image.volumes, &plan.mounts) {
         let mut mount = Mount::default();
-        (mount.from, mount.to, mount.is_own) = (
-            format!("{VOLUMES}/{}", volume.display()),
-            format!("/{}", volume.display()),
-            true,
-        );
+        mount.from = format!("{VOLUMES}/{}", volume.display());
+        mount.to = format!("/{}", volume.display());
+        mount.is_own = true;
         if !plan.is_guest {
             create_volume(plan, &mount.from, &root.join(volume))
                 .map_err(|error| format!("cannot create its volume {:?}: {error}", mount.to))?;

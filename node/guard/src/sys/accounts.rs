@@ -66,7 +66,9 @@ pub fn groups_of(user: &CStr, gid: u32) -> Vec<u32> {
 /// buffer.
 fn look_up<T>(call: impl Fn(*mut T, *mut c_char, usize, *mut *mut T) -> c_int) -> Option<(T, Vec<c_char>)> {
     for length in [4 << 10, 256 << 10, 16 << 20] {
-        let (mut entry, mut buffer, mut found) = (MaybeUninit::uninit(), vec![0; length], std::ptr::null_mut());
+        let mut entry = MaybeUninit::uninit();
+        let mut buffer = vec![0; length];
+        let mut found = std::ptr::null_mut();
         if call(entry.as_mut_ptr(), buffer.as_mut_ptr(), length, &mut found) != libc::ERANGE {
             // SAFETY: the function sets `found` only after it has filled the entry.
             return (!found.is_null()).then(|| (unsafe { entry.assume_init() }, buffer));

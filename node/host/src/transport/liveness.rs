@@ -303,7 +303,8 @@ async fn until_closed(stream: &mut (impl AsyncRead + Unpin)) {
 
 /// Reads the one message that a peer sends.
 pub async fn read_frame<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
-    let (mut buffer, mut piece) = (FrameBuffer::default(), vec![0; 4096]);
+    let mut buffer = FrameBuffer::default();
+    let mut piece = vec![0; 4096];
     loop {
         if let Some(body) = buffer.take().map_err(io::Error::other)? {
             return codec::decode::<T, FRAME_LIMIT>(&body).map_err(io::Error::other);

@@ -71,7 +71,8 @@ fn connect(address: &str, end: Instant) -> io::Result<TcpStream> {
 }
 
 fn receive(stream: &mut StreamOwned<ClientConnection, Timed>) -> io::Result<ObituaryReply> {
-    let (mut buffer, mut piece) = (FrameBuffer::default(), [0; 256]);
+    let mut buffer = FrameBuffer::default();
+    let mut piece = [0; 256];
     loop {
         if let Some(body) = buffer.take().map_err(io::Error::other)? {
             return codec::decode::<_, FRAME_LIMIT>(&body).map_err(io::Error::other);

@@ -75,7 +75,8 @@ mod tests {
 
     #[test]
     fn the_newest_list_decides_and_a_later_certificate_is_accepted() {
-        let (revoked, node) = (RevokedNodes::default(), "n4".parse::<NodeName>().unwrap());
+        let revoked = RevokedNodes::default();
+        let node = "n4".parse::<NodeName>().unwrap();
         for (index, until) in [(5, 900), (7, 300), (6, 900)] {
             revoked.learn(index, [(node.clone(), until)].into());
         }
@@ -88,7 +89,8 @@ mod tests {
     #[tokio::test]
     async fn a_revoked_node_loses_its_open_connection_and_is_not_dialled() {
         let cluster = Cluster::new("grove");
-        let (own, gone) = (cluster.node("n1"), cluster.node("n4"));
+        let own = cluster.node("n1");
+        let gone = cluster.node("n4");
         let [n1, n4] = ["n1", "n4"].map(|name| name.parse::<NodeName>().unwrap());
         let open = gone
             .peers

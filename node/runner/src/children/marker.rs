@@ -29,7 +29,8 @@ pub fn write(work: &Path, own: &str, number: u64) -> io::Result<()> {
 
 /// Says what is wrong, unless the folder has this marker.
 pub fn mismatch(folder: &Path, number: u64) -> Option<String> {
-    let (path, mut text) = (folder.join(NAME), String::new());
+    let path = folder.join(NAME);
+    let mut text = String::new();
     let file = open(
         &path,
         OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC,

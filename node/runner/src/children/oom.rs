@@ -36,7 +36,8 @@ impl KernelLog {
     /// The ids of the processes that the kernel has killed for lack of memory since the last call. The kernel logs a
     /// kill before the process ends, so a call after its exit does not miss it.
     pub fn new_victims(&mut self) -> Vec<u32> {
-        let (mut victims, mut record) = (Vec::new(), [0; RECORD_BYTES]);
+        let mut victims = Vec::new();
+        let mut record = [0; RECORD_BYTES];
         loop {
             match self.0.read(&mut record) {
                 Ok(length @ 1..) => victims.extend(victim(&String::from_utf8_lossy(&record[..length]))),

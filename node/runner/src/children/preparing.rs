@@ -157,15 +157,13 @@ impl PreparingRuns {
     }
 
     fn begin(&mut self, start: RunStart, waits_for_disk: bool) {
-        let (
-            sources,
-            RunStart {
-                path,
-                incarnation,
-                spec,
-                ..
-            },
-        ) = (self.sources.clone(), start.clone());
+        let sources = self.sources.clone();
+        let RunStart {
+            path,
+            incarnation,
+            spec,
+            ..
+        } = start.clone();
         let folder = own_folder::name(&path, incarnation, &spec);
         let prepare = async move {
             if let Some(FolderMarker::Expect(number)) = spec.place.marker {
@@ -260,7 +258,8 @@ impl RunSources {
             self.files.install(run, folder, spec.clone()).await?;
         }
         if let Some(FolderMarker::Write(number)) = spec.place.marker {
-            let (work, own) = (self.disk.folder().join("work"), folder.to_owned());
+            let work = self.disk.folder().join("work");
+            let own = folder.to_owned();
             let written = self.disk.run(move || marker::write(&work, &own, number)).await;
             written.map_err(|error| format!("cannot write the marker of its folder: {error}"))?;
         }

@@ -37,7 +37,8 @@ impl ClientAddresses {
     /// The header to send before the client's bytes. An IPv4 client of an IPv6 socket counts as an IPv4 client.
     pub(super) fn header(self, version: ProxyProtocol) -> Vec<u8> {
         let ends = [self.source, self.destination];
-        let ([from_port, to_port], ips) = (ends.map(|end| end.port()), ends.map(|end| end.ip().to_canonical()));
+        let [from_port, to_port] = ends.map(|end| end.port());
+        let ips = ends.map(|end| end.ip().to_canonical());
         let is_v4 = ips.iter().all(IpAddr::is_ipv4);
         let [from, to] = if is_v4 { ips } else { ips.map(|ip| as_v6(ip).into()) };
         if version == ProxyProtocol::V1 {

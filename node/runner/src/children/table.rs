@@ -486,7 +486,8 @@ impl RunTable {
         } else {
             None
         };
-        let (run, signal) = (RunId { incarnation, probe: 0 }, run.spec.stop_signal);
+        let signal = run.spec.stop_signal;
+        let run = RunId { incarnation, probe: 0 };
         if outbox.withdraw(run) {
             return self.not_started(incarnation);
         }
@@ -677,7 +678,8 @@ impl RunTable {
         let has_failed = !run.stopping && matches!(ending.how, EndedHow::Code(1..));
         if delay.is_some() || has_failed {
             run.is_delayed = true;
-            let (report, disk) = (self.report.clone(), self.disk.clone());
+            let report = self.report.clone();
+            let disk = self.disk.clone();
             tokio::spawn(async move {
                 match delay {
                     Some(delay) => tokio::time::sleep(delay).await,

@@ -43,7 +43,8 @@ pub(super) fn unpack(archive: File, folder: &Path) -> io::Result<Findings> {
     let config: ImageConfiguration = parts.json(&files.config)?;
     let checksums = config.rootfs.and_then(|layers| layers.diff_ids).unwrap_or_default();
     if !checksums.is_empty() && checksums.len() != files.layers.len() {
-        let (found, stated) = (files.layers.len(), checksums.len());
+        let found = files.layers.len();
+        let stated = checksums.len();
         root.findings.note_flaw(format!(
             "it has {found} layers instead of {stated}: save the image again"
         ));
@@ -80,7 +81,8 @@ fn wrong_platform(images: &[ListedImage]) -> io::Error {
     if names.is_empty() {
         return io::Error::other("it has no image: save exactly one");
     }
-    let (names, own) = (Vec::from_iter(names).join(" and "), own_architecture());
+    let names = Vec::from_iter(names).join(" and ");
+    let own = own_architecture();
     io::Error::other(format!("it is for {names}: build it with --platform linux/{own}"))
 }
 
@@ -103,7 +105,8 @@ impl Parts {
             images.insert(files.config.clone(), files);
         }
         if images.len() > 1 {
-            let (count, own) = (images.len(), own_architecture());
+            let count = images.len();
+            let own = own_architecture();
             return Err(io::Error::other(format!(
                 "it has {count} images for linux/{own}: save exactly one"
             )));
@@ -132,7 +135,8 @@ impl Parts {
 
     fn images_of_index(&self) -> io::Result<Vec<ListedImage>> {
         let mut open = self.json::<ImageIndex>("index.json".as_ref())?.manifests;
-        let (mut images, mut listed) = (Vec::new(), open.len());
+        let mut images = Vec::new();
+        let mut listed = open.len();
         while let Some(entry) = open.pop() {
             if listed > MAX_LISTED {
                 return Err(io::Error::other(format!(

@@ -195,7 +195,8 @@ impl ChildFolder {
 
     pub fn copy(&self, file: &ChildFile, from: &FileFolder) -> Result<(), String> {
         let copied = self.parent(&file.to, true).and_then(|(folder, name)| {
-            let (mut child, path) = (self.writer(false)?, FilePath::new(&file.to));
+            let mut child = self.writer(false)?;
+            let path = FilePath::new(&file.to);
             child.remove_hollow_folder(path)?;
             let old_time = child.metadata(path).and_then(|old| old.modified().ok());
             if old_time.is_some() {

@@ -52,7 +52,8 @@ impl NodeFiles {
     /// Removes what Pando wrote at and below `gone`, which the cluster did not have at the time `asked`. The folders go
     /// too if no file is left in them.
     pub async fn uninstall(&self, gone: &Path, asked: Instant) -> Result<(), String> {
-        let (data, top) = (self.data.clone(), gone.clone());
+        let data = self.data.clone();
+        let top = gone.clone();
         let children = on_own_thread(move || Ok(children_with_files(&data, top))).await?;
         // An empty folder in a living tree may be one that a sibling has made.
         if children.is_empty() && gone.depth() > 1 {
@@ -66,7 +67,8 @@ impl NodeFiles {
             })
             .await?;
         }
-        let (folder, is_gone) = (folder_of(&self.data, gone), self.still_gone(gone, asked));
+        let folder = folder_of(&self.data, gone);
+        let is_gone = self.still_gone(gone, asked);
         on_own_thread(move || {
             let mut empty = only_folders(folder).unwrap_or_default().into_iter().rev();
             empty
@@ -79,7 +81,8 @@ impl NodeFiles {
     /// Works like [`Self::uninstall`], but also deletes what the children wrote.
     pub async fn remove_folder(&self, gone: &Path, asked: Instant) -> Result<(), String> {
         self.uninstall(gone, asked).await?;
-        let (folder, is_gone) = (folder_of(&self.data, gone), self.still_gone(gone, asked));
+        let folder = folder_of(&self.data, gone);
+        let is_gone = self.still_gone(gone, asked);
         // A child that returns during the deletion gets a new folder. An interrupted deletion leaves a folder that is
         // listed as gone again.
         let aside = folder.with_file_name(format!("removed-{:016x}", rand::random::<u64>()));
@@ -98,7 +101,8 @@ impl NodeFiles {
     }
 
     fn still_gone(&self, gone: &Path, asked: Instant) -> impl Fn() -> io::Result<()> + use<> {
-        let (starts, gone) = (self.starts.clone(), gone.clone());
+        let starts = self.starts.clone();
+        let gone = gone.clone();
         move || {
             if starts.has_since(&gone, asked) {
                 Err(io::Error::other("a child has started there"))

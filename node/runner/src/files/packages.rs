@@ -48,7 +48,8 @@ impl NodeFiles {
             for package in &spec.packages {
                 files.unpack(package, &spec).await?;
             }
-            let (data, known) = (files.data.clone(), spec.clone());
+            let data = files.data.clone();
+            let known = spec.clone();
             let list = move || {
                 let release = Release::open(&data, &known.packages).map_err(cannot_read)?;
                 PlannedPaths::new(Some(&release), &known.files)?;
@@ -61,7 +62,8 @@ impl NodeFiles {
                 StepLength::Long
             };
             for child in children {
-                let (spec, release) = (spec.clone(), release.clone());
+                let spec = spec.clone();
+                let release = release.clone();
                 let check = move |folder: super::ChildFolder| {
                     folder.check(&spec.files, (!folder.has_packages(&spec)).then_some(&*release))
                 };

@@ -170,7 +170,8 @@ fn is_unchanged(from: &Path, kind: FileType, path: &Path, child: &mut FolderWrit
     if found.len() != from.metadata()?.len() {
         return Ok(false);
     }
-    let (mut old, mut new) = (child.read(path)?, File::open(from)?);
+    let mut old = child.read(path)?;
+    let mut new = File::open(from)?;
     let [mut old_block, mut new_block] = [[0; 32 << 10]; 2];
     loop {
         let length = new.read(&mut new_block)?;

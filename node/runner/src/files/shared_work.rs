@@ -43,7 +43,9 @@ impl<K: Ord + Clone + Send + 'static> SharedWork<K> {
         kept_for: fn(bool, Duration) -> Option<Duration>,
     ) -> Result<(), String> {
         let begin = || {
-            let ((report, outcome), all, key) = (watch::channel(None), self.clone(), key.clone());
+            let (report, outcome) = watch::channel(None);
+            let all = self.clone();
+            let key = key.clone();
             Pool::Work.handle().spawn(async move {
                 let begun = Instant::now();
                 let result = work.await;

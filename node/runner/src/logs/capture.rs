@@ -214,7 +214,8 @@ impl RunOutput {
         let Pipes {
             stdout, stderr, pause, ..
         } = pipes;
-        let (mut from_stdout, mut from_stderr) = ([0; READ_BYTES], [0; READ_BYTES]);
+        let mut from_stdout = [0; READ_BYTES];
+        let mut from_stderr = [0; READ_BYTES];
         let mut stdout_open = true;
         let mut stderr_open = !redirect_stderr;
         let last_errors = self.last_errors.clone();

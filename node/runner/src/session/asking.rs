@@ -79,7 +79,9 @@ impl PendingSession {
 
     /// Ends the pause between two requests, because a new connection or a new leader may bring an answer.
     pub(super) fn ask_afresh(&mut self, leader: Option<NodeName>) {
-        (self.pause, self.next, self.leader) = (Duration::ZERO, None, leader);
+        self.pause = Duration::ZERO;
+        self.next = None;
+        self.leader = leader;
     }
 
     /// Gives the request a new nonce if it has been unanswered for half a lease. The node repeats the request with the
@@ -100,7 +102,8 @@ impl<P: Processes> Runner<P> {
         if self.beat_for_late_grant(now) {
             return;
         }
-        let (left, times) = (self.left(), self.times_in_use());
+        let left = self.left();
+        let times = self.times_in_use();
         let SessionState::Asking(asking) = &mut self.state else {
             return;
         };

@@ -182,7 +182,8 @@ impl<P: Processes> Runner<P> {
             .as_mut()
             .filter(|progress| progress.next_check <= Instant::now())?;
         progress.next_check = Instant::now() + CHECK_EVERY;
-        let (session, step) = (progress.session, progress.step.clone());
+        let session = progress.session;
+        let step = progress.step.clone();
         let is_late = self.processes.now().since(progress.since) > step.limit();
         if let Step::Renewing(takeover) = step {
             self.finish_handover(session, &takeover);

@@ -34,7 +34,8 @@ impl SimulatedWorker {
             .listen(&pando_node_host::disk::Disk::new(data.path()))
             .await
             .unwrap();
-        let (path, (report, reports)) = (socket.path().to_owned(), mpsc::unbounded_channel());
+        let path = socket.path().to_owned();
+        let (report, reports) = mpsc::unbounded_channel();
         let held_up = watch::Sender::new(false);
         let handle = WorkerHandle::open(
             socket,
@@ -156,7 +157,8 @@ async fn many_messages_go_to_a_worker_and_their_settlements_come_back_in_order()
 #[tokio::test]
 async fn megabytes_without_an_end_of_line_are_dropped_and_end_in_a_verdict() {
     let mut worker = SimulatedWorker::ready().await;
-    let (megabyte, mut sent) = (vec![b'x'; 1 << 20], 0);
+    let megabyte = vec![b'x'; 1 << 20];
+    let mut sent = 0;
     // The node keeps reading until it decides to kill the worker.
     while sent < 12 * (MAX_LINE >> 20) {
         worker.stream.write_all(&megabyte).await.unwrap();
@@ -317,7 +319,8 @@ async fn a_worker_that_never_came_leaves_no_socket() {
         .listen(&pando_node_host::disk::Disk::new(data.path()))
         .await
         .unwrap();
-    let (path, (report, mut reports)) = (socket.path().to_owned(), mpsc::unbounded_channel());
+    let path = socket.path().to_owned();
+    let (report, mut reports) = mpsc::unbounded_channel();
     let handle = WorkerHandle::open(
         socket,
         limits(SOON),
@@ -343,7 +346,8 @@ async fn the_rust_client_works_through_what_it_is_given() {
         .listen(&pando_node_host::disk::Disk::new(data.path()))
         .await
         .unwrap();
-    let (path, (report, mut reports)) = (socket.path().to_owned(), mpsc::unbounded_channel());
+    let path = socket.path().to_owned();
+    let (report, mut reports) = mpsc::unbounded_channel();
     let handle = WorkerHandle::open(
         socket,
         limits(SOON),

@@ -47,7 +47,8 @@ impl Transition<'_> {
                 (0, moment, Cluster::default())
             }
             TreeStep::Add { after, piece } => {
-                let (staged, moment) = (staged(&self.cluster, backup, *after)?, moment?);
+                let staged = staged(&self.cluster, backup, *after)?;
+                let moment = moment?;
                 let staged = (*after > 0).then_some(staged);
                 (
                     after + 1,
@@ -109,14 +110,16 @@ impl Transition<'_> {
                 Hold::None | Hold::Lifted => continue,
             };
         }
-        let (head, seconds) = (self.cluster.records().head, moment.age.as_secs() + SPARE_SECONDS);
+        let head = self.cluster.records().head;
+        let seconds = moment.age.as_secs() + SPARE_SECONDS;
         head.next_incarnation = head
             .next_incarnation
             .max(saved.head.next_incarnation + seconds * INCARNATIONS_A_SECOND);
         head.message_numbers = head
             .message_numbers
             .max(saved.head.message_numbers + seconds * MESSAGES_A_SECOND);
-        let (mut messages, mut dead_letters) = (0, 0);
+        let mut messages = 0;
+        let mut dead_letters = 0;
         for (path, mailbox) in saved.mail {
             messages += mailbox.messages.len() as u64 + mailbox.scheduled.count();
             dead_letters += mailbox.dead.len() as u64;
@@ -236,7 +239,8 @@ impl TimeShift {
             }
         } else if let Part::DeadLetter(_, _, letter) = &mut part {
             let letter = Arc::make_mut(letter);
-            (letter.content, letter.at) = (self.content(&letter.content), self.time(letter.at));
+            letter.content = self.content(&letter.content);
+            letter.at = self.time(letter.at);
         } else if let Part::Scheduled(_, _, _, content) = &mut part {
             *content = self.content(content);
         } else if let Part::EndedId(_, (at, _), ..) | Part::Reply(_, (at, _), _) = &mut part {

@@ -63,7 +63,8 @@ pub(crate) fn cause_of(cluster: &Cluster, path: &Path, run: &Run, over: &RunEnd,
             }
         }
     };
-    let (incarnation, node) = (Some(run.incarnation), Some(run.node.clone()));
+    let incarnation = Some(run.incarnation);
+    let node = Some(run.node.clone());
     Cause {
         path: path.clone(),
         class,

@@ -460,7 +460,8 @@ impl Transition<'_> {
 
     /// Raises this child's penalty for the node of `run`, so that placement prefers other nodes for it.
     pub(crate) fn count_failed_start(&mut self, path: &Path, run: &Run, why: String) {
-        let (now, keeps_time) = (self.now(), self.cluster.follows(TIME_FAILED_STARTS));
+        let now = self.now();
+        let keeps_time = self.cluster.follows(TIME_FAILED_STARTS);
         let process = self.process(path);
         process.refusals.retain(|_, refusal| refusal.count_at(now) > 0);
         let count = process

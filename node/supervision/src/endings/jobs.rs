@@ -97,12 +97,15 @@ impl Transition<'_> {
             };
         };
         let job = self.job(path);
-        (job.occasion, job.last_duration) = (None, Some(ran));
+        job.occasion = None;
+        job.last_duration = Some(ran);
         let has_succeeded = *class == CauseClass::Normal;
         if has_succeeded {
             let wall = self.wall();
             let job = self.job(path);
-            (job.last_success, job.failure, job.succeeded) = (Some(wall), None, job.succeeded + 1);
+            job.last_success = Some(wall);
+            job.failure = None;
+            job.succeeded = job.succeeded + 1;
             if !has_new_work && !self.cluster.is_cron_job(path) {
                 self.job(path).excuse = JobExcuse::None;
                 self.remember_success(path);

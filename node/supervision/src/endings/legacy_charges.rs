@@ -49,7 +49,8 @@ impl Transition<'_> {
                     let Some(charge) = self.pay_late(&worker, &entry.cause) else {
                         break;
                     };
-                    (entry.charged, entry.payer) = (true, format!("{}, because {text}", charge.payer));
+                    entry.charged = true;
+                    entry.payer = format!("{}, because {text}", charge.payer);
                     escalation = charge.escalation;
                     if escalation.is_some() {
                         break;
@@ -96,7 +97,8 @@ impl Transition<'_> {
         let parent = path
             .parent()
             .filter(|parent| is_there && self.supervisor(parent).is_up())?;
-        let (now, member) = (self.now(), self.member(path));
+        let now = self.now();
+        let member = self.member(path);
         if let Some(own) = cause.levels.iter().rfind(|level| level.path == *path) {
             *member.restarts.entry(own.class).or_default() += 1;
         }

@@ -167,7 +167,8 @@ impl Transition<'_> {
             return;
         };
         failing.is_stopped = true;
-        let (node, session) = (node.clone(), *session);
+        let node = node.clone();
+        let session = *session;
         self.touch(&node, session);
         self.mail().worker_stops(path);
     }

@@ -52,7 +52,8 @@ impl Transition<'_> {
         };
         let is_down = matches!(process.phase, ProcessPhase::Down(_));
         let starts_again = !is_down || (is_taken_down(&self.cluster, path) && !process.has_finished());
-        let (now, member) = (self.now(), self.member(path));
+        let now = self.now();
+        let member = self.member(path);
         if starts_again && has_begun(run) && member.charged_restarts() == charged {
             *member.free_restarts.entry(class).or_default() += 1;
             if matches!(

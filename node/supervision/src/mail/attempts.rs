@@ -157,11 +157,9 @@ impl Mail<'_> {
 
     pub(super) fn put_back_until(&mut self, at: &Path, number: u64, until: Option<Duration>) {
         let why_spent = self.why_spent(at, number);
-        let (is_strict, is_legacy, mailbox) = (
-            self.cluster.follows(STRICT_NODE_LOSSES),
-            self.is_legacy(),
-            self.mailbox(at),
-        );
+        let is_strict = self.cluster.follows(STRICT_NODE_LOSSES);
+        let is_legacy = self.is_legacy();
+        let mailbox = self.mailbox(at);
         mailbox.failure_record(number, |failure_record| failure_record.delivered = true);
         let Some(message) = mailbox.messages.get(number) else {
             return;

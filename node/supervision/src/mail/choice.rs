@@ -108,17 +108,15 @@ impl<'m> Chooser<'m> {
     /// it is to blame if that node is lost too. While other messages wait, only one such test runs at a time, so that
     /// the remaining nodes can handle those messages.
     fn trial(&mut self, elsewhere: &BTreeSet<NodeName>) -> Option<Choice> {
-        let (
-            mailbox,
-            Queues {
-                fresh,
-                again,
-                risky,
-                suspects,
-                culprits,
-                ..
-            },
-        ) = (self.mailbox, &self.mailbox.queues);
+        let mailbox = self.mailbox;
+        let Queues {
+            fresh,
+            again,
+            risky,
+            suspects,
+            culprits,
+            ..
+        } = &self.mailbox.queues;
         let number = risky.first()?;
         let others_wait = !(fresh.is_empty() && again.is_empty() && suspects.is_empty() && culprits.is_empty());
         if others_wait && !mailbox.risky.is_empty() {
@@ -144,16 +142,14 @@ impl<'m> Chooser<'m> {
     /// has recovered, so it is the one with the fewest attempts. Among untried messages the newest is taken, because
     /// the oldest ones may be a series of bad messages that caused the failures.
     fn for_sick_worker(&self) -> Option<Choice> {
-        let (
-            mailbox,
-            Queues {
-                fresh,
-                suspects,
-                culprits,
-                again_by_attempts,
-                ..
-            },
-        ) = (self.mailbox, &self.mailbox.queues);
+        let mailbox = self.mailbox;
+        let Queues {
+            fresh,
+            suspects,
+            culprits,
+            again_by_attempts,
+            ..
+        } = &self.mailbox.queues;
         mailbox.worker_index.sick_and_free.get_min()?;
         let retries = [again_by_attempts.get_min(), culprits.get_min()]
             .into_iter()
@@ -199,7 +195,8 @@ impl<'m> Chooser<'m> {
             self.reserved = Some(path);
             return None;
         };
-        let (mut round, mut most) = (Vec::new(), mailbox.allowance(run).min(mailbox.credit(worker)));
+        let mut round = Vec::new();
+        let mut most = mailbox.allowance(run).min(mailbox.credit(worker));
         for number in mailbox.queues.suspects.iter() {
             if let Some(Suspicion::Among(limit)) = mailbox.messages[number]
                 .failure_record
@@ -227,7 +224,8 @@ impl<'m> Chooser<'m> {
     /// If no worker is idle, one gets no new messages until it has finished those that it holds. That is skipped if
     /// another worker is already busy with such a retry.
     fn culprit(&mut self) -> Option<Choice> {
-        let (mailbox, &(_, number)) = (self.mailbox, self.mailbox.queues.culprits.get_min()?);
+        let mailbox = self.mailbox;
+        let &(_, number) = self.mailbox.queues.culprits.get_min()?;
         let (first, worker) = self.for_retry(number).next()?;
         if worker.held() > 0 {
             if self.reserved.is_none() && mailbox.worker_index.taken.is_empty() {

@@ -93,7 +93,8 @@ impl Mail<'_> {
             &[]
         };
         let involved: BTreeSet<&u64> = started.iter().chain(unstarted).collect();
-        let (mut suspects, mut has_started) = (Vec::new(), false);
+        let mut suspects = Vec::new();
+        let mut has_started = false;
         for (delivery, number) in &ended.held {
             let session = self.cluster.session_mut(&run.node, run.session);
             let Some(held) = session.and_then(|session| session.deliveries.remove(delivery)) else {
@@ -145,10 +146,12 @@ impl Mail<'_> {
     }
 
     fn excuse_for_now(&mut self, held: &Delivery, run: &Run, cause: &CauseChain) {
-        let (at, number) = (&held.mailbox, held.message);
+        let at = &held.mailbox;
+        let number = held.message;
         self.note_attempt(at, number, self.crash_attempt(held, run, cause, Payer::Nobody));
         self.mailbox(at).failure_record(number, |failure_record| {
-            (failure_record.accused, failure_record.suspicion) = (true, Suspicion::Among(1));
+            failure_record.accused = true;
+            failure_record.suspicion = Suspicion::Among(1);
         });
         self.put_back(at, number, false);
     }
@@ -161,7 +164,8 @@ impl Mail<'_> {
             ..
         } = &suspects[0];
         let mailbox = self.mailbox(at);
-        let (message, is_alone) = (&mailbox.messages[*first], suspects.len() == 1);
+        let message = &mailbox.messages[*first];
+        let is_alone = suspects.len() == 1;
         let is_evidence_against_worker =
             is_alone && mailbox.workers[worker].is_sick() && !has_crashed_a_worker(message);
         let what = match is_alone {
@@ -171,7 +175,8 @@ impl Mail<'_> {
         for held in suspects {
             self.note_attempt(at, held.message, self.crash_attempt(held, run, cause, Payer::Undecided));
             self.mailbox(at).failure_record(held.message, |failure_record| {
-                (failure_record.accused, failure_record.undecided) = (true, 1);
+                failure_record.accused = true;
+                failure_record.undecided = 1;
             });
         }
         let messages: Vec<u64> = suspects.iter().map(|held| held.message).collect();
@@ -232,7 +237,8 @@ impl Mail<'_> {
     /// Records `payer` as the one to blame for the last crash that this message was involved in, and updates the
     /// counters. Returns `false` if no crash of the message was waiting for that decision.
     pub(super) fn settle_doubt(&mut self, at: &Path, number: u64, payer: Payer) -> bool {
-        let (is_legacy, mailbox) = (self.is_legacy(), self.mailbox(at));
+        let is_legacy = self.is_legacy();
+        let mailbox = self.mailbox(at);
         if is_legacy
             || mailbox
                 .messages

@@ -33,7 +33,8 @@ impl Mail<'_> {
                 .entry((&spec.cron, &spec.zone))
                 .and_modify(|twin| *twin += 1)
                 .or_insert(0);
-            let (cron, zone) = (spec.cron.clone(), spec.zone.clone());
+            let cron = spec.cron.clone();
+            let zone = spec.zone.clone();
             let id = ScheduleId {
                 mailbox: mailbox.clone(),
                 cron,
@@ -123,13 +124,11 @@ impl Mail<'_> {
             return;
         };
         let headers = [(SCHEDULED_FOR.into(), timestamp::full(time))].into();
-        let (label, now) = (
-            MessageLabel {
-                headers,
-                ..MessageLabel::default()
-            },
-            self.now(),
-        );
+        let label = MessageLabel {
+            headers,
+            ..MessageLabel::default()
+        };
+        let now = self.now();
         let content = Content::new(schedule.spec.payload.as_ref().into(), label, now, self.wall);
         let is_full = is_memory_short || room_for(self.cluster, mailbox, &id.mailbox, 1, content.weight()).is_err();
         let is_held = |(_, number)| mailbox.messages.contains_key(number) || mailbox.dead.contains_key(&number);
@@ -147,7 +146,8 @@ impl Mail<'_> {
         let mailbox = self.mailbox(&id.mailbox);
         mailbox.enqueue(number, content);
         mailbox.enqueue_rate.count(now);
-        (schedule.last, schedule.lacks_room) = (Some((time, number)), false);
+        schedule.last = Some((time, number));
+        schedule.lacks_room = false;
         self.mail_changed(&id.mailbox);
     }
 

@@ -36,7 +36,9 @@ impl Mail<'_> {
 
     /// Makes a message a dead letter, which keeps the history of its attempts. Unlike `die`, this adds no event.
     pub(super) fn set_aside(&mut self, at: &Path, number: u64, kind: DeathKind, mut why: String) {
-        let (now, wall, spares_recent) = (self.now(), self.wall, self.cluster.follows(SPARE_RECENT_REPLIES));
+        let now = self.now();
+        let wall = self.wall;
+        let spares_recent = self.cluster.follows(SPARE_RECENT_REPLIES);
         self.legacy_leaves(at, number);
         self.settle_doubt(at, number, Payer::Nobody);
         let is_cluster_full = self.cluster.head.mail_bytes >= self.cluster.mail_capacity();
@@ -58,7 +60,8 @@ impl Mail<'_> {
         } else {
             None
         };
-        let (mut state, holds_key) = (mailbox.state_of(failed_key), held.is_some());
+        let mut state = mailbox.state_of(failed_key);
+        let holds_key = held.is_some();
         // If the mailbox or cluster is full, the letter keeps no copy of its key's state. Otherwise many small messages
         // for a key with a large state could use unlimited memory.
         if (is_cluster_full || mailbox.bytes >= mailbox.spec.max_bytes) && state.take().is_some() {
@@ -229,9 +232,15 @@ impl FailureRecord {
     /// Resets the counts of attempts and node losses for a redrive. The records of the earlier attempts stay.
     fn begin_life(&mut self) {
         self.life += 1;
-        (self.undecided, self.node_losses, self.returns) = (0, 0, 0);
-        (self.delivered, self.guilty, self.accusation) = (false, false, None);
-        (self.charged, self.crashes, self.suspicion) = (0, 0, Suspicion::None);
+        self.undecided = 0;
+        self.node_losses = 0;
+        self.returns = 0;
+        self.delivered = false;
+        self.guilty = false;
+        self.accusation = None;
+        self.charged = 0;
+        self.crashes = 0;
+        self.suspicion = Suspicion::None;
     }
 }
 

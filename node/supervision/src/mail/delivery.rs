@@ -64,7 +64,8 @@ impl Mail<'_> {
     }
 
     fn give(&mut self, at: &Path, number: u64, worker: &Path, company: Company) -> Option<()> {
-        let (now, is_legacy) = (self.now(), self.is_legacy());
+        let now = self.now();
+        let is_legacy = self.is_legacy();
         let is_probe = self.needs_probe(at, number, worker);
         self.note_last_attempt(at, number, worker);
         self.hand_over(at, number, worker, is_probe)?;
@@ -107,7 +108,8 @@ impl Mail<'_> {
 
     /// Records a delivery in the node's session, in the message and in the worker.
     pub(super) fn hand_over(&mut self, at: &Path, number: u64, worker: &Path, is_probe: bool) -> Option<()> {
-        let (began, now) = (self.wall, self.now());
+        let began = self.wall;
+        let now = self.now();
         let run = self
             .cluster
             .mailbox(at)
@@ -121,7 +123,8 @@ impl Mail<'_> {
         let session = self.cluster.session_mut(&node, session)?;
         session.last_delivery += 1;
         let delivery = session.last_delivery;
-        let (mailbox, message) = (at.clone(), number);
+        let mailbox = at.clone();
+        let message = number;
         let held = Delivery {
             mailbox,
             message,
@@ -159,7 +162,8 @@ pub fn deliveries(cluster: &Cluster, node: &NodeName, session: SessionId, after:
     let Some(session) = cluster.session(node, session) else {
         return Vec::new();
     };
-    let (mut found, mut weight) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut weight = 0;
     for (number, held) in session.deliveries.range(after + 1..) {
         let Delivery {
             mailbox,

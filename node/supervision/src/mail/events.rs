@@ -37,14 +37,16 @@ impl Mail<'_> {
             return self.event(EventKind::MessageDead, at, text);
         }
         let throttle = &mut self.mailbox(at).throttle;
-        (throttle.unreported, throttle.last) = (throttle.unreported + 1, text);
+        throttle.unreported = throttle.unreported + 1;
+        throttle.last = text;
         self.flush_deaths(at);
     }
 
     /// Adds one event for all dead letters that have not been reported yet. It does nothing if the last such event is
     /// too recent, unless the mailbox is about to be removed.
     pub(super) fn flush_deaths(&mut self, at: &Path) {
-        let (now, mailbox) = (self.now(), self.mailbox(at));
+        let now = self.now();
+        let mailbox = self.mailbox(at);
         if mailbox.throttle.due().is_none_or(|due| due > now && !mailbox.is_over()) {
             return;
         }

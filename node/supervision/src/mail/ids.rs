@@ -24,7 +24,8 @@ const NEVER_REACHED: u64 = 1_000_000_000_000;
 impl Mail<'_> {
     /// The first of `count` consecutive numbers that no message in the cluster has ever had.
     pub(super) fn next_number(&self, mailbox: &Mailbox, count: u64) -> u64 {
-        let (own, reserved) = (mailbox.named.next_multiple_of(BLOCK), self.cluster.head.message_numbers);
+        let own = mailbox.named.next_multiple_of(BLOCK);
+        let reserved = self.cluster.head.message_numbers;
         1 + if mailbox.named + count > own && own < reserved {
             reserved
         } else {

@@ -104,7 +104,8 @@ impl Mail<'_> {
         if was_closed || limits(&mailbox.spec) != limits(spec) {
             mailbox.begin_sweep(Chore::Review);
         }
-        (mailbox.spec, mailbox.closed) = (spec.clone(), None);
+        mailbox.spec = spec.clone();
+        mailbox.closed = None;
         mailbox.recount_free();
         self.sweep(path);
         self.mail_changed(path);

@@ -44,7 +44,8 @@ impl Mail<'_> {
         let Some(session) = self.cluster.session_mut(node, session) else {
             return;
         };
-        let (deliveries, mut positions) = (std::mem::take(&mut session.deliveries), BTreeMap::new());
+        let deliveries = std::mem::take(&mut session.deliveries);
+        let mut positions = BTreeMap::new();
         for (delivery, held) in &deliveries {
             let Delivery {
                 mailbox: at,
@@ -71,7 +72,8 @@ impl Mail<'_> {
                 .entry(worker)
                 .and_modify(|position| *position += 1)
                 .or_insert(0);
-            let (until, mailbox) = (self.now() + OUTAGE_SPREAD, self.mailbox(at));
+            let until = self.now() + OUTAGE_SPREAD;
+            let mailbox = self.mailbox(at);
             let counts = position < mailbox.spec.prefetch.saturating_add(UNREPORTED);
             let losses = mailbox.failure_record(*number, |failure_record| {
                 failure_record.accused = true;

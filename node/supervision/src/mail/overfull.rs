@@ -111,7 +111,8 @@ impl Mail<'_> {
 /// Whether the mailbox `first` is `last`, or is paused until `last` has room, directly or through a chain of paused
 /// mailboxes.
 fn waits_for(cluster: &Cluster, first: &Path, last: &Path) -> bool {
-    let (mut seen, mut open) = (BTreeSet::from([first]), vec![first]);
+    let mut seen = BTreeSet::from([first]);
+    let mut open = vec![first];
     while let Some(path) = open.pop() {
         if path == last {
             return true;

@@ -85,7 +85,9 @@ impl Mail<'_> {
     }
 
     pub(super) fn purge_letter(&mut self, at: &Path, number: u64) {
-        let (now, is_id_free, mailbox) = (self.now(), self.cluster.follows(PURGE_FREES_IDS), self.mailbox(at));
+        let now = self.now();
+        let is_id_free = self.cluster.follows(PURGE_FREES_IDS);
+        let mailbox = self.mailbox(at);
         let Some(letter) = mailbox.dead.remove(&number) else {
             return;
         };

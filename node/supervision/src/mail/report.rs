@@ -274,7 +274,8 @@ pub fn dead_letters(
     };
     let meant = |after| select(mailbox, letters, after, cluster.head.now);
     let limit = usize::try_from(limit).unwrap_or(LETTERS_SHOWN).min(LETTERS_SHOWN);
-    let (mut rows, mut bytes) = (Vec::new(), 0);
+    let mut rows = Vec::new();
+    let mut bytes = 0;
     for number in meant(after).take(limit) {
         if bytes >= LETTERS_BYTES {
             break;
@@ -456,7 +457,8 @@ fn marked_headers(content: &Content, whole: bool, state: Option<Payload>, enqueu
     let label = content.label();
     let mut headers = if whole { label.headers.clone() } else { Headers::new() };
     let mut marks = Marks::default();
-    (marks.key, marks.state) = (label.key.as_deref().map(Into::into), state);
+    marks.key = label.key.as_deref().map(Into::into);
+    marks.state = state;
     marks.expires = enqueued
         .zip(label.expires)
         .map(|(enqueued, time)| enqueued.saturating_add(time.as_millis() as u64));
@@ -487,10 +489,8 @@ pub fn asked(cluster: &Cluster, of: &Path, number: u64, by: &NodeName) -> Result
             .iter()
             .flat_map(|failure_record| &failure_record.attempts);
         let tries: Vec<_> = attempts.filter(|attempt| attempt.how != AttemptEnd::Returned).collect();
-        let (ended, last) = (
-            tries.len(),
-            tries.last().map(|last| format!("{}: {}", last.worker, last.why)),
-        );
+        let ended = tries.len();
+        let last = tries.last().map(|last| format!("{}: {}", last.worker, last.why));
         let last = last.or_else(|| error_ahead(mailbox, message));
         return Ok(Asked::Open {
             attempts: u32::try_from(ended).unwrap_or(u32::MAX).max(message.charged()),

@@ -46,7 +46,8 @@ impl Mail<'_> {
             worker,
             ..
         } = held;
-        let (now, is_legacy) = (self.now(), self.is_legacy());
+        let now = self.now();
+        let is_legacy = self.is_legacy();
         self.mail_changed(at);
         if held.is_probe && word == Word::Untouched && self.deliver_after_probe(held, delivery) {
             return;
@@ -127,7 +128,8 @@ impl Mail<'_> {
         );
         self.charge_message(at, *number);
         self.mailbox(at).failure_record(*number, |failure_record| {
-            (failure_record.accused, failure_record.suspicion) = (true, Suspicion::None);
+            failure_record.accused = true;
+            failure_record.suspicion = Suspicion::None;
         });
         // Count the failure towards the worker's sickness, unless the worker is stopping. The failures of an old
         // version must not make its replacement sick.
@@ -160,7 +162,8 @@ impl Mail<'_> {
             at: delivered,
             ..
         } = held;
-        let (number, now) = (*number, self.now());
+        let number = *number;
+        let now = self.now();
         let is_dropped = reply.as_ref().is_some_and(|reply| reply.len() > MAX_PAYLOAD);
         let reply = if !is_dropped {
             Ok(reply)
@@ -199,11 +202,9 @@ impl Mail<'_> {
         reply: Result<Option<Payload>, String>,
         is_purged: bool,
     ) {
-        let (now, is_id_free, spares_recent) = (
-            self.now(),
-            is_purged && self.cluster.follows(PURGE_FREES_IDS),
-            self.cluster.follows(SPARE_RECENT_REPLIES),
-        );
+        let now = self.now();
+        let is_id_free = is_purged && self.cluster.follows(PURGE_FREES_IDS);
+        let spares_recent = self.cluster.follows(SPARE_RECENT_REPLIES);
         let keeps_key = self.cluster.follows(REFUSE_CONFLICTING_IDS) && !is_id_free;
         let mailbox = self.mailbox(at);
         let Some(message) = mailbox.take(number) else { return };

@@ -33,7 +33,8 @@ impl Mail<'_> {
     /// Enqueues the scheduled messages that are due. It stops early if the current command has done as much work as it
     /// may.
     pub fn release_due(&mut self) {
-        let (now, wall) = (self.now(), self.wall);
+        let now = self.now();
+        let wall = self.wall;
         let timers = self.cluster.timetable.mailboxes.clone();
         for (_, path) in timers.iter().take_while(|(due, _)| *due <= wall) {
             self.mail_changed(path);

@@ -118,7 +118,8 @@ impl Mail<'_> {
         let mailbox = &self.cluster.mail[to];
         let accepted = (messages.len() - known.len()) as u64;
         let due = if accepted > 0 { due } else { None };
-        let (at, wall) = (self.now(), self.wall);
+        let at = self.now();
+        let wall = self.wall;
         let first = self.next_number(mailbox, accepted);
         // If an id occurs twice in this request, the second message is a duplicate and is reported with the number of
         // the first. `sort_out` has predicted that number, assuming that new numbers continue from the mailbox's last
@@ -128,8 +129,9 @@ impl Mail<'_> {
             .filter(|one| one.number > mailbox.named)
             .for_each(|one| one.number += first - 1 - mailbox.named);
         self.use_numbers(to, first - 1 + accepted);
-        let (counts_duplicates, mailbox, mut number) =
-            (self.cluster.follows(COUNT_DUPLICATES), self.mailbox(to), first - 1);
+        let counts_duplicates = self.cluster.follows(COUNT_DUPLICATES);
+        let mailbox = self.mailbox(to);
+        let mut number = first - 1;
         let mut is_known = known.iter().peekable();
         for (index, message) in messages.into_iter().enumerate() {
             if is_known.next_if(|known| known.index as usize == index).is_some() {
@@ -281,7 +283,9 @@ fn refuse_bad(message: &NewMessage) -> Result<(), String> {
 /// Finds the messages whose id is already used in the mailbox or earlier in the request. Also returns the total size of
 /// the other messages.
 fn sort_out(mailbox: &Mailbox, messages: &[Accepted]) -> (Vec<Known>, u64) {
-    let (mut known, mut weight, mut next) = (Vec::new(), 0, mailbox.named + 1);
+    let mut known = Vec::new();
+    let mut weight = 0;
+    let mut next = mailbox.named + 1;
     let mut earlier = BTreeMap::new();
     for (index, Accepted { message, key, .. }) in (0..).zip(messages) {
         let number = message
@@ -351,7 +355,8 @@ pub(super) fn room_for(
         ));
     }
     if mailbox.bytes + weight > mailbox.spec.max_bytes {
-        let (holds, most) = (mailbox.bytes, mailbox.spec.max_bytes);
+        let holds = mailbox.bytes;
+        let most = mailbox.spec.max_bytes;
         let state = match mailbox.keys.state_bytes {
             0 => String::new(),
             bytes => format!(" ({bytes} of them are the state of keys)"),

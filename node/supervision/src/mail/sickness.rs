@@ -25,7 +25,9 @@ impl Mail<'_> {
     /// Records that a worker has failed or crashed on a message, and pauses the worker if it is sick. Call this before
     /// the message becomes a dead letter.
     pub(super) fn note_setback(&mut self, at: &Path, worker: &Path, number: u64, how: AttemptEnd, error: &str) {
-        let (now, since, mailbox) = (self.now(), self.wall, self.mailbox(at));
+        let now = self.now();
+        let since = self.wall;
+        let mailbox = self.mailbox(at);
         let first = || Setbacks {
             since,
             spent_before: mailbox.spent(),
@@ -51,7 +53,8 @@ impl Mail<'_> {
         let lasts = rest_after(setbacks.pauses) == LONGEST_REST;
         if setbacks.is_sick && !setbacks.is_announced && (mailbox.throttle.allows_sick(now) || lasts) {
             setbacks.is_announced = true;
-            let (messages, error) = (setbacks.messages.len() as u64, clipped(error, 200).into());
+            let messages = setbacks.messages.len() as u64;
+            let error = clipped(error, 200).into();
             self.report(
                 worker,
                 EventFacts::WorkerSick {
@@ -68,7 +71,8 @@ impl Mail<'_> {
     /// Forgets the failures and crashes of a worker that has succeeded or is replaced. If the worker was sick, an event
     /// reports its recovery, unless the sickness was too brief to matter.
     pub(super) fn end_setbacks(&mut self, at: &Path, worker: &Path, recovery: Recovery) {
-        let (wall, mailbox) = (self.wall, self.mailbox(at));
+        let wall = self.wall;
+        let mailbox = self.mailbox(at);
         let Some(own) = mailbox
             .worker(worker, |worker| worker.setbacks.take())
             .filter(|own| own.is_sick)
@@ -79,7 +83,8 @@ impl Mail<'_> {
         // Several workers may be sick from one outage. The event for the first one that recovers says how many messages
         // became dead letters during the whole outage. So find when the first of the workers began to fail. Also
         // restart the other workers' counts of dead letters, so that their events do not include the same ones.
-        let (spent, mut first) = (mailbox.spent(), (own.spent_before, own.since));
+        let spent = mailbox.spent();
+        let mut first = (own.spent_before, own.since);
         let mut is_announced = own.is_announced;
         let has_unreported = |path: &&Path| {
             mailbox.workers[*path]
@@ -98,11 +103,13 @@ impl Mail<'_> {
                 if let Some(setbacks) = other.setbacks.as_mut().map(Arc::make_mut) {
                     first = first.min((setbacks.spent_before, setbacks.since));
                     is_announced |= setbacks.is_announced;
-                    (setbacks.spent_before, setbacks.since) = (spent, wall);
+                    setbacks.spent_before = spent;
+                    setbacks.since = wall;
                 }
             });
         }
-        let (dead, since) = (spent - first.0, first.1);
+        let dead = spent - first.0;
+        let since = first.1;
         let has_lasted = u128::from(wall.saturating_sub(since)) >= LONGEST_REST.as_millis();
         let is_news = is_announced || (dead > 0 && has_lasted);
         if !is_news {
@@ -122,7 +129,8 @@ impl Mail<'_> {
     /// Call this before a delivery. If a sick worker gets a message that is on its last attempt, no sick worker of this
     /// mailbox gets another such message for `LAST_ATTEMPT_EVERY`.
     pub(super) fn note_last_attempt(&mut self, at: &Path, number: u64, worker: &Path) {
-        let (now, mailbox) = (self.now(), self.mailbox(at));
+        let now = self.now();
+        let mailbox = self.mailbox(at);
         if mailbox.watched.contains(worker) && mailbox.is_last_attempt(number) {
             mailbox.next_last_attempt = now + LAST_ATTEMPT_EVERY;
         }

@@ -193,7 +193,8 @@ impl Mailbox {
     pub(super) fn begin_sweep(&mut self, chore: Chore) {
         let upto = self.named;
         let sweep = self.sweeps.entry(chore).or_default();
-        (sweep.after, sweep.upto) = (0, upto);
+        sweep.after = 0;
+        sweep.upto = upto;
     }
 
     fn unswept(&self, chore: Chore, sweep: Sweep, most: usize) -> Vec<u64> {

@@ -97,7 +97,8 @@ impl Mail<'_> {
     fn reschedule(&mut self, path: &Path, is_unfinished: bool) {
         let now = self.now();
         let mailbox = self.mailbox(path);
-        let (was, wake) = (mailbox.wake, mailbox.due(now, is_unfinished));
+        let was = mailbox.wake;
+        let wake = mailbox.due(now, is_unfinished);
         mailbox.wake = wake;
         let is_over = mailbox.is_over();
         if was != wake || is_over {

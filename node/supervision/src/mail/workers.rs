@@ -17,7 +17,9 @@ use crate::versions::CHANGEABLE_PREFETCH;
 impl Mail<'_> {
     /// Records that a worker is ready for messages. Its node reports this again to lower or restore the prefetch.
     pub fn worker_ready(&mut self, worker: &Path, run: &Run, readiness: Readiness) {
-        let (incarnation, node, session) = (run.incarnation, run.node.clone(), run.session);
+        let incarnation = run.incarnation;
+        let node = run.node.clone();
+        let session = run.session;
         let leaving = self
             .cluster
             .session(&node, session)
@@ -29,10 +31,8 @@ impl Mail<'_> {
         else {
             return;
         };
-        let (stopping, pace) = (
-            run.stopping.is_some() || run.is_stopped_as_unhealthy() || leaving,
-            Pace::new(self.now()),
-        );
+        let stopping = run.stopping.is_some() || run.is_stopped_as_unhealthy() || leaving;
+        let pace = Pace::new(self.now());
         let (alone, succeeded, held, has_handled) = Default::default();
         let may_change = self.cluster.follows(CHANGEABLE_PREFETCH);
         let new = WorkerRun {

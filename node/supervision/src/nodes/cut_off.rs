@@ -240,7 +240,8 @@ impl Transition<'_> {
             },
             &spec,
         );
-        let (count, class) = (u64::from(count.max(1)), cause.class);
+        let count = u64::from(count.max(1));
+        let class = cause.class;
         self.report(
             &path,
             Some(name),
@@ -254,10 +255,8 @@ impl Transition<'_> {
         *member.endings.entry(class).or_default() += count;
         *member.free_restarts.entry(class).or_default() += count;
         *member.exits.entry(ExitKind::of(&exit, class, false)).or_default() += count;
-        let (payer, decision) = (
-            "nobody: its node was cut off",
-            format!("restarted by its node after {}", human(delay)),
-        );
+        let payer = "nobody: its node was cut off";
+        let decision = format!("restarted by its node after {}", human(delay));
         let entry = history_entry(&chain(cause), false, payer.into(), decision, last.min(self.wall()));
         self.record(
             &path,

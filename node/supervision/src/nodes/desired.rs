@@ -48,11 +48,10 @@ impl Assignment {
 /// Whether the node should keep or end the run at `path`. It is `None` if there is no run, or if the run waits for a
 /// dependency.
 pub fn assignment(cluster: &Cluster, path: &Path) -> Option<Assignment> {
-    let (process, run) = (
-        cluster.process(path)?,
-        cluster.run(path).filter(|run| !run.awaits_dependency())?,
-    );
-    let (path, incarnation) = (path.clone(), run.incarnation);
+    let process = cluster.process(path)?;
+    let run = cluster.run(path).filter(|run| !run.awaits_dependency())?;
+    let path = path.clone();
+    let incarnation = run.incarnation;
     Some(match run.stopping.is_some() || run.is_stopped_as_unhealthy() {
         true => Assignment::End(Ending {
             path,
@@ -86,7 +85,8 @@ fn spec_for_node(cluster: &Cluster, path: &Path, spec: &Arc<ProcessSpec>) -> Arc
     if let Some(time) = spec.job.as_ref().and_then(|_| cluster.process(path)?.occasion()?.time) {
         let is_dropped = cluster.process(path).is_some_and(Process::has_dropped_run);
         if let Some(job) = &mut Arc::make_mut(&mut spec).job {
-            (job.scheduled_for, job.is_dropped) = (Some(time), is_dropped);
+            job.scheduled_for = Some(time);
+            job.is_dropped = is_dropped;
         }
     }
     spec

@@ -53,7 +53,8 @@ impl Transition<'_> {
             .filter(|(_, member)| !member.history.is_empty())
             .map(|(path, _)| path);
         let paths = ran.filter(|path| is_missed_since_it_left(&self.cluster, path, name));
-        let (cluster, mut pins) = (&*self.cluster, Pins::default());
+        let cluster = &*self.cluster;
+        let mut pins = Pins::default();
         let pinned_stay = cluster.follows(PINNED_CHILDREN_STAY);
         moves.extend(
             paths

@@ -18,7 +18,8 @@ impl Transition<'_> {
     /// Adds and removes the children with `count = "every_node"` if a node or a spec has changed.
     pub fn follow_nodes(&mut self) {
         loop {
-            let (is_for_all, changed) = (self.agenda.take_match_nodes(), self.agenda.take_nodes_to_match());
+            let is_for_all = self.agenda.take_match_nodes();
+            let changed = self.agenda.take_nodes_to_match();
             if !is_for_all && changed.is_empty() {
                 return;
             }
@@ -60,10 +61,8 @@ impl Transition<'_> {
             ),
         };
         for id in children {
-            let (path, node) = (
-                at.child(&id),
-                id.as_str().parse().ok().and_then(|name| nodes.get::<NodeName>(&name)),
-            );
+            let path = at.child(&id);
+            let node = id.as_str().parse().ok().and_then(|name| nodes.get::<NodeName>(&name));
             // Keep a child that still has a run on a node without a current session. If the node is shutting down, it
             // stops its runs in order itself. If it is silent, the run may come back.
             let is_up_to_its_node =

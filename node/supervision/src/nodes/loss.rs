@@ -236,7 +236,8 @@ impl Transition<'_> {
     fn mark_stopped(&mut self, path: &Path) {
         self.stop_run(path, StopReason::Shutdown);
         // A temporary child must never run twice. Nobody knows whether this run had started, so it counts as started.
-        let (at, is_temporary) = (self.now(), self.member(path).restart == Restart::Temporary);
+        let at = self.now();
+        let is_temporary = self.member(path).restart == Restart::Temporary;
         if let ProcessPhase::Assigned(run) = &mut self.process(path).phase
             && is_temporary
             && run.dependency_stage != DependencyStage::Waiting

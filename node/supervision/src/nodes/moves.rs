@@ -38,7 +38,9 @@ impl Transition<'_> {
         }
         self.update_index();
         let mut pass = self.cluster.index.leaving.pass(&self.cluster);
-        let (mut without_room, mut left_on, mut too_long) = (BTreeSet::new(), BTreeMap::new(), BTreeMap::new());
+        let mut without_room = BTreeSet::new();
+        let mut left_on = BTreeMap::new();
+        let mut too_long = BTreeMap::new();
         let mut stuck = BTreeSet::new();
         let now = self.now();
         let is_delayed = self.cluster.placement.retry().is_some_and(|retry| retry.drains);
@@ -351,9 +353,11 @@ pub(crate) struct MovePlan {
 /// Plans the move of the run at `path` off a drained node. Another run on a drained node joins the move if it is
 /// colocated with a moving run or restarts with one. The plan also lists the children that need a reservation.
 pub(crate) fn moving_with(cluster: &Cluster, path: &Path) -> MovePlan {
-    let (mut leaving, mut needing) = (BTreeSet::new(), BTreeSet::new());
+    let mut leaving = BTreeSet::new();
+    let mut needing = BTreeSet::new();
     // These sets record what has been visited, so that each colocated supervisor and each group is walked only once.
-    let (mut together, mut taken_along) = (BTreeSet::new(), BTreeSet::new());
+    let mut together = BTreeSet::new();
+    let mut taken_along = BTreeSet::new();
     let mut joining = vec![path.clone()];
     while let Some(path) = joining.pop() {
         if !leaving.insert(path.clone()) {
@@ -475,7 +479,8 @@ fn takes_too_many_along(cluster: &Cluster, path: &Path, known: &mut BTreeMap<Pat
         return false;
     };
     let last = known.entry(group).or_insert_with_key(|group| {
-        let (mut needed, room) = (0, open_nodes(cluster).map(|(_, node)| free(node)).sum());
+        let mut needed = 0;
+        let room = open_nodes(cluster).map(|(_, node)| free(node)).sum();
         let last = supervisor
             .children
             .iter()

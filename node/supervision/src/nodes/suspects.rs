@@ -204,7 +204,8 @@ impl<'c> NodeLoss<'c> {
     }
 
     fn evidence_against(&self, path: &Path) -> Option<LossEvidence> {
-        let (cluster, at) = (&self.cluster, self.cluster.head.now);
+        let cluster = &self.cluster;
+        let at = self.cluster.head.now;
         let run = cluster.run(path).filter(|run| !run.awaits_dependency())?;
         let ran = run.lasted(at)?;
         let is_exempt = suspected_after(cluster, path).is_none() || is_temporary(cluster, path);

@@ -56,7 +56,9 @@ pub fn moves(cluster: &Cluster, goal: &MoveGoal) -> Vec<Move> {
     candidates.sort_by_key(|path| pool_of(cluster, path).is_none());
     // Plan on a copy of the state, and reserve slots there for each move, so that later choices see them as used.
     let mut copy = cluster.clone();
-    let (mut change, mut leaving, mut found) = (Transition::new(&mut copy, 0), BTreeMap::new(), Vec::new());
+    let mut change = Transition::new(&mut copy, 0);
+    let mut leaving = BTreeMap::new();
+    let mut found = Vec::new();
     for _ in 0..PASSES {
         let before = found.len();
         candidates.retain(|path| {
@@ -89,7 +91,8 @@ fn better_node(
     leaving: &BTreeMap<NodeName, usize>,
     must_leave: bool,
 ) -> Option<(NodeName, NodeName, SessionId)> {
-    let (process, here) = (cluster.process(path)?, &cluster.run(path)?.node);
+    let process = cluster.process(path)?;
+    let here = &cluster.run(path)?.node;
     let mut nodes = nodes_that_fit(cluster, process, |name, node| {
         name != here && exclusion(path, process, name, node).is_none()
     })?;

@@ -107,7 +107,8 @@ fn has_filled(cluster: &Cluster, path: &Path, node: &Node) -> bool {
 /// With `spread = "zone"`, for example, the new node's zone must have fewer of the siblings than the current zone. The
 /// new node must also have at least as many of the child's preferred labels as `here`, and must not be avoided.
 pub(crate) fn better_spread(view: CachedView<'_>, path: &Path, here: &NodeName) -> Option<(NodeName, SessionId)> {
-    let (spec, best) = (&view.cluster.process(path)?.spec, choose(view, path).ok()?);
+    let spec = &view.cluster.process(path)?.spec;
+    let best = choose(view, path).ok()?;
     let nodes = [here, &best.0].map(|name| (name, view.cluster.nodes[name].as_ref()));
     let preferred = nodes.map(|(_, node)| spec.place.prefer.intersection(&node.labels).count());
     let crowds = view.cluster.siblings_near(path, spec.place.spread.as_ref()?, &nodes);

@@ -149,7 +149,8 @@ impl Together {
             Some(Some(Anchor::Runs(node) | Anchor::Reserved(node))) => Some(node.clone()),
             Some(None) | None => None,
         };
-        let (mut left_on, mut to_come) = (BTreeSet::new(), Vec::new());
+        let mut left_on = BTreeSet::new();
+        let mut to_come = Vec::new();
         if anchor.is_none() {
             for (of, known) in &self.processes {
                 let itself = (of == path).then(|| whereabouts(cluster, path, false));

@@ -152,7 +152,8 @@ fn first_to_return_to<'n>(
 /// The processes that cannot start until the member at `path` is ready. They belong to the later members of each
 /// starting group above `path`.
 pub(crate) fn waiting_for(cluster: &Cluster, path: &Path) -> Vec<Path> {
-    let (mut found, mut at) = (Vec::new(), path.clone());
+    let mut found = Vec::new();
+    let mut at = path.clone();
     // Callers only want to know which of the later group members have a reservation on a drained node. If the cluster
     // has no such reservation, skip the search for those members.
     if drained_reservations(cluster).next().is_none() {

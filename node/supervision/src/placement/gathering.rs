@@ -168,7 +168,8 @@ impl<'a> ColocatedSet<'a> {
             .filter(|place| place.node == *name);
         let free = free(node) + kept.map(|place| u64::from(place.slots)).sum::<u64>();
         if slots(&coming) > free {
-            let (needed, free) = (slots(&coming) + slots(&staying), free + slots(&staying));
+            let needed = slots(&coming) + slots(&staying);
+            let free = free + slots(&staying);
             return Some(format!(
                 "has {free} of {} slots free, {by} needs {needed} as a whole",
                 node.slots

@@ -190,7 +190,8 @@ fn node_to_stay_on<'c>(cluster: &'c Cluster, path: &Path, next: &'c ProcessSpec)
 
 /// The outermost supervisor above `path` that has `colocate` in this spec.
 fn colocated_in(spec: &TreeSpec, path: &Path) -> Option<Path> {
-    let (mut at, mut supervisor) = (Path::root(&spec.name), &spec.root);
+    let mut at = Path::root(&spec.name);
+    let mut supervisor = &spec.root;
     while !supervisor.colocate {
         let name = name_below(path, &at)?;
         if at.depth() + 1 >= path.depth() {
@@ -200,7 +201,8 @@ fn colocated_in(spec: &TreeSpec, path: &Path) -> Option<Path> {
         let Work::Supervisor(below) = &child.work else {
             return None;
         };
-        (at, supervisor) = (at.child(&child.id), below);
+        at = at.child(&child.id);
+        supervisor = below;
     }
     Some(at)
 }

@@ -113,7 +113,8 @@ impl Transition<'_> {
 
     /// Delays by `time` the placement of all queued children and groups that could be placed now.
     pub fn hold_back_what_waits(&mut self, time: Duration) {
-        let (now, until) = (self.now(), self.now().saturating_add(time));
+        let now = self.now();
+        let until = self.now().saturating_add(time);
         let mut held = self.cluster.placement.waiting().clone();
         if held.len() > HELD_BACK_ONE_BY_ONE && self.cluster.follows(PAUSE_LONG_QUEUES) {
             self.pause_queue(time);
@@ -137,7 +138,8 @@ impl Transition<'_> {
                 self.agenda.add(FollowUp::AnnounceWait(path.clone()));
             }
             self.change_pending(&path, |pending| {
-                (pending.not_before, pending.waits_for) = (until, Some("other nodes, which may come back now".into()));
+                pending.not_before = until;
+                pending.waits_for = Some("other nodes, which may come back now".into());
             });
         }
     }

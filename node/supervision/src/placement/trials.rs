@@ -25,7 +25,8 @@ pub(super) fn best_for_trial<'c>(
         .iter()
         .filter(|other| cluster.evidence(other).is_some());
     let taken: Vec<&NodeName> = others.filter_map(|other| Some(&cluster.run(other)?.node)).collect();
-    let (tried, lost) = (evidence.nodes_of_trials(), evidence.nodes());
+    let tried = evidence.nodes_of_trials();
+    let lost = evidence.nodes();
     let rank = |(name, node): &(&NodeName, &Node)| {
         let suspects = taken.iter().filter(|other| *other == name).count();
         // Prefer a node that was not lost under this child before. Otherwise the child could alternate between two

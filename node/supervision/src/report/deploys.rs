@@ -36,10 +36,8 @@ pub fn kept_spec(cluster: &Cluster, tree: &TreeName, number: Option<u64>) -> Res
 
 /// The progress of the deployment at and below `path`.
 pub fn deployment(cluster: &Cluster, path: &Path) -> Option<Deployment> {
-    let (mut deployment, spec) = (
-        Deployment::new(settled(cluster, path)?),
-        cluster.trees.get(&path.tree())?,
-    );
+    let mut deployment = Deployment::new(settled(cluster, path)?);
+    let spec = cluster.trees.get(&path.tree())?;
     deployment.spec = cluster.current_spec(&spec.name).map_or(1, |kept| kept.number);
     deployment.fingerprint = spec.fingerprint();
     deployment.turns_left = wishes(cluster, path).count() as u64;

@@ -17,10 +17,8 @@ impl Event {
         let Some(facts) = &self.facts else {
             return self.stored_text.as_str().into();
         };
-        let (path, node) = (
-            self.path.as_ref().map(Path::as_str),
-            self.node.as_ref().map(NodeName::as_str),
-        );
+        let path = self.path.as_ref().map(Path::as_str);
+        let node = self.node.as_ref().map(NodeName::as_str);
         sentence(facts, path.unwrap_or_default(), node.unwrap_or_default()).into()
     }
 }

@@ -47,7 +47,9 @@ pub fn explain(cluster: &Cluster, path: &Path) -> Option<Explanation> {
     let mut gives_up = gives_up(cluster, path, member);
     if let Some(job) = jobs::story(cluster, path, member, &now) {
         let waits = row.waiting.as_ref().map(|waiting| format!("waits: {waiting}"));
-        (now, next, gives_up) = (job.now.unwrap_or(now), job.next.or(waits).unwrap_or(next), job.gives_up);
+        now = job.now.unwrap_or(now);
+        next = job.next.or(waits).unwrap_or(next);
+        gives_up = job.gives_up;
     }
     Some(Explanation {
         now,
@@ -240,7 +242,8 @@ fn unreachable_sentence(cluster: &Cluster, run: &Run) -> String {
         Stage::Assigned => "may have been started",
         Stage::Started { .. } | Stage::Ready { .. } => "may still be running",
     };
-    let (node, number) = (&run.node, run.incarnation);
+    let node = &run.node;
+    let number = run.incarnation;
     let why = if is_back(cluster, run) {
         "is back and knows nothing of it"
     } else {
@@ -265,7 +268,8 @@ fn with_copy(now: String, cluster: &Cluster, path: &Path) -> String {
 }
 
 fn run_sentence(run: &Run, now: Duration) -> String {
-    let (node, number) = (&run.node, run.incarnation);
+    let node = &run.node;
+    let number = run.incarnation;
     match (run.stopping, run.stage) {
         (Some(reason), _) => format!("is being {} on {node} (incarnation {number})", reason.as_str()),
         (None, Stage::Assigned) => format!("is assigned to {node} as incarnation {number} and not started yet"),

@@ -96,21 +96,23 @@ fn as_job(member: &Member) -> Option<&Process> {
 
 fn job_row(cluster: &Cluster, path: &Path, process: &Process) -> JobRow {
     let mut row = JobRow::new(path.clone());
-    (row.active, row.stopped) = (!process.is_down(), !goes_on(cluster, path));
+    row.active = !process.is_down();
+    row.stopped = !goes_on(cluster, path);
     if let Some(job) = &process.job {
-        (row.paused, row.last_success, row.last_duration_ms) =
-            (job.paused, job.last_success, job.last_duration.map(millis));
-        (row.succeeded, row.failed, row.skipped) = (job.succeeded, job.failed, job.skipped);
+        row.paused = job.paused;
+        row.last_success = job.last_success;
+        row.last_duration_ms = job.last_duration.map(millis);
+        row.succeeded = job.succeeded;
+        row.failed = job.failed;
+        row.skipped = job.skipped;
         row.problem = job
             .failure
             .as_ref()
             .map(|why| format!("its last run has failed: {why}"));
     }
     if let Some(schedule) = cluster.job_schedule(path) {
-        (row.cron, row.zone) = (
-            Some(schedule.spec.cron.to_string()),
-            Some(schedule.spec.zone.to_string()),
-        );
+        row.cron = Some(schedule.spec.cron.to_string());
+        row.zone = Some(schedule.spec.zone.to_string());
         match &schedule.position.next {
             NextTime::Unplanned => {}
             NextTime::At(next) => row.next = Some(*next),
@@ -135,14 +137,18 @@ pub(super) fn adjust_row(cluster: &Cluster, member: &Member, row: &mut TreeRow) 
     // A running job keeps its old spec. Treat it as a cron job only if it also has a schedule in the newest spec.
     if !cluster.stays_cron_job(&row.path) {
         if process.has_finished() && has_succeeded(member) {
-            (row.alive, row.configured, row.verdict) = (1, 1, Verdict::Healthy);
+            row.alive = 1;
+            row.configured = 1;
+            row.verdict = Verdict::Healthy;
         }
         return;
     }
     let job = job_row(cluster, &row.path, process);
-    (row.alive, row.configured) = (u32::from(job.problem.is_none()), 1);
+    row.alive = u32::from(job.problem.is_none());
+    row.configured = 1;
     if process.has_finished() {
-        (row.state, row.verdict) = (State::Waiting, Verdict::Healthy);
+        row.state = State::Waiting;
+        row.verdict = Verdict::Healthy;
         row.waiting = Some(next_time(&job));
     }
     row.verdict = match row.verdict {
@@ -152,7 +158,8 @@ pub(super) fn adjust_row(cluster: &Cluster, member: &Member, row: &mut TreeRow) 
         other => other,
     };
     if row.verdict == Verdict::Stopped {
-        (row.alive, row.configured) = (0, 0);
+        row.alive = 0;
+        row.configured = 0;
     }
     if let Some(waiting) = row.waiting.as_mut()
         && job.active
@@ -164,7 +171,8 @@ pub(super) fn adjust_row(cluster: &Cluster, member: &Member, row: &mut TreeRow) 
     if let Some(why) = overdue_now(cluster, &row.path)
         && job.problem.is_none()
     {
-        (row.alive, row.verdict) = (0, Verdict::Waiting);
+        row.alive = 0;
+        row.verdict = Verdict::Waiting;
         row.waiting = Some(
             row.waiting
                 .take()
@@ -198,7 +206,8 @@ pub(super) struct JobStory {
 /// What `explain` says about a member if it is a job.
 pub(super) fn story(cluster: &Cluster, path: &Path, member: &Member, now: &str) -> Option<JobStory> {
     let process = as_job(member)?;
-    let (spec, job) = (process.spec.job.as_ref()?, job_row(cluster, path, process));
+    let spec = process.spec.job.as_ref()?;
+    let job = job_row(cluster, path, process);
     let again = format!("`pando job run {path}`");
     let (mut now, next) = match (&job.cron, &job.zone) {
         _ if job.stopped => {

@@ -8,9 +8,11 @@ use crate::state::text::human;
 
 /// Describes a run that fails a check, for `explain`.
 pub(super) fn of_run(cluster: &Cluster, run: &Run) -> Option<String> {
-    let (node, number) = (&run.node, run.incarnation);
+    let node = &run.node;
+    let number = run.incarnation;
     if let (Some(unready), None, None) = (&run.unready, &run.failing, run.stopping) {
-        let (time, why) = (human(cluster.head.now.saturating_sub(unready.since)), &unready.why);
+        let time = human(cluster.head.now.saturating_sub(unready.since));
+        let why = &unready.why;
         return Some(format!(
             "has not been ready for {time} on {node} (incarnation {number}): the readiness check {why}"
         ));

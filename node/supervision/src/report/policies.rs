@@ -34,10 +34,8 @@ pub fn kept_specs(cluster: &Cluster, tree: &TreeName) -> Result<Vec<SpecRow>, Re
 
 /// Describes the progress of a rolling update. `scope` is the member that has the key `update`.
 pub(super) fn update_progress(cluster: &Cluster, scope: &Path) -> Option<String> {
-    let (rollout, queues) = (
-        cluster.rollouts.scopes().get(scope)?,
-        cluster.rollouts.queues().get(scope)?,
-    );
+    let rollout = cluster.rollouts.scopes().get(scope)?;
+    let queues = cluster.rollouts.queues().get(scope)?;
     let what = if rollout.is_revert { "revert" } else { "update" };
     let done = format!("{} of {} done", queues.passed.len(), queues.total());
     let missing = queues

@@ -128,7 +128,8 @@ pub fn instances(cluster: &Cluster, top: Option<&Path>) -> Vec<InstanceRow> {
     }
     let services: BTreeMap<_, _> = declared(cluster).map(|service| (&service.path, service)).collect();
     let row = |path: &Path| {
-        let (spec, run) = (&cluster.process(path)?.spec, cluster.run(path));
+        let spec = &cluster.process(path)?.spec;
+        let run = cluster.run(path);
         let service = services.get(path).or_else(|| services.get(&path.parent()?));
         Some(InstanceRow {
             path: path.clone(),

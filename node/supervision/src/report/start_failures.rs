@@ -23,13 +23,16 @@ pub(super) fn start_failures<'a>(
         let Body::Process(process) = &member.body else { continue };
         for (node, refusal) in process.refusals.iter().filter(|(_, refusal)| refusal.count_at(now) > 0) {
             let since_ms = millis(now.saturating_sub(refusal.at) + refusal.failing_for);
-            let (avoided_for_ms, rows) = (millis(refusal.penalty_left(now)), found.entry(node).or_default());
+            let avoided_for_ms = millis(refusal.penalty_left(now));
+            let rows = found.entry(node).or_default();
             if let Some(row) = rows.iter_mut().find(|row| row.why == refusal.why) {
                 row.children += 1;
-                (row.since_ms, row.avoided_for_ms) =
-                    (row.since_ms.max(since_ms), row.avoided_for_ms.max(avoided_for_ms));
+                row.since_ms = row.since_ms.max(since_ms);
+                row.avoided_for_ms = row.avoided_for_ms.max(avoided_for_ms);
             } else if rows.len() < SHOWN {
-                let (node, path, why) = (node.clone(), path.clone(), refusal.why.clone());
+                let node = node.clone();
+                let path = path.clone();
+                let why = refusal.why.clone();
                 rows.push(StartFailure {
                     node,
                     path,

@@ -46,7 +46,8 @@ pub fn file_wishes(cluster: &Cluster) -> Vec<FileWish> {
         } else {
             None
         };
-        let (node, spec) = (to.node.clone(), process.spec.clone());
+        let node = to.node.clone();
+        let spec = process.spec.clone();
         // The workers of a pool share one spec.
         let key = (node.clone(), Arc::as_ptr(&spec), problem.clone());
         let wish = wishes.entry(key).or_insert(FileWish {

@@ -89,7 +89,8 @@ fn add_below(
     let Body::Supervisor(supervisor) = &member.body else {
         return None;
     };
-    let (own, mut sums) = (rows.len() - 1, SubtreeTotals::default());
+    let own = rows.len() - 1;
+    let mut sums = SubtreeTotals::default();
     if detail == Detail::Rows {
         rows.reserve(supervisor.children.len());
     }
@@ -135,7 +136,8 @@ fn add_below(
             .or_else(|| jobs::failure(cluster, &rows[at]));
     }
     let row = &mut rows[own];
-    (row.alive, row.configured) = (sums.alive, sums.configured);
+    row.alive = sums.alive;
+    row.configured = sums.configured;
     row.restart_rate += sums.rate;
     if cluster
         .rollouts

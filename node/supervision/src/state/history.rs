@@ -28,7 +28,10 @@ impl Transition<'_> {
             // crash that led to it.
             Some(last) if cause.levels.len() > 1 && last.cause == *cause => {
                 let last = Arc::make_mut(last);
-                (last.charged, last.payer, last.decision, last.last) = (charged, payer, decision, wall);
+                last.charged = charged;
+                last.payer = payer;
+                last.decision = decision;
+                last.last = wall;
             }
             _ => self.note(path, cause, charged, payer, decision),
         }

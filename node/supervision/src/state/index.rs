@@ -426,7 +426,8 @@ impl Cluster {
 
 /// Checks the invariant that the indexes equal those built afresh from the state.
 pub fn the_indexes_match_the_state(cluster: &Cluster) -> Result<(), String> {
-    let (index, built) = (&cluster.index, Index::of(cluster));
+    let index = &cluster.index;
+    let built = Index::of(cluster);
     let Index {
         due,
         waiting,

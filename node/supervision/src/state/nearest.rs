@@ -44,7 +44,8 @@ fn allowed(name: &str) -> usize {
 /// Whether at most `slips` letters are wrong, missing, extra or swapped with their neighbour.
 fn is_within_slips(one: &[u8], other: &[u8], slips: usize) -> bool {
     let same = one.iter().zip(other).take_while(|(a, b)| a == b).count();
-    let (one, other) = (&one[same..], &other[same..]);
+    let one = &one[same..];
+    let other = &other[same..];
     if one.is_empty() || other.is_empty() || slips == 0 {
         return one.len().max(other.len()) <= slips;
     }

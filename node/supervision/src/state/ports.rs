@@ -128,7 +128,8 @@ impl TreePorts {
                     .push((at.child(&child.id), first..=first.saturating_add(further)));
             }
             if let Some((service, to)) = spec.service.as_ref().zip(spec.served_port()) {
-                let (path, address) = (at.child(&child.id), service.socket());
+                let path = at.child(&child.id);
+                let address = service.socket();
                 let mut terms = ServiceTerms::default();
                 terms.allow = spec.allowed_clients.to_vec();
                 terms.needs_client_address = spec.proxy_protocol.is_some();

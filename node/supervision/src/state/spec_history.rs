@@ -79,7 +79,8 @@ impl WorkingState<'_> {
 
     pub fn make_current(&mut self, tree: &TreeName, number: u64) {
         for kept in self.0.spec_history.get_mut(tree).into_iter().flatten() {
-            (kept.is_current, kept.restored_because) = (kept.number == number, None);
+            kept.is_current = kept.number == number;
+            kept.restored_because = None;
         }
     }
 

@@ -150,7 +150,8 @@ impl Cluster {
     /// The evidence that a child takes its nodes down. It is `None` if the current run has lasted long enough to refute
     /// that evidence, if the evidence has expired, or if it has already led to a quarantine.
     pub(crate) fn evidence(&self, path: &Path) -> Option<&LossEvidence> {
-        let (evidence, now) = (self.member(path)?.fatal_runs.as_deref()?, self.head.now);
+        let evidence = self.member(path)?.fatal_runs.as_deref()?;
+        let now = self.head.now;
         let is_refuted = self.run(path).and_then(|run| run.lasted(now)) > Some(evidence.refuted_after());
         (!is_refuted && !evidence.is_convicted && now < evidence.runs.last()?.at + EXPIRES).then_some(evidence)
     }

@@ -218,7 +218,8 @@ fn awaited_dependent(cluster: &Cluster, path: &Path, run: &Run) -> Option<Path> 
     let Some(group) = group_of(cluster, path) else {
         return Some(dependent);
     };
-    let (mut seen, mut open) = (BTreeSet::new(), vec![group.clone()]);
+    let mut seen = BTreeSet::new();
+    let mut open = vec![group.clone()];
     while let Some(at) = open.pop() {
         for waiter in cluster
             .dependents_of(&at)

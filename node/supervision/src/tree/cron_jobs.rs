@@ -45,7 +45,8 @@ impl Transition<'_> {
                     count: 0,
                     last: job.last_times,
                 });
-                (job.skipped, job.last_times) = (job.skipped + 1 + later.count, later.last);
+                job.skipped = job.skipped + 1 + later.count;
+                job.last_times = later.last;
             } else {
                 self.job_is_due(path, time);
             }
@@ -170,7 +171,8 @@ impl Transition<'_> {
         for (path, spec) in tree.into_iter().flat_map(TreeSpec::cron_jobs) {
             let known = old.remove(&path);
             let is_paused = known.as_ref().is_some_and(|(_, known)| known.is_paused);
-            let (cron, zone) = (spec.cron.clone(), spec.zone.clone());
+            let cron = spec.cron.clone();
+            let zone = spec.zone.clone();
             let id = ScheduleId {
                 mailbox: path,
                 cron,
@@ -204,7 +206,9 @@ impl Transition<'_> {
         for path in old.keys() {
             if self.cluster.process(path).is_some_and(|process| process.job.is_some()) {
                 let job = self.job(path);
-                (job.paused, job.last_times, job.first_time) = (false, [0; 2], 0);
+                job.paused = false;
+                job.last_times = [0; 2];
+                job.first_time = 0;
             }
         }
     }

@@ -122,18 +122,14 @@ impl Dispatcher<'_, '_> {
 
     /// Puts a waiting child into the queue of the dependency that it must wait for, or releases it if there is none.
     fn sort_in(&mut self, child: &Path) {
-        let (now, former) = (
-            self.change.now(),
-            self.change.cluster.records().dependency_waits.leave(child),
-        );
+        let now = self.change.now();
+        let former = self.change.cluster.records().dependency_waits.leave(child);
         self.to_advance.extend(former.iter().map(|(_, wait)| wait.clone()));
         let Some(run) = self.change.cluster.run(child).filter(|run| run.awaits_dependency()) else {
             return;
         };
-        let (not_before, has_crashed) = (
-            run.since.saturating_add(run.delay),
-            former.is_none() && !run.delay.is_zero(),
-        );
+        let not_before = run.since.saturating_add(run.delay);
+        let has_crashed = former.is_none() && !run.delay.is_zero();
         let dependencies = self.change.cluster.dependencies(child);
         let same = former.map(|(_, wait)| wait).filter(|wait| dependencies.contains(wait));
         let after_delay = if not_before > now {
@@ -162,7 +158,8 @@ impl Dispatcher<'_, '_> {
     fn advance(&mut self, at: &Path, wait: &mut DependencyWait) -> Option<Duration> {
         let now = self.change.now();
         if !self.is_available(at) {
-            (wait.trial_start, wait.is_proven) = (None, false);
+            wait.trial_start = None;
+            wait.is_proven = false;
             return None;
         }
         let mut batch = self
@@ -179,7 +176,8 @@ impl Dispatcher<'_, '_> {
                     later => return Some(later.map_or(then, |(not_before, _)| then.min(not_before))),
                 },
                 ended => {
-                    (wait.trial_start, wait.is_proven) = (None, wait.is_proven || ended.is_some());
+                    wait.trial_start = None;
+                    wait.is_proven = wait.is_proven || ended.is_some();
                     self.change.cluster.dependency_waits.first_in_line(at)?
                 }
             };
@@ -221,7 +219,8 @@ impl Dispatcher<'_, '_> {
             return;
         };
         run.dependency_stage = DependencyStage::Passed;
-        let (node, session) = (run.node.clone(), run.session);
+        let node = run.node.clone();
+        let session = run.session;
         self.change.touch(&node, session);
     }
 }

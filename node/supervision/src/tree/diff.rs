@@ -115,7 +115,8 @@ fn refuse_missing_values(cluster: &Cluster, spec: &TreeSpec) -> Result<(), Rejec
 
 /// Adds the changes of `mailbox.schedule`, `update`, `after` and `when_spent`. None of them restarts a process.
 fn compare_policies(current: &TreeSpec, spec: &TreeSpec, found: &mut Vec<Difference>) {
-    let (old, new) = (&current.policies, &spec.policies);
+    let old = &current.policies;
+    let new = &spec.policies;
     let paths = std::iter::once(Path::root(&spec.name)).chain(spec.children().into_iter().map(|(path, _)| path));
     let order: BTreeMap<Path, usize> = paths.zip(0..).collect();
     let lines: BTreeMap<Path, usize> = found.iter().map(|one| one.path.clone()).zip(0..).collect();
@@ -567,7 +568,8 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
         "service.proxy_protocol",
     );
     push_if(keys, known.reload_signal != *reload_signal, "reload_signal");
-    let (old, new) = (known.resource_limits(), spec.resource_limits());
+    let old = known.resource_limits();
+    let new = spec.resource_limits();
     push_if(keys, old.memory != new.memory, "memory");
     push_if(keys, old.millicores != new.millicores, "cpu");
     push_if(keys, old.processes != new.processes, "processes");

@@ -147,7 +147,8 @@ impl Transition<'_> {
             return;
         }
         let supervisor = self.supervisor(&path);
-        let (auto, children) = (supervisor.auto_shutdown, supervisor.children.clone());
+        let auto = supervisor.auto_shutdown;
+        let children = supervisor.children.clone();
         // A child that a new spec has removed no longer counts, even if its process is still stopping.
         let counts = |member: &Member| member.significant && !member.removed;
 

@@ -122,11 +122,15 @@ fn copy_settings(path: &Path, child: &ProcessSpec, task: &mut ProcessSpec) {
         .collect();
     task.env_files = child.env_files.clone();
     task.variable_files = child.variable_files.clone();
-    (task.cwd, task.run_as, task.umask) = (child.cwd.clone(), child.run_as.clone(), child.umask);
-    (task.image, task.download_headers) = (child.image.clone(), child.download_headers.clone());
+    task.cwd = child.cwd.clone();
+    task.run_as = child.run_as.clone();
+    task.umask = child.umask;
+    task.image = child.image.clone();
+    task.download_headers = child.download_headers.clone();
     task.has_new_archives = child.has_new_archives;
     if let Some(image) = &mut task.image {
-        (image.args, image.stops_with_sigterm) = (None, true);
+        image.args = None;
+        image.stops_with_sigterm = true;
     }
     task.sends_to = child.sends_to.clone();
     task.sends_to

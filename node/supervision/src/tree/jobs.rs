@@ -71,7 +71,8 @@ impl Transition<'_> {
     /// the failed run, if it had one.
     pub(crate) fn note_failure(&mut self, path: &Path, time: Option<u64>, message: &str) {
         let job = self.job(path);
-        (job.failure, job.failed) = (Some(message.to_owned()), job.failed + 1);
+        job.failure = Some(message.to_owned());
+        job.failed = job.failed + 1;
         self.report(
             path,
             None,
@@ -84,7 +85,8 @@ impl Transition<'_> {
 
     pub(super) fn begin_occasion(&mut self, path: &Path, time: Option<u64>, after: Duration) {
         let job = self.job(path);
-        (job.occasion, job.start) = (Some(Occasion { time, failures: 0 }), JobStart::Usual);
+        job.occasion = Some(Occasion { time, failures: 0 });
+        job.start = JobStart::Usual;
         if job.excuse == JobExcuse::Used {
             job.excuse = JobExcuse::Granted;
         }

@@ -132,7 +132,8 @@ fn paces(cluster: &Cluster, spec: &TreeSpec, origin: SpecOrigin) -> BTreeMap<Pat
     let Some(current) = cluster.trees.get(&spec.name) else {
         return BTreeMap::new();
     };
-    let (mut policies, root) = (spec.policies.update.clone(), Path::root(&spec.name));
+    let mut policies = spec.policies.update.clone();
+    let root = Path::root(&spec.name);
     if origin != SpecOrigin::Apply {
         policies.extend(current.policies.update.clone());
         policies
@@ -273,7 +274,8 @@ impl RolloutPlanner<'_> {
         let order = u32::try_from(self.plan.processes.len()).unwrap_or(u32::MAX);
         let mut replacement = Replacement::new(scope.clone(), order, stage);
         if let Some(known) = former.and_then(|former| former.processes().get(&path)) {
-            (replacement.relapses, replacement.unready_runs) = (known.relapses, known.unready_runs);
+            replacement.relapses = known.relapses;
+            replacement.unready_runs = known.unready_runs;
         }
         if self.cluster.follows(EXCUSE_OLD_VERSIONS) && matches!(stage, ReplacementStage::Outdated { .. }) {
             replacement.excused = self.excused_dependencies(&path, self.cluster.rollouts.processes().get(&path));
@@ -284,7 +286,8 @@ impl RolloutPlanner<'_> {
     /// The dependencies in the new spec that the old version of a process does not wait for: those that are new, and
     /// those that have already finished successfully.
     fn excused_dependencies(&self, path: &Path, earlier: Option<&Replacement>) -> BTreeSet<Path> {
-        let (cluster, after) = (self.cluster, &self.spec.policies.after);
+        let cluster = self.cluster;
+        let after = &self.spec.policies.after;
         let mut named: BTreeSet<Path> = upwards(path)
             .filter_map(|at| after.get(&at))
             .flatten()

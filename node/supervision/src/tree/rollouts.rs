@@ -383,10 +383,8 @@ fn review(change: &mut Transition<'_>, path: &Path) {
     let Some(rollout) = running(&change.cluster, &replacement.scope).cloned() else {
         return;
     };
-    let (failure, scope) = (
-        judge(&change.cluster, path, &mut replacement, rollout.policy),
-        replacement.scope.clone(),
-    );
+    let failure = judge(&change.cluster, path, &mut replacement, rollout.policy);
+    let scope = replacement.scope.clone();
     change.cluster.records().rollouts.set_process(path, replacement);
     if let Some(what) = failure {
         let last = change
@@ -423,7 +421,8 @@ fn review(change: &mut Transition<'_>, path: &Path) {
 /// Updates the stage of a process in its rolling update from the health of its run. Returns the reason if the process
 /// makes the update fail.
 fn judge(cluster: &Cluster, path: &Path, replacement: &mut Replacement, policy: UpdatePolicy) -> Option<String> {
-    let (now, healthy) = (cluster.head.now, cluster.healthy_run(path).map(|run| run.incarnation));
+    let now = cluster.head.now;
+    let healthy = cluster.healthy_run(path).map(|run| run.incarnation);
     // Ignore a member that is being removed. While a process turns into a pool or back, the member at this path is
     // still the old one, which says nothing about the new version.
     let member = cluster.member(path).filter(|member| !member.removed);
@@ -485,7 +484,8 @@ fn judge(cluster: &Cluster, path: &Path, replacement: &mut Replacement, policy: 
                 } else {
                     ""
                 };
-                let (healthy_for, within) = (human(policy.healthy_for), human(policy.within));
+                let healthy_for = human(policy.healthy_for);
+                let within = human(policy.within);
                 return Some(format!("was not healthy for {healthy_for} within {within}{advice}"));
             }
         }

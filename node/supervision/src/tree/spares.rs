@@ -95,7 +95,8 @@ impl Transition<'_> {
     /// for a regular one, or while more restarts, moves or updates are to come.
     pub fn dismiss_spares(&mut self, pool: &Path) {
         self.update_index();
-        let (cluster, turns) = (&*self.cluster, &self.cluster.index.turns);
+        let cluster = &*self.cluster;
+        let turns = &self.cluster.index.turns;
         let Some(supervisor) = cluster.supervisor(pool).filter(|supervisor| supervisor.is_pool) else {
             return;
         };

@@ -378,7 +378,9 @@ impl Transition<'_> {
             // Crashes that the old budget allowed must not count against the new one.
             supervisor.window = Window::default();
         }
-        (supervisor.strategy, supervisor.intensity, supervisor.auto_shutdown) = (*strategy, *intensity, *auto_shutdown);
+        supervisor.strategy = *strategy;
+        supervisor.intensity = *intensity;
+        supervisor.auto_shutdown = *auto_shutdown;
         supervisor.colocate = *colocate;
         if changed && matches!(supervisor.phase, SupervisorPhase::Down(DownReason::Finished)) {
             supervisor.phase = SupervisorPhase::Down(DownReason::Supervisor);
@@ -501,7 +503,9 @@ impl Transition<'_> {
         } = child;
         let member = self.member(path);
         let before = (member.restart, member.backoff, member.significant);
-        (member.restart, member.backoff, member.significant) = (*restart, *backoff, *significant);
+        member.restart = *restart;
+        member.backoff = *backoff;
+        member.significant = *significant;
         if before.0 == Restart::Temporary && *restart != Restart::Temporary {
             // The child is no longer temporary, so it can now be replaced. If it keeps running on an unreachable node
             // (`on_disconnect = "continue"`), declare that run lost so that the replacement can start.

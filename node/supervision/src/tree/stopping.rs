@@ -25,7 +25,8 @@ impl Transition<'_> {
         let Some(run) = self.cluster.run(path).filter(|run| run.stopping.is_none()) else {
             return;
         };
-        let (node, session) = (run.node.clone(), run.session);
+        let node = run.node.clone();
+        let session = run.session;
         // If the run is unreachable and has `on_disconnect = "continue"`, count it as lost, because its node may never
         // confirm the stop.
         self.give_up_if_cut_off(path);
@@ -222,7 +223,8 @@ impl Transition<'_> {
         };
         self.set_down(path, DownReason::Supervisor);
         let member = self.member(path);
-        let (held, removed) = (member.is_held(), member.removed);
+        let held = member.is_held();
+        let removed = member.removed;
         if removed {
             return self.forget(path);
         }

@@ -122,7 +122,8 @@ impl Transition<'_> {
         if self.cluster.member(member).is_some_and(Member::is_held) {
             return;
         }
-        let (now, start_delay) = (self.now(), self.cluster.head.rate_limited_until);
+        let now = self.now();
+        let start_delay = self.cluster.head.rate_limited_until;
         let earliest = |until: Duration| until.min(start_delay).max(now);
         let is_down = self.cluster.member(member).is_none_or(Member::is_down);
         match self.cluster.supervisor(&group).and_then(Supervisor::group).cloned() {

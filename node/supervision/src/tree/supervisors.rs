@@ -88,7 +88,9 @@ impl Transition<'_> {
 impl Member {
     /// Clears the crashes from the member's own budget, and resets its backoff.
     pub(crate) fn forget_failures(&mut self) {
-        (self.delays, self.at_cap, self.unpaid) = (0, 0, 0);
+        self.delays = 0;
+        self.at_cap = 0;
+        self.unpaid = 0;
         if let Body::Process(process) = &mut self.body {
             process.window = Window::default();
             process.refused_by.clear();

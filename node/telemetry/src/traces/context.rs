@@ -68,13 +68,15 @@ impl TraceContext {
     pub fn parse(header: &str) -> Option<Self> {
         let mut fields = header.trim().split('-');
         let version = hex(fields.next()?, 2)?;
-        let (trace, span) = (hex(fields.next()?, 32)?, hex(fields.next()?, 16)?);
+        let trace = hex(fields.next()?, 32)?;
+        let span = hex(fields.next()?, 16)?;
         let flags = hex(fields.next()?, 2)?;
         let ends = fields.next().is_none() || version > 0;
         if version == 0xff || trace == 0 || span == 0 || !ends {
             return None;
         }
-        let (trace, span) = (TraceId(trace), SpanId(u64::try_from(span).ok()?));
+        let trace = TraceId(trace);
+        let span = SpanId(u64::try_from(span).ok()?);
         Some(Self {
             trace,
             span,

@@ -50,7 +50,9 @@ impl Handling {
                 ("pando.attempt", Value::from(hand.attempt)),
                 ("pando.life", Value::from(hand.life)),
             ];
-            let (name, kind, parent) = (format!("process {}", hand.worker), SpanKind::Consumer, Some(came.span));
+            let name = format!("process {}", hand.worker);
+            let kind = SpanKind::Consumer;
+            let parent = Some(came.span);
             let span = Span {
                 context,
                 parent,
@@ -85,7 +87,8 @@ impl Handling {
         for Settlement { hand, word } in settlements {
             let Word::DoneWith(effects) = word else { continue };
             let Some(span) = self.held.get(hand) else { continue };
-            let (header, mut traced) = (span.context.to_string(), effects.clone());
+            let header = span.context.to_string();
+            let mut traced = effects.clone();
             for follow_up in &mut traced.follow_ups {
                 let headers = &mut follow_up.message.headers;
                 let bytes: usize = headers.iter().map(|(name, value)| name.len() + value.len()).sum();

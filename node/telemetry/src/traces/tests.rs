@@ -47,11 +47,9 @@ fn a_header_is_read_as_it_is_written_and_what_is_none_is_none() {
 
 #[test]
 fn ids_follow_from_what_a_trace_is_about() {
-    let (one, same, other) = (
-        TraceContext::of(("c", 7_u64)),
-        TraceContext::of(("c", 7_u64)),
-        TraceContext::of(("d", 7_u64)),
-    );
+    let one = TraceContext::of(("c", 7_u64));
+    let same = TraceContext::of(("c", 7_u64));
+    let other = TraceContext::of(("d", 7_u64));
     assert_eq!(one, same);
     assert_ne!(one.trace, other.trace);
     assert_eq!(one.child_of("/t/a"), same.child_of("/t/a"));
@@ -141,7 +139,8 @@ fn a_message_goes_on_in_the_trace_that_it_came_with_and_its_attempts_after_it() 
 fn a_follow_up_continues_the_trace_of_its_attempt() {
     use pando_protocol::keyed::{Effects, FollowUp};
     let sink = RecordingSink::default();
-    let (mut handling, mut hands) = (Handling::new(sink.traces(0.0)), [hand(1, GIVEN)]);
+    let mut handling = Handling::new(sink.traces(0.0));
+    let mut hands = [hand(1, GIVEN)];
     handling.hand(&mut hands);
     let mut effects = Box::<Effects>::default();
     effects

@@ -136,7 +136,8 @@ fn renewing_keeps_holder_role_and_permissions_and_changes_key_and_end() {
     let day = made.with_validity(DAY);
     day.issue(&"eve".parse().unwrap(), Role::Viewer, &own).unwrap();
     fs::set_permissions(own.join(KEY_FILE), fs::Permissions::from_mode(0o640)).unwrap();
-    let (before, key) = (Identity::load(&own).unwrap(), fs::read(own.join(KEY_FILE)).unwrap());
+    let before = Identity::load(&own).unwrap();
+    let key = fs::read(own.join(KEY_FILE)).unwrap();
     let left = before.valid_until().duration_since(SystemTime::now()).unwrap();
     assert!(left <= DAY && left > DAY - Duration::from_secs(60), "{left:?}");
 
@@ -166,7 +167,8 @@ fn an_expired_certificate_and_one_cut_off_half_way_are_renewed() {
 
 #[test]
 fn a_name_that_nobody_was_given_is_not_renewed() {
-    let (folder, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let folder = tempfile::tempdir().unwrap();
+    let elsewhere = tempfile::tempdir().unwrap();
     let own = folder.path().join("n1");
     let authority = Authority::create_or_load(folder.path(), "grove").unwrap();
     authority.issue(&n1(), Role::Node, &own).unwrap();
@@ -191,7 +193,8 @@ fn a_name_that_nobody_was_given_is_not_renewed() {
 
 #[test]
 fn another_ca_another_holder_and_another_cluster_are_refused() {
-    let (folder, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let folder = tempfile::tempdir().unwrap();
+    let other = tempfile::tempdir().unwrap();
     let own = folder.path().join("n1");
     let authority = Authority::create_or_load(folder.path(), "grove").unwrap();
     authority.issue(&n1(), Role::Node, &own).unwrap();
@@ -216,7 +219,8 @@ fn another_ca_another_holder_and_another_cluster_are_refused() {
 
 #[test]
 fn half_an_authority_and_a_wrong_key_are_refused() {
-    let (folder, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let folder = tempfile::tempdir().unwrap();
+    let other = tempfile::tempdir().unwrap();
     for folder in [&folder, &other] {
         Authority::create_or_load(folder.path(), "grove").unwrap();
     }
@@ -232,7 +236,8 @@ fn half_an_authority_and_a_wrong_key_are_refused() {
 fn a_nodes_certificate_is_extended_for_the_same_key_and_only_for_its_holder() {
     let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let [own, foreign] = [0, 1].map(|index| Authority::create_or_load(folders[index].path(), "grove").unwrap());
-    let (n1, n2) = ("n1".parse().unwrap(), "n2".parse().unwrap());
+    let n1 = "n1".parse().unwrap();
+    let n2 = "n2".parse().unwrap();
     for algorithm in [&PKCS_ECDSA_P256_SHA256, &PKCS_ECDSA_P384_SHA384] {
         let key = KeyPair::generate_for(algorithm).unwrap();
         let old = certificate_params(&own.node(&n1), DAY)

@@ -155,7 +155,8 @@ impl UdpPoller for WritePoller {
             }
             self.socket.is_full.store(false, Ordering::SeqCst);
         }
-        (self.watched, self.pause) = (None, None);
+        self.watched = None;
+        self.pause = None;
         Poll::Ready(Ok(()))
     }
 }
@@ -211,7 +212,8 @@ mod tests {
 
     #[tokio::test]
     async fn each_packet_is_read_whether_it_came_with_others_or_after_all_were_read() {
-        let ((near, _), (far, address)) = (socket(), socket());
+        let (near, _) = socket();
+        let (far, address) = socket();
         for round in 0..50u8 {
             let mut seen = Vec::new();
             for number in 0..7 {

@@ -84,7 +84,8 @@ fn complete(process: &mut ProcessSpec, defaults: &ProcessSpec) {
         && let own = process.run_as.get_or_insert_default()
         && own.user.is_none()
     {
-        (own.user, own.group) = (default.user.clone(), own.group.take().or_else(|| default.group.clone()));
+        own.user = default.user.clone();
+        own.group = own.group.take().or_else(|| default.group.clone());
     }
 }
 

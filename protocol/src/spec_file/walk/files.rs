@@ -63,7 +63,8 @@ impl SpecReader<'_> {
         // Sort the files, so that reordering them in the spec does not restart the child. Packages, such as archives,
         // keep their order, because a later one may overwrite files of an earlier one.
         files.sort_by(|a, b| a.to.cmp(&b.to));
-        (process.files, process.packages) = (files.into(), packages.into());
+        process.files = files.into();
+        process.packages = packages.into();
     }
 
     /// A single pattern needs no array.

@@ -62,7 +62,8 @@ impl SpecReader<'_> {
         }
         (self.findings.len() == earlier).then(|| {
             process.service = Some(Box::new(service));
-            (process.allowed_clients, process.proxy_protocol) = (allow.into(), proxy_protocol);
+            process.allowed_clients = allow.into();
+            process.proxy_protocol = proxy_protocol;
         })
     }
 

@@ -56,7 +56,8 @@ impl SpecReader<'_> {
             return;
         };
         if word.to_ascii_lowercase().replace(['_', '-', ' '], "") == "everynode" {
-            (member.count, member.process.on_every_node) = (Some(MAX_EVERY_NODE), true);
+            member.count = Some(MAX_EVERY_NODE);
+            member.process.on_every_node = true;
         } else {
             self.wrong(element, "a number without quotes, or \"every_node\"");
         }

@@ -176,7 +176,8 @@ mod tests {
     }
 
     fn supervisor(backoff: Backoff) -> ChildSpec {
-        let (strategy, intensity) = (Strategy::OneForOne, Intensity::default());
+        let strategy = Strategy::OneForOne;
+        let intensity = Intensity::default();
         let children = vec![process(Backoff::default())];
         let spec = SupervisorSpec {
             strategy,

@@ -4,7 +4,8 @@
 /// The error contains no value.
 pub fn expand_variables<'v>(word: &str, value_of: impl Fn(&str) -> Option<&'v str>) -> Result<String, String> {
     let is_in_name = |c: char| c.is_ascii_alphanumeric() || c == '_';
-    let (mut expanded, mut rest) = (String::new(), word);
+    let mut expanded = String::new();
+    let mut rest = word;
     while let Some((before, after)) = rest.split_once('$') {
         if let Some(after) = after.strip_prefix('$') {
             expanded.extend([before, "$"]);

@@ -201,7 +201,8 @@ mod tests {
     }
 
     fn supervisor(children: Vec<ChildSpec>) -> SupervisorSpec {
-        let (strategy, intensity) = (Strategy::OneForOne, Intensity::default());
+        let strategy = Strategy::OneForOne;
+        let intensity = Intensity::default();
         SupervisorSpec {
             strategy,
             intensity,

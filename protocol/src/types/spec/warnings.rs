@@ -281,7 +281,8 @@ fn prefetch(Command { program, args }: &Command, mailbox: &MailboxSpec) -> Optio
         .take_while(|word| is_pando_work && *word != "--")
         .flat_map(|word| word.splitn(2, '='));
     flags.find(|word| *word == "--concurrency")?;
-    let (concurrency, prefetch): (u32, u32) = (flags.next()?.parse().ok()?, mailbox.prefetch);
+    let concurrency: u32 = flags.next()?.parse().ok()?;
+    let prefetch: u32 = mailbox.prefetch;
     (concurrency > prefetch).then(|| {
         format!(
             "is {prefetch}, so only {prefetch} messages run at once in spite of --concurrency: set it to {concurrency}"

@@ -101,7 +101,8 @@ impl NodeClient {
         };
         let mut stream = UnixStream::connect(address).await.map_err(unreachable)?;
         stream.write_all(&hello_line(secret)).await.map_err(unreachable)?;
-        let ((lines, waiting), shared) = (mpsc::unbounded_channel(), Arc::<ConnectionState>::default());
+        let (lines, waiting) = mpsc::unbounded_channel();
+        let shared = Arc::<ConnectionState>::default();
         // The task ends with the last clone.
         tokio::spawn(shared.clone().run(stream, waiting));
         Ok(Self { lines, shared })

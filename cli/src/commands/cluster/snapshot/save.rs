@@ -62,7 +62,8 @@ async fn save_once(
         .then(|| BackupWriter::create(path))
         .transpose()
         .map_err(Failure::usage)?;
-    let (mut encoder, mut summary) = (BackupEncoder::default(), BackupSummary::default());
+    let mut encoder = BackupEncoder::default();
+    let mut summary = BackupSummary::default();
     let mut items = connection
         .stream(if is_stale { Call::StaleBackup } else { Call::Backup })
         .await?;

@@ -78,7 +78,8 @@ pub(super) struct OpenLog {
 
 impl OpenLog {
     pub fn new(files: LogFiles, options: LogOptions) -> Self {
-        let (folder, synced_end) = (files.folder().to_owned(), files.end());
+        let folder = files.folder().to_owned();
+        let synced_end = files.end();
         Self {
             files: Some(files),
             folder,

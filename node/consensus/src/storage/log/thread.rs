@@ -70,7 +70,9 @@ impl StorageThread {
         let log = Arc::new(Mutex::new(OpenLog::new(files, options)));
         let syncs = Arc::<Mutex<Syncs>>::default();
         let is_closing = Arc::new(AtomicBool::new(false));
-        let (shared, timed, closing) = (log.clone(), syncs.clone(), is_closing.clone());
+        let shared = log.clone();
+        let timed = syncs.clone();
+        let closing = is_closing.clone();
         let mut thread = None;
         match simulated::simulator() {
             Some(simulator) => drop(tokio::spawn(simulate(simulator, shared, timed, queue))),

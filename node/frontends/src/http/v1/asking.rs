@@ -52,17 +52,17 @@ struct ReplyJson {
     responses((status = 200, body = ReplyJson))
 )]
 pub async fn ask(request: ApiRequest, body: Body) -> ApiResult {
-    let (AskParams { timeout, fail_fast }, begun) = (request.params()?, Instant::now());
-    let (of, by, limit) = (
-        request.path()?,
-        request.caller.reply_name(),
-        wait_limit(timeout.as_deref(), DEFAULT_WAIT)?,
-    );
+    let AskParams { timeout, fail_fast } = request.params()?;
+    let begun = Instant::now();
+    let of = request.path()?;
+    let by = request.caller.reply_name();
+    let limit = wait_limit(timeout.as_deref(), DEFAULT_WAIT)?;
     let _waiting = request.may_linger()?;
     let (id, number, sent) = single_message(&request, body, Some(by.clone())).await?;
     // Attempts that ended before this request do not count for `fail_fast`.
     let mut tolerated = (sent.accepted > 0).then_some(0);
-    let (mut pause, mut seen) = (SHORTEST_PAUSE, sentences::attempts(0, None));
+    let mut pause = SHORTEST_PAUSE;
+    let mut seen = sentences::attempts(0, None);
     let (kind, why) = loop {
         sleep(pause).await;
         match request

@@ -67,7 +67,8 @@ async fn save_backup(request: ApiRequest) -> ApiResult {
 async fn restore_backup(request: ApiRequest, body: Body) -> ApiResult {
     // Each step is checked again. This keeps other callers from writing to the disk.
     request.caller.may(&Call::Backup)?;
-    let (_waiting, file) = (request.may_linger()?, receive(&request, body).await?);
+    let _waiting = request.may_linger()?;
+    let file = receive(&request, body).await?;
     let unusable = |error| malformed(format!("cannot use the body: {error}"));
     let mut backup = DiskThreads::Read
         .run(|| VerifiedBackup::read(file.into_inner()).map(DropOnDiskThread::new))
@@ -89,7 +90,9 @@ async fn receive(request: &ApiRequest, body: Body) -> ApiResult<DropOnDiskThread
     let no_room = |error| Rejection::NotRestored(format!("{} cannot store it: {error}", request.api.own));
     let stalled = |_| ProblemKind::SlowRequest.because(format!("no part of the body arrived for {REQUEST_LIMIT:?}"));
     let mut file = request.api.files.scratch_file().await.map_err(no_room)?;
-    let (announced, mut parts, mut length) = (body.size_hint().lower(), body.into_data_stream(), 0);
+    let announced = body.size_hint().lower();
+    let mut parts = body.into_data_stream();
+    let mut length = 0;
     while announced.max(length) <= MAX_BACKUP {
         let Some(part) = timeout(REQUEST_LIMIT, parts.next()).await.map_err(stalled)? else {
             return Ok(file);

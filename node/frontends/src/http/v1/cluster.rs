@@ -203,7 +203,8 @@ struct UpgradeParams {
     responses((status = 200, body = Build))
 )]
 async fn upgrade_node(request: ApiRequest) -> ApiResult {
-    let (UpgradeParams { dry_run, force }, node) = (request.params()?, request.name()?);
+    let UpgradeParams { dry_run, force } = request.params()?;
+    let node = request.name()?;
     match request
         .api
         .reply(

@@ -118,10 +118,8 @@ struct MovedJson {
     responses((status = 200, body = MovedJson))
 )]
 async fn redrive(request: ApiRequest) -> ApiResult {
-    let (from, rate) = (
-        request.path()?,
-        request.params::<RedriveParams>()?.rate.map(NonZeroU32::get),
-    );
+    let from = request.path()?;
+    let rate = request.params::<RedriveParams>()?.rate.map(NonZeroU32::get);
     move_all(&request, rate, |letters| Change::Redrive {
         from: from.clone(),
         letters,
@@ -150,7 +148,8 @@ async fn purge_dead_letters(request: ApiRequest) -> ApiResult {
 
 /// Moves the dead letters in batches, so that no entry of the log takes long.
 async fn move_all(request: &ApiRequest, rate: Option<u32>, change: impl Fn(Letters) -> Change) -> ApiResult {
-    let (MoveParams { dry_run, mut after }, filter) = (request.params()?, filter(request)?.unwrap_or_default());
+    let MoveParams { dry_run, mut after } = request.params()?;
+    let filter = filter(request)?.unwrap_or_default();
     if dry_run && after > 0 {
         return Err(malformed(
             "a dry run counts all matching dead letters: leave out the parameter after",
@@ -164,7 +163,9 @@ async fn move_all(request: &ApiRequest, rate: Option<u32>, change: impl Fn(Lette
     }
     request.caller.check_change(change(filter.clone()))?;
     refuse_unknown(request, &filter.ids).await?;
-    let (begun, mut count, mut pause) = (Instant::now(), 0, Duration::ZERO);
+    let begun = Instant::now();
+    let mut count = 0;
+    let mut pause = Duration::ZERO;
     let batches = async {
         loop {
             let (batch, ..) = matching(request, after, u32::MAX, false).await?;
@@ -177,7 +178,8 @@ async fn move_all(request: &ApiRequest, rate: Option<u32>, change: impl Fn(Lette
             sleep(pause).await;
             let ids = batch.into_iter().map(|letter| letter.id).collect();
             let more = moved(request, change(Letters { ids, ..filter.clone() })).await?;
-            (count, after) = (count + more, last);
+            count = count + more;
+            after = last;
             pause = rate.map_or(Duration::ZERO, |rate| Duration::from_secs(more) / rate);
         }
     };

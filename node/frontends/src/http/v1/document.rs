@@ -80,7 +80,8 @@ fn operations(document: &Value) -> impl Iterator<Item = (&String, &String, &Valu
 }
 
 fn document() -> Value {
-    let (generated, mut paths) = (generated(), json!({}));
+    let generated = generated();
+    let mut paths = json!({});
     for (route, method, operation) in operations(&generated) {
         paths[route.replace('*', "")][method] = completed(route, operation.clone());
     }
@@ -151,10 +152,8 @@ fn completed(route: &str, mut operation: Value) -> Value {
             ),
             _ => ("^[a-z0-9-]{1,63}$", format!("The name of the {name}.")),
         };
-        let (name, schema) = (
-            name.trim_start_matches('*'),
-            json!({ "type": "string", "pattern": pattern }),
-        );
+        let name = name.trim_start_matches('*');
+        let schema = json!({ "type": "string", "pattern": pattern });
         parameters.insert(
             0,
             json!({ "name": name, "in": "path", "required": true, "description": text, "schema": schema }),

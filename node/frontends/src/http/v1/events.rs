@@ -68,7 +68,8 @@ async fn list_events(request: ApiRequest) -> ApiResult {
     };
     let mut rows = cursor.stored(&request, limit).await?;
     if rows.is_empty() && !wait.is_zero() {
-        let (_waiting, end) = (request.may_linger()?, Instant::now() + wait);
+        let _waiting = request.may_linger()?;
+        let end = Instant::now() + wait;
         let mut items = cursor.open(&request, true).await?;
         while rows.is_empty()
             && let Ok(Some(batch)) = timeout_at(end, items.next()).await
@@ -172,7 +173,8 @@ impl EventCursor {
 
     /// Takes matching events that have happened already.
     async fn stored(&mut self, request: &ApiRequest, limit: usize) -> ApiResult<Vec<EventRow>> {
-        let (mut items, mut rows) = (self.open(request, false).await?, Vec::new());
+        let mut items = self.open(request, false).await?;
+        let mut rows = Vec::new();
         while rows.len() < limit {
             let Some(batch) = items.next().await else {
                 self.after = self.after.max(self.latest);

@@ -70,15 +70,13 @@ enum LogItemJson {
     responses((status = 200, content((LogItemJson = "application/x-ndjson"), (String = "text/event-stream"))))
 )]
 pub async fn read_logs(request: ApiRequest) -> ApiResult {
-    let (
-        LogParams {
-            follow,
-            tail,
-            since,
-            until,
-        },
-        path,
-    ) = (request.params()?, request.path()?);
+    let LogParams {
+        follow,
+        tail,
+        since,
+        until,
+    } = request.params()?;
+    let path = request.path()?;
     let mut call = LogRequest::below(path.clone(), tail, follow, parsed(since.as_deref(), timestamp::since)?);
     call.options.until = parsed(until.as_deref(), timestamp::since)?;
     timestamp::check_span(call.options.since, call.options.until, follow).map_err(malformed)?;
@@ -172,7 +170,8 @@ fn position_of(id: &str) -> ApiResult<LogResume> {
 
 /// Waits until it is clear whether the request is accepted. Notes may come before a refusal.
 async fn first_items(items: &mut ItemStream) -> ApiResult<Vec<Item>> {
-    let (end, mut first) = (Instant::now() + FIRST_ITEMS, Vec::new());
+    let end = Instant::now() + FIRST_ITEMS;
+    let mut first = Vec::new();
     while first.iter().all(|item| matches!(item, Item::Note(_)))
         && let Ok(Some(batch)) = timeout_at(end, items.next()).await
     {

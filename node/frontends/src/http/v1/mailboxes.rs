@@ -76,10 +76,12 @@ struct FilterParams {
     responses((status = 200, body = Vec<MessageJson>))
 )]
 async fn list_messages(request: ApiRequest) -> ApiResult {
-    let (of, page) = (request.path()?, request.params::<PageParams>()?);
+    let of = request.path()?;
+    let page = request.params::<PageParams>()?;
     let FilterParams { key, text } = request.params()?;
     let mut filter = MessageFilter::default();
-    (filter.key, filter.text) = (key, text);
+    filter.key = key;
+    filter.text = text;
     let query = |after, limit, whole| Query::messages(of.clone(), filter.clone(), after, limit, whole);
     let (rows, view) = read!(request, query(page.after_number()?, page.limit()?, true), Messages);
     let mut next = rows.last().map(|row| row.number);
@@ -104,7 +106,8 @@ pub struct IdParams {
     responses((status = 200, body = MessageJson))
 )]
 async fn get_message(request: ApiRequest) -> ApiResult {
-    let (IdParams { id }, of) = (request.params()?, request.path()?);
+    let IdParams { id } = request.params()?;
+    let of = request.path()?;
     let refusal = match request
         .try_read(
             &request.caller,
@@ -183,7 +186,8 @@ pub struct PurgedJson {
     responses((status = 200, body = PurgedJson))
 )]
 async fn purge_messages(request: ApiRequest) -> ApiResult {
-    let (from, ids) = (request.path()?, IdsParams::of(&request).id);
+    let from = request.path()?;
+    let ids = IdsParams::of(&request).id;
     PurgeParams::confirm(&request, !ids.is_empty())?;
     let change = if ids.is_empty() {
         Change::PurgeWaiting(from)

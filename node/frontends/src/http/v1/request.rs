@@ -268,14 +268,17 @@ fn stalled(_: Elapsed) -> HttpProblem {
 
 /// Reads a body for as long as it makes progress.
 async fn collect(mut body: Limited<Body>) -> Result<Result<Bytes, axum::BoxError>, Elapsed> {
-    let (mut whole, mut counted, mut until) = (Vec::new(), 0, Instant::now() + REQUEST_LIMIT);
+    let mut whole = Vec::new();
+    let mut counted = 0;
+    let mut until = Instant::now() + REQUEST_LIMIT;
     while let Some(frame) = timeout_at(until, body.frame()).await? {
         match frame {
             Ok(frame) => whole.extend_from_slice(&frame.into_data().unwrap_or_default()),
             Err(error) => return Ok(Err(error)),
         }
         if whole.len() - counted >= pando_protocol::client::frames::PROGRESS_BYTES {
-            (counted, until) = (whole.len(), Instant::now() + REQUEST_LIMIT);
+            counted = whole.len();
+            until = Instant::now() + REQUEST_LIMIT;
         }
     }
     Ok(Ok(whole.into()))

@@ -58,7 +58,8 @@ impl WhenParams {
     responses((status = 200, body = Vec<MessageJson>))
 )]
 async fn list_scheduled(request: ApiRequest) -> ApiResult {
-    let (of, page) = (request.path()?, request.params::<PageParams>()?);
+    let of = request.path()?;
+    let page = request.params::<PageParams>()?;
     let after = page.after.as_deref().map_or(Some((0, 0)), position);
     let after =
         after.ok_or_else(|| malformed("after: expected the due time and the number of a row, as DUE-NUMBER"))?;
@@ -92,10 +93,8 @@ fn position(text: &str) -> Option<(u64, u64)> {
     responses((status = 200, body = PurgedJson))
 )]
 async fn cancel_scheduled(request: ApiRequest) -> ApiResult {
-    let (from, ids) = (
-        request.path()?,
-        Some(IdsParams::of(&request).id).filter(|ids| !ids.is_empty()),
-    );
+    let from = request.path()?;
+    let ids = Some(IdsParams::of(&request).id).filter(|ids| !ids.is_empty());
     PurgeParams::confirm(&request, ids.is_some())?;
     outcome(&PurgedJson {
         count: moved(&request, Change::CancelScheduled { from, ids }).await?,

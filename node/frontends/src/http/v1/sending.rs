@@ -198,7 +198,8 @@ fn labelled(
     messages: impl Iterator<Item = Result<NewMessage, String>>,
 ) -> ApiResult<Vec<NewMessage>> {
     let (id, headers) = labels(request)?;
-    let (mut batch, mut bytes) = (Vec::new(), 0);
+    let mut batch = Vec::new();
+    let mut bytes = 0;
     for (index, message) in (0..).zip(messages) {
         let mut message = message.map_err(|why| Rejection::BadMessage { index, why })?;
         message.id = message

@@ -65,7 +65,8 @@ struct AppliedJson {
     responses((status = 200, body = AppliedJson))
 )]
 async fn apply(request: ApiRequest, body: Body) -> ApiResult {
-    let (ApplyParams { dry_run }, leftover) = (request.params()?, leftover(&request)?);
+    let ApplyParams { dry_run } = request.params()?;
+    let leftover = leftover(&request)?;
     let tree: TreeName = request.name()?;
     // Parsing takes time, so a caller who may not even read the tree is refused first.
     request.caller.may(&Call::Read {

@@ -42,7 +42,8 @@ struct KeysParams {
     responses((status = 200, body = Vec<KeyRow>))
 )]
 async fn list_states(request: ApiRequest) -> ApiResult {
-    let (of, page) = (request.path()?, request.params::<PageParams>()?);
+    let of = request.path()?;
+    let page = request.params::<PageParams>()?;
     let query = |after, limit, whole| Query::Keys {
         of: of.clone(),
         after,
@@ -101,7 +102,8 @@ async fn delete_states(request: ApiRequest) -> ApiResult {
     let given = KeysParams {
         key: request.repeated("key"),
     };
-    let (from, keys) = (request.path()?, Some(given.key).filter(|keys| !keys.is_empty()));
+    let from = request.path()?;
+    let keys = Some(given.key).filter(|keys| !keys.is_empty());
     PurgeParams::confirm(&request, keys.is_some())?;
     outcome(&PurgedJson {
         count: moved(&request, Change::DeleteStates { from, keys }).await?,
@@ -110,7 +112,8 @@ async fn delete_states(request: ApiRequest) -> ApiResult {
 
 /// The key that the request names, if it has state.
 async fn existing(request: &ApiRequest) -> ApiResult<(KeyRow, ViewAge)> {
-    let (OneKeyParams { key }, of) = (request.params()?, request.path()?);
+    let OneKeyParams { key } = request.params()?;
+    let of = request.path()?;
     let (mut rows, view) = keys(
         request,
         Query::Key {

@@ -80,11 +80,10 @@ struct TokenParams {
     responses((status = 200, body = NewTokenJson))
 )]
 async fn create_token(request: ApiRequest) -> ApiResult {
-    let (TokenParams { role, path, days }, name) = (request.params()?, request.name::<TokenName>()?);
-    let (path, days) = (
-        parsed(path.as_deref(), input::path)?,
-        days.unwrap_or(DEFAULT_TOKEN_DAYS),
-    );
+    let TokenParams { role, path, days } = request.params()?;
+    let name = request.name::<TokenName>()?;
+    let path = parsed(path.as_deref(), input::path)?;
+    let days = days.unwrap_or(DEFAULT_TOKEN_DAYS);
     let token = new_secret().map_err(|error| ProblemKind::Internal.because(error))?;
     let change = TokenChange::Create {
         name: name.clone(),

@@ -134,7 +134,8 @@ struct ReadyParams {
     responses((status = 200, body = Settled))
 )]
 async fn wait_until_ready(request: ApiRequest) -> ApiResult {
-    let (path, begun) = (request.path()?, Instant::now());
+    let path = request.path()?;
+    let begun = Instant::now();
     let limit = wait_limit(request.params::<ReadyParams>()?.timeout.as_deref(), DEFAULT_WAIT)?;
     let _waiting = request.may_linger()?;
     let mut readiness = ReadinessWatch::new(path.clone(), limit);

@@ -104,11 +104,13 @@ impl DnsQuery {
 
     /// Returns `None` if the bytes are malformed.
     fn read_sections(&mut self, mut reader: Reader<'_>, counts: [u16; 4]) -> Option<Result<(), ErrorCode>> {
-        let (mut class, mut version) = (0, 0);
+        let mut class = 0;
+        let mut version = 0;
         for _ in 0..counts[0] {
             let start = reader.0;
             let (labels, is_whole) = reader.name()?;
-            (self.kind, class) = (reader.number()?, reader.number()?);
+            self.kind = reader.number()?;
+            class = reader.number()?;
             if counts[0] == 1 && is_whole {
                 self.labels = labels
                     .iter()
@@ -160,7 +162,8 @@ impl DnsQuery {
             bytes,
             size_limit: usize::from(limit) - opt.len(),
         };
-        let (mut answers, mut targets) = (0, Vec::new());
+        let mut answers = 0;
+        let mut targets = Vec::new();
         for record in &records {
             let start = writer.bytes.len();
             if !writer.add(&record.bytes(&pointer(HEADER_BYTES))) {
@@ -220,7 +223,8 @@ impl Record {
             Self::Address(IpAddr::V4(address)) => (A, address.octets().to_vec()),
             Self::Address(IpAddr::V6(address)) => (AAAA, address.octets().to_vec()),
             Self::Service { port, target, .. } => {
-                let (priority, weight) = (0, 1);
+                let priority = 0;
+                let weight = 1;
                 let numbers = [priority, weight, *port].into_iter().flat_map(u16::to_be_bytes);
                 let labels = target
                     .split('.')
@@ -280,7 +284,8 @@ impl<'b> Reader<'b> {
 
     /// The labels of a name, and whether they are all. A pointer is not followed: the first name has nothing to point to.
     fn name(&mut self) -> Option<(Vec<&'b [u8]>, bool)> {
-        let (mut labels, before) = (Vec::new(), self.0.len());
+        let mut labels = Vec::new();
+        let before = self.0.len();
         while before - self.0.len() < NAME_BYTES {
             match usize::from(self.take(1)?[0]) {
                 0 => return Some((labels, true)),

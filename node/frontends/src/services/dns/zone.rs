@@ -69,7 +69,9 @@ impl ClusterZone {
         }
         let hosts: BTreeSet<String> = endpoints.iter().map(|endpoint| endpoint.host.clone()).collect();
         let addresses: BTreeMap<_, _> = join_all(hosts.into_iter().map(resolve)).await.into_iter().collect();
-        let (mut records, mut seen, mut lacks_some) = (Vec::new(), BTreeSet::new(), false);
+        let mut records = Vec::new();
+        let mut seen = BTreeSet::new();
+        let mut lacks_some = false;
         for Endpoint { name, host, port } in endpoints {
             let addresses = &addresses[&host];
             let asked = addresses

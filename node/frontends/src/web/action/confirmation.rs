@@ -41,9 +41,11 @@ pub struct ActionEffect {
 
 /// The page that asks for a confirmation.
 pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
-    let (address, action) = (&visit.address, PageAction::parse(&visit.address)?);
+    let address = &visit.address;
+    let action = PageAction::parse(&visit.address)?;
     action.check_permission(&visit.caller)?;
-    let (label, subject) = (action.names().1, action.subject());
+    let label = action.names().1;
+    let subject = action.subject();
     let title = format!("{label}: {}{}", subject.text("path"), subject.text("node"));
     let cancel = html! { a.button href=(subject) { "Cancel" } };
     if let PageAction::Scale(pool) = &action
@@ -333,7 +335,8 @@ fn scale(from: usize, to: usize) -> ActionEffect {
 }
 
 fn on_letters(verb: &str, path: &Path, until: Duration, visit: &PageVisit) -> Result<ActionEffect, Rejection> {
-    let (mut effect, mailbox) = (ActionEffect::default(), visit.survey.cluster.mailbox(path));
+    let mut effect = ActionEffect::default();
+    let mailbox = visit.survey.cluster.mailbox(path);
     for number in letters::selected(path, visit)? {
         let Some(letter) = mailbox
             .and_then(|mailbox| mailbox.dead.get(&number))

@@ -19,7 +19,8 @@ const PAYLOAD_SEARCHED: usize = 1 << 10;
 
 /// The numbers of the selected dead letters, in ascending order.
 pub fn selected(path: &Path, visit: &PageVisit) -> Result<Vec<u64>, Rejection> {
-    let (address, cluster) = (&visit.address, &visit.survey.cluster);
+    let address = &visit.address;
+    let cluster = &visit.survey.cluster;
     let cause = address.optional::<String>("cause")?.map(|word| {
         let kind = DeathKind::KNOWN.iter().copied().find(|kind| kind.as_str() == word);
         kind.ok_or_else(|| Rejection::BadRequest(format!("{word:?} is not a cause of dead letters")))
@@ -45,7 +46,8 @@ pub fn selected(path: &Path, visit: &PageVisit) -> Result<Vec<u64>, Rejection> {
         cause: cause.transpose()?,
         ..numbered(&numbers)
     };
-    let (text, group) = (address.text("text"), address.optional::<u32>("error")?);
+    let text = address.text("text");
+    let group = address.optional::<u32>("error")?;
     let mailbox = cluster.mailbox(path).ok_or_else(|| Rejection::NoMailbox {
         path: path.clone(),
         nearest: None,

@@ -25,7 +25,8 @@ const PAYLOAD_SHOWN: usize = 80;
 type Numbered<'a> = (u64, &'a DeadLetter);
 
 pub fn cards(row: &MailboxRow, visit: &PageVisit) -> Result<Markup, Rejection> {
-    let (path, address) = (&row.path, &visit.address);
+    let path = &row.path;
+    let address = &visit.address;
     let letter = |number| Some((number, &**visit.survey.cluster.mailbox(path)?.dead.get(&number)?));
     let mut found: Vec<Numbered<'_>> = letters::selected(path, visit)?
         .into_iter()
@@ -101,7 +102,8 @@ fn groups(newest_first: &[Numbered<'_>], visit: &PageVisit) -> Markup {
         let (count, _, first) = groups
             .entry(group_of(error_of(letter)))
             .or_insert((0, letter, letter.wall));
-        (*count, *first) = (*count + 1, letter.wall.min(*first));
+        *count = *count + 1;
+        *first = letter.wall.min(*first);
     }
     let mut groups: Vec<_> = groups.into_iter().collect();
     groups.sort_by_key(|(_, (count, ..))| std::cmp::Reverse(*count));

@@ -15,8 +15,10 @@ const TEXT_BYTES: usize = 1_000;
 
 pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
     let address = &visit.address;
-    let (path, node) = (address.optional::<Path>("path")?, address.optional::<NodeName>("node")?);
-    let (text, kind) = (address.text("text").to_lowercase(), address.text("kind"));
+    let path = address.optional::<Path>("path")?;
+    let node = address.optional::<NodeName>("node")?;
+    let text = address.text("text").to_lowercase();
+    let kind = address.text("kind");
     let has_text = |event: &Event| {
         text.is_empty()
             || event.sentence().to_lowercase().contains(&text)

@@ -32,7 +32,8 @@ pub fn first(path: &Path, visit: &PageVisit) -> Result<Markup, Rejection> {
 
 /// A mailbox may have millions of keys, so a page begins after a key and has no number.
 pub fn list_page(visit: &PageVisit) -> Result<PageContent, Rejection> {
-    let (path, after) = (visit.address.path()?, visit.address.exact("after"));
+    let path = visit.address.path()?;
+    let after = visit.address.exact("after");
     let (mut rows, summary) = report::keys(&visit.survey.cluster, &path, after, PAGE_ROWS as u32 + 1, false)?;
     let has_more = rows.len() > PAGE_ROWS;
     rows.truncate(PAGE_ROWS);
@@ -67,7 +68,8 @@ pub fn list_page(visit: &PageVisit) -> Result<PageContent, Rejection> {
 }
 
 pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
-    let (path, key) = (visit.address.path()?, visit.address.key()?);
+    let path = visit.address.path()?;
+    let key = visit.address.key()?;
     let row = report::key(&visit.survey.cluster, &path, key)?
         .0
         .pop()

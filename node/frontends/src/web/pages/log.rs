@@ -27,11 +27,9 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
 }
 
 pub fn stored_page(visit: &PageVisit) -> Result<PageContent, Rejection> {
-    let (address, path, found) = (
-        &visit.address,
-        visit.address.path()?,
-        visit.stored.clone().unwrap_or_default(),
-    );
+    let address = &visit.address;
+    let path = visit.address.path()?;
+    let found = visit.stored.clone().unwrap_or_default();
     let first = found.end - found.lines.len();
     let neighbours = [
         ("Older", first > 0, first),

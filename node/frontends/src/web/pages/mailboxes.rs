@@ -21,7 +21,8 @@ use crate::web::widgets::{
 pub(super) const SHOWN: usize = 20;
 
 pub fn list_page(visit: &PageVisit) -> PageContent {
-    let (address, text) = (&visit.address, visit.address.text("text").to_lowercase());
+    let address = &visit.address;
+    let text = visit.address.text("text").to_lowercase();
     let only_problems = address.text("show") == "problems";
     let is_shown = |row: &&MailboxRow| {
         row.path.as_str().contains(&text) && (!only_problems || state(row, visit).0 < PageTone::Quiet)
@@ -58,10 +59,8 @@ pub fn list_page(visit: &PageVisit) -> PageContent {
             row.done_per_minute,
         ]
         .map(|count| html! { (number(count)) });
-        let (name, (tone, state)) = (
-            html! { a href=(PageAddress::at("mailbox", &row.path)) { (row.path) } },
-            state(row, visit),
-        );
+        let name = html! { a href=(PageAddress::at("mailbox", &row.path)) { (row.path) } };
+        let (tone, state) = state(row, visit);
         (
             row.path.to_string(),
             [
@@ -91,7 +90,8 @@ pub fn list_page(visit: &PageVisit) -> PageContent {
 
 pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
     let row = visit.survey.mailbox(&visit.address.path()?)?;
-    let (path, (tone, state)) = (&row.path, state(row, visit));
+    let path = &row.path;
+    let (tone, state) = state(row, visit);
     let toggle = if row.paused {
         PageAction::Resume
     } else {
@@ -155,10 +155,8 @@ fn queue(row: &MailboxRow, visit: &PageVisit) -> Result<Markup, Rejection> {
         },
     )?;
     let rows = first.iter().map(|message| {
-        let (link, payload) = (
-            message::link(&row.path, message.number, &message.id),
-            html! { samp { (excerpt(&message.payload)) } },
-        );
+        let link = message::link(&row.path, message.number, &message.id);
+        let payload = html! { samp { (excerpt(&message.payload)) } };
         let key = keys::link_of(&row.path, &message.headers);
         let stored = visit
             .survey
@@ -205,10 +203,8 @@ fn workers(row: &MailboxRow) -> Markup {
             (false, None) => badge(PageTone::Warning, "not ready"),
             (false, Some(_)) => badge(PageTone::Good, "ready"),
         };
-        let (held, done) = (
-            html! { (worker.in_flight) " of " (worker.prefetch) },
-            html! { (number(worker.done)) },
-        );
+        let held = html! { (worker.in_flight) " of " (worker.prefetch) };
+        let done = html! { (number(worker.done)) };
         (
             worker.path.to_string(),
             [

@@ -49,7 +49,8 @@ fn breadcrumbs(path: &Path) -> Markup {
 }
 
 fn buttons(row: &TreeRow, visit: &PageVisit) -> Markup {
-    let (path, cluster) = (&row.path, &visit.survey.cluster);
+    let path = &row.path;
+    let cluster = &visit.survey.cluster;
     let is_parent_up = path
         .parent()
         .and_then(|parent| cluster.supervisor(&parent))

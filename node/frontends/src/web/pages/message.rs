@@ -25,7 +25,8 @@ pub fn link(mailbox: &Path, number: u64, id: &str) -> Markup {
 }
 
 pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
-    let (path, cluster) = (visit.address.path()?, &visit.survey.cluster);
+    let path = visit.address.path()?;
+    let cluster = &visit.survey.cluster;
     let id = format!("#{}", visit.address.required::<u64>("number")?);
     let mailbox = html! { dt { "Mailbox" } dd { a href=(PageAddress::at("mailbox", &path)) { (path) } } };
     let Ok(mut letter) = report::dead_letter(cluster, &path, &id) else {
@@ -82,7 +83,8 @@ fn key_and_expiry(mailbox: &Path, marks: &Marks) -> Markup {
 }
 
 fn key_state(state: &Payload) -> Markup {
-    let (title, bytes) = ("State that it met", state.len() as u64);
+    let title = "State that it met";
+    let bytes = state.len() as u64;
     match state.shown() {
         Shown::Text(text) => content(title, &text, None, bytes),
         Shown::Base64(encoded) => content(title, "", Some(&encoded), bytes),
@@ -129,21 +131,28 @@ fn indented_json(text: &str) -> Option<String> {
     if !text.trim_start().starts_with(['{', '[']) || serde_json::from_str::<serde::de::IgnoredAny>(text).is_err() {
         return None;
     }
-    let (mut result, mut depth, mut last, mut is_quoted, mut is_escaped) = (String::new(), 0, ' ', false, false);
+    let mut result = String::new();
+    let mut depth = 0;
+    let mut last = ' ';
+    let mut is_quoted = false;
+    let mut is_escaped = false;
     for next in text.chars() {
         if is_quoted {
-            (is_quoted, is_escaped) = (is_escaped || next != '"', !is_escaped && next == '\\');
+            is_quoted = is_escaped || next != '"';
+            is_escaped = !is_escaped && next == '\\';
         } else if next.is_whitespace() {
             continue;
         } else {
-            let (has_opened, closes) = (matches!(last, '{' | '['), matches!(next, '}' | ']'));
+            let has_opened = matches!(last, '{' | '[');
+            let closes = matches!(next, '}' | ']');
             depth = depth + usize::from(has_opened) - usize::from(closes);
             if has_opened != closes || last == ',' {
                 result.extend(["\n", &"  ".repeat(depth.min(LEVELS))]);
             } else if last == ':' {
                 result.push(' ');
             }
-            (is_quoted, last) = (next == '"', next);
+            is_quoted = next == '"';
+            last = next;
         }
         result.push(next);
     }

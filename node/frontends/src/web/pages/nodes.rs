@@ -53,7 +53,8 @@ pub fn list_page(visit: &PageVisit) -> PageContent {
             span.share { (bar(tone, row.used.into(), row.slots.into())) (number(row.used)) " of " (number(row.slots)) }
         };
         let role = html! { (role(row, visit)) " " small { (lag(row, visit)) } };
-        let (children, address) = (html! { (number(row.children)) }, html! { (row.address) });
+        let children = html! { (number(row.children)) };
+        let address = html! { (row.address) };
         (
             row.name.to_string(),
             [

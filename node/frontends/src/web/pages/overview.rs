@@ -58,7 +58,8 @@ pub fn page(visit: &PageVisit) -> PageContent {
 }
 
 fn totals(roots: &[&TreeRow], visit: &PageVisit) -> Markup {
-    let (nodes, mailboxes) = (visit.survey.nodes(), visit.survey.mailboxes());
+    let nodes = visit.survey.nodes();
+    let mailboxes = visit.survey.mailboxes();
     let (ready, configured) = roots
         .iter()
         .fold((0, 0), |(ready, all), row| (ready + row.alive, all + row.configured));

@@ -48,10 +48,8 @@ pub fn messages(row: &MailboxRow, visit: &PageVisit) -> Result<Markup, Rejection
     let rows = report::scheduled(&visit.survey.cluster, &row.path, 0, page)?
         .into_iter()
         .map(|one| {
-            let (link, due) = (
-                message::link(&row.path, one.number, &one.id),
-                one.due.map(moment).unwrap_or_default(),
-            );
+            let link = message::link(&row.path, one.number, &one.id);
+            let due = one.due.map(moment).unwrap_or_default();
             let key = keys::link_of(&row.path, &one.headers);
             (
                 one.number.to_string(),

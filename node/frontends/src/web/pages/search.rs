@@ -16,7 +16,8 @@ use crate::web::widgets::{
 type SearchHit = [Markup; 3];
 
 pub fn page(visit: &PageVisit) -> PageContent {
-    let (survey, text) = (&*visit.survey, visit.address.text("q"));
+    let survey = &*visit.survey;
+    let text = visit.address.text("q");
     let lower = text.to_lowercase();
     // Tables show a run as `n2/17`, and sentences as `incarnation 17`.
     let last_word = if lower.starts_with('/') {
@@ -68,7 +69,8 @@ fn messages(id: &str, survey: &StateSurvey) -> impl Iterator<Item = SearchHit> {
 }
 
 fn runs(number: u64, survey: &StateSurvey) -> Vec<SearchHit> {
-    let (wanted, mut hits) = (Some(Incarnation(number)), Vec::new());
+    let wanted = Some(Incarnation(number));
+    let mut hits = Vec::new();
     for row in survey.rows() {
         for (kind, matches) in [
             ("incarnation", row.incarnation == wanted),

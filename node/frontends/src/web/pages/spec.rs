@@ -23,8 +23,10 @@ const SPEC_BYTES: usize = 256 << 10;
 
 /// Shows the spec with the parameter `spec`, or else the one that runs.
 pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
-    let (cluster, tree) = (&visit.survey.cluster, visit.address.path()?.tree());
-    let (root, kept) = (Path::root(&tree), report::kept_specs(cluster, &tree)?);
+    let cluster = &visit.survey.cluster;
+    let tree = visit.address.path()?.tree();
+    let root = Path::root(&tree);
+    let kept = report::kept_specs(cluster, &tree)?;
     let number_of = |is_meant: fn(&SpecRow) -> bool| kept.iter().find(|row| is_meant(row)).map(|row| row.number);
     let current = number_of(|row| row.current);
     let earlier = visit
@@ -51,10 +53,8 @@ fn hidden(mut spec: TreeSpec) -> TreeSpec {
 }
 
 fn revert(root: &Path, number: u64, visit: &PageVisit) -> Result<Markup, Rejection> {
-    let (cluster, title) = (
-        &visit.survey.cluster,
-        format!("What a revert to spec {number} would change"),
-    );
+    let cluster = &visit.survey.cluster;
+    let title = format!("What a revert to spec {number} would change");
     let target = report::kept_spec(cluster, &root.tree(), Some(number))?;
     let differences = match specs::differences(cluster, &target) {
         Ok(differences) => differences,

@@ -26,7 +26,8 @@ const ENDINGS_NAMED: usize = 10;
 type Row = ((NodeName, Path), Vec<RunBar>);
 
 pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
-    let (survey, path) = (&*visit.survey, visit.address.path()?);
+    let survey = &*visit.survey;
+    let path = visit.address.path()?;
     survey.explain(&path)?;
     let minutes = visit.address.optional("minutes")?.unwrap_or(PERIODS[0]);
     if !(1..=1_440).contains(&minutes) {
@@ -126,10 +127,8 @@ fn draw_lane(rows: &[Row], top: &Path, axis: TimeAxis, marks: &[TimeMark]) -> Ma
 
 /// The end of a run has a tick, so that a run of a few milliseconds shows too.
 fn draw_bar(bar: &RunBar, axis: TimeAxis) -> Markup {
-    let (from, to) = (
-        axis.percent(bar.start.unwrap_or(0)),
-        axis.percent(bar.ending.as_ref().map_or(axis.end, |end| end.at)),
-    );
+    let from = axis.percent(bar.start.unwrap_or(0));
+    let to = axis.percent(bar.ending.as_ref().map_or(axis.end, |end| end.at));
     let percent = |value: f64| format!("{value:.2}%");
     html! {
         g class=(bar.tone().class()) {

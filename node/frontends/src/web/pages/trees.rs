@@ -26,7 +26,8 @@ pub fn page(visit: &PageVisit) -> PageContent {
 /// A card with these rows. `top` is the depth of the outermost ones, or `None` if they do not form a tree.
 pub fn members(mut rows: Vec<&TreeRow>, top: Option<usize>, if_empty: &str, visit: &PageVisit) -> Markup {
     let address = &visit.address;
-    let (text, only_problems) = (address.text("text").to_lowercase(), address.text("show") == "problems");
+    let text = address.text("text").to_lowercase();
+    let only_problems = address.text("show") == "problems";
     let is_filtered = !text.is_empty() || only_problems;
     rows.retain(|row| {
         row.path.as_str().contains(&text)
@@ -94,7 +95,9 @@ pub fn members(mut rows: Vec<&TreeRow>, top: Option<usize>, if_empty: &str, visi
 }
 
 fn cells(row: &TreeRow, top: Option<usize>, folded: Option<usize>, visit: &PageVisit) -> [Markup; 9] {
-    let (path, is_supervisor, live) = (&row.path, row.kind == Kind::Supervisor, live(row, visit));
+    let path = &row.path;
+    let is_supervisor = row.kind == Kind::Supervisor;
+    let live = live(row, visit);
     let usage = live.and_then(|live| live.usage);
     let name = html! {
         div.branch {

@@ -85,12 +85,11 @@ fn plots(
     survey: &StateSurvey,
     is_chosen: impl Fn(Option<&Path>, Option<&NodeName>) -> bool,
 ) -> Markup {
-    let (marks, record) = (marks(path, survey), survey.trends.read());
+    let marks = marks(path, survey);
+    let record = survey.trends.read();
     // The present slot is shown once it is complete.
-    let (has_samples, slot) = (
-        record.last_slot() > 0,
-        record.last_slot().max(survey.wall / SLOT_MS - 1),
-    );
+    let has_samples = record.last_slot() > 0;
+    let slot = record.last_slot().max(survey.wall / SLOT_MS - 1);
     let plot = |&(title, unit, metrics): &PlotPlan| {
         let lines: Vec<_> = metrics
             .iter()

@@ -63,7 +63,8 @@ pub(super) fn resolve(path: &Path, root: &mut FolderWriter) -> io::Result<PathBu
         return Ok(path.into());
     }
     let mut ahead: Vec<OsString> = path.iter().rev().map(Into::into).collect();
-    let (mut resolved, mut links) = (PathBuf::new(), 0);
+    let mut resolved = PathBuf::new();
+    let mut links = 0;
     while let Some(part) = ahead.pop() {
         match part.as_bytes() {
             b"/" => resolved.clear(),

@@ -108,7 +108,8 @@ impl Mail<'_> {
         self.absolve(at, number, Finding::Guilty);
         let mailbox = self.cluster.mailbox(at)?;
         let message = mailbox.messages.get(number)?;
-        let (id, life) = (message.content.shown_id(number), message.life());
+        let id = message.content.shown_id(number);
+        let life = message.life();
         let payer = if mailbox.workers.get(worker)?.sick {
             Payer::Worker
         } else if message
@@ -392,7 +393,8 @@ impl Mail<'_> {
             _ => mailbox.counters.unpaid += u64::from(crashes),
         }
         let id = mailbox.messages[number].content.shown_id(number);
-        let (pending, text) = (payer_text(at, &id, Payer::Undecided), payer_text(at, &id, payer));
+        let pending = payer_text(at, &id, Payer::Undecided);
+        let text = payer_text(at, &id, payer);
         self.agenda.add(FollowUp::NamePayer(DeferredCharge {
             worker: worker.clone(),
             pending,
@@ -413,7 +415,8 @@ impl Mail<'_> {
         let Some(message) = mailbox.messages.get(number) else {
             return;
         };
-        let (life, is_open) = (message.life(), message.counted() > message.charged());
+        let life = message.life();
+        let is_open = message.counted() > message.charged();
         let payer = |path: &Path, worker: &Worker| match handled_by {
             _ if worker.sick => Payer::Replaced,
             Some(handler) if handler == path => Payer::Message,

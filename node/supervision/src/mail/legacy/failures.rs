@@ -23,7 +23,8 @@ const MESSAGES_KEPT: usize = 1_000;
 
 impl Mail<'_> {
     pub(in crate::mail) fn legacy_failed(&mut self, delivery: &Delivery, node: &NodeName, error: &str) {
-        let (at, number) = (&delivery.mailbox, delivery.message);
+        let at = &delivery.mailbox;
+        let number = delivery.message;
         let is_sick = self.cluster.follows(FAILURES_MAKE_SICK) && self.count_failure(delivery, error);
         let mailbox = self.mailbox(at);
         if is_sick {
@@ -60,7 +61,8 @@ impl Mail<'_> {
             worker,
             ..
         } = delivery;
-        let (now, mailbox) = (self.now(), self.mailbox(at));
+        let now = self.now();
+        let mailbox = self.mailbox(at);
         let mut shared = mailbox
             .worker(worker, |worker| worker.failures.take())
             .unwrap_or_default();
@@ -84,10 +86,12 @@ impl Mail<'_> {
             failures.pauses = failures.pauses.saturating_add(1);
             failures.paused_until = Some(now + rest_after(failures.pauses));
         }
-        let (is_sick, lasts) = (failures.sick, rest_after(failures.pauses) == LONGEST_REST);
+        let is_sick = failures.sick;
+        let lasts = rest_after(failures.pauses) == LONGEST_REST;
         if is_sick && !failures.announced && (mailbox.throttle.allows_sick(now) || lasts) {
             failures.announced = true;
-            let (count, error) = (failures.messages.len(), clipped(error, 200));
+            let count = failures.messages.len();
+            let error = clipped(error, 200);
             let text = format!(
                 "{worker} is sick: it failed on {count} different messages of {at} in a row. These stay in the \
                  queue or return to it, and it gets one at a time until it succeeds. The last error: {error}"
@@ -120,7 +124,8 @@ impl Mailbox {
     /// The next message for a sick worker. It alternates between the oldest and the newest untried message, and
     /// otherwise cycles through the retries. So a few bad messages cannot make a recovered worker look sick.
     pub(super) fn next_to_try(&self, failures: &Failures) -> Option<u64> {
-        let (fresh, again) = (&self.queues.fresh, &self.queues.again);
+        let fresh = &self.queues.fresh;
+        let again = &self.queues.again;
         let untried = if failures.pauses.is_multiple_of(2) {
             fresh.first()
         } else {

@@ -24,7 +24,8 @@ impl Mail<'_> {
         let before: Vec<u32> = deliveries.iter().map(|(_, held)| self.losses_of(held)).collect();
         let most = before.iter().copied().max().unwrap_or_default();
         let is_one = before.iter().filter(|losses| **losses == most).count() == 1;
-        let (is_strict, mut positions) = (self.cluster.follows(STRICT_NODE_LOSSES), BTreeMap::new());
+        let is_strict = self.cluster.follows(STRICT_NODE_LOSSES);
+        let mut positions = BTreeMap::new();
         for ((delivery, held), before) in deliveries.iter().zip(before) {
             let Delivery {
                 mailbox: at,

@@ -202,8 +202,11 @@ impl From<Piece> for PlacementRequest {
 impl Piece {
     /// The slots, labels and abilities that one node must have to run all processes among `paths` together.
     fn of<'a>(cluster: &Cluster, paths: impl IntoIterator<Item = &'a Path>, node: Option<&NodeName>) -> Self {
-        let (mut labels, mut slots, mut feature) = (BTreeSet::new(), 0, None);
-        let (mut abilities, mut node) = (NodeAbilities::default(), node);
+        let mut labels = BTreeSet::new();
+        let mut slots = 0;
+        let mut feature = None;
+        let mut abilities = NodeAbilities::default();
+        let mut node = node;
         for process in paths.into_iter().filter_map(|path| cluster.process(path)) {
             node = node.or(process.only_node());
             labels.extend(&process.spec.place.require);

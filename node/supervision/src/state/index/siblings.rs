@@ -84,10 +84,8 @@ impl WorkingState<'_> {
     /// The last child of a supervisor that has a run, at or below it, under this session. The session must be shutting
     /// down.
     pub fn last_child_on(&mut self, path: &Path, node: &NodeName, id: SessionId) -> Option<Path> {
-        let (children, runs) = (
-            self.supervisor(path)?.children.clone(),
-            self.session(node, id)?.assigned.clone(),
-        );
+        let children = self.supervisor(path)?.children.clone();
+        let runs = self.session(node, id)?.assigned.clone();
         let all = || {
             within(&runs, path)
                 .inspect(|_| count_visit())

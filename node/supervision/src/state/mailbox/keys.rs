@@ -213,8 +213,10 @@ impl Mailbox {
     /// The counts and sizes that describe the keys of this mailbox.
     pub fn key_summary(&self) -> KeySummary {
         let mut summary = KeySummary::default();
-        (summary.states, summary.state_bytes) = (self.keys.state_count() as u64, self.keys.state_bytes);
-        (summary.behind, summary.held) = (self.keys.behind, self.keys.held);
+        summary.states = self.keys.state_count() as u64;
+        summary.state_bytes = self.keys.state_bytes;
+        summary.behind = self.keys.behind;
+        summary.held = self.keys.held;
         summary
     }
 

@@ -25,7 +25,8 @@ fn child(id: &str, work: Work) -> ChildSpec {
 }
 
 fn supervisor(children: Vec<ChildSpec>) -> SupervisorSpec {
-    let (strategy, intensity) = (Strategy::OneForOne, Intensity::default());
+    let strategy = Strategy::OneForOne;
+    let intensity = Intensity::default();
     SupervisorSpec {
         strategy,
         intensity,

@@ -85,7 +85,8 @@ impl LogFiles {
     /// Reads the next file. Returns its torn end, if it has one.
     fn load(&mut self, path: &Path, start: u64, is_last: bool) -> Result<Option<Cut>, StorageError> {
         if !self.segments.is_empty() && self.end() != start {
-            let (end, path) = (self.end(), path.display());
+            let end = self.end();
+            let path = path.display();
             return Err(self.contradiction(format!(
                 "the file before {path} ends at byte {end} of the log: a part is gone"
             )));

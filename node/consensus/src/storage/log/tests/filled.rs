@@ -46,9 +46,11 @@ impl LastWrite {
             .iter()
             .for_each(|size| write(&mut files, options, &[*size]));
         let path = only_file(folder.path());
-        let (before, start) = (fs::read(&path).unwrap(), files.end() as usize);
+        let before = fs::read(&path).unwrap();
+        let start = files.end() as usize;
         write(&mut files, options, &[20, 1_200, 30]);
-        let (after, end) = (fs::read(&path).unwrap(), files.end() as usize);
+        let after = fs::read(&path).unwrap();
+        let end = files.end() as usize;
         Self {
             folder,
             path,

@@ -49,7 +49,8 @@ fn write_both(fills_ahead: bool) -> [TempDir; 2] {
         let records: Vec<_> = (term * 5 - 5..term * 5 + 2)
             .map(|index| record(&entry(term, index, 3)).unwrap())
             .collect();
-        let (committed, kept) = (records[2].0, records[4].0);
+        let committed = records[2].0;
+        let kept = records[4].0;
         write(None, LogChange::Append(records.clone()));
         library.append(records).unwrap();
         write(Some(committed), LogChange::Truncate(Some(kept)));

@@ -43,7 +43,8 @@ pub fn known_since(survey: &StateSurvey) -> Option<u64> {
 
 /// The runs at and below `top` that have not ended before `from`, the oldest first.
 pub fn find(survey: &StateSurvey, top: &Path, from: u64) -> BTreeMap<(NodeName, Path), Vec<RunBar>> {
-    let (cluster, mut rows) = (&survey.cluster, BTreeMap::<_, Vec<RunBar>>::new());
+    let cluster = &survey.cluster;
+    let mut rows = BTreeMap::<_, Vec<RunBar>>::new();
     // When each run began that has not ended yet.
     let mut open = BTreeMap::<(NodeName, Path), u64>::new();
     for event in cluster.events.since(cluster.events.first_number().unwrap_or(0)) {
@@ -73,8 +74,10 @@ pub fn find(survey: &StateSurvey, top: &Path, from: u64) -> BTreeMap<(NodeName, 
         match event.kind {
             EventKind::ChildAssigned | EventKind::ChildStarted => _ = open.insert((node, path), event.wall),
             EventKind::ChildExited if !matches!(event.facts.as_deref(), Some(EventFacts::RestartedLocally { .. })) => {
-                let (ending, name) = (ending(cluster, &path, event), (node, path));
-                let (start, bars) = (open.remove(&name), rows.entry(name).or_default());
+                let ending = ending(cluster, &path, event);
+                let name = (node, path);
+                let start = open.remove(&name);
+                let bars = rows.entry(name).or_default();
                 match bars.last_mut() {
                     // The loss of its node has ended this run already.
                     Some(last) if start.is_none() => last.ending = Some(ending),
