@@ -12,8 +12,8 @@ use anyhow::{Context, Result};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use pando_node_api::local::LocalChildren;
-use pando_node_api::read_queue::ReadQueue;
+use pando_node_api::handlers::local::LocalChildren;
+use pando_node_api::routing::read_queue::ReadQueue;
 use pando_node_api::{Api, NodeSocket};
 use pando_node_consensus::control::Control;
 use pando_node_consensus::freshness::FreshnessTracker;
@@ -324,8 +324,12 @@ fn serve_api(
             until_stopped(stop, api.clone().fetch_files_of_moves(control.clone())),
             &Pool::Work.handle(),
         );
-        let follow =
-            pando_node_api::file_upkeep::run(resources.files.clone(), resources.disk.clone(), control, freshness);
+        let follow = pando_node_api::background::file_upkeep::run(
+            resources.files.clone(),
+            resources.disk.clone(),
+            control,
+            freshness,
+        );
         tasks.spawn_on(until_stopped(stop, follow), &Pool::Work.handle());
     }
     if let Some((control, freshness_ends)) = control.zip(freshness_ends) {

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::Parser;
-use pando_node_api::program_switch::{self, CheckedProgram};
+use pando_node_api::handlers::program_switch::{self, CheckedProgram};
 use pando_node_frontends::http::HttpPorts;
 use pando_node_guard as guard;
 use pando_node_guard::{journal, launcher};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use futures_util::FutureExt;
-use pando_node_api::program_switch::Upgrade;
+use pando_node_api::handlers::program_switch::Upgrade;
 use pando_node_consensus::storage::identity::DataFolder;
 use pando_node_consensus::troubles::Troubles;
 use pando_node_frontends::http::HttpPorts;

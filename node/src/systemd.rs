@@ -8,7 +8,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use pando_node_api::local::LocalChildren;
+use pando_node_api::handlers::local::LocalChildren;
 use pando_node_consensus::troubles::Troubles;
 use pando_node_host::threads::Pool;
 use pando_protocol::client::identity::{CA_FILE, CERTIFICATE_FILE, KEY_FILE};

@@ -22,50 +22,12 @@
     )
 )]
 
-mod answer;
-mod answered;
-mod backup;
-mod caller;
-mod certificates;
-mod changes;
-mod confirm;
-mod disk_upkeep;
-mod disk_usage;
-mod events;
-pub mod file_upkeep;
-mod files;
-mod files_of_moves;
-mod forward;
-mod handover;
-mod inspect;
-mod items;
-mod live;
-pub mod local;
-mod logs;
-mod long_reads;
-mod mail_troubles;
-mod members;
+mod auth;
+pub mod background;
+pub mod handlers;
 mod node_socket;
-mod permissions;
-mod ports;
 pub mod problems;
-pub mod program_switch;
-mod read;
-pub mod read_queue;
-mod relay;
-mod replies;
-pub mod reports;
-mod revert_rights;
-mod serve;
-mod signal;
-mod silent_voters;
-mod task_streams;
-mod token_troubles;
-mod transfer;
-mod trends;
-mod upgrade;
-mod versions;
-mod write;
+pub mod routing;
 
 use std::collections::BTreeMap;
 
@@ -83,20 +45,20 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::service::UnservedAddress;
 use tokio::sync::watch;
 
-pub use self::answer::REQUEST_LIMIT;
-pub use self::answered::{Answered, LARGE, mismatch};
-pub use self::backup::encode_backup;
-pub use self::caller::Caller;
-pub use self::certificates::KnownRevocations;
-pub use self::changes::IdleWriters;
-pub use self::inspect::Inspection;
-pub use self::items::ItemStream;
-pub use self::long_reads::LongReads;
+pub use self::auth::caller::Caller;
+pub use self::auth::certificates::KnownRevocations;
+pub use self::auth::permissions::may_open;
+pub use self::background::trends::{SampleTimer, Trends};
+pub use self::handlers::backup::encode_backup;
+pub use self::handlers::inspect::Inspection;
 pub use self::node_socket::{NodeSocket, SavedNodeSocket};
-pub use self::permissions::may_open;
-pub use self::trends::{SampleTimer, Trends};
-use crate::local::LocalChildren;
-use crate::read_queue::Busy;
+pub use self::routing::answer::REQUEST_LIMIT;
+pub use self::routing::answered::{Answered, LARGE, mismatch};
+pub use self::routing::changes::IdleWriters;
+pub use self::routing::items::ItemStream;
+pub use self::routing::long_reads::LongReads;
+use crate::handlers::local::LocalChildren;
+use crate::routing::read_queue::Busy;
 
 /// The service addresses on which this node cannot listen, by port.
 pub type UnservedAddresses = watch::Sender<BTreeMap<u16, UnservedAddress>>;
@@ -134,7 +96,7 @@ pub struct Api {
     /// The build of this node.
     pub build: pando_protocol::session::Build,
     /// Whether this node is about to stop.
-    pub upgrade: program_switch::Upgrade,
+    pub upgrade: handlers::program_switch::Upgrade,
     /// Held while this node sends a backup.
     pub backing_up: tokio::sync::Mutex<()>,
     /// Held while this node clears or measures the folders of children.

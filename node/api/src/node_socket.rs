@@ -29,7 +29,7 @@ use tokio_util::task::AbortOnDropHandle;
 use self::handover::PausedConnection;
 pub use self::handover::SavedNodeSocket;
 use crate::Api;
-use crate::replies::ReplyWatch;
+use crate::handlers::replies::ReplyWatch;
 
 /// The connections that have not shown a secret yet. Further ones wait in the kernel.
 const UNKNOWN_CONNECTIONS: usize = 1_024;

@@ -12,9 +12,12 @@ mod crashes;
 mod facts;
 mod jobs;
 pub mod letter_errors;
+pub(crate) mod mail_troubles;
 mod mailboxes;
 mod memory;
 mod nodes;
+pub(crate) mod silent_voters;
+pub(crate) mod token_troubles;
 mod trees;
 
 use std::sync::Arc;
@@ -33,8 +36,9 @@ use self::facts::Facts;
 pub use self::facts::Observations;
 pub use self::mailboxes::blockage;
 pub use self::memory::{ProblemList, ProblemMemory};
-use crate::read::as_of_now;
-use crate::{Api, reports};
+use crate::Api;
+use crate::handlers::read::as_of_now;
+use crate::handlers::reports;
 
 const WATCH_EVERY: Duration = Duration::from_secs(5);
 /// On a large cluster, the pause is this many times as long as making the list has taken.

@@ -19,9 +19,10 @@ use pando_protocol::spec::{
 use pando_supervision::{Command, Stamp, apply};
 use tokio::time::{Instant, timeout};
 
-use super::forward::{LONGEST_CHANGE, OPERATION_LIMIT, OPERATION_SEARCH, WRITE_LIMIT};
-use super::write::SEARCH_LIMIT;
 use super::*;
+use crate::handlers::transfer;
+use crate::handlers::write::SEARCH_LIMIT;
+use crate::routing::forward::{LONGEST_CHANGE, OPERATION_LIMIT, OPERATION_SEARCH, WRITE_LIMIT};
 
 /// A limit is noticed within two pauses between tries.
 const SLACK: Duration = Duration::from_millis(20);

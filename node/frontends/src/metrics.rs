@@ -16,7 +16,7 @@ use std::fmt::Write as _;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use pando_node_api::local::Presence;
+use pando_node_api::handlers::local::Presence;
 use pando_node_consensus::control::Control;
 use pando_node_consensus::freshness::FreshnessView;
 use pando_node_host::disk::DiskSpace;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use pando_node_api::program_switch::AfterShutdown;
+use pando_node_api::handlers::program_switch::AfterShutdown;
 use pando_node_consensus::control::{Control, Urgency, members_of};
 use pando_node_consensus::freshness::FreshnessTracker;
 use pando_node_host::handover::KeptDescriptors;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::stream::{BoxStream, StreamExt};
-use pando_node_api::program_switch::Upgrade;
+use pando_node_api::handlers::program_switch::Upgrade;
 use tokio::io::{AsyncReadExt, Stdin};
 use tokio::sync::mpsc;
 use tokio::time::Instant;

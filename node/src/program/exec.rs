@@ -8,7 +8,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use pando_node_api::program_switch;
+use pando_node_api::handlers::program_switch;
 use pando_node_guard::sys;
 use pando_node_host::handover::{HANDOVER_VERSION, InheritedDescriptors};
 use pando_protocol::codec::{self, ANSWER_LIMIT};

@@ -1,6 +1,6 @@
 //! The requests that clients send to a node, and its answers.
 //!
-//! The node decides which role may send which request, in `node/api/src/permissions.rs`.
+//! The node decides which role may send which request, in `node/api/src/auth/permissions.rs`.
 //!
 //! A client opens one stream for each request: one [`Call`] frame, then one [`Answer`], in parts if it is long. [`Call::Events`] and
 //! [`Call::Logs`] answer with many frames, until the stream is finished.

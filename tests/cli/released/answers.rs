@@ -1,6 +1,6 @@
 //! Asks a stored state or a running cluster, and gives the answers in the form that the files of `said/` have.
 
-use pando_node_api::reports;
+use pando_node_api::handlers::reports;
 use pando_protocol::client::Client;
 use pando_protocol::json::{DeadLetterJson, MessageJson};
 use pando_protocol::message::{Call, Found, Freshness, Query, Reply};

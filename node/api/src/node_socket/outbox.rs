@@ -20,7 +20,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::JoinSet;
 
 use super::SocketState;
-use crate::changes::CHILD_RETRY_LIMIT;
+use crate::routing::changes::CHILD_RETRY_LIMIT;
 use crate::{LARGE, mismatch};
 
 /// The most weight in a write of several requests. It keeps the write within the bytes and the count of a batch.

@@ -14,7 +14,7 @@ use pando_supervision::cluster::Stage;
 use pando_supervision::{Event, EventKind, report};
 
 use super::facts::Facts;
-use crate::token_troubles;
+use crate::problems::token_troubles;
 
 /// More elections than this within [`ELECTIONS_WITHIN`] are a problem.
 const USUAL_ELECTIONS: usize = 3;

@@ -1,0 +1,198 @@
+//! Identifies the caller of a request by its certificate or token.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use pando_node_host::transport::IncomingStream;
+use pando_protocol::client::identity::{self, PeerName, Role};
+use pando_protocol::handover::HandoverStep;
+use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::message::{Call, Found, Freshness, Query, Reply};
+use pando_protocol::operation::Operation;
+use pando_protocol::rejection::Rejection;
+use pando_protocol::token::{TokenHash, TokenRow};
+use pando_protocol::{added, human};
+
+use crate::Api;
+use crate::routing::answered::mismatch;
+use crate::routing::forward::no_leader;
+
+/// Who makes a call. A transport has verified it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Caller {
+    /// The name of the certificate or token.
+    pub name: NodeName,
+    /// What the caller may do.
+    pub role: Role,
+    /// The path to which the caller is limited.
+    pub within: Option<Path>,
+    /// The token that the caller showed.
+    pub token: Option<TokenHash>,
+    /// When the certificate of a person or program was made. It is `None` for a node or a token.
+    pub certified: Option<u64>,
+}
+
+impl Caller {
+    /// A caller without a token.
+    pub fn new(name: NodeName, role: Role) -> Self {
+        Self {
+            name,
+            role,
+            within: None,
+            token: None,
+            certified: None,
+        }
+    }
+
+    /// The holder of a certificate. `made_at` says when that was made.
+    pub fn certified(peer: &PeerName, made_at: impl FnOnce() -> u64) -> Self {
+        Self {
+            certified: (peer.role != Role::Node).then(made_at),
+            ..Self::new(peer.name.clone(), peer.role)
+        }
+    }
+
+    fn holding(token: &TokenRow, hash: TokenHash) -> Self {
+        let name = token.name.as_str().parse().expect("all names follow the same rule");
+        Self {
+            name,
+            role: token.role.into(),
+            within: token.path.clone(),
+            token: Some(hash),
+            certified: None,
+        }
+    }
+
+    /// The name for which replies are kept. A token does not share them with a certificate or an earlier token of its name.
+    pub fn reply_name(&self) -> NodeName {
+        let Some(TokenHash(hash)) = self.token else {
+            return self.name.clone();
+        };
+        let digits = hash.map(|byte| format!("{byte:02x}"))[..12].concat();
+        format!("token-{digits}")
+            .parse()
+            .expect("hexadecimal digits are allowed in a name")
+    }
+
+    /// Names the caller as the author of the writes, and hides the logs of tasks from all but admins. A node passes on
+    /// what it has decided itself.
+    pub(crate) fn sign(&self, call: &mut Call) {
+        let writes = match call {
+            _ if self.role == Role::Node => return,
+            Call::Write(write) => std::slice::from_mut(write),
+            Call::Writes(writes) => writes,
+            Call::Kill { .. }
+            | Call::Reload(_)
+            | Call::Transfer { .. }
+            | Call::Members(_)
+            | Call::Backup
+            | Call::StaleBackup
+            | Call::Handover {
+                step: HandoverStep::Begin { .. },
+                ..
+            }
+            | Call::Upgrade { .. } => {
+                return tracing::info!(by = %self, ?call, "an operator makes a request");
+            }
+            Call::Disk { node, remove } if !remove.is_empty() => {
+                return tracing::info!(by = %self, %node, ?remove, "an operator deletes the folders of children that are gone");
+            }
+            Call::Logs {
+                options: Some(options), ..
+            } => {
+                options.hides_tasks = self.role != Role::Admin;
+                return;
+            }
+            Call::Certificate { node, new: Some(_) } => {
+                return tracing::info!(by = %self, %node, "an operator renews the certificate of a node");
+            }
+            _ => return,
+        };
+        for write in writes {
+            // Sending causes no event, so the log is spared these bytes.
+            write.by = (!matches!(write.change.operation(), Operation::Send { .. })).then(|| self.to_string().into());
+        }
+    }
+}
+
+impl From<&IncomingStream> for Caller {
+    fn from(stream: &IncomingStream) -> Self {
+        Self::certified(&stream.peer, || identity::peer_made_at(&stream.connection))
+    }
+}
+
+impl fmt::Display for Caller {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", if self.token.is_some() { "token " } else { "" }, self.name)
+    }
+}
+
+impl Api {
+    /// The holder of a token. It is `None` if the token is unknown, expired or revoked.
+    ///
+    /// Fails if no voter can check the token at the moment.
+    pub fn authenticate<'a>(self: &'a Arc<Self>, secret: &'a str) -> BoxFuture<'a, Result<Option<Caller>, Rejection>> {
+        Box::pin(async move {
+            let hash = TokenHash::of(secret.trim());
+            Ok(self.valid_token(hash).await?.map(|token| Caller::holding(&token, hash)))
+        })
+    }
+
+    /// Like [`Self::authenticate`], but spares the leader if the token is valid in the state of this voter. Use it only for
+    /// reading that same state.
+    ///
+    /// Fails if no voter can check the token at the moment.
+    pub async fn recognize(self: &Arc<Self>, secret: &str) -> Result<Option<Caller>, Rejection> {
+        let hash = TokenHash::of(secret.trim());
+        let known = self
+            .control
+            .as_ref()
+            .and_then(|control| control.published.borrow().cluster.tokens.get(&hash).cloned());
+        match known.filter(|token| token.expires > human::now()) {
+            Some(token) => Ok(Some(Caller::holding(&token, hash))),
+            None => self.authenticate(secret).await,
+        }
+    }
+
+    /// Asks the leader, so that a new or revoked token counts at once. Without a leader, the last known state decides.
+    pub(crate) async fn valid_token(&self, hash: TokenHash) -> Result<Option<TokenRow>, Rejection> {
+        let mut freshness = Freshness::Linearizable;
+        if let Some(control) = self.control.as_ref()
+            && !self.relays()
+        {
+            let cluster = control.cluster();
+            let has_no_leader = self
+                .freshness
+                .as_ref()
+                .is_some_and(|tracker| tracker.seen().leader.is_none());
+            if has_no_leader && cluster.tokens.contains_key(&hash) {
+                freshness = Freshness::Stale;
+            } else if !has_no_leader && cluster.head.rules < added::TOKENS.since {
+                return Ok(None); // The leader may be too old for the question.
+            }
+        }
+        let answered = self
+            .answer_once(Call::Read {
+                query: Query::Tokens(Some(hash)),
+                freshness,
+            })
+            .await?;
+        let Reply::Found {
+            found: Found::Tokens(mut tokens),
+            view,
+        } = answered.into_reply().await?
+        else {
+            return Err(mismatch());
+        };
+        if tokens.is_empty() && !view.confirmed {
+            let why = format!(
+                "{} does not know this token, but its state may be old",
+                view.answered_by
+            );
+            return Err(no_leader(Duration::from_millis(view.age_ms), &why));
+        }
+        Ok(tokens.pop().filter(|token| token.expires > human::now()))
+    }
+}

@@ -1,0 +1,689 @@
+//! Decides which role may open which channel and make which call. Every stream and request is checked here.
+//!
+//! | role | may |
+//! | --- | --- |
+//! | `node` | do everything once it has joined; only nodes may open the channels between nodes |
+//! | `admin` | ask for everything |
+//! | `operator` | read, and start, stop, scale, signal and move existing members; pause and redrive |
+//! | `viewer` | read: trees, nodes, reasons, history, events, logs, mailboxes, dead letters |
+//! | `producer` | put messages into mailboxes, and wait for the replies to its own |
+//!
+//! Only the node that the client is connected to checks its role. If that node forwards the request, the next node sees
+//! the role `node`. Forwarding the client's role would add no safety, because a node may write anything into the log. A
+//! viewer cannot bypass the check, because it may open only the channels for clients.
+
+use pando_protocol::deploy::{MoveGoal, PlannedChange};
+use pando_protocol::files::FileCall;
+use pando_protocol::ids::{ClientId, NodeName, Path};
+use pando_protocol::mail::Treatment;
+use pando_protocol::message::{Call, Change, Channel, Query, Write};
+use pando_protocol::operation::Operation;
+use pando_protocol::rejection::Rejection;
+use pando_protocol::role::Role;
+use pando_protocol::spec::{Pool, SupervisorSpec, Work};
+use pando_protocol::spec_file::task_path;
+use pando_protocol::token::TokenRefusal;
+
+use crate::Caller;
+
+/// The kind of access that a request needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Access {
+    /// It reads something, and changes nothing.
+    Read,
+    /// It puts messages into a mailbox, or asks what became of one.
+    Produce,
+    /// It changes whether or where the programs of a spec run, or delivers messages again. It loses no data.
+    Operate,
+    /// It can run another program, delete data, read secrets or change who has access.
+    Administer,
+}
+
+/// Whether a peer with this role may open this channel.
+pub fn may_open(role: Role, channel: Channel) -> bool {
+    match channel {
+        Channel::Client | Channel::Page => true,
+        Channel::Session
+        | Channel::RaftAppend
+        | Channel::RaftCall
+        | Channel::Peer
+        | Channel::Lease
+        | Channel::Mail
+        | Channel::Forward => role == Role::Node,
+    }
+}
+
+impl Caller {
+    /// Checks that the caller may make this call.
+    ///
+    /// It refuses a call that the role or the path does not allow, or that asks for another client's reply.
+    pub fn may(&self, call: &Call) -> Result<(), Rejection> {
+        match call.writes() {
+            [] => self.check_role(access_for_call(call))?,
+            writes => writes
+                .iter()
+                .try_for_each(|write| self.check_role(access_for_change(&write.change)))?,
+        }
+        if let Some(within) = self.within.as_ref().filter(|within| !stays_within(call, within)) {
+            let why = format!("{self} allows only requests about {within} and what lies below it");
+            return Err(TokenRefusal::Insufficient(why).into());
+        }
+        call.writes().iter().try_for_each(|write| self.check_senders(write))?;
+        let another = asks_as(call)
+            .into_iter()
+            .find(|name| self.role != Role::Node && **name != self.reply_name());
+        another.map_or(Ok(()), |name| {
+            Err(Rejection::BadRequest(format!(
+                "only the client that asked may get a reply, but this request asks as {name} with the certificate of {self}"
+            )))
+        })
+    }
+
+    /// Checks that the caller may make this change.
+    pub fn check_change(&self, change: Change) -> Result<(), Rejection> {
+        self.may(&Call::Write(Write {
+            client: ClientId(0),
+            sequence: 1,
+            lowest_unanswered: 1,
+            change,
+            by: None,
+        }))
+    }
+
+    /// Only a node may send for its children, and a token must not give children more rights than it has itself.
+    fn check_senders(&self, write: &Write) -> Result<(), Rejection> {
+        if let Some(node) = sending_node(write).filter(|node| self.role != Role::Node || **node != self.name) {
+            return Err(Rejection::BadRequest(format!(
+                "only node {node} may send for its children, but this request comes from {self}"
+            )));
+        }
+        if let (Some(within), Operation::Apply(spec, _)) = (&self.within, write.change.operation())
+            && let Some(to) = sends_outside(&spec.root, within)
+        {
+            let why = format!("{self} allows only {within} and what lies below it, but the spec has {to} in sends_to");
+            return Err(TokenRefusal::Insufficient(why).into());
+        }
+        if let (Some(within), Operation::Apply(spec, _)) = (&self.within, write.change.operation())
+            && reads_problems(&spec.root)
+        {
+            let why = format!(
+                "{self} allows only {within}, but reads_problems shows the whole cluster: use a token without a path"
+            );
+            return Err(TokenRefusal::Insufficient(why).into());
+        }
+        Ok(())
+    }
+
+    fn check_role(&self, access: Access) -> Result<(), Rejection> {
+        let needed = match (self.role, access) {
+            // A node passes on what a client asked it, after it decided here itself.
+            (Role::Node | Role::Admin, _)
+            | (Role::Viewer | Role::Operator, Access::Read)
+            | (Role::Operator, Access::Operate)
+            | (Role::Producer, Access::Produce) => {
+                return Ok(());
+            }
+            (_, Access::Read) => "viewer or admin",
+            (_, Access::Produce) => "producer or admin",
+            (_, Access::Operate) => "admin or operator",
+            (_, Access::Administer) => "admin",
+        };
+        let yours = self.role.as_str();
+        Err(match self.token {
+            Some(_) => {
+                TokenRefusal::Insufficient(format!("this needs the role {needed}, but {self} has the role {yours}"))
+                    .into()
+            }
+            None => Rejection::Forbidden {
+                needed: needed.to_owned(),
+                yours: yours.to_owned(),
+            },
+        })
+    }
+}
+
+/// Whether a call is only about what lies at and below a path. A call that is not listed here is about the whole cluster.
+fn stays_within(call: &Call, within: &Path) -> bool {
+    let is_within = |subject: Option<Path>| subject.is_some_and(|path| path.is_within(within));
+    match call {
+        Call::Write(_) | Call::Writes(_) => call.writes().iter().all(|write| is_within(changed_path(&write.change))),
+        Call::Read { query, .. } => is_within(read_path(query)),
+        // A stored file has no effect until a spec names it.
+        Call::Files(FileCall::Missing(_) | FileCall::Store(_)) => true,
+        Call::Files(FileCall::Download { child, .. } | FileCall::Prepare { child, .. }) => child.is_within(within),
+        Call::Kill { path, .. } | Call::Reload(path) | Call::Logs { path, .. } => path.is_within(within),
+        Call::Task(call) => call.path.is_within(within),
+        // The stream leaves out the events of other paths.
+        Call::Events { .. } => true,
+        _ => false,
+    }
+}
+
+fn read_path(query: &Query) -> Option<Path> {
+    match query {
+        Query::Tree(path) | Query::Usage(path) | Query::Where(path) | Query::Mailboxes(path) => path.clone(),
+        Query::Jobs(path) | Query::Problems(path) => path.clone(),
+        Query::Explain(path) | Query::History(path) | Query::Settled(path) | Query::Deployment(path) => {
+            Some(path.clone())
+        }
+        Query::Moves(MoveGoal::Rebalance(path)) => path.clone(),
+        Query::Messages { of, .. }
+        | Query::MatchingMessages { of, .. }
+        | Query::Message { of, .. }
+        | Query::Scheduled { of, .. }
+        | Query::DeadLetters { of, .. }
+        | Query::DeadLetter { of, .. }
+        | Query::Keys { of, .. }
+        | Query::Key { of, .. }
+        | Query::Asked { of, .. } => Some(of.clone()),
+        Query::Diff(spec) => Some(Path::root(&spec.name)),
+        Query::Specs(tree) | Query::Spec { tree, .. } => Some(Path::root(tree)),
+        _ => None,
+    }
+}
+
+fn changed_path(change: &Change) -> Option<Path> {
+    match change.operation() {
+        Operation::OnDemand(change) => Some(change.path()),
+        // Such a task lies in one tree, and gets the folder and the secrets of another.
+        Operation::Apply(spec, ..) if spec.exec_target().is_some() => None,
+        Operation::Apply(spec, ..) => Some(Path::root(&spec.name)),
+        Operation::Delete(tree, _)
+        | Operation::Revert { tree, .. }
+        | Operation::Planned(PlannedChange::RevertKeepingSizes { tree, .. }) => Some(Path::root(tree)),
+        Operation::Planned(PlannedChange::Rehome(path, _)) => Some(path.clone()),
+        Operation::Planned(PlannedChange::Move(moves)) => {
+            let mut upwards = std::iter::successors(Some(moves.first()?.path.clone()), Path::parent);
+            upwards.find(|above| moves.iter().all(|one| one.path.is_within(above)))
+        }
+        Operation::Start(path)
+        | Operation::Stop(path)
+        | Operation::Restart(path)
+        | Operation::Quarantine(path)
+        | Operation::Job(path, _)
+        | Operation::Pause(path)
+        | Operation::Resume(path)
+        | Operation::PurgeWaiting(path)
+        | Operation::Scale { pool: path, .. }
+        | Operation::Send { to: path, .. }
+        | Operation::Redrive { from: path, .. }
+        | Operation::PurgeDead { from: path, .. }
+        | Operation::CancelScheduled { from: path, .. }
+        | Operation::DeleteStates { from: path, .. }
+        | Operation::SetStates { of: path, .. }
+        | Operation::TreatWaiting { of: path, .. }
+        | Operation::PurgeMessages { from: path, .. } => Some(path.clone()),
+        _ => None,
+    }
+}
+
+/// The client names under which the call asks for replies.
+fn asks_as(call: &Call) -> Vec<&NodeName> {
+    match call {
+        Call::Write(_) | Call::Writes(_) => call.writes().iter().filter_map(asker).collect(),
+        Call::Read {
+            query: Query::Asked { by, .. },
+            ..
+        } => vec![by],
+        Call::Read { .. }
+        | Call::Events { .. }
+        | Call::Logs { .. }
+        | Call::Kill { .. }
+        | Call::Reload(_)
+        | Call::Backup
+        | Call::StaleBackup
+        | Call::Upgrade { .. }
+        | Call::Handover { .. }
+        | Call::Transfer { .. }
+        | Call::Files(_)
+        | Call::Task(_)
+        | Call::Disk { .. }
+        | Call::Certificate { .. }
+        | Call::Members(_) => Vec::new(),
+    }
+}
+
+fn asker(write: &Write) -> Option<&NodeName> {
+    if let Operation::Send { asks, .. } = write.change.operation() {
+        asks
+    } else {
+        None
+    }
+}
+
+/// The node that a write claims to come from, if it sends for a child.
+fn sending_node(write: &Write) -> Option<&NodeName> {
+    if let Change::SendWith(sending) = &write.change {
+        sending.child.as_ref().map(|(node, _)| node)
+    } else {
+        None
+    }
+}
+
+/// A path in a `sends_to` of this spec that does not lie at or below `within`.
+fn sends_outside<'s>(spec: &'s SupervisorSpec, within: &Path) -> Option<&'s Path> {
+    spec.children.iter().find_map(|child| match &child.work {
+        Work::Supervisor(below) => sends_outside(below, within),
+        Work::Process(process) | Work::Pool(Pool { process, .. }) => {
+            process.sends_to.iter().find(|to| !to.is_within(within))
+        }
+    })
+}
+
+fn reads_problems(spec: &SupervisorSpec) -> bool {
+    spec.children.iter().any(|child| match &child.work {
+        Work::Supervisor(below) => reads_problems(below),
+        Work::Process(process) | Work::Pool(Pool { process, .. }) => process.reads_problems,
+    })
+}
+
+/// The refusal for a node that has a valid certificate, but never had a session or was removed.
+pub(crate) fn unknown_node(node: &NodeName) -> Rejection {
+    let needed = format!("admin, or node once that node has joined ({node} has not, as far as this node knows)");
+    Rejection::Forbidden {
+        needed,
+        yours: Role::Node.as_str().to_owned(),
+    }
+}
+
+// The match has no wildcard, so a new request does not compile until it has a permission.
+fn access_for_call(call: &Call) -> Access {
+    match call {
+        Call::Read { query, freshness: _ } => match query {
+            Query::Tree(_)
+            | Query::Roots
+            | Query::Specs(_)
+            | Query::Usage(_)
+            | Query::Where(_)
+            | Query::Troubles
+            | Query::Lease
+            | Query::AvoidedNodes
+            | Query::Problems(_)
+            | Query::Kinds(_)
+            | Query::Jobs(_)
+            | Query::Explain(_)
+            | Query::History(_)
+            | Query::Nodes
+            | Query::Cluster
+            | Query::ClusterId
+            | Query::Members
+            | Query::Revocations
+            | Query::Diff(_)
+            | Query::Settled(_)
+            | Query::Deployment(_)
+            | Query::Moves(_)
+            | Query::Spec {
+                with_secrets: false, ..
+            }
+            | Query::Mailboxes(_)
+            | Query::Messages { .. }
+            | Query::MatchingMessages { .. }
+            | Query::Message { .. }
+            | Query::Keys { .. }
+            | Query::Key { .. }
+            | Query::Scheduled { .. }
+            | Query::DeadLetters { .. }
+            | Query::DeadLetter { .. } => Access::Read,
+            Query::Asked { .. } => Access::Produce,
+            Query::NamedContent
+            | Query::Tokens(_)
+            | Query::AllTokens
+            | Query::ListedTokens
+            | Query::Spec { with_secrets: true, .. } => Access::Administer,
+        },
+        // Files may hold secrets, so a viewer cannot read them either.
+        Call::Files(_) => Access::Administer,
+        // Reading the output takes it away from the client of the task.
+        Call::Task(_) => Access::Administer,
+        // A request without options cannot tell the nodes to hide the logs of tasks.
+        Call::Logs {
+            path, options: None, ..
+        } if *path == task_path(&path.tree()) => Access::Administer,
+        Call::Events { .. } | Call::Logs { .. } => Access::Read,
+        Call::Disk { remove, .. } if remove.is_empty() => Access::Read,
+        Call::Disk { .. } => Access::Administer,
+        // A backup contains the secrets in specs.
+        Call::Backup | Call::StaleBackup => Access::Administer,
+        Call::Upgrade { .. } | Call::Handover { .. } | Call::Members(_) | Call::Certificate { .. } => {
+            Access::Administer
+        }
+        // Each write is checked by itself, so this counts only for an empty list.
+        Call::Write(_) | Call::Writes(_) => Access::Produce,
+        Call::Kill { .. } | Call::Reload(_) | Call::Transfer { .. } => Access::Operate,
+    }
+}
+
+fn access_for_change(change: &Change) -> Access {
+    match change.operation() {
+        Operation::Start(_)
+        | Operation::Stop(_)
+        | Operation::Restart(_)
+        | Operation::Quarantine(_)
+        | Operation::Drain(_)
+        | Operation::Undrain(_)
+        | Operation::Job(..)
+        | Operation::Scale { .. }
+        | Operation::Planned(PlannedChange::Move(_))
+        | Operation::Pause(_)
+        | Operation::Resume(_)
+        | Operation::TreatWaiting {
+            treatment: Treatment::Retry,
+            ..
+        }
+        | Operation::Redrive { .. } => Access::Operate,
+        Operation::Apply(..)
+        | Operation::Delete(..)
+        | Operation::Revert { .. }
+        | Operation::Restore(_)
+        | Operation::RemoveNode { .. }
+        | Operation::OnDemand(_)
+        | Operation::Planned(_)
+        | Operation::Token(_)
+        | Operation::PurgeDead { .. }
+        | Operation::CancelScheduled { .. }
+        | Operation::DeleteStates { .. }
+        | Operation::SetStates { .. }
+        | Operation::TreatWaiting {
+            treatment: Treatment::Purge,
+            ..
+        }
+        | Operation::PurgeMessages { .. }
+        | Operation::PurgeWaiting(_) => Access::Administer,
+        Operation::Send { .. } => Access::Produce,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pando_protocol::keyed::Sending;
+    use pando_protocol::mail::NewMessage;
+    use pando_protocol::message::{Freshness, MemberChange};
+    use pando_protocol::spec::Signal;
+
+    use super::*;
+
+    fn may(role: Role, call: &Call) -> Result<(), Rejection> {
+        Caller::new("till".parse().unwrap(), role).may(call)
+    }
+
+    fn read_call() -> Call {
+        Call::Read {
+            query: Query::Members,
+            freshness: Freshness::Stale,
+        }
+    }
+
+    /// One request of each kind that changes something.
+    fn operations() -> [Call; 4] {
+        let path: Path = "/shop/web".parse().unwrap();
+        let change = Change::Stop(path.clone());
+        let write = Write {
+            client: ClientId(1),
+            sequence: 1,
+            lowest_unanswered: 1,
+            change,
+            by: None,
+        };
+        let signal = Signal::named("SIGTERM").unwrap();
+        let members = MemberChange::Remove("n1".parse().unwrap());
+        [
+            Call::Write(write),
+            Call::Kill { path, signal },
+            Call::Transfer { to: None },
+            Call::Members(members),
+        ]
+    }
+
+    #[test]
+    fn a_viewer_looks_and_never_operates() {
+        let streams = [
+            Call::Events {
+                after: 0,
+                last: None,
+                follow: true,
+            },
+            Call::Logs {
+                path: "/shop/web".parse().unwrap(),
+                tail: 10,
+                follow: true,
+                options: None,
+            },
+        ];
+        for call in streams.iter().chain([&read_call()]) {
+            assert_eq!(may(Role::Viewer, call), Ok(()), "{call:?}");
+        }
+        for call in operations() {
+            let needed = if matches!(call, Call::Members(_)) {
+                "admin"
+            } else {
+                "admin or operator"
+            };
+            let refused = Rejection::Forbidden {
+                needed: needed.into(),
+                yours: "viewer".into(),
+            };
+            assert_eq!(may(Role::Viewer, &call), Err(refused), "{call:?}");
+        }
+    }
+
+    #[test]
+    fn an_operator_steers_what_is_there_and_cannot_hide_another_change_in_a_batch() {
+        let path: Path = "/shop/web".parse().unwrap();
+        let write = |change| Write {
+            change,
+            ..crate::tests::write()
+        };
+        let allowed = [
+            Change::Restart(path.clone()),
+            Change::Scale {
+                pool: path.clone(),
+                count: 3,
+            },
+            Change::Drain("n1".parse().unwrap()),
+            Change::Redrive {
+                from: path.clone(),
+                letters: Default::default(),
+                rate: None,
+            },
+        ];
+        assert_eq!(
+            may(Role::Operator, &Call::Writes(allowed.clone().map(write).into())),
+            Ok(())
+        );
+        assert_eq!(may(Role::Operator, &read_call()), Ok(()));
+        let refused = [
+            crate::tests::write().change,
+            Change::Delete(path.tree()),
+            Change::Revert {
+                tree: path.tree(),
+                to: None,
+                leftover: Default::default(),
+            },
+            Change::PurgeWaiting(path.clone()),
+            Change::send(path, vec![NewMessage::of("hello")], None),
+        ];
+        for change in refused {
+            let batch = Call::Writes(vec![write(allowed[0].clone()), write(change.clone())]);
+            assert!(may(Role::Operator, &batch).is_err(), "{change:?}");
+        }
+        for call in [
+            Call::Backup,
+            Call::Read {
+                query: Query::AllTokens,
+                freshness: Freshness::Stale,
+            },
+        ] {
+            assert!(may(Role::Operator, &call).is_err(), "{call:?}");
+        }
+    }
+
+    #[test]
+    fn a_producer_is_told_what_it_may_and_what_is_needed_instead() {
+        let text = may(Role::Producer, &read_call()).unwrap_err().to_string();
+        assert!(
+            text.contains("role viewer or admin, but yours has the role producer"),
+            "{text}"
+        );
+        assert!(
+            text.contains("only put messages into mailboxes") && text.contains("--identity"),
+            "{text}"
+        );
+        for call in operations() {
+            assert!(may(Role::Producer, &call).is_err(), "{call:?}");
+        }
+    }
+
+    #[test]
+    fn a_reply_is_asked_for_in_ones_own_name_and_a_node_passes_on_what_others_ask() {
+        let of: Path = "/shop/orders".parse().unwrap();
+        let calls = |by: &str| {
+            let by = by.parse::<NodeName>().unwrap();
+            let messages = vec![NewMessage::of("hello")];
+            let change = Change::Send {
+                to: of.clone(),
+                messages,
+                asks: Some(by.clone()),
+            };
+            let query = Query::Asked {
+                of: of.clone(),
+                number: 1,
+                by,
+            };
+            let write = Write {
+                client: ClientId(1),
+                sequence: 1,
+                lowest_unanswered: 1,
+                change,
+                by: None,
+            };
+            [
+                Call::Write(write.clone()),
+                Call::Writes(vec![write]),
+                Call::Read {
+                    query,
+                    freshness: Freshness::Linearizable,
+                },
+            ]
+        };
+        for call in calls("till") {
+            assert_eq!(may(Role::Producer, &call), Ok(()), "{call:?}");
+        }
+        for call in calls("eve") {
+            for role in [Role::Producer, Role::Admin] {
+                let refused = may(role, &call).unwrap_err().to_string();
+                assert!(refused.contains("as eve with the certificate of till"), "{refused}");
+            }
+            assert_eq!(may(Role::Node, &call), Ok(()), "{call:?}");
+        }
+    }
+
+    #[test]
+    fn only_the_node_of_a_child_sends_for_it() {
+        let from = |node: &str| {
+            let mut sending = Sending::new("/shop/orders".parse().unwrap(), vec![NewMessage::of("hello")]);
+            sending.child = Some((node.parse().unwrap(), "/shop/web".parse().unwrap()));
+            Change::SendWith(Box::new(sending))
+        };
+        let check = |role, node| Caller::new("n1".parse().unwrap(), role).check_change(from(node));
+        assert_eq!(check(Role::Node, "n1"), Ok(()));
+        for (role, node) in [(Role::Node, "n2"), (Role::Admin, "n1"), (Role::Producer, "n1")] {
+            assert!(
+                matches!(check(role, node), Err(Rejection::BadRequest(_))),
+                "{role:?} for {node}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_token_for_one_tree_cannot_let_a_child_send_to_another() {
+        let within = Some("/shop".parse().unwrap());
+        let caller = Caller {
+            within,
+            ..Caller::new("deploy".parse().unwrap(), Role::Admin)
+        };
+        let apply = |to: &str| {
+            let Change::Apply(mut spec) = crate::tests::write().change else {
+                panic!("no spec")
+            };
+            let Work::Process(process) = &mut spec.root.children[0].work else {
+                panic!("no process")
+            };
+            std::sync::Arc::make_mut(process).sends_to.insert(to.parse().unwrap());
+            caller.check_change(Change::Apply(spec))
+        };
+        assert_eq!(apply("/shop/orders"), Ok(()));
+        assert!(
+            apply("/bank")
+                .unwrap_err()
+                .to_string()
+                .contains("has /bank in sends_to")
+        );
+    }
+
+    #[test]
+    fn only_a_caller_without_a_path_runs_a_command_like_a_child() {
+        let Change::Apply(mut spec) = crate::tests::write().change else {
+            panic!("no spec")
+        };
+        spec.root.children.truncate(1);
+        let Work::Process(process) = &mut spec.root.children[0].work else {
+            panic!("no process")
+        };
+        let target = pando_protocol::spec::ExecTarget::new("/bank/db".parse().unwrap(), None);
+        std::sync::Arc::make_mut(process).exec = Some(target.into());
+        let admin = Caller::new("deploy".parse().unwrap(), Role::Admin);
+        assert_eq!(admin.check_change(Change::Apply(spec.clone())), Ok(()));
+        let limited = Caller {
+            within: Some(Path::root(&spec.name)),
+            ..admin
+        };
+        assert!(limited.check_change(Change::Apply(spec)).is_err());
+    }
+
+    #[test]
+    fn only_a_caller_without_a_path_lets_a_child_read_the_problems() {
+        let Change::Apply(mut spec) = crate::tests::write().change else {
+            panic!("no spec")
+        };
+        let Work::Process(process) = &mut spec.root.children[0].work else {
+            panic!("no process")
+        };
+        std::sync::Arc::make_mut(process).reads_problems = true;
+        let admin = Caller::new("deploy".parse().unwrap(), Role::Admin);
+        assert_eq!(admin.check_change(Change::Apply(spec.clone())), Ok(()));
+        let limited = Caller {
+            within: Some("/shop".parse().unwrap()),
+            ..admin
+        };
+        assert!(
+            limited
+                .check_change(Change::Apply(spec))
+                .unwrap_err()
+                .to_string()
+                .contains("reads_problems")
+        );
+    }
+
+    #[test]
+    fn admins_and_nodes_ask_everything_and_only_nodes_open_what_is_between_nodes() {
+        for call in operations().iter().chain([&read_call()]) {
+            assert_eq!((may(Role::Admin, call), may(Role::Node, call)), (Ok(()), Ok(())));
+        }
+        let between_nodes = [
+            Channel::Session,
+            Channel::RaftAppend,
+            Channel::RaftCall,
+            Channel::Peer,
+            Channel::Lease,
+            Channel::Mail,
+        ];
+        for channel in between_nodes {
+            let who: Vec<Role> = Role::KNOWN
+                .iter()
+                .copied()
+                .filter(|role| may_open(*role, channel))
+                .collect();
+            assert_eq!(who, [Role::Node], "{channel:?}");
+        }
+    }
+}

@@ -1,0 +1,7 @@
+//! The tasks that run without a call.
+
+pub(crate) mod confirm;
+pub(crate) mod disk_upkeep;
+pub mod file_upkeep;
+pub(crate) mod files_of_moves;
+pub(crate) mod trends;

@@ -1,0 +1,23 @@
+//! Answers each kind of call on the node that `routing` has chosen.
+
+pub(crate) mod backup;
+pub(crate) mod disk_usage;
+pub(crate) mod events;
+pub(crate) mod files;
+pub(crate) mod handover;
+pub(crate) mod inspect;
+pub(crate) mod live;
+pub mod local;
+pub(crate) mod logs;
+pub(crate) mod members;
+pub(crate) mod ports;
+pub mod program_switch;
+pub(crate) mod read;
+pub(crate) mod replies;
+pub mod reports;
+pub(crate) mod signal;
+pub(crate) mod task_streams;
+pub(crate) mod transfer;
+pub(crate) mod upgrade;
+pub(crate) mod versions;
+pub(crate) mod write;
