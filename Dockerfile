@@ -23,7 +23,7 @@ COPY cli/Cargo.toml cli/
 COPY examples/Cargo.toml examples/
 COPY tests/Cargo.toml tests/
 COPY tests/bench/Cargo.toml tests/bench/
-COPY tests/simulation/Cargo.toml tests/simulation/
+COPY tests/rules_harness/Cargo.toml tests/rules_harness/
 COPY tests/supervision/Cargo.toml tests/supervision/
 RUN for package in protocol node/*/ node cli examples tests tests/*/; do \
       mkdir $package/src && echo '//! Empty.' >$package/src/lib.rs || exit 1; \

@@ -5,9 +5,9 @@ use std::time::Duration;
 use pando_node_api::problems::{Observations, ProblemMemory};
 use pando_protocol::message::Change;
 use pando_protocol::problem::Problem;
-use pando_simulation::rules::jobs::{PERIOD, due_command};
-use pando_simulation::rules::specs::written;
-use pando_simulation::rules::world::World;
+use pando_rules_harness::rules::jobs::{PERIOD, due_command};
+use pando_rules_harness::rules::specs::written;
+use pando_rules_harness::rules::world::World;
 use pando_supervision::Command;
 
 struct Watched {

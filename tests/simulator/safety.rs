@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use pando_node_consensus::types::LogId;
 use pando_protocol::added::KEYS;
 use pando_protocol::handover::HANDOVER_LEASE;
-use pando_simulation::invariants;
+use pando_rules_harness::invariants;
 use pando_supervision::Cluster;
 
 use crate::books::Books;

@@ -1,7 +1,7 @@
 //! Fixtures for the tests of Pando above the unit.
 //!
 //! [`cluster`] runs real `pando-node` processes on loopback. [`wait`] waits for a condition with a limit, and says what it last saw.
-//! Nothing here sleeps for a state. The fixtures for the rules alone are in `pando-simulation`.
+//! Nothing here sleeps for a state. The fixtures for the rules alone are in `pando-rules-harness`.
 
 pub mod beats;
 pub mod clock;
@@ -17,4 +17,4 @@ pub mod slow_disk;
 pub mod terminal;
 pub mod wait;
 
-pub use pando_simulation::rules;
+pub use pando_rules_harness::rules;

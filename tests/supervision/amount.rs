@@ -1,6 +1,6 @@
 //! How many random sequences a test runs.
 
-use pando_simulation::rules::is_long_run;
+use pando_rules_harness::rules::is_long_run;
 
 /// The numbers of sequences for the three ways to run the tests.
 pub struct Amount {

@@ -6,8 +6,8 @@ use pando_protocol::cause::ExitHow;
 use pando_protocol::deploy::MoveGoal;
 use pando_protocol::message::Change;
 use pando_protocol::spec::Restart;
-use pando_simulation::rules::specs::{path, permanent, tree, with_restart, written};
-use pando_simulation::rules::world::World;
+use pando_rules_harness::rules::specs::{path, permanent, tree, with_restart, written};
+use pando_rules_harness::rules::world::World;
 use pando_supervision::placement::balance;
 use pando_supervision::{Command, NumberFloor, RULES, report};
 

@@ -8,12 +8,12 @@ use pando_protocol::mail::NewMessage;
 use pando_protocol::message::Change;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::token::{TokenChange, TokenHash, TokenRole};
-use pando_simulation::mail::sim::at;
-use pando_simulation::mail::story::Story;
-use pando_simulation::rules::specs::{budget, path, permanent, tree, written};
-use pando_simulation::rules::world::World;
-use pando_simulation::rules::{generator, jobs, on_demand, outages, planned, policies};
-use pando_simulation::{follow_ups, invariants};
+use pando_rules_harness::mail::sim::at;
+use pando_rules_harness::mail::story::Story;
+use pando_rules_harness::rules::specs::{budget, path, permanent, tree, written};
+use pando_rules_harness::rules::world::World;
+use pando_rules_harness::rules::{generator, jobs, on_demand, outages, planned, policies};
+use pando_rules_harness::{follow_ups, invariants};
 use pando_supervision::mail::Mailbox;
 use pando_supervision::parts::{from_parts, parts};
 use pando_supervision::{Cluster, Command, RULES, Stamp, apply, backup, next_deadline};
@@ -416,7 +416,7 @@ fn one_tree_is_refused_if_the_cluster_has_it_or_the_backup_lacks_it() {
 fn every_tree_of_generated_sequences_can_be_restored_alone_with_its_messages() {
     let mut messages = 0;
     // In sequence 83, two lives of one message each have a reply.
-    for seed in (1..=if pando_simulation::rules::is_long_run() {
+    for seed in (1..=if pando_rules_harness::rules::is_long_run() {
         300
     } else {
         24
@@ -426,7 +426,7 @@ fn every_tree_of_generated_sequences_can_be_restored_alone_with_its_messages() {
         let log = match seed % 4 {
             0 => policies::run(seed, 150).unwrap().log,
             1 => generator::run_upgraded(seed, 150, 0).unwrap().log,
-            _ => pando_simulation::mail::drive::play(seed, 300).unwrap().log,
+            _ => pando_rules_harness::mail::drive::play(seed, 300).unwrap().log,
         };
         let mut state = Cluster::default();
         for (index, (stamp, command)) in log.into_iter().enumerate().take(400) {

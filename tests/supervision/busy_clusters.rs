@@ -7,11 +7,11 @@ use pando_protocol::mail::Leftover;
 use pando_protocol::message::Change;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{MAX_PREFETCH, MailboxSpec, Strategy};
-use pando_simulation::invariants;
-use pando_simulation::rules::load::{Load, pool};
-use pando_simulation::rules::sizes::{running, significant, wide, workers, workers_with};
-use pando_simulation::rules::specs::{ms, path, permanent, process, tree};
-use pando_simulation::rules::world::World;
+use pando_rules_harness::invariants;
+use pando_rules_harness::rules::load::{Load, pool};
+use pando_rules_harness::rules::sizes::{running, significant, wide, workers, workers_with};
+use pando_rules_harness::rules::specs::{ms, path, permanent, process, tree};
+use pando_rules_harness::rules::world::World;
 use pando_supervision::parts::{from_parts, parts};
 use pando_supervision::{Command, RULES};
 

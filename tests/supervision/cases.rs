@@ -5,8 +5,8 @@ use std::time::Duration;
 use pando_protocol::cause::CauseClass;
 use pando_protocol::spec::Intensity;
 use pando_protocol::view::{State, Verdict};
-use pando_simulation::rules::specs::{budget, ms, nested, path, permanent, process, tree};
-use pando_simulation::rules::world::World;
+use pando_rules_harness::rules::specs::{budget, ms, nested, path, permanent, process, tree};
+use pando_rules_harness::rules::world::World;
 use pando_supervision::{EventKind, report};
 
 #[test]

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use pando_protocol::message::Change;
 use pando_protocol::spec::{Restart, Strategy};
-use pando_simulation::invariants::{check, check_step};
-use pando_simulation::rules::sizes::{running, workers};
-use pando_simulation::rules::specs::{path, permanent, tree};
-use pando_simulation::rules::world::World;
+use pando_rules_harness::invariants::{check, check_step};
+use pando_rules_harness::rules::sizes::{running, workers};
+use pando_rules_harness::rules::specs::{path, permanent, tree};
+use pando_rules_harness::rules::world::World;
 use pando_supervision::cluster::{Body, DownReason, Hold, Member, Node, Process, ProcessPhase, Reservation, Run};
 use pando_supervision::mail::Mailbox;
 use pando_supervision::state::dependency_waits::DependencyStage;

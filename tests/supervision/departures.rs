@@ -8,8 +8,8 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{Restart, Strategy};
 use pando_protocol::view::{NodeState, State, Verdict};
-use pando_simulation::rules::specs::{budget, nested, path, permanent, process, tree, with_restart};
-use pando_simulation::rules::world::World;
+use pando_rules_harness::rules::specs::{budget, nested, path, permanent, process, tree, with_restart};
+use pando_rules_harness::rules::world::World;
 use pando_supervision::desired::Local;
 use pando_supervision::{Command, EventKind, report};
 

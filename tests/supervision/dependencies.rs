@@ -3,8 +3,8 @@
 use pando_protocol::cause::ExitHow;
 use pando_protocol::message::Change;
 use pando_protocol::view::State;
-use pando_simulation::rules::specs::{ms, written};
-use pando_simulation::rules::world::World;
+use pando_rules_harness::rules::specs::{ms, written};
+use pando_rules_harness::rules::world::World;
 use pando_supervision::{Command, EndProof};
 
 /// A database, and twenty workers of another tree that need it.

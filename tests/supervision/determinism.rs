@@ -4,9 +4,9 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use pando_simulation::rules::dice::Dice;
-use pando_simulation::rules::is_long_run;
-use pando_simulation::rules::{generator, replay::replay};
+use pando_rules_harness::rules::dice::Dice;
+use pando_rules_harness::rules::is_long_run;
+use pando_rules_harness::rules::{generator, replay::replay};
 
 /// Commands of each sequence, before its healing.
 const STEPS: usize = 300;

@@ -7,8 +7,8 @@ use pando_protocol::message::Change;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{ExitAction, ExitMatch, ExitRule, Restart, Signal, Strategy, SupervisorSpec};
 use pando_protocol::view::State;
-use pando_simulation::rules::specs::{budget, ms, path, permanent, process, tree, with_restart};
-use pando_simulation::rules::world::World;
+use pando_rules_harness::rules::specs::{budget, ms, path, permanent, process, tree, with_restart};
+use pando_rules_harness::rules::world::World;
 use pando_supervision::{EventKind, report};
 
 /// A world in which `/t/a` runs with this restart type.

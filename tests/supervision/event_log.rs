@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use imbl::OrdMap;
 use pando_protocol::codec::{self, SECTION_LIMIT};
-use pando_simulation::rules::specs::{permanent, tree};
-use pando_simulation::rules::world::World;
+use pando_rules_harness::rules::specs::{permanent, tree};
+use pando_rules_harness::rules::world::World;
 use pando_supervision::state::events::{EVENTS_KEPT, EventLog, OLDER_KEPT};
 use pando_supervision::{Event, EventKind};
 

@@ -2,9 +2,9 @@
 
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Change;
-use pando_simulation::follow_ups::nothing_is_forgotten;
-use pando_simulation::rules::specs::{ms, path, written};
-use pando_simulation::rules::world::World;
+use pando_rules_harness::follow_ups::nothing_is_forgotten;
+use pando_rules_harness::rules::specs::{ms, path, written};
+use pando_rules_harness::rules::world::World;
 use pando_supervision::check::after_bare_undrain;
 use pando_supervision::{Command, EndProof, RULES};
 

@@ -6,8 +6,8 @@ use pando_protocol::cause::{CauseClass, ExitHow};
 use pando_protocol::message::Change;
 use pando_protocol::spec::{ChildSpec, Intensity, Restart, Strategy, SupervisorSpec, TreeSpec, Work};
 use pando_protocol::view::State;
-use pando_simulation::rules::specs::{budget, nested, path, permanent, process, tree, with_restart};
-use pando_simulation::rules::world::World;
+use pando_rules_harness::rules::specs::{budget, nested, path, permanent, process, tree, with_restart};
+use pando_rules_harness::rules::world::World;
 use pando_supervision::{EventKind, report};
 
 fn group(strategy: Strategy, children: Vec<ChildSpec>) -> TreeSpec {

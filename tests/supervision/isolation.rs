@@ -2,8 +2,8 @@
 
 use pando_protocol::spec::TreeSpec;
 use pando_protocol::view::{State, Verdict};
-use pando_simulation::rules::specs::{ms, path, written};
-use pando_simulation::rules::world::World;
+use pando_rules_harness::rules::specs::{ms, path, written};
+use pando_rules_harness::rules::world::World;
 use pando_supervision::report;
 
 fn site(version: &str) -> TreeSpec {

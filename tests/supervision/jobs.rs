@@ -8,10 +8,10 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{Enforcement, NodeAbilities, TreeSpec};
 use pando_protocol::view::{State, Verdict};
-use pando_simulation::rules::jobs::{PERIOD, due_command};
-use pando_simulation::rules::replay::restore;
-use pando_simulation::rules::specs::{ms, path, written};
-use pando_simulation::rules::world::World;
+use pando_rules_harness::rules::jobs::{PERIOD, due_command};
+use pando_rules_harness::rules::replay::restore;
+use pando_rules_harness::rules::specs::{ms, path, written};
+use pando_rules_harness::rules::world::World;
 use pando_supervision::{Command, EndProof, EventKind, Stamp, backup, report};
 
 use super::leader_schedules::{self, JobHold};

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use pando_protocol::session::{Ending, MAX_STORED_LEASE, Observation};
-use pando_simulation::invariants;
-use pando_simulation::rules::fleet;
-use pando_simulation::rules::load::Load;
-use pando_simulation::rules::specs::{ms, permanent, tree, written};
+use pando_rules_harness::invariants;
+use pando_rules_harness::rules::fleet;
+use pando_rules_harness::rules::load::Load;
+use pando_rules_harness::rules::specs::{ms, permanent, tree, written};
 use pando_supervision::Command;
 use pando_supervision::cluster::Session;
 

@@ -10,9 +10,9 @@ use pando_protocol::spec::{
     ChildSpec, Enforcement, ExitAction, ExitMatch, ExitRule, Intensity, LivenessCheck, LivenessSpec, NodeAbilities,
     Pool, ResourceLimits, Restart, TreeSpec, Work,
 };
-use pando_simulation::rules::dice::Dice;
-use pando_simulation::rules::specs::{budget, ms, path, process, tree};
-use pando_simulation::rules::world::World;
+use pando_rules_harness::rules::dice::Dice;
+use pando_rules_harness::rules::specs::{budget, ms, path, process, tree};
+use pando_rules_harness::rules::world::World;
 use pando_supervision::cluster::Run;
 use pando_supervision::parts::{from_parts, parts};
 use pando_supervision::{Command, RULES, Stamp, report};

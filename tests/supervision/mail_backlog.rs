@@ -2,8 +2,8 @@
 
 use pando_protocol::mail::Word;
 use pando_protocol::spec::Attempts;
-use pando_simulation::mail::story::Story;
-use pando_simulation::rules::specs::ms;
+use pando_rules_harness::mail::story::Story;
+use pando_rules_harness::rules::specs::ms;
 
 const PREFETCH: u32 = 2;
 

@@ -7,9 +7,9 @@ use pando_protocol::message::Change;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{Attempts, ExitAction, ExitMatch, ExitRule, Intensity};
 use pando_protocol::view::Verdict;
-use pando_simulation::mail::sim::{Wanted, at};
-use pando_simulation::mail::story::Story;
-use pando_simulation::rules::specs::{budget, ms, path};
+use pando_rules_harness::mail::sim::{Wanted, at};
+use pando_rules_harness::mail::story::Story;
+use pando_rules_harness::rules::specs::{budget, ms, path};
 use pando_supervision::mail::{Payer, deliveries};
 use pando_supervision::probes::visits;
 use pando_supervision::{EventKind, report};
@@ -594,7 +594,7 @@ fn a_handler_sees_that_a_message_may_have_run_before_a_deploy() {
 
 #[test]
 fn the_mark_of_a_redelivery_takes_no_header_away_from_a_sender() {
-    let mut load = pando_simulation::rules::sizes::running(pando_simulation::rules::sizes::workers(1), 1);
+    let mut load = pando_rules_harness::rules::sizes::running(pando_rules_harness::rules::sizes::workers(1), 1);
     load.step(load.worker_ready("/t/p/0"));
     let mut send = |name: &str| {
         let message = NewMessage {

@@ -6,12 +6,12 @@ use std::time::Duration;
 use pando_protocol::mail::{AttemptEnd, DeathKind, Letters, Word};
 use pando_protocol::message::{Change, MailChanged};
 use pando_protocol::spec::Attempts;
-use pando_simulation::invariants;
-use pando_simulation::mail::machines::{Health, Kind};
-use pando_simulation::mail::sim::{MailSim, Wanted, at};
-use pando_simulation::mail::story::Story;
-use pando_simulation::rules::dice::Dice;
-use pando_simulation::rules::specs::ms;
+use pando_rules_harness::invariants;
+use pando_rules_harness::mail::machines::{Health, Kind};
+use pando_rules_harness::mail::sim::{MailSim, Wanted, at};
+use pando_rules_harness::mail::story::Story;
+use pando_rules_harness::rules::dice::Dice;
+use pando_rules_harness::rules::specs::ms;
 use pando_supervision::mail::report;
 
 /// More dead letters than any story has.

@@ -7,9 +7,9 @@ use pando_protocol::message::Change;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::Attempts;
 use pando_protocol::view::Verdict;
-use pando_simulation::mail::sim::{Wanted, at};
-use pando_simulation::mail::story::Story;
-use pando_simulation::rules::specs::{budget, ms};
+use pando_rules_harness::mail::sim::{Wanted, at};
+use pando_rules_harness::mail::story::Story;
+use pando_rules_harness::rules::specs::{budget, ms};
 use pando_supervision::{EventKind, report};
 
 mod edition_2;

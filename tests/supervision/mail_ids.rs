@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use pando_protocol::mail::{Duplicates, Letters, NewMessage, Word};
 use pando_protocol::message::{Change, MailChanged};
-use pando_simulation::mail::sim::at;
-use pando_simulation::mail::story::Story;
-use pando_simulation::rules::specs::path;
+use pando_rules_harness::mail::sim::at;
+use pando_rules_harness::mail::story::Story;
+use pando_rules_harness::rules::specs::path;
 use pando_supervision::mail::{ID_OVERHEAD, IDS_BYTES, IDS_KEPT, report};
 use pando_supervision::{Command, RULES};
 

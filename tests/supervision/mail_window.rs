@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use pando_protocol::mail::{Settlement, Word};
 use pando_protocol::session::Observation;
-use pando_simulation::rules::load::Load;
-use pando_simulation::rules::specs::{ms, path, written};
+use pando_rules_harness::rules::load::Load;
+use pando_rules_harness::rules::specs::{ms, path, written};
 use pando_supervision::Command;
 use pando_supervision::mail::MOST_AHEAD;
 

@@ -3,8 +3,8 @@
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Change;
 use pando_protocol::spec::Strategy;
-use pando_simulation::rules::specs::{process, tree};
-use pando_simulation::rules::world::World;
+use pando_rules_harness::rules::specs::{process, tree};
+use pando_rules_harness::rules::world::World;
 use pando_supervision::cluster::Cluster;
 use pando_supervision::probes::visits;
 use pando_supervision::state::deferred::TeardownKind;

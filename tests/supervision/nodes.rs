@@ -8,9 +8,9 @@ use pando_protocol::ids::NodeName;
 use pando_protocol::session::{Observation, SessionRequest};
 use pando_protocol::spec::{Intensity, Restart, Strategy, SupervisorSpec};
 use pando_protocol::view::{NodeState, State};
-use pando_simulation::rules::sim::Sim;
-use pando_simulation::rules::specs::{ms, nested, path, permanent, process, tree, with_restart};
-use pando_simulation::rules::world::World;
+use pando_rules_harness::rules::sim::Sim;
+use pando_rules_harness::rules::specs::{ms, nested, path, permanent, process, tree, with_restart};
+use pando_rules_harness::rules::world::World;
 use pando_supervision::{Command, Done, EndProof, EventKind, report};
 
 fn world() -> World {

@@ -6,8 +6,8 @@ use pando_protocol::message::Change;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::Restart;
 use pando_protocol::view::State;
-use pando_simulation::rules::specs::{budget, ms, nested, path, permanent, tree, with_restart};
-use pando_simulation::rules::world::World;
+use pando_rules_harness::rules::specs::{budget, ms, nested, path, permanent, tree, with_restart};
+use pando_rules_harness::rules::world::World;
 use pando_supervision::EventKind;
 
 fn world() -> World {

@@ -9,8 +9,8 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{Signal, TreeSpec, Work};
 use pando_protocol::view::State;
-use pando_simulation::rules::specs::{ms, path, written};
-use pando_simulation::rules::world::World;
+use pando_rules_harness::rules::specs::{ms, path, written};
+use pando_rules_harness::rules::world::World;
 use pando_supervision::nodes::cut_off::restarts_locally;
 use pando_supervision::{Command, EndProof, report};
 

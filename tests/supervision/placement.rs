@@ -7,8 +7,8 @@ use pando_protocol::ids::NodeName;
 use pando_protocol::message::Change;
 use pando_protocol::spec::{ChildSpec, Strategy, SupervisorSpec};
 use pando_protocol::view::State;
-use pando_simulation::rules::specs::{nested, permanent, process, tree, written};
-use pando_simulation::rules::world::World;
+use pando_rules_harness::rules::specs::{nested, permanent, process, tree, written};
+use pando_rules_harness::rules::world::World;
 use pando_supervision::EventKind;
 
 fn placed(id: &str, edit: impl FnOnce(&mut pando_protocol::spec::ProcessSpec)) -> ChildSpec {

@@ -5,11 +5,11 @@
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use pando_simulation::rules::coverage::{Coverage, OF_JOBS, OF_POLICIES};
-use pando_simulation::rules::generator;
-use pando_simulation::rules::on_demand;
-use pando_simulation::rules::sim::Sim;
-use pando_simulation::rules::{jobs, outages, planned, policies};
+use pando_rules_harness::rules::coverage::{Coverage, OF_JOBS, OF_POLICIES};
+use pando_rules_harness::rules::generator;
+use pando_rules_harness::rules::on_demand;
+use pando_rules_harness::rules::sim::Sim;
+use pando_rules_harness::rules::{jobs, outages, planned, policies};
 use pando_supervision::EventKind;
 
 use super::amount::Amount;

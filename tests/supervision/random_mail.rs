@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use pando_simulation::mail::drive;
+use pando_rules_harness::mail::drive;
 
 use super::amount::Amount;
 

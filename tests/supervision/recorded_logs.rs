@@ -16,12 +16,12 @@ use pando_protocol::codec::{ENTRY_LIMIT, decode, encode};
 use pando_protocol::mail::Letters;
 use pando_protocol::message::Change;
 use pando_protocol::spec::{AutoShutdown, ChildSpec, Intensity, OnDisconnect, Restart, Strategy};
-use pando_simulation::mail::machines::{Health, Kind};
-use pando_simulation::mail::sim::{MailSim, Wanted, at};
-use pando_simulation::rules::dice::Dice;
-use pando_simulation::rules::replay::replay;
-use pando_simulation::rules::specs::{budget, nested, permanent, process, tree, with_restart, written};
-use pando_simulation::rules::world::World;
+use pando_rules_harness::mail::machines::{Health, Kind};
+use pando_rules_harness::mail::sim::{MailSim, Wanted, at};
+use pando_rules_harness::rules::dice::Dice;
+use pando_rules_harness::rules::replay::replay;
+use pando_rules_harness::rules::specs::{budget, nested, permanent, process, tree, with_restart, written};
+use pando_rules_harness::rules::world::World;
 use pando_supervision::{Batch, Cluster, Command, EndProof, RULES, Stamp, apply};
 
 /// Records anew where it says `rewrite`, as for golden bytes.
@@ -95,7 +95,7 @@ fn the_rules_can_be_raised_at_any_entry_of_an_older_log_with_failed_messages() {
             apply(&mut cluster, stamp, command);
             let mut raised = cluster.clone();
             apply(&mut raised, stamp, Command::RaiseRules(RULES));
-            pando_simulation::invariants::check(&raised)
+            pando_rules_harness::invariants::check(&raised)
                 .unwrap_or_else(|broken| panic!("version {version}: {broken:?}"));
             let dead = |cluster: &Cluster| cluster.mailbox(&at()).map(|mailbox| mailbox.dead.clone());
             assert_eq!(dead(&raised), dead(&cluster));

@@ -5,7 +5,7 @@
 
 use std::process::ExitCode;
 
-use pando_simulation::rules::{generator, replay::replay};
+use pando_rules_harness::rules::{generator, replay::replay};
 
 /// Commands between two hashes.
 const EACH: usize = 10;

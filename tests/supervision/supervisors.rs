@@ -6,8 +6,8 @@ use pando_protocol::cause::CauseClass;
 use pando_protocol::message::Change;
 use pando_protocol::spec::{AutoShutdown, ChildSpec, Intensity, Restart};
 use pando_protocol::view::State;
-use pando_simulation::rules::specs::{budget, ms, nested, path, permanent, process, tree};
-use pando_simulation::rules::world::World;
+use pando_rules_harness::rules::specs::{budget, ms, nested, path, permanent, process, tree};
+use pando_rules_harness::rules::world::World;
 use pando_supervision::EventKind;
 
 fn significant(id: &str, restart: Restart) -> ChildSpec {

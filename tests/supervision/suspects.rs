@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use pando_protocol::message::Change;
 use pando_protocol::spec::{Attempts, ChildSpec, Strategy};
-use pando_simulation::rules::specs::{nested, path, permanent, process, tree};
-use pando_simulation::rules::world::World;
+use pando_rules_harness::rules::specs::{nested, path, permanent, process, tree};
+use pando_rules_harness::rules::world::World;
 use pando_supervision::{Command, EventKind, RULES, report};
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -8,8 +8,8 @@ use pando_protocol::message::Change;
 use pando_protocol::session::{Ending, Observation};
 use pando_protocol::spec::{ChildSpec, OnDisconnect};
 use pando_protocol::view::{NodeState, State, Verdict};
-use pando_simulation::rules::specs::{path, permanent, process, tree};
-use pando_simulation::rules::world::World;
+use pando_rules_harness::rules::specs::{path, permanent, process, tree};
+use pando_rules_harness::rules::world::World;
 use pando_supervision::{Command, Done, EndProof, EventKind, report};
 
 fn node(name: &str) -> NodeName {

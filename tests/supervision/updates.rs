@@ -8,9 +8,9 @@ use pando_protocol::spec::{
     Signal, Strategy, TreeSpec, Work,
 };
 use pando_protocol::view::State;
-use pando_simulation::mail::story::Story;
-use pando_simulation::rules::specs::{budget, ms, nested, path, permanent, process, tree};
-use pando_simulation::rules::world::World;
+use pando_rules_harness::mail::story::Story;
+use pando_rules_harness::rules::specs::{budget, ms, nested, path, permanent, process, tree};
+use pando_rules_harness::rules::world::World;
 use pando_supervision::parts::{from_parts, parts};
 use pando_supervision::tree::specs::differences;
 use pando_supervision::{EndProof, report};

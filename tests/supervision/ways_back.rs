@@ -8,8 +8,8 @@ use pando_protocol::message::Change;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{ChildSpec, Restart, Strategy, TreeSpec};
 use pando_protocol::view::State;
-use pando_simulation::rules::specs::{budget, nested, permanent, process, tree, with_restart};
-use pando_simulation::rules::world::World;
+use pando_rules_harness::rules::specs::{budget, nested, permanent, process, tree, with_restart};
+use pando_rules_harness::rules::world::World;
 use pando_supervision::Command;
 use pando_supervision::cluster::StopReason;
 

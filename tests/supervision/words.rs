@@ -7,8 +7,8 @@ use pando_protocol::ids::{Incarnation, SessionId};
 use pando_protocol::message::Change;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::session::Observation;
-use pando_simulation::rules::specs::{path, permanent, tree};
-use pando_simulation::rules::world::World;
+use pando_rules_harness::rules::specs::{path, permanent, tree};
+use pando_rules_harness::rules::world::World;
 use pando_supervision::cluster::Stage;
 use pando_supervision::{Command, Done, EndProof, ReportedLeadership, Stamp};
 

@@ -1,4 +1,4 @@
-//! Helpers for the invariant checks in `tests/simulation/src/invariants.rs`. A node never calls them.
+//! Helpers for the invariant checks in `tests/rules_harness/src/invariants.rs`. A node never calls them.
 
 use std::time::Duration;
 

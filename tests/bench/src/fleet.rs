@@ -15,7 +15,7 @@ use super::load::Load;
 use super::measured::{Measured, median};
 use super::rows::Row;
 use pando_protocol::message::{Call, Found, Freshness, Query, Reply};
-use pando_simulation::rules::fleet;
+use pando_rules_harness::rules::fleet;
 use pando_tests::cluster::{Cluster, Options, SOON, free_socket};
 use pando_tests::wait::wait_until;
 

@@ -22,8 +22,8 @@ use pando_protocol::spec::{
     Backoff, ChildSpec, Command as Program, Intensity, MailboxSpec, OnDisconnect, Pool, ProcessSpec, Restart, Strategy,
     TreeSpec, Work,
 };
-use pando_simulation::rules::names::{change_name, observation_name};
-use pando_simulation::rules::specs::{nested, path, permanent, process, tree, written};
+use pando_rules_harness::rules::names::{change_name, observation_name};
+use pando_rules_harness::rules::specs::{nested, path, permanent, process, tree, written};
 use pando_supervision::cluster::{Run, Stage};
 use pando_supervision::{Cluster, Command, EndProof, ReportedLeadership, Stamp, apply};
 

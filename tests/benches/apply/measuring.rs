@@ -4,9 +4,9 @@ use std::cell::LazyCell;
 use std::time::Duration;
 
 use criterion::{BatchSize, Criterion};
-use pando_simulation::rules::load::{Load, pool};
-use pando_simulation::rules::sizes::{CONSTANT, LINEAR};
-use pando_simulation::rules::specs::tree;
+use pando_rules_harness::rules::load::{Load, pool};
+use pando_rules_harness::rules::sizes::{CONSTANT, LINEAR};
+use pando_rules_harness::rules::specs::tree;
 use pando_supervision::{Command, apply};
 
 use super::Bed;
