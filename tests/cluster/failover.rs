@@ -1,4 +1,4 @@
-//! A node dies, and what ran there runs elsewhere. `tests/simulated/failover.rs` has the other cases.
+//! A node dies, and what ran there runs elsewhere. `tests/simulator/scenarios/failover.rs` has the other cases.
 
 use pando_tests::cluster::{Cluster, sleepers};
 
