@@ -60,7 +60,7 @@ pub fn clients_of_peers() -> PathBuf {
             "--release",
             "--locked",
             "--manifest-path",
-            "tests/peers/Cargo.toml",
+            "tests/bench/peers/Cargo.toml",
             "--target-dir",
             place,
         ]);

@@ -2,9 +2,9 @@
 //!
 //! ```text
 //!   run ──► Daemons ── three of etcd, NATS or RabbitMQ, in a folder of their own (members, programs)
-//!     │         └── client ── `tests/peers`, a package of its own: says what it measured as an object of JSON
-//!     ├───► python ── arq, Dramatiq or Celery on Redis, from `tests/peers/python`
-//!     └───► otp ── nodes of Erlang, compiled from `tests/peers/erlang`
+//!     │         └── client ── `tests/bench/peers`, a package of its own: says what it measured as an object of JSON
+//!     ├───► python ── arq, Dramatiq or Celery on Redis, from `tests/bench/peers/python`
+//!     └───► otp ── nodes of Erlang, compiled from `tests/bench/peers/erlang`
 //! ```
 //!
 //! A peer that is not installed is skipped. The clients are built when the first one is needed.

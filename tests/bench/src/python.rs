@@ -1,4 +1,4 @@
-//! Messages that the Python library sends and handles. Its programs are in `tests/peers/python`, beside those of its peers.
+//! Messages that the Python library sends and handles. Its programs are in `tests/bench/peers/python`, beside those of its peers.
 
 use std::fs;
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ pub const MESSAGES: u64 = 10_000;
 
 /// The program that measures a library.
 pub fn program(library: &str) -> PathBuf {
-    repository().join(format!("tests/peers/python/with_{library}.py"))
+    repository().join(format!("tests/bench/peers/python/with_{library}.py"))
 }
 
 /// One child sends single messages and then batches, and another handles them.

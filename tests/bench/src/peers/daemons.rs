@@ -1,4 +1,4 @@
-//! The three daemons of a peer, and its client in `tests/peers`.
+//! The three daemons of a peer, and its client in `tests/bench/peers`.
 
 use std::collections::BTreeMap;
 use std::net::TcpStream;

@@ -32,7 +32,7 @@ const NODES: [&str; 3] = ["a@127.0.0.1", "b@127.0.0.1", "c@127.0.0.1"];
 /// It is skipped, or failed; why, in words.
 pub fn run(subject: Subject) -> Result<Measured, String> {
     let compiler = look_for("erlc", "erlang-base")?;
-    let sources = repository().join("tests/peers/erlang");
+    let sources = repository().join("tests/bench/peers/erlang");
     let compiled = Home::new()?;
     let files = ["failover.erl", "idle.erl", "memory.erl"].map(|name| sources.join(name));
     compiled.output(compiled.command(compiler).args(files))?;

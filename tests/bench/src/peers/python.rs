@@ -21,7 +21,7 @@ pub fn run(peer: Peer) -> Result<Measured, String> {
         look_for("python3", "python3")?,
     );
     let (mut home, library) = (Home::new()?, peer.name().to_lowercase());
-    let advice = "pip install -r tests/peers/python/requirements.txt";
+    let advice = "pip install -r tests/bench/peers/python/requirements.txt";
     home.output(home.command(&python).args(["-c", &format!("import redis, {library}")]))
         .map_err(|_| format!("{library} is not installed for {}: {advice}", python.display()))?;
 
