@@ -3,18 +3,14 @@
 //! These tests are one program because they mostly wait, and Cargo runs one program after another.
 
 mod alerts;
-mod cases;
 mod causes;
 mod clocks;
 mod disasters;
 mod disk_space;
 mod disks;
-mod drains;
 mod endpoints;
-mod failover;
 mod files;
 mod frozen;
-mod groups;
 mod half_broken;
 mod health;
 mod kills;
@@ -32,7 +28,6 @@ mod quorum;
 mod relay;
 mod releases;
 mod renewal;
-mod restarts;
 mod rotation;
 mod sessions;
 mod silent_leader;

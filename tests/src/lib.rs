@@ -6,6 +6,7 @@
 pub mod beats;
 pub mod clock;
 pub mod cluster;
+pub mod commands;
 pub mod disk;
 pub mod limits;
 pub mod namespace;

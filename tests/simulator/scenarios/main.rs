@@ -1,59 +1,15 @@
-//! Whole clusters in the simulator: its determinism, and schedules that the random ones rarely draw.
+//! Whole clusters in the simulator: schedules that the random ones rarely draw. `tests/mission` has a few more.
 
 mod consensus;
 mod failover;
 mod half_broken;
 mod handover;
 mod planned_work;
+mod running;
 
 use std::process::Command;
 
-/// Runs the simulator and expects that all promises hold. Returns the trace together with the logs of the nodes.
-/// The run is plain, unless the arguments name its parts.
-fn simulate(arguments: &str) -> String {
-    simulate_with_logs(arguments, "pando=info")
-}
-
-fn simulate_with_logs(arguments: &str, filter: &str) -> String {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_simulate"));
-    command
-        .args(["--no-shrink", "--trace"])
-        .args(arguments.split_whitespace())
-        .env("RUST_LOG", filter);
-    command.args((!arguments.contains("--parts")).then_some("--plain"));
-    let output = command.output().unwrap();
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(
-        output.status.success(),
-        "{text}{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    text
-}
-
-/// Expects these texts in this order, after the first fault.
-#[track_caller]
-fn assert_in_order(trace: &str, texts: &[&str]) {
-    ["FAULT"].iter().chain(texts).fold(trace, |rest, text| {
-        rest.split_once(text)
-            .unwrap_or_else(|| panic!("`{text}` is missing or too early in:\n{trace}"))
-            .1
-    });
-}
-
-#[test]
-fn two_runs_of_one_seed_give_the_same_trace_and_the_same_packets_with_or_without_logs() {
-    let run = |filter| {
-        let faults = "0+3000:loss:n2:10 300+900:kill:leader 700+2200:power:n3";
-        let text = simulate_with_logs(&format!("--seeds 2 --seconds 3 --faults {faults}"), filter);
-        // The last line has the digest of all packets, and then the speed.
-        let lines = text.rsplit_once(" simulated seconds").unwrap().0.lines();
-        Vec::from_iter(lines.filter(|line| !line.contains(" pando_"))).join("\n")
-    };
-    let first = run("off");
-    assert!(first.contains("the obituary of session"), "{first}");
-    assert_eq!(first, run("pando=info"));
-}
+use crate::running::{assert_in_order, simulate};
 
 #[test]
 fn a_leader_is_elected_although_each_fsync_is_slow() {
@@ -62,21 +18,9 @@ fn a_leader_is_elected_although_each_fsync_is_slow() {
 }
 
 #[test]
-fn a_leader_that_is_cut_off_renews_no_lease() {
-    let trace = simulate("--seeds 2 --seconds 4 --faults 0+3000:isolate:leader");
-    assert_in_order(&trace, &["this node leads", "ends: Signal", "silent beyond its lease"]);
-}
-
-#[test]
 fn a_large_message_on_thin_links_does_not_stop_the_cluster() {
     let trace = simulate("--seeds 2 --seconds 6 --faults 0+6000:thin:all:30 1000+1:large:all:1000");
     assert_in_order(&trace, &["a large message is handled", "all faults have ended"]);
-}
-
-#[test]
-fn a_node_that_is_cut_off_kills_its_children_although_its_guard_hangs() {
-    let trace = simulate("--seeds 2 --seconds 4 --faults 0+3000:isolate:n2 1400+1600:pause-guard:n2");
-    assert_in_order(&trace, &["the guard is late", "silent beyond its lease"]);
 }
 
 #[test]

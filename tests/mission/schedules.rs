@@ -7,9 +7,8 @@ use pando_protocol::message::{Found, Query};
 use pando_protocol::schedule::SCHEDULED_FOR;
 use pando_protocol::{human, timestamp};
 use pando_tests::cluster::{Cluster, SOON, path};
+use pando_tests::commands::{one_node, pando, spec_file};
 use pando_tests::wait::{pass, wait_until};
-
-use super::{one_node, pando, spec_file};
 
 /// Starts a worker. Its mailbox is paused before it gets its schedules, so it keeps every message.
 async fn paused_with(cluster: &Cluster, schedules: &str) {

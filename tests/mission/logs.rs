@@ -7,9 +7,8 @@ use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use pando_tests::cluster::{Cluster, Options, SOON};
+use pando_tests::commands::{Ran, apply_with_mailboxes, one_node, pando, spec_file};
 use pando_tests::wait::{pass, wait_until_blocking};
-
-use super::{Ran, apply_with_mailboxes, one_node, pando, spec_file};
 
 /// A child that runs a script and then stays.
 fn child(id: &str, script: &str) -> String {

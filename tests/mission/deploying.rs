@@ -6,8 +6,7 @@ use std::os::unix::fs::symlink;
 
 use pando_protocol::client::identity::Role;
 use pando_tests::cluster::{Cluster, Options};
-
-use super::{Ran, one_node, pando, spec_file};
+use pando_tests::commands::{Ran, one_node, pando, spec_file};
 
 const SITE: &str = r#"
 name = "site"

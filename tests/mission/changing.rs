@@ -5,10 +5,9 @@ use std::process::Stdio;
 use std::sync::mpsc;
 
 use pando_tests::cluster::SOON;
+use pando_tests::commands::{TREE, one_node, pando, spec_file};
 use pando_tests::wait::wait_until;
 use serde_json::{Value, json};
-
-use super::{TREE, one_node, pando, spec_file};
 
 /// A tree with one child that stays.
 const CALM: &str = "name = \"t\"\n[[children]]\nid = \"stay\"\ncommand = [\"sleep\", \"infinity\"]\n";

@@ -2,10 +2,9 @@
 
 use pando_protocol::view::State;
 use pando_tests::cluster::{Cluster, SOON};
+use pando_tests::commands::{Ran, one_node, pando, spec_file};
 use pando_tests::programs;
 use pando_tests::wait::wait_until;
-
-use super::{Ran, one_node, pando, spec_file};
 
 /// Applies a tree whose child holds a lock while it runs, and needs time to give it up after SIGUSR1.
 fn apply(cluster: &Cluster, id: &str, keys: &str) -> Ran {

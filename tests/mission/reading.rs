@@ -1,10 +1,9 @@
 //! Reading verbs: every field that programs are promised, with its value.
 
 use pando_tests::cluster::{Cluster, SOON};
+use pando_tests::commands::{TREE, one_node, pando, spec_file};
 use pando_tests::wait::wait_until;
 use serde_json::{Value, json};
-
-use super::{TREE, one_node, pando, spec_file};
 
 /// [`TREE`], after the crash of `once`, whole again.
 async fn with_tree() -> Cluster {
@@ -144,7 +143,8 @@ async fn streams_are_one_object_a_line_and_a_difference_names_its_keys() {
         "{later:#?}"
     );
 
-    let words = |ran: &super::Ran| ran.json_lines().iter().any(|line| line["line"] == json!("last words"));
+    let words =
+        |ran: &pando_tests::commands::Ran| ran.json_lines().iter().any(|line| line["line"] == json!("last words"));
     let written = async || pando(&cluster, "logs /t/once --output json").with_code(0);
     let logs = wait_until("the last words in the log", SOON, written, words)
         .await

@@ -3,9 +3,8 @@
 use std::fs;
 
 use pando_tests::cluster::Cluster;
+use pando_tests::commands::{Ran, apply_with_mailboxes, one_node, pando, spec_file};
 use serde_json::{Value, json};
-
-use super::{Ran, apply_with_mailboxes, one_node, pando, spec_file};
 
 /// A pool and a worker with mailboxes, whose processes ask for no message.
 const SHOP: &str = r#"
