@@ -79,10 +79,11 @@ impl Transition<'_> {
 
     fn swap_in(&mut self, mut saved: Cluster, skipped_seconds: u64) {
         Transition::new(&mut saved, self.wall()).raise_rules(self.cluster.head.rules);
+        let marks_restore = self.cluster.follows(MARK_RESTORED_CLUSTERS);
         self.replace_state(|mut own| {
             skip_numbers(&mut saved, &own, skipped_seconds);
             advance_time(&mut own, saved.head.now);
-            saved.head.was_restored = own.follows(MARK_RESTORED_CLUSTERS);
+            saved.head.was_restored = marks_restore;
             saved.head.grown_lease = own.head.grown_lease;
             merged(saved, own)
         });

@@ -389,10 +389,11 @@ pub fn message(cluster: &Cluster, of: &Path, id: &str) -> Result<MessageRow, Rej
             true,
         )),
     });
+    let purge_frees_ids = cluster.follows(PURGE_FREES_IDS);
     found.ok_or_else(|| match mailbox.ids.get(id) {
         // The id is still remembered, but its message is gone and is not a dead letter. So the message is done, because
         // a purge would have forgotten the id.
-        Some(number) if cluster.follows(PURGE_FREES_IDS) && !mailbox.dead.contains_key(number) => {
+        Some(number) if purge_frees_ids && !mailbox.dead.contains_key(number) => {
             let why = format!("{FINISHED_MESSAGE} {id:?}: it is done, and its content is no longer kept");
             Rejection::WrongState { path: of.clone(), why }
         }

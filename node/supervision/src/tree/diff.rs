@@ -610,6 +610,7 @@ pub(crate) fn needs_restart(cluster: &Cluster, known: &Process, spec: &ProcessSp
     if let Some(restarts) = restarts_job(known, spec, cluster.head.now) {
         return restarts;
     }
+    let updates_in_place = cluster.follows(UPDATE_IN_PLACE);
     keys.iter().any(|key| match (key.as_str(), &known.phase) {
         ("files", ProcessPhase::Assigned(run)) if run.serves() => !known.spec.only_reloads_files_for(spec),
         ("files" | "parameters" | "env_file" | "mounts" | "args" | "expand_env", _) => true,
@@ -622,7 +623,7 @@ pub(crate) fn needs_restart(cluster: &Cluster, known: &Process, spec: &ProcessSp
         // These keys take effect only when a process starts. That includes `on_disconnect`, which the guard process
         // receives only at that moment.
         ("command" | "env" | "cwd" | "redirect_stderr" | "reads_problems" | "on_disconnect", _) => true,
-        _ if !cluster.follows(UPDATE_IN_PLACE) => true,
+        _ if !updates_in_place => true,
         // If a child still waits to start, a restart interrupts nothing, and it ends the child's backoff.
         (_, ProcessPhase::Pending(_) | ProcessPhase::Down(DownReason::Supervisor | DownReason::Failed)) => true,
         (_, ProcessPhase::Assigned(run)) if run.stage == Stage::Assigned && !run.delay.is_zero() => true,
