@@ -14,13 +14,17 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::Ran;
 
 fn command(folder: &Path, line: &str) -> Command {
+    command_with_timers(folder, line, Timers::SHORT)
+}
+
+fn command_with_timers(folder: &Path, line: &str, timers: Timers) -> Command {
     let mut command = Command::new(programs::folder().join("pando"));
     command.args(line.split(' ')).current_dir(folder).stdin(Stdio::null());
     for variable in ["PANDO_ENDPOINTS", "PANDO_IDENTITY", "PANDO_CONTEXT"] {
         command.env_remove(variable);
     }
     // The nodes inherit these variables.
-    for flag in Timers::SHORT.flags() {
+    for flag in timers.flags() {
         let (name, value) = flag
             .trim_start_matches('-')
             .split_once('=')
@@ -75,9 +79,13 @@ pub struct Dev(Child);
 impl Dev {
     /// Starts it; what it says goes to `dev.log`. Waits until it says that the cluster is up.
     pub fn start(folder: &Path, line: &str) -> Self {
+        Self::with_timers(folder, line, Timers::SHORT)
+    }
+
+    pub fn with_timers(folder: &Path, line: &str, timers: Timers) -> Self {
         let log = folder.join("dev.log");
         let file = File::create(&log).expect("a log");
-        let child = command(folder, line)
+        let child = command_with_timers(folder, line, timers)
             .stdout(file.try_clone().expect("a descriptor"))
             .stderr(file)
             .spawn();

@@ -4,7 +4,6 @@ mod answers;
 mod archive;
 mod fourth;
 mod grove;
-mod patient_dev;
 mod rows;
 mod second;
 mod stored;

@@ -24,6 +24,11 @@ pub fn unpacked(release: &str) -> TempDir {
             .unwrap()
             .success()
     );
+    // A starting node kills all processes with the mark of its folder, and several tests unpack folders with the same marks.
+    for node in ["n1", "n2", "n3"] {
+        let mark = folder.path().join("data").join(node).join("data/mark");
+        fs::write(mark, format!("{:032x}", rand::random::<u128>())).unwrap();
+    }
     folder
 }
 

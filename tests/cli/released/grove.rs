@@ -9,17 +9,16 @@ use pando_protocol::client::Client;
 use pando_protocol::client::identity::Identity;
 use pando_protocol::message::Query;
 use pando_supervision::RULES;
-use pando_tests::cluster::SOON;
+use pando_tests::cluster::{SOON, Timers};
 use pando_tests::wait::{wait_until, wait_until_blocking};
 use pando_tests::{namespace, needs};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::super::Ran;
-use super::super::dev::run;
+use super::super::dev::{Dev, run};
 use super::answers::Answers;
 use super::archive::{has_lost_its_runs, shown};
-use super::patient_dev::PatientDev;
 use super::rows::{assert_holds, path_of, text_of, without};
 
 /// Whether the calling test has its own network. If not, this has run it again in one, and the caller must return.
@@ -45,7 +44,7 @@ pub struct Grove<'f> {
     pub client: Client,
     /// The address of the HTTP API of one node.
     pub http: String,
-    dev: PatientDev,
+    dev: Dev,
 }
 
 impl<'f> Grove<'f> {
@@ -81,7 +80,8 @@ impl<'f> Grove<'f> {
     }
 
     fn start(folder: &'f TempDir, data: &str) -> Self {
-        let dev = PatientDev::start(folder.path(), data);
+        // On a busy machine, a short lease can end, and that would change the stored counters.
+        let dev = Dev::with_timers(folder.path(), &format!("dev --data {data}"), Timers::PATIENT);
         let status = || run(folder.path(), "cluster status --output json").with_code(0).json();
         wait_until_blocking("the current rules", SOON, status, |status| status["rules"] == RULES);
         let data = folder.path().join(data);
@@ -143,7 +143,7 @@ impl<'f> Grove<'f> {
 
     /// Stops the cluster in order.
     pub fn stop(mut self) {
-        self.dev.interrupt();
+        self.dev.interrupt(self.folder.path());
     }
 }
 
