@@ -3,6 +3,7 @@
 //! A test here takes a few seconds, and passes on a busy machine. It needs no root, no fixed port and no program that the README
 //! does not name. Other tests of real nodes belong in `tests/cli` or `tests/cluster`.
 
+mod attempts;
 mod cases;
 mod changing;
 mod deploying;

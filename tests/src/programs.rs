@@ -103,6 +103,8 @@ fn cargo(words: &[&str]) {
     for (name, _) in std::env::vars_os().filter(|(name, _)| is_of_package(&name.to_string_lossy())) {
         cargo.env_remove(name);
     }
+    // `.ci/tests` sets this for the test harness alone. Build scripts look at it too.
+    cargo.env_remove("RUSTC_BOOTSTRAP");
     let status = cargo.status().expect("cargo runs");
     assert!(status.success(), "this fails: cargo {}", words.join(" "));
 }

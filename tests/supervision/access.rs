@@ -263,6 +263,7 @@ fn ask_as(world: &mut World, by: &str, change: Change) {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn tasks_do_not_push_other_requests_out_of_the_events() {
     let mut load = Load::new(&[0]);
     let mut ask = |change| {

@@ -173,6 +173,7 @@ fn a_run_that_is_given_back_costs_nothing_and_still_runs_if_it_is_temporary_or_a
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn each_repeated_loss_halves_the_pace_of_the_restarts() {
     let mut world = World::new(&["n1"]);
     world.apply(&written("name = 't'", &[("a", "count = 60")]));

@@ -278,6 +278,7 @@ fn messages_in_flight_wait_again_without_blame_and_their_numbers_are_not_reused(
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn the_states_of_generated_sequences_can_be_restored() {
     let count = Amount {
         few: 8,

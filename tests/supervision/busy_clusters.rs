@@ -141,6 +141,7 @@ fn an_event_names_eight_members_and_counts_the_others() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn a_large_node_is_filled_and_drained_in_steps() {
     let mut load = running(workers(2_500), 0);
     load.step(load.join("n2", 2_500));

@@ -70,6 +70,7 @@ fn two_processes_agree_to_the_byte_also_across_a_snapshot() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn a_snapshot_at_any_index_makes_no_difference() {
     let sim = generator::run_upgraded(3, 60, 20).unwrap_or_else(|broken| panic!("{broken}"));
     let straight = replay(&sim.log, 1, None).expect("it can be written");

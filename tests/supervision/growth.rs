@@ -40,11 +40,13 @@ fn assert_tenfold_size_costs_at_most(factor: u64, cases: &[Case]) {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn an_event_costs_the_same_however_many_children_wait() {
     assert_tenfold_size_costs_at_most(1, &CONSTANT);
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn a_command_for_ten_times_the_members_costs_at_most_twelve_times_as_much() {
     assert_tenfold_size_costs_at_most(12, &LINEAR);
 }
@@ -244,6 +246,7 @@ fn the_runs_of_a_lost_node_end_in_steps() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn a_large_node_that_was_stopped_with_its_cluster_comes_back_without_a_loss() {
     let mut load = finished(running(workers(2_100), 2_100));
     let Command::GrantSession(mut request) = load.join("n1", 2_100) else {
@@ -340,6 +343,7 @@ fn a_large_group_that_almost_fits_is_not_tried_for_every_event() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn a_large_group_that_cannot_leave_a_drained_node_is_not_visited_for_every_event() {
     for strategy in [Strategy::OneForAll, Strategy::RestForOne] {
         let stuck = |size| {

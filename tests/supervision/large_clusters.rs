@@ -43,6 +43,7 @@ fn a_late_node_ranks_even_behind_an_avoided_one_until_it_beats_again() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn after_an_outage_each_node_gets_its_children_back_and_none_is_assigned_twice() {
     let before = fleet::running(120, 10);
     for has_leader_noticed in [true, false] {

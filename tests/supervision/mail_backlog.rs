@@ -54,6 +54,7 @@ fn assert_done_before_the_backlog(story: &Story, number: u64) {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn scattered_bad_messages_die_on_the_way_and_make_no_worker_sick() {
     let mut story = fast_pool(&["n1"], 450);
     work(&mut story, 550, |number| number % 40 == 0);
@@ -71,6 +72,7 @@ fn a_message_that_crashed_its_worker_does_not_wait_for_the_backlog() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn a_trial_does_not_wait_for_the_backlog() {
     let mut story = fast_pool(&["n1", "n2"], 800);
     let number = story.holds(0)[0];
@@ -80,6 +82,7 @@ fn a_trial_does_not_wait_for_the_backlog() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn endless_retries_hold_up_neither_new_messages_nor_other_retries() {
     let mut story = fast_pool(&["n1"], 500);
     story.set(|wanted| (wanted.mailbox.max_attempts, wanted.mailbox.retry_delay) = (Attempts::Unlimited, ms(10)));

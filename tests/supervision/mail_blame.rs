@@ -102,6 +102,7 @@ fn one_is_quick() -> Story {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn a_quick_worker_that_gets_stuck_gets_nothing_more_ahead_and_one_that_may_hold_less_gets_less() {
     let mut stuck = one_is_quick();
     for number in stuck.holds(0).into_iter().take(5) {
@@ -130,6 +131,7 @@ fn a_quick_worker_that_gets_stuck_gets_nothing_more_ahead_and_one_that_may_hold_
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn what_was_handed_ahead_to_a_worker_that_became_slow_goes_to_others_and_nothing_more_comes_ahead() {
     let mut story = one_is_quick();
     let ahead = story.holds(0).split_off(100);

@@ -90,11 +90,13 @@ fn is_a_full_account(sim: &MailSim, max_attempts: u32) {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn ten_poisons_among_ten_thousand_are_charged_three_times_each_and_nothing_else_is() {
     is_a_full_account(&wide_poison_run(3), 3);
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn with_one_attempt_each_poison_is_charged_once() {
     is_a_full_account(&wide_poison_run(1), 1);
 }

@@ -44,6 +44,7 @@ fn events(story: &Story, kind: EventKind) -> Vec<String> {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn an_outage_costs_what_the_workers_held_and_one_dead_letter_a_minute() {
     for (workers, prefetch, attempts, dead) in [(1, 1, 3, 0), (3, 16, 3, 0), (1, 1, 1, 5 + 2), (1, 16, 1, 4 + 16 + 2)] {
         let mut story = Story::new(&["n1"], workers, |mailbox| {
@@ -204,6 +205,7 @@ fn messages_that_all_need_their_last_attempt_are_done() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn many_dead_letters_make_few_events_that_count_them_all() {
     for pause in [ms(1), ms(1_500)] {
         let mut story = Story::new(&["n1"], 1, |_| {});

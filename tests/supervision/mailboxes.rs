@@ -570,6 +570,7 @@ fn a_mailbox_with_thousands_of_messages_is_closed_in_steps_and_keeps_all_of_them
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn a_lower_limit_reaches_thousands_of_messages_in_steps_and_none_of_them_is_handed_out_before() {
     let mut story = Story::new(&["n1"], 1, |mailbox| {
         mailbox.prefetch = 2_000;
@@ -772,6 +773,7 @@ fn whoever_asks_hears_of_attempts_that_failed_and_not_of_those_that_were_given_b
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn what_one_client_was_answered_stays_small_however_many_messages_were_known() {
     let mut cluster = Story::new(&["n1"], 1, |_| {}).sim.cluster;
     let named = |number| NewMessage {

@@ -114,6 +114,7 @@ fn four_times_as_many_cost_four_times_as_much(what: &str, costs: impl Fn(u32) ->
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn four_times_as_many_that_are_placed_in_one_go_cost_about_four_times_as_much() {
     for strategy in [Strategy::OneForOne, Strategy::OneForAll, Strategy::RestForOne] {
         for (colocate, spread) in [(false, false), (false, true), (true, false)] {

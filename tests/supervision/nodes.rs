@@ -248,6 +248,7 @@ fn a_loss_while_a_supervisor_stops_moves_nothing_and_the_stop_goes_on() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn of_sixty_children_of_a_lost_node_fifty_start_at_once_and_the_rest_one_by_one() {
     let mut world = World::new(&["n1"]);
     let names: Vec<String> = (0..60).map(|n| format!("c{n}")).collect();
@@ -279,6 +280,7 @@ fn of_sixty_children_of_a_lost_node_fifty_start_at_once_and_the_rest_one_by_one(
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn a_group_of_sixty_on_a_lost_node_starts_once_the_last_of_it_may() {
     for strategy in [Strategy::OneForAll, Strategy::RestForOne] {
         let mut world = World::new(&["n1"]);
@@ -304,6 +306,7 @@ fn a_group_of_sixty_on_a_lost_node_starts_once_the_last_of_it_may() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn a_pool_of_sixty_that_its_group_takes_down_with_a_lost_node_waits_as_long_as_on_its_own() {
     for (inner, colocate) in [
         (Strategy::OneForOne, false),

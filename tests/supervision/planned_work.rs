@@ -187,6 +187,7 @@ fn a_pool_of_one_with_a_spare_worker_is_updated_and_drained_without_a_gap() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn no_spare_worker_outlives_a_pool_that_shrinks_during_its_update() {
     for (seconds, count) in [(5, 1), (30, 1), (30, 2), (60, 1)] {
         let mut world = cluster(&["n1", "n2"], &web("a", 3, "update.extra = 1"));

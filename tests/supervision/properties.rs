@@ -292,31 +292,37 @@ fn sequences_with_policies_that_found_a_fault_of_the_rules_pass() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn random_sequences_with_updates_dependencies_and_holds_break_no_rule_and_heal() {
     sequences_reach(OF_POLICIES, policies::run);
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn random_sequences_with_children_on_demand_break_no_rule_and_heal() {
     sequences_reach([EventKind::ChildSpawned, EventKind::ChildGone], on_demand::run);
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn random_sequences_with_planned_work_break_no_rule_and_heal() {
     sequences_reach([EventKind::ChildSpawned, EventKind::RemovalRequested], planned::run);
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn random_sequences_with_children_that_stay_break_no_rule_and_heal() {
     sequences_reach([EventKind::ChildRehomed], planned::run_with_homes);
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn random_sequences_with_outages_break_no_rule_and_heal() {
     sequences_reach([EventKind::ChildUnreachable, EventKind::ChildReachable], outages::run);
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn random_sequences_with_jobs_break_no_rule_and_heal() {
     sequences_reach(OF_JOBS, jobs::run);
 }

@@ -232,6 +232,7 @@ fn removing_a_mailbox_loses_no_scheduled_message_silently() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn a_hundred_thousand_messages_are_released_and_cancelled_in_steps() {
     let mut leader = Leader::with("");
     for _ in 0..10 {

@@ -128,6 +128,7 @@ fn a_quarantine_shows_its_evidence_and_a_start_forgets_it() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn only_the_killers_are_quarantined_although_others_die_with_them() {
     for (nodes, fuse, killers) in [
         (2, 1, &[A][..]),

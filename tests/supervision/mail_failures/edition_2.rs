@@ -28,6 +28,7 @@ fn second(story: &mut Story, fails: impl Fn(u64) -> bool) {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn an_outage_makes_no_dead_letter_and_work_continues_within_two_minutes() {
     // The numbers are the workers, the messages that come together, the seconds between them, the seconds of the outage,
     // and that every so many messages need the database.
