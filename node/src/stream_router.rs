@@ -60,9 +60,9 @@ impl StreamHandlers {
             _ => Box::pin(self.clone().pass(stream)),
         };
         if is_on_main_thread && !is_urgent {
-            Pool::Work.run(serving).await
+            Pool::Work.run(serving).await;
         } else {
-            serving.await
+            serving.await;
         }
     }
 

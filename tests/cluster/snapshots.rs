@@ -117,7 +117,7 @@ async fn a_damaged_snapshot_stops_its_node_names_the_place_and_the_repair_that_i
         ("three bytes short", |bytes| bytes.truncate(bytes.len() - 3)),
         ("empty", Vec::clear),
         ("another file", |bytes| {
-            *bytes = b"not a snapshot, but long enough to be one".to_vec()
+            *bytes = b"not a snapshot, but long enough to be one".to_vec();
         }),
     ];
     for (harm, inflict) in harms {

@@ -47,14 +47,14 @@ type Damage = (&'static str, fn(&mut Cluster));
 const DAMAGES: &[Damage] = &[
     ("a session lists exactly the runs", |cluster| run(cluster).slots += 1),
     ("no run is assigned under a session that is over", |cluster| {
-        node(cluster).sessions.clear()
+        node(cluster).sessions.clear();
     }),
     ("a silent session holds only", |cluster| {
-        node(cluster).sessions.values_mut().for_each(|one| one.silent = true)
+        node(cluster).sessions.values_mut().for_each(|one| one.silent = true);
     }),
     ("no node takes more than its slots", |cluster| node(cluster).slots = 1),
     ("no child is pending while a node fits it", |cluster| {
-        node(cluster).slots = 3
+        node(cluster).slots = 3;
     }),
     ("no group is pending while places", |cluster| node(cluster).slots = 4),
     ("the indexes match the state", |cluster| node(cluster).drained = true),
@@ -63,34 +63,34 @@ const DAMAGES: &[Damage] = &[
         member(cluster, "/t/p/1").restart = Restart::Temporary;
     }),
     ("what waits stands in the queue", |cluster| {
-        cluster.placement = Default::default()
+        cluster.placement = Default::default();
     }),
     ("queue and timers name only what waits", |cluster| {
-        cluster.placement.insert(9, path("/t/p/0"))
+        cluster.placement.insert(9, path("/t/p/0"));
     }),
     ("no more than three unpaid endings", |cluster| {
-        member(cluster, "/t/p/0").unpaid = 4
+        member(cluster, "/t/p/0").unpaid = 4;
     }),
     ("incarnations are given once", |cluster| run(cluster).incarnation.0 = 1),
     ("incarnations of a path grow", |cluster| run(cluster).incarnation.0 = 0),
     ("a run keeps its place", |cluster| {
-        run(cluster).node = "n9".parse().expect("a name")
+        run(cluster).node = "n9".parse().expect("a name");
     }),
     ("updates and gates lose nothing", |cluster| {
-        run(cluster).dependency_stage = DependencyStage::Waiting
+        run(cluster).dependency_stage = DependencyStage::Waiting;
     }),
     ("what an operator stopped does not run", |cluster| {
-        member(cluster, "/t/p/0").hold = Hold::Quarantined
+        member(cluster, "/t/p/0").hold = Hold::Quarantined;
     }),
     ("nothing waits for its turn", |cluster| {
         process(cluster, "/t/p/2").phase = ProcessPhase::Down(DownReason::Supervisor);
     }),
     ("what is kept is bounded", |cluster| cluster.head.reply_bytes += 1),
     ("messages are conserved", |cluster| {
-        mailbox(cluster).counters.purged += 1
+        mailbox(cluster).counters.purged += 1;
     }),
     ("each message stands where its state says", |cluster| {
-        mailbox(cluster).queues = Default::default()
+        mailbox(cluster).queues = Default::default();
     }),
     ("a mailbox knows what it weighs", |cluster| mailbox(cluster).bytes += 1),
 ];

@@ -81,7 +81,7 @@ fn bytes_of_a_command() {
     assert_limit(&mut Load::new(&[1]), MAX_COMMAND_BYTES, "command and env", |bytes| {
         // The program and its argument each count one byte more.
         let child = process("a", |_, spec| {
-            spec.command.args = vec!["x".repeat(bytes - spec.command.program.len() - 2)]
+            spec.command.args = vec!["x".repeat(bytes - spec.command.program.len() - 2)];
         });
         Change::Apply(tree("t", |_| {}, vec![child]))
     });

@@ -202,7 +202,7 @@ fn whatever_happens_at_most_one_worker_is_stopped_as_unhealthy_and_the_pool_heal
                     _ = world.change(Change::Scale {
                         pool: path("/t/p"),
                         count: [2, 3][dice.below(2)],
-                    })
+                    });
                 }
                 10 => {
                     world.lose("n1");

@@ -341,7 +341,7 @@ fn a_crash_charged_to_a_message_leaves_the_budget_of_the_pool_whole() {
         ..Wanted::default()
     };
     let mut story = Story::with(&["n1"], 1, wanted, |mailbox| {
-        mailbox.max_attempts = Attempts::Limited(9)
+        mailbox.max_attempts = Attempts::Limited(9);
     });
     story.send(2);
     for _ in 0..8 {

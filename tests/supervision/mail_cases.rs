@@ -196,7 +196,7 @@ fn a_lower_limit_sets_aside_at_once_and_a_higher_one_revives_nothing() {
 #[test]
 fn what_is_set_aside_is_kept_and_looking_changes_nothing() {
     let mut story = Story::new(&["n1", "n2", "n3"], 3, |mailbox| {
-        mailbox.max_attempts = Attempts::Limited(2)
+        mailbox.max_attempts = Attempts::Limited(2);
     });
     let kind = |number: usize| {
         if number.is_multiple_of(10) {

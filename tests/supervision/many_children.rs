@@ -21,7 +21,7 @@ impl Many {
     fn tree(&self, count: u32) -> Change {
         let child = |n| {
             process(&format!("c{n:05}"), |_, process| {
-                process.place.spread = self.spread.then(|| "zone".into())
+                process.place.spread = self.spread.then(|| "zone".into());
             })
         };
         let children = (0..count).map(child).collect();

@@ -232,7 +232,7 @@ fn groups() -> Log {
     let mut world = world(&[("n1", 4), ("n2", 9), ("n3", 9)]);
     let on = |id, node: &str| {
         process(id, |_, spec| {
-            spec.place.require = [format!("at={node}").parse().expect("a label")].into()
+            spec.place.require = [format!("at={node}").parse().expect("a label")].into();
         })
     };
     let across = vec![on("a", "n1"), on("b", "n2"), on("c", "n3")];

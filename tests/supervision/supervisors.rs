@@ -82,7 +82,7 @@ fn a_significant_child_that_ends_for_its_nodes_sake_ends_no_supervisor() {
     type End = fn(&mut World, &str);
     let ends: [(&str, End); 4] = [
         ("a drain", |world, node| {
-            _ = world.change(Change::Drain(node.parse().unwrap())).unwrap()
+            _ = world.change(Change::Drain(node.parse().unwrap())).unwrap();
         }),
         ("a shutdown", |world, node| world.leave(node)),
         ("a loss", |world, node| world.lose(node)),

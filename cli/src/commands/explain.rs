@@ -186,7 +186,7 @@ fn refused_starts(failures: &[(NodeName, String)], avoided: &[StartFailure], col
     }
     // An older node sends only the reasons.
     if avoided.is_empty() {
-        for (node, why) in failures.iter() {
+        for (node, why) in failures {
             text.push_str(&format!("  {node}: {}\n", one_line(why)));
         }
     }

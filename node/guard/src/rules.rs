@@ -443,7 +443,7 @@ impl GuardRules {
     fn kill(&mut self, now: BootTime, run: RunId) {
         if self.works(run) {
             self.change(run, |known| {
-                known.reaper = ReaperState::Kills(now.plus(REAPER_KILL_TIMEOUT))
+                known.reaper = ReaperState::Kills(now.plus(REAPER_KILL_TIMEOUT));
             });
             self.actions.push(GuardAction::Order(run, ToReaper::Kill));
         }
@@ -547,7 +547,7 @@ impl GuardRules {
     fn reaper_gone(&mut self, run: RunId) {
         if self.runs.contains_key(&run) {
             self.change(run, |known| {
-                known.reaper = ReaperState::Lost(known.reaper != ReaperState::Works)
+                known.reaper = ReaperState::Lost(known.reaper != ReaperState::Works);
             });
             self.lost.insert(run);
             self.actions.push(GuardAction::EndOrphans);

@@ -93,9 +93,9 @@ fn search(mark: &str, known: &HashSet<(Pid, u64)>) -> io::Result<Vec<Stat>> {
     for process in procfs::living()?.into_iter().filter(|process| process.pid != own) {
         let is_ours = known.contains(&(process.pid, process.started)) || is_marked(process.pid, mark)?;
         if is_ours {
-            found.push(process)
+            found.push(process);
         } else {
-            others.push(process)
+            others.push(process);
         }
     }
     let mut next = 0;

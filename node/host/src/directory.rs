@@ -73,7 +73,7 @@ impl Directory {
                 _ = directory.known.send_replace(KnownMembers {
                     members,
                     is_announced: false,
-                })
+                });
             }
             Ok(None) => {}
             Err(error) => {

@@ -69,7 +69,7 @@ impl RunFolders {
                 _ = runs
                     .iter()
                     .position(|other| *other == run)
-                    .map(|at| runs.swap_remove(at))
+                    .map(|at| runs.swap_remove(at));
             };
             deleting.iter().for_each(|deleting| deleting.send_modify(remove));
         });

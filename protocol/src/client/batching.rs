@@ -278,8 +278,8 @@ fn take_fitting(own: &Write, waiting: &mut VecDeque<WaitingWrite>) -> Vec<Waitin
             continue;
         }
         let (more, larger) = size(&next.write);
-        messages = messages + more;
-        bytes = bytes + larger;
+        messages += more;
+        bytes += larger;
         if messages > MAX_BATCH || bytes > MAX_BATCH_BYTES as u64 {
             waiting.push_front(next);
             break;

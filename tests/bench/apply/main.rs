@@ -520,7 +520,7 @@ fn thousand() -> TreeSpec {
 fn supervisors(argument: &str) -> Vec<ChildSpec> {
     let child = |n| {
         process(&format!("c{n}"), |_, process| {
-            process.command.args = vec![argument.into()]
+            process.command.args = vec![argument.into()];
         })
     };
     let children = || (0..CHILDREN).map(child).collect();

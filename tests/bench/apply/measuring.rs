@@ -18,7 +18,7 @@ pub fn measure(cases: &[(String, Bed, Command)]) {
         let setup = || (bed.cluster.clone(), command.clone());
         let routine = |(mut cluster, command)| (apply(&mut cluster, bed.stamp(), command), cluster);
         criterion.bench_function(name, |bencher| {
-            bencher.iter_batched(setup, routine, BatchSize::SmallInput)
+            bencher.iter_batched(setup, routine, BatchSize::SmallInput);
         });
     }
     at_two_sizes(&mut criterion);

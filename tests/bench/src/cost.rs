@@ -18,9 +18,9 @@ impl Cpu {
         for node in cluster.nodes() {
             let micros = cpu_micros(node.pid());
             if node.name().as_str() == leader {
-                leads += micros
+                leads += micros;
             } else {
-                follow += micros
+                follow += micros;
             }
         }
         let client = cpu_micros(std::process::id());

@@ -7,7 +7,7 @@ use super::*;
 
 fn pool(workers: u32) -> Story {
     Story::new(&["n1", "n2", "n3"], workers, |mailbox| {
-        *mailbox = MailboxSpec::of_edition_2()
+        *mailbox = MailboxSpec::of_edition_2();
     })
 }
 

@@ -294,10 +294,10 @@ fn accept_all(requests: Vec<QueuedRequest>, sent: &Sent, mut place: Option<Owned
         for message in &request.messages {
             if let Some(known) = known.next_if(|known| known.index == index) {
                 number = known.number;
-                accepted.duplicates = accepted.duplicates + 1;
+                accepted.duplicates += 1;
             } else {
                 number = next;
-                next = next + 1;
+                next += 1;
                 accepted.due = sent.due;
             }
             accepted

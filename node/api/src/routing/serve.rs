@@ -264,9 +264,9 @@ impl Drop for ItemDelivery {
     /// An orderly end tells the client that it has all items. That is not true if this node stops meanwhile.
     fn drop(&mut self) {
         if self.is_complete {
-            self.stream.writer.finish()
+            self.stream.writer.finish();
         } else {
-            self.stream.writer.abandon()
+            self.stream.writer.abandon();
         }
     }
 }

@@ -499,7 +499,7 @@ impl MembershipTask {
             let peers = self.peers.clone();
             let exists = Request::ClusterExists(members.clone());
             drop(tokio::spawn(async move {
-                _ = send_request(&peers, &name, &address, exists).await
+                _ = send_request(&peers, &name, &address, exists).await;
             }));
         }
     }

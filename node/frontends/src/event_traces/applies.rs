@@ -213,7 +213,7 @@ impl TracedApply {
             ended.push(child.step(self.context, event.wall, error));
             child.step = next;
             child.since = event.wall;
-            child.steps = child.steps + 1;
+            child.steps += 1;
         }
         if next.is_empty()
             && let Some(child) = self.awaited.remove(path)

@@ -105,7 +105,7 @@ impl Transition<'_> {
             let job = self.job(path);
             job.last_success = Some(wall);
             job.failure = None;
-            job.succeeded = job.succeeded + 1;
+            job.succeeded += 1;
             if !has_new_work && !self.cluster.is_cron_job(path) {
                 self.job(path).excuse = JobExcuse::None;
                 self.remember_success(path);

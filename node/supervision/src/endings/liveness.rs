@@ -151,7 +151,7 @@ impl Transition<'_> {
             && (self.cluster.rollouts.is_unproven(path) || !whole_pool_fails(&self.cluster, path))
         {
             self.change_recovery(&pool, |recovery| {
-                _ = recovery.restarting.take_if(|worker| worker == path)
+                _ = recovery.restarting.take_if(|worker| worker == path);
             });
         }
     }

@@ -183,7 +183,7 @@ impl Mail<'_> {
         let payer = if !has_started {
             messages.iter().for_each(|number| self.put_back(at, *number, false));
             self.mailbox(at).worker(worker, |worker| {
-                worker.quiet = Some(Arc::new(Quiet { messages, until: None }))
+                worker.quiet = Some(Arc::new(Quiet { messages, until: None }));
             });
             format!("nobody: it had got {what} and started none, so its next run gets none for a second")
         } else {

@@ -37,7 +37,7 @@ impl Mail<'_> {
             return self.event(EventKind::MessageDead, at, text);
         }
         let throttle = &mut self.mailbox(at).throttle;
-        throttle.unreported = throttle.unreported + 1;
+        throttle.unreported += 1;
         throttle.last = text;
         self.flush_deaths(at);
     }

@@ -72,7 +72,7 @@ impl Transition<'_> {
     pub(crate) fn note_failure(&mut self, path: &Path, time: Option<u64>, message: &str) {
         let job = self.job(path);
         job.failure = Some(message.to_owned());
-        job.failed = job.failed + 1;
+        job.failed += 1;
         self.report(
             path,
             None,

@@ -99,7 +99,7 @@ impl Transition<'_> {
                 plan.destination = Some(Destination {
                     node: node.clone(),
                     files,
-                })
+                });
             }
         });
         // A failed fetch counts like a failed start, so placement prefers another node next time.
@@ -142,7 +142,7 @@ impl Transition<'_> {
                     plan.destination = Some(Destination {
                         node: node.clone(),
                         files,
-                    })
+                    });
                 });
             }
         }

@@ -120,7 +120,7 @@ impl TreeSpec {
                 at: at.clone(),
                 key: key.into(),
                 what,
-            })
+            });
         };
         for at in update
             .keys()
@@ -134,7 +134,7 @@ impl TreeSpec {
             refuse(at, key, what);
         }
         if update.values().any(|policy| policy.extra > 0) {
-            for (at, work) in children.iter() {
+            for (at, work) in &children {
                 if let Some(what) = mistake_about_spares(work, self.policies.spares_of(at), update.contains_key(at)) {
                     refuse(at, "update.extra", what);
                 }

@@ -111,7 +111,7 @@ impl TreeSpec {
                     at: at.clone(),
                     key: "mailbox.schedule".into(),
                     what,
-                })
+                });
             };
             count += schedules.len();
             if count > MAX_SCHEDULES {

@@ -132,7 +132,7 @@ pub const LINEAR: [Case; 12] = [
         asked(
             Load::new(&[1]),
             Change::Apply(wide(size, |root| {
-                (root.strategy, root.colocate) = (Strategy::OneForAll, true)
+                (root.strategy, root.colocate) = (Strategy::OneForAll, true);
             })),
         )
     }),

@@ -38,7 +38,7 @@ impl StateSampler {
         let (last_slot, before) = std::mem::replace(&mut self.restarts, (slot, counts));
         // The first sample has nothing to compare with.
         if last_slot > 0 {
-            for (path, count) in self.restarts.1.iter() {
+            for (path, count) in &self.restarts.1 {
                 values.push((
                     Metric::Restarts,
                     path.clone(),

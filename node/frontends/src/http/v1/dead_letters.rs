@@ -178,7 +178,7 @@ async fn move_all(request: &ApiRequest, rate: Option<u32>, change: impl Fn(Lette
             sleep(pause).await;
             let ids = batch.into_iter().map(|letter| letter.id).collect();
             let more = moved(request, change(Letters { ids, ..filter.clone() })).await?;
-            count = count + more;
+            count += more;
             after = last;
             pause = rate.map_or(Duration::ZERO, |rate| Duration::from_secs(more) / rate);
         }

@@ -102,7 +102,7 @@ fn groups(newest_first: &[Numbered<'_>], visit: &PageVisit) -> Markup {
         let (count, _, first) = groups
             .entry(group_of(error_of(letter)))
             .or_insert((0, letter, letter.wall));
-        *count = *count + 1;
+        *count += 1;
         *first = letter.wall.min(*first);
     }
     let mut groups: Vec<_> = groups.into_iter().collect();

@@ -44,7 +44,7 @@ impl PaxRecords {
                     found.map = value
                         .split(|byte| *byte == b',')
                         .map(number)
-                        .collect::<io::Result<_>>()?
+                        .collect::<io::Result<_>>()?;
                 }
                 b"major" => found.is_map_in_content = number(value)? > 0,
                 _ => {}

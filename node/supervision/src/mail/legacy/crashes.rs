@@ -327,7 +327,7 @@ impl Mail<'_> {
             .collect();
         for (other, ..) in &others {
             mailbox.worker(other, |worker| {
-                worker.streak.retain(|one| (one.message, one.life) != (number, life))
+                worker.streak.retain(|one| (one.message, one.life) != (number, life));
             });
         }
         others

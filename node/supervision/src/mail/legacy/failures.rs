@@ -151,7 +151,7 @@ impl Mailbox {
             .collect();
         for path in due {
             self.worker(&path, |worker| {
-                Arc::make_mut(worker.failures.get_or_insert_default()).paused_until = None
+                Arc::make_mut(worker.failures.get_or_insert_default()).paused_until = None;
             });
         }
     }
