@@ -337,7 +337,10 @@ fn sequences_reach<const N: usize>(kinds: [EventKind; N], run: fn(u64, usize) ->
                 .for_each(|(kind, times)| *times += sim.events.iter().filter(|event| event.kind == *kind).count()),
             Err(broken) => {
                 println!("seed {seed} has failed; the report follows at the end");
-                failures.push(format!("PANDO_SEED={seed} PANDO_SEQUENCES=1: {broken}"));
+                failures.push(format!(
+                    "{broken}\n\nrepeat with: PANDO_SEED={seed} PANDO_SEQUENCES=1 \
+                     cargo test -p pando-rules-tests --profile optimized --test supervision random"
+                ));
             }
         }
     }
