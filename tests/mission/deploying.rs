@@ -84,7 +84,7 @@ async fn a_large_folder_arrives_with_its_links_and_empty_folders_and_without_wha
     fs::write(app.join(".env"), "secret").unwrap();
     symlink("large", app.join("link")).unwrap();
     let test = format!(
-        "test -d app/tmp/pids -a -L app/link -a ! -e app/.env && cmp app/large {}/large",
+        "test -d app/tmp/pids -a -L app/link -a ! -e app/.env && sha256sum <{}/large >sum && sha256sum -c sum <app/large",
         app.display()
     );
     let files = "files = [{ from = 'app', exclude = '.env', keep_links = true }]";
