@@ -28,7 +28,8 @@ use crate::{human, output, sender, values};
 /// you ask again with the same --id, the message is not sent twice. Its reply is kept for a minute.
 ///
 /// Further exit codes: 5 no reply came in time, and the message is still in the mailbox; 6 the message is a dead
-/// letter or was purged, or its reply was too large; 7 with --fail-fast, an attempt ended without a reply.
+/// letter or was purged, or its reply was too large; 7 with --fail-fast, an attempt ended without a reply. In a handler,
+/// 5 proves that the message was accepted only with --timeout.
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("what").required(true))]
 #[command(override_usage = "pando ask [OPTIONS] <PATH> <TEXT|--file <FILE>>")]

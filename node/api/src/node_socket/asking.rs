@@ -14,8 +14,10 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::outbox::{Outbox, Queued};
 use crate::mismatch;
 
-/// The write and each read have at least this long, however short the timeout is.
+/// The write and the first read have at least this long, however short the timeout is.
 const SHORTEST_CALL: Duration = Duration::from_secs(1);
+/// A later read may exceed the timeout by this time. It is shorter than the time that an ask leaves to its handler.
+const OVERTIME: Duration = Duration::from_millis(200);
 /// If the leader cannot be watched, the pauses between two reads grow from the first of these to the second.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(2);
 const LONGEST_PAUSE: Duration = Duration::from_millis(250);
@@ -46,6 +48,7 @@ pub(super) async fn ask(
     let mut tolerated = (taken.accepted.duplicates == 0).then_some(0);
     let mut pause = SHORTEST_PAUSE;
     let mut seen = None;
+    let first_read_ends = Instant::now() + SHORTEST_CALL;
     let (kind, why) = loop {
         // The watch reports only the end of a message, and not its attempts.
         let watched = match fail_fast {
@@ -58,7 +61,7 @@ pub(super) async fn ask(
         let asked = match watched {
             Some(asked) => Some(asked),
             None => {
-                let limit = deadline.max(Instant::now() + SHORTEST_CALL);
+                let limit = first_read_ends.max(deadline + OVERTIME);
                 // This has a task of its own, so that a child which does not read holds none of the node's memory for reads.
                 let fetching = Pool::Work.run(fetch(outbox.clone(), awaited.clone()));
                 timeout_at(limit, fetching).await.unwrap_or(Ok(None))?
