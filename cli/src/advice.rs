@@ -32,7 +32,10 @@ pub fn hint_at_staying(sources: &SpecSources) {
 pub fn on_default_budgets(spec: &TreeSpec) -> Vec<(Path, String)> {
     let root = Path::root(&spec.name);
     let mut pools = Vec::new();
-    if !spec.policies.when_spent.is_empty() || !has_only_defaults(&root, &spec.root, &mut pools) {
+    if !spec.policies.when_spent.is_empty()
+        || !spec.policies.recover.is_empty()
+        || !has_only_defaults(&root, &spec.root, &mut pools)
+    {
         return Vec::new();
     }
     let has_independent_children =
@@ -44,7 +47,7 @@ pub fn on_default_budgets(spec: &TreeSpec) -> Vec<(Path, String)> {
     let warning = |(path, effect)| {
         let text = format!(
             "the children of {path} share the default restart budget: if one of them keeps crashing, {effect}. \
-             To keep only that child down, set when_spent = \"hold\" for {path}"
+             To keep only that child down, set when_spent = \"hold\" for {path}. With edition = 3, it also recovers by itself"
         );
         (path, text)
     };

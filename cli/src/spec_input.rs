@@ -63,11 +63,11 @@ impl SpecInput {
     }
 }
 
-/// Points to edition 2 if the file names no edition, and that one would change its meaning.
+/// Points to the newest edition if the file names none, and its retries end sooner because of that.
 pub fn hint_at_edition(sources: &SpecSources) {
     if sources.has_old_defaults {
         stderr::eprint_message(format_args!(
-            "pando: hint: add `edition = 2` at the top of the spec, so that retries outlast an outage; `edition = 1` \
+            "pando: hint: add `edition = 3` at the top of the spec, so that retries outlast an outage; `edition = 1` \
              keeps the old defaults"
         ));
     }

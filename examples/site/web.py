@@ -11,6 +11,10 @@ DATABASE = "postgres://127.0.0.1:21432/postgres"
 
 
 def app(request: dict[str, object], respond: Callable[..., object]) -> list[bytes]:
+    # The liveness check must not need the database, because a restart of this server would not repair that.
+    if request["PATH_INFO"] == "/up":
+        respond("204 No Content", [])
+        return []
     database = psycopg2.connect(DATABASE, user=os.environ["APP_USER"], password=os.environ["APP_PASSWORD"])
     with closing(database), database.cursor() as cursor:
         cursor.execute("SELECT count(*) FROM notes")

@@ -81,7 +81,7 @@ pub struct SpecSources {
     pub bundle: SpecBundle,
     /// The large files, folders, archives and images of the spec.
     pub packages: Vec<LocalPackage>,
-    /// Whether the file has no key `edition`, and the newest edition would change its meaning.
+    /// Whether the file has no key `edition`, and newer editions would change the retries of a mailbox or job.
     pub has_old_defaults: bool,
 }
 

@@ -164,3 +164,38 @@ async fn clients_wait_for_their_database_and_a_broken_child_fails_alone() {
         "{history:#?}"
     );
 }
+
+#[tokio::test]
+async fn a_pool_of_edition_3_is_one_problem_while_its_dependency_is_away_and_then_comes_back() {
+    let cluster = Cluster::with(Options {
+        voters: 1,
+        http: true,
+        ..Options::default()
+    })
+    .await;
+    let folder = cluster.folder();
+    let text = format!(
+        r#"edition = 3
+        name = "t"
+        recover = {{ cap = "1s", healthy_for = "2s" }}
+        [[children]]
+        id = "app"
+        count = 3
+        intensity = {{ max_restarts = 1, within = "1m" }}
+        command = ["sh", "-c", "test -e up && exec sleep infinity; echo no broker >&2; exit 1"]
+        cwd = {folder:?}"#
+    );
+    spec_file(&cluster, "t.toml", &text);
+    pando(&cluster, "apply t.toml --wait").with_code(1);
+    let explained = async || pando(&cluster, "explain t/app/0").stdout;
+    wait_until("a second try", SOON, explained, |text| text.contains("failed first at")).await;
+    let failed = async || metric(&cluster, "children_failed").await;
+    wait_until("all workers to fail", SOON, failed, |count| *count == Some(3.0)).await;
+    let status = pando(&cluster, "status --check").with_code(1).stdout;
+    assert_eq!(status.matches("no broker").count(), 1, "{status}");
+
+    fs::write(folder.join("up"), "").unwrap();
+    wait_until("the recovery", SOON, failed, |count| *count == Some(0.0)).await;
+    pando(&cluster, "wait t").with_code(0);
+    assert!(!pando(&cluster, "status").stdout.contains("no broker"));
+}

@@ -17,11 +17,15 @@ struct Watched {
 
 impl Watched {
     fn new(children: &[(&str, &str)]) -> Self {
+        Self::with("", children)
+    }
+
+    fn with(root: &str, children: &[(&str, &str)]) -> Self {
         let mut world = World::default();
         world.sim.announces_versions = true;
         world.join("n1", 100, &[]);
         world.join("n2", 100, &["ssd=yes"]);
-        world.apply(&written("name = 't'", children));
+        world.apply(&written(&format!("name = 't'\n{root}"), children));
         Self {
             world,
             memory: ProblemMemory::default(),
@@ -82,10 +86,42 @@ fn a_lost_node_hides_only_the_problems_of_its_own_children() {
 }
 
 #[test]
-fn only_the_workers_of_a_mailbox_share_a_problem() {
+fn the_workers_of_a_pool_share_a_problem() {
     let pool = "count = 2\nplace.require = ['gpu=yes']";
     let mut watched = Watched::new(&[("a", pool), ("b", &format!("{pool}\nmailbox = {{}}"))]);
-    assert_eq!(watched.after(5), "waiting /t/a/0, waiting /t/a/1, waiting /t/b");
+    assert_eq!(watched.after(5), "waiting /t/a, waiting /t/b");
+}
+
+#[test]
+fn an_outage_is_one_critical_problem_through_all_its_tries() {
+    let pool = ["/t/p/0", "/t/p/1", "/t/p/2"];
+    for (root, crashing) in [
+        ("", &pool[..]),
+        ("", &["/t/db", "/t/web"]),
+        ("when_spent = 'escalate'", &pool),
+    ] {
+        let children = [("p", "count = 3"), ("db", ""), ("web", "after = 'db'")];
+        let mut watched = Watched::with(&format!("edition = 3\n{root}"), &children);
+        let mut lists = Vec::new();
+        for tenth in 0..2_400 {
+            for child in crashing {
+                if tenth < 1_200 && watched.world.is_ready(child) {
+                    watched.world.crash(child, 1);
+                }
+            }
+            watched.world.advance(Duration::from_millis(100));
+            // The budgets are spent by then.
+            if tenth >= 200 && tenth % 5 == 0 {
+                let list = watched.list().into_iter();
+                lists.push(Vec::from_iter(
+                    list.map(|one| (one.kind, one.severity.as_str(), one.id, one.since)),
+                ));
+            }
+        }
+        lists.dedup();
+        assert_eq!(Vec::from_iter(lists.iter().map(Vec::len)), [1, 0], "{lists:?}");
+        assert_eq!((&*lists[0][0].0, lists[0][0].1), ("failed", "critical"));
+    }
 }
 
 #[test]

@@ -22,6 +22,8 @@ pub struct Books {
     pub poisonings: BTreeMap<String, u32>,
     /// How often the program `crasher` has crashed.
     pub crashes: u32,
+    /// Whether the dependency of the program `needy` is away.
+    pub is_dependency_away: bool,
     /// The crashes of this millisecond.
     pub new_crashes: Vec<Crash>,
     /// The children that have started in this millisecond.

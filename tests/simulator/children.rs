@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use crate::books::{Books, Crash};
 use crate::clients::{CRASHER, MAILBOX};
 use crate::keys::ECHO;
-use crate::parts::{JOB, KEPT, MEMBER, PATIENT, WEB};
+use crate::parts::{JOB, KEPT, MEMBER, NEEDY, PATIENT, WEB};
 use crate::surroundings::trace;
 
 /// How long a program takes to obey its stop signal.
@@ -117,9 +117,9 @@ impl Child {
             .as_str()
     }
 
-    /// Whether the fault of another node may stop it, because it restarts with its group.
+    /// Whether the fault of another node may stop it, because it restarts with its group or its tree.
     pub fn is_in_group(&self) -> bool {
-        self.program == MEMBER
+        self.program == MEMBER || self.program == NEEDY
     }
 
     pub fn stop(&mut self, signal: Signal, grace: Option<Duration>, now: u64) {
@@ -149,6 +149,9 @@ impl Child {
                 is_during_stop,
             });
             self.end_at(now, EndedHow::Code(1), false);
+        }
+        if self.program == NEEDY && books.is_dependency_away {
+            self.end_at(now + STOP_MS, EndedHow::Code(1), false);
         }
         let (_, how, is_killed) = self.end.take_if(|(at, ..)| *at <= now)?;
         if self.program == CRASHER && how == EndedHow::Code(1) {

@@ -1,6 +1,7 @@
 //! The optional parts of a run: further trees, the timers for a slow network, and a disaster at its end.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use clap::ValueEnum;
 
@@ -18,11 +19,15 @@ pub const PATIENCE_MS: u64 = 5_000;
 pub const MEMBER: &str = "member";
 /// The program of jobs. It succeeds after a moment.
 pub const JOB: &str = "job";
+/// The program that exits while a dependency outside the cluster is away.
+pub const NEEDY: &str = "needy";
 pub const FIRST_MEMBER: &str = "/group/a";
 pub const SECOND_MEMBER: &str = "/group/b";
 /// The job that must succeed before [`DEPENDENT`] starts.
 pub const DEPENDENCY: &str = "/after/job";
 pub const DEPENDENT: &str = "/after/late";
+/// The job of the tree that fails as a whole.
+pub const MIGRATION: &str = "/escalating/job";
 pub const KEPT: &str = "/kept/kept";
 pub const STAYING: &str = "/stay/db";
 pub const EVERY_NODE: &str = "/every-node/";
@@ -57,6 +62,10 @@ pub enum Part {
     Stay,
     /// The mailbox has the defaults of edition 2, so only `max_crashes` sets poison aside.
     Edition2,
+    /// A tree with the defaults of edition 3. Its pool and its supervisor fail while an outside dependency is away.
+    Edition3,
+    /// A tree of edition 3 that fails as a whole in that outage, and has a job that must not run again.
+    Escalating,
     /// The nodes run with `--network wan`.
     Wan,
     /// The lease doubles while all nodes are up, and shrinks soon after one is lost.
@@ -82,7 +91,16 @@ pub fn draw(seed: u64) -> BTreeSet<Part> {
     parts.extend(random.percent(30).then_some(NodeCron));
     parts.extend(random.percent(50).then_some(Stay));
     parts.extend((random.percent(25) && !parts.contains(&Wan)).then_some(Growth));
+    parts.extend(random.percent(30).then_some(Edition3));
+    parts.extend(random.percent(30).then_some(Escalating));
     parts
+}
+
+/// Draws the milliseconds in which the outside dependency is away. The faults of the run last until `end`.
+pub fn draw_outage(seed: u64, end: u64) -> Range<u64> {
+    let mut random = Random::new(seed, 20);
+    let begin = random.within(0..end / 4 + 1);
+    begin..random.within(end / 2..end + 1)
 }
 
 impl Part {
@@ -125,6 +143,19 @@ impl Part {
                 CRON_EVERY_MS * 2 / 3,
                 &format!("cron = '*/{} * * * * *'\nzone = 'UTC'", CRON_EVERY_MS / 1_000),
             ),
+            Self::Edition3 => format!(
+                "edition = 3\n{}[[children]]\nid = 'branch'\n{}",
+                child("app", "'needy'", "count = 2"),
+                child("leaf", "'needy'", "").replace("[[children]]", "[[children.children]]")
+            ),
+            Self::Escalating => format!(
+                "edition = 3\nwhen_spent = 'escalate'\n{}{}",
+                job(
+                    100,
+                    "job = true\nretries = 100\nbackoff = { base = '50ms', cap = '1s' }"
+                ),
+                child("app", "'needy'", "after = ['job']")
+            ),
             Self::Stay => child("db", "'db'", "place.stay = true"),
             Self::Template => child("session", "'session'", "max_children = 10"),
             Self::EveryNode => child("agent", "'agent'", "count = 'every_node'"),
@@ -141,7 +172,8 @@ impl Part {
     pub fn steady_children(self, nodes: usize) -> usize {
         match self {
             Self::Web => WEB_WORKERS,
-            Self::Patient | Self::Kept | Self::After | Self::Stay => 1,
+            Self::Patient | Self::Kept | Self::After | Self::Stay | Self::Escalating => 1,
+            Self::Edition3 => 3,
             Self::Group => 2,
             Self::Template => SPAWNED.len(),
             Self::EveryNode => nodes,

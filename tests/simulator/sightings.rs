@@ -12,7 +12,7 @@ use tracing_subscriber::layer::Context;
 use tracing_subscriber::registry::LookupSpan;
 
 /// The name of each situation, and the beginning of the log line that shows it.
-pub const SITUATIONS: [(&str, &str); 12] = [
+pub const SITUATIONS: [(&str, &str); 13] = [
     ("handover", "the handover has ended"),
     ("takeover", "taking over"),
     ("obituary", "obituary"),
@@ -21,6 +21,7 @@ pub const SITUATIONS: [(&str, &str); 12] = [
     ("changed lease", "the length of the lease changes"),
     ("late guard", "the guard is late"),
     ("given back", "this node cannot start a child in time"),
+    ("recovery", "a failed member is tried again"),
     ("twin", "no session is granted"),
     ("snapshot", "replaced the state with a snapshot"),
     ("member change", "the membership is changed"),

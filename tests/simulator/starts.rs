@@ -2,7 +2,7 @@
 //!
 //! The first promise holds while the cluster [commits quickly](crate::requests), and one machine without any fault is
 //! up and not drained. A pool on every node is owed only on such machines, and a cron job owes its next run. The
-//! promise does not hold for a child with `"keep"`, or for a job that runs once.
+//! promise does not hold for a child with `"keep"`, for a job that runs once, or for a program that crashes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use crate::clients::CRASHER;
 use crate::guard::Guard;
 use crate::host::is_container;
 use crate::machine::Machine;
-use crate::parts::{CRON_EVERY_MS, CRON_JOB, EVERY_NODE, KEPT, PATIENCE_MS, PATIENT, Part, WEB};
+use crate::parts::{CRON_EVERY_MS, CRON_JOB, EVERY_NODE, KEPT, NEEDY, PATIENCE_MS, PATIENT, Part, WEB};
 use crate::requests::commits_quickly;
 use crate::schedule::{FaultKind, Setup};
 use crate::surroundings::{now, scaled, shared, violate, with_lease};
@@ -202,7 +202,7 @@ fn limit_of(path: &Path, setup: &Setup, cluster: &Cluster) -> Option<u64> {
     let own = match spec.command.program.as_str() {
         _ if path.as_str() == CRON_JOB => CRON_EVERY_MS,
         _ if is_exempt => return None,
-        CRASHER => return None,
+        CRASHER | NEEDY => return None,
         WEB => setup.web_start_ms,
         PATIENT => scaled(PATIENCE_MS),
         _ => 0,

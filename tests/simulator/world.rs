@@ -18,7 +18,7 @@ use crate::host::is_container;
 use crate::machine::{Condition, FIRST_WALL_MS, Machine, identity_folder};
 use crate::network::{NetworkPort, tcp, udp};
 use crate::order::StartOrder;
-use crate::parts::Part;
+use crate::parts::{Part, draw_outage};
 use crate::random::Random;
 use crate::requests::Requests;
 use crate::safety::Safety;
@@ -48,6 +48,8 @@ struct World {
     /// Whether a machine has lost the proof that its children have ended, which `"keep"` needs.
     may_lose_kept_child: bool,
     has_disaster: bool,
+    /// How long the outside dependency is away.
+    outage_ms: u64,
     /// The cluster time at which the last pause of a message ends.
     longest_pause: Cell<Duration>,
     /// The faults in effect: the end, the fault and the machine of each.
@@ -64,7 +66,10 @@ pub fn run(seed: u64, setup: Setup, seconds: u64, faults: &[Fault], folder: &Pat
     let copies = Vec::from_iter(world.machines.iter().map(Machine::image));
     let (began, mut random) = (now(), Random::new(seed, 5));
     let end = faults.iter().map(Fault::last_change).fold(seconds * 1_000, u64::max);
+    let outage = draw_outage(seed, end);
+    world.outage_ms = outage.end - outage.start;
     for time in (0..=end).take_while(|_| shared().violation.is_none()) {
+        world.books.is_dependency_away = outage.contains(&time);
         faults
             .iter()
             .filter(|fault| fault.at == time)
@@ -127,6 +132,7 @@ impl World {
             order: StartOrder::default(),
             may_lose_kept_child: false,
             has_disaster: false,
+            outage_ms: 0,
             longest_pause: Cell::default(),
             active: Vec::new(),
             setup,

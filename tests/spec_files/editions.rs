@@ -41,13 +41,93 @@ fn edition_2_means_the_same_as_its_defaults_and_so_does_the_printed_spec() {
     }
 }
 
+/// Checks a spec of edition 3 against the same in edition 2. Each default stands between `<` and `>`.
+fn assert_defaults(text: &str) {
+    let pieces = || text.split(['<', '>']);
+    let short: String = pieces().step_by(2).collect();
+    let long: String = pieces().collect();
+    let spec = toml(&format!("edition = 3\nname = 't'\n{short}")).unwrap();
+    assert_eq!(
+        spec,
+        toml(&format!("edition = 2\nname = 't'\n{long}")).unwrap(),
+        "{text}"
+    );
+    assert_eq!(spec, toml(&to_toml(&spec)).unwrap());
+}
+
+#[test]
+fn edition_3_means_the_same_as_its_defaults() {
+    let root = "<recover = { base = '5s', cap = '1m' }\nwhen_spent = 'hold'>";
+    let child = "[[children]]\nid = 'a'\ncommand = ['a']";
+    for keys in [
+        "",
+        "count = 2\n<update = {}>",
+        "count = 'every_node'\n<update = {}>",
+        "count = 'every_node'\ncron = '@daily'",
+        "count = 2\nupdate = false",
+        "count = 2\nready = { notify = true, within = '10m' }\n<update.within = '610s'>",
+        "max_children = 9",
+        "place.stay = true\n<on_disconnect = 'keep'>",
+        "place.stay = true\non_disconnect = 'stop'",
+        "place.stay = true\nmailbox = {}\n<ready.within = '2m'>",
+        "ready = { notify = true<, within = '2m'> }",
+        "ready = { exec = ['a'], within = '10s' }",
+        "recover = 'never'",
+    ] {
+        assert_defaults(&format!("{root}\n{child}\n{keys}"));
+    }
+    let supervisor = "[[children]]\nid = 's'";
+    let below = "[[children.children]]\nid = 'a'\ncommand = ['a']";
+    for text in [
+        format!("{root}\nupdate.at_once = 2\n{child}\ncount = 2"),
+        format!("{root}\nupdate.at_once = 2\n{child}\ncount = 2\nupdate = false"),
+        format!("{root}\nupdate = false\n{child}\ncount = 2"),
+        format!("{root}\ncolocate = true\n{child}\nplace.stay = true"),
+        format!("{root}\n{supervisor}\n{below}\n<when_spent = 'escalate'>"),
+        format!("{root}\n{supervisor}\nwhen_spent = 'hold'\n{below}"),
+        format!("<recover = {{}}>\nwhen_spent = 'hold'\n{supervisor}\n{below}"),
+        format!("<recover = {{}}>\nstrategy = 'one_for_all'\ncolocate = false\n{child}\nplace.stay = true"),
+    ] {
+        assert_defaults(&text);
+    }
+}
+
+#[test]
+fn a_default_that_is_turned_off_leaves_nothing_that_an_older_cluster_would_refuse() {
+    let old = format!("when_spent = 'hold'\n{CHILD}count = 2");
+    assert_eq!(
+        toml(&format!("edition = 3\nrecover = 'never'\n{old}\nupdate = false")).unwrap(),
+        toml(&old).unwrap()
+    );
+}
+
+#[test]
+fn a_wrong_or_useless_recover_is_reported() {
+    for (value, text) in [
+        ("'5s'", "a table such as"),
+        ("{ base = '0s' }", "out of range"),
+        ("{ cap = '48h' }", "out of range"),
+        ("{ base = '9s', cap = '1s' }", "raise cap or lower base"),
+    ] {
+        let mistake = only_mistake(&format!("recover = {value}\n{CHILD}"));
+        assert!(format!("{mistake:?}").contains(text), "{mistake:?}");
+    }
+    for value in ["{ base = '1h' }", "{ cap = '1s' }", "true", "false"] {
+        assert_eq!(toml(&format!("recover = {value}\n{CHILD}")).unwrap().warnings(), []);
+    }
+    assert_eq!(
+        toml(&format!("{CHILD}recover = {{}}")).unwrap().warnings()[0].key,
+        "recover"
+    );
+}
+
 #[test]
 fn an_unknown_or_misplaced_edition_is_refused() {
-    for value in ["0", "3", "2024", "'two'", "true"] {
+    for value in ["0", "4", "2024", "'two'", "true"] {
         assert!(
             only_mistake(&format!("edition = {value}\n{CHILD}"))
                 .what
-                .contains("1 or 2")
+                .contains("1, 2 or 3")
         );
     }
     assert_eq!(only_mistake(&format!("{CHILD}edition = 2")).word, "edition");

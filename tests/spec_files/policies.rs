@@ -33,7 +33,7 @@ fn policies_are_kept_under_the_path_of_their_member() {
 fn a_bad_policy_is_refused_at_its_line_with_advice() {
     let many = format!("after = {:?}", (0..17).map(|n| format!("/t{n}")).collect::<Vec<_>>());
     for (root, key, advice) in [
-        ("", "update = true", "{} for the defaults"),
+        ("", "update = 1", "{} for the defaults"),
         ("", "update = { at_once = 0 }", "from 1"),
         ("", "update = { healthy_for = '10m' }", "raise within"),
         ("", "update = { otherwise = 'rever' }", "did you mean \"revert\""),

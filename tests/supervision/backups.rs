@@ -106,6 +106,18 @@ fn restored(state: &Cluster) -> World {
 }
 
 #[test]
+fn a_child_that_pauses_in_a_backup_recovers_after_the_restore() {
+    use pando_rules_harness::rules::specs::{ms, written};
+
+    let mut old = empty();
+    old.apply(&written("edition = 3\nname = 't'", &[("a", "")]));
+    old.crash_times("/t/a", 6);
+    let mut new = restored(&old.sim.cluster);
+    new.advance(ms(40_000));
+    assert!(new.is_ready("/t/a") && new.member("/t/a").downtime.is_none());
+}
+
+#[test]
 fn a_cluster_keeps_its_first_id_and_a_backup_brings_none() {
     let (mut old, mut new) = (empty(), empty());
     for id in [1, 2] {

@@ -13,6 +13,7 @@ use pando_rules_harness::rules::specs::{budget, ms};
 use pando_supervision::{EventKind, report};
 
 mod edition_2;
+mod recovery;
 
 /// The workers run for this many seconds, and fail on the messages for which `fails` is true.
 fn work(story: &mut Story, seconds: u32, fails: impl Fn(&Story, u64) -> bool) {

@@ -48,6 +48,7 @@ mod planned_work;
 mod properties;
 mod random_mail;
 mod recorded_logs;
+mod recovery;
 mod reports;
 mod rolling_updates;
 mod runner_plans;

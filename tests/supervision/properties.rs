@@ -5,9 +5,10 @@
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use pando_rules_harness::rules::coverage::{Coverage, OF_JOBS, OF_POLICIES};
+use pando_rules_harness::rules::coverage::{Coverage, OF_JOBS, OF_POLICIES, OF_RECOVERY};
 use pando_rules_harness::rules::generator;
 use pando_rules_harness::rules::on_demand;
+use pando_rules_harness::rules::recovery;
 use pando_rules_harness::rules::sim::Sim;
 use pando_rules_harness::rules::{jobs, outages, planned, policies};
 use pando_supervision::EventKind;
@@ -325,6 +326,12 @@ fn random_sequences_with_outages_break_no_rule_and_heal() {
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn random_sequences_with_jobs_break_no_rule_and_heal() {
     sequences_reach(OF_JOBS, jobs::run);
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
+fn random_sequences_with_recovery_break_no_rule_and_heal() {
+    sequences_reach(OF_RECOVERY, recovery::run);
 }
 
 fn sequences_reach<const N: usize>(kinds: [EventKind; N], run: fn(u64, usize) -> Result<Sim, String>) {

@@ -31,7 +31,7 @@ type Log = Vec<(Stamp, Command)>;
 type Story = fn() -> Log;
 
 /// What is recorded of the newest version.
-const STORIES: [(&str, Story); 17] = [
+const STORIES: [(&str, Story); 18] = [
     ("avoided_nodes", crate::avoided_nodes::story),
     ("trees", trees),
     ("groups", groups),
@@ -41,6 +41,7 @@ const STORIES: [(&str, Story); 17] = [
     ("mail", mail),
     ("schedules", crate::schedules::story),
     ("policies", policies),
+    ("recovery", crate::recovery::story),
     ("liveness", super::liveness::story),
     ("on_demand", crate::on_demand::story),
     ("outages", crate::outages::story),

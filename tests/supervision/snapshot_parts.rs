@@ -99,6 +99,7 @@ fn pool() -> Member {
         fatal_runs: None,
         operator: None,
         free_restarts: Default::default(),
+        downtime: None,
         handover: None,
         exits: Default::default(),
         restart: Restart::Permanent,

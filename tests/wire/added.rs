@@ -521,6 +521,7 @@ fn of_disks_and_problems(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
         )],
     );
     handovers(golden);
+    super::recovery::compare(golden);
     let problem = |severity| {
         Problem::new("kind", path(), severity, "title".into())
             .because("cause")
@@ -1024,7 +1025,7 @@ fn health_and_limits() -> Vec<(String, Vec<u8>)> {
 }
 
 /// The row and a value of one field. The closure only makes sure that the value has the type of that field.
-fn line<S, T: Serialize + Debug>(number: u32, _: fn(S) -> T, value: T) -> (String, Vec<u8>) {
+pub fn line<S, T: Serialize + Debug>(number: u32, _: fn(S) -> T, value: T) -> (String, Vec<u8>) {
     let field = added::field(number).expect("a row in the table");
     let row = (number, field.kind == added::FieldKind::Demand, field.feature.since);
     (

@@ -12,6 +12,7 @@ mod fuzz;
 mod golden;
 mod guard;
 mod handover;
+mod recovery;
 mod samples;
 
 use std::fmt::Debug;

@@ -16,6 +16,7 @@ pub(crate) mod mail_troubles;
 mod mailboxes;
 mod memory;
 mod nodes;
+mod pools;
 pub(crate) mod silent_voters;
 pub(crate) mod token_troubles;
 mod trees;
@@ -53,6 +54,7 @@ fn find(facts: &Facts<'_>, crashes: &mut crashes::CrashTimes) -> ProblemList {
     ProblemList {
         listed,
         hidden: of_trees.hidden,
+        covered: of_trees.covered,
     }
 }
 
@@ -97,6 +99,11 @@ impl ProblemSource {
                 })
         };
         let mut shown: Vec<_> = all.listed.iter().chain(&all.hidden).filter(is_shown).cloned().collect();
+        for (by, problem) in &all.covered {
+            if is_shown(&problem) && !by.is_within(within) {
+                shown.push(problem.clone());
+            }
+        }
         shown.sort_by_key(|problem| problem.severity);
         shown
     }

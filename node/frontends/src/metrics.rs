@@ -159,7 +159,7 @@ fn of_members(registry: &mut Registry, cluster: &Cluster) {
     );
     registry.register(
         "tree_failed",
-        "1 for a tree that has failed and waits for an operator: alert on it",
+        "1 for a tree that has failed and has not recovered yet: alert on it",
         failed.clone(),
     );
     registry.register(
@@ -205,9 +205,9 @@ fn of_members(registry: &mut Registry, cluster: &Cluster) {
                 .set(i64::from(row.configured));
         }
         if row.path.depth() == 1 {
-            failed
-                .get_or_create(&of_tree())
-                .set(i64::from(row.state == State::Failed));
+            failed.get_or_create(&of_tree()).set(i64::from(
+                row.state == State::Failed || cluster.downtime(&row.path).is_some(),
+            ));
         }
         let Some(member) = cluster.member(&row.path) else {
             continue;

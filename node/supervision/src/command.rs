@@ -375,6 +375,12 @@ event_kinds! {
     ChildRehomed = "child_rehomed",
     /// An admin ran a command like a child.
     CommandExecuted = "command_executed",
+    /// A failed tree or held child is tried again.
+    RecoveryStarted = "recovery_started",
+    /// Such a try has failed.
+    RecoveryFailed = "recovery_failed",
+    /// Such a try has lasted.
+    RecoveryFinished = "recovery_finished",
 }
 
 /// The leader and the members of the Raft group.

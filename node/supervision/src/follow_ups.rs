@@ -17,7 +17,7 @@ impl Transition<'_> {
     /// 4. Pools stop workers for planned restarts and moves only after all groups have advanced, because they must know
     ///    how many workers are down.
     /// 5. Rolling updates come next, so that a drain or a restart goes first if a pool can spare a worker. Children
-    ///    that wait for a dependency are checked at the same time.
+    ///    that wait for a dependency, and recoveries, are checked at the same time.
     /// 6. Events about children without a node come last, so that a child that is placed after all causes no event.
     /// 7. Messages are delivered when the workers no longer change. Delivery starts and stops no child, so it needs no loop.
     pub(crate) fn work_off_agenda(&mut self) {
@@ -36,6 +36,7 @@ impl Transition<'_> {
             } else if let Some(changed) = self.agenda.take_waits() {
                 advance_rollouts(self, &changed);
                 advance_dependency_waits(self, &changed);
+                self.advance_recoveries(&changed);
             } else {
                 break;
             }

@@ -17,7 +17,7 @@
 //!   follow_ups         the work that follows from a change
 //!   nodes              sessions, losses, shutdowns, drains and moves
 //!   endings            the cause of an exit, and what the restart type says
-//!   tree               specs, supervisors, strategies, escalation, updates and turns
+//!   tree               specs, supervisors, strategies, escalation, recovery, updates and turns
 //!   placement, mail    a node for each child; a worker for each message
 //!   state              the data, its indexes and the questions about it
 //! ```
@@ -30,8 +30,7 @@
 //!
 //! During an upgrade, voters of two builds apply one log. They must reach the same state, including the texts of events.
 //! So any change of behavior after a release needs a higher [`RULES`], and applies only once the state has reached that
-//! `versions.rs` names each such change, and says what happened before it. `tests/supervision/recorded_logs.rs` replays
-//! logs of each version.
+//! version. `versions.rs` names each such change, and says what happened before it.
 //! `tests/supervision/recorded_logs.rs` replays logs of each version.
 
 pub mod apply;

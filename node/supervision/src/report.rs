@@ -8,6 +8,7 @@ mod jobs;
 mod liveness;
 mod policies;
 pub mod reach;
+pub mod recovery;
 pub mod services;
 mod start_failures;
 pub mod turns;

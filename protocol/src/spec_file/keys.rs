@@ -19,8 +19,8 @@ use crate::types::spec::on_demand::MAX_SPAWNED;
 use crate::types::spec::{
     AutoShutdown, Backoff, CheckHeaders, CheckOptions, ChildSpec, Command, ExitAction, Intensity, IpNetwork,
     MAX_ATTEMPTS, MAX_FACTOR, MAX_JITTER, MAX_MAX_RESTARTS, MAX_MESSAGES, MAX_PREFETCH, MailboxSpec, Missed,
-    NetworkCheck, Otherwise, Place, ProcessSpec, ProxyProtocol, ResourceLimits, Restart, RunAs, ScheduleSpec,
-    ServiceSpec, Strategy, UpdatePolicy, WhenSpent,
+    NetworkCheck, Otherwise, Place, ProcessSpec, ProxyProtocol, Recover, RecoverPace, ResourceLimits, Restart, RunAs,
+    ScheduleSpec, ServiceSpec, Strategy, UpdatePolicy, WhenSpent,
 };
 
 /// One allowed key of a table in a spec file, with the function that stores its value in a `T`.
@@ -212,6 +212,7 @@ pub(super) const MEMBER: &[(&[MemberKind], SpecKey<MemberKeys>)] = &[
     (ALL, key!("update" => update = update())),
     (ALL, key!("after" => after = dependencies())),
     (ALL, key!("when_spent" => when_spent = choice(WHEN_SPENT))),
+    (ALL, key!("recover" => recover = recover())),
     (SUPERVISORS, key!("children" => children = children())),
 ];
 
@@ -247,6 +248,12 @@ pub(super) const UPDATE: &[SpecKey<UpdatePolicy>] = &[
     key!("within" => within = duration("5m")),
     key!("otherwise" => otherwise = choice(OTHERWISE)),
     key!("extra" => extra = extra()),
+];
+
+pub(super) const RECOVER: &[SpecKey<RecoverPace>] = &[
+    key!("base" => base = duration("5s")),
+    key!("cap" => cap = duration("1m")),
+    key!("healthy_for" => healthy_for = duration("30s")),
 ];
 
 pub(super) const ALIVE: &[SpecKey<AliveKeys>] = &[
@@ -419,7 +426,8 @@ pub(super) struct MemberKeys {
     pub strategy: Strategy,
     pub auto_shutdown: AutoShutdown,
     pub colocate: Option<bool>,
-    pub update: Option<UpdatePolicy>,
+    pub update: Option<UpdateChoice>,
+    pub recover: Option<Recover>,
     pub after: BTreeSet<Path>,
     pub when_spent: Option<WhenSpent>,
     pub children: Vec<ChildSpec>,
@@ -447,6 +455,7 @@ impl Default for MemberKeys {
             auto_shutdown: AutoShutdown::Never,
             colocate: None,
             update: None,
+            recover: None,
             after: BTreeSet::new(),
             when_spent: None,
             children: Vec::new(),
@@ -462,6 +471,13 @@ impl Default for MemberKeys {
             args: None,
         }
     }
+}
+
+/// The value of the key `update`.
+#[derive(Clone, Copy)]
+pub(super) enum UpdateChoice {
+    Off,
+    Rolling(UpdatePolicy),
 }
 
 /// The values of [`MEMBER`] that make a job.

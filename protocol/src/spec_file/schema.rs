@@ -109,7 +109,8 @@ impl SpecSchemas {
             "backoff" => self.table("SpecBackoff", keys::BACKOFF),
             "ready" => self.table("SpecReady", keys::READY),
             "alive" => self.table("SpecAlive", keys::ALIVE),
-            "update" => self.table("SpecUpdate", keys::UPDATE),
+            "update" => either([self.table("SpecUpdate", keys::UPDATE), boolean]),
+            "recover" => either([self.table("SpecRecover", keys::RECOVER), words(&["never"]), boolean]),
             "place" => self.table("SpecPlace", keys::PLACE),
             "mailbox" => self.table("SpecMailbox", keys::MAILBOX),
             // A method that is not listed above gets a schema that allows any value. `every_key_has_a_type` then fails.

@@ -12,7 +12,7 @@ use crate::types::spec::on_demand::OnDemand;
 
 const CHILD: &str = "task";
 /// The spec keys that a task must not have. With them, it would not be a single run of a single process.
-pub(super) const REFUSED: [&str; 14] = [
+pub(super) const REFUSED: [&str; 15] = [
     "id",
     "restart",
     "on_exit",
@@ -27,6 +27,7 @@ pub(super) const REFUSED: [&str; 14] = [
     "missed_after",
     "timeout",
     "retries",
+    "recover",
 ];
 
 /// The process in the tree of a task.

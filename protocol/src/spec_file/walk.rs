@@ -19,6 +19,7 @@ mod confinement;
 mod defaults;
 mod disconnect;
 mod edition;
+mod edition_3;
 mod files;
 mod health;
 mod images;
@@ -72,6 +73,10 @@ pub(super) fn tree(
         root,
         policies: reader.policies,
     };
+    if reader.edition >= Some(3) {
+        edition_3::add_defaults(&mut spec, &reader.places);
+    }
+    policies::drop_idle_refusals(&mut spec.policies);
     let mut findings = reader.findings;
     let mut mistakes = spec.check().err().unwrap_or_default();
     // Validation reports a restart budget that can never be exhausted because the backoff delays are too long. If the

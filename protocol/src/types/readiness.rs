@@ -52,7 +52,7 @@ impl ReadinessWatch {
         let tree = self.path.tree();
         if let Some(causes) = &settled.failed {
             return ReadinessVerdict::Hopeless(format!(
-                "tree /{tree} has failed and stays down: {causes}; `pando explain {path}` tells more, `pando restart {tree}` or a \
+                "tree /{tree} has failed and is down: {causes}; `pando explain {path}` tells more, `pando restart {tree}` or a \
                  corrected spec clears it"
             ));
         }

@@ -35,6 +35,7 @@ pub(crate) mod mailbox;
 pub(crate) mod on_demand;
 mod policies;
 mod ports;
+mod recover;
 mod schedule;
 pub(crate) mod warnings;
 
@@ -52,6 +53,7 @@ pub use limits::{Enforcement, NodeAbilities, ResourceLimits, RunAs};
 pub use mailbox::{Attempts, MailboxSpec};
 pub use policies::{MAX_DEPENDENCIES, MAX_EXTRA, Otherwise, TreePolicies, UpdatePolicy, WhenSpent};
 pub use ports::{MAX_PORTS, MAX_SERVICES, NamedPort, PLAIN_PORT, ServiceSpec};
+pub use recover::{Recover, RecoverPace};
 pub use schedule::{MAX_SCHEDULES, Missed, ScheduleSpec};
 
 pub use crate::types::signal::Signal;

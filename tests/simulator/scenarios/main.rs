@@ -5,6 +5,7 @@ mod failover;
 mod half_broken;
 mod handover;
 mod planned_work;
+mod recovery;
 mod running;
 
 use std::process::Command;

@@ -1,16 +1,18 @@
 //! Waits until a cluster is well. A machine whose fault never heals is *broken*, and the cluster must do without it.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use pando_node_consensus::control::Control;
-use pando_supervision::Cluster;
+use pando_protocol::spec::{RecoverPace, UpdatePolicy};
 use pando_supervision::cluster::SupervisorPhase;
+use pando_supervision::{Cluster, report};
 
 use super::World;
 use crate::children::Child;
 use crate::clients::{MAX_RESTARTS, STEADY_CHILDREN};
 use crate::machine::Machine;
-use crate::parts::{EVERY_NODE, KEPT, PATIENCE_MS, Part, STAYING, WEB_WORKERS};
+use crate::parts::{EVERY_NODE, KEPT, MIGRATION, PATIENCE_MS, Part, STAYING, WEB_WORKERS};
 use crate::surroundings::{now, scaled, shared, trace, violate, with_lease};
 use crate::{mail, planned};
 
@@ -48,6 +50,7 @@ impl World {
             .filter(|_| phase == Phase::Recovering)
             .unwrap_or(0);
         let mut deadline = now() + with_lease(RECOVERY_MS) + crashing.max(starts + patience);
+        deadline += self.time_to_recover();
         let began = now();
         while shared().violation.is_none() {
             let Some(missing) = self.what_is_missing(phase) else {
@@ -75,6 +78,17 @@ impl World {
             let leader = &self.machines[self.availability.leader];
             deadline += (self.books.handled.len() - handled) as u64 * TURNS_PER_MESSAGE * leader.condition.starved_ms;
         }
+    }
+
+    /// How long the trees of edition 3 may pause after their outage. The pauses double, so the last one is at most as
+    /// long as the outage and two first pauses. After a drain, each worker of the pool must also stay healthy.
+    fn time_to_recover(&self) -> u64 {
+        if !self.setup.has(Part::Edition3) && !self.setup.has(Part::Escalating) {
+            return 0;
+        }
+        let pace = RecoverPace::default();
+        let pause = pace.cap.min(pace.base * 2 + Duration::from_millis(self.outage_ms));
+        (pause + UpdatePolicy::default().healthy_for).as_millis() as u64
     }
 
     /// How long the remaining runs of the crashing child take. After a long outage, most of them are left.
@@ -195,6 +209,20 @@ impl World {
     fn unfinished_work(&self, cluster: &Cluster, phase: Phase) -> Option<String> {
         let waiting: usize = cluster.mail.values().map(|mailbox| mailbox.messages.len()).sum();
         let crashes = self.books.crashes;
+        let migration = cluster
+            .process(&MIGRATION.parse().expect("a path"))
+            .and_then(|one| one.job.as_ref());
+        if migration.is_some_and(|job| job.succeeded > 1) {
+            violate("a recovery repeats no job", format!("{MIGRATION} has succeeded again"));
+        }
+        for part in [Part::Edition3, Part::Escalating] {
+            let root = format!("/{}", part.name()).parse().expect("a path");
+            if let Some(settled) = report::settled(cluster, &root)
+                && !settled.whole
+            {
+                return Some(format!("{root} is not whole: {:?}", settled.missing));
+            }
+        }
         if planned::is_under_way(cluster) {
             Some("planned work has not finished".into())
         } else if !self.clients.is_idle() {

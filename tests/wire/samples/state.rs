@@ -229,6 +229,7 @@ fn member(body: Body) -> Member {
         fatal_runs: None,
         operator: None,
         free_restarts: Default::default(),
+        downtime: None,
         handover: None,
         exits: Default::default(),
         restart: Restart::Permanent,

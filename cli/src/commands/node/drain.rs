@@ -181,7 +181,7 @@ fn progress_of(
         None if there as usize == staying.len() => match rows.iter().find(|row| is_under_way(row) && is_held(row)) {
             Some(TreeRow { path, .. }) => {
                 return Err(Failure::failed(anyhow!(
-                    "{node} is drained, but {path} has failed and stays down: `pando explain {path}` says why"
+                    "{node} is drained, but {path} has failed and is down: `pando explain {path}` says why"
                 )));
             }
             None => WaitProgress::There(moved(moving, staying, rows)),
@@ -321,7 +321,7 @@ mod tests {
                 .error
                 .unwrap()
                 .to_string()
-                .contains("/t/a has failed and stays down")
+                .contains("/t/a has failed and is down")
         );
     }
 

@@ -42,6 +42,7 @@ pub(super) fn of_member(facts: &Facts<'_>, crashes: &mut CrashTimes, row: &TreeR
             .or_else(|| child.stays_down())
             .or_else(|| child.suspected())
             .or_else(|| child.lacks_data())
+            .or_else(|| child.recovers())
             .or_else(|| child.lacks_node())
             .or_else(|| child.unhealthy())
             .or_else(|| child.crashing(crashes))
@@ -113,7 +114,7 @@ impl Child<'_, '_> {
             .process()
             .is_some_and(|process| process.phase == ProcessPhase::Down(DownReason::Rule));
         let problem = match self.row.state {
-            State::Failed => self
+            State::Failed if self.member.downtime.is_none() => self
                 .problem("failed", Critical, "has failed")
                 .advising(format!("fix the cause, and run `pando restart {path}`")),
             _ if is_stopped_by_rule => self
@@ -126,6 +127,22 @@ impl Child<'_, '_> {
         let last = report::explain(self.facts.cluster, path)?.last;
         let problem = with_ending(problem, last.as_ref().and_then(CauseChain::innermost));
         Some(problem.began(self.member.history.last().map(|entry| entry.last)))
+    }
+
+    /// A downtime is one problem, from the first failure until a try has lasted.
+    fn recovers(&self) -> Option<Problem> {
+        let path = self.path;
+        let downtime = self.member.downtime.as_ref()?;
+        let progress = report::recovery::progress(self.facts.cluster, path)?;
+        let problem = self
+            .problem("failed", Critical, "has failed")
+            .advising(format!(
+                "it recovers by itself once the cause is gone; `pando explain {path}` tells more"
+            ))
+            .began(Some(downtime.since));
+        let mut problem = with_ending(problem, downtime.first_cause.innermost());
+        problem.cause += &format!("; {progress}");
+        Some(problem)
     }
 
     fn suspected(&self) -> Option<Problem> {
@@ -227,7 +244,10 @@ impl Child<'_, '_> {
     fn lacks_dependency(&self, run: &Run) -> Option<Problem> {
         let cluster = self.facts.cluster;
         let is_missing = |needed: &Path| {
-            is_held_or_removed(cluster, needed) || cluster.member(needed).is_some_and(Member::has_failed_alone)
+            is_held_or_removed(cluster, needed)
+                || cluster
+                    .member(needed)
+                    .is_some_and(|member| member.has_failed_alone() || member.downtime.is_some())
         };
         if self.facts.age(run.since + run.delay) < DEPENDENCY_LIMIT
             && !cluster.dependencies(self.path).iter().any(is_missing)

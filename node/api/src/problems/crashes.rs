@@ -9,6 +9,7 @@ use std::time::Duration;
 use pando_protocol::cause::{Cause, CauseClass};
 use pando_protocol::ids::Path;
 use pando_protocol::view::{State, TreeRow, Verdict};
+use pando_supervision::EventKind;
 use pando_supervision::cluster::{HistoryEntry, Member};
 
 use super::facts::Facts;
@@ -52,7 +53,9 @@ impl CrashTimes {
         let may_be_excused = || row.verdict != Verdict::Looping && !facts.cluster.dependencies(&row.path).is_empty();
         let is_crash = |entry| class(entry).is_some_and(CauseClass::is_failure) && !may_be_excused();
         let crashes = since_stop.filter(|entry| entry.charged || is_crash(*entry));
-        let crashes: Vec<_> = crashes.take(TIMES_KEPT).collect();
+        let mut crashes: Vec<_> = crashes.take(TIMES_KEPT).collect();
+        // The problem of a downtime has covered the crashes before its end.
+        crashes.retain(|entry| Some(entry.last) > last_recovery(facts, &row.path));
         let newest = *crashes.first()?;
         let oldest = *crashes.last()?;
         let is_down_from_it = row.state == State::BackingOff && member.history.last() == Some(newest);
@@ -66,7 +69,8 @@ impl CrashTimes {
             times.insert(newest.last - newest.last.saturating_sub(newest.first) / (newest.count - 1));
         }
         times.extend(crashes.iter().flat_map(|entry| [entry.first, entry.last]));
-        *times = times.range(oldest.first..).rev().take(TIMES_KEPT).copied().collect();
+        let earliest = oldest.first.max(last_recovery(facts, &row.path).unwrap_or_default());
+        *times = times.range(earliest..).rev().take(TIMES_KEPT).copied().collect();
         let (since, gap) = loop_of(times, newest.last);
         let lasts = is_down_from_it || quiet_for < SINGLE_SHOWN_FOR.max(gap * 2);
         lasts.then(|| CrashSeries {
@@ -75,6 +79,14 @@ impl CrashTimes {
             cause: newest.cause.innermost(),
         })
     }
+}
+
+/// When the last downtime of a member, or of a supervisor above it, has ended.
+fn last_recovery(facts: &Facts<'_>, path: &Path) -> Option<u64> {
+    let upwards = std::iter::successors(Some(path.clone()), Path::parent);
+    upwards
+        .filter_map(|at| facts.time_of(EventKind::RecoveryFinished, &at))
+        .max()
 }
 
 /// The first time of the loop that ends at `last`, and its longest gap.

@@ -12,6 +12,7 @@ use pando_supervision::mail::{FailureRecord, Mailbox};
 use super::backlog;
 use super::facts::Facts;
 use super::letter_errors::{error_of, error_of_attempt};
+use super::pools::TroubledWorkers;
 
 /// A message fails again and again if it has this many failed attempts.
 const REPEATED: usize = 3;
@@ -19,34 +20,6 @@ const REPEATED: usize = 3;
 const SEARCHED: usize = 10_000;
 /// A mailbox may deliver nothing for this many milliseconds, as it does while its worker restarts.
 const HARMLESS_BLOCK_MS: u64 = 30_000;
-
-/// The workers of one mailbox that have a problem.
-#[derive(Default)]
-pub(super) struct TroubledWorkers {
-    worst: Option<Problem>,
-    count: u64,
-}
-
-impl TroubledWorkers {
-    pub fn add(&mut self, problem: Problem) {
-        self.count += 1;
-        if self
-            .worst
-            .as_ref()
-            .is_none_or(|worst| problem.severity < worst.severity)
-        {
-            self.worst = Some(problem);
-        }
-    }
-
-    fn into_problem(self) -> Option<Problem> {
-        let mut worst = self.worst?;
-        if self.count > 1 {
-            worst.title += &format!(" ({} workers have a problem)", self.count);
-        }
-        Some(worst)
-    }
-}
 
 pub(super) fn of_mailbox(facts: &Facts<'_>, row: &MailboxRow, workers: TroubledWorkers) -> Option<Problem> {
     let mailbox = facts.cluster.mailbox(&row.path)?;

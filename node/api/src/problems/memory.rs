@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use pando_protocol::ids::Incarnation;
+use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::problem::{NO_LEADER, Problem};
 use pando_supervision::check::is_held_or_removed;
 use tokio::time::Instant;
@@ -44,6 +44,9 @@ pub struct ProblemList {
     pub listed: Vec<Problem>,
     /// The problems of children that a lost node explains. Only callers who cannot see nodes get them.
     pub hidden: Vec<Problem>,
+    /// The problems that the problem of another member includes, each with that member. Only callers who cannot see
+    /// that member get them.
+    pub covered: Vec<(Path, Problem)>,
 }
 
 /// The memory of one voter. Clones share it.
@@ -128,7 +131,8 @@ impl Past {
     fn complete(&mut self, list: &mut ProblemList, facts: &Facts<'_>) {
         let mut before = std::mem::take(&mut self.problems);
         before.retain(|_, known| !known.has_paused || facts.age(known.at) < RELAPSE_WITHIN);
-        for problem in list.listed.iter_mut().chain(&mut list.hidden) {
+        let covered = list.covered.iter_mut().map(|(_, problem)| problem);
+        for problem in list.listed.iter_mut().chain(&mut list.hidden).chain(covered) {
             let known = before.remove(&problem.id);
             let own = if problem.since == 0 {
                 facts.seen.wall

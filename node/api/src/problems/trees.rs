@@ -11,15 +11,29 @@ use pando_supervision::{EventKind, mail, report};
 use super::children;
 use super::crashes::CrashTimes;
 use super::facts::Facts;
-use super::mailboxes::{self, TroubledWorkers};
+use super::mailboxes;
+use super::pools::{TroubledWorkers, pool_for};
 
 /// The list has at most this many problems of members for each severity. One further problem counts the rest.
 const MOST_LISTED: usize = 500;
+
+/// The kinds of problems that a member gets while a supervisor above it or a dependency pauses and is tried again.
+const CONSEQUENCES: [&str; 8] = [
+    "crashing",
+    "restarted",
+    "unhealthy",
+    "waiting",
+    "job_missed",
+    "job_overdue",
+    "backlog",
+    "messages_failing",
+];
 
 #[derive(Default)]
 pub(super) struct TreeProblems {
     pub listed: Vec<Problem>,
     pub hidden: Vec<Problem>,
+    pub covered: Vec<(Path, Problem)>,
     /// The children whose problems each lost node hides.
     pub stranded: BTreeMap<NodeName, Vec<Path>>,
     counts: [usize; 2],
@@ -30,6 +44,8 @@ pub(super) fn find(facts: &Facts<'_>, crashes: &mut CrashTimes) -> TreeProblems 
     let mut found = TreeProblems::default();
     of_updates(facts).into_iter().for_each(|problem| found.list(problem));
     let mut workers = BTreeMap::<Path, TroubledWorkers>::new();
+    let mut of_workers = Vec::new();
+    let mut pools = BTreeMap::<Path, TroubledWorkers>::new();
     crashes.forget_old(facts);
     // The client of a task sees how it ends.
     for tree in cluster.trees.values().filter(|tree| tree.abandon_after().is_none()) {
@@ -41,16 +57,32 @@ pub(super) fn find(facts: &Facts<'_>, crashes: &mut CrashTimes) -> TreeProblems 
             if let Some(node) = lost_node_of(facts, &row) {
                 found.stranded.entry(node.clone()).or_default().push(row.path);
                 found.hidden.push(problem);
+            } else if let Some(by) = downtime_behind(facts, &row.path, &problem) {
+                found.covered.push((by, problem));
             } else if let Some(mailbox) = mailbox.filter(|path| cluster.mailbox(path).is_some()) {
                 workers.entry(mailbox).or_default().add(problem);
+            } else if let Some(pool) = pool_for(cluster, &row.path, &problem) {
+                pools.entry(pool.clone()).or_default().add(problem.clone());
+                of_workers.push((pool, problem));
             } else {
                 found.list(problem);
             }
         }
     }
+    // The problem of a single worker keeps its subject, so every caller finds it in the list.
+    of_workers.retain(|(pool, _)| pools[pool].are_several());
+    found.covered.extend(of_workers);
+    for (pool, troubled) in pools {
+        if let Some(problem) = troubled.into_problem_of(&pool) {
+            found.list(problem);
+        }
+    }
     for row in mail::report::mailboxes(cluster, None).unwrap_or_default() {
         if let Some(problem) = mailboxes::of_mailbox(facts, &row, workers.remove(&row.path).unwrap_or_default()) {
-            found.list(problem);
+            match downtime_behind(facts, &row.path, &problem) {
+                Some(by) => found.covered.push((by, problem)),
+                None => found.list(problem),
+            }
         }
     }
     found.listed.extend(mailboxes::of_all(facts));
@@ -88,6 +120,31 @@ impl TreeProblems {
             );
         }
     }
+}
+
+/// The supervisor or dependency whose downtime causes this problem of a member or mailbox.
+fn downtime_behind(facts: &Facts<'_>, path: &Path, problem: &Problem) -> Option<Path> {
+    let cluster = facts.cluster;
+    let is_consequence = match problem.kind.as_str() {
+        "failed" => cluster.downtime(path).is_some() && cluster.process(path).is_some(),
+        "job_failed" => cluster.is_cron_job(path),
+        kind => CONSEQUENCES.contains(&kind),
+    };
+    if !is_consequence {
+        return None;
+    }
+    if let Some((above, _)) = cluster.downtimes_around(path).pop()
+        && cluster.supervisor(&above).is_some()
+    {
+        return Some(above);
+    }
+    if problem.kind == "failed" {
+        return None;
+    }
+    cluster
+        .dependencies(path)
+        .iter()
+        .find_map(|needed| Some(cluster.downtimes_around(needed).pop()?.0))
 }
 
 /// The node that is down, and that a child has last run on and now waits for.

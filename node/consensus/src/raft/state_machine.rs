@@ -93,6 +93,9 @@ fn log_events(events: &[Event], started: u64) {
         if let Some(by) = by {
             tracing::info!(%by, event = number, kind = kind.as_str(), what = ?text, "a request has changed the cluster");
         }
+        if *kind == EventKind::RecoveryStarted {
+            tracing::info!(event = number, what = ?text, "a failed member is tried again");
+        }
         if *kind == EventKind::TreeFailed {
             tracing::error!(event = number, at = %timestamp::full(*wall), what = ?text, "a tree has failed");
         }

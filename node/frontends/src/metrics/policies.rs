@@ -61,12 +61,12 @@ pub(super) fn of_policies(registry: &mut Registry, cluster: &Cluster) {
     let failed = cluster
         .members
         .iter()
-        .filter(|(_, member)| member.has_failed_alone())
+        .filter(|(path, member)| member.has_failed_alone() || (member.downtime.is_some() && path.depth() > 1))
         .map(|(path, _)| path)
         .collect();
     count(
         "children_failed",
-        "Children of a tree that stay down as failed while their siblings run",
+        "Children of a tree that have failed while their siblings run, and have not recovered yet",
         failed,
     );
     let waiting = cluster.dependency_waits.waiting().keys().collect();

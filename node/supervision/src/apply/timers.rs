@@ -98,6 +98,7 @@ fn give_up(cluster: &mut Cluster, wall: u64, timer: &Wakeup) -> Vec<Event> {
         | Wakeup::Turn(path)
         | Wakeup::Update(path)
         | Wakeup::Dependency(path)
+        | Wakeup::Recovery(path)
         | Wakeup::Mailbox(path) => path,
         Wakeup::SessionTeardown(SessionTeardown { node, .. }) => {
             let text = format!("a rule panicked while the children of {node} ended: please report this bug");
@@ -138,6 +139,7 @@ impl Wakeup {
             Self::SessionTeardown(_) => _ = records.teardowns.remove(0),
             Self::Task(root) => records.tasks.remove(root),
             Self::Turn(pool) => cluster.end_rest(pool),
+            Self::Recovery(path) => cluster.set_downtime_timer(path, None),
             // A member can have one timer for its rolling update, and one for its wait for a dependency. Clear both,
             // because either timer triggers the same check, which handles both and sets them again if needed.
             Self::Update(path) | Self::Dependency(path) => {
@@ -168,6 +170,7 @@ impl Wakeup {
                 change.count_work(CHILD);
                 change.agenda.add(FollowUp::AdvanceWaits(path.clone()));
             }
+            Self::Recovery(path) => change.end_stage_of_downtime(path),
             Self::Mailbox(path) => change.mail().mail_due(path),
         }
     }

@@ -38,6 +38,8 @@ pub(super) enum Wakeup {
     Dependency(Path),
     /// This mailbox has a retry, an expiry or unfinished work.
     Mailbox(Path),
+    /// The pause of this failed member is over, or its try may have lasted.
+    Recovery(Path),
 }
 
 /// A function that returns the earliest timer of one kind, with the time at which it is due.
@@ -45,7 +47,7 @@ type NextWakeup = fn(&Cluster) -> Option<(Duration, Wakeup)>;
 
 /// One function for each kind of timer. If several kinds are due, they run in this order. Do not reorder them, or the
 /// logs of released versions would replay to a different state.
-const WAKEUPS: [NextWakeup; 9] = [
+const WAKEUPS: [NextWakeup; 10] = [
     |cluster| {
         cluster
             .head
@@ -67,6 +69,7 @@ const WAKEUPS: [NextWakeup; 9] = [
     |cluster| first(cluster.rollouts.timers(), Wakeup::Update),
     |cluster| first(cluster.dependency_waits.timers(), Wakeup::Dependency),
     |cluster| first(&cluster.mail_timers, Wakeup::Mailbox),
+    |cluster| first(cluster.index.downtimes.timers(), Wakeup::Recovery),
 ];
 
 /// The time of the earliest timer, if any. The leader must propose a `Tick` command then, so that the timer fires.

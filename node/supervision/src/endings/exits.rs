@@ -27,6 +27,7 @@ use crate::state::run_end::RunEnd;
 use crate::state::text::{budget, crashes_in, human, when};
 use crate::state::transition::Transition;
 use crate::tree::dependencies::excuse;
+use crate::tree::ended_on_purpose::is_stopped_before_recovery;
 use crate::tree::escalation::Escalation;
 use crate::tree::isolation::hold_down;
 use crate::tree::rollouts::{count_unready_run, halt_for_failed_child};
@@ -118,7 +119,8 @@ impl Transition<'_> {
                 Some(payer) if self.cluster.follows(HISTORY_NAMES_PAYER) => payer,
                 Some(_) | None => &why,
             };
-            self.stay_down(path, &run, &cause, why, start_delay);
+            let end = final_end(&self.cluster, path, &run, class, rule);
+            self.stay_down(path, &run, &cause, why, start_delay, end);
             return self.count_free_restart(path, &run, class, charged);
         }
         let is_restarted = self.member(path).restart == Restart::Permanent || rule == Some(ExitAction::Restart);
@@ -217,6 +219,7 @@ impl Transition<'_> {
         }
     }
 
+    /// Leaves a child down that must not restart now. `end` is set if no recovery may start it again either.
     pub(super) fn stay_down(
         &mut self,
         path: &Path,
@@ -224,6 +227,7 @@ impl Transition<'_> {
         cause: &Arc<CauseChain>,
         why: &str,
         start_delay: Duration,
+        end: Option<DownReason>,
     ) {
         let unbegun = !has_begun(run);
         let is_temporary = self.member(path).restart == Restart::Temporary;
@@ -231,6 +235,7 @@ impl Transition<'_> {
             _ if self.member(path).handover.is_some() => "starts again with the new spec",
             true if is_temporary && !unbegun => "not restarted",
             true => "starts again with its group",
+            false if end.is_some() => "stays down, also in a recovery",
             false => after_stop(&self.cluster, path),
         };
         self.note(path, cause, false, why.into(), decision.into());
@@ -239,10 +244,12 @@ impl Transition<'_> {
             .is_some_and(|cause| cause.class == CauseClass::NodeLost);
         let may_have_run = !unbegun || (is_lost && !run.awaits_dependency());
         let runs_once = is_temporary && !self.cluster.is_on_every_node(path);
+        let has_finished = end == Some(DownReason::Finished) && !self.cluster.is_on_every_node(path);
         let member = self.member(path);
         // Delete the child if it was removed from its tree. Also delete a dynamic temporary child that may have run, or
         // it would run a second time when its supervisor restarts.
-        if member.removed || (runs_once && may_have_run && member.is_spawned() && !member.is_held()) {
+        let is_over = (runs_once && may_have_run) || has_finished;
+        if member.removed || (is_over && member.is_spawned() && !member.is_held()) {
             return self.forget(path);
         }
         // The run may have ended before its start delay, such as a backoff, was over. If the child's group is
@@ -255,9 +262,11 @@ impl Transition<'_> {
             self.down_with_group(path);
         } else {
             self.release_reservation(path);
-            self.set_down(path, DownReason::Supervisor);
+            self.set_down(path, end.unwrap_or(DownReason::Supervisor));
         }
-        self.reserve_with_group(path, run, cause);
+        if end.is_none() {
+            self.reserve_with_group(path, run, cause);
+        }
         if let Some(parent) = path.parent()
             && self.supervisor(&parent).is_stopping()
         {
@@ -652,6 +661,28 @@ pub(super) enum OwnCharge {
     Passed(Arc<CauseChain>, Option<String>),
 }
 
+/// How a child has ended for good, if that happened during an escalation which a recovery may follow.
+fn final_end(
+    cluster: &Cluster,
+    path: &Path,
+    run: &Run,
+    class: CauseClass,
+    rule: Option<ExitAction>,
+) -> Option<DownReason> {
+    if !is_stopped_before_recovery(cluster, path) || is_taken_down(cluster, path) {
+        return None;
+    }
+    let may_have_run = has_begun(run) || (class == CauseClass::NodeLost && !run.awaits_dependency());
+    match (cluster.member(path)?.restart, rule) {
+        (_, Some(ExitAction::Stop)) if run.stopping.is_none() => Some(DownReason::Rule),
+        (Restart::Temporary, _) if may_have_run => Some(DownReason::Finished),
+        (Restart::Transient, None | Some(ExitAction::Ignore)) if class == CauseClass::Normal => {
+            Some(DownReason::Finished)
+        }
+        _ => None,
+    }
+}
+
 /// The history's text for who is charged when a run ends while its supervisor stops.
 fn stop_of_supervisor(cluster: &Cluster, path: &Path) -> String {
     match cluster
@@ -676,6 +707,9 @@ fn after_stop(cluster: &Cluster, path: &Path) -> &'static str {
         Some((_, Then::Restart)) => "starts again with its supervisor",
         Some((2.., Then::Fail(_) | Then::End(_) | Then::Down(DownReason::Supervisor))) => {
             "stays down unless its supervisor starts again"
+        }
+        Some((_, Then::Fail(_))) if is_stopped_before_recovery(cluster, path) => {
+            "stays down until its tree is tried again"
         }
         Some(_) | None => "stays down",
     }

@@ -17,6 +17,7 @@ use crate::state::queries::is_held_or_removed;
 use crate::state::run_end::RunEnd;
 use crate::state::text::{human, when};
 use crate::state::transition::Transition;
+use crate::tree::ended_on_purpose::is_stopped_before_recovery;
 use crate::tree::jobs::has_new_work;
 
 const PAYER: &str = "nobody: a job spends no restart budget";
@@ -75,7 +76,7 @@ impl Transition<'_> {
         let unwanted = self.unwanted(path, run);
         let (Some(occasion), Some(ran)) = (ending.occasion, ending.ran) else {
             return match unwanted {
-                Some(why) => self.stay_down(path, run, cause, &why, start_delay),
+                Some(why) => self.stay_down(path, run, cause, &why, start_delay, None),
                 None if ending.is_dropped
                     && is_same_kind
                     && let Some(Occasion { time: Some(time), .. }) = ending.occasion =>
@@ -126,7 +127,17 @@ impl Transition<'_> {
             // since that restart began, `stay_down` can wrongly mark the job as finished. Note here whether the job
             // still has to run, so that the mark can be undone below.
             let must_return = is_taken_down(&self.cluster, path) && !has_succeeded;
-            self.stay_down(path, run, cause, &why, start_delay);
+            // A recovery runs a job again only if the escalation has cut it or its retries short.
+            let mut end = None;
+            if !is_cron && !has_new_work && is_stopped_before_recovery(&self.cluster, path) {
+                if has_succeeded {
+                    end = Some(DownReason::Finished);
+                } else if run.stopping.is_none_or(is_failure) && occasion.failures >= retries {
+                    self.note_failure(path, occasion.time, message);
+                    end = Some(DownReason::Failed);
+                }
+            }
+            self.stay_down(path, run, cause, &why, start_delay, end);
             if must_return && self.cluster.process(path).is_some_and(Process::has_finished) {
                 self.set_down(path, DownReason::Supervisor);
             }

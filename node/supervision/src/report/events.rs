@@ -75,6 +75,22 @@ fn sentence(facts: &EventFacts, path: &str, node: &str) -> String {
                 redrive_hint(mailbox, *dead_letters, *since)
             )
         }
+        EventFacts::DowntimeBegan { cause, pause, .. } => {
+            format!("{path} has failed, and is tried again in {}: {cause}", human(*pause))
+        }
+        EventFacts::TryBegan { number } => format!("{path} starts again with fresh budgets (try {number})"),
+        EventFacts::TryFailed { number, cause, pause } => {
+            format!(
+                "{path} has failed in try {number}, and is tried again in {}: {cause}",
+                human(*pause)
+            )
+        }
+        EventFacts::DowntimeEnded { tries, since } => {
+            format!(
+                "{path} has recovered in try {tries} from its failure at {}",
+                timestamp::to_second(*since)
+            )
+        }
         EventFacts::SpareAdded => format!("{path} is added as a spare worker, so that another one can stop"),
         EventFacts::SpareRemoved => format!("the spare worker {path} is no longer needed"),
         EventFacts::JobRun => format!("{path} was run by an operator"),

@@ -11,7 +11,7 @@ use pando_protocol::view::{Explanation, Kind, State, TreeRow, Verdict};
 use crate::report::policies::update_story;
 use crate::report::views::{rows, state};
 use crate::report::waiting::{WaitReasons, awaited, is_back, waiting};
-use crate::report::{jobs, liveness, start_failures};
+use crate::report::{jobs, liveness, recovery, start_failures};
 use crate::state::cluster::{
     Body, Cluster, CutOffCopy, DownReason, Group, Hold, Member, ProcessPhase, Run, Stage, Supervisor, SupervisorPhase,
     Then,
@@ -42,7 +42,8 @@ pub fn explain(cluster: &Cluster, path: &Path) -> Option<Explanation> {
     let window = covering_window(cluster, path, member);
     let mut now = with_evidence(now_sentence(cluster, path, member), cluster, path)
         + &liveness::of_pool(cluster, path).unwrap_or_default()
-        + &sickness(cluster, path).unwrap_or_default();
+        + &sickness(cluster, path).unwrap_or_default()
+        + &recovery::story(cluster, path).unwrap_or_default();
     let mut next = next_sentence(cluster, path, member, &row, rows.as_slice());
     let mut gives_up = gives_up(cluster, path, member);
     if let Some(job) = jobs::story(cluster, path, member, &now) {
@@ -51,6 +52,7 @@ pub fn explain(cluster: &Cluster, path: &Path) -> Option<Explanation> {
         next = job.next.or(waits).unwrap_or(next);
         gives_up = job.gives_up;
     }
+    next = recovery::outlook(cluster, path).unwrap_or(next);
     Some(Explanation {
         now,
         next,
@@ -296,6 +298,9 @@ fn down_sentence(cluster: &Cluster, path: &Path, reason: DownReason) -> String {
         }
         DownReason::Held => format!("is stopped by {operator}"),
         DownReason::Finished => "has ended and is not restarted".into(),
+        DownReason::Failed if cluster.downtime(path).is_some() => {
+            "has spent its restart budget and pauses, while its siblings keep running".into()
+        }
         DownReason::Failed => "has spent its restart budget and stays down, while its siblings keep running".into(),
         DownReason::Rule => "was stopped by one of its on_exit rules".into(),
         DownReason::Supervisor if awaited(cluster, path).is_some() => {
@@ -357,7 +362,7 @@ fn next_sentence(cluster: &Cluster, path: &Path, member: &Member, row: &TreeRow,
     }
     match &member.body {
         _ if member.is_down() => next_of_down(cluster, path, member),
-        Body::Supervisor(_) => next_of_children(row, below),
+        Body::Supervisor(_) => next_of_children(cluster, row, below),
         Body::Process(_) => match member.restart {
             Restart::Permanent => format!("whenever it ends it is restarted, after {}", next_delay(member)),
             Restart::Transient => format!("when it ends abnormally it is restarted, after {}", next_delay(member)),
@@ -366,7 +371,7 @@ fn next_sentence(cluster: &Cluster, path: &Path, member: &Member, row: &TreeRow,
     }
 }
 
-fn next_of_children(row: &TreeRow, below: &[TreeRow]) -> String {
+fn next_of_children(cluster: &Cluster, row: &TreeRow, below: &[TreeRow]) -> String {
     let TreeRow { alive, configured, .. } = row;
     if *configured == 0 {
         return "nothing by itself: none of its children is meant to run".into();
@@ -386,7 +391,12 @@ fn next_of_children(row: &TreeRow, below: &[TreeRow]) -> String {
         .iter()
         .find(|row| row.verdict == Verdict::Failed)
         .map(|row| format!("; {} has failed", row.path));
-    let why = failed
+    let recovering = below.iter().find_map(|row| {
+        let next = recovery::next_try(cluster, &row.path)?;
+        Some(format!("; {} has failed, and its {next}", row.path))
+    });
+    let why = recovering
+        .or(failed)
         .or(first.map(|(path, waiting)| format!("; {path} waits: {waiting}")))
         .unwrap_or_default();
     format!("waits until its children are ready: {alive} of {configured} are ready so far{why}")
@@ -454,24 +464,26 @@ fn gives_up(cluster: &Cluster, path: &Path, member: &Member) -> String {
     {
         return "never by its budget: each of its children fails alone, and the others keep running".into();
     }
+    let (of_tree, of_held) = match cluster.recovery_of(path) {
+        Some(_) => (
+            "the tree fails, and is tried again after a pause",
+            "it fails alone, and is tried again after a pause",
+        ),
+        None => (
+            "the tree fails",
+            "it stays down as failed, and its siblings keep running",
+        ),
+    };
     let Some(parent) = path.parent() else {
         return match &member.body {
-            Body::Supervisor(root) => spent(
-                cluster,
-                &root.window,
-                root.intensity,
-                "its budget",
-                "the tree fails".into(),
-            ),
+            Body::Supervisor(root) => spent(cluster, &root.window, root.intensity, "its budget", of_tree.into()),
             Body::Process(_) => String::new(), // A root is a supervisor.
         };
     };
     let Some(above) = cluster.supervisor(&parent) else {
         return String::new();
     };
-    let alone = cluster
-        .is_isolated(path)
-        .then(|| "it stays down as failed, and its siblings keep running".to_owned());
+    let alone = cluster.is_isolated(path).then(|| of_held.to_owned());
     match &member.body {
         Body::Supervisor(own) => {
             let then = alone.unwrap_or_else(|| format!("it fails, and {parent} decides"));

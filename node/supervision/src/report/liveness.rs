@@ -2,8 +2,8 @@
 
 use pando_protocol::ids::Path;
 
-use crate::report::views::is_meant_to_run;
 use crate::state::cluster::{Cluster, Run};
+use crate::state::queries::is_meant_to_run;
 use crate::state::text::human;
 
 /// Describes a run that fails a check, for `explain`.

@@ -7,6 +7,7 @@ use pando_protocol::message::Settled;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::view::{SpecRow, State, TreeRow, Verdict};
 
+use crate::report::recovery::next_try;
 use crate::report::turns::unfinished;
 use crate::state::cluster::Cluster;
 use crate::state::rollouts::{ReplacementStage, Rollout, RolloutQueues};
@@ -214,6 +215,9 @@ pub(super) fn add_outlook(cluster: &Cluster, path: &Path, rows: &[TreeRow], sett
                 rows.iter().filter(|row| row.state == State::Waiting).find_map(|row| {
                 let missing = cluster.missing_dependency(&row.path).filter(|at| !cluster.is_cron_job(at))?;
                 let cause = cluster.member(&missing).filter(|member| has_given_up(member))?.last_cause()?;
+                if let Some(next) = next_try(cluster, &missing) {
+                    return Some(format!("{} waits for {missing}, which has failed: {cause}; {next}", row.path));
+                }
                 Some(format!(
                     "{} waits for {missing}, which has failed and stays down: {cause}; `pando start {missing}` or a \
                      corrected spec starts it again",
@@ -230,6 +234,9 @@ fn failed_for_good(cluster: &Cluster, at: &Path) -> Option<String> {
         .member(at)
         .filter(|member| member.has_failed_alone() && !cluster.is_excused(at))?
         .last_cause()?;
+    if let Some(next) = next_try(cluster, at) {
+        return Some(format!("{at} has failed: {cause}; {next}"));
+    }
     let verb = if cluster.is_job(at) { "job run" } else { "start" };
     Some(format!(
         "{at} has failed and stays down: {cause}; `pando {verb} {at}` or a corrected spec starts it again"

@@ -21,6 +21,7 @@ use crate::state::cluster::{
     SupervisorPhase,
 };
 use crate::state::dependency_waits::DependencyStage;
+use crate::state::queries::is_meant_to_run;
 use crate::state::text::millis;
 use crate::versions::INDEXED_PLACEMENT;
 
@@ -268,7 +269,8 @@ fn supervisor_verdict(row: &TreeRow, below: &SubtreeTotals) -> Verdict {
             Some(Verdict::Unreachable) => Verdict::Unreachable,
             Some(Verdict::Waiting) => Verdict::Waiting,
             Some(Verdict::Looping) => Verdict::Looping,
-            _ if row.restart_rate > 0 => Verdict::Churning,
+            Some(Verdict::Churning) => Verdict::Churning,
+            _ if row.restart_rate > 0 || row.verdict == Verdict::Churning => Verdict::Churning,
             _ if row.alive < row.configured => Verdict::Short,
             _ => Verdict::Healthy,
         },
@@ -350,7 +352,7 @@ fn own_verdict(member: &Member, row: &TreeRow) -> Verdict {
         State::Waiting => Verdict::Waiting,
         State::Unreachable => Verdict::Unreachable,
         _ if is_looping(member, row) => Verdict::Looping,
-        _ if row.restart_rate > 0 => Verdict::Churning,
+        _ if row.restart_rate > 0 || member.downtime.is_some() => Verdict::Churning,
         _ if row.alive < row.configured => Verdict::Short,
         _ => Verdict::Healthy,
     }
@@ -365,19 +367,6 @@ fn is_looping(member: &Member, row: &TreeRow) -> bool {
         None
     };
     member.at_cap >= LOOPING && healthy_for.is_none_or(|healthy| healthy < member.backoff.reset_after)
-}
-
-/// Whether a member should run. It should, unless it or a supervisor above it is being removed, was stopped on purpose
-/// or has finished.
-pub(crate) fn is_meant_to_run(cluster: &Cluster, path: &Path) -> bool {
-    let Some(member) = cluster.member(path) else {
-        return false;
-    };
-    let is_over = member
-        .down_reason()
-        .is_some_and(|reason| !matches!(reason, DownReason::Supervisor | DownReason::Failed));
-    let is_meant = !member.is_held() && !member.removed && !is_over;
-    is_meant && path.parent().is_none_or(|parent| is_meant_to_run(cluster, &parent))
 }
 
 /// The state that the row of a member shows.

@@ -14,13 +14,14 @@ use crate::placement::reservations::no_place;
 use crate::placement::waiting::ITS_TURN;
 use crate::report::liveness;
 use crate::report::policies::awaited_dependency;
+use crate::report::recovery::next_try;
 use crate::report::turns::{describe, what_a_turn_waits_for};
-use crate::report::views::is_meant_to_run;
 use crate::state::cluster::{
     Body, Cluster, Group, Member, Pending, Process, ProcessPhase, Run, Stage, Supervisor, SupervisorPhase,
 };
 use crate::state::groups::{Requirements, colocated_by, group_of, moves_as_one};
 use crate::state::index::Sought;
+use crate::state::queries::is_meant_to_run;
 use crate::state::queries::{is_startable, is_temporary};
 use crate::state::subtree::upwards;
 use crate::state::text::human;
@@ -207,6 +208,11 @@ impl Reasons {
 /// Describes what a member waits for, if anything. `missing` caches the reasons that this report has already computed.
 pub(crate) fn waiting(cluster: &Cluster, path: &Path, member: &Member, missing: &mut WaitReasons) -> Option<String> {
     let now = cluster.head.now;
+    if member.downtime.is_some()
+        && let Some(next) = next_try(cluster, path)
+    {
+        return Some(next);
+    }
     if let Some(pending) = pending_for(cluster, path) {
         return Some(match &pending.waits_for {
             Some(stored) => missing.reasons.current(cluster, path, stored),

@@ -48,7 +48,8 @@ pub(crate) enum FollowUp {
     ReviewMember(Path),
     /// Continue the planned restarts and moves of this pool or child, or of the pool that this worker belongs to.
     OfferTurn(Path),
-    /// Continue the rolling update that covers this member, and the starts that wait for it or for its dependencies.
+    /// Continue the rolling update and the recoveries that cover this member, and the starts that wait for it or for its
+    /// dependencies.
     AdvanceWaits(Path),
     /// Report that this child or group has begun to wait for a node.
     AnnounceWait(Path),

@@ -85,6 +85,7 @@ impl Transition<'_> {
         self.colocation.clear();
         self.reindex(path);
         self.agenda.member_changed(path);
+        self.cluster.0.index.downtimes.set(path, member.downtime.as_deref());
         self.cluster.0.members.insert(path.clone(), Arc::new(member));
     }
 
@@ -112,6 +113,7 @@ impl Transition<'_> {
         self.cluster.update_refused(path);
         let index = &mut self.cluster.0.index;
         index.removed.remove(path);
+        index.downtimes.set(path, None);
         index.siblings.forget(path);
         self.reindex(path);
     }

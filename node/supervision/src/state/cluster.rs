@@ -33,6 +33,7 @@ use crate::state::subtree::ByText;
 use crate::state::suspicion::LossWatch;
 
 mod children;
+mod downtime;
 mod home;
 mod job;
 mod liveness;
@@ -42,6 +43,7 @@ mod penalty;
 mod plan;
 
 pub use children::{Children, Tail};
+pub use downtime::{Downtime, DowntimeStage};
 pub use home::{Home, HomeFolder, Tie};
 pub use job::{JobExcuse, JobStart, JobState, Occasion};
 pub use liveness::{FailingCheck, PoolRecovery};

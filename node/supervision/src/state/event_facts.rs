@@ -123,6 +123,36 @@ pub enum EventFacts {
         /// The program, without its arguments.
         program: String,
     },
+    /// A tree or held child has failed, and will be tried again.
+    DowntimeBegan {
+        /// Whether the member is a root.
+        is_tree: bool,
+        /// The description of the chain of causes.
+        cause: String,
+        /// The time until the first try.
+        pause: Duration,
+    },
+    /// A failed member is tried again.
+    TryBegan {
+        /// The number of this try, from 1.
+        number: u32,
+    },
+    /// A member has failed again before its try had lasted.
+    TryFailed {
+        /// The number of this try.
+        number: u32,
+        /// The description of the chain of causes.
+        cause: String,
+        /// The time until the next try.
+        pause: Duration,
+    },
+    /// A try has lasted.
+    DowntimeEnded {
+        /// The number of this try.
+        tries: u32,
+        /// When the member failed first.
+        since: u64,
+    },
 }
 
 /// Why a worker is no longer sick. Variants are only ever appended.
@@ -160,6 +190,11 @@ impl EventFacts {
             Self::TakenBack { .. } => EventKind::ChildReachable,
             Self::WorkerSick { .. } => EventKind::WorkerSick,
             Self::WorkerWell { .. } => EventKind::WorkerWell,
+            Self::DowntimeBegan { is_tree: true, .. } => EventKind::TreeFailed,
+            Self::DowntimeBegan { is_tree: false, .. } => EventKind::ChildFailed,
+            Self::TryBegan { .. } => EventKind::RecoveryStarted,
+            Self::TryFailed { .. } => EventKind::RecoveryFailed,
+            Self::DowntimeEnded { .. } => EventKind::RecoveryFinished,
             Self::JobRun => EventKind::MemberStarted,
             Self::CommandExecuted { .. } => EventKind::CommandExecuted,
             Self::JobPaused => EventKind::JobPaused,

@@ -10,6 +10,7 @@ use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use crate::command::{Event, EventKind};
+use crate::state::event_facts::EventFacts;
 
 /// The number of recent events that the state keeps.
 pub const EVENTS_KEPT: usize = 4_096;
@@ -31,7 +32,7 @@ pub struct EventLog {
     /// The events that are older than the last [`EVENTS_KEPT`], but are kept because they have a class.
     older: OrdMap<u64, Arc<Event>>,
     /// Their numbers, for each [`EventClass`].
-    older_by_class: [OrdSet<u64>; 7],
+    older_by_class: [OrdSet<u64>; 8],
 }
 
 /// The events that are kept longer. Each class has its own limit, so that frequent events cannot push out rare ones.
@@ -48,11 +49,16 @@ enum EventClass {
     /// A failure that the cluster handles, and that may repeat quickly.
     Setback,
     Crash,
+    /// The beginning or the end of a downtime. No try causes one.
+    Downtime,
 }
 
 impl EventClass {
     fn of(event: &Event) -> Option<Self> {
         use EventKind::*;
+        if let Some(EventFacts::DowntimeBegan { .. } | EventFacts::DowntimeEnded { .. }) = event.facts.as_deref() {
+            return Some(Self::Downtime);
+        }
         match event.kind {
             _ if event.by.is_some() => Some(if event.is_routine {
                 Self::RoutineRequest

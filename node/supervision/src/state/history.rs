@@ -1,11 +1,12 @@
 //! The history of a member: how its runs ended, which budget or message was charged, and what the rules did next.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use pando_protocol::cause::{Cause, CauseChain, CauseClass};
 use pando_protocol::ids::Path;
 
-use crate::state::cluster::HistoryEntry;
+use crate::state::cluster::{Cluster, Downtime, HistoryEntry};
 use crate::state::transition::Transition;
 use crate::versions::HISTORY_NAMES_PAYER;
 
@@ -43,7 +44,9 @@ impl Transition<'_> {
         // match too. If a restart budget was charged, that text differs with each crash, so it is ignored.
         let ignores_payer = entry.charged || !self.cluster.follows(HISTORY_NAMES_PAYER);
         // The runs of a job are never merged, so that each keeps its own duration.
-        let may_fold = !self.cluster.is_job(path);
+        let mut may_fold = !self.cluster.is_job(path);
+        let first_causes = first_causes(&self.cluster, path);
+        may_fold &= first_causes.last().map(|at| at + 1) != Some(self.member(path).history.len());
         let member = self.member(path);
         match member.history.last_mut() {
             Some(last) if may_fold && is_same(last, &entry) && (ignores_payer || last.payer == entry.payer) => {
@@ -55,12 +58,40 @@ impl Transition<'_> {
             }
             _ => {
                 if member.history.len() == HISTORY_KEPT {
-                    member.history.remove(0);
+                    member.history.remove(entry_to_drop(&first_causes));
                 }
                 member.history.push(Arc::new(entry));
             }
         }
     }
+}
+
+/// The positions of the entries in a member's history with which a downtime of it or above it began.
+fn first_causes(cluster: &Cluster, path: &Path) -> BTreeSet<usize> {
+    let position = |(_, downtime): (Path, &Downtime)| {
+        let history = &cluster.member(path)?.history;
+        history
+            .iter()
+            .position(|entry| entry.cause.innermost() == downtime.first_cause.innermost())
+    };
+    cluster
+        .downtimes_around(path)
+        .into_iter()
+        .filter_map(position)
+        .collect()
+}
+
+/// The position of the entry that leaves a full history. That is the oldest one. But once the first cause of a downtime
+/// has reached the older half, the tries replace each other, so that the cause and the crashes before it stay.
+fn entry_to_drop(first_causes: &BTreeSet<usize>) -> usize {
+    let mut position = match first_causes.first() {
+        Some(first) if *first < HISTORY_KEPT / 2 => *first,
+        Some(_) | None => 0,
+    };
+    while first_causes.contains(&position) {
+        position += 1;
+    }
+    position
 }
 
 /// Whether the run with this cause has certainly had no process.

@@ -26,6 +26,7 @@ use crate::state::turns::leaves_in_turn;
 use crate::state::working_state::WorkingState;
 use crate::versions::LARGE_WORK_IN_STEPS;
 
+mod downtimes;
 mod links;
 mod lost;
 mod overflow;
@@ -68,6 +69,7 @@ pub(crate) struct Index {
     pub links: links::Links,
     pub turns: turns::Turns,
     pub lost: lost::LostChildren,
+    pub downtimes: downtimes::Downtimes,
 }
 
 impl Index {
@@ -76,6 +78,9 @@ impl Index {
         let mut index = Self::default();
         index.update(cluster, cluster.members.keys());
         index.lost.update(cluster, cluster.members.keys());
+        for (path, member) in &cluster.members {
+            index.downtimes.set(path, member.downtime.as_deref());
+        }
         index
             .turns
             .update(cluster, Vec::from_iter(cluster.members.keys()).into_iter());
@@ -328,10 +333,13 @@ pub(crate) struct StaleEntries {
 }
 
 impl Transition<'_> {
-    /// Marks the index entries of a member as out of date. If there are rolling updates or runs that wait for a
-    /// dependency, it also schedules a check whether this member's change lets them continue.
+    /// Marks the index entries of a member as out of date. If there are rolling updates, recoveries or runs that wait
+    /// for a dependency, it also schedules a check whether this member's change lets them continue.
     pub fn reindex(&mut self, path: &Path) {
-        if !self.cluster.rollouts.scopes().is_empty() || !self.cluster.dependency_waits.by_dependency().is_empty() {
+        if !self.cluster.rollouts.scopes().is_empty()
+            || !self.cluster.dependency_waits.by_dependency().is_empty()
+            || !self.cluster.index.downtimes.is_empty()
+        {
             self.agenda.add(FollowUp::AdvanceWaits(path.clone()));
         }
         for changed in [&mut self.stale.unindexed, &mut self.stale.unsearched] {
@@ -458,6 +466,7 @@ pub fn the_indexes_match_the_state(cluster: &Cluster) -> Result<(), String> {
         removed,
         refused,
         &index.ports,
+        &index.downtimes,
     );
     let built = (
         &built.due,
@@ -471,6 +480,7 @@ pub fn the_indexes_match_the_state(cluster: &Cluster) -> Result<(), String> {
         &built.removed,
         &built.refused,
         &built.ports,
+        &built.downtimes,
     );
     if kept != built {
         return Err(format!("the indexes hold {kept:?}, and the state gives {built:?}"));

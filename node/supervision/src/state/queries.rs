@@ -22,6 +22,19 @@ pub(crate) fn is_to_run(cluster: &Cluster, path: &Path) -> bool {
     !member.is_held() && !member.removed && !is_over && path.parent().is_none_or(|parent| is_to_run(cluster, &parent))
 }
 
+/// Whether a member should run. It should, unless it or a supervisor above it is being removed, was stopped on purpose
+/// or has finished.
+pub(crate) fn is_meant_to_run(cluster: &Cluster, path: &Path) -> bool {
+    let Some(member) = cluster.member(path) else {
+        return false;
+    };
+    let is_over = member
+        .down_reason()
+        .is_some_and(|reason| !matches!(reason, DownReason::Supervisor | DownReason::Failed));
+    let is_meant = !member.is_held() && !member.removed && !is_over;
+    is_meant && path.parent().is_none_or(|parent| is_meant_to_run(cluster, &parent))
+}
+
 fn parent_is_up(cluster: &Cluster, path: &Path) -> bool {
     path.parent()
         .and_then(|parent| cluster.supervisor(&parent))

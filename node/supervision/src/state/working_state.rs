@@ -14,7 +14,7 @@ use pando_protocol::token::{TokenHash, TokenRow};
 
 use crate::command::Outcome;
 use crate::state::clients;
-use crate::state::cluster::{Body, Cluster, Head};
+use crate::state::cluster::{Body, Cluster, Downtime, Head};
 use crate::state::deferred::SessionTeardown;
 use crate::state::dependency_waits::DependencyWaits;
 use crate::state::index::Index;
@@ -96,6 +96,23 @@ impl WorkingState<'_> {
         {
             pool.rests_until = None;
         }
+    }
+
+    /// Sets or clears the downtime of a member, with its timer. No work follows from that.
+    pub fn set_downtime(&mut self, path: &Path, downtime: Option<Downtime>) {
+        if self.downtime(path) == downtime.as_ref() {
+            return;
+        }
+        if let Some(member) = self.0.members.get_mut(path) {
+            self.0.index.downtimes.set(path, downtime.as_ref());
+            Arc::make_mut(member).downtime = downtime.map(Arc::new);
+        }
+    }
+
+    /// Sets or clears the end of the present stage of a downtime.
+    pub fn set_downtime_timer(&mut self, path: &Path, due: Option<Duration>) {
+        let downtime = self.downtime(path).map(|known| Downtime { due, ..known.clone() });
+        self.set_downtime(path, downtime);
     }
 
     pub fn forget_silent_clients(&mut self) {

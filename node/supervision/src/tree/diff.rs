@@ -113,7 +113,7 @@ fn refuse_missing_values(cluster: &Cluster, spec: &TreeSpec) -> Result<(), Rejec
     Ok(())
 }
 
-/// Adds the changes of `mailbox.schedule`, `update`, `after` and `when_spent`. None of them restarts a process.
+/// Adds the changes of `mailbox.schedule`, `update`, `recover`, `after` and `when_spent`. None restarts a process.
 fn compare_policies(current: &TreeSpec, spec: &TreeSpec, found: &mut Vec<Difference>) {
     let old = &current.policies;
     let new = &spec.policies;
@@ -127,7 +127,9 @@ fn compare_policies(current: &TreeSpec, spec: &TreeSpec, found: &mut Vec<Differe
             old.schedules.get(path) != new.schedules.get(path),
             "mailbox.schedule",
         );
-        push_if(&mut keys, old.update.get(path) != new.update.get(path), "update");
+        let [old_update, new_update] = [old, new].map(|of| (of.update.get(path), of.no_update.contains(path)));
+        push_if(&mut keys, old_update != new_update, "update");
+        push_if(&mut keys, old.recover.get(path) != new.recover.get(path), "recover");
         push_if(&mut keys, old.after.get(path) != new.after.get(path), "after");
         push_if(
             &mut keys,

@@ -99,6 +99,9 @@ impl Transition<'_> {
         let outer = Arc::new(cause.as_ref().clone().below(escalated(path, message.clone())));
         let decision = match path.parent() {
             Some(parent) => format!("stops its children and fails; {parent} decides"),
+            None if self.cluster.recovery_of(path).is_some() => {
+                "stops its children and fails; is tried again after a pause".to_owned()
+            }
             None => "stops its children and fails; waits for an operator".to_owned(),
         };
         let text = format!("{path} escalates: {outer}");
@@ -118,11 +121,14 @@ impl Transition<'_> {
     }
 
     /// Handles a supervisor that has failed and whose children are all down. Its parent restarts it or leaves it down.
-    /// A failed root waits for an operator.
+    /// A failed root waits for its recovery or for an operator.
     pub fn failed(&mut self, path: &Path, cause: Arc<CauseChain>, was_up: Duration) {
         let Some(parent) = path.parent() else {
             self.release_reservations_below(path);
             self.supervisor(path).phase = SupervisorPhase::Failed(cause.clone());
+            if self.plan_recovery(path) {
+                return;
+            }
             let text = format!("tree {} has failed and waits for an operator: {cause}", path.tree());
             return self.event(EventKind::TreeFailed, Some(path), None, text);
         };

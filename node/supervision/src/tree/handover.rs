@@ -42,6 +42,7 @@ impl Transition<'_> {
         };
         let member = Member {
             removed: false,
+            downtime: None,
             handover: Some(Handover::Postponed),
             body: new_body(&child),
             ..former

@@ -13,9 +13,15 @@ use crate::state::transition::Transition;
 
 /// Marks a member as failed and leaves it down. The caller must ensure that nothing runs at or below it.
 pub(crate) fn hold_down(change: &mut Transition<'_>, path: &Path, cause: &Arc<CauseChain>) {
-    let decision = "stays down as failed; its siblings keep running".into();
+    let decision = match change.cluster.recovery_of(path) {
+        Some(_) => "fails, and is tried again after a pause; its siblings keep running".into(),
+        None => "stays down as failed; its siblings keep running".into(),
+    };
     change.conclude(path, cause, true, "its own budget, which is spent".into(), decision);
     change.set_down(path, DownReason::Failed);
+    if change.plan_recovery(path) {
+        return;
+    }
     change.event(
         EventKind::ChildFailed,
         Some(path),
@@ -29,6 +35,7 @@ pub(crate) fn retry_failed(change: &mut Transition<'_>, path: &Path) -> bool {
     let has_failed = change.cluster.member(path).is_some_and(Member::has_failed_alone);
     if has_failed {
         change.forgive(path);
+        change.clear_downtimes(path);
         change.set_down(path, DownReason::Supervisor);
         start_if_wanted(change, path);
     }

@@ -64,6 +64,7 @@ impl Transition<'_> {
             });
         }
         self.member(path).hold = Hold::None;
+        self.clear_downtimes(path);
         review_planned_work_below(self, path);
         self.member(path).let_run(|then| matches!(then, Then::Down(_)));
         if parent_up && self.member(path).is_down() {
@@ -84,7 +85,7 @@ impl Transition<'_> {
     pub fn operator_stop(&mut self, path: &Path) -> Result<Vec<Difference>, Rejection> {
         known(&self.cluster, path)?;
         self.reindex_below(path);
-        if has_failed(&self.cluster, path) {
+        if has_failed(&self.cluster, path) && self.cluster.downtime(path).is_none() {
             let why = format!(
                 "has failed and runs nothing: `pando restart {path}` starts it afresh, `pando delete {path}` removes it"
             );
@@ -111,6 +112,12 @@ impl Transition<'_> {
         self.member_for_review(path).hold = hold;
         self.release_reservations_below(path);
         self.mail().worker_replaced(path);
+        if has_failed(&self.cluster, path) && self.cluster.downtime(path).is_some() {
+            self.set_down(path, DownReason::Held);
+        }
+        for below in self.cluster.index.downtimes.within(path) {
+            self.cluster.set_downtime(&below, None);
+        }
         match &mut self.member(path).body {
             Body::Process(process) => match &mut process.phase {
                 ProcessPhase::Assigned(_) => self.stop_run(path, StopReason::Operator),
@@ -164,6 +171,7 @@ impl Transition<'_> {
         }
         self.reindex_below(path);
         self.forgive(path);
+        self.clear_downtimes(path);
         self.mail().allow_last_attempts(path);
         self.event(
             EventKind::MemberRestarted,

@@ -58,7 +58,9 @@ pub(crate) fn plan_rollouts(
         plan: RolloutPlan::default(),
     };
     for (path, child) in &children {
-        if let Some((scope, policy)) = nearest_policy(&policies, path) {
+        if let Some((scope, policy)) = nearest_policy(&policies, path)
+            && !is_exempt(cluster, spec, origin, path)
+        {
             planner.add_child(path, child, scope, *policy);
         }
     }
@@ -117,7 +119,7 @@ pub(crate) fn ensure_old_versions_stay(cluster: &Cluster, spec: &TreeSpec) -> Re
     for (path, child) in spec.children() {
         if let Work::Pool(pool) = &child.work
             && child.template().is_none()
-            && nearest_policy(&spec.policies.update, &path).is_some()
+            && spec.policies.update_of(&path).is_some()
             && cluster.wanted_spec(&path) == Some(&pool.process)
         {
             ensure_old_version_stays(cluster, &path, pool.count)?;
@@ -140,6 +142,19 @@ fn paces(cluster: &Cluster, spec: &TreeSpec, origin: SpecOrigin) -> BTreeMap<Pat
             .extend(entries_within(cluster.rollouts.scopes(), &root).map(|(at, rollout)| (at.clone(), rollout.policy)));
     }
     policies
+}
+
+/// Whether `update = false` keeps a child out of the updates of [`paces`], which says which settings count.
+fn is_exempt(cluster: &Cluster, spec: &TreeSpec, origin: SpecOrigin, path: &Path) -> bool {
+    let is_off = spec.policies.turns_update_off(path);
+    match cluster.policies(path) {
+        Some(current) if origin != SpecOrigin::Apply => {
+            (is_off || current.turns_update_off(path))
+                && current.update_of(path).is_none()
+                && entries_within(cluster.rollouts.processes(), path).next().is_none()
+        }
+        Some(_) | None => is_off,
+    }
 }
 
 /// Whether a change restarts a process, may move it, or may make it unhealthy.

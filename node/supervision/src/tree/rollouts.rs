@@ -112,12 +112,16 @@ pub(crate) fn halt_for_failed_child(change: &mut Transition<'_>, path: &Path) {
     }
 }
 
-/// Makes the rolling updates check the processes below a supervisor again. Call it if the supervisor starts or stops,
-/// because that changes whether those processes are meant to run.
+/// Makes the rolling updates and recoveries check the processes below a supervisor again. Call it if the supervisor
+/// starts or stops, because that changes whether those processes are meant to run.
 pub(crate) fn review_planned_work_below(change: &mut Transition<'_>, supervisor: &Path) {
     if change.cluster.follows(AUTOMATIC_FOLLOW_UPS) {
         let below = entries_within(change.cluster.rollouts.processes(), supervisor).map(|(path, _)| path.clone());
         change.agenda.add_each(FollowUp::AdvanceWaits, below);
+        change.agenda.add_each(
+            FollowUp::AdvanceWaits,
+            change.cluster.index.downtimes.within(supervisor),
+        );
         // Also check the extra workers (`update.extra`) below the supervisor, so that a pool that stops removes them.
         let spares = within(change.cluster.index.turns.spares(), supervisor).cloned();
         change.agenda.add_each(FollowUp::OfferTurn, spares);

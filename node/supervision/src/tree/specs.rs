@@ -167,6 +167,7 @@ impl Transition<'_> {
             self.excuse_jobs(&spec.name);
         }
         self.note_apart(&root);
+        self.review_recoveries_of(&root);
         Ok(differences)
     }
 
@@ -220,10 +221,12 @@ impl Transition<'_> {
             SupervisorPhase::Down(_) => self.start(root),
             SupervisorPhase::Failed(_) => {
                 self.event(EventKind::TreeCleared, Some(root), None, clears);
+                self.clear_downtimes(root);
                 self.start(root);
             }
             SupervisorPhase::Stopping { then, .. } if matches!(then, Then::Fail(_) | Then::End(_)) => {
                 *then = Then::Restart;
+                self.clear_downtimes(root);
                 self.event(EventKind::TreeCleared, Some(root), None, clears);
             }
             SupervisorPhase::Stopping { .. } | SupervisorPhase::Delayed { .. } | SupervisorPhase::Up { .. } => {}
@@ -442,6 +445,7 @@ impl Transition<'_> {
     /// Runs a process afresh with a new spec, unless an operator has stopped it.
     pub fn restart_for_update(&mut self, path: &Path, spec: &Arc<ProcessSpec>) {
         self.mail().worker_replaced(path);
+        self.cluster.set_downtime(path, None);
         let drained_reservation = if has_drained_reservation(&self.cluster, path) {
             self.take_reservation(path)
         } else {
@@ -536,6 +540,7 @@ impl Transition<'_> {
             body,
             fatal_runs: None,
             operator: None,
+            downtime: None,
             free_restarts: Default::default(),
             handover: self.spec_change.is_postponed(path).then_some(Handover::Postponed),
             exits: Default::default(),

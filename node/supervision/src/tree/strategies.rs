@@ -36,7 +36,7 @@ impl Transition<'_> {
     pub fn begin_group(&mut self, path: &Path) {
         for id in self.supervisor(path).children.clone().iter() {
             let child = path.child(id);
-            if !self.member(&child).removed {
+            if !self.member(&child).removed && !self.keep_down_in_recovery(&child) {
                 self.set_down(&child, DownReason::Supervisor);
             }
         }

@@ -22,6 +22,7 @@ use crate::state::cluster::{Body, DownReason, Group, Member, ProcessPhase, Super
 use crate::state::groups::is_group;
 use crate::state::intensity::Window;
 use crate::state::transition::Transition;
+use crate::tree::ended_on_purpose::stays_down_in_recovery;
 
 impl Transition<'_> {
     /// Starts a member that is down and everything below it, unless an operator has stopped the member.
@@ -68,10 +69,13 @@ impl Transition<'_> {
         // Run placement again. The supervisor's finished children will now run again, which changes which children have
         // to be placed or moved together.
         self.agenda.add(FollowUp::OfferFreeSlots);
+        let is_recovery = !self.cluster.downtimes_around(path).is_empty();
         for id in children.iter() {
             let child = self.member(&path.child(id));
             child.forget_failures();
-            if let Body::Process(process) = &mut child.body {
+            if let Body::Process(process) = &mut child.body
+                && !is_recovery
+            {
                 process.passed_jobs.clear();
             }
         }
@@ -80,8 +84,21 @@ impl Transition<'_> {
         }
         let start_delays = start_delays_below_supervisor(self.cluster.records().head, children.len());
         for (id, start_delay) in children.iter().zip(start_delays) {
-            self.start_after(&path.child(id), start_delay);
+            let child = path.child(id);
+            if !self.keep_down_in_recovery(&child) {
+                self.start_after(&child, start_delay);
+            }
         }
+    }
+
+    /// Keeps a child down if its supervisor recovers and the child has ended on purpose. Returns whether it does.
+    pub(super) fn keep_down_in_recovery(&mut self, child: &Path) -> bool {
+        let Some(reason) = stays_down_in_recovery(&self.cluster, child) else {
+            return false;
+        };
+        self.release_reservations_below(child);
+        self.set_down(child, reason);
+        true
     }
 }
 

@@ -6,7 +6,7 @@ use super::super::document::ElementValue;
 use super::super::values::{SpecReader, TableEntries};
 use crate::types::spec::{Backoff, MAX_BACKOFF, MailboxSpec};
 
-/// In edition 2, the pauses between the retries of a job grow from the first of these to the second. A database needs
+/// From edition 2 on, the pauses between the retries of a job grow from the first of these to the second. A database needs
 /// about that long to come back.
 const JOB_BASE: Duration = Duration::from_secs(10);
 const JOB_CAP: Duration = Duration::from_secs(300);
@@ -24,7 +24,8 @@ impl SpecReader<'_> {
         match number {
             Some(1) => self.edition = Some(1),
             Some(2) => self.edition = Some(2),
-            _ => self.wrong(element, "1 or 2, the editions that this version of Pando knows"),
+            Some(3) => self.edition = Some(3),
+            _ => self.wrong(element, "1, 2 or 3, the editions that this version of Pando knows"),
         }
     }
 
@@ -72,6 +73,6 @@ impl SpecReader<'_> {
 
     fn by_edition<T: PartialEq>(&mut self, old: T, new: T) -> T {
         self.has_old_defaults |= self.edition.is_none() && old != new;
-        if self.edition == Some(2) { new } else { old }
+        if self.edition >= Some(2) { new } else { old }
     }
 }

@@ -1,18 +1,46 @@
-//! The values of the keys `update`, `after` and `when_spent`.
+//! The values of the keys `update`, `after`, `when_spent` and `recover`.
 
 use std::collections::BTreeSet;
 
 use super::super::document::{Element, ElementValue};
-use super::super::keys::{self, MemberKeys};
+use super::super::keys::{self, MemberKeys, UpdateChoice};
 use super::super::values::SpecReader;
 use crate::types::ids::Path;
-use crate::types::spec::{MAX_EXTRA, UpdatePolicy};
+use crate::types::spec::{MAX_EXTRA, MIN_BACKOFF, Recover, RecoverPace, TreePolicies, UpdatePolicy};
 
 impl SpecReader<'_> {
-    pub fn update(&mut self, element: &Element) -> Option<UpdatePolicy> {
-        let expected = "a table such as { at_once = 1, healthy_for = \"10s\" }, or {} for the defaults";
+    pub fn update(&mut self, element: &Element) -> Option<UpdateChoice> {
+        match element.value {
+            ElementValue::Boolean(false) => return Some(UpdateChoice::Off),
+            ElementValue::Boolean(true) => return Some(UpdateChoice::Rolling(UpdatePolicy::default())),
+            _ => {}
+        }
+        let expected = "a table such as { at_once = 1, healthy_for = \"10s\" }, {} for the defaults, or false";
         self.subtable(element, "update", keys::UPDATE, expected)
-            .map(|(policy, _)| policy)
+            .map(|(policy, _)| UpdateChoice::Rolling(policy))
+    }
+
+    pub fn recover(&mut self, element: &Element) -> Option<Recover> {
+        const EXPECTED: &str = "a table such as { base = \"5s\", cap = \"1m\" }, {} for the defaults, or \"never\"";
+        match &element.value {
+            ElementValue::Boolean(false) => return Some(Recover::Never),
+            ElementValue::Boolean(true) => return Some(Recover::After(RecoverPace::default())),
+            ElementValue::Text(word) if word == "never" => return Some(Recover::Never),
+            ElementValue::Text(word) => {
+                self.unknown_word(element, word, std::iter::once("never"), EXPECTED);
+                return None;
+            }
+            _ => {}
+        }
+        let (mut pace, fields) = self.subtable(element, "recover", keys::RECOVER, EXPECTED)?;
+        // A default gives way to the value that is written.
+        if fields.get("cap").is_none() {
+            pace.cap = pace.cap.max(pace.base);
+        }
+        if fields.get("base").is_none() {
+            pace.base = pace.base.min(pace.cap).max(MIN_BACKOFF);
+        }
+        Some(Recover::After(pace))
     }
 
     pub fn dependencies(&mut self, element: &Element) -> Option<BTreeSet<Path>> {
@@ -54,10 +82,17 @@ impl SpecReader<'_> {
         }
     }
 
-    /// Records the keys `update`, `after` and `when_spent` of the current member in the tree's policies, by its path.
+    /// Records the policies of the current member in those of the tree, by its path.
     pub fn collect_policies(&mut self, member: &MemberKeys) {
         let at = || self.at.clone();
-        self.policies.update.extend(member.update.map(|policy| (at(), policy)));
+        match member.update {
+            Some(UpdateChoice::Rolling(policy)) => _ = self.policies.update.insert(at(), policy),
+            Some(UpdateChoice::Off) => _ = self.policies.no_update.insert(at()),
+            None => {}
+        }
+        self.policies
+            .recover
+            .extend(member.recover.map(|policy| (at(), policy)));
         self.policies
             .after
             .extend((!member.after.is_empty()).then(|| (at(), member.after.clone())));
@@ -65,4 +100,16 @@ impl SpecReader<'_> {
             .when_spent
             .extend(member.when_spent.map(|policy| (at(), policy)));
     }
+}
+
+/// Drops each `update = false` and `recover = "never"` that overrides nothing. The spec then equals one without them,
+/// which older clusters can read too.
+pub(super) fn drop_idle_refusals(policies: &mut TreePolicies) {
+    let written = policies.clone();
+    policies
+        .no_update
+        .retain(|at| at.parent().is_some_and(|above| written.update_of(&above).is_some()));
+    policies.recover.retain(|at, policy| {
+        *policy != Recover::Never || at.parent().is_some_and(|above| written.recovery_of(&above).is_some())
+    });
 }

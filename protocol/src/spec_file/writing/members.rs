@@ -11,8 +11,8 @@ use crate::types::package::{Package, PackageKind};
 use crate::types::signal::Signal;
 use crate::types::spec::{
     Attempts, Backoff, CheckHeaders, ChildSpec, Command, ExitMatch, Intensity, LivenessCheck, MailboxSpec,
-    NetworkCheck, OnDisconnect, Pool, ProcessSpec, Ready, Restart, ScheduleSpec, ServiceSpec, Shutdown, Strategy,
-    SupervisorSpec, TreePolicies, TreeSpec, UpdatePolicy, Work, Written,
+    NetworkCheck, OnDisconnect, Pool, ProcessSpec, Ready, Recover, Restart, ScheduleSpec, ServiceSpec, Shutdown,
+    Strategy, SupervisorSpec, TreePolicies, TreeSpec, UpdatePolicy, Work, Written,
 };
 
 /// Keys with their values, in the order in which they are written.
@@ -150,6 +150,8 @@ fn policies(
         update,
         after,
         when_spent,
+        recover,
+        no_update,
         schedules: _,
     }: &TreePolicies,
     at: &Path,
@@ -174,10 +176,22 @@ fn policies(
     let update = update
         .get(at)
         .map(|policy| table(changed(pace(*policy), &pace(UpdatePolicy::default()))));
+    let update = if no_update.contains(at) {
+        Some(false.into())
+    } else {
+        update
+    };
+    let recover = recover.get(at).map(|policy| match policy {
+        Recover::Never => "never".into(),
+        Recover::After(pace) => {
+            json!({ "base": time(pace.base), "cap": time(pace.cap), "healthy_for": time(pace.healthy_for) })
+        }
+    });
     vec![
         ("update", update.into()),
         ("after", texts(after.get(at).into_iter().flatten())),
         ("when_spent", when_spent.get(at).map(word).into()),
+        ("recover", recover.into()),
     ]
 }
 
@@ -554,7 +568,7 @@ fn mailbox_table(mailbox: &MailboxSpec, schedules: &[ScheduleSpec]) -> Value {
     let schedules = ("schedule", some(schedules.iter().map(schedule).map(table).collect()));
     let mut defaults = keys(&MailboxSpec::default());
     if mailbox.max_crashes.is_some() {
-        // The author probably uses edition 2, so a value that is a default only in edition 1 is written out.
+        // The author probably uses a newer edition, so a value that is a default only in edition 1 is written out.
         let newer = keys(&MailboxSpec::of_edition_2());
         defaults.retain(|default| newer.contains(default));
     }

@@ -240,6 +240,11 @@ fields! {
     544 ExpandEnvKey: Demand since 8, "the spec key expand_env";
     545 ExecTask: Demand since 8, "running a command like a child";
 
+    // Recovery and edition 3: 900 to 919.
+    900 RecoverKey: Demand since 9, "edition 3 or the spec key recover";
+    901 NoUpdateKey: Demand since 9, "update = false below a supervisor with the key update";
+    902 MemberDowntime: Detail since 9, "the recovery of a failed member";
+
     // Archives: 670 to 689.
     670 NewArchives: Detail since 8, "whether the archives of a process are new";
 

@@ -1,5 +1,5 @@
-//! The spec keys `update`, `after` and `when_spent`. Each covers the member that has it and everything below that
-//! member.
+//! The spec keys `update`, `after`, `when_spent` and `recover`. Each covers the member that has it and everything below
+//! that member.
 //!
 //! Only voters need these keys, so they are stored outside the process spec. An agent receives only process specs. So
 //! even an older agent that does not know these keys can run the children that use them.
@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::check::Written;
-use super::{MAX_TIME, ScheduleSpec, SpecMistake, TreeSpec, Work, find_cycle};
+use super::{MAX_TIME, Recover, RecoverPace, ScheduleSpec, SpecMistake, TreeSpec, Work, find_cycle};
 use crate::types::codec::table as added;
 use crate::types::ids::Path;
 
@@ -20,8 +20,8 @@ pub const MAX_DEPENDENCIES: usize = 16;
 /// limited because the cluster visits all of them each time that the pool replaces a worker.
 pub const MAX_EXTRA: u32 = 100;
 
-/// The spec keys `update`, `after`, `when_spent` and `mailbox.schedule` of a tree. Each map is indexed by the path of
-/// the member that sets the key.
+/// The spec keys `update`, `after`, `when_spent`, `recover` and `mailbox.schedule` of a tree. Each map is indexed by the
+/// path of the member that sets the key.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TreePolicies {
     /// The cron schedules of each mailbox.
@@ -39,6 +39,12 @@ pub struct TreePolicies {
     /// ancestor.
     #[serde(default, with = "added::WhenSpentKey")]
     pub when_spent: BTreeMap<Path, WhenSpent>,
+    /// Whether a failed member is started again. A member uses its own entry, or else that of its nearest ancestor.
+    #[serde(default, with = "added::RecoverKey")]
+    pub recover: BTreeMap<Path, Recover>,
+    /// The members with `update = false`, which ignore the `update` of their ancestors.
+    #[serde(default, with = "added::NoUpdateKey")]
+    pub no_update: BTreeSet<Path>,
 }
 
 /// The pace of a rolling update.
@@ -84,20 +90,21 @@ pub enum Otherwise {
 /// What follows if a child has spent the restart budget.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WhenSpent {
-    /// The child's supervisor stops all children and fails. This is the default.
+    /// The child's supervisor stops all children and fails. This holds if no value covers the child.
     Escalate,
     /// Only this child stays down.
     Hold,
 }
 
 impl TreeSpec {
-    /// Returns the mistakes in the keys `update`, `after`, `when_spent` and `mailbox.schedule`. Call it only after the
-    /// size and depth of the tree have been checked.
+    /// Returns the mistakes in the policies. Call it only after the size and depth of the tree have been checked.
     pub(super) fn policy_mistakes(&self) -> Vec<SpecMistake> {
         let TreePolicies {
             update,
             after,
             when_spent,
+            recover,
+            no_update,
             ..
         } = &self.policies;
         let mut mistakes = self.schedule_mistakes();
@@ -126,12 +133,21 @@ impl TreeSpec {
             .keys()
             .chain(after.keys())
             .chain(when_spent.keys())
+            .chain(recover.keys())
+            .chain(no_update)
             .filter(is_unknown)
         {
             refuse(at, "", format!("has a policy, but is not in the tree {root}"));
         }
         for (at, (key, what)) in update.iter().filter_map(|(at, policy)| Some((at, policy.mistake()?))) {
             refuse(at, key, what);
+        }
+        for (at, policy) in recover {
+            if let Recover::After(pace) = policy
+                && let Some((key, what)) = pace.mistake()
+            {
+                refuse(at, key, what);
+            }
         }
         if update.values().any(|policy| policy.extra > 0) {
             for (at, work) in &children {
@@ -182,11 +198,51 @@ impl TreeSpec {
 impl TreePolicies {
     /// The key `update` of the member at `path`, or of the nearest supervisor above it that has one.
     pub fn update_of(&self, path: &Path) -> Option<&UpdatePolicy> {
-        let mut upwards = std::iter::successors(Some(path.clone()), Path::parent);
         if self.update.is_empty() {
             return None;
         }
-        upwards.find_map(|at| self.update.get(&at))
+        upwards(path)
+            .take_while(|at| !self.no_update.contains(at))
+            .find_map(|at| self.update.get(&at))
+    }
+
+    /// Whether `update = false` is the nearest value at or above the member at `path`.
+    pub fn turns_update_off(&self, path: &Path) -> bool {
+        !self.no_update.is_empty()
+            && self.update_of(path).is_none()
+            && upwards(path).any(|at| self.no_update.contains(&at))
+    }
+
+    /// The times with which the member at `path` recovers. It is `None` if the member stays down after a failure.
+    pub fn recovery_of(&self, path: &Path) -> Option<RecoverPace> {
+        if self.recover.is_empty() {
+            return None;
+        }
+        match upwards(path).find_map(|at| self.recover.get(&at))? {
+            Recover::Never => None,
+            Recover::After(pace) => Some(*pace),
+        }
+    }
+
+    /// Warns about each `recover` that has no effect, because its member and all below it escalate.
+    pub(super) fn idle_recoveries(&self) -> Vec<SpecMistake> {
+        let holders = self.when_spent.iter().filter(|(_, policy)| **policy == WhenSpent::Hold);
+        let above_holders: BTreeSet<Path> = holders.flat_map(|(at, _)| upwards(at)).collect();
+        let mut warnings = Vec::new();
+        for at in self.recover.keys() {
+            let is_held = upwards(at).find_map(|above| self.when_spent.get(&above)) == Some(&WhenSpent::Hold);
+            if at.depth() > 1 && !is_held && !above_holders.contains(at) {
+                warnings.push(SpecMistake {
+                    at: at.clone(),
+                    key: "recover".into(),
+                    what:
+                        "counts only for a member that fails alone, but this one escalates: set when_spent = \"hold\" \
+                           here, or move recover to the root"
+                            .into(),
+                });
+            }
+        }
+        warnings
     }
 
     /// How many additional workers the pool at `path` may run while it replaces workers. This is the key
@@ -194,6 +250,11 @@ impl TreePolicies {
     pub fn spares_of(&self, path: &Path) -> u32 {
         self.update_of(path).map_or(0, |policy| policy.extra)
     }
+}
+
+/// A path and all paths above it.
+fn upwards(path: &Path) -> impl Iterator<Item = Path> + use<> {
+    std::iter::successors(Some(path.clone()), Path::parent)
 }
 
 /// Checks `update.extra` for one member. `is_own` says whether the member sets `update` itself, instead of inheriting

@@ -47,6 +47,7 @@ impl TreeSpec {
                 .filter(|(at, _)| self.policies.schedules.contains_key(at));
             warnings.extend(scheduled.filter_map(|(at, child)| default_timeout(at, &child.work)));
         }
+        warnings.extend(self.policies.idle_recoveries());
         if !self.policies.update.is_empty() {
             let children = self.children().into_iter();
             warnings.extend(children.filter_map(|(at, child)| self.short_trial(at, &child.work)));

@@ -724,10 +724,10 @@ fn what_ends_on_a_drained_node_can_go_back(before: &Cluster, after: &Cluster) ->
         };
         let has_left = has_room_to_start(before, path, None);
         // If an update starts a failed or finished process again, that is new work.
-        let has_failed = after
-            .events
-            .since(before.head.next_event)
-            .any(|event| event.kind == EventKind::ChildFailed && event.path.as_ref() == Some(path));
+        let has_failed = after.events.since(before.head.next_event).any(|event| {
+            matches!(event.kind, EventKind::ChildFailed | EventKind::RecoveryFailed)
+                && event.path.as_ref() == Some(path)
+        });
         let class = member
             .last_cause()
             .and_then(|chain| chain.innermost())

@@ -51,6 +51,13 @@ pub const OF_POLICIES: [EventKind; 5] = [
 /// The events that only the sequences with jobs reach.
 pub const OF_JOBS: [EventKind; 3] = [EventKind::JobFailed, EventKind::JobPaused, EventKind::JobResumed];
 
+/// The events that only the sequences with the key `recover` reach.
+pub const OF_RECOVERY: [EventKind; 3] = [
+    EventKind::RecoveryStarted,
+    EventKind::RecoveryFailed,
+    EventKind::RecoveryFinished,
+];
+
 /// How often each was accepted and made a difference, and how often each kind of event happened.
 #[derive(Debug, Clone, Default)]
 pub struct Coverage {
@@ -144,6 +151,8 @@ impl Coverage {
         let kinds = kinds.filter(|kind| !of_access.contains(kind) && !OF_POLICIES.contains(kind));
         // Liveness has random sequences of its own.
         let kinds = kinds.filter(|kind| !matches!(kind, EventKind::ChildUnhealthy | EventKind::ChildRecovered));
+        // So has recovery.
+        let kinds = kinds.filter(|kind| !OF_RECOVERY.contains(kind));
         // So have templates.
         let kinds = kinds.filter(|kind| !matches!(kind, EventKind::ChildSpawned | EventKind::ChildGone));
         // So have jobs, and children that stay.

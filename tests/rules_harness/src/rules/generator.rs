@@ -30,6 +30,8 @@ pub struct Generator {
     pub rewrite: fn(&mut Dice, &Cluster, Change) -> Change,
     dice: Dice,
     is_wide: bool,
+    /// Whether the specs get the key `recover`.
+    recovers: bool,
     /// Every run ends because its reaper is killed: the endings that nobody pays for, again and again.
     reapers_die: bool,
     /// Nodes are drained all the time and have no room to spare: moves wait, and what crashes goes back.
@@ -108,6 +110,7 @@ impl Generator {
         Self {
             sim,
             rewrite: |_, _, change| change,
+            recovers: seed & super::recovery::SEED_BIT != 0,
             dice,
             is_wide,
             reapers_die,
@@ -356,7 +359,12 @@ impl Generator {
 
     fn write(&mut self) -> Result<(), String> {
         let change = self.change();
-        let change = (self.rewrite)(&mut self.dice, &self.sim.cluster, change);
+        let mut change = (self.rewrite)(&mut self.dice, &self.sim.cluster, change);
+        if self.recovers
+            && let Change::Apply(spec) = &mut change
+        {
+            super::recovery::draw_keys(&mut self.dice, spec);
+        }
         let client = 1 + self.dice.below(3) as u128;
         let write = self.sim.write(client, change);
         self.writes.push(write.clone());

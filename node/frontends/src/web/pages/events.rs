@@ -92,6 +92,7 @@ fn tone(kind: EventKind) -> PageTone {
         | EventKind::RulePanicked
         | EventKind::ChildUnreachable
         | EventKind::ChildFailed
+        | EventKind::RecoveryFailed
         | EventKind::JobFailed
         | EventKind::UpdateHalted
         | EventKind::WorkerSick => PageTone::Bad,

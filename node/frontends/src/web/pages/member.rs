@@ -57,7 +57,7 @@ fn buttons(row: &TreeRow, visit: &PageVisit) -> Markup {
         .is_none_or(Supervisor::is_up);
     let actions: &[fn(Path) -> PageAction] = match row.state {
         _ if !is_parent_up => &[],
-        State::Failed => &[PageAction::Restart],
+        State::Failed if cluster.downtime(path).is_none() => &[PageAction::Restart],
         State::Stopped | State::Finished => &[PageAction::Start],
         _ => &[PageAction::Restart, PageAction::Stop],
     };

@@ -11,7 +11,7 @@ use pando_protocol::ids::{ChildId, Incarnation, NodeName, Path, SessionId};
 use pando_protocol::spec::{AutoShutdown, Backoff, Intensity, ProcessSpec, Restart, Shutdown, Signal, Strategy};
 use serde::{Deserialize, Serialize};
 
-use super::{Children, CutOffCopy, FailingCheck, JobState, PoolRecovery, RunOutage, RunPlan, Tail};
+use super::{Children, CutOffCopy, Downtime, FailingCheck, JobState, PoolRecovery, RunOutage, RunPlan, Tail};
 use crate::state::dependency_waits::DependencyStage;
 use crate::state::intensity::{Rate, Window};
 use crate::state::suspicion::LossEvidence;
@@ -64,6 +64,9 @@ pub struct Member {
     /// The author of the last request that stopped, quarantined or restarted the member.
     #[serde(default, with = "added::MemberOperator")]
     pub operator: Option<Arc<str>>,
+    /// Set from a failure until the member has recovered, if the key `recover` covers it.
+    #[serde(default, with = "added::MemberDowntime")]
+    pub downtime: Option<Arc<Downtime>>,
 }
 
 /// What a member still has to go through while its tree changes from an old spec to a new one.
@@ -369,7 +372,7 @@ pub enum SupervisorPhase {
         /// What happens once all children have stopped.
         then: Then,
     },
-    /// The supervisor is a root that has spent its budget. It waits for an operator.
+    /// The supervisor is a root that has spent its budget. It waits for its recovery or for an operator.
     Failed(Arc<CauseChain>),
 }
 
@@ -586,6 +589,15 @@ impl Member {
     /// Whether the member has failed and stays down, while its supervisor keeps running.
     pub fn has_failed_alone(&self) -> bool {
         self.down_reason() == Some(DownReason::Failed)
+    }
+
+    /// Why the member has failed, if it is a failed root or has failed alone.
+    pub fn failure(&self) -> Option<&Arc<CauseChain>> {
+        match self.supervisor().map(|own| &own.phase) {
+            Some(SupervisorPhase::Failed(cause)) => Some(cause),
+            _ if self.has_failed_alone() => Some(&self.history.last()?.cause),
+            _ => None,
+        }
     }
 
     /// Whether the member was added, and waits for removed members to end.

@@ -1,0 +1,57 @@
+//! Merges the problems of the workers of a pool, so that one cause makes one call.
+
+use pando_protocol::ids::Path;
+use pando_protocol::problem::Problem;
+use pando_supervision::Cluster;
+
+/// The kinds that one cause gives to many workers. The others need an action for each worker.
+const SHARED_KINDS: [&str; 6] = ["failed", "crashing", "restarted", "unhealthy", "waiting", "slow_start"];
+
+/// The pool whose problem includes this problem of a member, if there is one.
+pub(super) fn pool_for(cluster: &Cluster, member: &Path, problem: &Problem) -> Option<Path> {
+    let pool = member.parent()?;
+    let is_worker = cluster.supervisor(&pool)?.is_pool || cluster.is_on_every_node(member);
+    (is_worker && SHARED_KINDS.contains(&problem.kind.as_str())).then_some(pool)
+}
+
+/// The workers of one pool or mailbox that have a problem.
+#[derive(Default)]
+pub(super) struct TroubledWorkers {
+    worst: Option<Problem>,
+    count: u64,
+}
+
+impl TroubledWorkers {
+    pub fn add(&mut self, problem: Problem) {
+        // A failure comes first, so that the kind stays the same until all workers have recovered.
+        let rank = |problem: &Problem| (problem.severity, problem.kind != "failed");
+        self.count += 1;
+        if self.worst.as_ref().is_none_or(|worst| rank(&problem) < rank(worst)) {
+            self.worst = Some(problem);
+        }
+    }
+
+    pub fn are_several(&self) -> bool {
+        self.count > 1
+    }
+
+    /// The worst problem, with the number of workers.
+    pub fn into_problem(self) -> Option<Problem> {
+        let mut worst = self.worst?;
+        if self.count > 1 {
+            worst.title += &format!(" ({} workers have a problem)", self.count);
+        }
+        Some(worst)
+    }
+
+    /// The problem of a pool without a mailbox. Its id stays the same, whichever workers it is about.
+    pub fn into_problem_of(self, pool: &Path) -> Option<Problem> {
+        let is_shared = self.are_several();
+        let mut problem = self.into_problem()?;
+        problem.id = format!("workers:{pool}");
+        if is_shared {
+            problem.subject = pool.to_string();
+        }
+        Some(problem)
+    }
+}

@@ -1,0 +1,17 @@
+//! Trees of edition 3, whose children fail while an outside dependency is away.
+
+use super::simulate;
+
+#[test]
+fn failed_members_come_back_although_the_leader_and_then_all_nodes_are_lost_in_their_pause() {
+    let faults = "4500+500:kill:leader 6000+500:power:all";
+    let trace = simulate(&format!(
+        "--seeds 2 --seconds 8 --parts edition3 --parts escalating --faults {faults}"
+    ));
+    for member in ["/edition3/app/0", "/edition3/app/1", "/edition3/branch", "/escalating"] {
+        assert!(
+            trace.contains(&format!("{member} starts again with fresh budgets")),
+            "{member}: {trace}"
+        );
+    }
+}
