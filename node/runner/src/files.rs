@@ -10,6 +10,7 @@ mod archive;
 mod awaited;
 mod conflicts;
 mod download;
+mod durability;
 mod eviction;
 mod findings;
 mod folder;
@@ -47,6 +48,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 pub use self::awaited::AwaitedFiles;
 use self::download::Downloads;
+pub use self::durability::adopt_packages;
 pub use self::folder::{FileFolder, SparingWriter};
 use self::folder_turns::{FolderTurns, StepLength};
 use self::install::ChildFolder;

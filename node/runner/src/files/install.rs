@@ -156,6 +156,7 @@ impl ChildFolder {
         let mut child = self.writer(false)?;
         // Without its own list, the folder counts as empty if the child returns.
         child.remove(release::LIST.as_ref())?;
+        child.sync_names()?;
         self.update_list(&[]).map_err(io::Error::other)?;
         for entry in record.rsplit(|byte| *byte == 0) {
             let Some(space) = entry.iter().position(|byte| *byte == b' ') else {

@@ -13,6 +13,7 @@ use pando_protocol::spec::ProcessSpec;
 
 use super::awaited::AwaitedFile;
 use super::conflicts::PlannedPaths;
+use super::durability::store_first_boot;
 use super::findings::Findings;
 use super::folder_turns::StepLength;
 use super::release::Release;
@@ -155,8 +156,10 @@ impl NodeFiles {
                 pieces.push((checksum, files.source(&piece, &spec).await?));
             }
             let _turn = files.unpacking_turn.lock().await;
+            let data = files.data.clone();
             let unpack = move || {
                 unpacked::unpack(package.kind, &pieces, &target)
+                    .and_then(|()| store_first_boot(&data))
                     .map_err(|error| format!("cannot unpack {name:?}: {error}"))
             };
             on_own_thread(unpack).await

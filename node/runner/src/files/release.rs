@@ -15,6 +15,7 @@ use pando_node_host::disk::room;
 use pando_protocol::files::Checksum;
 use pando_protocol::package::Package;
 
+use super::durability::sync_content;
 use super::unpacked::{hold, identity, unpacked_folder};
 use super::writer::{FolderWriter, below};
 
@@ -76,7 +77,11 @@ impl Release {
     pub fn install(&self, child: &mut FolderWriter) -> io::Result<()> {
         let earlier = earlier_paths(child);
         // From here on no release counts as installed, so the next start repeats an interrupted update.
-        self.begin_list(earlier.iter(), child)?;
+        let list = self.begin_list(earlier.iter(), child)?;
+        if !earlier.is_empty() {
+            list.sync_all()?;
+            child.sync_names()?;
+        }
         for old in earlier.iter().rev().filter(|old| !self.entries.contains_key(*old)) {
             child.remove_bytecode_beside(old).map_err(at(old))?;
             // This fails for a folder into which the child has put its own files, so such a folder stays.
@@ -99,10 +104,12 @@ impl Release {
             copy(from, path, unchanged.contains(path), child).map_err(at(path))?;
         }
         if self.held.is_empty() {
-            child.remove(LIST.as_ref())
-        } else {
-            list.write_all_at(self.heading.as_bytes(), 0)
+            return child.remove(LIST.as_ref());
         }
+        // The heading says that the files are complete, so it must reach the disk after them.
+        sync_content(&list)?;
+        list.write_all_at(self.heading.as_bytes(), 0)?;
+        list.sync_data()
     }
 
     /// Writes [`LIST`] with dashes in place of its checksum.

@@ -1,14 +1,12 @@
 //! Unpacks packages (the archives and images that specs name) once on each node. All functions block.
 //!
-//! The unpacked files are not synced to disk, so a power failure may leave them incomplete. To be safe, the name of
-//! their folder depends on the machine's boot id, so the node unpacks each package again after a reboot.
+//! A folder gets its name only after its content is synced, so it is complete even after a power cut.
 #![expect(clippy::disallowed_methods, reason = "on a thread of its own")]
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
 use std::time::{Duration, SystemTime};
 
 use pando_node_guard::container::{CONTENT_FOLDER, SETTINGS_FILE};
@@ -17,6 +15,7 @@ use pando_protocol::package::{Package, PackageKind};
 use rustix::fs::{FlockOperation, flock};
 
 use super::archive::Unpacker;
+use super::durability::{first_boot, sync_content, sync_name};
 use super::folder::{FileFolder, SparingWriter};
 use super::image;
 
@@ -25,18 +24,21 @@ pub(super) const UNUSED: Duration = Duration::from_secs(60 * 60);
 /// Part of each folder's name. Raise it if unpacking gives another result, so that an upgraded node unpacks again.
 const FORMAT: u32 = 3;
 
-static BOOT: LazyLock<Vec<u8>> = LazyLock::new(|| fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default());
-
 /// The folder below the node's data folder `data` into which this archive or image is unpacked.
 pub fn unpacked_folder(data: &Path, package: &Package) -> PathBuf {
     data.join("files/unpacked")
         .join(format!("{}-{FORMAT}", identity(package)))
 }
 
-/// Identifies the content of a package until the next reboot.
+/// Identifies the content of a package on this node.
 pub(super) fn identity(package: &Package) -> Checksum {
     let pieces = package.pieces.iter().flat_map(|piece| piece.0);
-    let named: Vec<u8> = BOOT.iter().copied().chain([package.kind as u8]).chain(pieces).collect();
+    let named: Vec<u8> = first_boot()
+        .iter()
+        .copied()
+        .chain([package.kind as u8])
+        .chain(pieces)
+        .collect();
     Checksum::of(&named)
 }
 
@@ -64,7 +66,9 @@ pub(super) fn unpack(kind: PackageKind, pieces: &[(Checksum, FileFolder)], targe
     let unpacked = unpack_into(kind, archive, &partial);
     _ = held.set_modified(SystemTime::now());
     unpacked
+        .and_then(|()| sync_content(&held))
         .and_then(|()| fs::rename(&partial, target))
+        .and_then(|()| sync_name(target))
         .inspect_err(|_| _ = fs::remove_dir_all(&partial))
 }
 
@@ -96,7 +100,9 @@ pub(super) fn remove_if_unused(folder: &Path, time: Duration) {
         // Rename the folder before deleting it. If the deletion is interrupted, the remains must not be mistaken for a
         // completely unpacked archive.
         let aside = folder.with_extension("removed");
-        _ = fs::rename(folder, &aside).and_then(|()| fs::remove_dir_all(&aside));
+        _ = fs::rename(folder, &aside)
+            .and_then(|()| sync_name(&aside))
+            .and_then(|()| fs::remove_dir_all(&aside));
     }
 }
 

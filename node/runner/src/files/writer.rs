@@ -71,6 +71,11 @@ impl FolderWriter {
         }
     }
 
+    /// Makes the entries that were added to the top folder or removed from it survive a power cut.
+    pub fn sync_names(&self) -> io::Result<()> {
+        self.root.sync_all()
+    }
+
     /// Makes a folder unless it is there, and opens it.
     pub fn folder(&mut self, path: &Path) -> io::Result<File> {
         room::ensure(&self.root, 0)?;
