@@ -1,10 +1,11 @@
 //! All places show the same problems, and a child announces them.
 
 use std::fs;
+use std::time::Duration;
 
 use pando_tests::cluster::{Cluster, Options, SOON, said};
 use pando_tests::programs;
-use pando_tests::wait::wait_until;
+use pando_tests::wait::{pass, wait_until};
 use serde_json::Value;
 
 const HOMELESS: &str = "name = 'db'\n[[children]]\nid = 'main'\ncommand = ['true']\nplace.require = ['ssd=yes']";
@@ -17,6 +18,46 @@ fn announcer(cluster: &Cluster, keys: &str) -> String {
         "name = 'alerts'\n[[children]]\nid = 'a'\ncwd = {folder:?}\n{keys}\n\
          command = [{pando:?}, 'alert', '--after', '1s', '--', 'sh', '-c', '{script}']"
     )
+}
+
+/// Its calls append their input to `calls`. While the file `revoked` exists, they fail and add a line to `refused`.
+fn announcer_with(cluster: &Cluster, flags: &str) -> String {
+    let script = "if test -e revoked; then echo >> refused; exit 1; else cat >> calls; fi";
+    let folder = cluster.folder();
+    format!(
+        "name = 'alerts'\n[[children]]\nid = 'a'\ncwd = {folder:?}\nreads_problems = true\non_disconnect = 'continue'\n\
+         command = ['pando', 'alert', '--after', '1s', {flags}, '--', 'sh', '-c', '{script}']\n\
+         [[children]]\nid = 'memory'\ncommand = ['pando', 'alert', '--serve-memory']\nmailbox = {{}}"
+    )
+    .replace("'pando'", &format!("{:?}", programs::folder().join("pando")))
+}
+
+async fn one_voter() -> Cluster {
+    Cluster::with(Options {
+        voters: 1,
+        ..Options::default()
+    })
+    .await
+}
+
+/// Waits until the file has at least so many lines with this text, and returns their number.
+async fn has_lines(cluster: &Cluster, file: &str, text: &str, least: usize) -> usize {
+    let count = async || {
+        let content = fs::read_to_string(cluster.folder().join(file)).unwrap_or_default();
+        content.lines().filter(|line| line.contains(text)).count()
+    };
+    wait_until(&format!("{least} lines in {file}"), SOON, count, |count| {
+        *count >= least
+    })
+    .await
+}
+
+async fn remembers(cluster: &Cluster, id: &str, expected: bool) {
+    let state = async || cluster.cli(&["state", "show", "/alerts/memory", "/alerts/a"]);
+    wait_until("the memory", SOON, state, |output| {
+        said(output).1.contains(id) == expected
+    })
+    .await;
 }
 
 async fn is_called(cluster: &Cluster, id: &str, states: &[&str]) -> Vec<Value> {
@@ -78,12 +119,75 @@ async fn a_child_announces_problems_and_their_ends_also_after_a_failover_and_wit
 }
 
 #[tokio::test]
+async fn the_pings_stop_while_a_call_fails_and_while_there_is_no_leader() {
+    let mut cluster = Cluster::start().await;
+    let flags = "'--ping', 'echo >> pings', '--ping-every', '1s'";
+    cluster.bring_up(&announcer_with(&cluster, flags)).await;
+    has_lines(&cluster, "pings", "", 1).await;
+    fs::write(cluster.folder().join("revoked"), "").unwrap();
+    cluster.apply(HOMELESS).await;
+    has_lines(&cluster, "refused", "", 2).await;
+    let pings = has_lines(&cluster, "pings", "", 1).await;
+    has_lines(&cluster, "refused", "", 3).await;
+    assert_eq!(has_lines(&cluster, "pings", "", 1).await, pings);
+    fs::remove_file(cluster.folder().join("revoked")).unwrap();
+    has_lines(&cluster, "pings", "", pings + 1).await;
+
+    let home = cluster.home("/alerts/a").await;
+    for node in cluster.others(&home) {
+        cluster.node(&node).kill();
+    }
+    has_lines(&cluster, "calls", "no_leader:cluster", 1).await;
+    let pings = has_lines(&cluster, "pings", "", 1).await;
+    pass(Duration::from_secs(2)).await;
+    assert_eq!(has_lines(&cluster, "pings", "", 1).await, pings);
+}
+
+#[tokio::test]
+async fn a_failing_ping_is_announced_and_repeated_even_if_the_memory_is_missing() {
+    let cluster = one_voter().await;
+    let flags = "'--ping', 'test -e mended', '--ping-every', '1s', '--repeat', '1s', '--memory', '/alerts/typo'";
+    cluster.bring_up(&announcer_with(&cluster, flags)).await;
+    has_lines(&cluster, "calls", "warning: The ping fails", 2).await;
+    fs::write(cluster.folder().join("mended"), "").unwrap();
+    has_lines(&cluster, "calls", "ended: The ping fails", 1).await;
+    let log = cluster.done(&["logs", "/alerts/a"]);
+    assert!(log.contains("the memory /alerts/typo cannot be used"), "{log}");
+    let (code, text) = said(&cluster.cli(&["alert", "--repeat", "0s", "--", "true"]));
+    assert!(code == Some(2) && text.contains("at least 1s"), "{text}");
+}
+
+#[tokio::test]
+async fn an_end_that_a_power_cut_has_kept_back_is_announced_from_another_node() {
+    let mut cluster = Cluster::with(Options::short_lease()).await;
+    cluster
+        .bring_up(&announcer_with(&cluster, "'--memory', '/alerts/memory'"))
+        .await;
+    cluster.apply(HOMELESS).await;
+    has_lines(&cluster, "calls", "member:/db/main", 1).await;
+    remembers(&cluster, "member:/db/main", true).await;
+    fs::write(cluster.folder().join("revoked"), "").unwrap();
+    cluster.done(&["delete", "db"]);
+    has_lines(&cluster, "refused", "", 1).await;
+
+    let home = cluster.home("/alerts/a").await;
+    for node in cluster.nodes() {
+        node.kill();
+    }
+    for node in cluster.nodes() {
+        node.wait_for_guard();
+    }
+    fs::remove_file(cluster.folder().join("revoked")).unwrap();
+    for node in cluster.others(&home) {
+        cluster.node(&node).start();
+    }
+    has_lines(&cluster, "calls", "ended: /db/main cannot start yet", 1).await;
+    remembers(&cluster, "member:/db/main", false).await;
+}
+
+#[tokio::test]
 async fn a_child_cannot_read_the_problems_unless_its_spec_asks_for_that() {
-    let cluster = Cluster::with(Options {
-        voters: 1,
-        ..Options::default()
-    })
-    .await;
+    let cluster = one_voter().await;
     cluster.apply(&announcer(&cluster, "")).await;
     let history = async || cluster.done(&["history", "/alerts/a"]);
     wait_until("the refusal", SOON, history, |text| text.contains("reads_problems")).await;

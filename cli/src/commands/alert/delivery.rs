@@ -3,24 +3,19 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
 use std::convert::Infallible;
-use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
 use pando_protocol::problem::Problem;
 use pando_protocol::safe_text::one_line;
-use rustix::process::{Pid, Signal, kill_process_group};
 use serde::Serialize;
-use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
+use super::memory::Memory;
 use super::notices::NoticeState;
+use super::{CHECK_EVERY, process};
 use crate::{human, stderr};
 
-const CHECK_EVERY: Duration = Duration::from_millis(250);
-/// A command that takes longer is killed, and counts as failed.
-const COMMAND_LIMIT: Duration = Duration::from_secs(30);
 /// The pause after a failure doubles from the first of these to the second.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
@@ -83,8 +78,8 @@ impl Outbox {
         });
     }
 
-    /// Runs one command at a time, for ever.
-    pub async fn deliver(&self, command: &[String]) -> Infallible {
+    /// Runs one command at a time, for ever. The memory keeps a problem until the call about its end has succeeded.
+    pub async fn deliver(&self, command: &[String], memory: &Memory) -> Infallible {
         loop {
             let due = self.take_due();
             self.is_calling.set(due.is_some());
@@ -104,15 +99,19 @@ impl Outbox {
                     pause: (pause * 2).min(LONGEST_PAUSE),
                 };
                 self.waiting.borrow_mut().push_front(again);
+            } else if notice.state == NoticeState::Ended && !self.has_notice_of(&notice.problem.id) {
+                memory.forget(&notice.problem.id);
             }
         }
     }
 
-    /// Waits until all calls have succeeded.
-    pub async fn until_empty(&self) {
-        while self.is_calling.get() || !self.waiting.borrow().is_empty() {
-            sleep(CHECK_EVERY).await;
-        }
+    /// Whether all calls have succeeded.
+    pub fn is_empty(&self) -> bool {
+        !self.is_calling.get() && self.waiting.borrow().is_empty()
+    }
+
+    fn has_notice_of(&self, id: &str) -> bool {
+        self.waiting.borrow().iter().any(|one| one.notice.problem.id == id)
     }
 
     /// The notices of one problem keep their order. One that fails does not hold up those of other problems.
@@ -132,29 +131,7 @@ impl Outbox {
 
 async fn call(command: &[String], notice: &Notice) -> anyhow::Result<()> {
     let json = serde_json::to_string(notice)? + "\n";
-    let mut process = Command::new(&command[0]);
-    process
-        .args(&command[1..])
-        .env("PANDO_PROBLEM", &notice.text)
-        .stdin(Stdio::piped())
-        .process_group(0);
-    let mut process = process
-        .spawn()
-        .with_context(|| format!("cannot start {:?}", command[0]))?;
-    let group = process.id().and_then(|id| Pid::from_raw(id.cast_signed()));
-    let ending = async {
-        if let Some(mut input) = process.stdin.take() {
-            // The command need not read its input.
-            _ = input.write_all(json.as_bytes()).await;
-        }
-        process.wait().await
-    };
-    let Ok(status) = timeout(COMMAND_LIMIT, ending).await else {
-        _ = group.map(|group| kill_process_group(group, Signal::KILL));
-        bail!("the command did not end within {}", human::duration(COMMAND_LIMIT));
-    };
-    match status? {
-        status if status.success() => Ok(()),
-        status => bail!("the command has ended with {status}"),
-    }
+    let mut program = Command::new(&command[0]);
+    program.args(&command[1..]).env("PANDO_PROBLEM", &notice.text);
+    process::run(&mut program, &json).await
 }

@@ -19,9 +19,10 @@ pub enum NoticeState {
     Ended,
 }
 
-/// The problems that this process has seen. It stores nothing, so no later process can announce an old one.
+/// The problems that this process has seen, and those that an earlier one has left open.
 pub struct Announcer {
     after: Duration,
+    repeat: Option<Duration>,
     ended_after: Duration,
     watched: BTreeMap<String, Watched>,
     has_seen_list: bool,
@@ -34,19 +35,30 @@ struct Watched {
     missing_since: Option<Instant>,
     /// The problem as it was announced last.
     announced: Option<Problem>,
+    /// When this process has announced it last. The call of an earlier process does not count, because it may have failed.
+    announced_at: Option<Instant>,
 }
 
 impl Announcer {
-    pub fn new(after: Duration) -> Self {
+    pub fn new(after: Duration, repeat: Option<Duration>) -> Self {
         Self {
             after,
+            repeat,
             ended_after: ENDED_AFTER.min(after),
             watched: BTreeMap::new(),
             has_seen_list: false,
         }
     }
 
-    /// Lets the next review announce ends at once, because the process that follows this one cannot know them.
+    /// Takes the problems that an earlier process has announced, so that their ends are announced too.
+    pub fn inherit(&mut self, problems: Vec<Problem>) {
+        for problem in problems {
+            let watched = self.watched.entry(problem.id.clone()).or_default();
+            watched.announced.get_or_insert(problem);
+        }
+    }
+
+    /// Lets the next review announce ends at once, because the process that follows this one may not know them.
     pub fn hurry(&mut self) {
         self.ended_after = Duration::ZERO;
     }
@@ -73,7 +85,11 @@ impl Announcer {
                 .entry(problem.id.clone())
                 .or_insert(missing.remove(&problem.id).unwrap_or_default());
             let is_old = is_first && Duration::from_millis(wall.saturating_sub(problem.since)) >= self.after;
-            if watched.is_due(&problem, now, if is_old { Duration::ZERO } else { self.after }) {
+            let after = if is_old { Duration::ZERO } else { self.after };
+            if watched.is_due(&problem, now, after) || watched.needs_reminder(now, self.repeat) {
+                watched.unannounced_since = None;
+                watched.announced = Some(problem.clone());
+                watched.announced_at = Some(now);
                 calls.push((NoticeState::Open, problem));
             }
         }
@@ -83,7 +99,13 @@ impl Announcer {
                 .is_some_and(|(cut_from, problem)| problem.severity >= cut_from && problem.path().is_some());
             if has_leader && !is_left_out {
                 let missing_for = now - *watched.missing_since.get_or_insert(now);
-                if watched.announced.is_none() || missing_for >= self.ended_after {
+                // After a restart, the cluster needs some time to find an inherited problem again.
+                let ended_after = if watched.announced_at.is_some() {
+                    self.ended_after
+                } else {
+                    self.after
+                };
+                if watched.announced.is_none() || missing_for >= ended_after {
                     calls.extend(watched.announced.map(|problem| (NoticeState::Ended, problem)));
                     continue;
                 }
@@ -107,16 +129,18 @@ impl Watched {
             .as_ref()
             .is_some_and(|told| told.severity < problem.severity);
         self.missing_since = None;
-        if is_known {
+        if is_known && self.announced_at.is_some() {
             self.unannounced_since = None;
             return false;
         }
-        if now - *self.unannounced_since.get_or_insert(now) < if is_milder { after * 2 } else { after } {
-            return false;
-        }
-        self.unannounced_since = None;
-        self.announced = Some(problem.clone());
-        true
+        let needed = if is_milder { after * 2 } else { after };
+        now - *self.unannounced_since.get_or_insert(now) >= needed
+    }
+
+    fn needs_reminder(&self, now: Instant, repeat: Option<Duration>) -> bool {
+        self.announced_at
+            .zip(repeat)
+            .is_some_and(|(at, repeat)| now - at >= repeat)
     }
 }
 
@@ -126,16 +150,24 @@ mod tests {
 
     use super::*;
 
-    /// Each step has a second, the kinds that are listed then, and the calls that must follow.
+    const MINUTE: Duration = Duration::from_secs(60);
+
+    fn problem(kind: &str) -> Problem {
+        match kind {
+            NO_LEADER | TOO_MANY => Problem::new(kind, "cluster", Severity::Critical, String::new()),
+            "failed" => Problem::new(kind, "/t/a", Severity::Critical, String::new()).in_family("member"),
+            _ => Problem::new(kind, "/t/a", Severity::Warning, String::new()).in_family("member"),
+        }
+    }
+
     fn play(steps: &[(u64, &str, &str)]) {
-        let mut announcer = Announcer::new(Duration::from_secs(60));
+        play_with(Announcer::new(MINUTE, None), steps);
+    }
+
+    /// Each step has a second, the kinds that are listed then, and the calls that must follow.
+    fn play_with(mut announcer: Announcer, steps: &[(u64, &str, &str)]) {
         let start = Instant::now();
         for (second, kinds, expected) in steps {
-            let problem = |kind: &str| match kind {
-                NO_LEADER | TOO_MANY => Problem::new(kind, "cluster", Severity::Critical, String::new()),
-                "failed" => Problem::new(kind, "/t/a", Severity::Critical, String::new()).in_family("member"),
-                _ => Problem::new(kind, "/t/a", Severity::Warning, String::new()).in_family("member"),
-            };
             let listed = kinds.split_whitespace().map(problem).collect();
             let calls = announcer.review(listed, start + Duration::from_secs(*second), second * 1_000);
             let calls = Vec::from_iter(
@@ -177,6 +209,45 @@ mod tests {
             (150, "", ""),
             (165, "", "Ended failed"),
         ]);
+    }
+
+    #[test]
+    fn an_open_problem_is_repeated_only_on_request_and_only_while_it_is_listed() {
+        play(&[(60, "failed", "Open failed"), (1_000_000, "failed", "")]);
+        let steps = [
+            (60, "failed", "Open failed"),
+            (659, "failed", ""),
+            (660, "failed", "Open failed"),
+            (1_259, "failed", ""),
+            (1_260, "", ""),
+            (1_275, "", "Ended failed"),
+            (2_000, "", ""),
+        ];
+        play_with(Announcer::new(MINUTE, Some(10 * MINUTE)), &steps);
+    }
+
+    #[test]
+    fn an_inherited_problem_ends_after_a_minute_with_a_leader_or_is_announced_again() {
+        let heir = || {
+            let mut announcer = Announcer::new(MINUTE, None);
+            announcer.inherit(vec![problem("failed")]);
+            announcer
+        };
+        play_with(
+            heir(),
+            &[
+                (0, "no_leader", ""),
+                (50, "", ""),
+                (109, "", ""),
+                (110, "", "Ended failed"),
+                (200, "", ""),
+            ],
+        );
+        play_with(
+            heir(),
+            &[(0, "", ""), (40, "failed", ""), (100, "failed", "Open failed")],
+        );
+        play_with(heir(), &[(0, "failed", ""), (10, "", ""), (70, "", "Ended failed")]);
     }
 
     #[test]
