@@ -1,0 +1,55 @@
+"""Visits the site through each node, and records its outages."""
+
+import http.client
+import json
+import threading
+import time
+from contextlib import closing
+
+
+class Visitor:
+    """The site counts as up only if it answers through all nodes. All times are those of the monotonic clock."""
+
+    def __init__(self, addresses: list[str]) -> None:
+        self.addresses = addresses
+        # The beginning and the end of each outage that is over.
+        self.outages: list[tuple[float, float]] = []
+        self.up_since = 0.0
+        self.last_answer = 0.0
+        self.last_error = "no visit has ended"
+        # When the cron job has sent the newest order that the worker has stored.
+        self.last_order = 0.0
+        self.visits = 0
+        self.has_lost_rows = False
+        # No visit happens while another thread holds this.
+        self.pause = threading.Lock()
+        threading.Thread(target=self.run, daemon=True).start()
+
+    def run(self) -> None:
+        was_up = False
+        while True:
+            with self.pause:
+                is_up = all(self.visit(address) for address in self.addresses)
+            now = time.monotonic()
+            if is_up and not was_up:
+                self.up_since = now
+                if self.last_answer:
+                    self.outages.append((self.last_answer, now))
+            if is_up:
+                self.last_answer = now
+            was_up = is_up
+            time.sleep(1)
+
+    def visit(self, address: str) -> bool:
+        try:
+            with closing(http.client.HTTPConnection(address, 8080, timeout=5)) as connection:
+                connection.request("GET", "/")
+                page = json.loads(connection.getresponse().read())
+        except (OSError, ValueError, http.client.HTTPException) as error:
+            self.last_error = f"{address} gave {error!r}"
+            return False
+        if page["visits"] <= self.visits:
+            self.has_lost_rows = True
+        self.visits = page["visits"]
+        self.last_order = page["last_order"]
+        return True
