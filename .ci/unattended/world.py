@@ -39,7 +39,9 @@ class World:
         """Runs the only commands that change the cluster."""
         nodes = " ".join(f"--node {machine.name}" for machine in self.machines)
         endpoints = ",".join(f"{machine.address}:7400" for machine in self.machines)
-        self.terminal.run(f"pando certs --ca ca --cluster year {nodes} --admin --endpoints {endpoints}")
+        self.terminal.run(f"pando certs --ca ca --cluster year {nodes}")
+        # The certificate of a person lasts a year by default, but the checks must still read the state on day 400.
+        self.terminal.run(f"pando certs --ca ca --admin --days 2y --endpoints {endpoints}")
         (self.terminal.home / "data").mkdir()
         self.boot()
         eventually(self.check_nodes)
