@@ -57,9 +57,10 @@ pub struct CertsCommand {
 /// How long new certificates are valid.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct Validity {
-    /// How many days new certificates are valid; 90d, 12w and 1y work too
-    #[arg(long, value_name = "N", default_value_t = 365, value_parser = days)]
-    days: u32,
+    /// How many days new certificates are valid; 90d, 12w and 1y work too. Default: as long as the CA for a node, and
+    /// 365 for all others
+    #[arg(long, value_name = "N", value_parser = days)]
+    days: Option<u32>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -107,7 +108,7 @@ impl CertsCommand {
                     validity,
                 }),
                 _,
-            ) => renew::renew(&ca, &folders, nodes, validity.duration(), target).await,
+            ) => renew::renew(&ca, &folders, nodes, validity, target).await,
             (Some(CertsSubcommand::Revoke { name }), _) => revoke::revoke(name, target).await,
             (Some(CertsSubcommand::Revoked(reading)), _) => revoke::list_revoked(reading, target).await,
             (None, Some(ca)) => self.make(&ca, target),
@@ -126,7 +127,7 @@ impl CertsCommand {
             None if had_authority => Authority::open(ca),
             named => Authority::create_or_load(ca, named.as_deref().unwrap_or("pando")),
         };
-        let authority = authority.map_err(failure)?.with_validity(self.validity.duration());
+        let authority = self.validity.apply_to(authority.map_err(failure)?);
         let done = if had_authority {
             Issued::AlreadyThere
         } else {
@@ -161,9 +162,12 @@ impl CertsCommand {
 }
 
 impl Validity {
-    /// The time for which a new certificate is valid.
-    pub fn duration(self) -> Duration {
-        Duration::from_secs(u64::from(self.days) * 24 * 3600)
+    /// Makes the CA issue certificates with this validity.
+    pub fn apply_to(self, authority: Authority) -> Authority {
+        match self.days {
+            Some(days) => authority.with_validity(Duration::from_secs(u64::from(days) * 24 * 3600)),
+            None => authority,
+        }
     }
 }
 
@@ -268,7 +272,7 @@ mod tests {
         let viewers = vec![holder("eve").unwrap()];
         let producers = vec![holder("till").unwrap()];
         let ca = Some(folder.join("ca"));
-        let validity = Validity { days: 365 };
+        let validity = Validity { days: None };
         CertsCommand {
             subcommand: None,
             ca,

@@ -81,7 +81,7 @@ impl SetupCommand {
             None if had_authority => Authority::open(&self.ca),
             named => Authority::create_or_load(&self.ca, named.as_deref().unwrap_or("pando")),
         };
-        let authority = authority.map_err(failure)?.with_validity(self.validity.duration());
+        let authority = self.validity.apply_to(authority.map_err(failure)?);
         let lines: String = shared
             .settings()
             .iter()

@@ -1,8 +1,8 @@
 //! A cluster's own CA and the certificates that it issues, for `pando certs` and `pando dev`.
 //!
-//! A CA is valid for ten years, and a certificate for one year by default. One year limits the harm of a leaked key,
-//! without making `pando certs renew` a frequent chore. Both are valid from a day before they are made, so that a
-//! machine whose clock is behind accepts them.
+//! A CA is valid for ten years. By default, the certificate of a node lasts as long as its CA, because its end would stop
+//! a cluster that nobody watches. That of a client lasts one year, which limits the harm of a leaked key. All are valid
+//! from a day before they are made, so that a machine whose clock is behind accepts them.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -26,7 +26,7 @@ use crate::types::ids::NodeName;
 pub const CA_KEY_FILE: &str = "ca.key";
 /// How long a CA is valid.
 pub const CA_VALIDITY: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
-/// How long a certificate is valid by default.
+/// How long the certificate of a client is valid by default.
 pub const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// A cluster's CA.
@@ -35,7 +35,8 @@ pub struct Authority {
     certificate: CertificateDer<'static>,
     pem: String,
     issuer: Issuer<'static, KeyPair>,
-    validity: Duration,
+    /// `None` stands for the default of each role.
+    validity: Option<Duration>,
 }
 
 /// The result of [`Authority::issue`].
@@ -194,8 +195,9 @@ impl Authority {
     }
 
     /// Sets the validity of the certificates that are issued from now on. The default is [`CERTIFICATE_VALIDITY`].
+    /// For a node, it is the rest of the life of the CA, if that is longer.
     pub fn with_validity(mut self, validity: Duration) -> Self {
-        self.validity = validity;
+        self.validity = Some(validity);
         self
     }
 
@@ -270,7 +272,7 @@ impl Authority {
         check_label(node.as_str())?;
         let key = new_key()?;
         let holder = self.node(node);
-        let certificate = certificate_params(&holder, self.validity)?
+        let certificate = certificate_params(&holder, self.validity_for(Role::Node))?
             .signed_by(&key, &self.issuer)?
             .pem();
         Ok(NodeFile {
@@ -301,9 +303,21 @@ impl Authority {
             });
         }
         let key = PublicKey::of(&shown).ok_or(rcgen::Error::UnsupportedSignatureAlgorithm)?;
-        Ok(certificate_params(&asked, self.validity)?
+        Ok(certificate_params(&asked, self.validity_for(Role::Node))?
             .signed_by(&key, &self.issuer)?
             .pem())
+    }
+
+    fn validity_for(&self, role: Role) -> Duration {
+        if let Some(chosen) = self.validity {
+            return chosen;
+        }
+        if role != Role::Node {
+            return CERTIFICATE_VALIDITY;
+        }
+        // Nodes do not check the date of their CA, so a renewal helps even at the end of its life.
+        let left = identity::end_of(&self.certificate).duration_since(SystemTime::now());
+        left.unwrap_or_default().max(CERTIFICATE_VALIDITY)
     }
 
     fn node(&self, name: &NodeName) -> PeerName {
@@ -316,7 +330,7 @@ impl Authority {
 
     fn make(&self, holder: &PeerName, folder: &Path, made: SystemTime) -> Result<(), CertsError> {
         let key = new_key()?;
-        let mut params = certificate_params(holder, self.validity)?;
+        let mut params = certificate_params(holder, self.validity_for(holder.role))?;
         params.not_before = (made - BACKDATED).into();
         let certificate = params.signed_by(&key, &self.issuer)?;
         create_folder(folder)?;
@@ -337,13 +351,12 @@ impl Authority {
         let der = certificate.der().clone();
         let pem = certificate.pem();
         let cluster = cluster.to_owned();
-        let validity = CERTIFICATE_VALIDITY;
         Ok(Self {
             cluster,
             certificate: der,
             pem,
             issuer: Issuer::new(params, key),
-            validity,
+            validity: None,
         })
     }
 
@@ -373,13 +386,12 @@ impl Authority {
         // certificate.
         let issuer = Issuer::new(authority_params(cluster)?, key);
         let cluster = cluster.to_owned();
-        let validity = CERTIFICATE_VALIDITY;
         Ok(Self {
             cluster,
             certificate,
             pem: text(file, "certificate")?,
             issuer,
-            validity,
+            validity: None,
         })
     }
 

@@ -1,7 +1,6 @@
 //! `pando certs renew`: renews the certificates in folders, and those of running nodes.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::anyhow;
 use futures_util::{StreamExt, stream};
@@ -11,7 +10,7 @@ use pando_protocol::ids::NodeName;
 use pando_protocol::message::Freshness;
 use pando_protocol::token::Revocation;
 
-use super::failure;
+use super::{Validity, failure};
 use crate::connection::{Connection, is_too_old, with};
 use crate::context::{self, Environment, Target};
 use crate::exit::Failure;
@@ -25,10 +24,10 @@ pub async fn renew(
     ca: &Path,
     named: &[PathBuf],
     nodes: bool,
-    validity: Duration,
+    validity: Validity,
     target: &Target,
 ) -> Result<(), Failure> {
-    let authority = Authority::open(ca).map_err(failure)?.with_validity(validity);
+    let authority = validity.apply_to(Authority::open(ca).map_err(failure)?);
     // The folders come first, because the admin's own certificate may have expired.
     match named {
         [] => renew_near(ca, &authority, nodes, target).await?,

@@ -348,7 +348,7 @@ mod tests {
         let (folder, credentials, mut renewal) = n1(&cluster);
         let before = (presented_by(&renewal, &cluster).await, credentials.now().valid_until());
         assert_eq!(renewal.reload(read(&folder)), Reload::Unchanged);
-        cluster.authority().with_validity(700 * DAY).renew(&folder).unwrap();
+        cluster.authority().with_validity(4_000 * DAY).renew(&folder).unwrap();
         assert_eq!(renewal.reload(read(&folder)), Reload::Renewed);
         assert_ne!(presented_by(&renewal, &cluster).await, before.0);
         assert!(credentials.now().valid_until() > before.1 + 300 * DAY);
