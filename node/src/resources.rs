@@ -17,8 +17,8 @@ use pando_node_host::disk::Disk;
 use pando_node_host::memory::Memory;
 use pando_node_host::threads::Pool;
 use pando_node_host::transport::node_port::{self, NodeListener};
-use pando_node_host::transport::{Credentials, Peers};
-use pando_node_runner::files::NodeFiles;
+use pando_node_host::transport::{Credentials, Peers, host_names};
+use pando_node_runner::files::{NodeFiles, adopt_packages};
 use pando_node_runner::record::SessionRecord;
 use pando_node_telemetry::traces::Traces;
 use pando_protocol::client::identity::{Identity, IdentityFiles, Role};
@@ -127,6 +127,10 @@ impl Resources {
         tasks.spawn(until_stopped(&stop, disk.clone().watch()));
         let directory = Directory::open(&config.data, config.voters.clone());
         tasks.spawn(directory.clone().persist(disk.clone(), stop.clone()).boxed());
+        if pando_node_host::simulated::simulator().is_none() {
+            let upkeep = host_names::keep(directory.clone(), disk.clone());
+            tasks.spawn_on(until_stopped(&stop, upkeep), &Pool::Work.handle());
+        }
         cluster_id::load(&config, &directory, peers.cluster_id_check())?;
         tasks.spawn(until_stopped(
             &stop,
@@ -134,6 +138,7 @@ impl Resources {
         ));
         let memory = Memory::new(config.memory_limit);
         tracing::info!(limit = %memory.reading(), "the memory of this node");
+        adopt_packages(&config.data);
         let files = NodeFiles::new(&config.data).connected(config.name.clone(), peers.clone(), directory.clone());
         let mut guard_build = build.name.clone();
         if let Some(Inheritance { record, .. }) = inheritance {

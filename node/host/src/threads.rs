@@ -13,6 +13,7 @@
 //! | `pando-disk` | +2 | other file operations: see [`DiskThreads`] |
 //! | `pando-logs` | +2 | writes the output of children |
 //! | `pando-stderr` | as started | writes the node's own log |
+//! | `pando-lookup` | inherited | resolves one host name |
 //! | `pando-snapshot` | +10 | writes snapshots |
 //!
 //! Threads lower their own priority, because a container may not raise one. The steps are small on purpose: a thread

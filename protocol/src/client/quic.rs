@@ -291,16 +291,30 @@ pub async fn dial(
     server_name: &str,
     limit: Duration,
 ) -> Result<Connection, DialError> {
-    let end = Instant::now() + limit;
+    let began = Instant::now();
     let unresolved = |why: String| DialError::Unresolved {
         address: address.to_owned(),
         why,
     };
-    let found = tokio::time::timeout_at(end, tokio::net::lookup_host(address)).await;
+    let found = tokio::time::timeout(limit, tokio::net::lookup_host(address)).await;
     let addresses: Vec<SocketAddr> = found
         .map_err(|_| unresolved(format!("no answer within {limit:.1?}")))?
         .map_err(|e| unresolved(e.to_string()))?
         .collect();
+    if addresses.is_empty() {
+        return Err(unresolved("the name has no address".to_owned()));
+    }
+    dial_resolved(endpoint, addresses, server_name, began, limit).await
+}
+
+/// Works like [`dial`] for a host whose addresses are known. `limit` counts from `began`, so it includes their lookup.
+pub async fn dial_resolved(
+    endpoint: &Endpoint,
+    addresses: Vec<SocketAddr>,
+    server_name: &str,
+    began: Instant,
+    limit: Duration,
+) -> Result<Connection, DialError> {
     // Remember the first failed handshake. If another address of the host only times out, that failure is the more
     // useful error to report.
     let refusal = OnceLock::new();
@@ -313,10 +327,10 @@ pub async fn dial(
                 .map_err(|lost| refusal.get_or_init(|| describe(&lost)).clone())
         }
     };
-    match tokio::time::timeout_at(end, first_to_answer(addresses, attempt)).await {
+    match tokio::time::timeout_at(began + limit, first_to_answer(addresses, attempt)).await {
         Ok(Some(Ok(connection))) => Ok(connection),
         Ok(Some(Err(why))) => Err(DialError::Failed(refusal.get().cloned().unwrap_or(why))),
-        Ok(None) => Err(unresolved("the name has no address".to_owned())),
+        Ok(None) => Err(DialError::Failed("the name has no address".to_owned())),
         Err(_) => Err(refusal
             .get()
             .cloned()

@@ -36,7 +36,7 @@ const MOST_SPARE: usize = 256;
 pub type Tunnel = Box<TlsStream<BufferedSocket>>;
 
 pub async fn dial(node: &RouteNode, identity: &Identity, cluster: Option<ClusterId>) -> io::Result<Tunnel> {
-    let mut socket = tcp::connect(&node.address).await?;
+    let mut socket = tcp::connect_to_node(&node.address).await?;
     socket.set_nodelay(true)?;
     enable_keepalive(&socket)?;
     socket.write_u8(TUNNEL_MARK).await?;

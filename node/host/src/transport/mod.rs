@@ -7,6 +7,7 @@
 //!   TCP  liveness          holds connections that close if a process dies, and receives obituaries
 //!        obituary          sends obituaries with blocking calls, for the guard
 //!   both credentials       holds the node's certificate, and reloads it after a renewal
+//!        host_names        resolves the names of nodes, and remembers the answers for an outage of DNS
 //!        revoked_nodes     knows which certificates of nodes are refused
 //!        cluster_id_check  compares cluster ids, through `id_exchange` on QUIC and `handshake_id` on TCP
 //! ```
@@ -16,6 +17,7 @@
 pub mod cluster_id_check;
 pub mod credentials;
 pub mod detour;
+pub mod host_names;
 pub mod liveness;
 pub mod node_port;
 pub mod obituary;

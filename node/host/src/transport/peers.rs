@@ -34,7 +34,7 @@ use tracing::{debug, warn};
 
 use super::cluster_id_check::ConnectionEnds;
 use super::id_exchange::{self, Updates};
-use super::{ClusterIdCheck, Credentials};
+use super::{ClusterIdCheck, Credentials, host_names};
 use crate::threads;
 
 /// The purpose of a connection. Lanes do not share a connection, because a slow receiver holds up all streams of its
@@ -380,7 +380,11 @@ impl Peers {
                 tokio::time::sleep(pool.tuning.dial / HEAD_START).await;
             }
             let checked = async {
-                let dialled = quic::dial(endpoint, &address, &identity.server_name(name), dial).await;
+                let began = Instant::now();
+                let found = host_names::resolve(&address, dial)
+                    .await
+                    .map_err(|error| error.to_string())?;
+                let dialled = quic::dial_resolved(endpoint, found, &identity.server_name(name), began, dial).await;
                 let connection = dialled.map_err(|error| error.to_string())?;
                 pool.credentials
                     .revoked_nodes()

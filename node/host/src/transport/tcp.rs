@@ -9,6 +9,8 @@ use pando_protocol::client::addresses::first_to_answer;
 use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
 
+use super::host_names;
+
 /// Connections that may wait to be accepted.
 const BACKLOG: u32 = 1_024;
 
@@ -27,17 +29,30 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-/// Connects to `host:port`.
+/// Connects to `host:port`. This fails if the lookup does.
 pub async fn connect(address: &str) -> io::Result<TcpStream> {
+    connect_to_any(lookup_host(address).await?.collect(), connect_to).await
+}
+
+/// Connects to the node at `host:port`. If the lookup fails, this uses the last addresses of the host.
+pub async fn connect_to_node(address: &str) -> io::Result<TcpStream> {
     connect_with(address, connect_to).await
 }
 
-/// Tries `connect` on the addresses of `host:port`. An address that is silent does not hold up the others.
+/// Tries `connect` on the addresses of the node at `host:port`.
 pub(super) async fn connect_with<T, F: Future<Output = io::Result<T>>>(
     address: &str,
     connect: impl Fn(SocketAddr) -> F,
 ) -> io::Result<T> {
-    let connected = first_to_answer(lookup_host(address).await?, connect).await;
+    connect_to_any(host_names::resolve(address, host_names::LOOKUP_LIMIT).await?, connect).await
+}
+
+/// An address that is silent does not hold up the others.
+async fn connect_to_any<T, F: Future<Output = io::Result<T>>>(
+    addresses: Vec<SocketAddr>,
+    connect: impl Fn(SocketAddr) -> F,
+) -> io::Result<T> {
+    let connected = first_to_answer(addresses, connect).await;
     connected.unwrap_or_else(|| Err(io::Error::new(io::ErrorKind::NotFound, "the name has no address")))
 }
 

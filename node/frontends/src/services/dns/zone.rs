@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use pando_node_api::{Api, Caller};
+use pando_node_host::transport::host_names;
 use pando_protocol::ids::{ChildId, Path};
 use pando_protocol::message::{Found, Freshness, Query};
 use pando_protocol::role::Role;
@@ -249,18 +250,6 @@ fn name_of(path: &Path) -> String {
 }
 
 async fn resolve(host: String) -> (String, Vec<IpAddr>) {
-    let found = timeout(
-        LOOKUP_LIMIT,
-        tokio::net::lookup_host((host.trim_matches(['[', ']']).to_owned(), 0)),
-    )
-    .await;
-    (
-        host,
-        found
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(|address| address.ip())
-            .collect(),
-    )
+    let found = host_names::resolve(&format!("{host}:0"), LOOKUP_LIMIT).await;
+    (host, found.into_iter().flatten().map(|address| address.ip()).collect())
 }
