@@ -148,6 +148,11 @@ impl StartedNode {
             &mut tasks,
         )
         .await?;
+        if let Some(control) = control.clone()
+            && pando_node_host::simulated::simulator().is_none()
+        {
+            tasks.spawn(until_stopped(stop, crate::former_cluster::watch(&resources, control)));
+        }
         tasks.spawn(checks::watch(&resources, control, runner.handle.clone()));
         let local = LocalChildren::new(
             config.name.clone(),

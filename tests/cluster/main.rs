@@ -36,6 +36,7 @@ mod snapshots;
 mod suspects;
 mod time;
 mod top;
+mod unwatched;
 mod upgrade;
 mod versions;
 mod wan;

@@ -224,6 +224,11 @@ pub fn compare(golden: &mut Golden) {
             &health_and_limits(),
             &of_services(),
             &outages,
+            &[line(
+                930,
+                |of: pando_protocol::trouble::Trouble| of.expires,
+                Some(1_000),
+            )],
         ]
         .concat(),
     );

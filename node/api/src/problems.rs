@@ -17,6 +17,7 @@ mod mailboxes;
 mod memory;
 mod nodes;
 mod pools;
+mod schedules;
 pub(crate) mod silent_voters;
 pub(crate) mod token_troubles;
 mod trees;
@@ -48,7 +49,8 @@ const WATCH_SHARE: u32 = 200;
 /// Finds all problems. It also returns those of children that a lost node hides.
 fn find(facts: &Facts<'_>, crashes: &mut crashes::CrashTimes) -> ProblemList {
     let of_trees = trees::find(facts, crashes);
-    let mut listed = nodes::of_cluster(facts);
+    let mut listed = nodes::of_cluster(facts, &of_trees.stranded);
+    listed.extend(schedules::ahead_of_the_clock(facts));
     listed.extend(nodes::of_nodes(facts, &of_trees.stranded));
     listed.extend(of_trees.listed);
     ProblemList {

@@ -8,6 +8,7 @@
 //!
 //! Troubles are not stored in the replicated log, because they matter most when that log is stalled.
 
+mod certificates;
 pub mod clocks;
 mod disk;
 pub mod leader;
@@ -20,7 +21,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use pando_node_host::transport::detour::Detours;
-use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::ids::NodeName;
 use pando_protocol::trouble::Trouble;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -35,7 +36,7 @@ const REPORT_LIFETIME: Duration = Duration::from_secs(6);
 /// A kind of trouble.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TroubleKind {
-    /// The disk of a node has no room for new children.
+    /// The disk of a node has no room for new children, or refuses writes.
     DiskFull,
     /// Less than a tenth of the disk of a node is free.
     DiskNearlyFull,
@@ -53,7 +54,7 @@ pub enum TroubleKind {
     BrokenLink,
     /// A node forwards as many connections to services as it may, so new clients have to wait.
     ServiceFull,
-    /// The certificate of a node expires soon, or has expired.
+    /// The certificate or the CA of a node expires soon, or has expired.
     CertificateExpires,
     /// A second process has asked for a session under the name of a running node.
     TwinRefused,
@@ -63,11 +64,19 @@ pub enum TroubleKind {
     AddressTaken,
     /// The lease of a node has almost run out.
     LeaseLate,
+    /// The disk of a `cwd` or of a writable mount is full, or refuses writes.
+    ChildDiskFull,
+    /// Less than a tenth of such a disk is free.
+    ChildDiskNearlyFull,
+    /// A node keeps failing to connect the clients of a service to a ready worker.
+    ServiceUnreachable,
+    /// A voter is in an empty cluster, but has been in another one before.
+    ClusterReplaced,
 }
 
 impl TroubleKind {
     /// Every kind.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 18] = [
         Self::DiskFull,
         Self::DiskNearlyFull,
         Self::SlowDisk,
@@ -82,6 +91,10 @@ impl TroubleKind {
         Self::ForeignNode,
         Self::AddressTaken,
         Self::LeaseLate,
+        Self::ChildDiskFull,
+        Self::ChildDiskNearlyFull,
+        Self::ServiceUnreachable,
+        Self::ClusterReplaced,
     ];
 
     /// The kind of a trouble, or `None` if a node with a newer build has reported a kind that this build does not know.
@@ -106,7 +119,16 @@ impl TroubleKind {
             Self::ForeignNode => "foreign_node",
             Self::AddressTaken => "address_taken",
             Self::LeaseLate => "lease_late",
+            Self::ChildDiskFull => "child_disk_full",
+            Self::ChildDiskNearlyFull => "child_disk_nearly_full",
+            Self::ServiceUnreachable => "service_unreachable",
+            Self::ClusterReplaced => "cluster_replaced",
         }
+    }
+
+    /// A trouble of this kind on `node`, with the usual advice.
+    pub fn on(self, node: NodeName, message: String) -> Trouble {
+        Trouble::new(self.as_str(), node, message, self.advice())
     }
 
     fn advice(self) -> &'static str {
@@ -115,6 +137,14 @@ impl TroubleKind {
                 "it takes no new children until there is room; `pando node disk` shows what takes the space"
             }
             Self::DiskNearlyFull => "free space there; `pando node disk` shows what takes it",
+            Self::ChildDiskFull => "free space there, or repair that disk; Pando deletes nothing on it",
+            Self::ChildDiskNearlyFull => "free space there; Pando deletes nothing on that disk",
+            Self::ServiceUnreachable => {
+                "check the worker's port, and the host name, the firewall and the certificate of its node"
+            }
+            Self::ClusterReplaced => {
+                "if its data disk is missing, stop the node and mount it; otherwise restore a backup or apply a spec"
+            }
             Self::AddressTaken => "stop the program that uses the port, or give the service another address",
             Self::LeaseLate => {
                 "if it runs out, children are killed; check the load and the network of the node and the leader"
@@ -145,13 +175,11 @@ pub struct Troubles {
     /// The nodes to which a TCP connection has failed.
     pub failing: FailingNodes,
     found: watch::Sender<Findings>,
-    /// The child that has filled this node's disk.
-    filler: watch::Sender<Option<Path>>,
     reported: Arc<Mutex<Reports>>,
 }
 
-/// The message of each trouble, by its kind and its node.
-type Findings = BTreeMap<(TroubleKind, NodeName), String>;
+/// Each trouble, by its kind and its node.
+type Findings = BTreeMap<(TroubleKind, NodeName), Trouble>;
 /// The newest report of each node, and when it arrived.
 type Reports = BTreeMap<NodeName, (Instant, Vec<Trouble>)>;
 
@@ -159,11 +187,16 @@ impl Troubles {
     /// Sets the troubles of one kind that this node currently sees, in place of the earlier ones. `now` holds each
     /// affected node with a message. This logs each trouble that begins or ends.
     pub fn set(&self, kind: TroubleKind, now: impl IntoIterator<Item = (NodeName, String)>) {
-        let now: Findings = now.into_iter().map(|(node, message)| ((kind, node), message)).collect();
+        self.set_detailed(kind, now.into_iter().map(|(node, message)| kind.on(node, message)));
+    }
+
+    /// Works like [`Self::set`] for troubles that have more than a message.
+    pub fn set_detailed(&self, kind: TroubleKind, now: impl IntoIterator<Item = Trouble>) {
+        let now: Findings = now.into_iter().map(|one| ((kind, one.node.clone()), one)).collect();
         self.found.send_if_modified(|found| {
             let before: Findings = found.extract_if(.., |(other, _), _| *other == kind).collect();
-            for ((_, node), message) in now.iter().filter(|(key, _)| !before.contains_key(key)) {
-                tracing::warn!(trouble = kind.as_str(), %node, "{message}: {}", kind.advice());
+            for ((_, node), trouble) in now.iter().filter(|(key, _)| !before.contains_key(key)) {
+                tracing::warn!(trouble = kind.as_str(), %node, "{}: {}", trouble.message, trouble.advice);
             }
             for (_, node) in before.keys().filter(|key| !now.contains_key(key)) {
                 tracing::info!(trouble = kind.as_str(), %node, "this node no longer sees the trouble");
@@ -194,16 +227,7 @@ impl Troubles {
     }
 
     fn own(&self) -> Vec<Trouble> {
-        let trouble = |((kind, node), message): (&(TroubleKind, NodeName), &String)| {
-            let mut trouble = Trouble::new(kind.as_str(), node.clone(), message.clone(), kind.advice());
-            trouble.path = if *kind == TroubleKind::DiskFull {
-                self.filler.borrow().clone()
-            } else {
-                None
-            };
-            trouble
-        };
-        self.found.borrow().iter().map(trouble).collect()
+        self.found.borrow().values().cloned().collect()
     }
 
     fn reports(&self) -> MutexGuard<'_, Reports> {

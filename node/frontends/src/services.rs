@@ -13,6 +13,7 @@ mod buffer;
 mod counts;
 mod dns;
 mod entry;
+mod failures;
 mod handover;
 mod listener;
 mod pump;
@@ -169,7 +170,13 @@ pub fn serve(
         handover,
     });
     async move {
-        let serving = async { tokio::join!(follow_routes(&forwarder), target::serve(&forwarder, tunnels)) };
+        let serving = async {
+            tokio::join!(
+                follow_routes(&forwarder),
+                target::serve(&forwarder, tunnels),
+                failures::watch(&forwarder)
+            )
+        };
         stop.run_until_cancelled(serving).await;
         forwarder.clients.close();
         // A handover has waited for the connections already.

@@ -17,6 +17,7 @@ use std::time::Duration;
 pub use pando_node_guard::remedy;
 use pando_protocol::disk::FolderUsage;
 use pando_protocol::replace::FileReplacement;
+use rustix::io::Errno;
 use tokio::time::Instant;
 
 use self::delays::Delays;
@@ -53,6 +54,7 @@ struct Findings {
     full_since: Option<Instant>,
     /// When the disk last refused a write for lack of room. A quota shows only in this way.
     refused: Option<Instant>,
+    breakage: Option<Errno>,
     largest: Option<FolderUsage>,
 }
 
@@ -87,11 +89,20 @@ impl Disk {
         self.findings().space
     }
 
-    /// How full the disk is.
+    /// How full the disk is. One that refuses writes counts as full.
     pub fn fullness(&self) -> Fullness {
         let findings = self.findings();
         let has_refused = findings.refused.is_some_and(|at| at.elapsed() < REFUSAL_COUNTS_FOR);
-        if has_refused { Fullness::Full } else { findings.fullness }
+        if has_refused || findings.breakage.is_some() {
+            Fullness::Full
+        } else {
+            findings.fullness
+        }
+    }
+
+    /// The error of the last probe, if the file system is read-only or has failed.
+    pub fn breakage(&self) -> Option<Errno> {
+        self.findings().breakage
     }
 
     /// Whether the disk is so full that the node takes no new children.
@@ -177,7 +188,9 @@ impl Disk {
     /// Measures the space on the disk. This waits while the file system is frozen.
     pub async fn probe(&self) {
         let folder = self.folder.clone();
-        self.note_space(self.run(move || probe(&folder)).await);
+        let (breakage, space) = self.run(move || (probe(&folder), DiskSpace::of_folder(&folder))).await;
+        self.findings().breakage = breakage;
+        self.note_space(space);
     }
 
     /// If the disk has just become full, this waits until the leader can know which child has filled it.
@@ -217,8 +230,20 @@ impl Disk {
     }
 }
 
+/// The code of an error, if it means that the whole file system is read-only or has failed.
+pub fn breakage_of(error: &io::Error) -> Option<Errno> {
+    Errno::from_io_error(error).filter(|code| matches!(*code, Errno::ROFS | Errno::IO | Errno::STALE | Errno::NOTCONN))
+}
+
+/// Returns why the file system refuses writes, if it does. This writes nothing.
 #[expect(clippy::disallowed_methods, reason = "runs on the disk threads")]
-fn probe(folder: &Path) -> Option<DiskSpace> {
-    _ = std::fs::remove_file(folder.join(PROBE_FILE));
-    DiskSpace::of_folder(folder)
+fn probe(folder: &Path) -> Option<Errno> {
+    if let Err(error) = std::fs::remove_file(folder.join(PROBE_FILE))
+        && let Some(breakage) = breakage_of(&error)
+    {
+        return Some(breakage);
+    }
+    // A file system that has shut itself down may still be mounted as writable.
+    let existing = Reserve::Records.pieces(folder).last()?;
+    breakage_of(&std::fs::File::options().write(true).open(existing).err()?)
 }

@@ -296,6 +296,11 @@ impl Identity {
         self.0.valid_until
     }
 
+    /// When the CA expires, by the wall clock.
+    pub fn authority_valid_until(&self) -> SystemTime {
+        end_of(&self.0.authority)
+    }
+
     /// The certificate, in DER.
     pub fn certificate(&self) -> &[u8] {
         &self.0.certificate

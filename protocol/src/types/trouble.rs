@@ -13,6 +13,7 @@ pub struct Trouble {
     /// The kind of trouble: `slow_disk`, `log_stalled`, `voter_behind`, `wrong_clock`, `tcp_blocked`, `broken_link`,
     /// `certificate_expires`, `voter_silent`, `twin_refused`, `foreign_node`, `token_expires`,
     /// `disk_full`, `disk_nearly_full`, `address_taken`, `lease_late`, `service_full`,
+    /// `service_unreachable`, `child_disk_full`, `child_disk_nearly_full`, `cluster_replaced`,
     /// `target_overfull` or `keys_held`. Later versions may add kinds.
     pub kind: String,
     /// The node that has the trouble.
@@ -21,9 +22,12 @@ pub struct Trouble {
     pub message: String,
     /// What to do about it.
     pub advice: String,
-    /// The child that has caused the trouble, if that is known.
+    /// The child that has caused the trouble or that cannot be reached, if that is known.
     #[serde(default, with = "added::TroublePath")]
     pub path: Option<Path>,
+    /// When the certificate expires, in milliseconds since the Unix epoch, if the trouble is about that of a node.
+    #[serde(default, with = "added::TroubleExpiry")]
+    pub expires: Option<u64>,
 }
 
 impl Trouble {
@@ -35,6 +39,7 @@ impl Trouble {
             message,
             advice: advice.into(),
             path: None,
+            expires: None,
         }
     }
 }

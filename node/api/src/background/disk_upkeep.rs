@@ -49,6 +49,7 @@ impl Api {
                 self.keep_margin(),
                 self.clear_leftovers(),
                 self.expire_logs(),
+                self.watch_child_disks(),
                 self.watch_largest_folder()
             );
         })
@@ -164,6 +165,6 @@ impl Api {
     }
 }
 
-fn running(board: &RunBoard) -> BTreeSet<Path> {
+pub(super) fn running(board: &RunBoard) -> BTreeSet<Path> {
     board.paths().into_iter().map(|(_, path)| path).collect()
 }

@@ -1,5 +1,6 @@
 //! The tasks that run without a call.
 
+mod child_disks;
 pub(crate) mod confirm;
 pub(crate) mod disk_upkeep;
 pub mod file_upkeep;

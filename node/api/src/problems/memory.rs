@@ -14,7 +14,7 @@ use super::facts::{Facts, Observations};
 
 /// The signs of these problems may pause, although the cause lasts. If one returns within [`RELAPSE_WITHIN`], it is the
 /// same problem, and ends only after that time without a sign.
-const WAVERING: [&str; 12] = [
+const WAVERING: [&str; 14] = [
     "lease_late",
     "slow_disk",
     "disk_full",
@@ -23,6 +23,8 @@ const WAVERING: [&str; 12] = [
     "broken_link",
     "tcp_blocked",
     "service_full",
+    "service_unreachable",
+    "child_disk_full",
     "unhealthy",
     "messages_failing",
     "mailbox_full",

@@ -24,21 +24,20 @@ const EXPLAINED_WITHIN: Duration = Duration::from_secs(30);
 const PANIC_SHOWN_FOR: Duration = Duration::from_secs(3_600);
 /// The problem of a lost node names this many of its children.
 const NAMED: usize = 5;
+/// A certificate is a critical problem in its last week. That change makes a second call.
+const EXPIRY_CRITICAL_MS: u64 = 7 * 86_400_000;
 
-pub(super) fn of_cluster(facts: &Facts<'_>) -> Vec<Problem> {
+pub(super) fn of_cluster(facts: &Facts<'_>, stranded: &BTreeMap<NodeName, Vec<Path>>) -> Vec<Problem> {
     let seen = facts.seen;
     let mut found = Vec::new();
     if !seen.has_leader {
-        found.push(Problem::no_leader(format!(
-            "an election is under way, or {} cannot reach a majority of the voters",
-            seen.own
-        )));
+        found.push(no_leader(facts));
     }
-    found.extend(
-        seen.troubles
-            .iter()
-            .map(|(trouble, since)| of_trouble(trouble).began(*since)),
-    );
+    for (trouble, since) in seen.troubles {
+        if !is_explained_by_lost_node(trouble, stranded) {
+            found.push(of_trouble(trouble, seen.wall).began(*since));
+        }
+    }
     for (token, trouble) in token_troubles::by_token(facts.cluster, seen.own, seen.wall) {
         found.push(Problem::new(&trouble.kind, &token.name, Warning, trouble.message).advising(trouble.advice));
     }
@@ -54,20 +53,54 @@ pub(super) fn of_cluster(facts: &Facts<'_>) -> Vec<Problem> {
     found
 }
 
-fn of_trouble(trouble: &Trouble) -> Problem {
+/// This is the only problem that calls while there is no leader, so it names an expired certificate itself.
+fn no_leader(facts: &Facts<'_>) -> Problem {
+    let seen = facts.seen;
+    let cause = format!(
+        "an election is under way, or {} cannot reach a majority of the voters",
+        seen.own
+    );
+    let expired = seen
+        .troubles
+        .iter()
+        .find(|(trouble, _)| trouble.expires.is_some_and(|end| end <= seen.wall));
+    match expired {
+        Some((trouble, _)) => Problem::no_leader(format!("{cause}; {}", trouble.message))
+            .advising("check the clocks; give the nodes new certificates from `pando setup` or `pando certs renew`"),
+        None => Problem::no_leader(cause),
+    }
+}
+
+/// A kept child stays in the routes while its node is lost, so every node with clients for it would make a call.
+fn is_explained_by_lost_node(trouble: &Trouble, stranded: &BTreeMap<NodeName, Vec<Path>>) -> bool {
+    TroubleKind::of(trouble) == Some(TroubleKind::ServiceUnreachable)
+        && stranded
+            .values()
+            .flatten()
+            .any(|path| trouble.path.as_ref() == Some(path))
+}
+
+fn of_trouble(trouble: &Trouble, now: u64) -> Problem {
     use TroubleKind::*;
     let kind = TroubleKind::of(trouble);
     let severity = match kind {
-        Some(DiskFull | LogStalled | VoterBehind | TcpBlocked | ServiceFull | TwinRefused | ForeignNode) => Critical,
-        Some(DiskNearlyFull | SlowDisk | WrongClock | BrokenLink | CertificateExpires | AddressTaken | LeaseLate)
+        Some(
+            DiskFull | ChildDiskFull | LogStalled | VoterBehind | TcpBlocked | ServiceFull | ServiceUnreachable
+            | TwinRefused | ForeignNode | ClusterReplaced,
+        ) => Critical,
+        Some(CertificateExpires) if trouble.expires.is_some_and(|end| end < now + EXPIRY_CRITICAL_MS) => Critical,
+        Some(
+            DiskNearlyFull | ChildDiskNearlyFull | SlowDisk | WrongClock | BrokenLink | CertificateExpires
+            | AddressTaken | LeaseLate,
+        )
         | None => Warning,
     };
     let problem =
         Problem::new(&trouble.kind, &trouble.node, severity, trouble.message.clone()).advising(&trouble.advice);
-    if matches!(kind, Some(DiskFull | DiskNearlyFull)) {
-        problem.in_family("disk")
-    } else {
-        problem
+    match kind {
+        Some(DiskFull | DiskNearlyFull) => problem.in_family("disk"),
+        Some(ChildDiskFull | ChildDiskNearlyFull) => problem.in_family("child_disk"),
+        _ => problem,
     }
 }
 

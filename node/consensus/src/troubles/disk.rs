@@ -1,9 +1,9 @@
-//! Reports a disk that is slow, nearly full or full.
+//! Reports a disk that is slow, nearly full or full, or that refuses writes.
 
-use pando_node_host::disk::{Disk, DiskSpace, Fullness};
-use pando_protocol::disk::FolderUsage;
+use pando_node_host::disk::{Disk, Fullness};
 use pando_protocol::human;
 use pando_protocol::ids::NodeName;
+use pando_protocol::trouble::Trouble;
 
 use super::{TroubleKind, Troubles};
 
@@ -21,46 +21,39 @@ pub(super) fn check(own: &NodeName, disk: &Disk, troubles: &Troubles) {
     });
     troubles.set(TroubleKind::SlowDisk, slow);
 
-    let space = disk.space().unwrap_or_default();
-    let largest = disk.largest_folder();
-    troubles.filler.send_replace(
-        largest
-            .clone()
-            .filter(|one| space.has_margin_without(one))
-            .map(|one| one.path),
+    let nearly_full = (fullness == Fullness::NearlyFull).then(|| (own.clone(), describe(own, disk, "nearly full")));
+    troubles.set(TroubleKind::DiskNearlyFull, nearly_full);
+    troubles.set_detailed(
+        TroubleKind::DiskFull,
+        (fullness == Fullness::Full).then(|| full(own, disk)),
     );
-    for (level, kind, state) in [
-        (Fullness::NearlyFull, TroubleKind::DiskNearlyFull, "nearly full"),
-        (Fullness::Full, TroubleKind::DiskFull, "full"),
-    ] {
-        let message = || {
-            format!(
-                "the disk of {own} is {state}: {folder} has {}",
-                describe(space, largest.as_ref())
-            )
-        };
-        troubles.set(kind, (fullness == level).then(|| (own.clone(), message())));
-    }
 }
 
-fn describe(space: DiskSpace, largest: Option<&FolderUsage>) -> String {
-    let amount = |bytes, inodes| match space.is_shorter_of_inodes() {
-        true => human::count(inodes, "inode"),
-        false => human::bytes(bytes),
-    };
-    let free = format!(
-        "{} of {} free",
-        amount(space.free, space.free_inodes),
-        amount(space.size, space.inodes)
-    );
-    let Some(FolderUsage {
-        path, bytes, inodes, ..
-    }) = largest
-    else {
-        return free;
-    };
-    format!(
-        "{free}, and the child with the largest folder is {path} ({})",
-        amount(*bytes, *inodes)
-    )
+fn full(own: &NodeName, disk: &Disk) -> Trouble {
+    if let Some(error) = disk.breakage() {
+        let message = format!(
+            "the disk of {own} refuses writes to {}: {error}",
+            disk.folder().display()
+        );
+        let mut trouble = TroubleKind::DiskFull.on(own.clone(), message);
+        trouble.advice = "it takes no new children; read the kernel's log there, and repair the file system".into();
+        return trouble;
+    }
+    let mut trouble = TroubleKind::DiskFull.on(own.clone(), describe(own, disk, "full"));
+    if let Some(largest) = disk.largest_folder()
+        && disk.space().unwrap_or_default().has_margin_without(&largest)
+    {
+        trouble.path = Some(largest.path);
+    }
+    trouble
+}
+
+fn describe(own: &NodeName, disk: &Disk, state: &str) -> String {
+    let space = disk.space().unwrap_or_default();
+    let mut message = format!("the disk of {own} is {state}: {} has {space}", disk.folder().display());
+    if let Some(largest) = disk.largest_folder() {
+        let amount = space.scarce_amount(largest.bytes, largest.inodes);
+        message += &format!(", and the child with the largest folder is {} ({amount})", largest.path);
+    }
+    message
 }

@@ -1,11 +1,10 @@
 //! Reports the troubles that a node sees without asking another one.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use pando_node_host::disk::Disk;
 use pando_node_host::transport::{ClusterIdCheck, Credentials};
 use pando_protocol::ids::NodeName;
-use pando_protocol::{human, sentences};
 
 use super::{TroubleKind, Troubles};
 
@@ -27,18 +26,8 @@ pub async fn check(own: NodeName, disk: Disk, credentials: Credentials, ids: Clu
             .collect();
         let broken = (!ways.is_empty()).then(|| (own.clone(), format!("{own} reaches {}", ways.join(", and "))));
         troubles.set(TroubleKind::BrokenLink, broken);
-        let end = credentials
-            .now()
-            .valid_until()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default()
-            .as_secs()
-            * 1000;
-        let warning = sentences::certificate_ends(&format!("the certificate of {own}"), end, human::now());
-        troubles.set(
-            TroubleKind::CertificateExpires,
-            warning.map(|message| (own.clone(), message)),
-        );
+        let expiry = super::certificates::expiry(&credentials.now());
+        troubles.set_detailed(TroubleKind::CertificateExpires, expiry);
         troubles.set(TroubleKind::ForeignNode, ids.foreign_nodes());
     }
 }

@@ -9,6 +9,8 @@ use pando_protocol::ids::Path;
 use pando_protocol::service::ServiceRoutes;
 use tokio::time::Instant;
 
+use super::failures::ConnectFailures;
+
 /// The log names the resets of one service for one reason at most this often.
 const LOG_EVERY: Duration = Duration::from_secs(10);
 
@@ -76,6 +78,7 @@ pub(super) struct ClientCounters {
     pub open: AtomicU64,
     pub waiting: AtomicU64,
     pub queued: AtomicU64,
+    pub failures: ConnectFailures,
     resets: [AtomicU64; 3],
     logged: Mutex<[Option<Instant>; 3]>,
 }
@@ -116,6 +119,7 @@ impl ServiceCounts {
                     open: AtomicU64::new(0),
                     waiting: AtomicU64::new(0),
                     queued: AtomicU64::new(0),
+                    failures: ConnectFailures::default(),
                     resets: Default::default(),
                     logged: Mutex::default(),
                 })
@@ -139,7 +143,7 @@ impl ClientCounters {
         if logged.is_none_or(|at| at.elapsed() >= LOG_EVERY) {
             *logged = Some(Instant::now());
             tracing::warn!(
-                service = %self.path, %client, reason = reason.as_str(), so_far,
+                service = %self.path, %client, reason = reason.as_str(), so_far, last_error = self.failures.last_error(),
                 "a client of a service was reset: {}", reason.explanation()
             );
         }

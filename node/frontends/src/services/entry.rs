@@ -17,6 +17,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::counts::{ClientCounters, Counted, ResetReason};
+use super::failures::ConnectFailures;
 use super::listener::ServiceListener;
 use super::tunnel::{self, Tunnel};
 use super::{Forwarder, pump};
@@ -140,7 +141,7 @@ impl Forwarder {
         let Some(link) = self
             .handover
             .begun
-            .run_until_cancelled(self.find_worker(ends, turn))
+            .run_until_cancelled(self.find_worker(ends, turn, &counters.failures))
             .await
         else {
             return self.handover.keep_client(client);
@@ -149,6 +150,7 @@ impl Forwarder {
         let Some(link) = link else {
             return counters.note_reset(ResetReason::NoWorker, ends.source);
         };
+        counters.failures.clear();
         let _open = Counted::new(&counters.open);
         match link {
             WorkerLink::Local(child) => pump::directly(&mut client, child).await,
@@ -173,7 +175,7 @@ impl Forwarder {
 
     /// Tries the workers in turn until one accepts, the service is gone, or its `wait` is over. Nodes that have failed
     /// lately come last. The time in which the last worker is being stopped for its replacement does not count.
-    async fn find_worker(&self, ends: ClientAddresses, turn: usize) -> Option<WorkerLink> {
+    async fn find_worker(&self, ends: ClientAddresses, turn: usize, failures: &ConnectFailures) -> Option<WorkerLink> {
         let port = ends.destination.port();
         let mut excused = Duration::ZERO;
         let began = Instant::now();
@@ -233,11 +235,26 @@ impl Forwarder {
                 }
                 match tried {
                     Ok(Ok(Some(link))) => return Some(link),
-                    Ok(Ok(None)) => continue,
-                    Ok(Err(error)) => tracing::debug!(node = %node.name, %error, "no tunnel"),
-                    Err(_) if left().is_zero() => return None,
-                    // The node may only be slow.
-                    Err(_) => dial_limit = dial_limit.saturating_mul(2),
+                    Ok(Ok(None)) => {
+                        failures.note_refusal(*run, &node.name);
+                        continue;
+                    }
+                    Ok(Err(error)) => {
+                        tracing::debug!(node = %node.name, %error, "no tunnel");
+                        failures.note_no_tunnel(*run, node, &error);
+                    }
+                    Err(_) => {
+                        if node.name == self.own {
+                            failures.note_refusal(*run, &node.name);
+                        } else {
+                            failures.note_no_tunnel(*run, node, &io::ErrorKind::TimedOut.into());
+                        }
+                        if left().is_zero() {
+                            return None;
+                        }
+                        // The node may only be slow.
+                        dial_limit = dial_limit.saturating_mul(2);
+                    }
                 }
                 failed_nodes.push(*at);
             }
@@ -297,6 +314,11 @@ impl Forwarder {
         }
     }
 
+    /// Tests the way to a node. No run has the number 0, so no worker sees a connection.
+    pub(super) async fn try_tunnel(&self, node: &RouteNode, service: &ServiceRoute) -> io::Result<()> {
+        self.connect(Incarnation(0), node, service, None).await.map(drop)
+    }
+
     /// A tunnel, and whether it is new.
     async fn tunnel_to(&self, node: &RouteNode) -> io::Result<(Tunnel, bool)> {
         if let Some(tunnel) = self.spare.take(&node.name) {
@@ -318,7 +340,7 @@ impl Forwarder {
         Ok((tunnel, true))
     }
 
-    async fn until(&self, holds: impl Fn(&RoutingTable) -> bool) {
+    pub(super) async fn until(&self, holds: impl Fn(&RoutingTable) -> bool) {
         if self.routes.clone().wait_for(|routes| holds(routes)).await.is_err() {
             std::future::pending::<()>().await;
         }

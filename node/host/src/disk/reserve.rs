@@ -50,7 +50,7 @@ impl Reserve {
         self.pieces(data).any(|piece| fs::remove_file(piece).is_ok())
     }
 
-    fn pieces(self, data: &Path) -> impl Iterator<Item = PathBuf> {
+    pub(super) fn pieces(self, data: &Path) -> impl Iterator<Item = PathBuf> {
         let name = if self == Self::Log { "log" } else { "records" };
         (0..PIECES).map(move |number| data.join(Self::FOLDER).join(format!("{name}-{number}")))
     }

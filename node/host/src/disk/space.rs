@@ -1,10 +1,12 @@
 //! The free bytes and inodes of a disk, and the levels at which a node acts. See `docs/disks.md#disk-usage`.
 #![expect(clippy::disallowed_methods, reason = "the callers run on threads that may block")]
 
+use std::fmt;
 use std::fs::File;
 use std::path::Path;
 
 use pando_protocol::disk::FolderUsage;
+use pando_protocol::human;
 use rustix::fs::StatVfs;
 
 /// Logs and files leave a tenth of the disk free, but no more than this. The Raft log and the children need the rest.
@@ -90,8 +92,17 @@ impl DiskSpace {
         u128::from(self.free_inodes) * u128::from(self.size) < u128::from(self.free) * u128::from(self.inodes)
     }
 
+    /// Names the bytes or the inodes, whichever this disk is shorter of.
+    pub fn scarce_amount(self, bytes: u64, inodes: u64) -> String {
+        if self.is_shorter_of_inodes() {
+            human::count(inodes, "inode")
+        } else {
+            human::bytes(bytes)
+        }
+    }
+
     /// A disk needs more room to leave a level than to reach it, so that the level does not come and go.
-    pub(super) fn fullness(self, before: Fullness) -> Fullness {
+    pub fn fullness(self, before: Fullness) -> Fullness {
         if !self.has_margin(if before == Fullness::Full { 100 } else { 50 }) {
             return Fullness::Full;
         }
@@ -102,6 +113,14 @@ impl DiskSpace {
         } else {
             Fullness::Roomy
         }
+    }
+}
+
+impl fmt::Display for DiskSpace {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let free = self.scarce_amount(self.free, self.free_inodes);
+        let size = self.scarce_amount(self.size, self.inodes);
+        write!(formatter, "{free} of {size} free")
     }
 }
 

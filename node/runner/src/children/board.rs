@@ -12,6 +12,7 @@ use pando_protocol::spec::Signal;
 use rustix::process::Pid;
 
 use super::notify::NoticeWatch;
+use super::outside_folders::OutsideFolders;
 use super::ports::PortBoard;
 use super::secrets::SecretBoard;
 use super::usage::{ProcessTable, UsageMeter};
@@ -27,6 +28,8 @@ pub struct RunBoard {
     /// The secrets with which runs authenticate when they send messages through the node. A run gets its secret before
     /// its process starts.
     pub secrets: SecretBoard,
+    /// The folders outside the data folder that the runs may write to.
+    pub outside_folders: OutsideFolders,
     runs: Arc<Mutex<OrdMap<Incarnation, Arc<ShownRun>>>>,
     /// Lets only one call of [`Self::read`] measure resource usage at a time, so that concurrent calls can reuse the
     /// measurement of the first.

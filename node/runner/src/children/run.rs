@@ -186,6 +186,7 @@ impl LocalRun {
             .clone()
             .map(|socket| spawn(socket.listen(main, reaper, self.prober(incarnation, reporter))));
         board.ports.show(incarnation, main, &self.ports);
+        board.outside_folders.note_start(&self.path, &self.spec);
         let meter = UsageMeter::new(self.setup.cgroup(), reaper, self.spec.resource_limits());
         self.shown = Some(board.show(
             incarnation,

@@ -253,6 +253,9 @@ fields! {
     621 GrownLease: Detail since 8, "the lease for the size of the cluster";
     622 LateNode: Detail since 8, "whether the beats of a node are late";
     623 BookedStarts: Detail since 8, "the starts of lost children on a node";
+
+    // Troubles: 930 to 939.
+    930 TroubleExpiry: Detail since 9, "when the certificate of a node expires";
 }
 
 /// The Raft command with which the leader records the version that a node supports.
