@@ -4,6 +4,7 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use pando_node_host::transport::node_port::local_address;
 use pando_protocol::client::{Client, ClientError};
 use pando_protocol::handover::{HANDOVER_LEASE, HandoverStage, HandoverStatus, HandoverStep};
 use pando_protocol::ids::NodeName;
@@ -19,10 +20,11 @@ const POLL_EVERY: Duration = Duration::from_millis(200);
 pub async fn run(arguments: Arguments) -> Result<()> {
     let config = arguments.check()?;
     let node = &config.name;
-    // A machine may not reach the address that it advertises, so the voters can pass the request on.
+    // A machine may not reach the address that it advertises, so try its socket too. The voters can pass the request on.
     let endpoints = std::iter::once(&config.advertise)
         .chain(config.voters.values())
         .cloned()
+        .chain([local_address(config.listen)])
         .collect();
     let client = Client::new(crate::resources::own_identity(&config)?.1, endpoints)?;
     let ask = async |step| -> Result<Box<HandoverStatus>> {

@@ -57,6 +57,15 @@ pub fn bind(identity: &Identity, address: SocketAddr, tuning: &Tuning) -> io::Re
     Ok(bound)
 }
 
+/// The address at which a node that listens on `listen` answers on its own machine. A socket on all IPv6 addresses also
+/// takes IPv4.
+pub fn local_address(mut listen: SocketAddr) -> String {
+    if listen.ip().is_unspecified() {
+        listen.set_ip(Ipv4Addr::LOCALHOST.into());
+    }
+    listen.to_string()
+}
+
 /// Connects to the node at `host:port` over TCP.
 pub async fn connect(address: &str) -> io::Result<NodeStream> {
     tcp::connect_with(address, connect_to).await

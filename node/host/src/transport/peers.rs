@@ -34,6 +34,7 @@ use tracing::{debug, warn};
 
 use super::cluster_id_check::ConnectionEnds;
 use super::id_exchange::{self, Updates};
+use super::node_port::local_address;
 use super::{ClusterIdCheck, Credentials, host_names};
 use crate::threads;
 
@@ -409,7 +410,7 @@ impl Peers {
         let addresses = if lane == Lane::Probe {
             vec![stored.to_owned()]
         } else {
-            cluster_id_check.addresses(name, stored)
+            self.addresses(name, stored)
         };
         let mut attempts = addresses.into_iter().map(attempt).collect::<FuturesUnordered<_>>();
         let mut failures = Vec::new();
@@ -420,6 +421,19 @@ impl Peers {
             }
         }
         Err(failures.join("; "))
+    }
+
+    /// The addresses at which a node may answer, with `stored` first. This node also tries its own socket, so it reaches
+    /// itself even if its machine has lost the advertised address or name.
+    fn addresses(&self, name: &NodeName, stored: &str) -> Vec<String> {
+        let mut addresses = self.cluster_id_check().addresses(name, stored);
+        if self.identity().name() == name
+            && let Ok(own) = self.0.endpoint.local_addr().map(local_address)
+            && !addresses.contains(&own)
+        {
+            addresses.push(own);
+        }
+        addresses
     }
 
     // Poisoning can be ignored, because a panic under this lock leaves every slot consistent.
