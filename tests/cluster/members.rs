@@ -312,7 +312,7 @@ async fn a_voter_that_lost_its_data_is_replaced_also_where_it_kept_a_child_and_t
         "nobody knows that it is gone"
     );
     let words = done(&cluster, "explain /t/a");
-    let expected = format!("{lost} is back and knows nothing of it, and nothing is started in its place");
+    let expected = format!("{lost} is back but cannot prove its end, and nothing is started in its place");
     assert!(words.contains(&expected), "{words}");
     let advice = format!("stop {lost}, run `pando node remove {lost} --dead`, and start {lost} again");
     assert!(words.contains(&advice), "{words}");

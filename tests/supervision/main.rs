@@ -57,6 +57,7 @@ mod snapshot_parts;
 mod specs;
 mod supervisors;
 mod suspects;
+mod unproven;
 mod unreachable;
 mod updates;
 mod ways_back;

@@ -31,11 +31,12 @@ type Log = Vec<(Stamp, Command)>;
 type Story = fn() -> Log;
 
 /// What is recorded of the newest version.
-const STORIES: [(&str, Story); 18] = [
+const STORIES: [(&str, Story); 19] = [
     ("avoided_nodes", crate::avoided_nodes::story),
     ("trees", trees),
     ("groups", groups),
     ("losses", losses),
+    ("unproven", crate::unproven::story),
     ("drains", drains),
     ("suspects", || crate::suspects::story().sim.log),
     ("mail", mail),

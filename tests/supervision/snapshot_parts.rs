@@ -142,6 +142,7 @@ fn node(deliveries: u32) -> Node {
         revision: u64::MAX,
         silent: false,
         silent_for: Duration::MAX,
+        surroundings: Some(pando_protocol::session::Surroundings::OtherMachine),
         lease: Duration::MAX,
         deliveries: (0..u64::from(deliveries)).map(|hand| (hand, at(hand))).collect(),
         last_delivery: deliveries.into(),

@@ -134,7 +134,7 @@ fn what_a_node_kept_that_lost_its_data_waits_for_an_operator_and_holds_no_lease(
         "its own, and none of before"
     );
     let explained = report::explain(&world.sim.cluster, &path("/t/a")).expect("a known member");
-    let expected = "n1 is back and knows nothing of it, and nothing is started in its place";
+    let expected = "n1 is back but cannot prove its end, and nothing is started in its place";
     assert!(explained.now.ends_with(expected), "{}", explained.now);
     let waiting = world.row("/t/a").waiting.expect("it waits");
     assert!(

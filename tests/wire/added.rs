@@ -206,6 +206,7 @@ pub fn compare(golden: &mut Golden) {
         of_deploys(golden),
         of_suspect_nodes(golden),
         of_disks_and_problems(golden),
+        of_restarted_nodes(golden),
         of_large_clusters(golden),
         of_retries_and_states(golden),
         of_homes(golden),
@@ -499,6 +500,16 @@ fn of_large_clusters(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
         line(622, |of: Node| of.is_late, true),
         line(623, |of: Node| of.booked_until, lease),
     ]
+}
+
+fn of_restarted_nodes(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
+    use pando_protocol::ids::SessionId;
+    use pando_protocol::session::Observation;
+    use pando_protocol::session::Surroundings::{OtherLock, OtherMachine, OtherUser, SameFolder};
+    use pando_supervision::cluster::Session;
+    let found = [SameFolder, OtherLock, OtherMachine, OtherUser].map(|found| (SessionId(3), found));
+    golden.values("UnprovenReport", &[Observation::Unproven(found.into())]);
+    vec![line(920, |of: Session| of.surroundings, Some(OtherLock))]
 }
 
 fn of_disks_and_problems(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {

@@ -4,6 +4,9 @@
 //!
 //! The file has one line for each session. A line holds the session id, the scope, and `stopped` if a shutdown has
 //! stopped all children. Lines in an older format have no scope, and are ignored.
+//!
+//! A session from another scope is *unproven*. It keeps its line, because the node may restart again before a leader has
+//! heard of it.
 
 pub mod scope;
 
@@ -13,6 +16,7 @@ use std::{fs, io};
 
 use pando_node_host::disk::{Disk, room};
 use pando_protocol::ids::SessionId;
+use pando_protocol::session::Surroundings;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
 
@@ -22,6 +26,9 @@ use self::scope::ProcessScope;
 const FILE: &str = "sessions";
 /// The last field in the line of a session whose children were all stopped by a shutdown.
 const STOPPED: &str = "stopped";
+/// The most unproven sessions to keep. Each start of a container adds one, and the oldest is then forgotten. All later
+/// sessions have reported it by then.
+const MAX_UNPROVEN: usize = 32;
 
 /// The list of sessions that this node stores on disk. It is changed in memory and saved in the background, so that a
 /// slow disk does not delay the renewal of the lease.
@@ -31,6 +38,8 @@ pub struct SessionRecord {
     here: ProcessScope,
     /// The sessions, each with whether a shutdown has stopped all its children.
     sessions: Vec<(SessionId, bool)>,
+    /// The sessions that began in another scope, the oldest first.
+    unproven: Vec<(SessionId, ProcessScope)>,
     /// Whether the sessions have changed since the last write began.
     is_changed: bool,
     writing: Option<JoinHandle<io::Result<()>>>,
@@ -48,7 +57,7 @@ impl SessionRecord {
     /// only while holding the guard's lock, and after killing any leftover processes.
     ///
     /// The lock and the kills cover only this machine and data folder, which `here` identifies. Sessions that began
-    /// elsewhere, as in a copied data folder, are left out, so the cluster waits until their leases end.
+    /// elsewhere, as in a copied data folder, are unproven, so the cluster waits until their leases end.
     ///
     /// An invalid line is left out too. It was being written when the machine stopped, so no run started under that
     /// session.
@@ -59,21 +68,21 @@ impl SessionRecord {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
             Err(error) => return Err(error),
         };
-        let proven = |line: &str| {
-            let (session, scope) = line.split_once(' ')?;
-            let (scope, is_stopped) = match scope.rsplit_once(' ') {
-                Some((scope, STOPPED)) => (scope, true),
-                _ => (scope, false),
-            };
-            let former: ProcessScope = scope.parse().ok()?;
-            here.proves_over(&former)
-                .then_some((SessionId(session.parse().ok()?), is_stopped))
-        };
-        let sessions = text.lines().filter_map(proven).collect();
+        let mut sessions = Vec::new();
+        let mut unproven = Vec::new();
+        for (session, former, is_stopped) in text.lines().filter_map(parse_line) {
+            if here.proves_over(&former) {
+                sessions.push((session, is_stopped));
+            } else {
+                unproven.push((session, former));
+            }
+        }
+        unproven.drain(..unproven.len().saturating_sub(MAX_UNPROVEN));
         Ok(Self {
             disk: Disk::new(folder),
             here,
             sessions,
+            unproven,
             is_changed: false,
             writing: None,
         })
@@ -87,6 +96,7 @@ impl SessionRecord {
             disk,
             here,
             sessions: saved.sessions.clone(),
+            unproven: Vec::new(),
             is_changed: false,
             writing: None,
         })
@@ -115,6 +125,14 @@ impl SessionRecord {
         self.sessions.iter().map(|(session, _)| *session).collect()
     }
 
+    /// The earlier sessions that are not known to be over, each with what has changed since it began.
+    pub fn unproven(&self) -> Vec<(SessionId, Surroundings)> {
+        self.unproven
+            .iter()
+            .map(|(session, former)| (*session, self.here.compared_to(former)))
+            .collect()
+    }
+
     /// The sessions whose children were all stopped by a shutdown.
     pub fn stopped(&self) -> Vec<SessionId> {
         self.sessions
@@ -134,6 +152,8 @@ impl SessionRecord {
     /// processes.
     pub fn begin(&mut self, session: SessionId, left: &BTreeSet<SessionId>) {
         self.sessions.retain(|(older, _)| left.contains(older));
+        // A cluster that was restored may give the same numbers to other sessions.
+        self.unproven.retain(|(older, _)| *older < session);
         self.sessions.push((session, false));
         self.is_changed = true;
     }
@@ -193,8 +213,22 @@ impl SessionRecord {
             };
             format!("{} {scope}{stopped}\n", session.0)
         };
-        self.sessions.iter().map(line).collect()
+        self.unproven
+            .iter()
+            .map(|(session, former)| format!("{} {}\n", session.0, former.encode()))
+            .chain(self.sessions.iter().map(line))
+            .collect()
     }
+}
+
+/// Reads a session, its scope, and whether a shutdown has stopped all its children.
+fn parse_line(line: &str) -> Option<(SessionId, ProcessScope, bool)> {
+    let (session, scope) = line.split_once(' ')?;
+    let (scope, is_stopped) = match scope.rsplit_once(' ') {
+        Some((scope, STOPPED)) => (scope, true),
+        _ => (scope, false),
+    };
+    Some((SessionId(session.parse().ok()?), scope.parse().ok()?, is_stopped))
 }
 
 /// Writes the record. On a full disk this waits, as it does on a frozen one.
@@ -306,6 +340,29 @@ mod tests {
         assert_eq!(
             SessionRecord::open(folder.path(), example_scope()).unwrap().sessions(),
             [SessionId(5)]
+        );
+    }
+
+    #[tokio::test]
+    async fn unproven_sessions_keep_their_scope_through_further_restarts() {
+        let folder = tempfile::tempdir().unwrap();
+        let open = |scope: &str| SessionRecord::open(folder.path(), scope.parse().unwrap()).unwrap();
+        let with_machine = format!("c,8,77,1,0,{}", "f".repeat(32));
+        for (id, scope) in (1..).zip(["a,9,77,2,0,-", "b,8,78,1,0,-", &with_machine, "d,8,77,1,5,-"]) {
+            let mut record = open(scope);
+            record.begin(SessionId(id), &BTreeSet::new());
+            record.save().await.unwrap();
+        }
+        let record = open("e,8,77,1,0,-");
+        assert_eq!(record.sessions(), []);
+        assert_eq!(
+            record.unproven(),
+            [
+                (SessionId(1), Surroundings::SameFolder),
+                (SessionId(2), Surroundings::OtherLock),
+                (SessionId(3), Surroundings::OtherMachine),
+                (SessionId(4), Surroundings::OtherUser),
+            ]
         );
     }
 

@@ -151,6 +151,8 @@ struct HeldSession {
     /// the lease ends without one, the cluster assumes that nothing started here, and starts the children elsewhere. So
     /// runs that can outlive the lease (`on_disconnect = "keep"` or `stop_after`) must wait until this is true.
     is_known: bool,
+    /// Whether this session has reported the earlier ones that the node cannot prove to be over.
+    has_reported_unproven: bool,
     leader: Option<NodeName>,
     /// When the last answer that renewed the lease arrived.
     renewed_at: Option<BootTime>,
@@ -175,6 +177,7 @@ impl HeldSession {
             adoption,
             newest: None,
             is_known: false,
+            has_reported_unproven: false,
             leader: None,
             renewed_at: None,
             last_holds: None,
@@ -318,6 +321,7 @@ impl<P: Processes> Runner<P> {
             if Instant::now() >= beat_at {
                 beat_at = Instant::now() + self.times.beat;
                 self.adapt_lease();
+                self.report_unproven();
                 self.beat();
                 self.give_back_late_runs();
                 self.publish_presence();

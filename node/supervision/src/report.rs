@@ -12,6 +12,7 @@ pub mod recovery;
 pub mod services;
 mod start_failures;
 pub mod turns;
+mod unproven;
 pub mod views;
 pub(crate) mod waiting;
 
@@ -21,4 +22,5 @@ pub use deploys::{deployment, kept_spec};
 pub use explain::explain;
 pub use jobs::{has_job_failed, jobs, overdue};
 pub use policies::kept_specs;
+pub use unproven::{MissingProof, missing_proof};
 pub use views::*;

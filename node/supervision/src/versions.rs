@@ -445,6 +445,10 @@ pub const FULL_MAILBOX_EXCEPTIONS: RuleChange = RuleChange(RULES_8);
 
 // Version 9
 
+/// A kept child with `place.stay` starts again after the lease, if its node has restarted in the same data folder.
+/// Before, it stayed unreachable unless the node could prove that all its processes were gone.
+pub const RESTART_IN_SAME_FOLDER: RuleChange = RuleChange(RULES_9);
+
 impl RuleChange {
     /// The first version of the rules that has this change.
     pub fn version(self) -> u32 {

@@ -239,6 +239,23 @@ pub enum Observation {
     /// configured lease. The node uses a longer lease only after this report is applied, and reports a shorter one
     /// only after its earlier renewals have run out.
     Lease(Duration),
+    /// The sessions that the node has found in its data folder after a restart, and could not prove to be over.
+    Unproven(Vec<(SessionId, Surroundings)>),
+}
+
+/// What has changed around a node since one of its earlier sessions began.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Surroundings {
+    /// The node holds the same lock file, with the same user and machine id. Only its PID namespace or boot differs, as
+    /// in a restarted container.
+    SameFolder,
+    /// The lock is another file, as in a copy of the data folder.
+    OtherLock,
+    /// The machine id differs.
+    OtherMachine,
+    /// The node runs as another user.
+    OtherUser,
 }
 
 /// One or more restarts of a child that a node made by itself while it was cut off from the cluster. The run keeps its

@@ -439,6 +439,7 @@ fn nodes() -> Vec<(NodeName, Node)> {
         revision: 12,
         silent: true,
         silent_for: Duration::ZERO,
+        surroundings: None,
         lease: Duration::ZERO,
         deliveries: Default::default(),
         last_delivery: 300,

@@ -103,8 +103,14 @@ impl Child<'_, '_> {
         let node = self.row.node.as_ref()?;
         let problem = self
             .problem("unreachable", Critical, "is unreachable")
-            .because(format!("its node {node} is silent"));
-        Some(problem.began(self.began(EventKind::ChildUnreachable)))
+            .began(self.began(EventKind::ChildUnreachable));
+        let run = self.member.run();
+        Some(
+            match run.and_then(|run| report::missing_proof(self.facts.cluster, run)) {
+                Some(missing) => problem.because(missing.cause).advising(missing.advice),
+                None => problem.because(format!("its node {node} is silent")),
+            },
+        )
     }
 
     fn stays_down(&self) -> Option<Problem> {

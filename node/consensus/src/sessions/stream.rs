@@ -853,6 +853,7 @@ fn in_place_of(observation: &Observation) -> Observation {
         },
         // The node takes the confirmation as a promise, so nothing else may stand in for this report.
         Observation::Lease(lease) => Observation::Lease(*lease),
+        Observation::Unproven(_) => Observation::Unproven(Vec::new()),
         Observation::Leaving => Observation::Leaving,
         Observation::Left => Observation::Left,
         Observation::Kept { .. } => Observation::Kept {

@@ -13,7 +13,8 @@
 //! | The user | A sweep finds only the processes that its user may inspect. |
 //!
 //! A restarted container has a new PID namespace. The node inside cannot tell whether the old namespace is gone, so it
-//! has no proof, and the old session ends only with its lease.
+//! has no proof, and the old session ends only with its lease. The node then reports its [`Surroundings`], from which
+//! the rules decide about the children that outlive a lease.
 //!
 //! **A new boot of the same machine** proves that all processes are gone, without a lock or a sweep. The machine counts
 //! as the same if both processes ran outside any container, `/etc/machine-id` exists and is equal, and the lock file
@@ -25,6 +26,7 @@ use std::str::FromStr;
 use std::{fs, io};
 
 use pando_node_guard::GuardLock;
+use pando_protocol::session::Surroundings;
 
 /// The inode number of the initial PID namespace, which is the same on every kernel.
 pub(crate) const FIRST_PID_NAMESPACE: u64 = 0xEFFF_FFFC;
@@ -78,6 +80,19 @@ impl ProcessScope {
         let outside_containers = [*pid_namespace, former.pid_namespace] == [FIRST_PID_NAMESPACE; 2];
         // The lock file is identified by its inode alone here, because device numbers may change from boot to boot.
         outside_containers && machine.is_some() && *machine == former.machine && *inode == former.inode
+    }
+
+    /// What has changed since `former`. The device does not count, because a container may get a new one at each start.
+    pub fn compared_to(&self, former: &Self) -> Surroundings {
+        if self.inode != former.inode {
+            Surroundings::OtherLock
+        } else if self.machine != former.machine {
+            Surroundings::OtherMachine
+        } else if self.user != former.user {
+            Surroundings::OtherUser
+        } else {
+            Surroundings::SameFolder
+        }
     }
 
     /// Encodes all fields as one text without spaces, which [`Self::from_str`] parses.

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use pando_protocol::added::UNPROVEN_SESSIONS;
 use pando_protocol::ids::SessionId;
 use pando_protocol::session::{NodeRole, Observation, RunnerWord};
 
@@ -115,6 +116,22 @@ impl<P: Processes> Runner<P> {
                 number,
                 observation,
             });
+        }
+    }
+
+    /// Tells the cluster once in each session about the sessions of earlier node processes that are not known to be over.
+    pub(super) fn report_unproven(&mut self) {
+        let SessionState::Held(session) = &mut self.state else {
+            return;
+        };
+        let may_report = self.rules >= UNPROVEN_SESSIONS.since && self.record.is_saved() && session.leaving.is_none();
+        if session.has_reported_unproven || !may_report {
+            return;
+        }
+        session.has_reported_unproven = true;
+        let unproven = self.record.unproven();
+        if !unproven.is_empty() {
+            self.observe(Observation::Unproven(unproven));
         }
     }
 

@@ -224,6 +224,7 @@ fn run_of(observation: &Observation) -> Option<(&Path, Incarnation)> {
         | Observation::Left
         | Observation::Kept { .. }
         | Observation::Settled(_)
+        | Observation::Unproven(_)
         | Observation::Lease(_) => None,
     }
 }

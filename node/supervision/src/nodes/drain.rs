@@ -8,6 +8,7 @@ use pando_protocol::message::{Difference, DifferenceKind};
 use pando_protocol::rejection::Rejection;
 
 use crate::command::EventKind;
+use crate::nodes::unproven::unproven_sessions;
 use crate::placement::fit::lacking_labels;
 use crate::placement::pinned::Pins;
 use crate::state::agenda::FollowUp;
@@ -138,8 +139,15 @@ impl Transition<'_> {
 
     /// Forgets a node whose machine is gone, as an operator has confirmed. Its unreachable runs count as ended, and
     /// their children start elsewhere.
+    ///
+    /// A node that has restarted without proof stays, and only its earlier runs end. It may be the only voter, which
+    /// nobody could remove while it is stopped. The result lists the children only in this case.
     pub fn remove_dead_node(&mut self, name: &NodeName) -> Result<Vec<Difference>, Rejection> {
         let known = known_node(&self.cluster, name)?;
+        let unproven = unproven_sessions(known);
+        if known.current.is_some() && !unproven.is_empty() {
+            return Ok(self.end_unproven(name, &unproven));
+        }
         if known.leases() > 0 {
             let why = match known.current {
                 Some(_) => format!("is up: stop its process first, and then remove {name}"),

@@ -11,6 +11,7 @@ use pando_protocol::spec::Restart;
 
 use crate::command::{Done, EndProof, EventKind};
 use crate::nodes::cut_off::cut_off_copy;
+use crate::nodes::unproven::is_folder_reclaimed;
 use crate::placement::start_rate_limit::{StartPace, further_start_delays, start_delays};
 use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Cluster, ProcessPhase, Run, Stage, StopReason};
@@ -263,6 +264,9 @@ pub(super) fn is_ending(cluster: &Cluster, id: SessionId) -> bool {
 /// A run with `on_disconnect = "continue"` is normally replaced at once. The exception is a temporary child that is not
 /// being stopped. It would get no replacement, so it keeps counting as running.
 fn outlives_lease(cluster: &Cluster, path: &Path) -> bool {
+    if is_folder_reclaimed(cluster, path) {
+        return false;
+    }
     let is_given_up = |run: &Run| run.continues() && (run.stopping.is_some() || !is_temporary(cluster, path));
     cluster.run(path).is_some_and(|run| {
         run.survives_disconnect && run.dependency_stage != DependencyStage::Waiting && !is_given_up(run)

@@ -253,6 +253,7 @@ impl Transition<'_> {
             }
             Observation::Restarted(restart) => self.restarted(node, id, *restart),
             Observation::Lease(lease) => self.store_lease(node, id, lease),
+            Observation::Unproven(found) => self.note_unproven(node, id, &found),
             Observation::Leaving => self.leaving(node, id),
             Observation::Left => self.left(node, id),
             Observation::Kept { sessions, runs } => self.take_over(node, id, &sessions, &runs),

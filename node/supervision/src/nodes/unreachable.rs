@@ -13,7 +13,7 @@
 //! Only that observation moves a run to the new session, because it proves that the node process which owns the run
 //! uses that session. A session request proves no such thing, since it may arrive late or its answer may be lost. If
 //! the node process has restarted instead, it has no runs left. Its session request then proves that the older sessions
-//! are over, which ends their runs.
+//! are over, which ends their runs. `unproven.rs` has the rules for a node that lacks this proof.
 
 use std::collections::BTreeSet;
 

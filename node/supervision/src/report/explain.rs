@@ -9,8 +9,9 @@ use pando_protocol::spec::{Intensity, Restart};
 use pando_protocol::view::{Explanation, Kind, State, TreeRow, Verdict};
 
 use crate::report::policies::update_story;
+use crate::report::unproven::missing_proof;
 use crate::report::views::{rows, state};
-use crate::report::waiting::{WaitReasons, awaited, is_back, waiting};
+use crate::report::waiting::{WaitReasons, awaited, waiting};
 use crate::report::{jobs, liveness, recovery, start_failures};
 use crate::state::cluster::{
     Body, Cluster, CutOffCopy, DownReason, Group, Hold, Member, ProcessPhase, Run, Stage, Supervisor, SupervisorPhase,
@@ -246,8 +247,8 @@ fn unreachable_sentence(cluster: &Cluster, run: &Run) -> String {
     };
     let node = &run.node;
     let number = run.incarnation;
-    let why = if is_back(cluster, run) {
-        "is back and knows nothing of it"
+    let why = if missing_proof(cluster, run).is_some() {
+        "is back but cannot prove its end"
     } else {
         "is silent"
     };

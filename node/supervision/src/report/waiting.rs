@@ -16,6 +16,7 @@ use crate::report::liveness;
 use crate::report::policies::awaited_dependency;
 use crate::report::recovery::next_try;
 use crate::report::turns::{describe, what_a_turn_waits_for};
+use crate::report::unproven::{MissingProof, missing_proof};
 use crate::state::cluster::{
     Body, Cluster, Group, Member, Pending, Process, ProcessPhase, Run, Stage, Supervisor, SupervisorPhase,
 };
@@ -350,21 +351,9 @@ fn return_of(cluster: &Cluster, run: &Run) -> String {
         let left = human(at.saturating_sub(cluster.head.now));
         return format!("{node} is silent; unless it comes back, the child counts as ended in {left}");
     }
-    if is_back(cluster, run) {
-        return format!(
-            "{node} came back without its data; if you know that the process is gone, stop {node}, run \
-             `pando node remove {node} --dead`, and start {node} again"
-        );
+    if let Some(MissingProof { cause, advice }) = missing_proof(cluster, run) {
+        return format!("{cause}; {advice}");
     }
     let then = if stopping.is_some() { " and stop it" } else { "" };
     format!("{node} is silent and must come back{then}; if its machine is gone, run `pando node remove {node} --dead`")
-}
-
-/// Whether the node of an unreachable run has a newer session than the run. This happens if the node has returned
-/// without its data directory, and so could not prove that the run has ended.
-pub(crate) fn is_back(cluster: &Cluster, run: &Run) -> bool {
-    cluster
-        .nodes
-        .get(&run.node)
-        .is_some_and(|node| node.current.is_some_and(|current| current > run.session))
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use imbl::{OrdMap, OrdSet};
 use pando_protocol::added;
 use pando_protocol::ids::{ClientId, NodeName, Path, SessionId, TreeName};
-use pando_protocol::session::NodeRole;
+use pando_protocol::session::{NodeRole, Surroundings};
 use pando_protocol::spec::{Enforcement, Label, TreeSpec};
 use pando_protocol::token::{TokenHash, TokenRow};
 use serde::{Deserialize, Serialize};
@@ -270,6 +270,9 @@ pub struct Session {
     /// The longest lease that the node may count on, or zero for the configured lease. Every leader honours it.
     #[serde(default, with = "added::SessionLease")]
     pub lease: Duration,
+    /// What has changed around the node, if it has restarted and cannot prove that this session is over.
+    #[serde(default, with = "added::SessionSurroundings")]
+    pub surroundings: Option<Surroundings>,
 }
 
 /// The stored replies to one client.

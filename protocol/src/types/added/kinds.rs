@@ -6,7 +6,7 @@ use crate::types::backup::RestoreAction;
 use crate::types::codec;
 use crate::types::codec::table::{
     CLUSTER_ID, DEPLOYING, DISK_USAGE, FILES, Feature, HANDOVER, HOMES, KEYS, LARGE_MAILBOXES, MESSAGE_FILTERS, RELOAD,
-    SCHEDULING, SERVICES, STORED_LEASES, SUSPECT_NODES, TEAMS, TOKENS, UPGRADE,
+    SCHEDULING, SERVICES, STORED_LEASES, SUSPECT_NODES, TEAMS, TOKENS, UNPROVEN_SESSIONS, UPGRADE,
 };
 use crate::types::deploy::{MoveGoal, PlannedChange};
 use crate::types::job::JobAction;
@@ -119,6 +119,7 @@ pub fn of_observation(observation: &Observation) -> Option<Feature> {
         Observation::Rechecked { .. } => (7, "a report about a repeated readiness check"),
         Observation::GivenBack { .. } => return Some(SUSPECT_NODES),
         Observation::Lease(_) => return Some(STORED_LEASES),
+        Observation::Unproven(_) => return Some(UNPROVEN_SESSIONS),
     };
     Some(Feature { since, name })
 }

@@ -245,6 +245,9 @@ fields! {
     901 NoUpdateKey: Demand since 9, "update = false below a supervisor with the key update";
     902 MemberDowntime: Detail since 9, "the recovery of a failed member";
 
+    // Restarted nodes: 920 to 929.
+    920 SessionSurroundings: Detail since 9, "what has changed around a restarted node";
+
     // Archives: 670 to 689.
     670 NewArchives: Detail since 8, "whether the archives of a process are new";
 
@@ -407,6 +410,11 @@ pub const IMAGE_SIGNALS: Feature = Feature {
 pub const STORED_LEASES: Feature = Feature {
     since: 8,
     name: "changing or showing the lease",
+};
+/// The report about the earlier sessions that a restarted node cannot prove to be over.
+pub const UNPROVEN_SESSIONS: Feature = Feature {
+    since: 9,
+    name: "a report about the earlier sessions of a node",
 };
 /// The requests with which a node is upgraded while its children keep running.
 pub const HANDOVER: Feature = Feature {

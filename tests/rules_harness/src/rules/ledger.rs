@@ -433,7 +433,7 @@ fn words_about_no_run_change_nothing(step: Step<'_>, expected: Option<&Expected>
     let about = match word {
         Observation::Leaving | Observation::Left | Observation::Kept { .. } | Observation::Settled(_) => return Ok(()),
         // The history also gets the restarts of a copy that was replaced.
-        Observation::Restarted(_) | Observation::Lease(_) => return Ok(()),
+        Observation::Restarted(_) | Observation::Unproven(_) | Observation::Lease(_) => return Ok(()),
         Observation::Started { path, .. }
         | Observation::Ready { path, .. }
         | Observation::WorkerReady { path, .. }

@@ -59,5 +59,6 @@ pub fn observation_name(observation: &Observation) -> &'static str {
         Observation::Rechecked { .. } => "rechecked",
         Observation::Restarted(_) => "restarted",
         Observation::Lease(_) => "lease",
+        Observation::Unproven(_) => "unproven",
     }
 }

@@ -62,6 +62,7 @@ impl<'a> Step<'a> {
             | Observation::Left
             | Observation::Kept { .. }
             | Observation::Settled(_)
+            | Observation::Unproven(_)
             | Observation::Lease(_) => {
                 return None;
             }
@@ -150,6 +151,7 @@ impl Payers {
             | Observation::Checked { .. }
             | Observation::Rechecked { .. }
             | Observation::Restarted(_)
+            | Observation::Unproven(_)
             | Observation::Lease(_)
             | Observation::Leaving
             | Observation::Left

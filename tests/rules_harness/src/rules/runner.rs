@@ -185,6 +185,7 @@ impl Runner {
             | Observation::Left
             | Observation::Kept { .. }
             | Observation::Settled(_)
+            | Observation::Unproven(_)
             | Observation::Lease(_) => None,
         };
         let untold: BTreeSet<Incarnation> = self.outbox.iter().filter_map(|(_, word)| about(word)).collect();
