@@ -123,7 +123,7 @@ impl StartedNode {
         tasks.spawn(liveness::serve(tcp, credentials.clone(), obituaries, tunnels, stop.clone()).boxed());
         let sessions = control
             .clone()
-            .map(|control| serve_sessions(control, died, &resources, &mut tasks));
+            .map(|control| serve_sessions(control, died, &claim, &resources, &mut tasks));
         if let Some(control) = control.clone()
             && resources.traces.is_on()
         {
@@ -240,6 +240,7 @@ impl StartedNode {
 fn serve_sessions(
     control: Control,
     died: mpsc::Receiver<liveness::ReceivedObituary>,
+    claim: &FolderClaim,
     resources: &Resources,
     tasks: &mut JoinSet<()>,
 ) -> SessionService {
@@ -251,7 +252,7 @@ fn serve_sessions(
         died,
         stop.clone(),
     );
-    tasks.spawn(lease_task.run().boxed());
+    tasks.spawn(lease_task.with_unproven(&claim.record.unproven()).run().boxed());
     let hand_over = stalled_leader::watch(
         control.clone(),
         resources.disk.clone(),
@@ -454,10 +455,6 @@ impl RunnerParts {
             peers.cluster_id_check().clone(),
         );
         tasks.spawn(until_stopped(stop, telling));
-        let own_voter = sessions.map(|(control, lease_task)| OwnVoter {
-            name: config.name.clone(),
-            beat: Arc::new(move |beat, answer| forward_beat(&control.own, beat, answer, &control, &lease_task)),
-        });
         let is_voter = config.takes_part() && !config.joins;
         let facts = Facts {
             node: config.name.clone(),
@@ -468,7 +465,7 @@ impl RunnerParts {
             pid: resources.host.pid(),
         };
         let (voters, voter_events, links) = connect(
-            own_voter,
+            sessions.map(own_voter),
             &resources.build,
             peers,
             directory,
@@ -501,6 +498,16 @@ impl RunnerParts {
             links,
             mark,
         })
+    }
+}
+
+/// Lets the runner call the voter in this process.
+fn own_voter((control, lease_task): SessionService) -> OwnVoter {
+    let asked = control.clone();
+    OwnVoter {
+        name: control.own.clone(),
+        beat: Arc::new(move |beat, answer| forward_beat(&control.own, beat, answer, &control, &lease_task)),
+        is_alone: Arc::new(move || asked.is_only_node()),
     }
 }
 

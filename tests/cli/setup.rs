@@ -329,3 +329,14 @@ async fn one_voter_holds_the_rules_until_it_starts_without_the_flag() {
     cluster.node("n3").start();
     wait_until("a warning about the late flag", SOON, read, warns).await;
 }
+
+#[test]
+fn setup_says_what_one_and_two_machines_survive() {
+    let said = |nodes: &str| {
+        let folder = tempfile::tempdir().unwrap();
+        run(folder.path(), &format!("pando setup {nodes}")).with_code(0).stdout
+    };
+    assert!(said("n1=127.0.0.1").contains("Nothing runs while n1 is down"));
+    assert!(said("n1=127.0.0.1 n2=127.0.0.2").contains("not of its only voter n1"));
+    assert!(!said("n1=127.0.0.1 n2=127.0.0.2 n3=127.0.0.3").contains("survive"));
+}

@@ -132,6 +132,10 @@ impl SetupCommand {
             report(&format!("{role} {}", node.name), &file, Issued::Made)?;
             steps += &steps_for(&node.name, host, &file);
         }
+        if let [voter] = &shared.voters[..] {
+            let has_agents = self.nodes.iter().any(|node| node != voter);
+            output::emit(&limits_of_one_voter(&voter.name, has_agents))?;
+        }
         output::emit(&format!(
             "\nWith the packages in this folder, these commands start the nodes:\n\n{steps}"
         ))
@@ -258,6 +262,22 @@ fn ensure_distinct(nodes: &[Machine], voters: &[Machine]) -> Result<(), String> 
         }
     }
     Ok(())
+}
+
+/// Says what a cluster with one voter survives.
+fn limits_of_one_voter(voter: &NodeName, has_agents: bool) -> String {
+    let limits = if has_agents {
+        format!(
+            "The cluster survives the loss of an agent, but not of its only voter {voter}.\n\
+             While {voter} is down or paused, the children on all nodes stop, unless their on_disconnect lets them run."
+        )
+    } else {
+        format!(
+            "A cluster of one machine survives a pause of 20 s, and starts its children again after a reboot.\n\
+             Nothing runs while {voter} is down."
+        )
+    };
+    format!("\n{limits}\nThree voters survive the loss of any one machine: see docs/failover.md#one-or-two-machines\n")
 }
 
 fn steps_for(name: &NodeName, host: &str, file: &Path) -> String {

@@ -584,6 +584,22 @@ impl Control {
         configured.max(self.published.borrow().cluster.head.grown_lease)
     }
 
+    /// Whether this voter is the only node of its cluster. A node that is down counts too, until it is removed.
+    pub fn is_only_node(&self) -> bool {
+        let published = self.published.borrow();
+        published.membership.membership().nodes().count() == 1 && published.cluster.nodes.keys().eq([&self.own])
+    }
+
+    /// The stored lease of this node, if it is the only one of its cluster.
+    pub fn lone_lease(&self) -> Option<Duration> {
+        if !self.is_only_node() {
+            return None;
+        }
+        let published = self.published.borrow();
+        let node = published.cluster.nodes.get(&self.own)?;
+        Some(node.sessions.get(&node.current?)?.lease)
+    }
+
     /// Queues the command that records the length of a lease, if the state lacks it and the rules allow that. Call
     /// this before a command that may end a session.
     pub async fn note_lease(&self, configured: Duration) {

@@ -30,6 +30,9 @@ const MAX_UNANSWERED_BEATS: usize = 256;
 /// The node has a metric for the longest time that its lease went without a renewal. It keeps each peak for this long,
 /// so that a scrape once a minute sees every lease that nearly ran out.
 const PEAK_AGE_WINDOW: Duration = Duration::from_secs(60);
+/// The lease of the only node of a cluster. It outlasts a pause of 20 s, as for the snapshot of a virtual machine, and
+/// leaves the node time to connect to itself again. It delays no failover, because no other node could take a child.
+const LONE_LEASE: Duration = Duration::from_secs(30);
 
 /// The lease of one session.
 ///
@@ -42,6 +45,9 @@ pub struct Lease {
     advised: Duration,
     /// The lease that this node wants because it expects to be silent.
     extension: Option<Duration>,
+    /// Whether the cluster has no other node. The runner sets this before each beat, so a handover need not carry it.
+    #[serde(skip)]
+    is_alone: bool,
     /// The length that every leader honours.
     stored: Duration,
     /// The number of the report that changes `stored`, and its length, until that report is applied.
@@ -86,6 +92,7 @@ impl Lease {
             configured,
             advised: stored,
             extension: None,
+            is_alone: false,
             stored: stored.max(configured.lease),
             reported: None,
             sent: VecDeque::new(),
@@ -111,6 +118,11 @@ impl Lease {
         self.extension = length.map(|length| length.min(MAX_STORED_LEASE));
     }
 
+    /// Notes whether the cluster has no other node. Like an extension, that does not change [`Self::times`].
+    pub fn set_alone(&mut self, is_alone: bool) {
+        self.is_alone = is_alone;
+    }
+
     /// The times that the size of the cluster gives. They ignore an extension.
     pub fn times(&self) -> LeaseTimes {
         self.configured.grown_to(self.advised.min(self.stored))
@@ -122,8 +134,13 @@ impl Lease {
     }
 
     fn wanted(&self) -> Duration {
+        let for_size = if self.is_alone {
+            self.advised.max(LONE_LEASE)
+        } else {
+            self.advised
+        };
         self.configured
-            .grown_to(self.advised)
+            .grown_to(for_size)
             .lease
             .max(self.extension.unwrap_or_default())
     }

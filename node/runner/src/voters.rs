@@ -25,10 +25,10 @@ pub mod assignments;
 mod routes;
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
+use std::{fmt, io};
 
 use pando_node_host::deadline::until_stopped;
 use pando_node_host::directory::Directory;
@@ -166,8 +166,8 @@ pub struct Voters {
     revoked: RevokedNodes,
     stretch: watch::Sender<u32>,
     window: Option<u64>,
-    /// Whether this node takes part in Raft.
-    is_member: bool,
+    /// The voter in this process, if this node takes part in Raft.
+    own: Option<OwnVoter>,
 }
 
 impl Voters {
@@ -190,13 +190,18 @@ impl Voters {
             revoked: RevokedNodes::default(),
             stretch: watch::Sender::new(1),
             window: None,
-            is_member: false,
+            own: None,
         }
     }
 
     /// Whether this node takes part in Raft.
     pub fn includes_this_node(&self) -> bool {
-        self.is_member
+        self.own.is_some()
+    }
+
+    /// Whether this node is the only one of its cluster.
+    pub fn is_this_node_alone(&self) -> bool {
+        self.own.as_ref().is_some_and(|own| (own.is_alone)())
     }
 
     /// Limits the total bytes of the mailbox messages that this node has received but not finished. The node announces
@@ -282,6 +287,17 @@ pub struct OwnVoter {
     pub name: NodeName,
     /// Passes a lease renewal request to the local voter, together with the channel for the answer.
     pub beat: Arc<dyn Fn(RunnerWord, mpsc::Sender<LeaderWord>) + Send + Sync>,
+    /// Asks the local voter whether the cluster has no other node.
+    pub is_alone: Arc<dyn Fn() -> bool + Send + Sync>,
+}
+
+impl fmt::Debug for OwnVoter {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter
+            .debug_struct("OwnVoter")
+            .field("name", &self.name)
+            .finish_non_exhaustive()
+    }
 }
 
 /// Maintains streams to each voter in the directory until `stop` is cancelled.
@@ -298,9 +314,8 @@ pub fn connect(
     let _on_it = thread.enter();
     let (events, received_events) = mpsc::channel(EVENTS_WAITING);
     let (senders, known) = watch::channel(VoterSenders::new());
-    let is_member = own.is_some();
     let mut links = Links {
-        own,
+        own: own.clone(),
         build: build.clone(),
         peers: peers.clone(),
         directory: directory.clone(),
@@ -322,7 +337,7 @@ pub fn connect(
             revoked,
             stretch: peers.session_stretch().clone(),
             window: None,
-            is_member,
+            own,
         },
         received_events,
         tasks,

@@ -141,7 +141,8 @@ impl Api {
             Query::Problems(within) => Found::Problems(Box::pin(self.list_problems(control, within)).await?),
             Query::Lease => {
                 let configured = self.leases.as_ref().map(|leases| leases.lease).unwrap_or_default();
-                Found::Lease(control.lease_in_use(configured))
+                let lone = control.lone_lease().unwrap_or_default();
+                Found::Lease(control.lease_in_use(configured).max(lone))
             }
             Query::Members => Found::Members(control.members().await),
             Query::Cluster => Found::Cluster(self.cluster_row(control, &cluster).await),

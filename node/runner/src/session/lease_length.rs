@@ -1,4 +1,4 @@
-//! Changes the length of the lease, if the leader advises that or the node expects to be silent.
+//! Changes the length of the lease, if the leader advises that, or if the node is alone or expects to be silent.
 
 use std::time::Duration;
 
@@ -30,6 +30,7 @@ impl<P: Processes> Runner<P> {
             if let Some((_, advised)) = self.advice {
                 session.lease.advise(advised);
             }
+            session.lease.set_alone(self.voters.is_this_node_alone());
             let may_report = self.rules >= STORED_LEASES.since && session.leaving.is_none();
             if let Some(lease) = session.lease.due_report()
                 && may_report
