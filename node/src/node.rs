@@ -123,7 +123,7 @@ impl StartedNode {
         tasks.spawn(liveness::serve(tcp, credentials.clone(), obituaries, tunnels, stop.clone()).boxed());
         let sessions = control
             .clone()
-            .map(|control| serve_sessions(control, died, &claim, &resources, &mut tasks));
+            .map(|control| serve_sessions(control, died, &resources, &mut tasks));
         if let Some(control) = control.clone()
             && resources.traces.is_on()
         {
@@ -240,7 +240,6 @@ impl StartedNode {
 fn serve_sessions(
     control: Control,
     died: mpsc::Receiver<liveness::ReceivedObituary>,
-    claim: &FolderClaim,
     resources: &Resources,
     tasks: &mut JoinSet<()>,
 ) -> SessionService {
@@ -252,7 +251,7 @@ fn serve_sessions(
         died,
         stop.clone(),
     );
-    tasks.spawn(lease_task.with_unproven(&claim.record.unproven()).run().boxed());
+    tasks.spawn(lease_task.run().boxed());
     let hand_over = stalled_leader::watch(
         control.clone(),
         resources.disk.clone(),

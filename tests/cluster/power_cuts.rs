@@ -4,8 +4,9 @@ use std::fs;
 use std::process::Command;
 
 use pando_protocol::view::State;
-use pando_tests::cluster::{Cluster, Options, Timers};
+use pando_tests::cluster::{Cluster, Options, SOON, Timers};
 use pando_tests::namespace;
+use pando_tests::wait::wait_until;
 
 use crate::lone_node::{alone, has_lease};
 
@@ -89,19 +90,24 @@ fn kept_children_start_again_in_their_folders_on_voters_and_agents() {
 }
 
 #[test]
-fn a_lone_voter_starts_its_kept_child_without_waiting_for_its_long_lease() {
+fn a_lone_voter_starts_its_kept_child_only_after_its_long_lease() {
     with_own_mounts(async {
         let mut cluster = in_containers(alone(Timers::Shipped)).await;
         has_lease(&cluster, 30.0).await;
         cluster.bring_up(&databases(&["n1"])).await;
         let before = cluster.row("/t/n1").await;
         cut_power(&mut cluster);
+        let file = cluster.node("n1").log().to_owned();
+        let read = async || fs::read_to_string(&file).unwrap();
+        let log = wait_until("the end of the lease", SOON * 3, read, |log| {
+            log.contains("lease=30s") && log.contains("its session ends")
+        })
+        .await;
         cluster.runs_anew("/t/n1", &before).await;
-        let log = fs::read_to_string(cluster.node("n1").log()).unwrap();
         let end = log
             .lines()
             .rfind(|line| line.contains("silent beyond its lease: its session ends"));
-        assert!(end.unwrap().contains("lease=2s"), "{end:?}");
+        assert!(end.unwrap().contains("lease=30s"), "{end:?}");
     });
 }
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use pando_protocol::added::STORED_LEASES;
-use pando_protocol::ids::{NodeName, SessionId};
-use pando_protocol::session::{LeaderWord, Obituary, ObituaryReply, Surroundings};
+use pando_protocol::ids::NodeName;
+use pando_protocol::session::{LeaderWord, Obituary, ObituaryReply};
 use pando_supervision::cluster::Node;
 use pando_supervision::command::EndProof;
 use pando_supervision::{Cluster, Command, Done};
@@ -111,8 +111,6 @@ pub struct LeaseTask {
     control: Control,
     lease: Duration,
     growth: Option<LeaseGrowth>,
-    /// The sessions of this node's earlier processes whose lock this process holds.
-    predecessors: Vec<SessionId>,
     messages: mpsc::Receiver<LeaseRequest>,
     obituaries: mpsc::Receiver<(Obituary, oneshot::Sender<ObituaryReply>)>,
     stop: CancellationToken,
@@ -135,7 +133,6 @@ impl LeaseTask {
                 control,
                 lease,
                 growth,
-                predecessors: Vec::new(),
                 messages,
                 obituaries,
                 stop,
@@ -146,14 +143,6 @@ impl LeaseTask {
                 grants: GrantLimit::new(),
             },
         )
-    }
-
-    /// Tells the task about the sessions in this node's data folder that are not known to be over.
-    #[must_use]
-    pub fn with_unproven(mut self, unproven: &[(SessionId, Surroundings)]) -> Self {
-        let in_same_folder = unproven.iter().filter(|(_, found)| *found == Surroundings::SameFolder);
-        self.predecessors = in_same_folder.map(|(id, _)| *id).collect();
-        self
     }
 
     /// Runs until `stop`. While this node leads, it tracks the leases. Otherwise it drops all requests.
@@ -327,21 +316,10 @@ impl LeaseTask {
         let of = |(name, node): (&NodeName, &Arc<Node>)| {
             let leased = node.sessions.iter().filter(|(_, session)| !session.silent);
             leased
-                .map(|(id, session)| ((name.clone(), *id), self.lease_to_honour(*id, session.lease)))
+                .map(|(id, session)| ((name.clone(), *id), session.lease))
                 .collect::<Vec<_>>()
         };
         nodes.iter().flat_map(of).collect()
-    }
-
-    /// The only node of a cluster gives its predecessors just the configured lease, so that its long lease does not delay
-    /// the restart of a container. No guard counts on more: the one that held this lock is dead, and the original of a
-    /// cloned disk is its own leader, which no wait could fence.
-    fn lease_to_honour(&self, id: SessionId, stored: Duration) -> Duration {
-        if self.predecessors.contains(&id) && self.control.is_only_node() {
-            Duration::ZERO
-        } else {
-            stored
-        }
     }
 
     fn prove(&self, proof_kind: Proof, beats: Vec<ReceivedBeat>, done: mpsc::Sender<ProofResult>) {
