@@ -71,7 +71,9 @@ async fn renew_near(ca: &Path, authority: &Authority, nodes: bool, target: &Targ
             .iter()
             .position(|folder| folder.canonicalize().ok() == own.canonicalize().ok())
     {
-        renew_folders(authority, &[folders.remove(index)])?;
+        // Nobody knows yet whether this certificate is revoked.
+        let folder = folders.remove(index);
+        report_renewal(&authority.renew_keeping_age(&folder).map_err(failure)?, &folder)?;
     }
     let revoked = match revocations(target).await {
         Ok(revoked) => revoked,
