@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use pando_protocol::view::State;
-use pando_tests::cluster::{Cluster, Options, SOON, Timers};
+use pando_tests::cluster::{Cluster, NodeProcess, Options, SOON, Timers};
 use pando_tests::namespace;
 use pando_tests::wait::wait_until;
 
@@ -47,8 +47,8 @@ async fn in_containers(options: Options) -> Cluster {
 }
 
 fn cut_power(cluster: &mut Cluster) {
-    cluster.nodes().for_each(|node| node.kill());
-    cluster.nodes().for_each(|node| node.start());
+    cluster.nodes().for_each(NodeProcess::kill);
+    cluster.nodes().for_each(NodeProcess::start);
 }
 
 /// A tree with a kept child on each of these nodes.

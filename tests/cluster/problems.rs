@@ -93,6 +93,26 @@ fn the_workers_of_a_pool_share_a_problem() {
 }
 
 #[test]
+fn a_repair_during_a_pause_ends_the_problem_of_a_pool_and_of_its_dependents() {
+    let repairs: [fn(&mut World); 2] = [
+        |world| world.restart("/t/db"),
+        |world| {
+            let children = [("db", "count = 2\ncwd = 'new'"), ("web", "after = 'db'")];
+            world.apply(&written("edition = 3\nname = 't'", &children));
+        },
+    ];
+    for repair in repairs {
+        let mut watched = Watched::with("edition = 3", &[("db", "count = 2"), ("web", "after = 'db'")]);
+        watched.world.crash_times("/t/web", 2);
+        watched.world.crash_times("/t/db/0", 6);
+        watched.world.crash_times("/t/db/1", 6);
+        assert_eq!(watched.after(0), "failed /t/db");
+        repair(&mut watched.world);
+        assert_eq!(watched.after(1), "");
+    }
+}
+
+#[test]
 fn an_outage_is_one_critical_problem_through_all_its_tries() {
     let pool = ["/t/p/0", "/t/p/1", "/t/p/2"];
     for (root, crashing) in [

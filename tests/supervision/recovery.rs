@@ -171,6 +171,21 @@ fn nothing_that_was_ended_on_purpose_comes_back_until_an_operator_restarts_the_t
 }
 
 #[test]
+fn the_restart_of_a_supervisor_during_a_try_runs_its_job_and_keeps_the_downtime_above() {
+    let branch = "[[children]]\nid = 's'\nchildren = [{ id = 'job', command = ['j'], job = true }]";
+    let mut world = running(&spec(&format!("{FRAGILE}\n{branch}"), &[("a", "")]));
+    world.crash("/t/s/job", 0);
+    fail(&mut world, "/t/a", 1);
+    world.advance_to_run("/t/a");
+    world.restart("/t/s");
+    world.crash("/t/s/job", 0);
+    fail(&mut world, "/t/a", 1);
+    world.advance_to_run("/t/a");
+    assert_eq!(starts(&world, "/t/s/job"), 2);
+    assert_eq!(world.member("/t").downtime.as_ref().unwrap().tries, 2);
+}
+
+#[test]
 fn a_cron_schedule_resumes() {
     let cron = "cron = '* * * * *'";
     let everywhere = format!("{cron}\ncount = 'every_node'");

@@ -24,6 +24,7 @@ pub fn compare(golden: &mut Golden) {
             tries: 2,
             stage,
             due: Some(pause),
+            started_afresh: [path()].into(),
         };
         line(902, |of: Member| of.downtime, Some(Arc::new(downtime)))
     };
@@ -52,6 +53,7 @@ pub fn compare(golden: &mut Golden) {
                 pause,
             },
             EventFacts::DowntimeEnded { tries: 2, since: 300 },
+            EventFacts::DowntimeCancelled,
         ],
     );
 }

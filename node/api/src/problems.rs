@@ -9,6 +9,7 @@
 pub mod backlog;
 mod children;
 mod crashes;
+mod downtimes;
 mod facts;
 mod jobs;
 pub mod letter_errors;

@@ -236,7 +236,7 @@ async fn write_when_room(disk: Disk, text: String) -> io::Result<()> {
     loop {
         match disk.replace(FILE, text.clone().into_bytes()).await {
             Err(error) if room::is_lacking(&error) || error.kind() == io::ErrorKind::ReadOnlyFilesystem => {
-                disk.note_refusal()
+                disk.note_refusal();
             }
             written => return written,
         }

@@ -381,6 +381,8 @@ event_kinds! {
     RecoveryFailed = "recovery_failed",
     /// Such a try has lasted.
     RecoveryFinished = "recovery_finished",
+    /// A command or a new spec has ended the tries.
+    RecoveryCancelled = "recovery_cancelled",
 }
 
 /// The leader and the members of the Raft group.

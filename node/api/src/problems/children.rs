@@ -251,9 +251,8 @@ impl Child<'_, '_> {
         let cluster = self.facts.cluster;
         let is_missing = |needed: &Path| {
             is_held_or_removed(cluster, needed)
-                || cluster
-                    .member(needed)
-                    .is_some_and(|member| member.has_failed_alone() || member.downtime.is_some())
+                || cluster.member(needed).is_some_and(Member::has_failed_alone)
+                || self.facts.downtimes().of_dependency(needed).is_some()
         };
         if self.facts.age(run.since + run.delay) < DEPENDENCY_LIMIT
             && !cluster.dependencies(self.path).iter().any(is_missing)

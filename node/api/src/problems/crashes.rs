@@ -9,7 +9,6 @@ use std::time::Duration;
 use pando_protocol::cause::{Cause, CauseClass};
 use pando_protocol::ids::Path;
 use pando_protocol::view::{State, TreeRow, Verdict};
-use pando_supervision::EventKind;
 use pando_supervision::cluster::{HistoryEntry, Member};
 
 use super::facts::Facts;
@@ -55,7 +54,7 @@ impl CrashTimes {
         let crashes = since_stop.filter(|entry| entry.charged || is_crash(*entry));
         let mut crashes: Vec<_> = crashes.take(TIMES_KEPT).collect();
         // The problem of a downtime has covered the crashes before its end.
-        crashes.retain(|entry| Some(entry.last) > last_recovery(facts, &row.path));
+        crashes.retain(|entry| Some(entry.last) > facts.downtimes().last_end(&row.path));
         let newest = *crashes.first()?;
         let oldest = *crashes.last()?;
         let is_down_from_it = row.state == State::BackingOff && member.history.last() == Some(newest);
@@ -69,7 +68,9 @@ impl CrashTimes {
             times.insert(newest.last - newest.last.saturating_sub(newest.first) / (newest.count - 1));
         }
         times.extend(crashes.iter().flat_map(|entry| [entry.first, entry.last]));
-        let earliest = oldest.first.max(last_recovery(facts, &row.path).unwrap_or_default());
+        let earliest = oldest
+            .first
+            .max(facts.downtimes().last_end(&row.path).unwrap_or_default());
         *times = times.range(earliest..).rev().take(TIMES_KEPT).copied().collect();
         let (since, gap) = loop_of(times, newest.last);
         let lasts = is_down_from_it || quiet_for < SINGLE_SHOWN_FOR.max(gap * 2);
@@ -79,14 +80,6 @@ impl CrashTimes {
             cause: newest.cause.innermost(),
         })
     }
-}
-
-/// When the last downtime of a member, or of a supervisor above it, has ended.
-fn last_recovery(facts: &Facts<'_>, path: &Path) -> Option<u64> {
-    let upwards = std::iter::successors(Some(path.clone()), Path::parent);
-    upwards
-        .filter_map(|at| facts.time_of(EventKind::RecoveryFinished, &at))
-        .max()
 }
 
 /// The first time of the loop that ends at `last`, and its longest gap.

@@ -8,6 +8,8 @@ use pando_protocol::ids::{Incarnation, NodeName, Path};
 use pando_protocol::trouble::Trouble;
 use pando_supervision::{Cluster, Event, EventKind};
 
+use super::downtimes::Downtimes;
+
 /// What one voter knows at one moment.
 pub struct Observations<'a> {
     /// The voter.
@@ -32,6 +34,7 @@ pub(super) struct Facts<'a> {
     pub last_panic: Option<u64>,
     /// The cluster time at which this voter first saw each run stopping.
     pub stopping_since: BTreeMap<Incarnation, Duration>,
+    downtimes: OnceCell<Downtimes<'a>>,
     newest: OnceCell<BTreeMap<&'a str, BTreeMap<EventKind, &'a Event>>>,
 }
 
@@ -55,7 +58,12 @@ impl<'a> Facts<'a> {
             last_panic,
             stopping_since,
             newest: OnceCell::new(),
+            downtimes: OnceCell::new(),
         }
+    }
+
+    pub fn downtimes(&self) -> &Downtimes<'a> {
+        self.downtimes.get_or_init(|| Downtimes::of(self.cluster))
     }
 
     /// The newest event of this kind about a path or a node.

@@ -77,7 +77,7 @@ fn is_explained_by_lost_node(trouble: &Trouble, stranded: &BTreeMap<NodeName, Ve
         && stranded
             .values()
             .flatten()
-            .any(|path| trouble.path.as_ref() == Some(path))
+            .any(|path| trouble.path.as_ref().is_some_and(|service| path.is_within(service)))
 }
 
 fn of_trouble(trouble: &Trouble, now: u64) -> Problem {

@@ -17,18 +17,6 @@ use super::pools::{TroubledWorkers, pool_for};
 /// The list has at most this many problems of members for each severity. One further problem counts the rest.
 const MOST_LISTED: usize = 500;
 
-/// The kinds of problems that a member gets while a supervisor above it or a dependency pauses and is tried again.
-const CONSEQUENCES: [&str; 8] = [
-    "crashing",
-    "restarted",
-    "unhealthy",
-    "waiting",
-    "job_missed",
-    "job_overdue",
-    "backlog",
-    "messages_failing",
-];
-
 #[derive(Default)]
 pub(super) struct TreeProblems {
     pub listed: Vec<Problem>,
@@ -57,7 +45,7 @@ pub(super) fn find(facts: &Facts<'_>, crashes: &mut CrashTimes) -> TreeProblems 
             if let Some(node) = lost_node_of(facts, &row) {
                 found.stranded.entry(node.clone()).or_default().push(row.path);
                 found.hidden.push(problem);
-            } else if let Some(by) = downtime_behind(facts, &row.path, &problem) {
+            } else if let Some(by) = facts.downtimes().cause_of(&row.path, &problem) {
                 found.covered.push((by, problem));
             } else if let Some(mailbox) = mailbox.filter(|path| cluster.mailbox(path).is_some()) {
                 workers.entry(mailbox).or_default().add(problem);
@@ -79,7 +67,7 @@ pub(super) fn find(facts: &Facts<'_>, crashes: &mut CrashTimes) -> TreeProblems 
     }
     for row in mail::report::mailboxes(cluster, None).unwrap_or_default() {
         if let Some(problem) = mailboxes::of_mailbox(facts, &row, workers.remove(&row.path).unwrap_or_default()) {
-            match downtime_behind(facts, &row.path, &problem) {
+            match facts.downtimes().cause_of(&row.path, &problem) {
                 Some(by) => found.covered.push((by, problem)),
                 None => found.list(problem),
             }
@@ -120,31 +108,6 @@ impl TreeProblems {
             );
         }
     }
-}
-
-/// The supervisor or dependency whose downtime causes this problem of a member or mailbox.
-fn downtime_behind(facts: &Facts<'_>, path: &Path, problem: &Problem) -> Option<Path> {
-    let cluster = facts.cluster;
-    let is_consequence = match problem.kind.as_str() {
-        "failed" => cluster.downtime(path).is_some() && cluster.process(path).is_some(),
-        "job_failed" => cluster.is_cron_job(path),
-        kind => CONSEQUENCES.contains(&kind),
-    };
-    if !is_consequence {
-        return None;
-    }
-    if let Some((above, _)) = cluster.downtimes_around(path).pop()
-        && cluster.supervisor(&above).is_some()
-    {
-        return Some(above);
-    }
-    if problem.kind == "failed" {
-        return None;
-    }
-    cluster
-        .dependencies(path)
-        .iter()
-        .find_map(|needed| Some(cluster.downtimes_around(needed).pop()?.0))
 }
 
 /// The node that is down, and that a child has last run on and now waits for.

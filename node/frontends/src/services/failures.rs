@@ -17,6 +17,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Failures are a trouble once they have gone on for this long. A failover or the start of a worker is usually shorter.
 const REPORT_AFTER: Duration = Duration::from_secs(5);
 /// Only a client shows whether a worker still refuses. Without one, the trouble ends after this time, and so before a call.
+/// If the refusals have gone on for longer, as with rare clients, it lasts until a client is connected.
 const FORGET_AFTER: Duration = Duration::from_secs(30);
 /// The time for one test of a tunnel. It is longer than that for a lookup, so the error names a silent resolver.
 const TEST_LIMIT: Duration = Duration::from_secs(5);
@@ -116,8 +117,8 @@ async fn review(forwarder: &Forwarder, routes: &RoutingTable, service: &ServiceR
             Err(_) if failures.streak().is_none() => {}
             Err(error) => failures.note_no_tunnel(before.run, node, &error),
         }
-    } else if before.last.elapsed() >= FORGET_AFTER {
-        failures.clear();
+    } else if before.last.elapsed() >= FORGET_AFTER && before.last - before.first < FORGET_AFTER {
+        return None;
     }
     let streak = failures.streak().clone()?;
     (streak.last - streak.first >= REPORT_AFTER).then(|| (service.path.clone(), streak.error))

@@ -76,7 +76,10 @@ impl Transition<'_> {
             // One request can start thousands of supervisors, or end thousands of children that were started on demand.
             // The cluster keeps only a limited number of events. So mark these as routine, which keeps them from
             // pushing out the events of other requests.
-            let is_effect = matches!(event.kind, EventKind::SupervisorStarted | EventKind::ChildGone);
+            let is_effect = matches!(
+                event.kind,
+                EventKind::SupervisorStarted | EventKind::ChildGone | EventKind::RecoveryCancelled
+            );
             event.by = Some(by.clone());
             event.is_routine = has_classes && (is_routine || is_effect);
         });

@@ -91,6 +91,9 @@ fn sentence(facts: &EventFacts, path: &str, node: &str) -> String {
                 timestamp::to_second(*since)
             )
         }
+        EventFacts::DowntimeCancelled => {
+            format!("the tries of {path} end, because it was stopped, restarted or changed")
+        }
         EventFacts::SpareAdded => format!("{path} is added as a spare worker, so that another one can stop"),
         EventFacts::SpareRemoved => format!("the spare worker {path} is no longer needed"),
         EventFacts::JobRun => format!("{path} was run by an operator"),

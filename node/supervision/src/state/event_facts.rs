@@ -153,6 +153,8 @@ pub enum EventFacts {
         /// When the member failed first.
         since: u64,
     },
+    /// A member was stopped, restarted or changed before a try had lasted.
+    DowntimeCancelled,
 }
 
 /// Why a worker is no longer sick. Variants are only ever appended.
@@ -195,6 +197,7 @@ impl EventFacts {
             Self::TryBegan { .. } => EventKind::RecoveryStarted,
             Self::TryFailed { .. } => EventKind::RecoveryFailed,
             Self::DowntimeEnded { .. } => EventKind::RecoveryFinished,
+            Self::DowntimeCancelled => EventKind::RecoveryCancelled,
             Self::JobRun => EventKind::MemberStarted,
             Self::CommandExecuted { .. } => EventKind::CommandExecuted,
             Self::JobPaused => EventKind::JobPaused,

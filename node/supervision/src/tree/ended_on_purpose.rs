@@ -10,7 +10,7 @@ use crate::state::subtree::entries_within;
 /// The reason for which a child stays down when its supervisor starts during a downtime, if it does.
 pub(crate) fn stays_down_in_recovery(cluster: &Cluster, child: &Path) -> Option<DownReason> {
     let supervisor = child.parent()?;
-    if cluster.downtimes_around(&supervisor).is_empty() || cluster.is_cron_job(child) {
+    if !cluster.starts_in_recovery(&supervisor) || cluster.is_cron_job(child) {
         return None;
     }
     let member = cluster.member(child)?;

@@ -115,9 +115,7 @@ impl Transition<'_> {
         if has_failed(&self.cluster, path) && self.cluster.downtime(path).is_some() {
             self.set_down(path, DownReason::Held);
         }
-        for below in self.cluster.index.downtimes.within(path) {
-            self.cluster.set_downtime(&below, None);
-        }
+        self.cancel_downtimes(path);
         match &mut self.member(path).body {
             Body::Process(process) => match &mut process.phase {
                 ProcessPhase::Assigned(_) => self.stop_run(path, StopReason::Operator),

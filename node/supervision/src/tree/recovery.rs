@@ -60,18 +60,25 @@ impl Transition<'_> {
 
     /// Ends the downtimes at and below a member that an operator or a new spec starts afresh.
     pub(super) fn clear_downtimes(&mut self, top: &Path) {
-        let mut cleared = self.cluster.index.downtimes.within(top);
-        // Below a downtime, a supervisor would start only some of its children.
-        if self.cluster.supervisor(top).is_some() {
-            let around = self.cluster.downtimes_around(top).into_iter();
-            cleared.extend(
-                around
-                    .filter(|(_, one)| one.stage == DowntimeStage::Try)
-                    .map(|(at, _)| at),
-            );
+        self.cancel_downtimes(top);
+        if self.cluster.supervisor(top).is_none() {
+            return;
         }
-        for path in cleared {
+        for above in upwards(top) {
+            if let Some(mut downtime) = self.cluster.downtime(&above).cloned()
+                && downtime.stage == DowntimeStage::Try
+            {
+                downtime.started_afresh.insert(top.clone());
+                self.cluster.set_downtime(&above, Some(downtime));
+            }
+        }
+    }
+
+    /// Ends the downtimes at and below a member, although no try has lasted.
+    pub(super) fn cancel_downtimes(&mut self, top: &Path) {
+        for path in self.cluster.index.downtimes.within(top) {
             self.cluster.set_downtime(&path, None);
+            self.report(&path, None, EventFacts::DowntimeCancelled);
         }
     }
 
@@ -153,6 +160,7 @@ impl Transition<'_> {
             tries,
             stage: DowntimeStage::Pause,
             due: Some(self.now() + pause),
+            started_afresh: BTreeSet::new(),
         };
         self.cluster.set_downtime(path, Some(downtime));
         self.report(path, None, facts);

@@ -445,7 +445,7 @@ impl Transition<'_> {
     /// Runs a process afresh with a new spec, unless an operator has stopped it.
     pub fn restart_for_update(&mut self, path: &Path, spec: &Arc<ProcessSpec>) {
         self.mail().worker_replaced(path);
-        self.cluster.set_downtime(path, None);
+        self.cancel_downtimes(path);
         let drained_reservation = if has_drained_reservation(&self.cluster, path) {
             self.take_reservation(path)
         } else {

@@ -69,7 +69,7 @@ impl Transition<'_> {
         // Run placement again. The supervisor's finished children will now run again, which changes which children have
         // to be placed or moved together.
         self.agenda.add(FollowUp::OfferFreeSlots);
-        let is_recovery = !self.cluster.downtimes_around(path).is_empty();
+        let is_recovery = self.cluster.starts_in_recovery(path);
         for id in children.iter() {
             let child = self.member(&path.child(id));
             child.forget_failures();

@@ -84,10 +84,10 @@ impl Defaults<'_> {
         }
         match &mut process.ready {
             Ready::Exec { within, .. } | Ready::Network { within, .. } | Ready::Notify { within } => {
-                *within = READY_WITHIN
+                *within = READY_WITHIN;
             }
             Ready::Started if is_worker => {
-                process.check_options.get_or_insert_default().ready.within = Some(READY_WITHIN)
+                process.check_options.get_or_insert_default().ready.within = Some(READY_WITHIN);
             }
             Ready::Started => {}
         }

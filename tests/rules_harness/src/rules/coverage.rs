@@ -52,7 +52,8 @@ pub const OF_POLICIES: [EventKind; 5] = [
 pub const OF_JOBS: [EventKind; 3] = [EventKind::JobFailed, EventKind::JobPaused, EventKind::JobResumed];
 
 /// The events that only the sequences with the key `recover` reach.
-pub const OF_RECOVERY: [EventKind; 3] = [
+pub const OF_RECOVERY: [EventKind; 4] = [
+    EventKind::RecoveryCancelled,
     EventKind::RecoveryStarted,
     EventKind::RecoveryFailed,
     EventKind::RecoveryFinished,

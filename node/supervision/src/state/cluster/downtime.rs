@@ -1,5 +1,6 @@
 //! What the cluster remembers of a member that recovers from a failure. `tree/recovery.rs` has the rules.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +28,8 @@ pub struct Downtime {
     /// The cluster time at which the stage ends. A pause has none while a supervisor above the member is not up, and a
     /// try has none until the culprit is healthy.
     pub due: Option<Duration>,
+    /// The supervisors below the member that an operator has started during this try. They start all their children.
+    pub started_afresh: BTreeSet<Path>,
 }
 
 /// The two stages between which a [`Downtime`] alternates.
@@ -52,6 +55,14 @@ impl Cluster {
         upwards(path)
             .filter_map(|at| Some((at.clone(), self.downtime(&at)?)))
             .collect()
+    }
+
+    /// Whether a start of this supervisor belongs to a recovery, and so leaves down what has ended on purpose.
+    pub(crate) fn starts_in_recovery(&self, supervisor: &Path) -> bool {
+        let is_afresh = |downtime: &Downtime| upwards(supervisor).any(|at| downtime.started_afresh.contains(&at));
+        self.downtimes_around(supervisor)
+            .iter()
+            .any(|(_, downtime)| !is_afresh(downtime))
     }
 
     /// The times with which a member would recover. A job or another temporary child never does.
