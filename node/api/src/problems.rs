@@ -48,8 +48,8 @@ const WATCH_EVERY: Duration = Duration::from_secs(5);
 const WATCH_SHARE: u32 = 200;
 
 /// Finds all problems. It also returns those of children that a lost node hides.
-fn find(facts: &Facts<'_>, crashes: &mut crashes::CrashTimes) -> ProblemList {
-    let of_trees = trees::find(facts, crashes);
+fn find(facts: &Facts<'_>, crashes: &mut crashes::CrashTimes, pools: &mut pools::SharedPools) -> ProblemList {
+    let of_trees = trees::find(facts, crashes, pools);
     let mut listed = nodes::of_cluster(facts, &of_trees.stranded);
     listed.extend(schedules::ahead_of_the_clock(facts));
     listed.extend(nodes::of_nodes(facts, &of_trees.stranded));

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::crashes::CrashTimes;
 use super::facts::{Facts, Observations};
+use super::pools::SharedPools;
 
 /// The signs of these problems may pause, although the cause lasts. If one returns within [`RELAPSE_WITHIN`], it is the
 /// same problem, and ends only after that time without a sign.
@@ -70,6 +71,7 @@ struct Review {
 struct Past {
     problems: BTreeMap<String, Sighting>,
     crashes: CrashTimes,
+    pools: SharedPools,
     stopping_since: BTreeMap<Incarnation, Duration>,
     panics: u64,
     last_panic: Option<u64>,
@@ -87,7 +89,7 @@ struct Sighting {
 impl ProblemMemory {
     /// Makes the list, and remembers it.
     pub fn review(&self, seen: &Observations<'_>) -> Arc<ProblemList> {
-        let mut past = lock(&self.past);
+        let past = &mut *lock(&self.past);
         if let Some(last) = lock(&self.last).as_ref().filter(|last| last.serves(seen)) {
             return last.list.clone();
         }
@@ -96,7 +98,7 @@ impl ProblemMemory {
             past.last_panic = Some(seen.wall);
         }
         let facts = Facts::new(seen, past.last_panic, &past.stopping_since);
-        let mut list = super::find(&facts, &mut past.crashes);
+        let mut list = super::find(&facts, &mut past.crashes, &mut past.pools);
         past.complete(&mut list, &facts);
         past.stopping_since = facts.stopping_since;
         list.listed.sort_by_key(|problem| problem.severity);

@@ -1,5 +1,7 @@
 //! Merges the problems of the workers of a pool, so that one cause makes one call.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use pando_protocol::ids::Path;
 use pando_protocol::problem::Problem;
 use pando_supervision::Cluster;
@@ -43,15 +45,32 @@ impl TroubledWorkers {
         }
         Some(worst)
     }
+}
 
-    /// The problem of a pool without a mailbox. Its id stays the same, whichever workers it is about.
-    pub fn into_problem_of(self, pool: &Path) -> Option<Problem> {
-        let is_shared = self.are_several();
-        let mut problem = self.into_problem()?;
-        problem.id = format!("workers:{pool}");
-        if is_shared {
-            problem.subject = pool.to_string();
+/// The pools without a mailbox in which several workers have had a problem at once, and one still has.
+#[derive(Debug, Default)]
+pub(super) struct SharedPools(BTreeSet<Path>);
+
+impl SharedPools {
+    /// Makes one problem for each pool. A single worker keeps its own. The problem of several has the id of the pool
+    /// until the last of them is well, so that this last one makes no further call.
+    pub fn merge(&mut self, pools: BTreeMap<Path, TroubledWorkers>) -> Vec<Problem> {
+        self.0.retain(|pool| pools.contains_key(pool));
+        let mut merged = Vec::new();
+        for (pool, troubled) in pools {
+            let are_several = troubled.are_several();
+            let Some(mut problem) = troubled.into_problem() else {
+                continue;
+            };
+            if are_several {
+                problem.subject = pool.to_string();
+                self.0.insert(pool.clone());
+            }
+            if self.0.contains(&pool) {
+                problem.id = format!("workers:{pool}");
+            }
+            merged.push(problem);
         }
-        Some(problem)
+        merged
     }
 }

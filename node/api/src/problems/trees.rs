@@ -12,7 +12,7 @@ use super::children;
 use super::crashes::CrashTimes;
 use super::facts::Facts;
 use super::mailboxes;
-use super::pools::{TroubledWorkers, pool_for};
+use super::pools::{SharedPools, TroubledWorkers, pool_for};
 
 /// The list has at most this many problems of members for each severity. One further problem counts the rest.
 const MOST_LISTED: usize = 500;
@@ -27,7 +27,7 @@ pub(super) struct TreeProblems {
     counts: [usize; 2],
 }
 
-pub(super) fn find(facts: &Facts<'_>, crashes: &mut CrashTimes) -> TreeProblems {
+pub(super) fn find(facts: &Facts<'_>, crashes: &mut CrashTimes, shared: &mut SharedPools) -> TreeProblems {
     let cluster = facts.cluster;
     let mut found = TreeProblems::default();
     of_updates(facts).into_iter().for_each(|problem| found.list(problem));
@@ -60,10 +60,8 @@ pub(super) fn find(facts: &Facts<'_>, crashes: &mut CrashTimes) -> TreeProblems 
     // The problem of a single worker keeps its subject, so every caller finds it in the list.
     of_workers.retain(|(pool, _)| pools[pool].are_several());
     found.covered.extend(of_workers);
-    for (pool, troubled) in pools {
-        if let Some(problem) = troubled.into_problem_of(&pool) {
-            found.list(problem);
-        }
+    for problem in shared.merge(pools) {
+        found.list(problem);
     }
     for row in mail::report::mailboxes(cluster, None).unwrap_or_default() {
         if let Some(problem) = mailboxes::of_mailbox(facts, &row, workers.remove(&row.path).unwrap_or_default()) {
