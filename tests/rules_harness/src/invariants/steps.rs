@@ -469,7 +469,7 @@ fn members_of_a_group_start_in_turn(before: &Cluster, after: &Cluster) -> Result
             .take_while(|child| child != path);
         // A rolling update replaces its next process after the group has moved on.
         if let Some(unsettled) = earlier.find(|child| {
-            !is_settled(after, child)
+            !is_settled_but_for_spares(after, child)
                 && !is_settled(&drains::as_it_was(before, after), child)
                 && !after.walk(child).iter().any(|path| has_its_turn(before, after, path))
         }) {
@@ -477,6 +477,17 @@ fn members_of_a_group_start_in_turn(before: &Cluster, after: &Cluster) -> Result
         }
     }
     Ok(())
+}
+
+/// A pool may get spare workers in the same command in which its group has moved on.
+fn is_settled_but_for_spares(cluster: &Cluster, path: &Path) -> bool {
+    match cluster.supervisor(path) {
+        Some(own) if own.group() == Some(&Group::Settled) && !is_settled(cluster, path) => own
+            .children
+            .iter()
+            .all(|id| is_settled_but_for_spares(cluster, &path.child(id))),
+        Some(_) | None => is_settled(cluster, path) || cluster.process(path).is_some_and(|process| process.is_spare),
+    }
 }
 
 /// A group that took members down and does not any more: nothing of them that ran before still does.
