@@ -5,12 +5,20 @@ use pando_protocol::message::{Change, Difference, DifferenceKind};
 use crate::connection::with;
 use crate::context::Target;
 use crate::exit::Failure;
+use crate::left_data;
 use crate::output::{self, Style};
 
 /// Changes something and shows what that did; `same` where it was so already.
 pub async fn make(target: &Target, change: Change, same: &str) -> Result<(), Failure> {
     let changed = with(target, async |connection| connection.change(change).await).await?;
-    output::emit(&render(&changed.differences, same, output::wants_colour()))
+    show(&changed.differences, same)
+}
+
+/// Prints the differences, and warns about the data that they leave behind.
+pub fn show(differences: &[Difference], same: &str) -> Result<(), Failure> {
+    let printed = output::emit(&render(differences, same, output::wants_colour()));
+    left_data::warn(differences);
+    printed
 }
 
 /// One line for each difference; `same` where there is none.
@@ -46,6 +54,7 @@ fn line(difference: &Difference, width: usize, colour: bool) -> String {
         keys,
         waits_for,
         at_once,
+        left: _,
     } = difference;
     let (sign, style, word) = match what {
         DifferenceKind::Added => ("+", Style::Green, "added"),
@@ -85,6 +94,7 @@ mod tests {
             keys: keys.iter().map(ToString::to_string).collect(),
             waits_for: None,
             at_once: None,
+            left: Vec::new(),
         };
         let differences = [
             difference("/shop/web", DifferenceKind::Restarted, &["command", "env"]),

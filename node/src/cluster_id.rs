@@ -43,7 +43,9 @@ const PROPOSE_AGAIN: Duration = Duration::from_millis(200);
 #[allow(clippy::disallowed_methods, reason = "runs before the node has a lease")]
 #[expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
 pub fn load(config: &Config, directory: &Directory, cluster_id_check: &ClusterIdCheck) -> Result<()> {
-    if let Ok(why) = std::fs::read_to_string(config.data.join(SUPERSEDED)) {
+    if let Ok(why) = std::fs::read(config.data.join(SUPERSEDED)) {
+        // The file counts even if its text is damaged, because the other cluster may run the same children.
+        let why = String::from_utf8_lossy(&why).replace(char::is_control, " ");
         pando_node_host::restart::forbid_restart();
         bail!("this node does not start: {}", with_advice(why.trim(), &config.data));
     }

@@ -248,6 +248,10 @@ fn messages_between_nodes(golden: &mut Golden) {
         PeerCall::Handover(HandoverStep::Check),
         PeerCall::Handover(HandoverStep::Begin { force: true }),
         PeerCall::Handover(HandoverStep::Watch),
+        PeerCall::UnusedVolumes(Box::new(pando_protocol::left_data::VolumeQuestion::new(
+            "/t/a".parse().unwrap(),
+            Some(vec!["/data".into()]),
+        ))),
     ];
     golden.values("PeerCall", &calls);
     // The test `wire` has samples of everything in a spec, so these calls are compared without a survey.

@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use pando_node_guard::cgroups::Cgroups;
 use pando_node_guard::messages::Configuration;
-use pando_node_guard::{GuardLock, ObituaryContext, deliver, mark, sweep, sys};
+use pando_node_guard::{GuardLock, ObituaryContext, deliver, keep_copy_of_mark, mark, sweep, sys};
 use pando_node_host::disk::remedy;
 use pando_node_host::threads::Pool;
 use pando_node_host::transport;
@@ -74,6 +74,8 @@ impl Host for Linux {
             );
             anyhow::Error::new(error).context(advice)
         })?;
+        // A full disk must not keep the node from starting.
+        _ = keep_copy_of_mark(data, &mark);
         let killed = sweep(&mark).context("processes of a former run of this node do not die")?;
         if killed > 0 {
             tracing::warn!(killed, "killed processes that a former run of this node had left");

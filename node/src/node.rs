@@ -59,6 +59,9 @@ type SessionService = (Control, LeaseTaskHandle);
 ///
 /// After an error the process must exit, and the guard then kills the remaining children.
 pub async fn run(config: Config, inheritance: Option<Inheritance>) -> Result<NodeEnd> {
+    if inheritance.is_none() {
+        crate::number_floor::repair(&config.data).await;
+    }
     StartedNode::start(config, Arc::new(Linux), inheritance)
         .await?
         .run()
@@ -312,6 +315,7 @@ fn serve_api(
         clearing: Default::default(),
         problems: Default::default(),
         unserved: Default::default(),
+        carried: Default::default(),
         revocations: Default::default(),
         trends: Default::default(),
         troubles: resources.troubles.clone(),
@@ -367,7 +371,9 @@ fn service_setup(resources: &Resources, api: &Api, handover: ServiceHandover) ->
         advertise: resources.config.advertise.clone(),
         credentials: resources.credentials.clone(),
         routes: resources.directory.routes(),
-        children: api.children.board().ports.clone(),
+        children: api.children.clone(),
+        lease: resources.config.times.lease,
+        carried: api.carried.clone(),
         unserved: api.unserved.clone(),
         troubles: resources.troubles.clone(),
         counts: resources.service_counts.clone(),

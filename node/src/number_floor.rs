@@ -58,6 +58,19 @@ pub async fn record(data: &Path) -> Result<String> {
     ))
 }
 
+/// Computes a damaged floor again, before the node opens its folder. A second skip does no harm, but a lost one would.
+pub async fn repair(data: &Path) {
+    if load(data).is_ok() {
+        return;
+    }
+    let file = data.join(FILE);
+    tracing::warn!(file = %file.display(), "a file is damaged and is written again: check the disk");
+    // A node without a log gets its numbers from the others. After an error, the start fails with the advice of `load`.
+    if record(data).await.is_ok() && load(data).is_err() {
+        _ = std::fs::remove_file(file);
+    }
+}
+
 /// The floor in this data folder, if it has one.
 pub fn load(data: &Path) -> Result<Option<NumberFloor>> {
     let file = data.join(FILE);
@@ -72,7 +85,11 @@ pub fn load(data: &Path) -> Result<Option<NumberFloor>> {
             message: message.parse().ok()?,
         })
     };
-    let floor =
-        parse().with_context(|| format!("{} is damaged: run `pando-node skip-numbers` again", file.display()))?;
+    let floor = parse().with_context(|| {
+        format!(
+            "{} is damaged: stop the node, and run `pando-node skip-numbers` again",
+            file.display()
+        )
+    })?;
     Ok(Some(floor))
 }

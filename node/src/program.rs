@@ -21,7 +21,7 @@ use pando_node_guard::{journal, launcher};
 use pando_node_host::handover::HANDOVER_VERSION;
 use pando_node_host::{builds, threads};
 use pando_protocol::fixed_texts::{NODE_ERROR, NODE_WARNING};
-use rustix::process::{Resource, getrlimit};
+use rustix::process::{Resource, Signal, getrlimit};
 use tracing::Level;
 
 pub use self::exec::Envelope;
@@ -125,6 +125,10 @@ fn check(args: &[OsString], rules: u32) -> ExitCode {
         {
             HttpPorts::check(https, &config.identity, identity.cluster())?;
         }
+        // Only a fresh start can repair this file, so the new program would end after a handover.
+        if config.takes_part() && !shows_warnings {
+            crate::number_floor::load(&config.data)?;
+        }
         config.family_warning().into_iter().for_each(warn);
         let program = CheckedProgram {
             build: builds::own(rules),
@@ -156,6 +160,8 @@ fn ended(outcome: anyhow::Result<()>) -> ExitCode {
 }
 
 fn run(arguments: Arguments, rules: u32) -> ExitCode {
+    // A closed terminal or a rotation of logs sends these. They would end the node, and its children without a grace period.
+    guard::sys::ignore_signals(&[Signal::HUP, Signal::USR1, Signal::USR2].map(Signal::as_raw));
     let config = match arguments.check() {
         Ok(config) => Config { rules, ..config },
         Err(error) => {

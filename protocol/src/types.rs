@@ -8,7 +8,7 @@
 //! | 6. Uses of requests | `added`, `operation`, `logs`, `readiness`, `sentences`, `json` |
 //! | 5. Requests and answers | `message` |
 //! | 4. Mail and sessions | `schedule`, `mail`, `keyed`, `backup`, `task_streams`, `session`, `view`, `deploy` |
-//! | 3. Parts of requests | `token`, `rejection`, `cause`, `files`, `job`, `on_demand`, `live`, `service`, `trouble`, `disk`, `problem`, `handover`, `fixed_texts` |
+//! | 3. Parts of requests | `token`, `rejection`, `cause`, `left_data`, `files`, `job`, `on_demand`, `live`, `service`, `trouble`, `disk`, `problem`, `handover`, `fixed_texts` |
 //! | 2. Specs | `signal`, `checksum`, `package`, `input`, `cron_fields`, `spelling`, `spec` |
 //! | 1. Basics | `codec`, `golden`, `ids`, `role`, `human`, `timestamp`, `safe_text` |
 //!
@@ -35,6 +35,7 @@ pub mod job;
 #[cfg(feature = "json")]
 pub mod json;
 pub mod keyed;
+pub mod left_data;
 pub mod live;
 pub mod logs;
 pub mod mail;

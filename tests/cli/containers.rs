@@ -8,8 +8,9 @@ use std::process::Command;
 use pando_node_guard::procfs;
 use pando_protocol::message::Change;
 use pando_tests::cluster::{Cluster, Options, SOON};
+use pando_tests::disk::SmallDisk;
 use pando_tests::wait::wait_until;
-use pando_tests::{beats, needs};
+use pando_tests::{beats, namespace, needs};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::exec::{exec, start, use_terminal};
@@ -87,6 +88,34 @@ async fn a_container_gets_the_settings_of_its_image_and_of_its_spec() {
     shows(&cluster, "history t/a", "the container cannot start: cannot mount").await;
 }
 
+#[tokio::test]
+async fn a_read_only_mount_shows_the_file_systems_below_it_and_protects_them() {
+    if !can_run() {
+        return;
+    }
+    if !namespace::is_inside() {
+        return namespace::run_again(&["--mount"]);
+    }
+    let cluster = one_node().await;
+    let outer = cluster.folder().join("srv");
+    let inner = SmallDisk::mount(outer.join("media"), 1 << 20);
+    fs::write(inner.folder().join("film"), "").unwrap();
+    let script = "echo touched: $(touch /data/media/new 2>&1; ls /data/media)\nsleep 999 & wait";
+    prepare(&cluster, script, "shutdown = '10ms'");
+    edit_spec(
+        &cluster,
+        "mounts = [",
+        &format!("mounts = ['{}:/data:ro', ", outer.display()),
+    );
+    pando(&cluster, "apply t.toml --wait").with_code(0);
+    let logs = shows(&cluster, "logs t/a", "touched:").await;
+    assert!(
+        logs.contains("Read-only file system film") || logs.contains("use Linux 5.12"),
+        "{logs}"
+    );
+    assert!(!inner.folder().join("new").exists());
+}
+
 fn edit_spec(cluster: &Cluster, old: &str, new: &str) {
     spec_file(
         cluster,
@@ -162,6 +191,34 @@ async fn an_image_keeps_its_entry_point_its_stop_signal_and_its_volume() {
     pando(&cluster, "restart t/a").with_code(0);
     shows(&cluster, "logs t/a", "got TERM").await;
     shows(&cluster, "history t/a", "its path has a symbolic link").await;
+}
+
+#[tokio::test]
+async fn an_edit_warns_only_if_a_staying_child_stops_using_a_volume() {
+    if !can_run() {
+        return;
+    }
+    let cluster = start(1).await;
+    let build = |version: u32, volume: &str| {
+        _ = fs::remove_dir_all(cluster.folder().join("image"));
+        let config =
+            format!(r#""Cmd": ["sh", "/pando/main.sh"], "Env": ["V={version}"], "Volumes": {{"{volume}": {{}}}}"#);
+        let script = "echo 1 >>/var/data/rows; echo written; exec sleep 999";
+        prepare_with(&cluster, &config, script, "place = { stay = true, node = 'n2' }");
+    };
+    let warnings = |line| pando(&cluster, line).with_code(0).stderr;
+    build(1, "/var/data");
+    pando(&cluster, "apply t.toml --wait").with_code(0);
+    shows(&cluster, "logs t/a", "written").await;
+    let place = "work/t/a/.volumes/var/data on n2";
+    edit_spec(&cluster, "mounts = [", "mounts = ['/srv:/var/data:ro', ");
+    assert!(warnings("diff t.toml").contains(place));
+    build(2, "/var/data");
+    assert_eq!(warnings("diff t.toml"), "");
+    build(3, "/data");
+    assert!(warnings("apply t.toml").contains(place));
+    edit_spec(&cluster, "mounts = [", "mounts = ['.volumes/var/data:/data', ");
+    assert_eq!(warnings("diff t.toml"), "");
 }
 
 #[tokio::test]

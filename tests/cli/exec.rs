@@ -1,8 +1,12 @@
 //! `pando exec`, and variables in commands.
 
-use pando_tests::cluster::{Cluster, Options, SOON};
+use std::io::Read;
+use std::process::{Child, Command, Stdio};
+
+use pando_tests::cluster::{Cluster, Options, SOON, send};
 use pando_tests::terminal::Terminal;
 use pando_tests::wait::wait_until;
+use rustix::process::Signal;
 
 use super::health_checks::shows;
 use super::{Ran, pando, spec_file};
@@ -23,6 +27,20 @@ pub async fn start(agents: usize) -> Cluster {
 /// Runs a script like `/t/a`.
 pub fn exec(cluster: &Cluster, script: &str) -> Ran {
     Ran::of(&cluster.cli(&["exec", "-n", "t/a", "--", "sh", "-c", script]))
+}
+
+/// Starts a command like `/t/a`, and waits until it runs. `on_hangup` is `default`, or `ignore` as with `nohup`.
+pub fn start_until_input_ends(cluster: &Cluster, on_hangup: &str) -> Child {
+    let exec = cluster.cli_command(&["exec", "t/a", "--", "sh", "-c", "echo; exec cat"]);
+    let mut command = Command::new("env");
+    command
+        .arg(format!("--{on_hangup}-signal=HUP"))
+        .arg(exec.get_program())
+        .args(exec.get_args());
+    command.envs(exec.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    child
 }
 
 /// Checks that keys, the window's size and Ctrl-C reach a command that runs like `/t/a`.
@@ -108,4 +126,36 @@ async fn a_variable_in_a_command_stays_one_argument_and_must_be_set() {
     shows(&cluster, "logs t/a", "line 2 ends in a backslash").await;
     apply("$D").with_code(1);
     shows(&cluster, "history t/a", "$D, which is not set").await;
+}
+
+#[tokio::test]
+async fn a_command_runs_on_a_drained_node_and_ends_at_a_restart_or_a_hangup() {
+    let cluster = start(0).await;
+    cluster
+        .bring_up("name = 't'\n[[children]]\nid = 'a'\ncommand = ['sleep', '1000']\nplace.stay = true")
+        .await;
+    let task = async || {
+        let mut rows = cluster.tree().await.into_iter();
+        rows.find(|row| row.path.name() == "task" && row.incarnation.is_some())
+    };
+
+    let mut closed = start_until_input_ends(&cluster, "default");
+    let _input = closed.stdin.take();
+    send(closed.id(), Signal::HUP);
+    send(closed.id(), Signal::HUP);
+    assert_eq!(closed.wait().unwrap().code(), Some(129));
+    assert_eq!(task().await, None);
+
+    let mut restarted = start_until_input_ends(&cluster, "ignore");
+    let _input = restarted.stdin.take();
+    send(restarted.id(), Signal::HUP);
+    cluster.done(&["restart", task().await.unwrap().path.as_str()]);
+    assert_eq!(
+        Ran::of(&restarted.wait_with_output().unwrap()).with_code(125).stdout,
+        ""
+    );
+
+    cluster.done(&["node", "drain", "n1", "--allow-staying"]);
+    assert_eq!(exec(&cluster, "echo dump").with_code(0).stdout, "dump\n");
+    pando(&cluster, "exec -n t/a -- no-such-program").with_code(127);
 }

@@ -21,10 +21,10 @@ use tokio::time::timeout;
 use super::{Ran, pando};
 
 /// The place of the program that the nodes start.
-struct Installation(tempfile::TempDir);
+pub struct Installation(tempfile::TempDir);
 
 impl Installation {
-    async fn with_cluster(voters: usize, agents: usize) -> (Self, Cluster) {
+    pub async fn with_cluster(voters: usize, agents: usize) -> (Self, Cluster) {
         Self::with_options(Options {
             voters,
             agents,
@@ -52,7 +52,7 @@ impl Installation {
         self.0.path().join("pando-node")
     }
 
-    fn install(&self, program: &Path) {
+    pub fn install(&self, program: &Path) {
         _ = fs::remove_file(self.link());
         symlink(program, self.link()).unwrap();
     }
@@ -70,7 +70,7 @@ impl Installation {
     }
 }
 
-fn new_program() -> PathBuf {
+pub fn new_program() -> PathBuf {
     programs::folder().join("pando-node").canonicalize().unwrap()
 }
 
@@ -193,7 +193,7 @@ async fn upgrade_all_nodes_from(program: PathBuf) {
 
     installation.install(&new_program());
     for node in ["n1", "n2", "n3", "n4"] {
-        let said = cluster.done(&["node", "upgrade", node]);
+        let said = cluster.done(&["node", "upgrade", node, "--interrupt-jobs"]);
         assert!(
             said.contains("extends its lease") && said.contains("its guard still runs"),
             "{said}"

@@ -17,8 +17,10 @@ mod handover;
 mod health_checks;
 mod homes;
 mod http;
+mod interruptions;
 mod jobs;
 mod keys;
+mod left_data;
 #[path = "../outside/literals.rs"]
 mod literals;
 mod node_flags;

@@ -85,7 +85,7 @@ async fn a_node_switches_to_its_installed_program_only_if_that_is_safe() {
 }
 
 #[tokio::test]
-async fn a_handover_names_its_costs_first_and_only_a_restart_waits_for_a_job() {
+async fn without_connections_only_a_restart_waits_for_a_job() {
     let folder = tempfile::tempdir().unwrap();
     let link = folder.path().join("pando-node");
     symlink(OTHER, &link).unwrap();
@@ -105,10 +105,7 @@ async fn a_handover_names_its_costs_first_and_only_a_restart_waits_for_a_job() {
 
     let said = cluster.done(&["node", "upgrade", "n1"]);
     let (before, _) = said.split_once("extends its lease").unwrap();
-    assert!(
-        before.contains("`pando exec`") && before.contains("reset the connections"),
-        "{said}"
-    );
+    assert!(!before.contains("waits") && !before.contains("reset"), "{said}");
 
     let mut command = cluster.cli_command(&["node", "upgrade", "n1", "--restart"]);
     let mut restart = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();

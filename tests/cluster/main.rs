@@ -38,6 +38,7 @@ mod snapshots;
 mod suspects;
 mod time;
 mod top;
+mod tunnels;
 mod unwatched;
 mod upgrade;
 mod versions;

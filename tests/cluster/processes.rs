@@ -67,11 +67,15 @@ async fn no_subprocess_survives_if_node_guard_and_reapers_are_killed_together() 
     let first = take_pids(&mut cluster, "w", 4).await;
     kill_together(&mut cluster, true);
     assert_eq!(living(&first), first, "nobody was left to kill them");
+    for file in ["mark", "sessions", "number-floor"].map(|name| cluster.node("n1").data().join(name)) {
+        let content = fs::read(&file).unwrap_or_default();
+        fs::write(file, [b"\0\xff\n", &content[..]].concat()).unwrap();
+    }
     cluster.node("n1").start();
     let second = take_pids(&mut cluster, "w", 4).await;
     assert!(
         living(&first).is_empty(),
-        "the next node process kills them before it starts the child"
+        "the next node process kills them before it starts the child, although its files are damaged"
     );
 
     kill_together(&mut cluster, false);
@@ -82,6 +86,16 @@ async fn no_subprocess_survives_if_node_guard_and_reapers_are_killed_together() 
         Vec::is_empty,
     )
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_ignores_sighup_but_its_children_do_not() {
+    let mut cluster = one_node().await;
+    for signal in [Signal::HUP, Signal::USR1, Signal::USR2] {
+        cluster.node("n1").signal(signal);
+    }
+    let ignored = cluster.done(&["run", "--", "grep", "SigIgn", "/proc/self/status"]);
+    assert!(ignored.contains("0000\n"), "{ignored}");
 }
 
 const SERVICE: &str = r#"

@@ -10,7 +10,7 @@ use pando_protocol::client::identity::Identity;
 use pando_protocol::problem::{Problem, Severity};
 use pando_tests::clock::FakeClock;
 use pando_tests::cluster::{Cluster, Options, SOON, free_socket, get, sleepers};
-use pando_tests::commands::{one_node, pando};
+use pando_tests::commands::{apply_with_mailboxes, one_node, pando, spec_file};
 use pando_tests::disk::SmallDisk;
 use pando_tests::network::{block, heal, in_own_network, lay};
 use pando_tests::wait::wait_until;
@@ -185,6 +185,34 @@ fn the_disk_of_a_working_folder_is_watched_unless_it_was_never_writable() {
         has_severity(&cluster, "child_disk_full", None).await;
         mount("remount,bind,ro", disk.folder(), disk.folder());
         cluster.has_problem("child_disk_full", "has turned read-only").await;
+    });
+}
+
+#[test]
+fn a_child_on_a_second_disk_keeps_its_changes_and_both_a_conflict_and_a_full_disk_are_problems() {
+    in_namespace(async {
+        let mut cluster = one_node().await;
+        let own = cluster.node("n1").data().join("work/t/db");
+        let disk = SmallDisk::mount(own.clone(), DISK);
+        let spec = sleepers("name = 't'", &["db"]) + "place.stay = true\nfiles = ['rows']";
+        spec_file(&cluster, "t.toml", &spec);
+        spec_file(&cluster, "rows", "first");
+        apply_with_mailboxes(&cluster, "t.toml").await.with_code(0);
+        cluster.whole("/t").await;
+        fs::write(own.join("rows"), "own").unwrap();
+        pando(&cluster, "restart t/db --wait").with_code(0);
+        assert_eq!(fs::read_to_string(own.join("rows")).unwrap(), "own");
+
+        spec_file(&cluster, "rows", "second");
+        pando(&cluster, "apply t.toml --wait").with_code(0);
+        cluster.has_problem("file_conflict", "work/t/db/rows.kept-1").await;
+        fs::rename(own.join("rows.kept-1"), own.join("rows")).unwrap();
+        has_severity(&cluster, "file_conflict", None).await;
+
+        disk.fill();
+        cluster.has_problem("child_disk_full", "which /t/db uses").await;
+        pando(&cluster, "restart t/db --wait").with_code(0);
+        assert_eq!(fs::read_to_string(own.join("rows")).unwrap(), "own");
     });
 }
 

@@ -26,6 +26,7 @@ mod large_groups;
 // The tests need the leader's half of schedules. With its crate, each edit to the rules would compile half of the node.
 #[path = "../../node/consensus/src/schedules.rs"]
 mod leader_schedules;
+mod left_folders;
 mod limits;
 mod liveness;
 mod long_lives;

@@ -76,6 +76,11 @@ pub fn story() -> Vec<(Stamp, Command)> {
     world.apply(&sessions("cwd = 'new'\nupdate = {}"));
     world.lose("n1");
     world.advance(ABANDON_AFTER * 2);
+    world.apply(&written("name = 'db'", &[("a", "place.node = 'n2'")]));
+    world.apply(&exec("x", "/db/a"));
+    world.change(Change::Drain("n2".parse().unwrap())).unwrap();
+    world.apply(&exec("y", "/db/a"));
+    world.restart("/y");
     world.sim.log
 }
 
@@ -303,4 +308,60 @@ fn a_task_like_a_child_gets_its_node_and_its_settings() {
     for refused in ["/t", "/t/none", "/t/s/a", "/x/task"] {
         world.change(Change::Apply(exec("z", refused))).unwrap_err();
     }
+}
+
+#[test]
+fn no_restart_or_start_runs_the_command_of_an_exec_again() {
+    let endings: [fn(Path) -> Change; 3] = [Change::Restart, Change::Stop, Change::Quarantine];
+    let try_again = |world: &mut World| {
+        for at in ["/x", "/x/task"] {
+            world.change(Change::Start(path(at))).unwrap_err();
+            world.change(Change::Restart(path(at))).unwrap_err();
+        }
+    };
+    for end in endings {
+        for at in ["/x", "/x/task"] {
+            let mut world = running("");
+            world.apply(&exec("x", "/t/s/a"));
+            world.start(at);
+            world.change(end(path(at))).unwrap();
+            try_again(&mut world);
+            world.advance(ms(10_000));
+            try_again(&mut world);
+            world.apply(&exec("x", "/t/s/a"));
+            assert_eq!(world.row("/x/task").state, State::Stopped);
+            assert_eq!(world.history("/x/task").len(), 1);
+        }
+    }
+    let mut world = running("");
+    world.apply(&exec("x", "/t/s/a"));
+    world.crash("/x/task", 3);
+    try_again(&mut world);
+    assert_eq!(world.row("/x/task").state, State::Finished);
+}
+
+#[test]
+fn a_drain_stops_an_exec_but_a_later_one_runs_on_the_drained_node() {
+    let mut world = running("");
+    let drain = || Change::Drain("n1".parse().unwrap());
+    world.apply(&written(
+        "name = 'db'",
+        &[("a", "place = { stay = true, node = 'n1' }")],
+    ));
+    world.apply(&exec("x", "/db/a"));
+    world.change(drain()).unwrap();
+    world.apply(&exec("y", "/db/a"));
+    world.stop("/db/a");
+    world.apply(&exec("z", "/db/a"));
+    world.change(drain()).unwrap();
+    world.advance(ms(10_000));
+    assert_eq!(world.row("/x/task").state, State::Finished);
+    for task in ["/y/task", "/z/task"] {
+        assert!(world.is_ready(task));
+        assert_eq!(world.node_of(task).unwrap(), "n1");
+    }
+    world.lose("n1");
+    world.rejoin("n1");
+    world.advance(ms(10_000));
+    assert_eq!(world.row("/y/task").state, State::Finished);
 }

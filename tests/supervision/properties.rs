@@ -10,7 +10,7 @@ use pando_rules_harness::rules::generator;
 use pando_rules_harness::rules::on_demand;
 use pando_rules_harness::rules::recovery;
 use pando_rules_harness::rules::sim::Sim;
-use pando_rules_harness::rules::{jobs, outages, planned, policies};
+use pando_rules_harness::rules::{jobs, outages, planned, policies, returns};
 use pando_supervision::EventKind;
 
 use super::amount::Amount;
@@ -314,6 +314,12 @@ fn random_sequences_with_planned_work_break_no_rule_and_heal() {
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn random_sequences_with_children_that_stay_break_no_rule_and_heal() {
     sequences_reach([EventKind::ChildRehomed], planned::run_with_homes);
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
+fn random_sequences_with_children_that_return_break_no_rule_and_heal() {
+    sequences_reach([EventKind::ChildStartedAfresh], returns::run);
 }
 
 #[test]

@@ -31,12 +31,13 @@ type Log = Vec<(Stamp, Command)>;
 type Story = fn() -> Log;
 
 /// What is recorded of the newest version.
-const STORIES: [(&str, Story); 19] = [
+const STORIES: [(&str, Story); 20] = [
     ("avoided_nodes", crate::avoided_nodes::story),
     ("trees", trees),
     ("groups", groups),
     ("losses", losses),
     ("unproven", crate::unproven::story),
+    ("left_folders", crate::left_folders::story),
     ("drains", drains),
     ("suspects", || crate::suspects::story().sim.log),
     ("mail", mail),

@@ -230,6 +230,11 @@ pub fn compare(golden: &mut Golden) {
                 |of: pando_protocol::trouble::Trouble| of.expires,
                 Some(1_000),
             )],
+            &[line(
+                960,
+                |of: pando_protocol::handover::HandoverStatus| of.connections,
+                Some([("/shop/db".parse().unwrap(), 300)].into()),
+            )],
         ]
         .concat(),
     );
@@ -538,6 +543,7 @@ fn of_disks_and_problems(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
     );
     handovers(golden);
     super::recovery::compare(golden);
+    super::left_data::compare(golden);
     let problem = |severity| {
         Problem::new("kind", path(), severity, "title".into())
             .because("cause")
@@ -785,6 +791,7 @@ fn of_homes(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
         marker: 300,
         marked_by: Some(Incarnation(2)),
         is_tentative: true,
+        has_returned: false,
         mismatch: Some("text".into()),
     };
     let home = |tie| line(573, |of: Process| of.home, Some(Box::new(Home { node: node(), tie })));

@@ -12,6 +12,7 @@ mod fuzz;
 mod golden;
 mod guard;
 mod handover;
+mod left_data;
 mod recovery;
 mod samples;
 

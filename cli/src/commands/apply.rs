@@ -16,7 +16,7 @@ use crate::exit::Failure;
 use crate::spec_input::{SpecInput, fit_to_rules, hint_at_edition, keep_sizes, warn_about_labels};
 use crate::values::LeftoverFlags;
 use crate::waiting::{WaitLimit, WaitProgress};
-use crate::{advice, differences, human, output, stderr, waiting};
+use crate::{advice, differences, human, left_data, output, stderr, waiting};
 
 /// Creates or updates a tree from a spec file: starts, stops, adds and removes children to match it
 #[derive(Debug, Args)]
@@ -50,7 +50,7 @@ impl ApplyCommand {
         with(target, async |connection| {
             fit_to_rules(connection, &mut sources, Freshness::Linearizable).await?;
             if self.dry_run {
-                show_differences(connection, sources.bundle.spec, self.keep_size, Reading::default())
+                show_differences(connection, &sources, self.keep_size, Reading::default())
                     .await
                     .map(drop)
             } else {
@@ -62,7 +62,7 @@ impl ApplyCommand {
 
     async fn apply(&self, connection: &Connection, sources: SpecSources) -> Result<(), Failure> {
         connection.send_files(&sources).await?;
-        let mut spec = sources.bundle.spec;
+        let mut spec = sources.bundle.spec.clone();
         let begun = Instant::now();
         let limit = WaitLimit(self.timeout);
         let mut read_sizes = async || match keep_sizes(connection, &mut spec, Freshness::Linearizable).await? {
@@ -82,7 +82,7 @@ impl ApplyCommand {
         let advice = advice::on_default_budgets(&spec);
         let next_times = NextTimes::of(&spec);
         let change = Change::apply(spec.clone(), self.leaving.leftover());
-        let changed = match self.wait {
+        let mut changed = match self.wait {
             true => {
                 connection
                     .change_within(change, limit.time().saturating_sub(begun.elapsed()))
@@ -90,12 +90,9 @@ impl ApplyCommand {
             }
             false => connection.change(change).await?,
         };
+        left_data::look_at_volumes(connection, &sources, &mut changed.differences).await;
         let same = format!("{root} already matches the spec: nothing was changed");
-        output::emit(&differences::render(
-            &changed.differences,
-            &same,
-            output::wants_colour(),
-        ))?;
+        differences::show(&changed.differences, &same)?;
         next_times.show(connection).await?;
         warn_about_labels(connection, &spec).await;
         let is_new = |path: &Path| {

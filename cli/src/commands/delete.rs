@@ -12,7 +12,7 @@ use crate::context::Target;
 use crate::exit::Failure;
 use crate::values::{LeftoverFlags, tree_name};
 use crate::waiting::{self, WaitProgress};
-use crate::{human, output};
+use crate::{human, left_data, output};
 
 /// Stops everything in a tree, then deletes the tree
 #[derive(Debug, Args)]
@@ -38,10 +38,10 @@ impl DeleteCommand {
             let change = Change::delete(self.tree.clone(), self.leaving.leftover());
             let begun = Instant::now();
             if !self.wait {
-                connection.change(change).await?;
+                left_data::warn(&connection.change(change).await?.differences);
                 return output::emit(&format!("{root} is being deleted\n"));
             }
-            connection.change_within(change, self.timeout).await?;
+            left_data::warn(&connection.change_within(change, self.timeout).await?.differences);
             until_gone(connection, &root, begun, self.timeout).await?;
             output::emit(&format!("{root} is gone\n"))
         })

@@ -7,7 +7,7 @@ use pando_protocol::ids::Path;
 use pando_protocol::json::DifferenceJson;
 use pando_protocol::message::{Difference, Freshness};
 use pando_protocol::spec::TreeSpec;
-use pando_protocol::spec_file::{ChangedValue, changed_values};
+use pando_protocol::spec_file::{ChangedValue, SpecSources, changed_values};
 
 use crate::commands::job::NextTimes;
 use crate::connection::{Connection, Reading, with};
@@ -15,7 +15,7 @@ use crate::context::Target;
 use crate::exit::{Code, Failure};
 use crate::output::OutputFormat;
 use crate::spec_input::{SpecInput, fit_to_rules, keep_sizes, warn_about_labels};
-use crate::{differences, output};
+use crate::{differences, left_data, output};
 
 /// Shows what applying a spec file would change, with the old and the new values
 #[derive(Debug, Args)]
@@ -40,7 +40,7 @@ impl DiffCommand {
         let mut sources = self.input.read()?;
         let differs = with(target, async |connection| {
             fit_to_rules(connection, &mut sources, self.reading.freshness()).await?;
-            show_differences(connection, sources.bundle.spec, self.keep_size, self.reading).await
+            show_differences(connection, &sources, self.keep_size, self.reading).await
         });
         if differs.await? && self.exit_code {
             Err(Failure::already_reported(Code::Failed))
@@ -53,16 +53,18 @@ impl DiffCommand {
 /// Prints what applying a spec would change, and returns whether that is anything.
 pub async fn show_differences(
     connection: &Connection,
-    mut spec: TreeSpec,
+    sources: &SpecSources,
     keeps_sizes: bool,
     reading: Reading,
 ) -> Result<bool, Failure> {
+    let mut spec = sources.bundle.spec.clone();
     let unconfirmed = if keeps_sizes {
         keep_sizes(connection, &mut spec, reading.freshness()).await?
     } else {
         None
     };
-    let read = connection.diff(spec.clone(), reading.freshness()).await?;
+    let mut read = connection.diff(spec.clone(), reading.freshness()).await?;
+    left_data::look_at_volumes(connection, sources, &mut read.value).await;
     let differs = !read.value.is_empty();
     match reading.output {
         OutputFormat::Table => {
@@ -99,8 +101,9 @@ pub async fn show_differences(
             ))?;
             NextTimes::of(&spec).show(connection).await?;
         }
-        OutputFormat::Json => output::emit_json(&Vec::from_iter(read.value.into_iter().map(DifferenceJson::from)))?,
+        OutputFormat::Json => output::emit_json(&Vec::from_iter(read.value.iter().cloned().map(DifferenceJson::from)))?,
     }
+    left_data::warn(&read.value);
     warn_about_labels(connection, &spec).await;
     reading.judge(&unconfirmed.unwrap_or(read.view)).map(|()| differs)
 }

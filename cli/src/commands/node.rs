@@ -18,6 +18,7 @@ mod disk;
 mod drain;
 mod limits;
 mod remove;
+mod slow_stops;
 mod staying;
 mod undrain;
 mod upgrade;

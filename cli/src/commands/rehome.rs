@@ -1,18 +1,25 @@
 //! `pando rehome`: changes where a child with `place.stay` stays.
 
+use std::time::Duration;
+
 use clap::{ArgGroup, Args};
 use pando_protocol::deploy::{NewHome, PlannedChange};
 use pando_protocol::ids::{NodeName, Path};
-use pando_protocol::message::Change;
+use pando_protocol::message::{Change, Freshness};
+use pando_protocol::view::{Kind, State, TreeRow};
+use tokio::time::Instant;
 
-use crate::connection::with;
+use crate::connection::{Connection, with};
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::{output, values};
+use crate::stopping::until_stopped;
+use crate::waiting::{WaitLimit, unless_gone};
+use crate::{human, output, stderr, values};
 
 /// Lets a child with place.stay start in another folder than before, even in an empty one
 ///
-/// Pando copies no data, so restore the folder first. A child that runs must be stopped.
+/// Pando copies no data, so restore the folder first. A child that runs must be stopped. If it is still
+/// stopping, this waits until it has ended.
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("home").args(["accept", "to", "release"]).required(true))]
 pub struct RehomeCommand {
@@ -28,6 +35,9 @@ pub struct RehomeCommand {
     /// Start on any node, and stay there
     #[arg(long)]
     release: bool,
+    /// How long to wait for a stop that is under way [default: 60s beyond the child's shutdown time]
+    #[arg(long, value_name = "DURATION", value_parser = human::parse_duration)]
+    timeout: Option<Duration>,
 }
 
 impl RehomeCommand {
@@ -38,6 +48,7 @@ impl RehomeCommand {
             accept,
             to,
             release: _,
+            timeout,
         } = self;
         let (place, home) = match to {
             Some(node) => (node.to_string(), NewHome::Node(node)),
@@ -45,9 +56,47 @@ impl RehomeCommand {
             None => ("the node where it starts next".into(), NewHome::Any),
         };
         let change = Change::Planned(PlannedChange::Rehome(path.clone(), home));
-        with(target, async |connection| connection.change(change).await).await?;
+        with(target, async |connection| {
+            let stopped_on = await_stop(connection, &path, WaitLimit(timeout)).await;
+            let stopped_on = stopped_on.map_err(|why| why.context("nothing was changed"))?;
+            connection.change(change).await?;
+            if let Some(node) = stopped_on.filter(|node| !accept && node.as_str() != place) {
+                stderr::eprint_message(format_args!(
+                    "pando: warning: {path} was still stopping on {node}: if you have already copied its folder, copy \
+                     it again before you start it"
+                ));
+            }
+            Ok(())
+        })
+        .await?;
         output::emit(&format!(
             "{path} stays on {place}, with whatever its folder there holds\n"
         ))
     }
+}
+
+/// Waits if the child or a supervisor above it is stopping, unless its node is silent. Returns the node if it has waited.
+async fn await_stop(connection: &Connection, path: &Path, limit: WaitLimit) -> Result<Option<NodeName>, Failure> {
+    let begun = Instant::now();
+    connection.let_reads_wait_for_leader();
+    let root = Path::root(&path.tree());
+    let Some(read) = unless_gone(connection.tree(Some(root), Freshness::Linearizable).await)? else {
+        return Ok(None);
+    };
+    let rows = read.confirmed()?;
+    let is_live = |row: &TreeRow| row.path == *path && row.kind == Kind::Process && row.state != State::Unreachable;
+    let run = rows.iter().find(|row| is_live(row) && row.incarnation.is_some());
+    let stopping = rows
+        .iter()
+        .find(|row| row.state == State::Stopping && path.is_within(&row.path));
+    let Some((run, stopping)) = run.zip(stopping) else {
+        return Ok(None);
+    };
+    let is_over = |rows: &[TreeRow]| {
+        !rows
+            .iter()
+            .any(|row| is_live(row) && row.incarnation == run.incarnation)
+    };
+    until_stopped(connection, &stopping.path, begun, limit, is_over).await?;
+    Ok(run.node.clone())
 }

@@ -75,11 +75,7 @@ impl RevertCommand {
         let limit = timeout.unwrap_or(LONGEST_CALL);
         let changed = connection.change_within(change, limit).await?;
         let same = format!("{root} has that spec now: no child had to be changed");
-        output::emit(&differences::render(
-            &changed.differences,
-            &same,
-            output::wants_colour(),
-        ))?;
+        differences::show(&changed.differences, &same)?;
         if !self.wait {
             return Ok(());
         }

@@ -15,6 +15,8 @@ use crate::{human, output, stderr, values, waiting};
 
 /// Waits until every child that should run at or below a path is ready
 ///
+/// It also waits until the children that are being stopped have ended.
+///
 /// Exits with 0 once they are ready. Exits with 1 if the tree or a child fails (the causes are printed), a rolling update
 /// halts, or the timeout expires.
 #[derive(Debug, Args)]

@@ -24,6 +24,7 @@
 
 mod auth;
 pub mod background;
+mod carried;
 pub mod handlers;
 mod node_socket;
 pub mod problems;
@@ -49,6 +50,7 @@ pub use self::auth::caller::Caller;
 pub use self::auth::certificates::KnownRevocations;
 pub use self::auth::permissions::may_open;
 pub use self::background::trends::{SampleTimer, Trends};
+pub use self::carried::{CarriedConnection, CarriedConnections};
 pub use self::handlers::backup::encode_backup;
 pub use self::handlers::inspect::Inspection;
 pub use self::node_socket::{NodeSocket, SavedNodeSocket};
@@ -105,6 +107,8 @@ pub struct Api {
     pub problems: problems::ProblemMemory,
     /// The service addresses on which this node cannot listen.
     pub unserved: UnservedAddresses,
+    /// The connections to services that pass through this node.
+    pub carried: CarriedConnections,
     /// The troubles that this node knows of.
     pub troubles: Troubles,
     /// The revoked certificates, if this node holds no state.

@@ -58,6 +58,7 @@ fn start(cluster: &Cluster) -> (Api, ControlEnds) {
         clearing: Default::default(),
         problems: Default::default(),
         unserved: Default::default(),
+        carried: Default::default(),
         revocations: Default::default(),
         trends: Default::default(),
         troubles: Default::default(),

@@ -62,6 +62,8 @@ pub enum TroubleKind {
     ForeignNode,
     /// A node cannot listen on the address of a service.
     AddressTaken,
+    /// A sent file exists in two versions, because the child has changed it.
+    FileConflict,
     /// The lease of a node has almost run out.
     LeaseLate,
     /// The disk of a `cwd` or of a writable mount is full, or refuses writes.
@@ -76,7 +78,7 @@ pub enum TroubleKind {
 
 impl TroubleKind {
     /// Every kind.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::DiskFull,
         Self::DiskNearlyFull,
         Self::SlowDisk,
@@ -90,6 +92,7 @@ impl TroubleKind {
         Self::TwinRefused,
         Self::ForeignNode,
         Self::AddressTaken,
+        Self::FileConflict,
         Self::LeaseLate,
         Self::ChildDiskFull,
         Self::ChildDiskNearlyFull,
@@ -118,6 +121,7 @@ impl TroubleKind {
             Self::TwinRefused => "twin_refused",
             Self::ForeignNode => "foreign_node",
             Self::AddressTaken => "address_taken",
+            Self::FileConflict => "file_conflict",
             Self::LeaseLate => "lease_late",
             Self::ChildDiskFull => "child_disk_full",
             Self::ChildDiskNearlyFull => "child_disk_nearly_full",
@@ -146,6 +150,10 @@ impl TroubleKind {
                 "if its data disk is missing, stop the node and mount it; otherwise restore a backup or apply a spec"
             }
             Self::AddressTaken => "stop the program that uses the port, or give the service another address",
+            Self::FileConflict => {
+                "move the version that you do not want out of the folder; if it is in use, stop the child first, and give its \
+                 name to the other one; a -wal, -shm or -journal goes with its file"
+            }
             Self::LeaseLate => {
                 "if it runs out, children are killed; check the load and the network of the node and the leader"
             }

@@ -18,6 +18,7 @@ mod handover;
 mod listener;
 mod pump;
 mod routes;
+mod silence;
 mod sys;
 mod target;
 mod tunnel;
@@ -27,7 +28,8 @@ use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_node_api::UnservedAddresses;
+use pando_node_api::handlers::local::LocalChildren;
+use pando_node_api::{CarriedConnections, UnservedAddresses};
 use pando_node_consensus::troubles::{TroubleKind, Troubles};
 use pando_node_host::threads::forwarding;
 use pando_node_host::transport::Credentials;
@@ -56,6 +58,10 @@ struct Forwarder {
     credentials: Credentials,
     routes: watch::Receiver<Arc<RoutingTable>>,
     children: PortBoard,
+    local: LocalChildren,
+    /// The configured lease. The one in use may be longer.
+    lease: Duration,
+    carried: CarriedConnections,
     unserved: UnservedAddresses,
     spare: SpareTunnels,
     handshakes: HandshakeTurns,
@@ -116,8 +122,12 @@ pub struct ServiceSetup {
     pub credentials: Credentials,
     /// Where the services run.
     pub routes: watch::Receiver<Arc<RoutingTable>>,
-    /// The ports of its children.
-    pub children: PortBoard,
+    /// Its children.
+    pub children: LocalChildren,
+    /// Its configured lease.
+    pub lease: Duration,
+    /// Receives the connections that pass through it.
+    pub carried: CarriedConnections,
     /// Receives the addresses on which it cannot listen.
     pub unserved: UnservedAddresses,
     /// Its troubles.
@@ -144,6 +154,8 @@ pub fn serve(
         credentials,
         routes,
         children,
+        lease,
+        carried,
         unserved,
         troubles,
         counts,
@@ -157,7 +169,10 @@ pub fn serve(
         advertise,
         credentials,
         routes,
-        children,
+        children: children.board().ports.clone(),
+        local: children,
+        lease,
+        carried,
         unserved,
         spare: SpareTunnels::new(limit / 4),
         handshakes: HandshakeTurns::new(dial),

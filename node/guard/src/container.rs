@@ -16,6 +16,7 @@ mod config;
 mod image_paths;
 mod own_mounts;
 mod program;
+mod read_only;
 mod runtime;
 
 use std::ffi::OsString;
@@ -116,8 +117,13 @@ impl ContainerPlan {
         let subcommand = if is_probe { "exec" } else { "run" };
         // The reaper executes this command line. So `/proc/self/exe` is the build of the guard, even after an upgrade
         // has replaced the program's file.
+        let mut program = "/proc/self/exe".to_owned();
+        if !is_probe && self.mounts.iter().any(|mount| mount.read_only) {
+            // The guard of 0.8 would hide the disks below such a mount, so the build of the node starts this container.
+            program = format!("/proc/{}/exe", std::process::id());
+        }
         let own = [
-            "/proc/self/exe",
+            &program,
             "container",
             subcommand,
             &serde_json::to_string(self).unwrap_or_default(),
@@ -198,7 +204,7 @@ fn start(arguments: &[String]) -> Result<(StartedContainer, File), String> {
         .then(program::start_first_process)
         .transpose()
         .map_err(cannot("make its process 1"))?;
-    let config = config::container(&plan, process, mounts, &folder.join("root"), cgroup.as_deref(), first)?;
+    let config = config::container(&plan, process, mounts, &folder, cgroup.as_deref(), first)?;
     fs::write("bundle/config.json", config.to_string()).map_err(cannot("write its settings"))?;
     let of_image = if plan.uses_signal_of_image {
         settings.stop_signal

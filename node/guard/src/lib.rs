@@ -68,7 +68,7 @@ pub mod tree;
 pub use clock::BootTime;
 pub use descendants::kill_descendants;
 pub use lock::{GuardLock, LOCK_FILE, LockError};
-pub use marks::{MARK_VARIABLE, mark};
+pub use marks::{MARK_VARIABLE, keep_copy_of_mark, mark};
 pub use obituary::{LONGEST_OBITUARY, OBITUARY_LIMIT, ObituaryContext, SendObituary, deliver};
 pub use own_child::OwnChild;
 pub use remedy::remedy;

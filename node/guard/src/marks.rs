@@ -7,11 +7,14 @@
 //! - As its soft `RLIMIT_LOCKS`. Linux does not enforce that limit, but it keeps the value through `fork`, `exec`,
 //!   `setsid` and changes of the user, and it shows the value even for processes that are not dumpable.
 
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::{fs, io};
 
 use pando_protocol::replace::FileReplacement;
 use rustix::process::{Resource, Rlimit};
+
+use crate::lock::LOCK_FILE;
 
 /// The variable that carries the mark.
 pub const MARK_VARIABLE: &str = "PANDO_MARK";
@@ -20,19 +23,64 @@ pub(super) const MARK_FILE: &str = "mark";
 
 /// The *mark* of a data folder: a random id that all processes of the node's children carry, so that leftover ones can
 /// be found. The first call creates the id, and stores it in the folder.
+///
+/// A new mark would hide the leftovers of the old one. So the lock file holds a copy, which replaces a damaged file.
 #[expect(clippy::disallowed_methods, reason = "the lint checks its callers")]
 pub fn mark(data: &Path) -> io::Result<String> {
     let path = data.join(MARK_FILE);
-    match fs::read_to_string(&path) {
-        Ok(mark) if !mark.trim().is_empty() => return Ok(mark.trim().to_owned()),
-        Ok(_) => {}
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => return Err(error),
+    let stored = match fs::read(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        read => read?,
+    };
+    let stored = String::from_utf8_lossy(&stored);
+    let stored = stored.trim();
+    let mark = match read_copy(data) {
+        Some(copy) => copy,
+        None if is_valid(stored) => stored.to_owned(),
+        None => format!("{:032x}", rand::random::<u128>()),
+    };
+    if mark != stored {
+        if !stored.is_empty() {
+            tracing::warn!(file = %path.display(), "a file is damaged and is written again: check the disk");
+        }
+        fs::create_dir_all(data)?;
+        FileReplacement::of(&path).write(mark.as_bytes())?;
     }
-    fs::create_dir_all(data)?;
-    let mark = format!("{:032x}", rand::random::<u128>());
-    FileReplacement::of(&path).write(mark.as_bytes())?;
     Ok(mark)
+}
+
+/// Writes the copy of the mark into the lock file. It needs no sync, because no process outlives a power cut.
+#[expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
+pub fn keep_copy_of_mark(data: &Path, mark: &str) -> io::Result<()> {
+    if read_copy(data).is_some() {
+        return Ok(());
+    }
+    let lock = fs::OpenOptions::new()
+        .write(true)
+        .truncate(true)
+        .open(data.join(LOCK_FILE))?;
+    lock.write_all_at(copy_of(mark, lock.metadata()?.ino()).as_bytes(), 0)
+}
+
+#[expect(clippy::disallowed_methods, reason = "the lint checks the callers of `mark`")]
+fn read_copy(data: &Path) -> Option<String> {
+    let lock = data.join(LOCK_FILE);
+    let text = fs::read_to_string(&lock).ok()?;
+    let (mark, _) = text.split_once(' ')?;
+    if text == copy_of(mark, lock.metadata().ok()?.ino()) {
+        Some(mark.to_owned())
+    } else {
+        None
+    }
+}
+
+/// The mark with a checksum. That includes the inode of the lock, so the copy does not count in a copied data folder.
+fn copy_of(mark: &str, inode: u64) -> String {
+    format!("{mark} {:x}\n", limit_of(format!("{mark} {inode}").as_bytes()))
+}
+
+fn is_valid(mark: &str) -> bool {
+    mark.len() == 32 && mark.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 /// Converts a mark, the random id of a data folder, into the `RLIMIT_LOCKS` value that tags the processes of that node.
@@ -55,4 +103,27 @@ pub(super) fn mark_this_process(limit: u64) {
             maximum: None,
         },
     );
+}
+
+#[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "a test may block")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_mark_returns_from_its_copy_or_is_replaced() {
+        let data = tempfile::tempdir().unwrap();
+        let write = |name, bytes: &[u8]| fs::write(data.path().join(name), bytes).unwrap();
+        write(LOCK_FILE, b"");
+        let first = mark(data.path()).unwrap();
+        keep_copy_of_mark(data.path(), &first).unwrap();
+        for damaged in [&[0; 32][..], &[b'a'; 32], b"\xff", b""] {
+            write(MARK_FILE, damaged);
+            assert_eq!(mark(data.path()).unwrap(), first);
+        }
+        write(LOCK_FILE, format!("{} 1\n", "a".repeat(32)).as_bytes());
+        assert_eq!(mark(data.path()).unwrap(), first);
+        write(MARK_FILE, &[0; 32]);
+        assert!(is_valid(&mark(data.path()).unwrap()));
+    }
 }

@@ -6,6 +6,7 @@
     reason = "in a reaper or its child, which hold up only their run"
 )]
 
+use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::fd::OwnedFd;
@@ -32,12 +33,23 @@ pub fn open_own_folder(work: &Path, own: &str) -> io::Result<OwnedFd> {
             fchmod(&folder, Mode::from_raw_mode(mode | TRAVERSE))?;
         }
         let open = || openat(&folder, name, FOLDER, Mode::empty());
-        folder = open().or_else(|_| match mkdirat(&folder, name, Mode::RWXU) {
+        let opened = open().or_else(|_| match mkdirat(&folder, name, Mode::RWXU) {
             Ok(()) | Err(Errno::EXIST) => open(),
             Err(error) => Err(error),
-        })?;
+        });
+        folder = match opened {
+            Err(Errno::NOTDIR | Errno::LOOP) => return Err(no_folder(name.as_ref())),
+            opened => opened?,
+        };
     }
     Ok(folder)
+}
+
+/// The error for an entry that should be a folder.
+pub fn no_folder(name: &OsStr) -> io::Error {
+    io::Error::other(format!(
+        "{name:?} is a file or a symbolic link, but must be a folder: rename it, and use a bind mount to reach another disk"
+    ))
 }
 
 /// Denies other users access to the specs, messages, files and logs in a data folder. Earlier releases left them

@@ -9,7 +9,7 @@ use std::{fs, io};
 use rustix::process::Pid;
 
 pub use self::memberships::Membership;
-pub use self::mounts::{ensure_no_mount_in, lists_mount_in};
+pub use self::mounts::{ensure_no_mount_in, lists_mount_in, mounts_below};
 
 /// The fields of `/proc/PID/stat` that Pando uses.
 #[derive(Debug, Clone, PartialEq, Eq)]

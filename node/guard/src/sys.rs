@@ -20,6 +20,30 @@ pub(crate) fn unshare_mounts() -> io::Result<()> {
     }
 }
 
+/// Makes a mount and all mounts below it read-only. This needs Linux 5.12.
+pub(crate) fn make_read_only_recursively(mount: &CStr) -> io::Result<()> {
+    const AT_RECURSIVE: libc::c_uint = 0x8000;
+    const MOUNT_ATTR_RDONLY: u64 = 1;
+    // The first field of `struct mount_attr` has the attributes to set.
+    let attributes: [u64; 4] = [MOUNT_ATTR_RDONLY, 0, 0, 0];
+    // SAFETY: the path ends with a zero byte, and the array has the layout and the size that are passed. Both are only read.
+    let result = unsafe {
+        libc::syscall(
+            libc::SYS_mount_setattr,
+            libc::AT_FDCWD,
+            mount.as_ptr(),
+            AT_RECURSIVE,
+            attributes.as_ptr(),
+            size_of_val(&attributes),
+        )
+    };
+    if result == 0 {
+        Ok(())
+    } else {
+        Err(io::Error::last_os_error())
+    }
+}
+
 /// Puts the future children of this process into a new PID namespace. The first of them becomes its process 1.
 pub(crate) fn unshare_pids() -> io::Result<()> {
     // SAFETY: this flag changes no memory and no descriptor of the process.

@@ -97,6 +97,8 @@ pub enum PeerCall {
     Disk(Vec<Path>),
     /// Checks, begins or watches the receiver's upgrade in place. The answer is a [`PeerAnswer::Led`].
     Handover(pando_protocol::handover::HandoverStep),
+    /// Asks about the volumes of a child on the receiver. The answer is a [`PeerAnswer::Led`].
+    UnusedVolumes(Box<pando_protocol::left_data::VolumeQuestion>),
 }
 
 /// A message whose sender waits for its reply.

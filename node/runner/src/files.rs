@@ -9,6 +9,7 @@
 mod archive;
 mod awaited;
 mod conflicts;
+mod content;
 mod download;
 mod durability;
 mod eviction;
@@ -17,13 +18,20 @@ mod folder;
 mod folder_turns;
 mod image;
 mod install;
+mod journals;
+mod ledger;
 mod leftovers;
 mod named;
+mod node_lists;
 mod packages;
 mod proxies;
 mod release;
+mod second_versions;
 mod shared_work;
+mod small_files;
 mod unpacked;
+mod update;
+mod verdict;
 mod web;
 mod writer;
 
@@ -52,8 +60,10 @@ pub use self::durability::adopt_packages;
 pub use self::folder::{FileFolder, SparingWriter};
 use self::folder_turns::{FolderTurns, StepLength};
 use self::install::ChildFolder;
+pub use self::ledger::ledger_paths;
 pub use self::leftovers::RecentStarts;
 pub use self::release::installed_paths;
+pub use self::second_versions::SecondVersion;
 use self::shared_work::SharedWork;
 pub use self::unpacked::{unpack_into, unpacked_folder};
 
@@ -85,6 +95,8 @@ pub struct NodeFiles {
     unpacking_turn: Arc<Mutex<()>>,
     /// Wakes the task that maintains the stored files, if one of them may be missing or no longer needed.
     pub changed: Arc<Notify>,
+    /// Wakes the task that reports second versions, after a staying child has got its files.
+    pub installed: Arc<Notify>,
 }
 
 impl NodeFiles {
@@ -106,6 +118,7 @@ impl NodeFiles {
             unpacking: SharedWork::default(),
             unpacking_turn: Arc::default(),
             changed: Arc::default(),
+            installed: Arc::default(),
         }
     }
 
@@ -174,31 +187,46 @@ impl NodeFiles {
         spec: Arc<ProcessSpec>,
     ) -> Result<(), String> {
         let shown = self.awaited.add(path, run);
-        self.install_packages(&shown, child, &spec).await?;
-        let known = spec.clone();
-        let missing = self
-            .in_folder(child, StepLength::Short, move |folder| Ok(folder.missing(&known.files)))
-            .await?;
-        for file in missing {
-            let source = || shown.during_download(&file.to, self.source(&file, &spec));
-            // Try the copy twice. If the node's stored file is damaged, the first copy deletes it, and the second call
-            // of `source` fetches it again.
-            if self.copy(child, &file, source().await?).await.is_err() {
-                self.copy(child, &file, source().await?).await?;
+        if spec.place.stay {
+            self.adopt(child, &spec, false).await;
+        }
+        for _ in 0..INSTALL_ROUNDS {
+            let lacking = self.update_folder(&shown, child, &spec).await?;
+            if lacking.is_empty() {
+                if spec.place.stay {
+                    self.installed.notify_one();
+                }
+                return Ok(());
+            }
+            for file in lacking {
+                shown.during_download(&file.to, self.source(&file, &spec)).await?;
             }
         }
-        Ok(())
+        Err("its files keep getting lost or damaged on this node: check the disk".into())
     }
 
-    async fn copy(&self, child: &str, file: &ChildFile, from: FileFolder) -> Result<(), String> {
-        let file = file.clone();
-        let length = if file.url.is_some() {
-            StepLength::Long
-        } else {
-            StepLength::Short
-        };
-        self.in_folder(child, length, move |folder| folder.copy(&file, &from))
-            .await
+    /// The first sent files that exist in two versions, each with its child.
+    pub async fn second_versions(&self, most: usize) -> Result<Vec<(Path, SecondVersion)>, String> {
+        let data = self.data.clone();
+        let mut found = Vec::new();
+        for path in on_own_thread(move || Ok(second_versions::indexed(&data))).await? {
+            if found.len() >= most {
+                break;
+            }
+            let child = &path.as_str()[1..];
+            let folder = ChildFolder::new(&self.data, child);
+            let room = most - found.len();
+            let versions = on_own_thread(move || Ok(folder.second_versions(room))).await?;
+            if versions.is_empty() {
+                let forget = |folder: ChildFolder| {
+                    folder.forget_second_versions();
+                    Ok(())
+                };
+                self.in_folder(child, StepLength::Short, forget).await?;
+            }
+            found.extend(versions.into_iter().map(|version| (path.clone(), version)));
+        }
+        Ok(found)
     }
 
     /// Brings a file onto this node, and returns the folder that has it.
@@ -338,6 +366,9 @@ const DOWNLOAD_POLL: Duration = Duration::from_secs(1);
 /// The start of a child fails if no voter supplies one of its files for this long. That is enough time for a voter to
 /// restart.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
+/// The first round of an installation finds the files that the node lacks, the second those that are damaged, and the third
+/// writes those too.
+const INSTALL_ROUNDS: usize = 3;
 /// The pause between two attempts to fetch a file from the voters.
 const FETCH_AGAIN: Duration = Duration::from_millis(250);
 

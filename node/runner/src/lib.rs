@@ -34,6 +34,7 @@ pub mod children;
 mod error;
 pub mod files;
 pub mod lease;
+pub mod left_data;
 pub mod logs;
 mod messages;
 mod own_folder;

@@ -59,12 +59,11 @@ impl SessionRecord {
     /// The lock and the kills cover only this machine and data folder, which `here` identifies. Sessions that began
     /// elsewhere, as in a copied data folder, are unproven, so the cluster waits until their leases end.
     ///
-    /// An invalid line is left out too. It was being written when the machine stopped, so no run started under that
-    /// session.
+    /// An invalid line is left out too. The node then claims nothing about that session, which ends with its lease.
     #[expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
     pub fn open(folder: &Path, here: ProcessScope) -> io::Result<Self> {
-        let text = match fs::read_to_string(folder.join(FILE)) {
-            Ok(text) => text,
+        let text = match fs::read(folder.join(FILE)) {
+            Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
             Err(error) => return Err(error),
         };
@@ -223,6 +222,13 @@ impl SessionRecord {
 
 /// Reads a session, its scope, and whether a shutdown has stopped all its children.
 fn parse_line(line: &str) -> Option<(SessionId, ProcessScope, bool)> {
+    // A damaged boot id would pass for that of an earlier boot, and so for a proof.
+    if !line
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b" ,-".contains(&byte))
+    {
+        return None;
+    }
     let (session, scope) = line.split_once(' ')?;
     let (scope, is_stopped) = match scope.rsplit_once(' ') {
         Some((scope, STOPPED)) => (scope, true),
@@ -364,6 +370,20 @@ mod tests {
                 (SessionId(4), Surroundings::OtherUser),
             ]
         );
+    }
+
+    #[test]
+    fn a_damaged_line_proves_nothing_and_spoils_no_other() {
+        let folder = tempfile::tempdir().unwrap();
+        let scope = example_scope().encode();
+        let scope = scope.as_bytes();
+        fs::write(
+            folder.path().join(FILE),
+            [b"3 \xff", scope, b"\n4 \0", scope, b"\n5 ", scope].concat(),
+        )
+        .unwrap();
+        let record = SessionRecord::open(folder.path(), example_scope()).unwrap();
+        assert_eq!((record.sessions(), record.unproven()), (vec![SessionId(5)], vec![]));
     }
 
     #[test]

@@ -1,11 +1,13 @@
 //! Lists and measures the folders of children. The functions that read the disk block, and follow no symbolic link.
 #![expect(clippy::disallowed_methods, reason = "the callers run on threads of their own")]
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path as FilePath, PathBuf};
 
 use pando_node_guard::container::changes_folder;
+use pando_node_guard::procfs::mounts_below;
 use pando_protocol::ids::{Incarnation, Path};
 
 use crate::own_folder::OF_RUNS;
@@ -29,6 +31,22 @@ pub fn subfolders(data: &FilePath, parent: Option<&Path>) -> Vec<Path> {
     folders
         .filter_map(|entry| format!("{prefix}/{}", entry.file_name().to_str()?).parse().ok())
         .collect()
+}
+
+/// The mount points below `work/`. Each comes with the running child that has it, or else with the nearest path.
+pub fn mounted_folders(data: &FilePath, running: &BTreeSet<Path>) -> BTreeMap<String, Path> {
+    let work = data.join("work");
+    let mut found = BTreeMap::new();
+    for point in mounts_below(&work).unwrap_or_default() {
+        let paths = point
+            .ancestors()
+            .filter_map(|above| format!("/{}", above.display()).parse().ok());
+        let paths: Vec<Path> = paths.collect();
+        if let Some(child) = paths.iter().find(|path| running.contains(*path)).or(paths.first()) {
+            found.insert(work.join(point).display().to_string(), child.clone());
+        }
+    }
+    found
 }
 
 /// The bytes and the inodes that these files and folders take. Other file systems that are mounted in them do not count.

@@ -18,6 +18,7 @@ use crate::state::clients::earlier_reply;
 use crate::state::cluster::Cluster;
 use crate::state::transition::Transition;
 use crate::tree::archives::with_marked_archives;
+use crate::tree::left_data;
 use crate::tree::revert::{PoolSizes, revert};
 use crate::tree::specs::SpecOrigin;
 use crate::versions::TIMERS_ONCE_PER_ENTRY;
@@ -174,6 +175,7 @@ impl Transition<'_> {
             Operation::Revert { tree, to, leftover } => (revert(self, tree, to, leftover, PoolSizes::Restored)?, None),
             Operation::Planned(PlannedChange::Rehome(path, to)) => (self.rehome(path, to)?, None),
             Operation::Planned(PlannedChange::ExpectReturn(node)) => (self.expect_return(node)?, None),
+            Operation::Planned(PlannedChange::FoldersPruned(node, paths)) => (self.folders_pruned(node, paths), None),
             Operation::Planned(change) => (self.change_plans(change)?, None),
             Operation::Delete(tree, leftover) => (self.delete(tree, leftover)?, None),
             Operation::Scale { pool, count } => (self.scale(pool, count)?, None),
@@ -235,7 +237,9 @@ fn within_bounds(mut changed: Changed) -> Changed {
              keys,
              waits_for,
              at_once,
+             left,
          }| {
+            bytes += left.iter().map(left_data::bytes_of).sum::<usize>();
             bytes += at_once.map_or(0, |_| 12);
             bytes += waits_for.as_ref().map_or(0, |path| path.as_str().len() + 8);
             bytes += path.as_str().len() + keys.iter().map(|key| key.len() + 1).sum::<usize>() + 3;

@@ -383,6 +383,8 @@ event_kinds! {
     RecoveryFinished = "recovery_finished",
     /// A command or a new spec has ended the tries.
     RecoveryCancelled = "recovery_cancelled",
+    /// A child with `place.stay` has returned to its path, but not to the folder that it had left.
+    ChildStartedAfresh = "child_started_afresh",
 }
 
 /// The leader and the members of the Raft group.

@@ -22,6 +22,7 @@ use crate::state::deferred::{PlacementRetry, SessionTeardown};
 use crate::state::dependency_waits::DependencyWait;
 use crate::state::index::Index;
 use crate::state::intensity::{Crash, Window};
+use crate::state::left_folders::LeftFolder;
 use crate::state::restore::{RestoreProgress, UnfinishedRestore};
 use crate::state::rollouts::{Replacement, Rollout};
 use crate::state::schedules::{Schedule, ScheduleId};
@@ -119,6 +120,8 @@ pub enum Part {
     Task(Path, Duration),
     /// The state of a key of a mailbox. Since version 7 of the rules.
     KeyState(Path, Arc<str>, Payload),
+    /// The folder of a staying child that is gone. Since version 9 of the rules.
+    LeftFolder(Path, LeftFolder),
 }
 
 /// Splits the state into the records of a snapshot, in the order that [`from_parts`] expects. The iterator holds a
@@ -147,6 +150,7 @@ fn own_parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
         dependency_waits,
         spawned,
         tasks,
+        left_folders,
         members,
         nodes,
         placement,
@@ -163,6 +167,7 @@ fn own_parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
         teardowns,
         index: _,
     } = cluster.clone();
+    let left_folders = left_folders.all().clone().into_iter();
     std::iter::once(Part::Head(head))
         .chain(trees.into_iter().map(|(name, spec)| Part::Tree(name, spec)))
         .chain(
@@ -235,6 +240,7 @@ fn own_parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
                 .map(|(child, values)| Part::Spawned(child, values)),
         )
         .chain(tasks.of.into_iter().map(|(root, deadline)| Part::Task(root, deadline)))
+        .chain(left_folders.map(|(path, folder)| Part::LeftFolder(path, folder)))
         .chain(placement.apart().clone().into_iter().map(Part::Apart))
         .chain(placement.paused_until().map(Part::QueueResumes))
         .chain(teardowns.into_iter().map(Part::SessionTeardown))
@@ -357,6 +363,7 @@ pub(crate) fn with_parts(mut cluster: Cluster, parts: impl Iterator<Item = Part>
             Part::Dependent(child, not_before, wait) => cluster.dependency_waits.join(child, not_before, wait),
             Part::Spawned(child, values) => cluster.spawned.insert(child, values),
             Part::Task(root, deadline) => cluster.tasks.set(root, deadline),
+            Part::LeftFolder(path, folder) => cluster.left_folders.insert(path, folder),
             Part::Apart(path) => cluster.placement.note_apart(path),
             Part::QueueResumes(at) => cluster.placement.pause(at),
             Part::SessionTeardown(teardown) => cluster.teardowns.push(teardown),

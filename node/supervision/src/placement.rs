@@ -9,6 +9,7 @@ pub(crate) mod exclusion;
 pub(crate) mod fit;
 pub(crate) mod gathering;
 pub(crate) mod homes;
+mod left_folders;
 pub(crate) mod pinned;
 mod queue;
 pub(crate) mod reservations;

@@ -15,6 +15,7 @@ pub(crate) mod groups;
 pub mod history;
 pub(crate) mod index;
 pub mod intensity;
+pub mod left_folders;
 pub(crate) mod mailbox;
 pub mod nearest;
 pub mod numbered;

@@ -10,6 +10,7 @@ mod exec;
 mod handover;
 pub(crate) mod isolation;
 pub(crate) mod jobs;
+pub(crate) mod left_data;
 pub(crate) mod operators;
 mod recovery;
 pub mod revert;

@@ -449,6 +449,18 @@ pub const FULL_MAILBOX_EXCEPTIONS: RuleChange = RuleChange(RULES_8);
 /// Before, it stayed unreachable unless the node could prove that all its processes were gone.
 pub const RESTART_IN_SAME_FOLDER: RuleChange = RuleChange(RULES_9);
 
+/// A child with `place.stay` that returns to its path returns to its folder, and a change names the data that it leaves.
+/// Before, the record of the folder ended with the child.
+pub const REMEMBER_FOLDERS: RuleChange = RuleChange(RULES_9);
+
+/// A restart stops the task of `pando exec`, and nothing starts it again.
+/// Before, its command ran a second time.
+pub const EXEC_RUNS_ONCE: RuleChange = RuleChange(RULES_9);
+
+/// The task of `pando exec` may start on a drained node, and run to its end there.
+/// Before, it was refused.
+pub const EXEC_ON_DRAINED_NODE: RuleChange = RuleChange(RULES_9);
+
 impl RuleChange {
     /// The first version of the rules that has this change.
     pub fn version(self) -> u32 {

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::SpecSources;
 use crate::types::ids::Path;
-use crate::types::package::ArchiveFormat;
+use crate::types::package::{ArchiveFormat, Image};
 use crate::types::spec::{Pool, TreeSpec, Work};
 
 /// A larger file in the archive of an image is not its configuration.
@@ -24,9 +24,15 @@ impl SpecSources {
         let children = self.bundle.spec.children_with_files().into_iter();
         let volumes = children.filter_map(|(at, process)| {
             let archive = &self.source_of(&process.image.as_ref()?.archive)?.path;
-            Some((at, known.entry(archive).or_insert_with(|| volume_in(archive)).clone()?))
+            let volumes = known.entry(archive).or_insert_with(|| volumes_in(archive));
+            Some((at, volumes.as_ref()?.first()?.clone()))
         });
         volumes.collect()
+    }
+
+    /// All volumes that an image declares. It is `None` unless the image is a local tar or tar.gz archive.
+    pub fn volumes_of(&self, image: &Image) -> Option<Vec<String>> {
+        volumes_in(&self.source_of(&image.archive)?.path)
     }
 }
 
@@ -52,11 +58,11 @@ impl TreeSpec {
     }
 }
 
-fn volume_in(archive: &FilePath) -> Option<String> {
+fn volumes_in(archive: &FilePath) -> Option<Vec<String>> {
     let file = File::open(archive).ok()?;
     match File::open(archive).and_then(ArchiveFormat::of).ok()? {
-        ArchiveFormat::Tar => volume_among(tar::Archive::new(file).entries_with_seek().ok()?),
-        ArchiveFormat::Gzip => volume_among(
+        ArchiveFormat::Tar => volumes_among(tar::Archive::new(file).entries_with_seek().ok()?),
+        ArchiveFormat::Gzip => volumes_among(
             tar::Archive::new(flate2::read::MultiGzDecoder::new(file))
                 .entries()
                 .ok()?,
@@ -65,14 +71,16 @@ fn volume_in(archive: &FilePath) -> Option<String> {
     }
 }
 
-fn volume_among(entries: tar::Entries<'_, impl Read>) -> Option<String> {
+fn volumes_among(entries: tar::Entries<'_, impl Read>) -> Option<Vec<String>> {
+    let mut has_configuration = false;
     // The names do not matter here. Without `raw`, the library would read a name of any length into memory.
-    entries
-        .raw(true)
-        .map_while(Result::ok)
-        .filter(|entry| entry.size() <= MAX_CONFIGURATION)
-        .find_map(|entry| {
-            let file: Value = serde_json::from_reader(BufReader::new(entry)).ok()?;
-            file["config"]["Volumes"].as_object()?.keys().next().cloned()
-        })
+    let entries = entries.raw(true).map_while(Result::ok);
+    for entry in entries.filter(|entry| entry.size() <= MAX_CONFIGURATION) {
+        let file: Value = serde_json::from_reader(BufReader::new(entry)).unwrap_or_default();
+        if let Some(volumes) = file["config"]["Volumes"].as_object().filter(|all| !all.is_empty()) {
+            return Some(volumes.keys().cloned().collect());
+        }
+        has_configuration |= file["architecture"].is_string();
+    }
+    has_configuration.then(Vec::new)
 }

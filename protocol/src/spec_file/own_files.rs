@@ -5,6 +5,7 @@ use std::io::Read;
 use std::path::Path;
 
 use super::{LocalPackage, SpecSources};
+use crate::types::left_data::VOLUMES;
 use crate::types::package::Package;
 use crate::types::spec::{MAX_COMMAND_BYTES, Pool, ProcessSpec, SpecMistake, Work};
 use crate::types::variable_file::VariableFile;
@@ -34,6 +35,8 @@ impl SpecSources {
                     what: format!("{path:?}: {what}"),
                 };
                 match self.sent_as(process, Path::new(path.trim_start_matches("./"))) {
+                    // The node has made this folder for a volume.
+                    Sent::Nothing if key == "mounts" && Path::new(path).starts_with(VOLUMES) => {}
                     Sent::Nothing if path.starts_with('-') => warnings.push(about(
                         "a leading - does not make a file optional, but is part of its name: remove it",
                     )),

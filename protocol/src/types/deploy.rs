@@ -45,6 +45,8 @@ pub enum PlannedChange {
     Rehome(Path, NewHome),
     /// Announces a restart of this node. Its children with `on_disconnect = "keep"` wait for its return.
     ExpectReturn(NodeName),
+    /// Reports that this node has deleted the folders at and below these paths.
+    FoldersPruned(NodeName, Vec<Path>),
 }
 
 /// Where a child with `place.stay` runs from now on. It takes its folder there as it is.

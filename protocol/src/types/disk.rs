@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::types::checksum::Checksum;
+use crate::types::codec::table as added;
 use crate::types::ids::Path;
 use crate::types::package::Package;
 
@@ -47,6 +48,9 @@ pub struct FolderUsage {
     pub inodes: u64,
     /// Whether a leader has confirmed that the cluster has no such path.
     pub is_gone: bool,
+    /// Whether the folder is gone, and holds data of a child with `place.stay`.
+    #[serde(default, with = "added::MarkedFolder")]
+    pub has_marker: bool,
 }
 
 impl FolderUsage {
@@ -57,6 +61,7 @@ impl FolderUsage {
             bytes,
             inodes,
             is_gone,
+            has_marker: false,
         }
     }
 }

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::types::checksum::Checksum;
 use crate::types::ids::{NodeName, Path};
+use crate::types::left_data::VolumeQuestion;
 pub use crate::types::spec::files::{ChildFile, MAX_CHILD_FILES, MAX_TREE_FILES};
 use crate::types::spec::{Label, ProcessSpec};
 
@@ -47,6 +48,8 @@ pub enum FileCall {
         /// The next spec of the child.
         spec: Arc<ProcessSpec>,
     },
+    /// Asks a node about the volumes of a child: [`FileReply::UnusedVolumes`].
+    UnusedVolumes(NodeName, Box<VolumeQuestion>),
 }
 
 /// The answer to a [`FileCall`].
@@ -60,6 +63,8 @@ pub enum FileReply {
     Content(Bytes),
     /// These nodes are still downloading. The client repeats its request until the list is empty.
     Downloading(Vec<NodeName>),
+    /// The paths in the container whose data the next spec does not use.
+    UnusedVolumes(Vec<String>),
 }
 
 impl FileCall {

@@ -1,8 +1,17 @@
 //! The upgrade of a node in place, during which its children keep running. See `docs/upgrading.md`.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+
+use crate::types::codec::table as added;
+use crate::types::ids::Path;
+
+/// If a node shuts down or restarts without a handover, all its children together have this long to stop.
+pub const SHUTDOWN_LIMIT: Duration = Duration::from_secs(30);
+/// Each child gets at least this much of [`SHUTDOWN_LIMIT`]. It equals the default grace period.
+pub const LEAST_GRACE: Duration = Duration::from_secs(5);
 
 /// A node has at least this lease while it hands its children over to its new program.
 pub const HANDOVER_LEASE: Duration = Duration::from_secs(60);
@@ -35,6 +44,9 @@ pub struct HandoverStatus {
     pub obstacle: Option<String>,
     /// The progress of the last handover.
     pub stage: HandoverStage,
+    /// The number of open connections that pass through the node, by service. An older node does not count them.
+    #[serde(default, with = "added::CarriedConnections")]
+    pub connections: Option<BTreeMap<Path, u64>>,
 }
 
 /// The progress of a handover.

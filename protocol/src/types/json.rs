@@ -6,6 +6,7 @@ use utoipa::ToSchema;
 
 use crate::types::ids::{Incarnation, NodeName, Path, TokenName};
 use crate::types::keyed::Marks;
+use crate::types::left_data::LeftData;
 use crate::types::mail::{DeadLetterRow, Duplicates, MessageRow, Sent, Shown};
 use crate::types::message::{Difference, DifferenceKind, LogLine, ViewAge};
 use crate::types::problem::Problem;
@@ -174,12 +175,36 @@ pub struct DifferenceJson {
     at_once: Option<u32>,
     /// The keys of the spec that differ.
     keys: Vec<String>,
+    /// The data that children with `place.stay` stop using. It is left out if there is none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    left_data: Option<Vec<LeftDataJson>>,
     path: Path,
     /// The stopped supervisor or removed child for which this member must wait before it starts. It is left out if
     /// there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     waits_for: Option<Path>,
     what: DifferenceKind,
+}
+
+/// Data that a change leaves behind.
+#[derive(Debug, Serialize, ToSchema)]
+struct LeftDataJson {
+    /// The node that has the data.
+    node: NodeName,
+    /// The child that has written it.
+    path: Path,
+    /// A sentence that says which data it is, and where it lies.
+    warning: String,
+}
+
+impl From<LeftData> for LeftDataJson {
+    fn from(left: LeftData) -> Self {
+        Self {
+            warning: left.to_string(),
+            node: left.node,
+            path: left.path,
+        }
+    }
 }
 
 impl From<Difference> for DifferenceJson {
@@ -190,11 +215,13 @@ impl From<Difference> for DifferenceJson {
             keys,
             waits_for,
             at_once,
+            left,
         }: Difference,
     ) -> Self {
         Self {
             at_once,
             keys,
+            left_data: (!left.is_empty()).then(|| left.into_iter().map(Into::into).collect()),
             path,
             waits_for,
             what,

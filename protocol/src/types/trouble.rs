@@ -12,7 +12,7 @@ use crate::types::ids::{NodeName, Path};
 pub struct Trouble {
     /// The kind of trouble: `slow_disk`, `log_stalled`, `voter_behind`, `wrong_clock`, `tcp_blocked`, `broken_link`,
     /// `certificate_expires`, `voter_silent`, `twin_refused`, `foreign_node`, `token_expires`,
-    /// `disk_full`, `disk_nearly_full`, `address_taken`, `lease_late`, `service_full`,
+    /// `disk_full`, `disk_nearly_full`, `address_taken`, `lease_late`, `service_full`, `file_conflict`,
     /// `service_unreachable`, `child_disk_full`, `child_disk_nearly_full`, `cluster_replaced`,
     /// `target_overfull` or `keys_held`. Later versions may add kinds.
     pub kind: String,

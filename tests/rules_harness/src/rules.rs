@@ -30,6 +30,7 @@ pub mod planned;
 pub mod policies;
 pub mod recovery;
 pub mod replay;
+pub mod returns;
 pub mod runner;
 pub mod sim;
 pub mod sizes;

@@ -429,6 +429,7 @@ fn difference() -> Difference {
         keys: vec!["command".into()],
         waits_for: None,
         at_once: None,
+        left: Vec::new(),
     }
 }
 

@@ -12,6 +12,7 @@ use pando_protocol::message::{Change, Freshness};
 use pando_protocol::view::{NodeRow, NodeState, State, TreeRow};
 use tokio::time::Instant;
 
+use super::slow_stops::warn_of_slow_stops;
 use super::staying::{names, staying_on};
 use crate::connection::{Connection, unconfirmed, with};
 use crate::context::Target;
@@ -26,6 +27,7 @@ use crate::{human, output, waiting};
 /// so they end once the rest of their group has left the node. A job that is running may finish. Moves do not count against restart budgets.
 ///
 /// Children that only this node may run stay there. The command names them, and fails without --allow-staying.
+/// It warns if a shutdown of the node would give one of them less time than its key shutdown allows.
 #[derive(Debug, Args)]
 pub struct Drain {
     /// The node
@@ -69,7 +71,9 @@ impl Drain {
                         "the drain of {node} has begun, but it is unknown which children stay"
                     ))
                 };
-                let moving = &moving - &staying_on(connection, &node).await.map_err(unknown)?;
+                let staying = staying_on(connection, &node).await.map_err(unknown)?;
+                warn_of_slow_stops(connection, &node, &staying).await;
+                let moving = &moving - &staying;
                 let text = format!(
                     "{node} is being drained: {} will leave it\n",
                     human::children(moving.len())
@@ -81,6 +85,7 @@ impl Drain {
                 poll(connection, &node, &moving).await
             })
             .await?;
+            warn_of_slow_stops(connection, &node, &moved.staying).await;
             if moved.staying.is_empty() {
                 return output::emit(&format!("{node} is drained: nothing runs there, and {moved}\n"));
             }

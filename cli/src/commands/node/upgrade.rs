@@ -1,6 +1,7 @@
 //! `pando node upgrade`: the steps of `docs/upgrading.md` for one node.
 
 mod in_place;
+mod interruptions;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,10 +17,12 @@ use pando_protocol::message::Freshness::Linearizable;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::sentences::no_majority_without;
 use pando_protocol::session::Build;
-use pando_protocol::view::{ClusterRow, NodeState, State};
+use pando_protocol::view::{ClusterRow, NodeState};
 use tokio::time::Instant;
 
 use self::in_place::UpgradeWay;
+use self::interruptions::Interruptions;
+use super::slow_stops::warn_of_slow_stops;
 use super::staying::{names, staying_on};
 use crate::connection::{Connection, with};
 use crate::context::Target;
@@ -35,14 +38,17 @@ const RECONNECT_PER_NODE: Duration = Duration::from_millis(10);
 ///
 /// Install the new package or replace pando-node first. Only mailbox workers and the tasks of `pando run` and
 /// `pando exec` stop. Open connections to services are reset after 2 s if they pass through the node. If the two
-/// builds cannot hand over, the command says so. It then waits for running jobs, moves the workers of pools away in
+/// builds cannot hand over, the command says so. It then moves the workers of pools away in
 /// turn, and restarts the node with its children. It returns when the node has caught up and all trees that were
 /// whole are whole again. If the node already runs the installed program, nothing happens.
+///
+/// The command first waits for the jobs and tasks that it would stop. If connections pass through the node, it also waits
+/// for those that run elsewhere. After --timeout it goes on with a warning, unless a restart would stop a job.
 #[derive(Debug, Args)]
 pub struct UpgradeCommand {
     /// The node
     node: NodeName,
-    /// How long to wait for running jobs, and again for the node and the trees
+    /// How long to wait for running jobs and tasks, and again for the node and the trees
     #[arg(long, alias = "deadline", value_name = "DURATION", default_value = "5m", value_parser = human::parse_duration)]
     timeout: Duration,
     /// Upgrade a voter even if the other voters are no majority without it
@@ -51,7 +57,7 @@ pub struct UpgradeCommand {
     /// Restart the node with its children, which also replaces its guard
     #[arg(long)]
     restart: bool,
-    /// Before a restart, do not wait for the jobs that run on the node; their runs then fail
+    /// Do not wait for running jobs and tasks; they may then fail
     #[arg(long)]
     interrupt_jobs: bool,
 }
@@ -62,54 +68,47 @@ impl UpgradeCommand {
         with(target, async |connection| self.upgrade(connection).await).await
     }
 
-    async fn wait_for_jobs(&self, connection: &Connection) -> Result<(), Failure> {
+    /// Waits for jobs and tasks. Returns how much of `patience` is left for those that cannot make the command fail.
+    async fn wait_for_jobs(&self, interruptions: &Interruptions<'_>, patience: Duration) -> Result<Duration, Failure> {
         if self.interrupt_jobs {
-            return Ok(());
+            return Ok(Duration::ZERO);
         }
-        let poll = async || {
-            let jobs = BTreeSet::from_iter(
-                connection
-                    .jobs(None, Linearizable)
-                    .await?
-                    .confirmed()?
-                    .into_iter()
-                    .map(|job| job.path),
-            );
-            let mut rows = connection.tree(None, Linearizable).await?.confirmed()?;
-            rows.retain(|row| {
-                row.node.as_ref() == Some(&self.node) && jobs.contains(&row.path) && row.state != State::Waiting
-            });
-            let running = names(rows.iter().map(|row| &row.path));
-            Ok(match rows.is_empty() {
-                true => WaitProgress::There(()),
-                false => WaitProgress::NotYet(format!(
-                    "the node is not restarted while it runs {running}; --interrupt-jobs does not wait"
-                )),
-            })
-        };
-        waiting::until(
-            &format!("the jobs on {}", self.node),
-            Instant::now(),
-            self.timeout,
-            poll,
-        )
-        .await
+        let started = Instant::now();
+        if !interruptions.is_in_place {
+            interruptions.wait_for_own_jobs(self.timeout).await?;
+        }
+        interruptions
+            .wait_for_work(patience.saturating_sub(started.elapsed()))
+            .await?;
+        if !interruptions.is_in_place {
+            // The node may have begun another job during that wait.
+            interruptions.wait_for_own_jobs(self.timeout).await?;
+        }
+        Ok(patience.saturating_sub(started.elapsed()))
     }
 
-    async fn prepare_restart(&self, connection: &Connection, cluster: &ClusterRow) -> Result<(), Failure> {
-        let node = &self.node;
-        if cluster.rules >= Some(added::DEPLOYING.since) {
-            self.wait_for_jobs(connection).await?;
+    /// Waits, moves workers away for a restart, and says what will be interrupted. Returns the trees that were whole
+    /// before the moves.
+    async fn prepare(&self, interruptions: &Interruptions<'_>, cluster: &ClusterRow) -> Result<Vec<Path>, Failure> {
+        let &Interruptions { connection, node, .. } = interruptions;
+        if cluster.rules < Some(added::DEPLOYING.since) {
+            return whole_trees(connection).await;
+        }
+        let patience = self.wait_for_jobs(interruptions, self.timeout).await?;
+        let trees = whole_trees(connection).await?;
+        if !interruptions.is_in_place {
             if cluster.rules >= Some(added::HOMES.since) {
                 connection
                     .change(Change::Planned(PlannedChange::ExpectReturn(node.clone())))
                     .await?;
             }
             move_workers_away(connection, node).await?;
+            warn_of_slow_stops(connection, node, &runs_on(connection, node).await?).await;
             // Another job may have begun during the moves.
-            self.wait_for_jobs(connection).await?;
+            self.wait_for_jobs(interruptions, patience).await?;
         }
-        name_single_children(connection, node).await
+        interruptions.name().await?;
+        Ok(trees)
     }
 
     async fn upgrade(&self, connection: &Connection) -> Result<(), Failure> {
@@ -123,6 +122,7 @@ impl UpgradeCommand {
         let cluster = connection.cluster(Linearizable).await?.confirmed()?;
         let installed = installed_build(connection, &cluster, node).await?;
         let UpgradeWay { obstacle, guard, stage } = in_place::check(connection, &cluster, node).await?;
+        let can_be_asked = guard.is_some();
         // Without a build id after the version, two different builds can have the same name.
         if let Some(build) = installed
             .as_ref()
@@ -152,7 +152,6 @@ impl UpgradeCommand {
             }
             .into());
         }
-        let trees = whole_trees(connection).await?;
         let is_in_place = !self.restart && obstacle.is_none();
         if let Some(why) = obstacle
             && !self.restart
@@ -160,11 +159,18 @@ impl UpgradeCommand {
         {
             emit(&format!("the children of {node} must restart, because {why}\n"))?;
         }
-        if is_in_place {
-            in_place::name_costs(node)?;
-        } else {
-            self.prepare_restart(connection, &cluster).await?;
+        let interruptions = Interruptions {
+            connection,
+            node,
+            is_in_place,
+            can_be_asked,
+        };
+        let trees = self.prepare(&interruptions, &cluster).await?;
+        if !is_in_place {
+            name_single_children(connection, node).await?;
         }
+        // The leader may have changed during the waits.
+        let cluster = connection.cluster(Linearizable).await?.confirmed()?;
         // The timeout is for the restart. The workers have had the times of their specs.
         let mut started = Instant::now();
         if cluster.leader.as_ref() == Some(node) && cluster.voters.len() > 1 {
@@ -229,11 +235,9 @@ async fn move_workers_away(connection: &Connection, node: &NodeName) -> Result<(
             moving::make(connection, of_pool, WaitLimit(None)).await?;
         }
     }
-    let rows = connection.tree(None, Linearizable).await?.confirmed()?;
-    let staying = rows
-        .iter()
-        .filter(|row| row.node.as_ref() == Some(node) && row.path.index().is_some());
-    for pool in BTreeSet::from_iter(staying.filter_map(|row| row.path.parent())) {
+    let runs = runs_on(connection, node).await?;
+    let staying = runs.iter().filter(|path| path.index().is_some());
+    for pool in BTreeSet::from_iter(staying.filter_map(Path::parent)) {
         stderr::eprint_message(format_args!(
             "pando: warning: workers of {pool} stop with {node}, because the pool is not whole or they cannot move"
         ));
@@ -244,19 +248,23 @@ async fn move_workers_away(connection: &Connection, node: &NodeName) -> Result<(
 /// Names the children outside pools that may start on another node, and so leave their folders behind.
 async fn name_single_children(connection: &Connection, node: &NodeName) -> Result<(), Failure> {
     let staying = staying_on(connection, node).await?;
-    let rows = connection.tree(None, Linearizable).await?.confirmed()?;
-    let here = rows
-        .iter()
-        .filter(|row| row.node.as_ref() == Some(node))
-        .map(|row| &row.path);
-    let single =
-        names(here.filter(|path| path.index().is_none() && path.name() != node.as_str() && !staying.contains(path)));
+    let here = runs_on(connection, node).await?;
+    let single = names(
+        here.iter()
+            .filter(|path| path.index().is_none() && path.name() != node.as_str() && !staying.contains(path)),
+    );
     if !single.is_empty() && connection.nodes(Linearizable).await?.confirmed()?.len() > 1 {
         emit(&format!(
             "these children may start on another node, without the content of their folders: {single}\n"
         ))?;
     }
     Ok(())
+}
+
+async fn runs_on(connection: &Connection, node: &NodeName) -> Result<BTreeSet<Path>, Failure> {
+    let rows = connection.tree(None, Linearizable).await?.confirmed()?;
+    let here = rows.into_iter().filter(|row| row.node.as_ref() == Some(node));
+    Ok(here.map(|row| row.path).collect())
 }
 
 /// A tree that is broken before the upgrade must not hold it up.

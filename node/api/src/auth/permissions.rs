@@ -152,6 +152,7 @@ fn stays_within(call: &Call, within: &Path) -> bool {
         Call::Files(FileCall::Missing(_) | FileCall::Store(_)) => true,
         Call::Files(FileCall::Download { child, .. } | FileCall::Prepare { child, .. }) => child.is_within(within),
         Call::Kill { path, .. } | Call::Reload(path) | Call::Logs { path, .. } => path.is_within(within),
+        Call::Files(FileCall::UnusedVolumes(_, question)) => question.child.is_within(within),
         Call::Task(call) => call.path.is_within(within),
         // The stream leaves out the events of other paths.
         Call::Events { .. } => true,

@@ -1,6 +1,6 @@
 //! Watches the disks that children use beside that of the data folder. See `docs/disks.md#the-disks-of-children`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path as FilePath;
 use std::time::Duration;
@@ -11,6 +11,8 @@ use futures_util::future::BoxFuture;
 use pando_node_consensus::troubles::TroubleKind;
 use pando_node_host::disk::{DiskSpace, Fullness, breakage_of};
 use pando_node_runner::files::on_own_thread;
+use pando_node_runner::work_folders::mounted_folders;
+use pando_protocol::ids::Path;
 use rustix::fs::StatVfsMountFlags;
 use tokio::time::{sleep, timeout};
 
@@ -30,7 +32,9 @@ impl Api {
         let mut watched = BTreeMap::<String, WatchedFolder>::new();
         loop {
             sleep(CHECK_EVERY).await;
-            let used = board.outside_folders.in_use(&running(board));
+            let running = running(board);
+            let mut used = board.outside_folders.in_use(&running);
+            used.append(&mut self.mounts_of_children(running).await);
             watched.retain(|folder, _| used.contains_key(folder));
             let mut findings = BTreeMap::<Fullness, Vec<String>>::new();
             for (folder, child) in used {
@@ -53,6 +57,13 @@ impl Api {
                 self.troubles.set(kind, trouble);
             }
         }
+    }
+
+    async fn mounts_of_children(&self, running: BTreeSet<Path>) -> BTreeMap<String, Path> {
+        let data = self.children.disk().folder().to_owned();
+        on_own_thread(move || Ok(mounted_folders(&data, &running)))
+            .await
+            .unwrap_or_default()
     }
 }
 

@@ -36,7 +36,10 @@ impl Api {
         let files = self.files.clone();
         let board = self.children.board().clone();
         let started = Instant::now();
-        room::set_evictor(Box::new(move |has_room| {
+        room::set_evictor(Box::new(move |file, has_room| {
+            if !files.can_make_room_for(file) {
+                return;
+            }
             files.evict(
                 (started.elapsed() > CHILDREN_BACK_AFTER)
                     .then(|| running(&board))
@@ -50,6 +53,7 @@ impl Api {
                 self.clear_leftovers(),
                 self.expire_logs(),
                 self.watch_child_disks(),
+                self.watch_file_conflicts(),
                 self.watch_largest_folder()
             );
         })

@@ -1,4 +1,4 @@
-//! Answers `pando node disk`: what takes the space on a node, and which folders belong to children that are gone.
+//! Answers what takes the space on a node, and which folders and volumes no child uses any more.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path as FilePath, PathBuf};
@@ -8,11 +8,15 @@ use pando_node_host::disk::{DiskSpace, Reserve};
 use pando_node_host::peer::{PeerAnswer, PeerCall};
 use pando_node_host::threads::DiskThreads;
 use pando_node_runner::files::on_own_thread;
+use pando_node_runner::left_data::{has_marker, unused_volumes};
 use pando_node_runner::work_folders::{folder_of, folders_of_run, measure, subfolders};
-use pando_protocol::added::DISK_USAGE;
+use pando_protocol::added::{DISK_USAGE, Feature, LEFT_FOLDERS};
+use pando_protocol::deploy::PlannedChange;
 use pando_protocol::disk::{DiskUsage, FolderUsage, MAX_FOLDERS};
-use pando_protocol::ids::{Incarnation, NodeName, Path};
-use pando_protocol::message::{Answer, Call, Found, Freshness, Query, Reply};
+use pando_protocol::files::FileReply;
+use pando_protocol::ids::{ClientId, Incarnation, NodeName, Path};
+use pando_protocol::left_data::VolumeQuestion;
+use pando_protocol::message::{Answer, Call, Change, Found, Freshness, Query, Reply, Write};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::view::Kind;
 use tokio::time::Instant;
@@ -38,20 +42,39 @@ impl Api {
         if node == self.own {
             return self.own_disk_usage(remove).await;
         }
+        self.ask_about_disk(node, PeerCall::Disk(remove), DISK_USAGE).await
+    }
+
+    pub(crate) async fn unused_volumes(&self, node: NodeName, question: Box<VolumeQuestion>) -> Answer {
+        if node == self.own {
+            return self.own_unused_volumes(question).await;
+        }
+        self.ask_about_disk(node, PeerCall::UnusedVolumes(question), LEFT_FOLDERS)
+            .await
+    }
+
+    pub(crate) async fn own_unused_volumes(&self, question: Box<VolumeQuestion>) -> Answer {
+        let data = self.children.disk().folder().to_owned();
+        match DiskThreads::Read.run(move || unused_volumes(&data, &question)).await {
+            Ok(unused) => Ok(Reply::Files(FileReply::UnusedVolumes(unused))),
+            Err(error) => Err(Rejection::WrongNodeState {
+                node: self.own.clone(),
+                why: format!("cannot read the volumes: {error}"),
+            }),
+        }
+    }
+
+    async fn ask_about_disk(&self, node: NodeName, call: PeerCall, feature: Feature) -> Answer {
         if self
             .control
             .as_ref()
             .and_then(|control| control.builds.of(&node))
-            .is_some_and(|build| build.rules < DISK_USAGE.since)
+            .is_some_and(|build| build.rules < feature.since)
         {
-            return Err(DISK_USAGE.refused_by(node));
+            return Err(feature.refused_by(node));
         }
         let address = self.address_of(&node).await?;
-        match self
-            .peers
-            .ask(&node, &address, &PeerCall::Disk(remove), MEASURE_LIMIT)
-            .await
-        {
+        match self.peers.ask(&node, &address, &call, MEASURE_LIMIT).await {
             Ok(PeerAnswer::Led(answer)) => answer,
             Ok(_) => Err(mismatch()),
             Err(error) => {
@@ -80,17 +103,43 @@ impl Api {
                 format!("has no folder {path} that a leader confirms as gone, so nothing was deleted: list them again");
             return Err(refusal(why));
         }
+        let mut pruned = Vec::new();
+        let mut outcome = Ok(());
         for path in remove {
-            let removed = self.files.remove_folder(&path, survey.asked).await;
-            removed.map_err(|why| refusal(format!("cannot delete the folder of {path}: {why}")))?;
+            if let Err(why) = self.files.remove_folder(&path, survey.asked).await {
+                outcome = Err(refusal(format!("cannot delete the folder of {path}: {why}")));
+                break;
+            }
             survey.gone.remove(&path);
+            pruned.push(path);
         }
+        if !pruned.is_empty() {
+            self.report_pruned(pruned).await;
+        }
+        outcome?;
         let data = self.children.disk().folder().to_owned();
         Ok(Reply::Disk(
             on_own_thread(move || Ok(Box::new(survey.usage(&data))))
                 .await
                 .map_err(refusal)?,
         ))
+    }
+
+    /// Frees the children that had these folders from this node. If that fails, they start afresh here.
+    async fn report_pruned(&self, paths: Vec<Path>) {
+        let write = Write {
+            client: ClientId(rand::random()),
+            sequence: 1,
+            lowest_unanswered: 1,
+            change: Change::Planned(PlannedChange::FoldersPruned(self.own.clone(), paths)),
+            by: None,
+        };
+        if let Some(Found::Cluster(cluster)) = self.confirmed(Query::Cluster).await
+            && cluster.rules >= Some(LEFT_FOLDERS.since)
+            && let Err(why) = self.own_reply(Call::Write(write)).await
+        {
+            tracing::warn!(%why, "the cluster may still remember the pruned folders");
+        }
     }
 
     /// Goes through `work/` level by level. It asks the cluster only about folders that no running child explains.
@@ -185,6 +234,9 @@ impl FolderSurvey {
         usage.folders = self.measure(data);
         usage.work = usage.folders.iter().map(|folder| folder.bytes).sum();
         usage.folders.truncate(MAX_FOLDERS);
+        for folder in &mut usage.folders {
+            folder.has_marker = folder.is_gone && has_marker(data, &folder.path);
+        }
         usage
     }
 }

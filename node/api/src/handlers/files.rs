@@ -61,6 +61,7 @@ impl Api {
                         .await?,
                 )
             }
+            FileCall::UnusedVolumes(node, question) => return self.unused_volumes(node, question).await,
             FileCall::Prepare { child, spec } => {
                 versions::await_rules(control, added::DEPLOYING).await?;
                 FileReply::Downloading(self.prepare_for_apply(control, child, spec).await?)

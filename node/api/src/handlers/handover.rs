@@ -66,6 +66,7 @@ impl Api {
         status.running.clone_from(&self.build.name);
         status.guard = self.upgrade.guard_build().into();
         status.stage = self.children.handover().stage();
+        status.connections = Some(self.carried.by_service());
         Ok(Reply::Handover(Box::new(status)))
     }
 

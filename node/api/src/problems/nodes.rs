@@ -91,7 +91,7 @@ fn of_trouble(trouble: &Trouble, now: u64) -> Problem {
         Some(CertificateExpires) if trouble.expires.is_some_and(|end| end < now + EXPIRY_CRITICAL_MS) => Critical,
         Some(
             DiskNearlyFull | ChildDiskNearlyFull | SlowDisk | WrongClock | BrokenLink | CertificateExpires
-            | AddressTaken | LeaseLate,
+            | AddressTaken | FileConflict | LeaseLate,
         )
         | None => Warning,
     };

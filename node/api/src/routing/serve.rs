@@ -154,6 +154,7 @@ impl Api {
             PeerCall::CanWrite => PeerAnswer::CanWrite(self.children.disk().can_write().await),
             PeerCall::Handover(step) => PeerAnswer::Led(Box::pin(self.handover_here(step)).await),
             PeerCall::Disk(remove) => PeerAnswer::Led(Box::pin(self.own_disk_usage(remove)).await),
+            PeerCall::UnusedVolumes(question) => PeerAnswer::Led(self.own_unused_volumes(question).await),
             PeerCall::Ports => self.own_ports(),
             PeerCall::Unserved => self.own_unserved(),
             PeerCall::Logs {

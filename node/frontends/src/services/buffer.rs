@@ -74,6 +74,10 @@ impl BufferedSocket {
     pub fn new(socket: TcpStream) -> Self {
         Self { socket, ahead: None }
     }
+
+    pub fn socket(&self) -> &TcpStream {
+        &self.socket
+    }
 }
 
 impl AsyncRead for BufferedSocket {

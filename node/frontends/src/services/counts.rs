@@ -21,7 +21,7 @@ pub enum ResetReason {
     NoWorker,
     /// Its address is not in `allow`.
     NotAllowed,
-    /// The node of its worker was lost.
+    /// The node of its worker was lost, or its machine was silent.
     NodeLost,
 }
 
@@ -42,7 +42,7 @@ impl ResetReason {
         match self {
             Self::NoWorker => "no worker accepted it within service.wait; `pando explain` tells why",
             Self::NotAllowed => "its address is not in service.allow",
-            Self::NodeLost => "the node of its worker was lost",
+            Self::NodeLost => "the node of its worker was lost, or does not answer",
         }
     }
 }
@@ -72,7 +72,7 @@ pub struct ServiceCounts(Arc<Mutex<BTreeMap<u16, Arc<ClientCounters>>>>);
 
 #[derive(Debug)]
 pub(super) struct ClientCounters {
-    path: Path,
+    pub path: Path,
     limit: u64,
     pub accepted: AtomicU64,
     pub open: AtomicU64,

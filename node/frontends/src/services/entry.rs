@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -136,7 +136,6 @@ impl Forwarder {
 
     async fn forward(&self, mut client: TcpStream, ends: ClientAddresses, turn: usize, counters: &ClientCounters) {
         _ = client.set_nodelay(true).and_then(|()| enable_keepalive(&client));
-        let port = ends.destination.port();
         let waiting = Counted::new(&counters.waiting);
         let Some(link) = self
             .handover
@@ -152,8 +151,20 @@ impl Forwarder {
         };
         counters.failures.clear();
         let _open = Counted::new(&counters.open);
+        let _carried = self.carried.add(&counters.path);
+        let socket = client.as_raw_fd();
+        tokio::select! {
+            biased;
+            () = self.carry(&mut client, link, ends, counters) => {}
+            () = self.until_silent(socket, None), if !ends.source.ip().is_loopback() => {}
+        }
+    }
+
+    /// Copies the bytes between a client and its worker, until they are done or the worker's machine is gone.
+    async fn carry(&self, client: &mut TcpStream, link: WorkerLink, ends: ClientAddresses, counters: &ClientCounters) {
+        let port = ends.destination.port();
         match link {
-            WorkerLink::Local(child) => pump::directly(&mut client, child).await,
+            WorkerLink::Local(child) => pump::directly(client, child).await,
             WorkerLink::Remote(mut tunnel, node, run) => {
                 // A machine that vanishes closes nothing. A kept run stays in the routes, and may still be reachable.
                 let is_lost = |routes: &RoutingTable| {
@@ -162,12 +173,17 @@ impl Forwarder {
                             .service(port)
                             .is_none_or(|service| service.workers.iter().all(|(other, _)| *other != run))
                 };
+                let socket = tunnel::socket(&tunnel).as_raw_fd();
                 tokio::select! {
                     biased;
-                    is_reusable = pump::for_client(&mut tunnel, &mut client) => if is_reusable {
+                    is_reusable = pump::for_client(&mut tunnel, client) => if is_reusable {
                         self.spare.put(&node.name, tunnel);
                     },
                     () = self.until(is_lost) => counters.note_reset(ResetReason::NodeLost, ends.source),
+                    () = self.until_silent(socket, Some(&node.name)) => {
+                        pump::reset(tunnel::socket(&tunnel));
+                        counters.note_reset(ResetReason::NodeLost, ends.source);
+                    }
                 }
             }
         }

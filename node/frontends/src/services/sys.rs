@@ -3,25 +3,65 @@
 
 use std::io;
 use std::mem::zeroed;
-use std::os::fd::{AsRawFd, BorrowedFd};
+use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
+use std::time::Duration;
+
+/// The start of the kernel's `struct tcp_info`. The one in the C library ends before `tcpi_segs_in`.
+#[repr(C)]
+#[derive(Debug, Clone, Copy, Default)]
+pub struct TcpInfo {
+    state: u8,
+    _congestion_state: u8,
+    retransmits: u8,
+    probes: u8,
+    _options_to_segment_sizes: [u32; 5],
+    unacknowledged: u32,
+    _losses_to_segments_out: [u32; 28],
+    /// The packets that have arrived, including the probes of the peer. It is 0 if the kernel does not count them.
+    pub segments_in: u32,
+}
+
+impl TcpInfo {
+    /// All values are 0 if the call fails.
+    pub fn of(socket: RawFd) -> Self {
+        let mut info = Self::default();
+        let mut length = size_of_val(&info) as libc::socklen_t;
+        // SAFETY: the kernel writes at most `length` bytes to `info`, which consists of integers.
+        unsafe {
+            libc::getsockopt(
+                socket,
+                libc::IPPROTO_TCP,
+                libc::TCP_INFO,
+                (&raw mut info).cast(),
+                &raw mut length,
+            )
+        };
+        info
+    }
+
+    /// Whether neither end has closed or reset the connection.
+    pub fn is_established(&self) -> bool {
+        self.state == 1
+    }
+
+    /// The probes or repeated packets in a row that the peer has not answered.
+    pub fn unanswered(&self) -> u8 {
+        self.retransmits.max(self.probes)
+    }
+}
 
 /// The connections that the kernel has accepted for a listening socket, and that its owner has not taken yet.
 pub fn backlog(listener: BorrowedFd<'_>) -> u32 {
-    // SAFETY: the struct consists of integers.
-    let mut info: libc::tcp_info = unsafe { zeroed() };
-    let mut length = size_of_val(&info) as libc::socklen_t;
-    // SAFETY: the kernel writes at most `length` bytes to `info`. If the call fails, `info` stays zero.
-    unsafe {
-        libc::getsockopt(
-            listener.as_raw_fd(),
-            libc::IPPROTO_TCP,
-            libc::TCP_INFO,
-            (&raw mut info).cast(),
-            &raw mut length,
-        )
-    };
     // For a listening socket, Linux puts the length of the queue here.
-    info.tcpi_unacked
+    TcpInfo::of(listener.as_raw_fd()).unacknowledged
+}
+
+/// Sets the times of the keepalive probes. The kernel sends as many as it can, so that the caller decides when to give up.
+pub fn keep_probing(socket: RawFd, after: Duration, every: Duration) -> io::Result<()> {
+    const MOST_PROBES: libc::c_int = 127;
+    set_option(socket, libc::IPPROTO_TCP, libc::TCP_KEEPCNT, MOST_PROBES)?;
+    set_option(socket, libc::IPPROTO_TCP, libc::TCP_KEEPINTVL, every.as_secs() as _)?;
+    set_option(socket, libc::IPPROTO_TCP, libc::TCP_KEEPIDLE, after.as_secs() as _)
 }
 
 /// Has the kernel say to which address each datagram was sent.
@@ -31,10 +71,13 @@ pub fn report_destinations(socket: BorrowedFd<'_>, is_ipv4: bool) -> io::Result<
     } else {
         (libc::IPPROTO_IPV6, libc::IPV6_RECVPKTINFO)
     };
-    let on: libc::c_int = 1;
-    let length = size_of_val(&on) as libc::socklen_t;
-    // SAFETY: the kernel reads `length` bytes from `on`.
-    let result = unsafe { libc::setsockopt(socket.as_raw_fd(), level, name, (&raw const on).cast(), length) };
+    set_option(socket.as_raw_fd(), level, name, 1)
+}
+
+fn set_option(socket: RawFd, level: libc::c_int, name: libc::c_int, value: libc::c_int) -> io::Result<()> {
+    let length = size_of_val(&value) as libc::socklen_t;
+    // SAFETY: the kernel reads `length` bytes from `value`.
+    let result = unsafe { libc::setsockopt(socket, level, name, (&raw const value).cast(), length) };
     checked(result as isize).map(drop)
 }
 

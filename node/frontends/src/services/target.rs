@@ -1,13 +1,17 @@
 //! Connects the tunnels of other nodes to the children of this node.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::future::pending;
 use std::io;
+use std::os::fd::AsRawFd;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use pando_node_host::threads::forwarding;
 use pando_protocol::ids::Incarnation;
+use pando_protocol::service::{RoutingTable, ServiceRoute};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinSet;
@@ -80,12 +84,40 @@ async fn carry(forwarder: Arc<Forwarder>, places: Arc<ServicePlaces>, socket: st
         };
         let child = forwarder.children.connect(run, &port, client).await;
         tunnel::answer(&mut tunnel, child.is_some()).await?;
-        if let Some(child) = child
-            && !pump::for_child(&mut tunnel, child).await
-        {
+        let Some(child) = child else { continue };
+        let socket = tunnel::socket(&tunnel).as_raw_fd();
+        let is_reusable = tokio::select! {
+            biased;
+            is_reusable = pump::for_child(&mut tunnel, child) => is_reusable,
+            never = count_connection(&forwarder, run) => match never {},
+            () = forwarder.until_silent(socket, Some(&peer)) => {
+                pump::reset(tunnel::socket(&tunnel));
+                return Err(io::Error::other(format!("the machine of {peer} is silent")));
+            }
+        };
+        if !is_reusable {
             return Ok(());
         }
     }
+}
+
+/// Counts a connection to a run until this is dropped. The client's node may learn of a new run before this one does.
+async fn count_connection(forwarder: &Forwarder, run: Incarnation) -> Infallible {
+    loop {
+        let path = service_of(&forwarder.routes.borrow(), run).map(|service| service.path.clone());
+        if let Some(path) = path {
+            let _carried = forwarder.carried.add(&path);
+            return pending().await;
+        }
+        forwarder.until(|routes| service_of(routes, run).is_some()).await;
+    }
+}
+
+fn service_of(routes: &RoutingTable, run: Incarnation) -> Option<&ServiceRoute> {
+    routes
+        .services
+        .iter()
+        .find(|service| service.workers.iter().any(|(worker, _)| *worker == run))
 }
 
 /// Keeps one service from filling all tunnels.
@@ -107,10 +139,7 @@ impl ServicePlaces {
     /// The runs that are missing in this node's routes count as one service.
     fn take(&self, forwarder: &Forwarder, run: Incarnation) -> Option<OwnedSemaphorePermit> {
         let routes = forwarder.routes.borrow().clone();
-        let service = routes
-            .services
-            .iter()
-            .find(|service| service.workers.iter().any(|(worker, _)| *worker == run));
+        let service = service_of(&routes, run);
         let mut services = self.services.lock().unwrap_or_else(PoisonError::into_inner);
         let ServiceQuota { places, next_warning } = services
             .entry(service.map(|service| service.address.port()))

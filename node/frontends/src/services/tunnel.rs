@@ -35,6 +35,10 @@ const MOST_SPARE: usize = 256;
 
 pub type Tunnel = Box<TlsStream<BufferedSocket>>;
 
+pub fn socket(tunnel: &Tunnel) -> &TcpStream {
+    tunnel.get_ref().0.socket()
+}
+
 pub async fn dial(node: &RouteNode, identity: &Identity, cluster: Option<ClusterId>) -> io::Result<Tunnel> {
     let mut socket = tcp::connect_to_node(&node.address).await?;
     socket.set_nodelay(true)?;

@@ -9,6 +9,7 @@ use rustix::process::Pid;
 use serde_json::{Value, json};
 
 use super::accounts::Account;
+use super::read_only::whole_view;
 use super::{ContainerPlan, INSIDE, ImageSettings};
 
 const USUAL_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -105,12 +106,12 @@ fn console_size() -> Option<Value> {
 }
 
 /// Describes the whole container. It shares the network of its node. `first` is its process 1, unless that is the
-/// program.
+/// program. `folder` holds `root` and `bundle`.
 pub(super) fn container(
     plan: &ContainerPlan,
     process: Value,
     mut chosen: Vec<Mount>,
-    root: &Path,
+    folder: &Path,
     cgroup: Option<&Path>,
     first: Option<Pid>,
 ) -> Result<Value, String> {
@@ -144,21 +145,26 @@ pub(super) fn container(
     mounts.extend(plan.worker_socket.iter().map(|socket| bind(socket, socket, false)));
     // A mount must come after the mount that contains its target, so shorter paths go first.
     chosen.sort_by_key(|mount| Path::new(&mount.to).components().count());
-    for Mount {
-        from, to, read_only, ..
-    } in &chosen
-    {
+    for (number, mount) in chosen.iter().enumerate() {
+        let Mount {
+            from, to, read_only, ..
+        } = mount;
         Path::new(from)
             .metadata()
             .map_err(|error| format!("cannot mount {from:?} of this node: {error}"))?;
-        mounts.push(bind(from.as_ref(), to.as_ref(), *read_only));
+        mounts.push(
+            match whole_view(mount, folder.join(format!("bundle/read-only-{number}"))) {
+                Some(view) => json!({ "destination": to, "type": "bind", "source": view, "options": ["rbind", "ro"] }),
+                None => bind(from.as_ref(), to.as_ref(), *read_only),
+            },
+        );
     }
     let pids = json!({ "type": "pid", "path": first.map(|pid| format!("/proc/{}/ns/pid", pid.as_raw_nonzero())) });
     let namespaces = ["ipc", "mount"].into_iter().chain(cgroup.map(|_| "cgroup"));
     Ok(json!({
         "ociVersion": "1.0.2",
         "process": process,
-        "root": { "path": root },
+        "root": { "path": folder.join("root") },
         "mounts": mounts,
         "linux": {
             "namespaces": Vec::from_iter(namespaces.map(|kind| json!({ "type": kind })).chain([pids])),

@@ -26,9 +26,24 @@ pub fn ensure_no_mount_in(folder: &Path) -> io::Result<()> {
 
 /// Whether the content of `/proc/self/mounts` has a mount point at or below this folder.
 pub fn lists_mount_in(table: &[u8], folder: &Path) -> bool {
+    mount_points(table).any(|point| point.starts_with(folder))
+}
+
+/// The mount points below a folder, relative to it. It blocks on the disk.
+pub fn mounts_below(folder: &Path) -> io::Result<Vec<PathBuf>> {
+    let folder = folder.canonicalize()?;
+    let table = fs::read("/proc/self/mounts")?;
+    let others = mount_points(&table).filter(|point| *point != folder);
+    Ok(others
+        .filter_map(|point| Some(point.strip_prefix(&folder).ok()?.into()))
+        .collect())
+}
+
+fn mount_points(table: &[u8]) -> impl Iterator<Item = PathBuf> {
     let lines = table.split(|byte| *byte == b'\n');
-    let mut points = lines.filter_map(|line| line.split(|byte| *byte == b' ').nth(1));
-    points.any(|point| unescaped(point).starts_with(folder))
+    lines
+        .filter_map(|line| line.split(|byte| *byte == b' ').nth(1))
+        .map(unescaped)
 }
 
 /// The kernel writes some bytes of a mount point as a backslash and three octal digits.

@@ -23,8 +23,9 @@ const REST_FACTOR: u32 = 20;
 /// The upper limit of that wait, because the search may have hung on a frozen disk.
 const LONGEST_REST: Duration = Duration::from_secs(60);
 
-/// Deletes the oldest data that the node can do without, until its argument returns true.
-pub type Evictor = Box<dyn Fn(&dyn Fn() -> bool) + Send + Sync>;
+/// Deletes the oldest data that the node can do without, until the function returns true. The file is on the disk that
+/// needs room.
+pub type Evictor = Box<dyn Fn(&File, &dyn Fn() -> bool) + Send + Sync>;
 
 /// A process has one data folder. Simulated nodes and tests of single parts evict nothing.
 static EVICTOR: OnceLock<Evictor> = OnceLock::new();
@@ -41,7 +42,7 @@ pub fn ensure(file: &File, bytes: u64) -> io::Result<()> {
     if make(file, bytes) || leaves(file, bytes, 100) {
         return Ok(());
     }
-    let why = "the disk of the node's data folder is almost full: free space there, with the help of `pando node disk`";
+    let why = "the disk is almost full: free space there, with the help of `pando node disk`";
     Err(io::Error::new(io::ErrorKind::StorageFull, why))
 }
 
@@ -65,7 +66,7 @@ pub fn make(file: &File, bytes: u64) -> bool {
     if let Some(evict) = EVICTOR.get()
         && is_due
     {
-        evict(&|| leaves(file, bytes, EVICT_UNTIL));
+        evict(file, &|| leaves(file, bytes, EVICT_UNTIL));
         let rest = (began.elapsed() * REST_FACTOR).min(LONGEST_REST);
         *next = (!leaves(file, bytes, EVICT_BELOW)).then(|| Instant::now() + rest);
     }

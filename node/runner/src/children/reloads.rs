@@ -20,6 +20,7 @@ pub struct Reloads {
     files: NodeFiles,
     in_progress: BTreeMap<Incarnation, AbortHandle>,
     tasks: JoinSet<(Incarnation, bool)>,
+    adoptions: JoinSet<()>,
 }
 
 impl Reloads {
@@ -28,6 +29,7 @@ impl Reloads {
             files,
             in_progress: BTreeMap::new(),
             tasks: JoinSet::new(),
+            adoptions: JoinSet::new(),
         }
     }
 
@@ -48,6 +50,20 @@ impl Reloads {
         self.cancel(run);
         self.in_progress
             .insert(run, self.tasks.spawn_on(install, &Pool::Work.handle()));
+    }
+
+    /// Begins to record which files the previous program of this process has installed for a run.
+    pub fn adopt(&mut self, path: &Path, run: Incarnation, spec: &Arc<ProcessSpec>) {
+        if !spec.place.stay || !spec.has_files() {
+            return;
+        }
+        let files = self.files.clone();
+        let folder = own_folder::name(path, run, spec);
+        let spec = spec.clone();
+        self.adoptions.spawn_on(
+            async move { files.adopt(&folder, &spec, true).await },
+            &Pool::Work.handle(),
+        );
     }
 
     /// Cancels the installation of files for a run that is ending. Otherwise it could overwrite the files of the

@@ -15,7 +15,7 @@ pub(super) struct PlannedPaths<'p>(BTreeMap<&'p Path, Planned>);
 enum Planned {
     /// A file or a link. It cannot replace a folder with files of the child.
     File,
-    /// A folder of a package. It replaces a file or a link.
+    /// A folder of a package. It takes the place of a file or a link.
     Folder,
     /// A folder that only leads to other paths. It replaces nothing that the child has made.
     Above,
@@ -44,12 +44,31 @@ impl<'p> PlannedPaths<'p> {
         Ok(Self(paths))
     }
 
-    /// A planned path that cannot be written, and the entry of the child that is in its way. The update removes or
-    /// replaces the paths in `leaving`.
-    pub fn obstacle(&self, leaving: &BTreeSet<PathBuf>, child: &mut FolderWriter) -> Option<(&'p Path, PathBuf)> {
+    /// Whether the spec has an entry at this path.
+    pub fn writes(&self, path: &Path) -> bool {
+        self.0.get(path).is_some_and(|planned| *planned != Planned::Above)
+    }
+
+    /// The folders that only lead to other paths.
+    pub fn folders_above(&self) -> impl Iterator<Item = &'p Path> {
+        self.0
+            .iter()
+            .filter(|(_, planned)| **planned == Planned::Above)
+            .map(|(path, _)| *path)
+    }
+
+    /// A planned path that cannot be written, and the entry of the child that is in its way. The update removes the paths
+    /// in `leaving`, or sets them aside. `may_become_folder` names the files that the child may replace with a folder.
+    pub fn obstacle(
+        &self,
+        leaving: &BTreeSet<PathBuf>,
+        may_become_folder: impl Fn(&Path) -> bool,
+        child: &mut FolderWriter,
+    ) -> Option<(&'p Path, PathBuf)> {
         self.0
             .iter()
             .find_map(|(path, planned)| match (planned, child.metadata(path)?.is_dir()) {
+                (Planned::File, true) if may_become_folder(path) => None,
                 (Planned::File, true) | (Planned::Above, false) => Some((*path, staying_file(path, leaving, child)?)),
                 _ => None,
             })
@@ -57,7 +76,7 @@ impl<'p> PlannedPaths<'p> {
 }
 
 /// An entry at or below `path` that an update must not remove.
-fn staying_file(path: &Path, leaving: &BTreeSet<PathBuf>, child: &mut FolderWriter) -> Option<PathBuf> {
+pub(super) fn staying_file(path: &Path, leaving: &BTreeSet<PathBuf>, child: &mut FolderWriter) -> Option<PathBuf> {
     if !child.metadata(path)?.is_dir() {
         return (!leaving.contains(path)).then(|| path.into());
     }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path as FilePath, PathBuf};
 use std::time::SystemTime;
 
@@ -47,6 +48,15 @@ impl NodeFiles {
                 Evictable::Unpacked(folder) => unpacked::remove_if_unused(&folder, IN_USE),
             }
         }
+    }
+
+    /// Whether an eviction frees space on the disk of this file. The folder of a child may be on another one.
+    pub fn can_make_room_for(&self, file: &fs::File) -> bool {
+        let Ok(wanted) = file.metadata() else { return true };
+        let folders = ["", "logs", "files/cache", "files/unpacked"].map(|name| self.data.join(name));
+        folders
+            .iter()
+            .any(|folder| folder.metadata().is_ok_and(|found| found.dev() == wanted.dev()))
     }
 
     /// Whether the node has any cached file or unpacked copy.

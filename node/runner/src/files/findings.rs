@@ -13,7 +13,7 @@ use std::{fs, io};
 use pando_protocol::spec::ProcessSpec;
 use serde::{Deserialize, Serialize};
 
-const FILE: &str = "findings.json";
+pub(super) const FILE: &str = "findings.json";
 
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Findings {

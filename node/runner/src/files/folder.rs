@@ -137,7 +137,18 @@ fn remove_older(path: &Path, age: Duration) -> bool {
 }
 
 /// Copies a stream. It fails with [`io::ErrorKind::InvalidData`] if the content has another checksum.
-pub(super) fn copy_checked(expected: Checksum, mut from: impl Read, to: &mut impl Write) -> io::Result<()> {
+pub(super) fn copy_checked(expected: Checksum, from: impl Read, to: &mut impl Write) -> io::Result<()> {
+    match copy_hashing(from, to)? {
+        found if found == expected => Ok(()),
+        found => Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("its sha256 is {found}, not {expected}"),
+        )),
+    }
+}
+
+/// Copies a stream, and returns its checksum.
+pub(super) fn copy_hashing(mut from: impl Read, to: &mut impl Write) -> io::Result<Checksum> {
     let mut digest = Context::new(&SHA256);
     let mut block = Vec::new();
     while from.by_ref().take(256 << 10).read_to_end(&mut block)? > 0 {
@@ -145,13 +156,7 @@ pub(super) fn copy_checked(expected: Checksum, mut from: impl Read, to: &mut imp
         to.write_all(&block)?;
         block.clear();
     }
-    match Checksum::from(digest.finish()) {
-        found if found == expected => Ok(()),
-        found => Err(io::Error::new(
-            io::ErrorKind::InvalidData,
-            format!("its sha256 is {found}, not {expected}"),
-        )),
-    }
+    Ok(digest.finish().into())
 }
 
 /// Writes to a file, but refuses to fill the disk.

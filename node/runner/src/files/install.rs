@@ -1,47 +1,41 @@
-//! Copies files into a child's own folder. All functions block.
+//! Brings a child's own folder in line with the files of its spec. All functions block.
 //!
-//! The child can change that folder, and the node may run as root. So no symbolic link below `work/` is followed, and a
-//! file is replaced by a rename instead of being written in place.
+//! The child can change that folder, and the node may run as root. So no symbolic link below `work/` is followed.
 #![expect(clippy::disallowed_methods, reason = "on a thread of its own")]
 
 use std::collections::BTreeSet;
-use std::ffi::OsStr;
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File};
 use std::io;
 use std::os::fd::OwnedFd;
-use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{PermissionsExt, fchown};
 use std::path::{Path as FilePath, PathBuf};
 
-use pando_protocol::files::{Checksum, ChildFile};
+use pando_protocol::files::ChildFile;
 use pando_protocol::spec::ProcessSpec;
-use rustix::fs::{AtFlags, Mode, OFlags, fstat, openat, renameat, unlinkat};
 
 use super::conflicts::PlannedPaths;
-use super::folder::{FileFolder, SparingWriter, copy_checked};
+use super::content::FOLDER;
+use super::ledger::{Base, Entry, LEDGER, Origin};
+use super::node_lists::NodeLists;
 use super::release::{self, Release};
-use super::writer::{FolderWriter, below, enter};
-
-/// The temporary name of a file while it is being written.
-const PARTIAL: &str = ".pando-partial";
-/// The flags for opening a file in a child's folder. They follow no link, and do not block if the child has replaced
-/// the file with a pipe.
-const CAREFUL: OFlags = OFlags::NOFOLLOW.union(OFlags::CLOEXEC).union(OFlags::NONBLOCK);
+use super::second_versions::{self, SECOND_VERSIONS, SecondVersion};
+use super::small_files;
+use super::update::{FolderUpdate, LedgerPlace};
+use super::writer::{FolderWriter, enter};
 
 pub(super) struct ChildFolder {
-    work: PathBuf,
-    /// The child's folder relative to `work`, with a leading slash.
+    data: PathBuf,
+    /// The child's folder relative to `work/`, with a leading slash.
     child: String,
-    /// The folder that holds one text file for each child, which lists the files that were last installed for it.
-    lists: PathBuf,
+    pub lists: NodeLists,
 }
 
 impl ChildFolder {
     pub fn new(data: &FilePath, own_folder: &str) -> Self {
+        let child = format!("/{own_folder}");
         Self {
-            work: data.join("work"),
-            child: format!("/{own_folder}"),
-            lists: data.join("files/installed"),
+            data: data.into(),
+            lists: NodeLists::new(data, &child),
+            child,
         }
     }
 
@@ -50,283 +44,214 @@ impl ChildFolder {
         let Ok(mut child) = self.writer(false) else {
             return spec.packages.is_empty();
         };
+        if !release::is_installed(&spec.packages, &mut child) {
+            return false;
+        }
+        if spec.packages.is_empty() || (self.lists.has_small_files(&spec.files) && self.lists.exist()) {
+            return true;
+        }
         // A small file that leaves may have covered a file of a package.
-        let dropped = self.dropped(&spec.files);
-        release::is_installed(&spec.packages, &mut child)
-            && (dropped.is_empty() || dropped.is_disjoint(&release::earlier_paths(&mut child)))
+        let mut update = FolderUpdate::open(self, child, LedgerPlace::Nowhere);
+        let mut dropped = self.earlier_small_files(&update);
+        for file in &spec.files {
+            dropped.remove(FilePath::new(&file.to));
+        }
+        dropped.is_empty() || dropped.is_disjoint(&release::earlier_paths(&mut update.child))
     }
 
-    /// Fails if the files cannot be written without deleting data of the child. `release` is `None` if the packages
-    /// stay as they are.
-    pub fn check(&self, files: &[ChildFile], release: Option<&Release>) -> Result<(), String> {
-        let planned = PlannedPaths::new(release, files)?;
+    /// Fails if files that the child has made are in the way. `release` is `None` if the packages stay as they are.
+    pub fn check(&self, spec: &ProcessSpec, release: Option<&Release>) -> Result<(), String> {
+        let planned = PlannedPaths::new(release, &spec.files)?;
         let Ok(mut child) = self.writer(false) else {
             return Ok(());
         };
-        let mut leaving = self.dropped(files);
-        if release.is_some() {
-            leaving.append(&mut release::earlier_paths(&mut child));
+        if planned.obstacle(&BTreeSet::new(), |_| false, &mut child).is_none() {
+            return Ok(());
         }
-        let Some((path, obstacle)) = planned.obstacle(&leaving, &mut child) else {
+        let mut update = FolderUpdate::open(self, child, LedgerPlace::Nowhere);
+        let mut leaving = self.earlier_small_files(&update);
+        leaving.extend(update.ledger.paths_from(Origin::Dropped).cloned());
+        if release.is_some() {
+            leaving.extend(update.ledger.paths_from(Origin::Package).cloned());
+            leaving.append(&mut release::earlier_paths(&mut update.child));
+        }
+        let may_become_folder = |path: &FilePath| {
+            let entry = update.ledger.entries.get(path);
+            spec.place.stay && entry.is_some_and(|entry| entry.base != Base::Content(FOLDER))
+        };
+        let Some((path, obstacle)) = planned.obstacle(&leaving, may_become_folder, &mut update.child) else {
             return Ok(());
         };
-        let folder = format!("{}{}", self.work.display(), self.child);
         Err(format!(
-            "cannot write {path:?} in {folder}, because {obstacle:?} is in the way: move or remove it there"
+            "cannot write {path:?} in {}, because {obstacle:?} is in the way: move it elsewhere",
+            self.shown()
         ))
     }
 
-    /// Removes what only the previous spec had, and installs the packages if they have changed.
-    pub fn update(&self, spec: &ProcessSpec, release: Option<&Release>) -> Result<(), String> {
-        let cannot_write = |error| format!("cannot write its files: {error}");
-        self.check(&spec.files, release)?;
-        // The small files go first, because a package may bring files with the same names.
-        if !spec.is_transitory() {
-            self.update_list(&spec.files)?;
-        }
-        let mut child = self.writer(true).map_err(cannot_write)?;
-        let Some(release) = release else { return Ok(()) };
-        release.install(&mut child).map_err(cannot_write)?;
-        if spec.is_transitory() {
-            Ok(())
+    /// Removes what only earlier specs had, and installs the packages if they have changed. Then it installs the small
+    /// files, or returns those that the node must fetch first.
+    pub fn update(&self, spec: &ProcessSpec, release: Option<&Release>) -> Result<Vec<ChildFile>, String> {
+        self.check(spec, release)?;
+        let planned = PlannedPaths::new(release, &spec.files)?;
+        self.write(spec, release, &planned)
+            .map_err(|error| format!("cannot write its files in {}: {error}", self.shown()))
+    }
+
+    fn write(
+        &self,
+        spec: &ProcessSpec,
+        release: Option<&Release>,
+        planned: &PlannedPaths<'_>,
+    ) -> io::Result<Vec<ChildFile>> {
+        let mut child = self.writer(true)?;
+        let place = if spec.is_transitory() {
+            LedgerPlace::Nowhere
+        } else if spec.place.stay {
+            LedgerPlace::Folder
         } else {
-            self.note_unpacked(release, &mut child).map_err(cannot_write)
+            LedgerPlace::Node
+        };
+        if place != LedgerPlace::Nowhere && child.metadata(SECOND_VERSIONS.as_ref()).is_some() {
+            // The folder may come from another node. A full disk must not prevent the start.
+            _ = self.watch_second_versions();
         }
-    }
-
-    /// The small files that only the previous spec had. One that the child has changed is the child's data instead.
-    fn dropped(&self, files: &[ChildFile]) -> BTreeSet<PathBuf> {
-        let old = fs::read_to_string(self.list()).unwrap_or_default();
-        (old.lines().filter_map(|line| line.split_once(' ')))
-            .filter(|(_, path)| files.iter().all(|file| file.to != *path))
-            .filter(|(checksum, path)| {
-                checksum
-                    .parse()
-                    .is_ok_and(|checksum| self.mode_of(path, checksum).is_some())
-            })
-            .map(|(_, path)| path.into())
-            .collect()
-    }
-
-    /// Removes the small files that only the previous spec had.
-    fn update_list(&self, files: &[ChildFile]) -> Result<(), String> {
-        let list = self.list();
-        let old = fs::read_to_string(&list).unwrap_or_default();
-        let new: String = files
-            .iter()
-            .map(|file| format!("{} {}\n", file.checksum, file.to))
-            .collect();
-        if old != new {
-            for path in self.dropped(files) {
+        let is_same_spec = release.is_none() && self.lists.has_small_files(&spec.files);
+        if is_same_spec && !spec.place.stay && small_files::are_present(&spec.files, &mut child) {
+            return Ok(Vec::new());
+        }
+        let mut update = self.open(child, place);
+        let mut leaving = BTreeSet::from_iter(update.ledger.paths_from(Origin::Small).cloned());
+        if let Some(release) = release {
+            update.save()?;
+            release.announce(&mut update)?;
+            leaving.extend(update.ledger.paths_from(Origin::Package).cloned());
+        }
+        leaving.retain(|path| !planned.writes(path));
+        update.drop_paths(&leaving);
+        let mut in_the_way = Vec::from_iter(planned.folders_above());
+        in_the_way.retain(|path| update.child.metadata(path).is_some_and(|found| !found.is_dir()));
+        update.set_aside(&in_the_way)?;
+        if let Some(release) = release {
+            release.install(spec, &mut update, &self.lists)?;
+        }
+        let lacking = small_files::install(&self.data, spec, &mut update)?;
+        if lacking.is_empty() && place != LedgerPlace::Nowhere {
+            self.lists.note_small_files(&spec.files)?;
+            if !spec.packages.is_empty() && !self.lists.exist() {
+                // The packages have come with the folder from another node, and must be cleared here too.
                 _ = self
-                    .writer(false)
-                    .and_then(|mut child| remove_bytecode_of(&path, &mut child));
-                _ = self.remove(&path.to_string_lossy(), AtFlags::empty());
+                    .lists
+                    .note_unpacked([FilePath::new(release::LIST)].into_iter(), &mut update.child);
             }
-            let written = match files {
-                [] => fs::remove_file(&list),
-                _ => fs::create_dir_all(&self.lists).and_then(|()| fs::write(&list, new)),
-            };
-            written.map_err(|error| format!("cannot write to {}: {error}", self.lists.display()))?;
         }
-        Ok(())
+        Ok(lacking)
     }
 
-    /// Records what was copied from archives, so that [`Self::uninstall`] can tell it from what the child writes. The
-    /// record has a fingerprint, a space, a path and a zero byte for each entry.
-    fn note_unpacked(&self, release: &Release, child: &mut FolderWriter) -> io::Result<()> {
-        let mut record = Vec::new();
-        for (path, _) in release.paths() {
-            if let Ok(fingerprint) = child.fingerprint(path) {
-                record.extend([fingerprint.as_bytes(), b" ", path.as_os_str().as_bytes(), b"\0"].concat());
+    /// Gives the folder of a staying child a ledger. Returns whether that still needs [`Self::learn_sent_content`].
+    pub fn adopt(&self, spec: &ProcessSpec, is_running: bool) -> io::Result<bool> {
+        let Ok(mut child) = self.writer(false) else {
+            return Ok(false);
+        };
+        if !is_running && child.metadata(LEDGER.as_ref()).is_some() {
+            return Ok(false);
+        }
+        let mut update = self.open(child, LedgerPlace::Folder);
+        if is_running {
+            update.note_stay();
+        }
+        update.save()?;
+        let has_gaps = update.ledger.entries.values().any(Entry::lacks_base_from_package);
+        Ok(has_gaps && release::is_installed(&spec.packages, &mut update.child))
+    }
+
+    /// Takes from the installed packages what was sent to the paths that the child has changed before it had a ledger.
+    pub fn learn_sent_content(&self, spec: &ProcessSpec) -> io::Result<()> {
+        let mut update = self.open(self.writer(false)?, LedgerPlace::Folder);
+        if !release::is_installed(&spec.packages, &mut update.child) {
+            return Ok(());
+        }
+        let release = Release::open(&self.data, &spec.packages)?;
+        for (path, entry) in &mut update.ledger.entries {
+            if entry.lacks_base_from_package()
+                && let Some(checksum) = release.checksum_of(path)
+            {
+                entry.base = Base::Content(checksum);
             }
         }
-        fs::create_dir_all(&self.lists)?;
-        fs::write(self.unpacked_list(), record)
+        update.save()
     }
 
     /// Whether Pando has put files into this folder.
     pub fn has_list(&self) -> bool {
-        self.list().exists() || self.unpacked_list().exists()
+        self.lists.exist()
     }
 
-    /// Removes the files that Pando has put here and the child has not changed, and then the lists of them.
+    /// Removes the files that Pando has put here and the child has not changed, and then the node's lists of them.
     pub fn uninstall(&self) -> io::Result<()> {
-        let record = fs::read(self.unpacked_list()).unwrap_or_default();
-        let mut child = self.writer(false)?;
+        second_versions::remove_from_index(&self.data, &self.child);
+        let mut update = self.open(self.writer(false)?, LedgerPlace::Nowhere);
         // Without its own list, the folder counts as empty if the child returns.
-        child.remove(release::LIST.as_ref())?;
-        child.sync_names()?;
-        self.update_list(&[]).map_err(io::Error::other)?;
-        for entry in record.rsplit(|byte| *byte == 0) {
-            let Some(space) = entry.iter().position(|byte| *byte == b' ') else {
-                continue;
-            };
-            let path = below(OsStr::from_bytes(&entry[space + 1..]).as_ref())?;
-            if child
-                .fingerprint(&path)
-                .is_ok_and(|now| now.as_bytes() == &entry[..space])
-            {
-                _ = remove_bytecode_of(&path, &mut child);
-                // This fails for a folder that holds files of the child.
-                _ = child.remove(&path);
-            }
+        update.child.remove(release::LIST.as_ref())?;
+        update.child.sync_names()?;
+        update.ledger.heading.clear();
+        let sent = [Origin::Small, Origin::Package].map(|origin| update.ledger.paths_from(origin));
+        let sent = BTreeSet::from_iter(sent.into_iter().flatten().cloned());
+        update.drop_paths(&sent);
+        if update.ledger.entries.is_empty() {
+            update.child.remove(LEDGER.as_ref())?;
+        } else {
+            update.save()?;
         }
-        _ = fs::remove_file(self.list());
-        _ = fs::remove_file(self.unpacked_list());
+        self.lists.remove();
         Ok(())
     }
 
-    fn list(&self) -> PathBuf {
-        self.lists.join(Checksum::of(self.child.as_bytes()).to_string())
+    /// The first files that exist in two versions.
+    pub fn second_versions(&self, most: usize) -> Vec<SecondVersion> {
+        let Ok(mut child) = self.writer(false) else {
+            return Vec::new();
+        };
+        second_versions::existing(&mut child).take(most).collect()
     }
 
-    fn unpacked_list(&self) -> PathBuf {
-        self.list().with_extension("unpacked")
+    pub fn watch_second_versions(&self) -> io::Result<()> {
+        second_versions::add_to_index(&self.data, &self.child)
     }
 
-    /// The files that are missing or differ.
-    pub fn missing(&self, files: &[ChildFile]) -> Vec<ChildFile> {
-        files
-            .iter()
-            .filter(|file| self.mode_of(&file.to, file.checksum) != Some(file.mode))
-            .cloned()
+    /// Stops watching the folder, unless a second version is left.
+    pub fn forget_second_versions(&self) {
+        if self.second_versions(1).is_empty() {
+            second_versions::remove_from_index(&self.data, &self.child);
+        }
+    }
+
+    fn earlier_small_files(&self, update: &FolderUpdate<'_>) -> BTreeSet<PathBuf> {
+        let listed = self.lists.small_files().into_keys();
+        let unknown = listed.filter(|path| !update.ledger.entries.contains_key(path));
+        unknown
+            .chain(update.ledger.paths_from(Origin::Small).cloned())
             .collect()
     }
 
-    pub fn copy(&self, file: &ChildFile, from: &FileFolder) -> Result<(), String> {
-        let copied = self.parent(&file.to, true).and_then(|(folder, name)| {
-            let mut child = self.writer(false)?;
-            let path = FilePath::new(&file.to);
-            child.remove_hollow_folder(path)?;
-            let old_time = child.metadata(path).and_then(|old| old.modified().ok());
-            if old_time.is_some() {
-                remove_bytecode_of(path, &mut child)?;
-            }
-            let remove_partial = || _ = unlinkat(&folder, PARTIAL, AtFlags::empty());
-            remove_partial();
-            let flags = CAREFUL | OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL;
-            let target = File::from(openat(&folder, PARTIAL, flags, Mode::RUSR | Mode::WUSR)?);
-            // Give the file to the owner of the folder. A child with its own user may be running, and must be able to
-            // read a reloaded file.
-            let owner = fstat(&folder)?;
-            _ = fchown(&target, Some(owner.st_uid), Some(owner.st_gid));
-            from.copy_to(file.checksum, &mut SparingWriter(&target))
-                .and_then(|()| target.set_permissions(Permissions::from_mode(file.mode)))
-                .and_then(|()| old_time.map_or(Ok(()), |old| target.set_modified(release::time_after(old))))
-                .and_then(|()| Ok(renameat(&folder, PARTIAL, &folder, name)?))
-                .inspect_err(|_| remove_partial())
-        });
-        copied.map_err(|error| {
-            format!(
-                "cannot write {:?} in {}{}: {error}",
-                file.to,
-                self.work.display(),
-                self.child
-            )
-        })
+    fn open(&self, child: FolderWriter, place: LedgerPlace) -> FolderUpdate<'_> {
+        let mut update = FolderUpdate::open(self, child, place);
+        self.lists.complete(&mut update.ledger, &mut update.child);
+        update
     }
 
-    /// The mode of the file at `path`, if that is a regular file with this checksum.
-    fn mode_of(&self, path: &str, checksum: Checksum) -> Option<u32> {
-        let (folder, name) = self.parent(path, false).ok()?;
-        let file = File::from(openat(folder, name, CAREFUL, Mode::empty()).ok()?);
-        let metadata = file.metadata().ok().filter(fs::Metadata::is_file)?;
-        copy_checked(checksum, file, &mut io::sink()).ok()?;
-        Some(metadata.permissions().mode() & 0o7777)
-    }
-
-    /// Removes a file, and the folders above it that become empty.
-    fn remove(&self, path: &str, flags: AtFlags) -> io::Result<()> {
-        let (folder, name) = self.parent(path, false)?;
-        unlinkat(folder, name, flags)?;
-        path.rsplit_once('/')
-            .map_or(Ok(()), |(above, _)| self.remove(above, AtFlags::REMOVEDIR))
-    }
-
-    /// Opens the folder that holds `path`, and also returns the last part of `path`.
-    fn parent<'p>(&self, path: &'p str, creates: bool) -> io::Result<(OwnedFd, &'p str)> {
-        if creates {
-            fs::create_dir_all(&self.work)?;
-        }
-        let (above, name) = path.rsplit_once('/').unwrap_or(("", path));
-        let mut parts = self
-            .child
-            .split('/')
-            .chain(above.split('/'))
-            .filter(|part| !part.is_empty());
-        let work = OwnedFd::from(File::open(&self.work)?);
-        Ok((
-            parts.try_fold(work, |folder, part| enter(&folder, part.as_ref(), creates))?,
-            name,
-        ))
+    fn shown(&self) -> String {
+        format!("{}{}", self.data.join("work").display(), self.child)
     }
 
     fn writer(&self, creates: bool) -> io::Result<FolderWriter> {
-        self.parent("", creates)
-            .map(|(folder, _)| FolderWriter::of_child(folder))
-    }
-}
-
-/// Other files than Python's leave the bytecode alone, because it may belong to a package that stays.
-fn remove_bytecode_of(path: &FilePath, child: &mut FolderWriter) -> io::Result<()> {
-    if path.extension().is_some_and(|ending| ending == "py") {
-        child.remove_bytecode_beside(path)
-    } else {
-        Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::os::unix::fs::symlink;
-
-    use super::*;
-
-    fn install(data: &FilePath, paths: &[&str]) -> Result<(), String> {
-        let stored = FileFolder::stored(data);
-        let folder = ChildFolder::new(data, "t/a");
-        let checksum = stored.put(b"sent").unwrap();
-        let files = Vec::from_iter(paths.iter().map(|to| ChildFile {
-            to: (*to).into(),
-            checksum,
-            mode: 0o640,
-            url: None,
-        }));
-        folder.update_list(&files)?;
-        folder
-            .missing(&files)
-            .iter()
-            .try_for_each(|file| folder.copy(file, &stored))
-    }
-
-    #[test]
-    fn a_new_spec_removes_old_files_but_not_what_the_child_wrote() {
-        let data = tempfile::tempdir().unwrap();
-        let own = data.path().join("work/t/a");
-        install(data.path(), &["lib/old", "edited", "kept"]).unwrap();
-        for name in ["edited", "kept", "own"] {
-            fs::write(own.join(name), "written").unwrap();
+        let work = self.data.join("work");
+        if creates {
+            fs::create_dir_all(&work)?;
         }
-        install(data.path(), &["lib", "kept"]).unwrap();
-        let contents = ["lib", "kept", "edited", "own"].map(|name| fs::read_to_string(own.join(name)).unwrap());
-        assert_eq!(contents, ["sent", "sent", "written", "written"]);
-    }
-
-    #[test]
-    fn symbolic_links_do_not_lead_out_of_the_folder() {
-        let data = tempfile::tempdir().unwrap();
-        let outside = tempfile::tempdir().unwrap();
-        install(data.path(), &["first"]).unwrap();
-        for (link, target) in [("folder", ""), ("file", "file"), (PARTIAL, "partial")] {
-            symlink(outside.path().join(target), data.path().join("work/t/a").join(link)).unwrap();
+        let mut folder = OwnedFd::from(File::open(work)?);
+        for part in self.child.split('/').filter(|part| !part.is_empty()) {
+            folder = enter(&folder, part.as_ref(), creates)?;
         }
-        install(data.path(), &["file"]).unwrap();
-        assert!(
-            install(data.path(), &["folder/file"])
-                .unwrap_err()
-                .contains("symbolic link")
-        );
-        assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
+        Ok(FolderWriter::of_child(folder))
     }
 }

@@ -66,7 +66,7 @@ impl NodeFiles {
                 let spec = spec.clone();
                 let release = release.clone();
                 let check = move |folder: super::ChildFolder| {
-                    folder.check(&spec.files, (!folder.has_packages(&spec)).then_some(&*release))
+                    folder.check(&spec, (!folder.has_packages(&spec)).then_some(&*release))
                 };
                 files.in_folder(&child.as_str()[1..], length, check).await?;
             }
@@ -80,14 +80,14 @@ impl NodeFiles {
         self.checking.finish_and_keep(key, work, kept_for).await
     }
 
-    /// Makes sure that the run's container image is unpacked on this node, and that the content of the spec's archives
-    /// is in the run's folder `child`. It also removes what only the previous spec had.
-    pub(super) async fn install_packages(
+    /// Unpacks the image and the archives of a spec, and updates the run's folder `child`. Returns the small files that the
+    /// node must fetch before it can finish that.
+    pub(super) async fn update_folder(
         &self,
         shown: &AwaitedFile,
         child: &str,
         spec: &Arc<ProcessSpec>,
-    ) -> Result<(), String> {
+    ) -> Result<Vec<ChildFile>, String> {
         let known = spec.clone();
         let are_installed = self
             .in_folder(child, StepLength::Short, move |folder| Ok(folder.has_packages(&known)))
@@ -100,21 +100,51 @@ impl NodeFiles {
                 .during_download(name_of(package), self.unpack(package, spec))
                 .await?;
         }
+        let length = if are_installed && spec.files.iter().all(|file| file.url.is_none()) {
+            StepLength::Short
+        } else {
+            StepLength::Long
+        };
         let data = self.data.clone();
         let spec = spec.clone();
         let update = move |folder: super::ChildFolder| {
             let release = (!are_installed).then(|| Release::open(&data, &spec.packages));
             folder.update(&spec, release.transpose().map_err(cannot_read)?.as_ref())
         };
-        self.in_folder(
-            child,
-            if are_installed {
-                StepLength::Short
-            } else {
-                StepLength::Long
-            },
-            update,
-        )
+        self.in_folder(child, length, update).await
+    }
+
+    /// Records what was sent to a staying child, if a build without a ledger has filled its folder. Only the installed spec
+    /// can tell that, so this must happen before the next one arrives.
+    pub(crate) async fn adopt(&self, child: &str, spec: &Arc<ProcessSpec>, is_running: bool) {
+        if let Err(why) = self.try_to_adopt(child, spec, is_running).await {
+            tracing::warn!(
+                child,
+                why,
+                "cannot record which files a child has changed, so an update may keep both versions"
+            );
+        }
+    }
+
+    async fn try_to_adopt(&self, child: &str, spec: &Arc<ProcessSpec>, is_running: bool) -> Result<(), String> {
+        let known = spec.clone();
+        let adopt =
+            move |folder: super::ChildFolder| folder.adopt(&known, is_running).map_err(|error| error.to_string());
+        let length = if is_running {
+            StepLength::Long
+        } else {
+            StepLength::Short
+        };
+        if !self.in_folder(child, length, adopt).await? {
+            return Ok(());
+        }
+        for package in &spec.packages {
+            self.unpack(package, spec).await?;
+        }
+        let spec = spec.clone();
+        self.in_folder(child, StepLength::Long, move |folder| {
+            folder.learn_sent_content(&spec).map_err(cannot_read)
+        })
         .await
     }
 
@@ -141,7 +171,8 @@ impl NodeFiles {
         let key = target.clone();
         let work = async move {
             let known = target.clone();
-            if DiskThreads::Bulk.run(move || unpacked::renew(&known)).await {
+            let is_usable = move || unpacked::renew(&known) && unpacked::is_described(package.kind, &known);
+            if DiskThreads::Bulk.run(is_usable).await {
                 return Ok(());
             }
             let name = name_of(&package).to_owned();

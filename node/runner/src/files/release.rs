@@ -2,11 +2,10 @@
 #![expect(clippy::disallowed_methods, reason = "on a thread of its own")]
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::OsStr;
 use std::fs::{self, File, FileType};
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, Read, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -14,16 +13,23 @@ use pando_node_guard::container::CONTENT_FOLDER;
 use pando_node_host::disk::room;
 use pando_protocol::files::Checksum;
 use pando_protocol::package::Package;
+use pando_protocol::spec::ProcessSpec;
 
+use super::content::{FOLDER, Kind, Sent, UNHASHED, checksum_of_file, checksum_of_link};
 use super::durability::sync_content;
+use super::ledger::{LEDGER, Origin, items, path_in};
+use super::node_lists::NodeLists;
+use super::second_versions::SECOND_VERSIONS;
 use super::unpacked::{hold, identity, unpacked_folder};
-use super::writer::{FolderWriter, below};
+use super::update::FolderUpdate;
+use super::verdict::{Verdict, Verdicts, judge};
+use super::writer::{FolderWriter, at};
 
 /// The name of a file in each child's folder that records which archives are installed there. It holds a checksum that
 /// identifies the archives, followed by all paths that came from them.
 pub(super) const LIST: &str = ".pando-packages";
-/// The most bytes that are read of [`LIST`], because the child can change that file.
-const MAX_LIST: u64 = 256 << 20;
+/// The heading of [`LIST`] while packages are being installed. It is as long as a checksum.
+const UNFINISHED: [u8; 64] = [b'-'; 64];
 /// Quick updates can move a file's time this far into the future. A later time comes from a wrong clock.
 const MAX_LEAD: Duration = Duration::from_secs(60);
 
@@ -60,7 +66,7 @@ impl Release {
                 self.add(entry.file_type()?, entry.path(), to.join(entry.file_name()))?;
             }
         }
-        if to.file_name().is_some() && !to.starts_with(LIST) {
+        if to.file_name().is_some() && !is_reserved(&to) {
             self.entries.insert(to, (from, kind));
         }
         Ok(())
@@ -73,63 +79,99 @@ impl Release {
             .map(|(path, (_, kind))| (path.as_path(), kind.is_dir()))
     }
 
-    /// Copies the content into the folder of a child, and removes the files that only earlier packages had.
-    pub fn install(&self, child: &mut FolderWriter) -> io::Result<()> {
-        let earlier = earlier_paths(child);
-        // From here on no release counts as installed, so the next start repeats an interrupted update.
-        let list = self.begin_list(earlier.iter(), child)?;
+    /// The checksum of what the packages have at this path.
+    pub fn checksum_of(&self, path: &Path) -> Option<Checksum> {
+        let (from, _) = self.entries.get(path)?;
+        sent(from, true).ok().map(|sent| sent.checksum)
+    }
+
+    /// From here on no release counts as installed, so the next start repeats an interrupted update.
+    pub fn announce(&self, update: &mut FolderUpdate<'_>) -> io::Result<()> {
+        let earlier = earlier_paths(&mut update.child);
+        let list = begin_list(earlier.iter(), &mut update.child)?;
+        update.ledger.heading = UNFINISHED.into();
         if !earlier.is_empty() {
             list.sync_all()?;
-            child.sync_names()?;
+            update.child.sync_names()?;
         }
-        for old in earlier.iter().rev().filter(|old| !self.entries.contains_key(*old)) {
-            child.remove_bytecode_beside(old).map_err(at(old))?;
-            // This fails for a folder into which the child has put its own files, so such a folder stays.
-            _ = child.remove(old);
+        Ok(())
+    }
+
+    /// Copies the content into the folder of a child, except for the paths that its small files cover.
+    pub fn install(&self, spec: &ProcessSpec, update: &mut FolderUpdate<'_>, lists: &NodeLists) -> io::Result<()> {
+        let covered = BTreeSet::from_iter(spec.files.iter().map(|file| Path::new(&file.to)));
+        let mut all = BTreeMap::new();
+        for (path, (from, _)) in self
+            .entries
+            .iter()
+            .filter(|(path, _)| !covered.contains(path.as_path()))
+        {
+            all.insert(path.clone(), sent(from, !spec.is_transitory()).map_err(at(path))?);
         }
-        let list = self.begin_list(self.entries.keys(), child)?;
-        // All stale bytecode goes before the first copy, because the packages may bring their own.
-        let mut unchanged = BTreeSet::new();
-        for (path, (from, kind)) in self.entries.iter().filter(|(_, (_, kind))| !kind.is_dir()) {
-            if is_unchanged(from, *kind, path, child).unwrap_or(false) {
-                unchanged.insert(path);
-            } else {
-                child
-                    .remove_bytecode_beside(path)
-                    .and_then(|()| child.remove_hollow_folder(path))
-                    .map_err(at(path))?;
-            }
+        let verdicts = judge(&all, spec, &update.ledger, &mut update.child);
+        update.begin(Origin::Package, &all, &verdicts)?;
+        let list = begin_list(self.entries.keys(), &mut update.child)?;
+        copy_all(&all, &verdicts, &mut update.child)?;
+        for offer in update.reserve_offers(&verdicts)? {
+            copy(&all[&offer.path].from, &offer.beside, false, &mut update.child).map_err(at(&offer.beside))?;
         }
-        for (path, (from, _)) in &self.entries {
-            copy(from, path, unchanged.contains(path), child).map_err(at(path))?;
+        if !spec.is_transitory() {
+            let as_sent = verdicts.iter().filter(|(_, verdict)| !verdict.leaves_it_to_the_child());
+            lists.note_unpacked(as_sent.map(|(path, _)| *path), &mut update.child)?;
         }
         if self.held.is_empty() {
-            return child.remove(LIST.as_ref());
+            update.ledger.heading.clear();
+            return update.child.remove(LIST.as_ref());
         }
-        // The heading says that the files are complete, so it must reach the disk after them.
-        sync_content(&list)?;
+        // The ledger and the heading say that the files are complete, so they must reach the disk after them.
+        self.sync_disks(&list, &mut update.child)?;
+        update.finish(Origin::Package, &all, &verdicts, spec.place.stay);
+        update.ledger.heading = self.heading.clone().into();
+        update.save()?;
         list.write_all_at(self.heading.as_bytes(), 0)?;
         list.sync_data()
     }
 
-    /// Writes [`LIST`] with dashes in place of its checksum.
-    fn begin_list<'p>(&self, paths: impl Iterator<Item = &'p PathBuf>, child: &mut FolderWriter) -> io::Result<File> {
-        let mut list = child.file(LIST.as_ref())?;
-        let names = paths.flat_map(|path| path.as_os_str().as_bytes().iter().copied().chain([0]));
-        list.write_all(&Vec::from_iter(
-            "-".repeat(self.heading.len() - 1).bytes().chain([0]).chain(names),
-        ))?;
-        Ok(list)
+    /// Syncs the disk of `list`, and each other one that is mounted on a folder of the packages.
+    fn sync_disks(&self, list: &File, child: &mut FolderWriter) -> io::Result<()> {
+        let mut synced = BTreeSet::from([list.metadata()?.dev()]);
+        for (path, _) in self.paths().filter(|(_, is_folder)| *is_folder) {
+            if child
+                .metadata(path)
+                .is_some_and(|found| found.is_dir() && synced.insert(found.dev()))
+            {
+                sync_content(&child.read(path)?)?;
+            }
+        }
+        sync_content(list)
     }
+}
+
+/// Whether a path belongs to the lists that the node keeps in a child's folder. A spec cannot send those.
+pub(super) fn is_reserved(path: &Path) -> bool {
+    [LIST, LEDGER, SECOND_VERSIONS]
+        .iter()
+        .any(|name| path.starts_with(name))
 }
 
 /// Whether exactly these packages are already installed in the folder of a child.
 pub(super) fn is_installed(packages: &[Package], child: &mut FolderWriter) -> bool {
-    let heading = heading(packages);
-    match child.read(LIST.as_ref()) {
-        Ok(list) => io::read_to_string(list.take(heading.len() as u64)).is_ok_and(|found| found == heading),
-        Err(_) => packages.is_empty(),
+    if child.metadata(LIST.as_ref()).is_none() {
+        return packages.is_empty();
     }
+    installed_heading(child) == heading(packages).as_bytes()
+}
+
+/// The heading of [`LIST`], which is empty without that file.
+pub(super) fn installed_heading(child: &mut FolderWriter) -> Vec<u8> {
+    let Ok(list) = child.read(LIST.as_ref()) else {
+        return Vec::new();
+    };
+    items(list.take(UNFINISHED.len() as u64)).next().unwrap_or_default()
+}
+
+pub(super) fn is_unfinished(heading: &[u8]) -> bool {
+    heading == UNFINISHED
 }
 
 /// The paths in a child's folder that came from packages.
@@ -139,13 +181,7 @@ pub(super) fn earlier_paths(child: &mut FolderWriter) -> BTreeSet<PathBuf> {
 
 /// Reads the paths in a file `.pando-packages`. Each returned path is relative, and has no `..`.
 pub fn installed_paths(list: impl Read) -> BTreeSet<PathBuf> {
-    let names = BufReader::new(list.take(MAX_LIST))
-        .split(0)
-        .skip(1)
-        .map_while(Result::ok);
-    names
-        .filter_map(|name| below(OsStr::from_bytes(&name).as_ref()).ok())
-        .collect()
+    items(list).skip(1).filter_map(|name| path_in(&name)).collect()
 }
 
 /// The time for a file that replaces one of the time `old`. Many caches compare only whole seconds.
@@ -164,29 +200,52 @@ fn heading(packages: &[Package]) -> String {
         .iter()
         .map(|one| format!("Some(\"{}\"){}\0", identity(one), one.to))
         .collect();
-    format!("{}\0", Checksum::of(named.as_bytes()))
+    Checksum::of(named.as_bytes()).to_string()
 }
 
-fn is_unchanged(from: &Path, kind: FileType, path: &Path, child: &mut FolderWriter) -> io::Result<bool> {
-    if kind.is_symlink() {
-        return Ok(child.target_of(path) == Some(from.read_link()?));
-    }
-    let Some(found) = child.metadata(path).filter(fs::Metadata::is_file) else {
-        return Ok(false);
+/// Writes [`LIST`] with dashes in place of its checksum.
+fn begin_list<'p>(paths: impl Iterator<Item = &'p PathBuf>, child: &mut FolderWriter) -> io::Result<File> {
+    let mut list = child.file(LIST.as_ref())?;
+    let names = paths.flat_map(|path| path.as_os_str().as_bytes().iter().copied().chain([0]));
+    list.write_all(&Vec::from_iter(UNFINISHED.into_iter().chain([0]).chain(names)))?;
+    Ok(list)
+}
+
+/// Describes an unpacked entry. A folder that is deleted with its run needs no checksums.
+fn sent(from: &Path, needs_checksum: bool) -> io::Result<Sent> {
+    let found = from.symlink_metadata()?;
+    let (kind, checksum) = if found.is_dir() {
+        (Kind::Folder, FOLDER)
+    } else if found.is_symlink() {
+        (Kind::Link, checksum_of_link(&from.read_link()?))
+    } else if needs_checksum {
+        (Kind::File, checksum_of_file(File::open(from)?)?)
+    } else {
+        (Kind::File, UNHASHED)
     };
-    if found.len() != from.metadata()?.len() {
-        return Ok(false);
-    }
-    let mut old = child.read(path)?;
-    let mut new = File::open(from)?;
-    let [mut old_block, mut new_block] = [[0; 32 << 10]; 2];
-    loop {
-        let length = new.read(&mut new_block)?;
-        old.read_exact(&mut old_block[..length])?;
-        if length == 0 || old_block[..length] != new_block[..length] {
-            return Ok(length == 0);
+    Ok(Sent {
+        kind,
+        checksum,
+        mode: found.mode() & 0o7777,
+        from: from.into(),
+    })
+}
+
+fn copy_all(all: &BTreeMap<PathBuf, Sent>, verdicts: &Verdicts<'_>, child: &mut FolderWriter) -> io::Result<()> {
+    // All stale bytecode goes before the first copy, because the packages may bring their own.
+    for (path, verdict) in verdicts {
+        if matches!(verdict, Verdict::Write | Verdict::SetAside) && all[*path].kind != Kind::Folder {
+            child.remove_bytecode_beside(path).map_err(at(path))?;
+            child.remove_hollow_folder(path).map_err(at(path))?;
         }
     }
+    for (path, verdict) in verdicts {
+        let is_there = *verdict == Verdict::Present && child.metadata(path).is_some();
+        if !is_there && !verdict.leaves_it_to_the_child() {
+            copy(&all[*path].from, path, *verdict == Verdict::Refresh, child).map_err(at(path))?;
+        }
+    }
+    Ok(())
 }
 
 fn copy(from: &Path, to: &Path, is_unchanged: bool, child: &mut FolderWriter) -> io::Result<()> {
@@ -204,13 +263,10 @@ fn copy(from: &Path, to: &Path, is_unchanged: bool, child: &mut FolderWriter) ->
         None => metadata.modified()?,
     };
     let mut target = child.file(to)?;
-    room::ensure(&target, metadata.len())?;
     // `io::copy` lets the kernel do the copy, which shares the blocks if the file system supports that.
-    io::copy(&mut File::open(from)?, &mut target)?;
+    room::ensure(&target, metadata.len())
+        .and_then(|()| io::copy(&mut File::open(from)?, &mut target))
+        .inspect_err(|_| _ = child.remove(to))?;
     target.set_modified(time)?;
     target.set_permissions(metadata.permissions())
-}
-
-fn at(path: &Path) -> impl Fn(io::Error) -> io::Error {
-    move |error| io::Error::other(format!("{path:?}: {error}"))
 }

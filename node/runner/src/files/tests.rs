@@ -1,10 +1,13 @@
 //! What an update does to the folder of a child.
 #![expect(clippy::disallowed_methods, reason = "a test may block")]
 
+mod changed_files;
+
 use std::fs;
+use std::os::unix::fs::symlink;
 
 use pando_protocol::package::{Package, PackageKind};
-use pando_protocol::spec::Command;
+use pando_protocol::spec::{Command, FolderMarker};
 use tar::EntryType::{self, Regular, Symlink};
 
 use super::archive::tests::tar;
@@ -13,6 +16,8 @@ use super::*;
 struct Child {
     data: tempfile::TempDir,
     files: NodeFiles,
+    /// Only a staying child has one.
+    marker: Option<FolderMarker>,
 }
 
 impl Child {
@@ -21,6 +26,7 @@ impl Child {
         Self {
             files: NodeFiles::new(data.path()),
             data,
+            marker: None,
         }
     }
 
@@ -30,6 +36,8 @@ impl Child {
             program: "app".into(),
             args: Vec::new(),
         });
+        spec.place.stay = self.marker.is_some();
+        spec.place.marker = self.marker;
         spec.packages = [Package::new(
             String::new(),
             PackageKind::Archive,
@@ -145,4 +153,58 @@ async fn a_run_that_waits_for_its_folder_says_so() {
     drop(turn);
     deploy.await.unwrap();
     assert!(child.files.awaited.statuses(None).is_empty());
+}
+
+#[tokio::test]
+async fn a_new_spec_removes_old_files_but_not_what_the_child_wrote() {
+    let child = Child::new();
+    child
+        .deploy(&[], &["lib/old", "edited", "kept"].map(|name| (name, "sent")))
+        .await
+        .unwrap();
+    for name in ["edited", "kept", "own"] {
+        child.write(name);
+    }
+    child.deploy(&[], &[("lib", "sent"), ("kept", "sent")]).await.unwrap();
+    let contents = ["lib", "kept", "edited", "own"].map(|name| fs::read_to_string(child.path(name)).unwrap());
+    assert_eq!(contents, ["sent", "sent", "own", "own"]);
+}
+
+#[tokio::test]
+async fn symbolic_links_do_not_lead_out_of_the_folder() {
+    let child = Child::new();
+    let outside = tempfile::tempdir().unwrap();
+    child.deploy(&[], &[("first", "")]).await.unwrap();
+    for (link, target) in [("folder", ""), ("file", "file"), (writer::PARTIAL, "partial")] {
+        symlink(outside.path().join(target), child.path(link)).unwrap();
+    }
+    child.deploy(&[], &[("file", "")]).await.unwrap();
+    assert!(
+        child
+            .deploy(&[], &[("folder/file", "")])
+            .await
+            .unwrap_err()
+            .contains("is in the way")
+    );
+    assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
+}
+
+#[tokio::test]
+async fn damaged_lists_and_findings_of_the_node_prevent_no_start() {
+    let child = Child::new();
+    child.deploy(&[("a", Regular, "1")], &[("b", "1")]).await.unwrap();
+    let entries = |name| {
+        fs::read_dir(child.data.path().join(name))
+            .unwrap()
+            .map(|entry| entry.unwrap().path())
+    };
+    for file in entries("files/unpacked")
+        .map(|folder| folder.join(findings::FILE))
+        .chain(entries("files/installed"))
+    {
+        fs::write(file, b"\xff ..\0").unwrap();
+    }
+    fs::remove_dir_all(child.path("")).unwrap();
+    child.deploy(&[("a", Regular, "1")], &[("b", "1")]).await.unwrap();
+    assert!(child.path("a").exists() && child.path("b").exists());
 }

@@ -9,13 +9,14 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use pando_node_guard::container::{CONTENT_FOLDER, SETTINGS_FILE};
+use pando_node_guard::container::{CONTENT_FOLDER, ImageSettings, SETTINGS_FILE};
 use pando_protocol::files::Checksum;
 use pando_protocol::package::{Package, PackageKind};
 use rustix::fs::{FlockOperation, flock};
 
 use super::archive::Unpacker;
 use super::durability::{first_boot, sync_content, sync_name};
+use super::findings::{self, Findings};
 use super::folder::{FileFolder, SparingWriter};
 use super::image;
 
@@ -49,6 +50,13 @@ pub(super) fn renew(folder: &Path) -> bool {
         .is_ok()
 }
 
+/// Whether the small files beside the unpacked content are valid.
+pub(super) fn is_described(kind: PackageKind, folder: &Path) -> bool {
+    let are_settings = |bytes: Vec<u8>| serde_json::from_slice::<ImageSettings>(&bytes).is_ok();
+    Findings::load(folder).is_ok()
+        && (kind != PackageKind::Image || fs::read(folder.join(SETTINGS_FILE)).is_ok_and(are_settings))
+}
+
 /// Unpacks an archive or image into `target`. It is stored as several files, which are concatenated first. `pieces` has
 /// the checksum of each such file and the folder that holds it.
 pub(super) fn unpack(kind: PackageKind, pieces: &[(Checksum, FileFolder)], target: &Path) -> io::Result<()> {
@@ -67,9 +75,23 @@ pub(super) fn unpack(kind: PackageKind, pieces: &[(Checksum, FileFolder)], targe
     _ = held.set_modified(SystemTime::now());
     unpacked
         .and_then(|()| sync_content(&held))
-        .and_then(|()| fs::rename(&partial, target))
+        .and_then(|()| publish(&partial, target))
         .and_then(|()| sync_name(target))
         .inspect_err(|_| _ = fs::remove_dir_all(&partial))
+}
+
+/// Gives a folder its final name. If that exists, only its small files are repaired, because a container may be using it.
+fn publish(partial: &Path, target: &Path) -> io::Result<()> {
+    if !target.join(CONTENT_FOLDER).exists() {
+        _ = fs::remove_dir_all(target);
+        return fs::rename(partial, target);
+    }
+    for name in [findings::FILE, SETTINGS_FILE] {
+        if partial.join(name).exists() {
+            fs::copy(partial.join(name), target.join(name))?;
+        }
+    }
+    fs::remove_dir_all(partial)
 }
 
 /// Writes the content of an archive or image into `folder`, with its findings and settings beside it.

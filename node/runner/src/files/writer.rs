@@ -6,18 +6,23 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Write};
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Component, Path, PathBuf};
 
+use pando_node_guard::ownership::no_folder;
 use pando_node_host::disk::room;
 use rustix::fs::{
-    AtFlags, FileType, Mode, OFlags, chownat, linkat, mkdirat, mknodat, openat, statat, symlinkat, unlinkat,
+    AtFlags, FileType, Mode, OFlags, chownat, fstat, fsync, linkat, mkdirat, mknodat, openat, renameat, statat,
+    symlinkat, unlinkat,
 };
 use rustix::io::Errno;
 use rustix::process::{Gid, Uid};
 
 const FOLDER: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
+/// The temporary name of a file while it is being written.
+pub(super) const PARTIAL: &str = ".pando-partial";
 /// The folder in which Python keeps the bytecode of the files beside it.
 pub(super) const BYTECODE: &str = "__pycache__";
 /// The most components in the path of an archive entry. Deleting a folder later takes one open file descriptor for each
@@ -93,6 +98,61 @@ impl FolderWriter {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         self.replace(path, |above, name| openat(above, name, flags, Mode::RUSR | Mode::WUSR))
             .map(File::from)
+    }
+
+    /// Replaces a file at once with the one that `fill` writes.
+    pub fn swap_in(&mut self, path: &Path, syncs: bool, fill: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
+        let (above, name) = self.parent(path, true)?;
+        let remove_partial = || _ = unlinkat(above, PARTIAL, AtFlags::empty());
+        remove_partial();
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+        let target = File::from(openat(above, PARTIAL, flags, Mode::RUSR | Mode::WUSR)?);
+        // Give the file to the owner of the folder. A child with its own user may be running, and must be able to
+        // read a reloaded file.
+        let owner = fstat(above)?;
+        _ = fchown(&target, Some(owner.st_uid), Some(owner.st_gid));
+        let swap = || {
+            fill(&target)?;
+            if syncs {
+                target.sync_all()?;
+            }
+            renameat(above, PARTIAL, above, name)?;
+            if syncs {
+                fsync(above)?;
+            }
+            Ok(())
+        };
+        swap().inspect_err(|_| remove_partial())
+    }
+
+    /// Replaces a list in the top folder, so that it survives a power cut.
+    pub fn save(&mut self, name: &str, content: &[u8]) -> io::Result<()> {
+        self.swap_in(name.as_ref(), true, |mut file| file.write_all(content))
+    }
+
+    /// Makes a file and its name survive a power cut.
+    pub fn sync(&mut self, path: &Path) -> io::Result<()> {
+        self.read(path)?.sync_all()?;
+        Ok(fsync(self.parent(path, false)?.0)?)
+    }
+
+    /// Gives an entry another name in the same folder, if it is there. The new name survives a power cut.
+    pub fn rename(&mut self, path: &Path, to: &Path) -> io::Result<()> {
+        let (above, name) = self.parent(path, false)?;
+        match renameat(above, name, above, to.file_name().unwrap_or_default()) {
+            Err(Errno::NOENT) => Ok(()),
+            renamed => Ok(renamed.and_then(|()| fsync(above))?),
+        }
+    }
+
+    /// Changes the mode of a regular file. It skips one with several hard links, which may belong to another user.
+    pub fn set_mode(&mut self, path: &Path, mode: u32) -> io::Result<()> {
+        let file = self.read(path)?;
+        let found = file.metadata()?;
+        if found.is_file() && found.nlink() == 1 {
+            file.set_permissions(fs::Permissions::from_mode(mode))?;
+        }
+        Ok(())
     }
 
     /// Makes a named pipe, and opens it.
@@ -216,12 +276,38 @@ impl FolderWriter {
         Ok(())
     }
 
+    /// Removes the bytecode beside a file of Python. Other files leave it alone, because it may belong to a package that
+    /// stays.
+    pub fn remove_bytecode_of(&mut self, path: &Path) -> io::Result<()> {
+        if path.extension().is_some_and(|ending| ending == "py") {
+            self.remove_bytecode_beside(path)?;
+        }
+        Ok(())
+    }
+
+    /// Removes Python's bytecode in a folder.
+    pub fn remove_bytecode_in(&mut self, folder: &Path) -> io::Result<()> {
+        self.remove_bytecode_beside(&folder.join(BYTECODE))
+    }
+
+    /// Removes the folders above a path for as long as they are empty.
+    pub fn remove_empty_folders_above(&mut self, path: &Path) {
+        for folder in path.ancestors().skip(1) {
+            let Ok((above, name)) = self.parent(folder, false) else {
+                return;
+            };
+            if unlinkat(above, name, AtFlags::REMOVEDIR).is_err() {
+                return;
+            }
+        }
+    }
+
     /// Makes way for a file, by removing a folder that holds only bytecode and other such folders.
     pub fn remove_hollow_folder(&mut self, path: &Path) -> io::Result<()> {
         if !self.metadata(path).is_some_and(|found| found.is_dir()) {
             return Ok(());
         }
-        self.remove_bytecode_beside(&path.join(BYTECODE))?;
+        self.remove_bytecode_in(path)?;
         for name in self.names_in(path)? {
             self.remove_hollow_folder(&below(&path.join(name))?)?;
         }
@@ -272,11 +358,14 @@ pub(super) fn enter(above: &OwnedFd, name: &OsStr, creates: bool) -> io::Result<
             Ok(()) | Err(Errno::EXIST) => enter(above, name, false),
             Err(error) => Err(error.into()),
         },
-        Err(Errno::NOTDIR | Errno::LOOP) => Err(io::Error::other(format!(
-            "{name:?} is a file or a symbolic link: remove it"
-        ))),
+        Err(Errno::NOTDIR | Errno::LOOP) => Err(no_folder(name)),
         opened => Ok(opened?),
     }
+}
+
+/// Adds a path to an error.
+pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("{path:?}: {error}"))
 }
 
 /// A path that refers to this open folder, even if the folder is renamed or replaced.

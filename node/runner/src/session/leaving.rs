@@ -10,6 +10,7 @@
 use std::time::Duration;
 
 use pando_node_guard::BootTime;
+use pando_protocol::handover::{LEAST_GRACE, SHUTDOWN_LIMIT};
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::session::Observation;
 use pando_supervision::desired::Local;
@@ -18,10 +19,10 @@ use super::{Runner, SessionState};
 use crate::messages::{ChildOrder, Processes};
 
 /// During a shutdown, the children have at most this long to stop.
-pub const LEAVE_LIMIT: Duration = Duration::from_secs(30);
+pub const LEAVE_LIMIT: Duration = SHUTDOWN_LIMIT;
 /// This long before the shutdown's deadline ([`LEAVE_LIMIT`]), the node stops all remaining children at once,
-/// regardless of their order. It equals the default grace period of a child.
-pub(super) const STOP_TOGETHER: Duration = Duration::from_secs(5);
+/// regardless of their order.
+pub(super) const STOP_TOGETHER: Duration = LEAST_GRACE;
 /// Once all children have stopped during a shutdown, the node waits at most this long for the cluster to confirm that.
 pub const CONFIRMATION_LIMIT: Duration = Duration::from_secs(2);
 

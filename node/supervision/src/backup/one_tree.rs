@@ -110,6 +110,7 @@ impl Transition<'_> {
                 Hold::None | Hold::Lifted => continue,
             };
         }
+        self.cluster.records().left_folders.add_saved(&saved.left_folders);
         let head = self.cluster.records().head;
         let seconds = moment.age.as_secs() + SPARE_SECONDS;
         head.next_incarnation = head
@@ -178,6 +179,7 @@ fn belongs_to(part: &Part, root: &Path) -> bool {
         | Part::Accusation(path, ..)
         | Part::Risky(path, ..)
         | Part::Scheduled(path, ..)
+        | Part::LeftFolder(path, _)
         | Part::KeyState(path, ..) => path.is_within(root),
         Part::Head(_)
         | Part::Node(..)

@@ -238,8 +238,10 @@ fn merged(mut saved: Cluster, own: Cluster) -> Cluster {
         client_ages,
         answered,
         tokens,
+        mut left_folders,
         ..
     } = own;
+    left_folders.add_saved(&saved.left_folders);
     // If both have a token of the same name, keep the one of this cluster. The saved token may have been replaced
     // because it had leaked.
     let names: BTreeSet<_> = tokens.values().map(|token| token.name.clone()).collect();
@@ -275,6 +277,7 @@ fn merged(mut saved: Cluster, own: Cluster) -> Cluster {
         clients,
         client_ages,
         answered,
+        left_folders,
         ..saved
     }
 }

@@ -58,6 +58,7 @@ impl Transition<'_> {
         let process = self.process_for_review(path);
         let spec = process.spec.clone();
         process.phase = ProcessPhase::Down(DownReason::Supervisor);
+        self.return_to_folders(path);
         self.cluster.update_spread(path);
         match &over {
             RunEnd::Exited { exit, .. } => {

@@ -177,6 +177,7 @@ impl Mail<'_> {
             keys: vec!["paused".into()],
             waits_for: None,
             at_once: None,
+            left: Vec::new(),
         }])
     }
 }

@@ -10,9 +10,9 @@ use pando_protocol::rejection::Rejection;
 use crate::command::EventKind;
 use crate::nodes::unproven::unproven_sessions;
 use crate::placement::fit::lacking_labels;
-use crate::placement::pinned::Pins;
+use crate::placement::pinned::{Pins, node_of_exec};
 use crate::state::agenda::FollowUp;
-use crate::state::cluster::{Cluster, Node, Process, ProcessPhase, Run, RunPlan, Stage, SupervisorPhase};
+use crate::state::cluster::{Cluster, Node, Process, ProcessPhase, Run, RunPlan, Stage, StopReason, SupervisorPhase};
 use crate::state::queries::{is_held_or_removed, is_startable, is_to_run, runs_on};
 use crate::state::text::quantity;
 use crate::state::transition::Transition;
@@ -35,6 +35,12 @@ impl Transition<'_> {
         // A job finishes where it runs, and a child with `count = "every_node"` is removed, so neither moves.
         let stays = |process: &Process| process.spec.job.is_some() || process.spec.on_every_node;
         moves.retain(|path| !self.cluster.process(path).is_some_and(stays));
+        let execs = Vec::from_iter(
+            moves
+                .iter()
+                .filter(|path| node_of_exec(&self.cluster, path).is_some())
+                .cloned(),
+        );
         if !was_drained {
             self.reindex_runs(runs_on(known));
             // Slots that are reserved for children on this node stay reserved, but are now used only if no other node
@@ -46,6 +52,10 @@ impl Transition<'_> {
                 quantity(&self.cluster, moves.len(), "[child is|children are]")
             );
             self.event(EventKind::NodeDrained, None, Some(name), text);
+            // A forgotten shell must not hold the drain up. Only a command that begins from now on may finish.
+            for task in &execs {
+                self.evict(task, StopReason::Drain);
+            }
         }
         let ran = self
             .cluster
@@ -127,6 +137,7 @@ impl Transition<'_> {
             });
         }
         self.expect_no_return(name);
+        self.give_up_folders_on(name);
         self.forget_node(name);
         self.event(
             EventKind::NodeRemoved,
@@ -170,6 +181,7 @@ impl Transition<'_> {
             self.continue_teardown(teardown.clone());
         }
         self.expect_no_return(name);
+        self.give_up_folders_on(name);
         self.forget_node(name);
         self.event(
             EventKind::NodeRemoved,

@@ -14,6 +14,7 @@ use crate::placement::pinned::Pins;
 use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Cluster, Home, Process, Stage, StopReason, Tie};
 use crate::state::groups::{group_of, moves_as_one};
+use crate::state::left_folders::{FolderFate, LeftFolder};
 use crate::state::queries::{is_drained, is_temporary, runs_on};
 use crate::state::transition::Transition;
 use crate::state::turns::has_dependent_on_its_node;
@@ -28,6 +29,11 @@ impl Transition<'_> {
                 why,
             })
         };
+        if self.cluster.member(path).is_none()
+            && let Some(left) = self.cluster.left_folders.all().get(path)
+        {
+            return self.rehome_gone(path, left.clone(), to);
+        }
         known(&self.cluster, path)?;
         let Some(process) = self.cluster.process(path).filter(|process| process.spec.place.stay) else {
             return refusal("is no single process with place.stay: name one, or one worker of a pool".into());
@@ -48,7 +54,7 @@ impl Transition<'_> {
             NewHome::Node(node) => Some(node.clone()),
             NewHome::Any => None,
         };
-        let text = if let Some(name) = &node {
+        if let Some(name) = &node {
             let place = &process.spec.place;
             let known = self
                 .cluster
@@ -59,18 +65,47 @@ impl Transition<'_> {
                 return refusal(format!("may not run on {name}: change the key place in its spec first"));
             }
             self.set_home(path, name.clone(), false);
-            format!("an operator accepted the folder of {path} on {name}")
         } else {
             self.untie(path);
-            format!("an operator released {path} to any node")
-        };
-        self.event(EventKind::ChildRehomed, Some(path), node.as_ref(), text);
+        }
+        self.cluster.records().left_folders.remove(path);
+        self.report_new_home(path, node.as_ref());
         if self.cluster.run(path).is_some_and(|run| run.stopping.is_none()) {
             self.stop_run(path, StopReason::Move);
         }
         self.agenda.add(FollowUp::OfferFreeSlots);
         node.iter().for_each(|node| self.welcome_pinned(node));
         Ok(vec![Difference::new(path.clone(), DifferenceKind::Changed)])
+    }
+
+    /// Chooses the folder to which a child that is gone will return.
+    fn rehome_gone(&mut self, path: &Path, mut left: LeftFolder, to: &NewHome) -> Result<Vec<Difference>, Rejection> {
+        let node = match to {
+            NewHome::Same => Some(left.node.clone()),
+            NewHome::Node(node) => Some(node.clone()),
+            NewHome::Any => None,
+        };
+        if let Some(name) = &node {
+            if !self.cluster.nodes.contains_key(name) {
+                return Err(Rejection::NoSuchNode(name.clone()));
+            }
+            left.node = name.clone();
+            left.is_marked = false;
+            left.fate = FolderFate::Kept;
+            self.cluster.records().left_folders.insert(path.clone(), left);
+        } else {
+            self.cluster.records().left_folders.remove(path);
+        }
+        self.report_new_home(path, node.as_ref());
+        Ok(vec![Difference::new(path.clone(), DifferenceKind::Changed)])
+    }
+
+    fn report_new_home(&mut self, path: &Path, node: Option<&NodeName>) {
+        let text = match node {
+            Some(name) => format!("an operator accepted the folder of {path} on {name}"),
+            None => format!("an operator released {path} to any node"),
+        };
+        self.event(EventKind::ChildRehomed, Some(path), node, text);
     }
 
     /// Lets the children with `on_disconnect = "keep"` wait for a node that is about to restart.

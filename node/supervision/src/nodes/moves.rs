@@ -13,6 +13,7 @@ use crate::placement::choice::{choose, has_reservation};
 use crate::placement::drained::has_drained_reservation;
 use crate::placement::fit::takes;
 use crate::placement::gathering::{ColocatedSet, taken_along};
+use crate::placement::pinned::node_of_exec;
 use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Cluster, Group, Process, ProcessPhase, Run, Stage, StopReason, Supervisor};
 use crate::state::groups::{
@@ -192,7 +193,8 @@ impl Transition<'_> {
     }
 
     /// Stops a temporary run on a drained node, unless other members of its group must stay on that node. A temporary
-    /// child never restarts, so it needs no reservation elsewhere. A running job is left to finish.
+    /// child never restarts, so it needs no reservation elsewhere. A running job is left to finish, and so is a
+    /// `pando exec` that began after the drain.
     ///
     /// `left_on` caches, for each group, the drained nodes on which its members must stay.
     fn end_with_its_group(&mut self, path: &Path, left_on: &mut BTreeMap<Path, BTreeSet<NodeName>>) {
@@ -202,7 +204,9 @@ impl Transition<'_> {
         if !goes_on(&self.cluster, path) || is_taken_down_with(&self.cluster, path) {
             return;
         }
-        if self.cluster.process(path).is_some_and(Process::runs_to_its_end) {
+        if self.cluster.process(path).is_some_and(Process::runs_to_its_end)
+            || node_of_exec(&self.cluster, path).is_some()
+        {
             return;
         }
         let beside = group_of(&self.cluster, path);

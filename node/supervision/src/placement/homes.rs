@@ -8,10 +8,11 @@ use pando_protocol::cause::ExitHow;
 use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::message::Difference;
 use pando_protocol::rejection::Rejection;
-use pando_protocol::spec::{Pool, ProcessSpec, TreeSpec, Work};
+use pando_protocol::spec::{Place, Pool, ProcessSpec, TreeSpec, Work};
 
 use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Cluster, Home, HomeFolder, Process, Run, Stage, Tie};
+use crate::state::event_facts::EventFacts;
 use crate::state::history::never_ran;
 use crate::state::intensity::pseudo_random;
 use crate::state::run_end::{MAX_WHY, RunEnd};
@@ -31,6 +32,7 @@ impl Transition<'_> {
                 marked_by: None,
                 is_tentative,
                 mismatch: None,
+                has_returned: false,
             }),
         );
     }
@@ -73,6 +75,7 @@ impl Transition<'_> {
         {
             folder.marked_by.get_or_insert(run.incarnation);
             folder.is_tentative = false;
+            self.forget_left_folder(path);
         }
     }
 
@@ -81,7 +84,13 @@ impl Transition<'_> {
         if run.stage == Stage::Assigned
             && let Some(folder) = self.process(path).home_folder_mut()
         {
-            folder.mismatch = mismatch.map(|why| clipped(why, MAX_WHY).into());
+            let mismatch = mismatch.map(|why| clipped(why, MAX_WHY).into());
+            let waits = !folder.has_returned || folder.marked_by.is_some();
+            if waits {
+                folder.mismatch = mismatch;
+            } else if let Some(mismatch) = mismatch {
+                self.report(path, Some(&run.node), EventFacts::MarkerRenewed { mismatch });
+            }
         }
     }
 
@@ -96,8 +105,10 @@ impl Transition<'_> {
             return;
         };
         folder.mismatch = None;
-        if (std::mem::take(&mut folder.is_tentative) && never_ran) || !should_stay(&self.cluster, path) {
+        if (std::mem::take(&mut folder.is_tentative) && never_ran) || !self.cluster.should_stay(path) {
             self.untie(path);
+        } else if !never_ran {
+            self.forget_left_folder(path);
         }
     }
 
@@ -132,7 +143,7 @@ impl Transition<'_> {
         let tied = entries_within(&self.cluster.members, root)
             .filter(|(_, member)| member.process().and_then(Process::home_folder).is_some());
         for path in Vec::from_iter(tied.map(|(path, _)| path.clone())) {
-            if !should_stay(&self.cluster, &path) {
+            if !self.cluster.should_stay(&path) {
                 self.untie(&path);
             }
         }
@@ -151,11 +162,7 @@ pub(crate) fn refuse_to_uproot(cluster: &Cluster, spec: &TreeSpec) -> Result<(),
             let Some((old, node)) = cluster.process(&path).zip(node_to_stay_on(cluster, &path, new)) else {
                 continue;
             };
-            let has_labels = cluster
-                .nodes
-                .get(node)
-                .is_none_or(|known| new.place.require.is_subset(&known.labels));
-            let is_allowed = has_labels && new.place.node.as_ref().is_none_or(|named| named == node);
+            let is_allowed = cluster.place_allows(&new.place, node);
             let why = if old.home_folder().is_some() && matches!(work, Work::Pool(_)) == (path == top) {
                 format!(
                     "stays with its folder on {node}, and would get an empty one if count is added or removed: give the new child another id"
@@ -227,13 +234,24 @@ pub(crate) fn last_node<'c>(cluster: &'c Cluster, path: &Path) -> Option<&'c Nod
         .or(run.map(|run| &run.node))
 }
 
-/// During a rolling update, a child stays if either its old or its new spec says so.
-fn should_stay(cluster: &Cluster, path: &Path) -> bool {
-    let present = cluster.process(path).map(|process| &process.spec);
-    present
-        .into_iter()
-        .chain(cluster.wanted_spec(path))
-        .any(|spec| spec.place.stay)
+impl Cluster {
+    /// During a rolling update, a child stays if either its old or its new spec says so.
+    pub(super) fn should_stay(&self, path: &Path) -> bool {
+        let present = self.process(path).map(|process| &process.spec);
+        present
+            .into_iter()
+            .chain(self.wanted_spec(path))
+            .any(|spec| spec.place.stay)
+    }
+
+    /// Whether `place` allows a node. An unknown node may have any labels.
+    pub(crate) fn place_allows(&self, place: &Place, node: &NodeName) -> bool {
+        let has_labels = self
+            .nodes
+            .get(node)
+            .is_none_or(|known| place.require.is_subset(&known.labels));
+        has_labels && place.node.as_ref().is_none_or(|named| named == node)
+    }
 }
 
 fn staying(spec: &TreeSpec) -> impl Iterator<Item = (Path, &Work)> {

@@ -10,8 +10,9 @@ use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Cluster, Process};
 use crate::state::groups::{colocated_by, processes_to_start};
 use crate::state::queries::{is_drained, is_temporary, is_to_run};
+use crate::state::subtree::{entries_within, within};
 use crate::state::transition::Transition;
-use crate::versions::PINNED_CHILDREN_STAY;
+use crate::versions::{EXEC_ON_DRAINED_NODE, PINNED_CHILDREN_STAY, REMEMBER_FOLDERS};
 
 /// Finds pinned children. It remembers the answer for each colocated supervisor and node.
 #[derive(Default)]
@@ -51,6 +52,31 @@ fn is_only_node(cluster: &Cluster, process: &Process, node: &NodeName) -> bool {
     }
 }
 
+/// The node of a task of `pando exec`, which it may use even if that node is drained. It is `None` for other children.
+pub(crate) fn node_of_exec<'c>(cluster: &'c Cluster, path: &Path) -> Option<&'c NodeName> {
+    if !cluster.follows(EXEC_ON_DRAINED_NODE) {
+        return None;
+    }
+    cluster.process(path)?.spec.exec.as_ref()?.node.as_ref()
+}
+
+/// The node to which a colocated sibling of a new child is about to return, or the drained node on which one runs.
+fn node_of_colocated<'c>(cluster: &'c Cluster, path: &Path) -> Option<&'c NodeName> {
+    if !cluster.follows(REMEMBER_FOLDERS) {
+        return None;
+    }
+    let by = colocated_by(cluster, path)?;
+    let mut drained = cluster.nodes.values().filter(|node| node.drained).peekable();
+    drained.peek()?;
+    let running = drained
+        .flat_map(|node| node.sessions.values())
+        .flat_map(|session| within(&session.assigned, &by));
+    let returning = entries_within(cluster.left_folders.all(), &by).map(|(path, _)| path);
+    running
+        .chain(returning)
+        .find_map(|sibling| Some(cluster.process(sibling)?.folder_on_node()?.0))
+}
+
 impl Transition<'_> {
     /// Reserves slots on a drained node for the pinned children that have run there. `waiting` has children and groups.
     pub fn reserve_for_pinned<'p>(&mut self, waiting: impl IntoIterator<Item = &'p Path>) {
@@ -78,12 +104,16 @@ impl Transition<'_> {
             .home
             .as_ref()
             .map(|home| &home.node)
-            .or_else(|| last_node(cluster, path));
-        // The drain would stop a temporary child again.
-        if let Some(node) = last.filter(|node| is_drained(cluster, node) && !is_temporary(cluster, path))
+            .or_else(|| last_node(cluster, path))
+            .or_else(|| node_of_colocated(cluster, path));
+        let of_exec = node_of_exec(cluster, path);
+        // The drain would stop any other temporary child again.
+        if let Some(node) = of_exec.or(last)
+            && is_drained(cluster, node)
+            && (of_exec.is_some() || !is_temporary(cluster, path))
             && !process.spec.on_every_node
             && let Some(session) = cluster.nodes[node].current
-            && pins.is_pinned(cluster, path, node)
+            && (of_exec.is_some() || pins.is_pinned(cluster, path, node))
             && can_return(self.view(), path, node, session)
         {
             self.reserve(path, node.clone(), session);

@@ -9,6 +9,7 @@ use pando_protocol::timestamp;
 
 use crate::command::Event;
 use crate::state::event_facts::{EventFacts, JobObstacle, Recovery};
+use crate::state::left_folders::FolderFate;
 use crate::state::text::human;
 
 impl Event {
@@ -93,6 +94,19 @@ fn sentence(facts: &EventFacts, path: &str, node: &str) -> String {
         }
         EventFacts::DowntimeCancelled => {
             format!("the tries of {path} end, because it was stopped, restarted or changed")
+        }
+        EventFacts::StartedAfresh { earlier, fate } => match fate {
+            FolderFate::Pruned => format!("{path} starts afresh on {node}, because its folder on {earlier} was pruned"),
+            FolderFate::NodeRemoved => {
+                format!("{path} starts afresh on {node}, because its node {earlier} was removed")
+            }
+            FolderFate::Kept => format!(
+                "{path} starts afresh on {node}, because its spec or a backup places it there: its earlier data stays \
+                 in work{path} on {earlier}"
+            ),
+        },
+        EventFacts::MarkerRenewed { mismatch } => {
+            format!("{path} starts afresh on {node}, with whatever its folder holds now: {mismatch}")
         }
         EventFacts::SpareAdded => format!("{path} is added as a spare worker, so that another one can stop"),
         EventFacts::SpareRemoved => format!("the spare worker {path} is no longer needed"),

@@ -10,6 +10,7 @@ use crate::placement::choice::{choose, nodes_that_fit, nothing_fits};
 use crate::placement::colocation::colocation;
 use crate::placement::exclusion::exclusion;
 use crate::placement::gathering::ColocatedSet;
+use crate::placement::pinned::node_of_exec;
 use crate::placement::reservations::no_place;
 use crate::placement::waiting::ITS_TURN;
 use crate::report::liveness;
@@ -87,6 +88,9 @@ pub(crate) fn what_a_move_waits_for(cluster: &Cluster, path: &Path, known: &mut 
         return Some(obstacle);
     }
     cluster.nodes.get(&run.node).filter(|node| node.drained)?;
+    if node_of_exec(cluster, path).is_some() {
+        return Some(format!("its command to end on {}, which is drained", run.node));
+    }
     if let Some(group) = group_of(cluster, path)
         && is_temporary(cluster, path)
     {

@@ -21,6 +21,7 @@ use crate::state::deferred::SessionTeardown;
 use crate::state::dependency_waits::DependencyWaits;
 use crate::state::events::EventLog;
 use crate::state::index::Index;
+use crate::state::left_folders::LeftFolders;
 use crate::state::mailbox::{Delivery, Mailbox};
 use crate::state::on_demand::{SpawnedValues, TaskDeadlines};
 use crate::state::placement_queue::PlacementQueue;
@@ -77,6 +78,8 @@ pub struct Cluster {
     pub tasks: TaskDeadlines,
     /// Every supervisor and child, including those that are being removed.
     pub members: OrdMap<Path, Arc<Member>>,
+    /// The folders of staying children that are gone.
+    pub left_folders: LeftFolders,
     /// Every node that ever had a session.
     pub nodes: OrdMap<NodeName, Arc<Node>>,
     /// The children and groups that wait for a node.

@@ -6,6 +6,7 @@ use pando_protocol::ids::{Incarnation, NodeName, Path};
 use serde::{Deserialize, Serialize};
 
 use crate::command::EventKind;
+use crate::state::left_folders::FolderFate;
 
 /// What an event reports, as values from which its sentence is built. New variants must be added at the end, because
 /// they are stored. Times in `u64` are wall-clock milliseconds since the Unix epoch.
@@ -155,6 +156,18 @@ pub enum EventFacts {
     },
     /// A member was stopped, restarted or changed before a try had lasted.
     DowntimeCancelled,
+    /// A staying child runs in another folder than the one that it had left.
+    StartedAfresh {
+        /// The node of the earlier folder.
+        earlier: NodeName,
+        /// What has happened to that folder.
+        fate: FolderFate,
+    },
+    /// A staying child has returned to its node, and has not found its marker.
+    MarkerRenewed {
+        /// What the node has found instead.
+        mismatch: String,
+    },
 }
 
 /// Why a worker is no longer sick. Variants are only ever appended.
@@ -198,6 +211,7 @@ impl EventFacts {
             Self::TryFailed { .. } => EventKind::RecoveryFailed,
             Self::DowntimeEnded { .. } => EventKind::RecoveryFinished,
             Self::DowntimeCancelled => EventKind::RecoveryCancelled,
+            Self::StartedAfresh { .. } | Self::MarkerRenewed { .. } => EventKind::ChildStartedAfresh,
             Self::JobRun => EventKind::MemberStarted,
             Self::CommandExecuted { .. } => EventKind::CommandExecuted,
             Self::JobPaused => EventKind::JobPaused,

@@ -67,9 +67,8 @@ impl EventClass {
             }),
             NodeUp | NodeLeaving | NodeLeft | NodeLost | NodeDrained | NodeUndrained | NodeRemoved | LeaderElected
             | MemberChanged | RulesRaised => Some(Self::NodeChange),
-            TreeFailed | ChildFailed | JobFailed | UpdateHalted | TreeReverted | MemberQuarantined | RulePanicked => {
-                Some(Self::Failure)
-            }
+            TreeFailed | ChildFailed | JobFailed | UpdateHalted | TreeReverted | MemberQuarantined | RulePanicked
+            | ChildStartedAfresh => Some(Self::Failure),
             ScheduleDisturbed => Some(Self::Skip),
             Escalated | WorkerSick | MessageDead | ChildUnhealthy | ChildUnreachable => Some(Self::Setback),
             _ => event.is_crash.then_some(Self::Crash),

@@ -18,6 +18,7 @@ use crate::state::cluster::{Body, Cluster, Downtime, Head};
 use crate::state::deferred::SessionTeardown;
 use crate::state::dependency_waits::DependencyWaits;
 use crate::state::index::Index;
+use crate::state::left_folders::LeftFolders;
 use crate::state::on_demand::{SpawnedValues, TaskDeadlines};
 use crate::state::placement_queue::PlacementQueue;
 use crate::state::restore::UnfinishedRestore;
@@ -38,6 +39,7 @@ pub(crate) struct Records<'a> {
     pub dependency_waits: &'a mut DependencyWaits,
     pub spawned: &'a mut SpawnedValues,
     pub tasks: &'a mut TaskDeadlines,
+    pub left_folders: &'a mut LeftFolders,
     pub timetable: &'a mut Timetable,
     pub tokens: &'a mut OrdMap<TokenHash, Arc<TokenRow>>,
     pub restore: &'a mut Option<Arc<UnfinishedRestore>>,
@@ -56,6 +58,7 @@ impl WorkingState<'_> {
             dependency_waits,
             spawned,
             tasks,
+            left_folders,
             timetable,
             tokens,
             restore,
@@ -72,6 +75,7 @@ impl WorkingState<'_> {
             dependency_waits,
             spawned,
             tasks,
+            left_folders,
             timetable,
             tokens,
             restore,

@@ -22,7 +22,7 @@ use crate::versions::{
 };
 
 /// The key that turns a process into a pool.
-const CONVERSION: &str = "count";
+pub(crate) const CONVERSION: &str = "count";
 /// The spec keys for resource limits, users and images. Not every node can enforce them, so a change to one restarts
 /// the child and may move it.
 const ENFORCED: [&str; 7] = ["memory", "cpu", "processes", "open_files", "user", "group", "image"];
@@ -225,6 +225,7 @@ fn compare_supervisor(
                     keys,
                     waits_for: None,
                     at_once: None,
+                    left: Vec::new(),
                 });
             }
             for gone in leaving.into_iter().map(|id| path.child(id)) {
@@ -362,6 +363,7 @@ fn compare_process(
             keys,
             waits_for: None,
             at_once: None,
+            left: Vec::new(),
         });
     }
     Ok(())

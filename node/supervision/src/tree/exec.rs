@@ -9,10 +9,10 @@ use pando_protocol::spec::{ChildSpec, ProcessSpec, TreeSpec, Work};
 use crate::placement::homes::last_node;
 use crate::state::cluster::{Cluster, Process};
 use crate::state::event_facts::EventFacts;
-use crate::state::queries::free;
+use crate::state::queries::{free, is_held_or_removed};
 use crate::state::transition::Transition;
 use crate::tree::operators::known;
-use crate::versions::EXEC_TASKS;
+use crate::versions::{EXEC_ON_DRAINED_NODE, EXEC_RUNS_ONCE, EXEC_TASKS};
 
 /// An event keeps this many characters of the program. It has no arguments, because they may hold secrets.
 const PROGRAM_LENGTH: usize = 200;
@@ -78,6 +78,25 @@ impl Transition<'_> {
     }
 }
 
+/// The task of `pando exec` that a start or restart of `path` concerns, if there is one. This fails if that task has
+/// ended or was stopped. Only an admin may run a command, and it may not be safe to repeat.
+pub(super) fn running_exec(cluster: &Cluster, path: &Path) -> Result<Option<Path>, Rejection> {
+    let Some(spec) = cluster.trees.get(&path.tree()) else {
+        return Ok(None);
+    };
+    if spec.exec_target().is_none() || !cluster.follows(EXEC_RUNS_ONCE) {
+        return Ok(None);
+    }
+    let task = Path::root(&spec.name).child(&spec.root.children[0].id);
+    if is_held_or_removed(cluster, &task) || cluster.process(&task).is_none_or(Process::is_down) {
+        return Err(Rejection::WrongState {
+            path: path.clone(),
+            why: "belongs to a `pando exec`, whose command runs only once: run `pando exec` again to repeat it".into(),
+        });
+    }
+    Ok(Some(task))
+}
+
 /// The first healthy worker of a pool, or else its first worker.
 fn worker_of(cluster: &Cluster, path: &Path) -> Option<Path> {
     let pool = cluster.supervisor(path).filter(|supervisor| supervisor.is_pool)?;
@@ -104,7 +123,7 @@ fn node_of(cluster: &Cluster, path: &Path, child: &Process) -> Result<NodeName, 
     let name = name.ok_or("has no folder on any node: start it first")?;
     let obstacle = match cluster.nodes.get(name).filter(|node| node.current.is_some()) {
         None => "is down: try again when it is back",
-        Some(node) if node.drained => "is drained: undrain it first",
+        Some(node) if node.drained && !cluster.follows(EXEC_ON_DRAINED_NODE) => "is drained: undrain it first",
         Some(node) if !node.knows(EXEC_TASKS) => "is too old for this: upgrade it",
         Some(node) if free(node) == 0 => "has no free slot for the command: stop another child there",
         Some(_) => return Ok(name.clone()),

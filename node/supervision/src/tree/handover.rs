@@ -49,6 +49,7 @@ impl Transition<'_> {
         };
         self.insert_member(path, member);
         self.put_child(path, &child);
+        self.return_to_folders(path);
         self.forgive(path);
         self.set_down(path, DownReason::Supervisor);
     }

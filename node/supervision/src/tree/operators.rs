@@ -16,6 +16,7 @@ use crate::state::queries::{goes_on, is_finished, is_held_or_removed};
 use crate::state::subtree::upwards;
 use crate::state::transition::Transition;
 use crate::state::turns::{turn_taker, update_policy};
+use crate::tree::exec::running_exec;
 use crate::tree::isolation::retry_failed_below;
 use crate::tree::rollouts::review_planned_work_below;
 use crate::versions::{REFUSE_START_IN_FAILED_TREE, START_NAMES_OBSTACLE, TAKE_TURNS};
@@ -25,6 +26,9 @@ impl Transition<'_> {
     /// this starts the failed members below it.
     pub fn operator_start(&mut self, path: &Path) -> Result<Vec<Difference>, Rejection> {
         known(&self.cluster, path)?;
+        if running_exec(&self.cluster, path)?.is_some() {
+            return Ok(Vec::new());
+        }
         self.reindex_below(path);
         if has_failed(&self.cluster, path) {
             let why = format!(
@@ -155,6 +159,9 @@ impl Transition<'_> {
     /// Stops and starts a member. It also clears the member's crashes from the budget and resets its backoff.
     pub fn operator_restart(&mut self, path: &Path) -> Result<Vec<Difference>, Rejection> {
         known(&self.cluster, path)?;
+        if let Some(task) = running_exec(&self.cluster, path)? {
+            return self.operator_stop(&task);
+        }
         if self.cluster.is_cron_job(path) || self.cluster.is_cron_pool(path) {
             let why = format!(
                 "is a cron job, so it cannot be restarted: `pando job run {path}` runs it now, and `pando kill {path}` ends a run"

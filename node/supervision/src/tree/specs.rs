@@ -33,6 +33,7 @@ use crate::tree::diff::{affects_placement, changes_kind, compare, needs_restart,
 use crate::tree::exec::complete_exec;
 use crate::tree::isolation::retry_failed;
 use crate::tree::jobs::keeps_spec;
+use crate::tree::left_data::LeftByChange;
 use crate::tree::rollout_plan::ensure_old_version_stays;
 use crate::tree::rollouts::begin_rollouts;
 use crate::versions::{
@@ -55,12 +56,16 @@ pub(crate) enum SpecOrigin {
 pub fn differences(cluster: &Cluster, spec: &TreeSpec) -> Result<Vec<Difference>, Rejection> {
     let spec = &with_marked_archives(cluster, spec);
     refuse_to_uproot(cluster, spec)?;
-    let (found, _) = compare(cluster, spec, SpecOrigin::Apply)?;
-    if !found.iter().any(|difference| affects_placement(&difference.keys)) {
+    let (mut found, _) = compare(cluster, spec, SpecOrigin::Apply)?;
+    let may_return = |one: &Difference| {
+        one.what == DifferenceKind::Added && entries_within(cluster.left_folders.all(), &one.path).next().is_some()
+    };
+    if !found.iter().any(|one| affects_placement(&one.keys) || may_return(one)) {
+        LeftByChange::find(cluster, Some(spec), &found).attach_to(&mut found);
         return Ok(found);
     }
-    // Whether a changed child moves to another node depends on where all the other children go. To find out, apply the
-    // spec to a copy of the state.
+    // Whether a changed child moves, or an added one returns to its folder, depends on the other children. To find out,
+    // apply the spec to a copy of the state.
     Transition::new(&mut cluster.clone(), 0).apply_spec(spec.clone(), Leftover::DeadLetter, SpecOrigin::Apply)
 }
 
@@ -103,6 +108,7 @@ impl Transition<'_> {
         if differences.is_empty() && !is_new && !matches!(origin, SpecOrigin::Revert(_)) {
             return Ok(differences);
         }
+        let mut left = LeftByChange::find(&self.cluster, Some(&spec), &differences);
         self.review_jobs_before(&spec);
         self.tie_to_last_nodes(&spec, &differences);
         share(&mut spec, &self.cluster);
@@ -161,6 +167,9 @@ impl Transition<'_> {
         self.mail().put_mailboxes(&root, Some(&spec), leftover);
         self.put_job_schedules(&root, Some(&spec));
         self.untie_those_that_may_move(&root);
+        self.return_to_folders(&root);
+        left.add_unclaimed(&self.cluster, &differences);
+        left.attach_to(&mut differences);
         self.start_root(&root);
         self.end_delays(&differences);
         if matches!(origin, SpecOrigin::Revert(_)) {
@@ -602,8 +611,10 @@ impl Transition<'_> {
         self.cluster.records().rollouts.remove_tree(&root);
         self.cluster.records().tasks.remove(&root);
         self.put_job_schedules(&root, None);
+        let mut differences = vec![Difference::new(root.clone(), DifferenceKind::Removed)];
+        LeftByChange::find(&self.cluster, None, &differences).attach_to(&mut differences);
         self.remove(&root, None);
-        Ok(vec![Difference::new(root, DifferenceKind::Removed)])
+        Ok(differences)
     }
 
     /// Drops a removed member that is down from the state, with everything below it. Then it continues the work that
@@ -618,6 +629,7 @@ impl Transition<'_> {
             if self.cluster.member(&gone).is_some_and(Member::is_spawned) {
                 self.forget_spawned(&gone);
             }
+            self.leave_folder(&gone);
             self.remove_member(&gone);
         }
         let Some(parent) = path.parent() else {

@@ -5,10 +5,12 @@ use std::fmt;
 use crate::types::backup::RestoreAction;
 use crate::types::codec;
 use crate::types::codec::table::{
-    CLUSTER_ID, DEPLOYING, DISK_USAGE, FILES, Feature, HANDOVER, HOMES, KEYS, LARGE_MAILBOXES, MESSAGE_FILTERS, RELOAD,
-    SCHEDULING, SERVICES, STORED_LEASES, SUSPECT_NODES, TEAMS, TOKENS, UNPROVEN_SESSIONS, UPGRADE,
+    CLUSTER_ID, DEPLOYING, DISK_USAGE, FILES, Feature, HANDOVER, HOMES, KEYS, LARGE_MAILBOXES, LEFT_FOLDERS,
+    MESSAGE_FILTERS, RELOAD, SCHEDULING, SERVICES, STORED_LEASES, SUSPECT_NODES, TEAMS, TOKENS, UNPROVEN_SESSIONS,
+    UPGRADE,
 };
 use crate::types::deploy::{MoveGoal, PlannedChange};
+use crate::types::files::FileCall;
 use crate::types::job::JobAction;
 use crate::types::mail::{MAX_MAIL_BYTES, NewMessage, Settlement, Word};
 use crate::types::message::{Call, Change, Query};
@@ -56,6 +58,7 @@ pub fn of_change(change: &Change) -> Option<Feature> {
         Change::Job(..) => (7, "a request about a job"),
         Change::DeleteStates { .. } => return Some(KEYS),
         Change::Planned(PlannedChange::Rehome(..) | PlannedChange::ExpectReturn(_)) => return Some(HOMES),
+        Change::Planned(PlannedChange::FoldersPruned(..)) => return Some(LEFT_FOLDERS),
         Change::Planned(_) => return Some(DEPLOYING),
         Change::SendWith(sending) if sending.child.is_some() => (7, "sending from a child"),
         Change::SendWith(_) => return Some(KEYS),
@@ -179,6 +182,7 @@ pub fn beyond_protocol_1(call: &Call) -> Option<Feature> {
             name: "renewing the certificate of a running node",
         }),
         Call::Disk { .. } => Some(DISK_USAGE),
+        Call::Files(FileCall::UnusedVolumes(..)) => Some(LEFT_FOLDERS),
         Call::Files(_) => Some(FILES),
         Call::Reload(_) => Some(RELOAD),
         Call::Task(_) => Some(Feature {

@@ -248,6 +248,11 @@ fields! {
     // Restarted nodes: 920 to 929.
     920 SessionSurroundings: Detail since 9, "what has changed around a restarted node";
 
+    // The data of children that are gone: 940 to 949.
+    940 ReturnedChild: Detail since 9, "whether a child has returned to its folder";
+    941 LeftData: Detail since 9, "the data that a change leaves behind";
+    942 MarkedFolder: Detail since 9, "whether a folder holds the data of a child that stays";
+
     // Archives: 670 to 689.
     670 NewArchives: Detail since 8, "whether the archives of a process are new";
 
@@ -259,6 +264,9 @@ fields! {
 
     // Troubles: 930 to 939.
     930 TroubleExpiry: Detail since 9, "when the certificate of a node expires";
+
+    // Planned work: 960 to 969.
+    960 CarriedConnections: Detail since 9, "the open connections that pass through a node";
 }
 
 /// The Raft command with which the leader records the version that a node supports.
@@ -390,6 +398,11 @@ pub const MESSAGE_FILTERS: Feature = Feature {
 pub const HOMES: Feature = Feature {
     since: 8,
     name: "a request about children that stay on a node",
+};
+/// The cluster remembers the folders of staying children that are gone.
+pub const LEFT_FOLDERS: Feature = Feature {
+    since: 9,
+    name: "a request about the data that a child leaves behind",
 };
 /// The specs and the command that let mailboxes hold more than 512 MiB.
 pub const LARGE_MAILBOXES: Feature = Feature {

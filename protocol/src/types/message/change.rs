@@ -10,6 +10,7 @@ use crate::types::deploy::PlannedChange;
 use crate::types::ids::{ClientId, NodeName, Path, TreeName};
 use crate::types::job::JobAction;
 use crate::types::keyed::Sending;
+use crate::types::left_data::LeftData;
 use crate::types::mail::{Leftover, Letters, NewMessage, Payload, Sent, Treatment};
 use crate::types::on_demand::OnDemandChange;
 use crate::types::schedule::SendTime;
@@ -213,6 +214,9 @@ pub struct Difference {
     /// turn in such an update.
     #[serde(default, with = "added::DifferencePace")]
     pub at_once: Option<u32>,
+    /// The data that children with `place.stay` at and below the member stop using.
+    #[serde(default, with = "added::LeftData")]
+    pub left: Vec<LeftData>,
 }
 
 impl Difference {
@@ -224,6 +228,7 @@ impl Difference {
             keys: Vec::new(),
             waits_for: None,
             at_once: None,
+            left: Vec::new(),
         }
     }
 }

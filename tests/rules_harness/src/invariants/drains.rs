@@ -13,7 +13,7 @@ use super::{Broken, processes};
 
 /// Where nothing else of its group runs there, or is to, it is asked to end.
 pub(super) fn no_temporary_child_is_left_alone_on_a_drained_node(cluster: &Cluster) -> Result<(), Broken> {
-    let may_finish = |process: &Process| process.runs_to_its_end();
+    let may_finish = |process: &Process| process.runs_to_its_end() || process.spec.exec.is_some();
     for (path, ..) in
         processes(cluster).filter(|(_, member, process)| member.restart == Restart::Temporary && !may_finish(process))
     {

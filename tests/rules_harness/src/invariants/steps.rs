@@ -37,7 +37,7 @@ pub fn check_step(before: &Cluster, after: &Cluster) -> Result<(), Vec<Broken>> 
 type StepInvariant = fn(&Cluster, &Cluster) -> Result<(), Broken>;
 
 /// Every invariant of a step, by its name.
-const ALL: [(&str, StepInvariant); 26] = [
+const ALL: [(&str, StepInvariant); 27] = [
     (
         "what clients were answered is weighed",
         what_clients_were_answered_is_weighed,
@@ -80,6 +80,10 @@ const ALL: [(&str, StepInvariant); 26] = [
     (
         "a child that stays does not move",
         super::homes::a_child_that_stays_does_not_move,
+    ),
+    (
+        "a child that stays returns to its folder",
+        super::homes::a_child_that_stays_returns_to_its_folder,
     ),
     ("a drained node is given no work", a_drained_node_is_given_no_work),
     (

@@ -157,7 +157,9 @@ impl Coverage {
         // So have templates.
         let kinds = kinds.filter(|kind| !matches!(kind, EventKind::ChildSpawned | EventKind::ChildGone));
         // So have jobs, and children that stay.
-        let kinds = kinds.filter(|kind| !OF_JOBS.contains(kind) && **kind != EventKind::ChildRehomed);
+        let kinds = kinds.filter(|kind| {
+            !OF_JOBS.contains(kind) && !matches!(kind, EventKind::ChildRehomed | EventKind::ChildStartedAfresh)
+        });
         // Restores have their own sequences.
         let kinds = kinds.filter(|kind| **kind != EventKind::BackupRestored);
         let events = kinds.map(|kind| format!("event {}", kind.as_str()));

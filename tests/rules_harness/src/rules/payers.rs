@@ -310,8 +310,16 @@ impl Payers {
             let needed: u64 = specs().chain([spec]).map(|spec| u64::from(spec.slots)).sum();
             // The room of the run that failed is free by then.
             let own = if *name == run.node { u64::from(run.slots) } else { 0 };
+            // A first run that fails to start does not tie its child to the node.
+            let may_go = |at: &Path| {
+                cluster.process(at).is_none_or(|process| {
+                    process.may_run_on(name)
+                        || (at == path && process.home_folder().is_some_and(|one| one.is_tentative))
+                })
+            };
             node.current.is_some()
                 && !node.drained
+                && along.iter().chain([path]).all(may_go)
                 && !refused.contains(name)
                 && !spec.on_every_node
                 && specs().chain([spec]).all(|spec| node.too_old_for(spec).is_none())

@@ -58,14 +58,6 @@ pub async fn check(connection: &Connection, cluster: &ClusterRow, node: &NodeNam
     })
 }
 
-/// Says what the handover will interrupt.
-pub fn name_costs(node: &NodeName) -> Result<(), Failure> {
-    emit(&format!(
-        "{node} will stop its mailbox workers and its tasks of `pando run` and `pando exec`, and reset the connections \
-         to services that stay open through it\n"
-    ))
-}
-
 /// Begins the handover, and waits until the new program has renewed the lease.
 pub async fn hand_over(connection: &Connection, node: &NodeName, force: bool, limit: Duration) -> Result<(), Failure> {
     let earlier = begin(connection, node, force).await?;

@@ -85,7 +85,7 @@ async fn apply(request: ApiRequest, body: Body) -> ApiResult {
         )));
     }
     fit_to_rules(&request, &mut spec).await?;
-    let warnings = spec.warnings().iter().map(sentences::warning).collect();
+    let mut warnings: Vec<_> = spec.warnings().iter().map(sentences::warning).collect();
     let (differences, event) = if dry_run {
         (read!(request, Query::Diff(spec), Differences).0, None)
     } else {
@@ -96,6 +96,7 @@ async fn apply(request: ApiRequest, body: Body) -> ApiResult {
             .await?;
         (applied.differences, Some(applied.event))
     };
+    warnings.extend(differences.iter().flat_map(|one| &one.left).map(ToString::to_string));
     outcome(&AppliedJson {
         differences: differences.into_iter().map(Into::into).collect(),
         event,

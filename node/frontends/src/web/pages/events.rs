@@ -101,6 +101,7 @@ fn tone(kind: EventKind) -> PageTone {
         | EventKind::MessageDead
         | EventKind::MemberQuarantined
         | EventKind::ChildUnhealthy
+        | EventKind::ChildStartedAfresh
         | EventKind::ScheduleDisturbed => PageTone::Warning,
         EventKind::ChildReady | EventKind::NodeUp | EventKind::WorkerWell | EventKind::ChildRecovered => PageTone::Good,
         _ => PageTone::Quiet,

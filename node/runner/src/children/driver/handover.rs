@@ -117,6 +117,9 @@ impl ChildDriver {
         for process in saved.processes {
             self.table.resume(process, &mut inherited, &mut self.outbox)?;
         }
+        for (run, path, spec) in self.table.specs() {
+            self.reloads.adopt(path, run, spec);
+        }
         for run in saved.reloading {
             self.finish_reload(run, false);
         }

@@ -120,6 +120,13 @@ impl RunTable {
         saved
     }
 
+    /// Each run, with its child and its spec.
+    pub fn specs(&self) -> impl Iterator<Item = (Incarnation, &Path, &Arc<ProcessSpec>)> {
+        self.runs
+            .iter()
+            .map(|(incarnation, run)| (*incarnation, &run.path, &run.spec))
+    }
+
     /// Takes over one run, and starts its checks again.
     pub fn resume(
         &mut self,

@@ -1,10 +1,12 @@
 //! The record of the node on which a child stays. `placement/homes.rs` and `nodes/homes.rs` have the rules.
 
+use pando_protocol::added;
 use pando_protocol::ids::{Incarnation, NodeName, SessionId};
 use pando_protocol::spec::FolderMarker;
 use serde::{Deserialize, Serialize};
 
-use super::{Process, ProcessPhase, Stage};
+use super::{Cluster, Process, ProcessPhase, Stage};
+use crate::versions::REMEMBER_FOLDERS;
 
 /// The only node on which a child may run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,6 +37,9 @@ pub struct HomeFolder {
     pub is_tentative: bool,
     /// What the node has found instead of the marker.
     pub mismatch: Option<String>,
+    /// Whether an earlier child with this path has left the marker. The first run starts even if the marker is gone.
+    #[serde(default, with = "added::ReturnedChild")]
+    pub has_returned: bool,
 }
 
 impl Process {
@@ -63,6 +68,11 @@ impl Process {
         }
     }
 
+    /// The same with the node of the folder.
+    pub(crate) fn folder_on_node(&self) -> Option<(&NodeName, &HomeFolder)> {
+        self.only_node().zip(self.home_folder())
+    }
+
     pub(crate) fn home_folder_mut(&mut self) -> Option<&mut HomeFolder> {
         if let Tie::Folder(folder) = &mut self.home.as_mut()?.tie {
             Some(folder)
@@ -72,7 +82,7 @@ impl Process {
     }
 
     /// What the node must do with the marker before it starts the current run.
-    pub(crate) fn marker(&self) -> Option<FolderMarker> {
+    pub(crate) fn marker(&self, cluster: &Cluster) -> Option<FolderMarker> {
         let ProcessPhase::Assigned(run) = &self.phase else {
             return None;
         };
@@ -80,8 +90,15 @@ impl Process {
             return None;
         }
         let folder = self.home_folder()?;
+        let can_renew = || {
+            cluster
+                .nodes
+                .get(&run.node)
+                .is_some_and(|node| node.knows(REMEMBER_FOLDERS))
+        };
         Some(match folder.marked_by {
             Some(first) if first != run.incarnation => FolderMarker::Expect(folder.marker),
+            Some(_) | None if folder.has_returned && can_renew() => FolderMarker::Renew(folder.marker),
             Some(_) | None => FolderMarker::Write(folder.marker),
         })
     }

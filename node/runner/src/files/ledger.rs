@@ -1,0 +1,177 @@
+//! The *ledger* of a child's folder says what Pando has written at each path. Any other content is the child's.
+//!
+//! It has a heading and then one entry for each path, and each of them ends with a zero byte. It holds only checksums, so it
+//! stays true if the folder is copied to another node.
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::io::{BufRead, BufReader, Read};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use pando_protocol::files::Checksum;
+
+use super::content::checksum_at;
+use super::journals;
+use super::writer::{BYTECODE, FolderWriter, below};
+
+/// The name of the ledger in the folder of a staying child. The node keeps that of another child itself.
+pub(super) const LEDGER: &str = ".pando-files";
+/// The most bytes that are read of a list in a child's folder, because the child can change it.
+const MAX_LIST: u64 = 256 << 20;
+
+#[derive(Default)]
+pub(super) struct Ledger {
+    /// The heading of `.pando-packages` that the entries cover. Another one there comes from a build without a ledger.
+    pub heading: Vec<u8>,
+    pub entries: BTreeMap<PathBuf, Entry>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Entry {
+    pub origin: Origin,
+    pub base: Base,
+    /// The content of a write that may not have finished.
+    pub next: Option<Checksum>,
+    /// The mode that was sent, if it is known.
+    pub mode: Option<u32>,
+    /// Whether a staying child has got the file. It was synced before that.
+    pub has_stayed: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Origin {
+    Small,
+    Package,
+    /// The spec no longer has the file, but the child has changed it. A revert may bring it back.
+    Dropped,
+}
+
+/// What is known about the content that was last sent to a path.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Base {
+    Content(Checksum),
+    Length(u64),
+    Unknown,
+}
+
+impl Ledger {
+    /// Leaves out invalid entries, whose files thus count as the child's.
+    pub fn read(list: impl Read) -> Self {
+        let mut items = items(list);
+        let heading = items.next().unwrap_or_default();
+        let mut entries = BTreeMap::new();
+        entries.extend(items.filter_map(|item| parse_entry(&item)));
+        Self { heading, entries }
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = [&self.heading[..], b"\0"].concat();
+        for (path, entry) in &self.entries {
+            bytes.extend([entry.encode().as_bytes(), b" ", path.as_os_str().as_bytes(), b"\0"].concat());
+        }
+        bytes
+    }
+
+    pub fn paths_from(&self, origin: Origin) -> impl Iterator<Item = &PathBuf> {
+        let chosen = self.entries.iter().filter(move |(_, entry)| entry.origin == origin);
+        chosen.map(|(path, _)| path)
+    }
+
+    /// Whether the child has written what is at `path`, or a journal of it. This blocks.
+    pub fn is_changed(&self, path: &Path, child: &mut FolderWriter) -> bool {
+        self.is_foreign(path, checksum_at(path, child)) || self.has_changed_journal(path, child)
+    }
+
+    /// Whether `found` is content that Pando has not written at `path`. Python can always make its bytecode again.
+    pub fn is_foreign(&self, path: &Path, found: Option<Checksum>) -> bool {
+        let Some(found) = found else { return false };
+        let is_written = |entry: &Entry| entry.base == Base::Content(found) || entry.next == Some(found);
+        !self.entries.get(path).is_some_and(is_written) && !path.iter().any(|part| part == BYTECODE)
+    }
+
+    /// Whether a journal has rows for the database at `path`, whose own bytes may still be as they were sent. This blocks.
+    pub fn has_changed_journal(&self, path: &Path, child: &mut FolderWriter) -> bool {
+        let filled = journals::with_rows(path, child);
+        filled
+            .iter()
+            .any(|journal| self.is_foreign(journal, checksum_at(journal, child)))
+    }
+}
+
+impl Entry {
+    pub fn new(origin: Origin, base: Base) -> Self {
+        Self {
+            origin,
+            base,
+            next: None,
+            mode: None,
+            has_stayed: false,
+        }
+    }
+
+    pub fn lacks_base_from_package(&self) -> bool {
+        self.origin == Origin::Package && !matches!(self.base, Base::Content(_))
+    }
+
+    fn encode(&self) -> String {
+        let origin = match self.origin {
+            Origin::Small => "small",
+            Origin::Package => "package",
+            Origin::Dropped => "dropped",
+        };
+        let base = match self.base {
+            Base::Content(checksum) => checksum.to_string(),
+            Base::Length(length) => length.to_string(),
+            Base::Unknown => "-".into(),
+        };
+        let next = self.next.map_or("-".into(), |next| next.to_string());
+        let mode = self.mode.map_or("-".into(), |mode| format!("{mode:o}"));
+        format!("{origin},{base},{next},{mode},{}", self.has_stayed)
+    }
+}
+
+/// Reads the paths in a file `.pando-files`. Each returned path is relative, and has no `..`.
+pub fn ledger_paths(list: impl Read) -> Vec<PathBuf> {
+    Ledger::read(list).entries.into_keys().collect()
+}
+
+/// The items of a list, each of which ends with a zero byte.
+pub(super) fn items(list: impl Read) -> impl Iterator<Item = Vec<u8>> {
+    BufReader::new(list.take(MAX_LIST)).split(0).map_while(Result::ok)
+}
+
+/// The path in an item, unless it leads out of the folder.
+pub(super) fn path_in(item: &[u8]) -> Option<PathBuf> {
+    below(OsStr::from_bytes(item).as_ref()).ok()
+}
+
+/// Splits an item that has a word, a space and a path.
+pub(super) fn word_and_path(item: &[u8]) -> Option<(&str, PathBuf)> {
+    let space = item.iter().position(|byte| *byte == b' ')?;
+    Some((str::from_utf8(&item[..space]).ok()?, path_in(&item[space + 1..])?))
+}
+
+fn parse_entry(item: &[u8]) -> Option<(PathBuf, Entry)> {
+    let (fields, path) = word_and_path(item)?;
+    let mut fields = fields.split(',');
+    let origin = match fields.next()? {
+        "small" => Origin::Small,
+        "package" => Origin::Package,
+        "dropped" => Origin::Dropped,
+        _ => return None,
+    };
+    let base = fields.next()?;
+    let base = match base.parse() {
+        Ok(checksum) => Base::Content(checksum),
+        Err(_) => base.parse().map_or(Base::Unknown, Base::Length),
+    };
+    let entry = Entry {
+        origin,
+        base,
+        next: fields.next()?.parse().ok(),
+        mode: u32::from_str_radix(fields.next()?, 8).ok(),
+        has_stayed: fields.next()?.parse().ok()?,
+    };
+    Some((path, entry))
+}

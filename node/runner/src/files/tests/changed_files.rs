@@ -1,0 +1,246 @@
+//! What happens to the sent files that a child has changed. Most cases run with small files and with a package.
+
+use std::os::unix::fs::MetadataExt;
+
+use super::*;
+use crate::files::ledger::{LEDGER, Ledger};
+
+struct Case {
+    child: Child,
+    is_packed: bool,
+}
+
+fn staying() -> [Case; 2] {
+    cases(Some(FolderMarker::Expect(1)))
+}
+
+fn cases(marker: Option<FolderMarker>) -> [Case; 2] {
+    [false, true].map(|is_packed| Case {
+        child: Child { marker, ..Child::new() },
+        is_packed,
+    })
+}
+
+impl Case {
+    /// Starts the child with files such as `a=1 b=2`, and checks all that its folder holds then.
+    async fn start(&self, sent: &str, expected: &str) {
+        let files = Vec::from_iter(sent.split(' ').map(|file| file.split_once('=').unwrap()));
+        if self.is_packed {
+            let packed = Vec::from_iter(files.iter().map(|(name, text)| (*name, Regular, *text)));
+            self.child.deploy(&packed, &[]).await.unwrap();
+        } else {
+            self.child.deploy(&[], &files).await.unwrap();
+        }
+        assert_eq!(
+            self.listing("").join(" "),
+            expected,
+            "sent {sent}, packed: {}",
+            self.is_packed
+        );
+    }
+
+    /// Starts the child for the first time, and lets it write some files.
+    async fn begin(&self, sent: &str, written: &[&str]) {
+        self.start(sent, sent).await;
+        written.iter().for_each(|name| self.child.write(name));
+    }
+
+    fn listing(&self, folder: &str) -> Vec<String> {
+        let entries = fs::read_dir(self.child.path(folder)).unwrap();
+        let names = BTreeSet::from_iter(entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()));
+        let mut all = Vec::new();
+        for name in names.iter().filter(|name| !name.starts_with(".pando")) {
+            match fs::read_to_string(self.child.path(folder).join(name)) {
+                Ok(text) => all.push(format!("{folder}{name}={text}")),
+                Err(_) => all.extend(self.listing(&format!("{folder}{name}/"))),
+            }
+        }
+        all
+    }
+
+    async fn reported(&self) -> Vec<String> {
+        let found = self.child.files.second_versions(9).await.unwrap();
+        found
+            .iter()
+            .map(|(_, version)| version.beside.display().to_string())
+            .collect()
+    }
+
+    fn rename(&self, from: &str, to: &str) {
+        fs::rename(self.child.path(from), self.child.path(to)).unwrap();
+    }
+
+    fn remove(&self, name: &str) {
+        fs::remove_file(self.child.path(name)).unwrap();
+    }
+
+    /// Leaves the lists as a power cut does while this file is being written.
+    fn interrupt(&self, name: &str, text: &str) {
+        let mut ledger = Ledger::read(fs::File::open(self.child.path(LEDGER)).unwrap());
+        ledger.entries.get_mut(FilePath::new(name)).unwrap().next = Some(Checksum::of(text.as_bytes()));
+        fs::write(self.child.path(LEDGER), ledger.encode()).unwrap();
+        let mut list = fs::read(self.child.path(release::LIST)).unwrap();
+        list[..64].fill(b'-');
+        fs::write(self.child.path(release::LIST), list).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_staying_child_keeps_its_change_through_restarts_updates_reverts_and_a_delete() {
+    for case in staying() {
+        case.begin("a=1 db=1", &["db"]).await;
+        let inode = case.child.path("db").metadata().unwrap().ino();
+        case.start("a=1 db=1", "a=1 db=own").await;
+        case.start("a=2 db=1", "a=2 db=own").await;
+        case.start("b=1", "b=1 db=own").await;
+        case.start("a=2 db=1", "a=2 db=own").await;
+        ChildFolder::new(case.child.data.path(), "t/a").uninstall().unwrap();
+        assert_eq!(case.listing(""), ["db=own"]);
+        case.start("a=2 db=1", "a=2 db=own").await;
+        assert_eq!(case.child.path("db").metadata().unwrap().ino(), inode);
+        assert!(case.reported().await.is_empty());
+    }
+}
+
+#[tokio::test]
+async fn each_conflict_keeps_a_version_which_is_reported_until_it_is_moved() {
+    for case in staying() {
+        case.begin("db=1", &["db"]).await;
+        case.start("db=2", "db=2 db.kept-1=own").await;
+        case.child.write("db");
+        case.start("db=1", "db=1 db.kept-1=own db.kept-2=own").await;
+        assert_eq!(case.reported().await, ["db.kept-1", "db.kept-2"]);
+        case.remove("db.kept-2");
+        case.rename("db.kept-1", "db");
+        assert!(case.reported().await.is_empty());
+        case.child.write("new");
+        case.start("db=1 new=1", "db=own new=1 new.kept-1=own").await;
+        assert_eq!(case.reported().await, ["new.kept-1"]);
+    }
+}
+
+#[tokio::test]
+async fn another_child_gets_fresh_copies_but_keeps_what_leaves() {
+    for case in cases(None) {
+        case.begin("a.db=1 b=1 c=1", &["a.db", "a.db-wal", "b"]).await;
+        case.start("a.db=1", "a.db=1 b=own").await;
+        assert!(case.reported().await.is_empty());
+    }
+}
+
+#[tokio::test]
+async fn adding_or_removing_the_key_stay_loses_nothing() {
+    for mut case in cases(None) {
+        case.begin("a=1 db=1", &["db"]).await;
+        case.child.marker = Some(FolderMarker::Write(1));
+        case.start("a=2 db=1", "a=2 db=own").await;
+        case.child.marker = None;
+        case.start("a=3 db=1", "a=3 db=1 db.kept-1=own").await;
+        case.child.write("db");
+        case.start("a=4 db=1", "a=4 db=1 db.kept-1=own").await;
+    }
+}
+
+#[tokio::test]
+async fn a_changed_file_survives_if_files_and_folders_trade_places() {
+    for case in staying().into_iter().chain(cases(None)) {
+        case.begin("a=1 b/x=1 b/y=1 c=1", &["a", "b/x"]).await;
+        case.start("a/x=1 b=1 c/x=1", "a/x=1 a.kept-1=own b=1 b.kept-1/x=own c/x=1")
+            .await;
+        case.child.write("b");
+        case.child.deploy(&[("b", Symlink, "a.kept-1")], &[]).await.unwrap();
+        assert_eq!(case.reported().await, ["a.kept-1", "b.kept-1", "b.kept-2"]);
+    }
+}
+
+#[tokio::test]
+async fn a_staying_child_may_replace_a_folder_with_a_link_and_a_file_with_a_folder() {
+    let [_, case] = staying();
+    case.begin("a=1 b=1 up/x=1", &["disk/y"]).await;
+    fs::remove_dir_all(case.child.path("up")).unwrap();
+    symlink("disk", case.child.path("up")).unwrap();
+    case.remove("b");
+    case.child.write("b/z");
+    case.start("a=2 b=1 up/x=1", "a=2 b/z=own disk/y=own up/y=own").await;
+    case.start("b=2 up/x=2", "b=2 b.kept-1/z=own disk/y=own up/x=2 up.kept-1/y=own")
+        .await;
+}
+
+#[tokio::test]
+async fn a_database_and_its_journals_stay_together() {
+    for case in staying() {
+        case.begin("x.db=1", &["x.db-wal", "x.db-shm"]).await;
+        case.start("a=1", "a=1 x.db=1 x.db-shm=own x.db-wal=own").await;
+        let both = "x.db=2 x.db.kept-1=1 x.db.kept-1-shm=own x.db.kept-1-wal=own";
+        case.start("x.db=2", both).await;
+        case.interrupt("x.db", "2");
+        case.remove("x.db");
+        case.rename("x.db.kept-1-wal", "x.db-wal");
+        case.start("x.db=2", both).await;
+    }
+}
+
+#[tokio::test]
+async fn a_sent_journal_never_joins_the_database_of_the_child() {
+    for case in staying() {
+        case.begin("x.db=1 x.db-wal=1", &["x.db"]).await;
+        case.remove("x.db-wal");
+        case.start("x.db=1 x.db-wal=2", "x.db=own").await;
+        case.start("x.db-wal=2", "x.db=own").await;
+        case.start("x.db=2 x.db-wal=2", "x.db=2 x.db-wal=2 x.db.kept-1=own")
+            .await;
+    }
+}
+
+#[tokio::test]
+async fn a_torn_copy_is_repaired_but_a_file_that_the_child_has_emptied_is_not() {
+    for case in staying() {
+        case.begin("a=123 b=123 c=1", &[]).await;
+        for (name, text) in [("a", "1\0"), ("b", ""), ("c", "2")] {
+            fs::write(case.child.path(name), text).unwrap();
+        }
+        case.interrupt("a", "123");
+        case.interrupt("c", "2");
+        case.start("a=123 b=123 c=1", "a=123 b= c=1").await;
+    }
+}
+
+#[tokio::test]
+async fn a_folder_takes_its_records_to_another_node() {
+    for (old, new) in staying().into_iter().zip(staying()) {
+        old.begin("a=1 b=1 db=1", &["b", "db"]).await;
+        old.start("a=1 b=2 db=1", "a=1 b=2 b.kept-1=own db=own").await;
+        fs::create_dir_all(new.child.path("")).unwrap();
+        for entry in fs::read_dir(old.child.path("")).unwrap().flatten() {
+            fs::copy(entry.path(), new.child.path("").join(entry.file_name())).unwrap();
+        }
+        new.start("a=2 db=1", "a=2 b.kept-1=own db=own").await;
+        assert_eq!(new.reported().await, ["b.kept-1"]);
+    }
+}
+
+#[tokio::test]
+async fn data_that_was_put_into_a_new_home_stays_in_use() {
+    for case in cases(Some(FolderMarker::Write(1))) {
+        case.child.write("db");
+        case.start("a=1 db=1", "a=1 db=own db.sent-1=1").await;
+        case.start("a=2 db=1", "a=2 db=own db.sent-1=1").await;
+        assert_eq!(case.reported().await, ["db.sent-1"]);
+    }
+}
+
+#[tokio::test]
+async fn a_folder_of_a_build_without_a_ledger_is_adopted() {
+    for case in staying() {
+        case.begin("a=1 b=1 db=1", &["db"]).await;
+        case.remove(LEDGER);
+        case.start("a=1 b=1 db=1", "a=1 b=1 db=own").await;
+        case.start("a=2 db=1", "a=2 db=own").await;
+    }
+    // If the packages change first, only the length of the earlier content is known.
+    let [_, case] = staying();
+    case.begin("a=1 b=1 c=1 d=1 db=1", &["c", "d", "db"]).await;
+    case.remove(LEDGER);
+    case.start("a=2 c=22 db=1", "a=2 c=22 c.kept-1=own d=own db=own db.sent-1=1")
+        .await;
+}

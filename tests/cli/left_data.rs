@@ -1,0 +1,199 @@
+//! Ordinary edits never part a staying child from its data without a word.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+
+use pando_supervision::RULES;
+use pando_tests::cluster::{Cluster, Options, SOON};
+use pando_tests::rules::dice::Dice;
+use pando_tests::rules::is_long_run;
+use pando_tests::wait::wait_until;
+
+use super::health_checks::shows;
+use super::{Ran, pando, spec_file};
+
+/// Each run adds its number to its rows.
+const WRITER: &str = "place.stay = true
+command = ['sh', '-c', 'echo $PANDO_INCARNATION >> rows; exec sleep infinity']";
+
+async fn start(agents: usize) -> Cluster {
+    let cluster = Cluster::with(Options {
+        voters: 1,
+        agents,
+        own_flags: |name| vec![format!("--label=host={name}")],
+        ..Options::default()
+    })
+    .await;
+    let rules = async || cluster.status().await.rules;
+    wait_until("the newest rules", SOON, rules, |rules| *rules == Some(RULES)).await;
+    for node in 2..=agents + 1 {
+        shows(&cluster, &format!("run --node n{node} -- echo up"), "up").await;
+    }
+    cluster
+}
+
+#[track_caller]
+fn done(cluster: &Cluster, line: &str) -> Ran {
+    println!("pando {line}");
+    pando(cluster, line).with_code(0)
+}
+
+#[track_caller]
+fn warns(cluster: &Cluster, line: &str, text: &str) {
+    let ran = done(cluster, line);
+    assert!(ran.stderr.contains(text), "{ran:#?}");
+}
+
+fn write_spec(cluster: &Cluster, id: &str, keys: &str) {
+    spec_file(
+        cluster,
+        "t.toml",
+        &format!("name = 't'\n[[children]]\nid = '{id}'\n{keys}"),
+    );
+}
+
+/// Checks that each worker has the rows of all runs that its path has had. Returns the path of the pool.
+async fn check_rows(cluster: &mut Cluster, written: &mut BTreeMap<String, BTreeSet<String>>) -> String {
+    done(cluster, "wait t");
+    let tree = pando(cluster, "tree t --output json").with_code(0).json();
+    let workers = &tree.as_array().unwrap()[2..];
+    assert!(!workers.is_empty());
+    for worker in workers {
+        let [path, node] = ["path", "node"].map(|key| worker[key].as_str().unwrap());
+        let file = cluster.node(node).data().join(format!("work{path}/rows"));
+        let read =
+            async || BTreeSet::from_iter(fs::read_to_string(&file).unwrap_or_default().lines().map(String::from));
+        let run = worker["incarnation"].to_string();
+        let rows = wait_until("the row of this run", SOON, read, |rows| rows.contains(&run)).await;
+        let earlier = written.insert(path.into(), rows.clone()).unwrap_or_default();
+        assert!(
+            earlier.is_subset(&rows),
+            "{path} on {node} has {rows:?}, but it had {earlier:?}"
+        );
+    }
+    tree[1]["path"].as_str().unwrap().into()
+}
+
+#[tokio::test]
+async fn every_worker_keeps_its_rows_through_a_random_series_of_changes() {
+    let seed = std::env::var("PANDO_SEED").map_or(1, |seed| seed.parse().unwrap());
+    println!("repeat with: PANDO_SEED={seed} cargo test --workspace --test cli random_series");
+    let mut dice = Dice::new(seed);
+    let mut cluster = start(2).await;
+    let mut written = BTreeMap::new();
+    let mut drained = None;
+    // A round has each kind of step once, in a random order. The first step creates the tree.
+    let mut round = vec!["apply"];
+    let mut pool = String::new();
+    let mut can_revert = false;
+    for step in 0..if is_long_run() { 141 } else { 22 } {
+        if round.is_empty() {
+            round = vec!["apply", "rename", "revert", "scale", "delete", "restart", "drain"];
+        }
+        let count = 1 + dice.below(4);
+        let node = format!("n{}", 1 + dice.below(3));
+        let keys = format!("{WRITER}\ncount = {count}\nenv.STEP = {step}\nplace.prefer = ['host={node}']");
+        match round.swap_remove(dice.below(round.len())) {
+            "scale" => _ = done(&cluster, &format!("scale {pool} {count}")),
+            "restart" => _ = done(&cluster, "restart t"),
+            "revert" if can_revert => {
+                done(&cluster, "revert t");
+                can_revert = false;
+            }
+            "drain" => {
+                if let Some(earlier) = drained.replace(node.clone()) {
+                    done(&cluster, &format!("node undrain {earlier}"));
+                }
+                done(&cluster, &format!("node drain {node} --allow-staying"));
+            }
+            kind => {
+                if kind == "delete" {
+                    done(&cluster, "delete t --wait");
+                }
+                write_spec(&cluster, if kind == "rename" { "postgres" } else { "db" }, &keys);
+                done(&cluster, "apply t.toml");
+                can_revert = step > 0 && kind != "delete";
+            }
+        }
+        pool = check_rows(&mut cluster, &mut written).await;
+    }
+}
+
+#[tokio::test]
+async fn commands_name_the_data_that_they_leave_and_prune_only_a_named_folder() {
+    let mut cluster = start(1).await;
+    let folder = cluster.node("n2").data().join("work/t/db");
+    write_spec(
+        &cluster,
+        "db",
+        &format!("{WRITER}\ncount = 3\nplace.prefer = ['host=n2']"),
+    );
+    done(&cluster, "apply t.toml --wait");
+    warns(&cluster, "scale t/db 1", "work/t/db/2 on n2");
+    done(&cluster, "wait t");
+    warns(&cluster, "node disk --prune --yes", "--folder /t/db/1");
+    pando(&cluster, "node disk --prune --yes --folder t/db/0").with_code(4);
+    done(&cluster, "node disk --prune --yes --folder t/db/1");
+    assert!(!folder.join("1").exists());
+    fs::remove_dir_all(folder.join("2")).unwrap();
+    done(&cluster, "apply t.toml --wait");
+    shows(
+        &cluster,
+        "events",
+        "/t/db/1 starts afresh on n2, because its folder on n2 was pruned",
+    )
+    .await;
+    shows(&cluster, "events", "/t/db/2 starts afresh on n2, with whatever").await;
+
+    write_spec(&cluster, "postgres", WRITER);
+    let json = done(&cluster, "diff t.toml --output json").json();
+    assert_eq!(json[0]["left_data"][0]["node"], "n2");
+    warns(&cluster, "diff t.toml", "work/t/db/0 on n2");
+    warns(&cluster, "apply t.toml --wait", "work/t/db/0 on n2");
+    done(&cluster, "cluster snapshot save backup");
+    warns(&cluster, "revert t --wait", "work/t/postgres on n");
+
+    // A backup remembers the folders of the children that were gone.
+    write_spec(
+        &cluster,
+        "db",
+        &format!("{WRITER}\ncount = 1\nplace.prefer = ['host=n1']"),
+    );
+    for restore in ["backup --tree t", "backup"] {
+        warns(&cluster, "delete t --wait", "work/t/db/0 on n2");
+        warns(&cluster, "node disk --prune --yes", "/t on n2 is skipped");
+        done(&cluster, "rehome t/db/0 --release");
+        done(&cluster, &format!("cluster snapshot restore {restore}"));
+        done(&cluster, "apply t.toml");
+        done(&cluster, "start t --wait");
+        assert_eq!(cluster.home("/t/db/0").await, "n2");
+    }
+}
+
+#[tokio::test]
+async fn stop_and_rehome_wait_until_the_child_has_saved_its_data() {
+    let mut cluster = start(0).await;
+    let folder = cluster.node("n1").data().join("work/t/db");
+    let keys = r#"place.stay = true
+shutdown = '10m'
+ready.exec = ['rm', 'up']
+command = ['sh', '-c', 'trap "until rm go; do sleep 0.1; done; sleep 0.5; touch saved; exit" TERM; touch up; sleep infinity & wait']"#;
+    write_spec(&cluster, "db", keys);
+    done(&cluster, "apply t.toml --wait");
+    for line in ["stop t --wait", "rehome t/db --accept"] {
+        done(&cluster, "stop t");
+        let early = pando(&cluster, &format!("{line} --timeout 2s")).with_code(1);
+        assert!(
+            early.stdout.is_empty() && early.stderr.contains("still stopping on n1"),
+            "{early:#?}"
+        );
+        fs::write(folder.join("go"), "").unwrap();
+        done(&cluster, line);
+        fs::remove_file(folder.join("saved")).unwrap();
+        assert!(done(&cluster, "start t --wait").stdout.contains("1 of 1 ready"));
+    }
+    fs::write(folder.join("go"), "").unwrap();
+    done(&cluster, "stop t/db --wait");
+    done(&cluster, "stop t --wait");
+    pando(&cluster, "start t/db --wait").with_code(1);
+}
