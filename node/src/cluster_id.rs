@@ -175,7 +175,8 @@ async fn identify(control: &Control) -> Option<ClusterId> {
 
 fn with_advice(why: &str, folder: &Path) -> String {
     format!(
-        "{why}. To rejoin that cluster, move {folder} away and start this node again. To keep the second cluster instead, stop \
+        "{why}. To rejoin that cluster, move {folder} away and start this node again. Its children have their data in \
+         the folder `work` there, so put that back first. To keep the second cluster instead, stop \
          every node of the other one and delete {file}",
         folder = folder.display(),
         file = folder.join(SUPERSEDED).display(),

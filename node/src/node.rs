@@ -1,8 +1,10 @@
 //! One node: starts its parts and connects them. The module `shutdown` ends them in order.
 
 mod checks;
+mod healing;
 mod last_votes;
 mod obituary;
+mod opening;
 mod shutdown;
 mod stop_requests;
 
@@ -11,7 +13,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use futures_util::stream::{self, BoxStream, StreamExt};
+use futures_util::stream::{self, StreamExt};
 use pando_node_api::handlers::local::LocalChildren;
 use pando_node_api::routing::read_queue::ReadQueue;
 use pando_node_api::{Api, NodeSocket};
@@ -19,6 +21,7 @@ use pando_node_consensus::control::Control;
 use pando_node_consensus::freshness::FreshnessTracker;
 use pando_node_consensus::sessions::{LeaseTask, LeaseTaskHandle, forward_beat};
 use pando_node_consensus::stalled_leader;
+use pando_node_consensus::storage::identity::DataFolder;
 use pando_node_frontends::http;
 use pando_node_frontends::services::{self, DnsSockets, ServiceHandover, ServiceSetup};
 use pando_node_frontends::web::Dashboard;
@@ -37,7 +40,9 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use self::obituary::{keep_guard_updated, obituary_limit, obituary_recipients};
+use self::opening::Opened;
 pub use self::shutdown::NodeEnd;
+use self::stop_requests::StopRequests;
 use crate::config::Config;
 use crate::handover::{Inheritance, InheritedSockets, LastingSockets};
 use crate::host::{Host, Linux};
@@ -71,13 +76,16 @@ pub async fn run(config: Config, inheritance: Option<Inheritance>) -> Result<Nod
 /// A node that answers requests, but does not run children yet.
 pub struct StartedNode {
     resources: Resources,
+    /// It stays locked while the node runs.
+    _folder: Arc<DataFolder>,
     /// `None` on an agent.
     voter: Option<ControlPlane>,
     freshness: Option<FreshnessTracker>,
     runner: RunnerParts,
     sockets: LastingSockets,
-    /// After a handover, the node has listened for signals from its start, because it has children to stop.
-    early_signals: Option<BoxStream<'static, &'static str>>,
+    /// After a handover, the node has listened for signals from its start, because it has children to stop. So has a
+    /// node that had to wait with damaged files.
+    requests: Option<StopRequests>,
     tasks: JoinSet<()>,
 }
 
@@ -111,14 +119,21 @@ impl StartedNode {
             stop,
             ..
         } = &resources;
-        let (tcp, web) = crate::resources::listen(config, &resources.cluster).await?;
+        let mut requests = early_signals
+            .map(|signals| StopRequests::listen(signals, config.exit_with_stdin, resources.upgrade.clone()));
+        let Opened {
+            tcp,
+            web,
+            folder,
+            storage,
+        } = opening::open(&resources, &mut requests).await?;
         let dns = config
             .dns
             .map(|address| inherited.dns.map_or_else(|| DnsSockets::open(address), Ok))
             .transpose()?;
-        let voter = match config.takes_part() {
-            true => Some(ControlPlane::start(&resources).await?),
-            false => None,
+        let voter = match storage {
+            Some((storage, machine)) => Some(ControlPlane::start(&resources, &folder, storage, machine).await?),
+            None => None,
         };
         let control = voter.as_ref().map(|voter| voter.control.clone());
         let (obituaries, died) = mpsc::channel(OBITUARIES_WAITING);
@@ -223,8 +238,9 @@ impl StartedNode {
             freshness,
             runner,
             sockets,
-            early_signals,
+            requests,
             tasks,
+            _folder: folder,
         })
     }
 
@@ -300,6 +316,7 @@ fn serve_api(
         control: control.clone(),
         freshness,
         log: voter.map(|voter| voter.log.clone()),
+        file_watch: voter.map(|voter| voter.file_watch.clone()),
         peers: peers.clone(),
         directory: directory.clone(),
         children: local.clone(),

@@ -36,9 +36,9 @@ pub async fn record(data: &Path) -> Result<String> {
     if !data.join("log").is_dir() {
         return Ok(format!("{node} is an agent, so its folder needs no change"));
     }
-    let cluster = match read_state(node, data, data).await {
+    let cluster = match read_state(&folder, data, data).await {
         Err(error) if error.is::<EmptyLog>() => return Ok(format!("{node} has no log, so its folder needs no change")),
-        state => state?.cluster,
+        state => state?.state.cluster,
     };
     let NumberFloor { incarnation, message } = NumberFloor::above(&cluster);
     let file = data.join(FILE);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail};
 use futures_util::FutureExt;
 use pando_node_api::handlers::program_switch::Upgrade;
-use pando_node_consensus::storage::identity::DataFolder;
+use pando_node_consensus::storage::identity::{DataFolder, DataFolderError};
 use pando_node_consensus::troubles::Troubles;
 use pando_node_frontends::http::HttpPorts;
 use pando_node_guard::cgroups::Cgroups;
@@ -41,9 +41,7 @@ pub struct Resources {
     pub host: Arc<dyn Host>,
     /// The name of its cluster.
     pub cluster: String,
-    /// Its data folder.
-    pub folder: DataFolder,
-    /// The disk of that folder.
+    /// The disk of its data folder.
     pub disk: Disk,
     /// Its cgroups.
     pub cgroups: Cgroups,
@@ -95,8 +93,12 @@ impl Resources {
             ..builds::own(config.rules)
         };
         let cluster = identity.cluster().to_owned();
-        let folder = DataFolder::open(&config.data, &cluster, &config.name, || rand::rng().next_u64())
-            .context("cannot use the data folder")?;
+        // A foreign folder is refused at once. Damage is dealt with later, because that needs the network.
+        let raft_id = match open_folder(&config, &cluster) {
+            Ok(folder) => Some(folder.raft_id()),
+            Err(error) if error.damage().is_some() => None,
+            Err(error) => return Err(error).context("cannot use the data folder"),
+        };
         if let Err(error) = ownership::hide_private_data(&config.data) {
             let data = config.data.display();
             tracing::warn!(%error, "other users may be able to read the specs and messages in {data}: make this user their owner");
@@ -111,7 +113,7 @@ impl Resources {
         let bound = node_port::bind(&identity, config.listen, &tuning)
             .with_context(|| format!("cannot listen on {}, UDP", config.listen))?;
         tracing::info!(
-            node = %config.name, cluster, raft_id = folder.raft_id(), listen = %config.listen, http = ?config.http,
+            node = %config.name, cluster, raft_id, listen = %config.listen, http = ?config.http,
             send_buffer = bound.send_buffer, receive_buffer = bound.receive_buffer, "the node starts"
         );
         let (credentials, renewal) = Credentials::renewable(
@@ -151,7 +153,6 @@ impl Resources {
                 config,
                 host,
                 cluster,
-                folder,
                 disk,
                 cgroups,
                 build,
@@ -196,6 +197,11 @@ impl FolderClaim {
             record: record.on(disk.clone()),
         })
     }
+}
+
+/// Locks the data folder. A folder without a Raft id gets a random one.
+pub(crate) fn open_folder(config: &Config, cluster: &str) -> Result<DataFolder, DataFolderError> {
+    DataFolder::open(&config.data, cluster, &config.name, || rand::rng().next_u64())
 }
 
 /// Opens the TCP port for other nodes, and the HTTP ports if there are any.

@@ -1,32 +1,32 @@
 //! The control plane of a voter: storage, Raft and its tasks, and the handle to them.
 
+mod storage;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use futures_util::FutureExt;
 use pando_node_consensus::admission::Capacities;
-use pando_node_consensus::control::{ChangeRequest, Control, EventFeed, ProofRequest, Proposal, Published, members_of};
-use pando_node_consensus::instruments::Instruments;
+use pando_node_consensus::control::{ChangeRequest, Control, ProofRequest, Proposal, members_of};
+use pando_node_consensus::file_watch::FileWatch;
 use pando_node_consensus::raft::config::{RaftTimes, raft_config};
 use pando_node_consensus::raft::fatal::reason;
 use pando_node_consensus::raft::network::{Deadlines, Network};
 use pando_node_consensus::raft::proposer::Proposer;
 use pando_node_consensus::raft::service::{Evidence, Service};
-use pando_node_consensus::raft::state_machine::{RULES, Rules, StateMachine};
+use pando_node_consensus::raft::state_machine::StateMachine;
 use pando_node_consensus::raft::votes::{Election, VotingLog};
 use pando_node_consensus::raft::{
     Raft, bootstrap, campaign, leader_record, leadership, members, progress, questions, raising,
 };
 use pando_node_consensus::sessions::MARGIN;
 use pando_node_consensus::storage::identity::DataFolder;
-use pando_node_consensus::storage::log::{Cut, LogOptions, LogStore};
-use pando_node_consensus::storage::retention::{Limits, Retention, default_log_bytes};
-use pando_node_consensus::storage::snapshot::SnapshotStore;
+use pando_node_consensus::storage::log::LogStore;
+use pando_node_consensus::storage::retention::{Limits, Retention};
 use pando_node_consensus::troubles::{WallClock, leader};
 use pando_node_host::deadline::until_stopped;
 use pando_node_host::directory::Directory;
-use pando_node_host::disk::DiskSpace;
 use pando_node_host::memory::Memory;
 use pando_node_host::peer::{PeerAnswer, PeerCall};
 use pando_node_host::threads::Pool;
@@ -35,6 +35,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+pub use self::storage::VoterStorage;
 use crate::config::Config;
 use crate::resources::Resources;
 
@@ -48,16 +49,22 @@ pub struct ControlPlane {
     pub raft: Raft,
     /// The log, for backups without a leader.
     pub log: LogStore,
+    /// Checks and repairs the files.
+    pub file_watch: FileWatch,
     failed: watch::Receiver<Option<String>>,
     tasks: JoinSet<()>,
 }
 
 impl ControlPlane {
-    /// Opens what the node kept and starts Raft on it.
-    pub async fn start(resources: &Resources) -> Result<Self> {
+    /// Starts Raft on what the node has kept.
+    pub async fn start(
+        resources: &Resources,
+        folder: &Arc<DataFolder>,
+        storage: VoterStorage,
+        machine: StateMachine,
+    ) -> Result<Self> {
         let Resources {
             config,
-            folder,
             disk,
             credentials,
             peers,
@@ -68,15 +75,6 @@ impl ControlPlane {
             ..
         } = resources;
         let floor = crate::number_floor::load(&config.data)?;
-        let rules = Rules {
-            known: config.rules,
-            ..RULES
-        };
-        let log_bytes = config
-            .log_bytes
-            .unwrap_or_else(|| default_log_bytes(DiskSpace::of_folder(&config.data)));
-        let (mut storage, machine) = VoterStorage::open(log_bytes, folder, memory, rules)?;
-        storage.log = storage.log.on(disk.clone());
         let state_ended = machine.end();
         let raft = start_raft(machine, &storage, config, folder, credentials, peers).await?;
         let VoterStorage {
@@ -86,6 +84,9 @@ impl ControlPlane {
             events,
             instruments,
             election,
+            log_bytes,
+            purged_damage,
+            has_files_aside,
         } = storage;
         // No follower answers between two heartbeats of an idle leader.
         let quorum_check = leadership::quorum_check(&raft, config.times.heartbeat * 2);
@@ -124,6 +125,16 @@ impl ControlPlane {
         parts.spawn(raising::fill_log_once_raised(control.clone(), log.clone()));
         parts.spawn(progress::watch(raft.clone(), control.clone(), troubles.clone()));
         parts.spawn(leader::watch(control.clone(), troubles.clone()));
+        let file_watch = FileWatch::new(
+            config.name.clone(),
+            folder.clone(),
+            log.clone(),
+            snapshots.clone(),
+            published.clone(),
+            troubles.clone(),
+            purged_damage,
+        );
+        parts.spawn(file_watch.clone().run(raft.clone()));
         let write_gate = control.write_gate.clone();
         parts.spawn(questions::answer(
             raft.clone(),
@@ -141,7 +152,7 @@ impl ControlPlane {
             on_disk: ends.on_disk,
         };
         let evidence = Evidence::default();
-        if peers.cluster_id_check().id().is_some() {
+        if peers.cluster_id_check().id().is_some() || has_files_aside {
             evidence.note();
         }
         let beginning = beginning(config, &evidence);
@@ -191,6 +202,7 @@ impl ControlPlane {
             service,
             raft,
             log,
+            file_watch,
             failed,
             tasks,
         })
@@ -219,66 +231,25 @@ impl ControlPlane {
 
     /// Ends Raft, and waits for its tasks. `stop` must be cancelled before.
     pub async fn end(mut self) {
+        // No other node could replace a damaged file of the only voter.
+        let voters = self
+            .control
+            .published
+            .borrow()
+            .membership
+            .membership()
+            .voter_ids()
+            .count();
+        if voters == 1 {
+            _ = self.file_watch.ensure_intact(LAST_CHECK_LIMIT).await;
+        }
         _ = tokio::time::timeout(END_LIMIT, async {
             _ = self.raft.shutdown().await;
             _ = self.log.sync().await;
+            _ = self.file_watch.record().await;
             while self.tasks.join_next().await.is_some() {}
         })
         .await;
-    }
-}
-
-/// What a voter has on disk, and the state that it has loaded from there.
-pub struct VoterStorage {
-    /// The Raft log.
-    pub log: LogStore,
-    /// The snapshots.
-    pub snapshots: SnapshotStore,
-    /// The state after the last applied entry.
-    pub published: watch::Receiver<Published>,
-    /// The events of applied entries.
-    pub events: EventFeed,
-    /// The measurements of log and state machine.
-    pub instruments: Instruments,
-    /// Whether a vote is being written.
-    pub election: Election,
-}
-
-impl VoterStorage {
-    /// Opens snapshot and log, and checks that they fit together. Also returns the state machine, for Raft.
-    ///
-    /// Fails if a file is damaged or needs newer rules.
-    #[expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
-    pub fn open(log_bytes: u64, folder: &DataFolder, memory: &Memory, rules: Rules) -> Result<(Self, StateMachine)> {
-        let snapshots = SnapshotStore::open(folder.path()).context("cannot open the snapshot")?;
-        let instruments = Instruments::default();
-        let (machine, published, events) =
-            StateMachine::open(snapshots.clone(), rules).context("cannot load the snapshot")?;
-        let options = LogOptions::for_size(log_bytes).within_memory(memory.reading().usable);
-        let log = LogStore::open(&folder.log(), &options).context("cannot open the log")?;
-        for Cut { path, offset, bytes } in log.cuts() {
-            tracing::warn!(
-                file = %path.display(), offset, bytes,
-                "the log ended inside a record, which happens after a crash or on a full disk: that end was cut; the \
-                 record was never acknowledged, and the leader sends any missing entries, so there is nothing to do"
-            );
-        }
-        let log = log.with_metrics(instruments.sync.clone());
-        let snapshot = published.borrow().applied.map(|applied| applied.index);
-        log.ensure_follows(snapshot).context("cannot use the log")?;
-        log.ensure_known_rules(snapshot, rules.known)
-            .context("cannot use the log")?;
-        Ok((
-            Self {
-                log,
-                snapshots,
-                published,
-                events,
-                instruments,
-                election: Election::default(),
-            },
-            machine,
-        ))
     }
 }
 
@@ -506,3 +477,5 @@ const TRANSFER_LIMIT: Duration = Duration::from_secs(5);
 const REASON_LIMIT: Duration = Duration::from_millis(500);
 /// Raft and its tasks have this long to end.
 const END_LIMIT: Duration = Duration::from_secs(3);
+/// The only voter has this long to check and repair its files when it stops.
+const LAST_CHECK_LIMIT: Duration = Duration::from_secs(8);

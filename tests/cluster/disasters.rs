@@ -1,7 +1,8 @@
-//! Second clusters, copied folders, lost majorities and changed addresses.
+//! Second clusters, copied folders, damaged files, lost majorities and changed addresses.
 
 mod addresses;
 mod copies;
+mod damage;
 mod second_clusters;
 mod survivors;
 

@@ -34,7 +34,6 @@ mod rotation;
 mod sessions;
 mod silent_leader;
 mod slow;
-mod snapshots;
 mod suspects;
 mod time;
 mod top;

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use pando_node_consensus::storage::log::{LogOptions, LogStore};
 use pando_protocol::view::State;
 use pando_tests::cluster::{Cluster, Options, SOON};
 use pando_tests::wait::wait_until;
@@ -143,9 +144,21 @@ async fn a_torn_end_of_a_log_is_cut_and_the_node_catches_up() {
     cluster.node(&follower).wait_for_guard();
     let log = cluster.node(&follower).data().join("log");
     let newest = log_files(&log).pop().expect("a file of the log");
-    let bytes = used(&fs::read(&newest).expect("its bytes")) as u64;
-    let file = fs::OpenOptions::new().write(true).open(&newest).expect("the file");
-    file.set_len(bytes - 3).expect("a torn end");
+    let opened = LogStore::open(&log, &LogOptions::default()).expect("a whole log");
+    let end = opened
+        .extent()
+        .await
+        .expect("its files")
+        .files
+        .pop()
+        .expect("a file")
+        .bytes;
+    drop(opened);
+    // A crash leaves the start of one more record.
+    let mut bytes = fs::read(&newest).expect("its bytes");
+    bytes.truncate(end as usize);
+    bytes.extend_from_within(..10);
+    fs::write(&newest, bytes).expect("a torn end");
     cluster.node(&follower).start();
     cluster.all_up().await;
     let lag = async || {
@@ -208,7 +221,7 @@ async fn a_node_whose_list_of_members_is_damaged_says_so_and_hears_them_from_the
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damage_elsewhere_in_a_log_stops_the_node_and_names_the_place() {
+async fn a_voter_with_a_damaged_log_keeps_it_aside_and_a_problem_names_the_place() {
     let mut cluster = Cluster::start().await;
     cluster.apply(TREE).await;
     cluster.whole("/t").await;
@@ -221,19 +234,11 @@ async fn damage_elsewhere_in_a_log_stops_the_node_and_names_the_place() {
     bytes[middle] ^= 0x40;
     fs::write(&oldest, &bytes).expect("damage");
     cluster.node("n2").start();
-    let status = cluster.node("n2").ended(SOON);
-    assert_eq!(status.code(), Some(70), "{status}");
-    let said = cluster.node("n2").log_tail(5);
-    let name = oldest.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-    for needed in [
-        name,
-        "is damaged at byte ",
-        "(record ",
-        "nothing was changed; move the data folder away",
-    ] {
-        assert!(said.contains(needed), "no {needed:?} in: {said}");
-    }
-    assert!(fs::read(&oldest).expect("its bytes") == bytes, "it was changed");
+    cluster
+        .has_problem("voter_repaired", &format!("{} is damaged at byte ", oldest.display()))
+        .await;
+    let aside = log_files(&cluster.node("n2").data().join("damaged/1/log"));
+    assert!(fs::read(&aside[0]).expect("its bytes") == bytes, "it was changed");
     cluster.whole("/t").await;
 }
 

@@ -144,6 +144,11 @@ impl Machine {
         &self.name
     }
 
+    /// Its data folder.
+    pub fn data(&self) -> &Path {
+        &self.config.data
+    }
+
     /// The lease that its flags give, in milliseconds.
     pub fn configured_lease_ms(&self) -> u64 {
         self.config.times.lease.as_millis() as u64

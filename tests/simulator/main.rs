@@ -11,6 +11,7 @@ mod c_library;
 mod charges;
 mod children;
 mod clients;
+mod damage;
 mod durable;
 mod guard;
 mod host;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
+use crate::damage::HARMS;
 use crate::parts::{self, Part};
 use crate::random::Random;
 
@@ -170,9 +171,11 @@ pub enum FaultKind {
     FullDisk,
     /// The node is upgraded in place, and its new program takes `value` milliseconds to start.
     Handover,
+    /// The machine loses power, and its files get the harm with the number `value`. `damage.rs` lists them.
+    Damage,
 }
 
-const KINDS: [(FaultKind, &str); 27] = [
+const KINDS: [(FaultKind, &str); 28] = [
     (FaultKind::Kill, "kill"),
     (FaultKind::KillGuard, "kill-guard"),
     (FaultKind::Power, "power"),
@@ -200,6 +203,7 @@ const KINDS: [(FaultKind, &str); 27] = [
     (FaultKind::Starve, "starve"),
     (FaultKind::FullDisk, "full-disk"),
     (FaultKind::Handover, "handover"),
+    (FaultKind::Damage, "damage"),
 ];
 
 /// The machines that a fault hits.
@@ -234,7 +238,7 @@ pub fn draw(seed: u64, setup: &Setup, seconds: u64, only: &[FaultKind]) -> Vec<F
         .map(|(kind, _)| *kind)
         .filter(|kind| setup.is_varied || !matches!(kind, Flap | Starve));
     let mut kinds: Vec<FaultKind> = known
-        .filter(|kind| !matches!(kind, FullDisk | Handover) && random.percent(30))
+        .filter(|kind| !matches!(kind, FullDisk | Handover | Damage) && random.percent(30))
         .collect();
     kinds.push(random.pick(&[Kill, Power, Isolate, Pause]));
     let kinds = if only.is_empty() { &kinds } else { only };
@@ -244,7 +248,9 @@ pub fn draw(seed: u64, setup: &Setup, seconds: u64, only: &[FaultKind]) -> Vec<F
     for _ in 0..random.within(2..3 + seconds / seconds_per_fault) {
         let kind = random.pick(kinds);
         // A second change of the members could rightly leave the cluster without a majority for good.
-        if matches!(kind, Wipe | Promote) && faults.iter().any(|fault| matches!(fault.kind, Wipe | Promote)) {
+        if matches!(kind, Wipe | Promote | Damage)
+            && faults.iter().any(|fault| matches!(fault.kind, Wipe | Promote | Damage))
+        {
             continue;
         }
         let is_lasting = matches!(kind, Thin | SlowDisk | Loss) && random.percent(60);
@@ -290,7 +296,7 @@ pub fn draw(seed: u64, setup: &Setup, seconds: u64, only: &[FaultKind]) -> Vec<F
         }
     }
     // A change of the members or a disaster needs all machines.
-    let needs_all = setup.has_disaster() || faults.iter().any(|fault| matches!(fault.kind, Wipe | Promote));
+    let needs_all = setup.has_disaster() || faults.iter().any(|fault| matches!(fault.kind, Wipe | Promote | Damage));
     if setup.is_varied && only.is_empty() && !needs_all && random.percent(40) {
         let kind = random.pick(&[
             Power, Kill, Pause, Isolate, Cut, OneWay, Flap, Starve, SlowDisk, Freeze, Freeze,
@@ -342,7 +348,40 @@ pub fn draw(seed: u64, setup: &Setup, seconds: u64, only: &[FaultKind]) -> Vec<F
             value: Handover.draw_value(&mut random, machines),
         });
     }
+    // A damaged voter is replaced, which is a change of the members and needs all other voters in the end.
+    let may_damage = faults
+        .iter()
+        .all(|fault| fault.heals() && !matches!(fault.kind, Wipe | Promote));
+    if setup.is_varied && only.is_empty() && may_damage && random.percent(35) {
+        faults.extend(draw_damage(&mut random, setup.voters, end));
+    }
     faults.sort_by_key(|fault| fault.at);
+    faults
+}
+
+/// Damages one voter. Half of the time, a minority has missed the last entries, and returns before the voters that have them.
+fn draw_damage(random: &mut Random, voters: usize, end: u64) -> Vec<Fault> {
+    let damaged = random.within(0..voters as u64) as usize;
+    let at = random.within(end / 4..end * 3 / 4).max(1);
+    let fault = |at: u64, lasts: u64, kind: FaultKind, place: usize, value: u64| Fault {
+        at,
+        lasts,
+        kind,
+        target: Target::Machine((damaged + place) % voters),
+        value,
+    };
+    let harm = FaultKind::Damage.draw_value(random, voters as u64);
+    let mut faults = vec![fault(at, random.within(1..200), FaultKind::Damage, 0, harm)];
+    if random.percent(50) {
+        let behind = at.min(4_000);
+        for place in 1..voters {
+            if place <= voters / 2 {
+                faults.push(fault(at - behind, behind, FaultKind::Power, place, 0));
+            } else {
+                faults.push(fault(at, (end - at).min(3_000), FaultKind::Power, place, 0));
+            }
+        }
+    }
     faults
 }
 
@@ -454,6 +493,7 @@ impl FaultKind {
             Self::Update => random.pick(&[1, 2]),
             Self::Flap => random.pick(&[400, 2_500, 6_500]),
             Self::Handover => random.pick(&[1, 30, 30, 300, 300, 1_000, 5_000, 5_000, 65_000]),
+            Self::Damage => random.within(1..HARMS.len() as u64 + 1),
             Self::Starve => random.pick(&[20, 100, 400]),
             _ => 0,
         }
@@ -465,6 +505,7 @@ impl FaultKind {
             Self::Cut | Self::OneWay | Self::Loss => 100,
             Self::Large => 1_000,
             Self::Update => 3,
+            Self::Damage => HARMS.len() as u64,
             Self::Thin | Self::SlowDisk | Self::ClockJump | Self::Flap | Self::Starve | Self::Handover => 1_000_000,
             _ => 0,
         }

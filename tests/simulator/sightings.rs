@@ -12,7 +12,7 @@ use tracing_subscriber::layer::Context;
 use tracing_subscriber::registry::LookupSpan;
 
 /// The name of each situation, and the beginning of the log line that shows it.
-pub const SITUATIONS: [(&str, &str); 13] = [
+pub const SITUATIONS: [(&str, &str); 14] = [
     ("handover", "the handover has ended"),
     ("takeover", "taking over"),
     ("obituary", "obituary"),
@@ -26,6 +26,7 @@ pub const SITUATIONS: [(&str, &str); 13] = [
     ("snapshot", "replaced the state with a snapshot"),
     ("member change", "the membership is changed"),
     ("replaced voter", "a member that lost its data is replaced"),
+    ("damaged voter", "the damaged files are moved aside"),
 ];
 
 static SEEN: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());

@@ -14,6 +14,7 @@ use self::recovery::Phase;
 use crate::availability::Availability;
 use crate::books::Books;
 use crate::clients::{Clients, MAILBOX};
+use crate::damage::Damage;
 use crate::host::is_container;
 use crate::machine::{Condition, FIRST_WALL_MS, Machine, identity_folder};
 use crate::network::{NetworkPort, tcp, udp};
@@ -45,6 +46,7 @@ struct World {
     serving: Serving,
     starts: Starts,
     order: StartOrder,
+    damage: Damage,
     /// Whether a machine has lost the proof that its children have ended, which `"keep"` needs.
     may_lose_kept_child: bool,
     has_disaster: bool,
@@ -130,6 +132,7 @@ impl World {
             serving: Serving::default(),
             starts: Starts::default(),
             order: StartOrder::default(),
+            damage: Damage::default(),
             may_lose_kept_child: false,
             has_disaster: false,
             outage_ms: 0,
@@ -182,6 +185,7 @@ impl World {
         });
         self.availability
             .check(&self.machines, applied, is_sending, &mut self.books);
+        self.damage.check(&self.machines);
         self.order.check(&self.machines, cluster, &mut self.books);
         if self.setup.is_varied {
             self.requests
@@ -206,14 +210,15 @@ impl World {
         for index in targets {
             trace(format!("FAULT {fault} hits n{}", index + 1));
             self.starts.note_fault(index, fault.kind);
-            self.may_lose_kept_child |=
-                fault.kind == FaultKind::Wipe || (fault.kind == FaultKind::Power && is_container(index));
+            self.may_lose_kept_child |= fault.kind == FaultKind::Wipe
+                || (matches!(fault.kind, FaultKind::Power | FaultKind::Damage) && is_container(index));
             let machine = &mut self.machines[index];
             match fault.kind {
                 FaultKind::Kill => machine.kill_node(),
                 FaultKind::KillGuard => machine.kill_guard(),
                 FaultKind::Power => machine.lose_power(),
                 FaultKind::Wipe => machine.wipe(),
+                FaultKind::Damage => self.damage.inflict(index, machine, fault.value),
                 FaultKind::Handover => machine.begin_handover(fault.value),
                 FaultKind::Shutdown => machine.shut_down(),
                 FaultKind::Large => self
@@ -266,7 +271,7 @@ impl World {
             let (condition, other) = (&mut self.machines[index].condition, (value as usize).saturating_sub(1));
             match kind {
                 FaultKind::Kill | FaultKind::Shutdown => condition.is_kept_down = true,
-                FaultKind::Power | FaultKind::Wipe => {
+                FaultKind::Power | FaultKind::Wipe | FaultKind::Damage => {
                     (condition.is_kept_down, shared.network.ports[index].is_down) = (true, true);
                 }
                 FaultKind::Pause => condition.is_paused = true,

@@ -77,6 +77,8 @@ pub struct Api {
     pub freshness: Option<FreshnessTracker>,
     /// The Raft log, for backups without a leader; `None` on an agent.
     pub log: Option<pando_node_consensus::storage::log::LogStore>,
+    /// Checks the log and the snapshot before an upgrade; `None` on an agent.
+    pub file_watch: Option<pando_node_consensus::file_watch::FileWatch>,
     /// The ways to other nodes.
     pub peers: Peers,
     /// The voters.

@@ -54,6 +54,7 @@ fn start(cluster: &Cluster) -> (Api, ControlEnds) {
         writers: Default::default(),
         build: pando_node_host::builds::own(pando_supervision::RULES),
         upgrade: Default::default(),
+        file_watch: None,
         backing_up: Default::default(),
         clearing: Default::default(),
         problems: Default::default(),

@@ -8,7 +8,7 @@
 //!
 //! [`control`] is the handle through which others propose commands and read the state, and [`raft`] serves it.
 //! [`sessions`] grants the sessions of nodes and renews their leases on the leader. [`troubles`] detects what keeps the
-//! cluster from working.
+//! cluster from working. [`file_watch`] repairs the files of a running voter.
 
 #![cfg_attr(
     test,
@@ -21,6 +21,7 @@
 
 pub mod admission;
 pub mod control;
+pub mod file_watch;
 pub mod freshness;
 pub mod instruments;
 pub mod raft;

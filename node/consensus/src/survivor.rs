@@ -16,6 +16,8 @@ pub struct SurvivingState {
     pub cluster: Cluster,
     /// A warning for the operator that says where the log ends, and what may be missing.
     pub warning: String,
+    /// The last entry and its time, as words.
+    end: String,
 }
 
 /// The log of this node has never had an entry.
@@ -77,15 +79,29 @@ impl SurvivingState {
         let last = last.ok_or_else(|| EmptyLog(node.into()))?;
         let now = human::now();
         backup::skip_unseen_numbers(&mut cluster, now.saturating_sub(written) / 1000);
-        let warning = format!(
-            "no leader has confirmed this backup. It holds the whole log of {node}, up to entry {} of term {}, written {} ({}). \
-             Changes and messages that {node} had not received are missing",
+        let end = format!(
+            "entry {} of term {}, written {} ({})",
             last.index,
             last.leader_id.term,
             timestamp::full(written),
             human::ago(written, now),
         );
-        Ok(Self { cluster, warning })
+        let warning = format!(
+            "no leader has confirmed this backup. It holds the whole log of {node}, up to {end}. \
+             Changes and messages that {node} had not received are missing"
+        );
+        Ok(Self { cluster, warning, end })
+    }
+
+    /// Corrects the warning for a log of which only the start was intact. `stored` is its recorded last index.
+    pub fn note_lost_end(&mut self, stored: Option<u64>) {
+        self.warning = format!(
+            "this backup is incomplete. It ends at {}. All later changes and messages are missing",
+            self.end
+        );
+        if let Some(stored) = stored {
+            self.warning += &format!(", and the log had reached at least entry {stored}");
+        }
     }
 }
 

@@ -42,6 +42,10 @@ pub enum TroubleKind {
     DiskNearlyFull,
     /// The disk of a node is slow or hangs.
     SlowDisk,
+    /// A file of a voter is damaged, and is not repaired yet.
+    VoterDamaged,
+    /// A voter has replaced a damaged file.
+    VoterRepaired,
     /// The leader has entries that it cannot commit.
     LogStalled,
     /// A voter runs, but stores no new entries.
@@ -78,10 +82,12 @@ pub enum TroubleKind {
 
 impl TroubleKind {
     /// Every kind.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 21] = [
         Self::DiskFull,
         Self::DiskNearlyFull,
         Self::SlowDisk,
+        Self::VoterDamaged,
+        Self::VoterRepaired,
         Self::LogStalled,
         Self::VoterBehind,
         Self::WrongClock,
@@ -111,6 +117,8 @@ impl TroubleKind {
             Self::DiskFull => "disk_full",
             Self::DiskNearlyFull => "disk_nearly_full",
             Self::SlowDisk => "slow_disk",
+            Self::VoterDamaged => "voter_damaged",
+            Self::VoterRepaired => "voter_repaired",
             Self::LogStalled => "log_stalled",
             Self::VoterBehind => "voter_behind",
             Self::WrongClock => "wrong_clock",
@@ -158,6 +166,8 @@ impl TroubleKind {
                 "if it runs out, children are killed; check the load and the network of the node and the leader"
             }
             Self::SlowDisk => "check whether that disk is throttled, frozen, failing or busy with other work",
+            Self::VoterDamaged => "do not stop this node; give its disk room or repair it, and save a backup",
+            Self::VoterRepaired => "check that disk, and what else writes to the data folder; this ends after an hour",
             Self::LogStalled => "changes and restarts wait; check the disks of the voters and the links between them",
             Self::VoterBehind => "do not stop another voter; check the address, the network and the disk of this one",
             Self::WrongClock => "correct that clock, and keep it in time with NTP",

@@ -42,9 +42,14 @@ impl StartedNode {
             freshness,
             runner,
             sockets,
-            early_signals,
+            requests,
             mut tasks,
+            _folder,
         } = self;
+        let mut requests = match requests {
+            Some(requests) => requests,
+            None => StopRequests::of(&resources)?,
+        };
         let super::Resources {
             config,
             host,
@@ -63,13 +68,6 @@ impl StartedNode {
             mark,
             ..
         } = runner;
-        let mut requests = StopRequests::listen(
-            early_signals
-                .map_or_else(|| host.stop_signals(), Ok)
-                .context("cannot listen for signals")?,
-            config.exit_with_stdin,
-            upgrade.clone(),
-        );
         // The first node of a new cluster has no majority, and systemd must not give up on it.
         systemd::ready();
         let mut outcome = Ok(());

@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
+use anyhow::{Context, Result};
 use futures_util::stream::{BoxStream, StreamExt};
 use pando_node_api::handlers::program_switch::Upgrade;
 use tokio::io::{AsyncReadExt, Stdin};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
+
+use crate::resources::Resources;
 
 /// Requests within this time count as one. Wrappers such as `timeout` signal both the process and its group.
 const SAME_REQUEST: Duration = Duration::from_millis(250);
@@ -19,6 +22,16 @@ pub struct StopRequests {
 }
 
 impl StopRequests {
+    /// Begins to listen for the requests to this node.
+    pub fn of(resources: &Resources) -> Result<Self> {
+        let signals = resources.host.stop_signals().context("cannot listen for signals")?;
+        Ok(Self::listen(
+            signals,
+            resources.config.exit_with_stdin,
+            resources.upgrade.clone(),
+        ))
+    }
+
     /// Listens in a task of its own, so that each request is timed when it arrives.
     pub fn listen(mut signals: BoxStream<'static, &'static str>, with_stdin: bool, upgrade: Upgrade) -> Self {
         let mut stdin = with_stdin.then(tokio::io::stdin);

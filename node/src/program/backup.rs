@@ -14,7 +14,7 @@ use pando_protocol::backup::BackupRecord;
 use pando_protocol::backup::writer::BackupWriter;
 use pando_protocol::files::Checksum;
 
-use crate::stopped_voter::read_state;
+use crate::stopped_voter::{StoppedVoter, has_voted, read_state};
 
 /// Saves a backup from the data folder of a stopped voter. It needs no cluster, and does not change the folder.
 #[derive(Debug, Parser)]
@@ -57,7 +57,7 @@ impl BackupArguments {
         };
         let node = &folder.node;
         ensure!(
-            data.join("log").is_dir(),
+            has_voted(data),
             "{node} has no log: it is an agent, so use the data folder of a voter"
         );
         let target = std::path::absolute(file)?
@@ -71,7 +71,16 @@ impl BackupArguments {
             data.display()
         );
         let mut writer = BackupWriter::create(file)?;
-        let state = read_state(node, data, &target.unwrap_or_default()).await?;
+        let StoppedVoter {
+            state,
+            damage,
+            is_complete,
+        } = read_state(&folder, data, &target.unwrap_or_default()).await?;
+        damage.into_iter().for_each(super::warn);
+        ensure!(
+            is_complete || !file.metadata().is_ok_and(|found| found.len() > 0),
+            "the damage makes this backup incomplete, and the existing one may be newer: choose another name"
+        );
         let in_use = state.cluster.files_in_use();
         let mut written = Ok(());
         let files = encode_backup(state.cluster, folder.cluster.clone(), |record| {

@@ -130,7 +130,7 @@ fn ensure_no_other_node(folder: &Path, node: &NodeFile, own: &PeerName) -> Resul
     };
     bail!(
         "this machine is already {is}, so nothing was changed. Check that the file is meant for it. To replace that \
-         node, stop it, empty {} and move its data folder away{for_new_ca}",
+         node, stop it, empty {} and move its data folder away, which also has the data of its children{for_new_ca}",
         folder.display()
     )
 }

@@ -38,7 +38,7 @@ fn fill(cluster: &Cluster) {
     }
 }
 
-fn backup_of_folder(data: &Path, file: &Path) -> (Option<i32>, String) {
+pub fn backup_of_folder(data: &Path, file: &Path) -> (Option<i32>, String) {
     let mut command = Command::new(programs::folder().join("pando-node"));
     said(&command.arg("backup").arg("--data").args([data, file]).output().unwrap())
 }

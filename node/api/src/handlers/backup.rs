@@ -104,7 +104,7 @@ impl Api {
         let own = self.own.clone();
         let state =
             Pool::Read.run(async move { SurvivingState::of(own.as_str(), now.cluster, now.applied, log).await });
-        let SurvivingState { cluster, warning } = state.await.map_err(|error| refusal(format!("{error:#}")))?;
+        let SurvivingState { cluster, warning, .. } = state.await.map_err(|error| refusal(format!("{error:#}")))?;
         send(Item::Note(warning), sink).await?;
         Ok(cluster)
     }

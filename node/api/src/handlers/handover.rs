@@ -24,6 +24,8 @@ const MOVE_LIMIT: Duration = Duration::from_secs(300);
 const POLL_EVERY: Duration = Duration::from_millis(100);
 /// The new program needs the disk for its start, so a write must end within this time.
 const DISK_LIMIT: Duration = Duration::from_secs(5);
+/// A voter has this long to read its log and its snapshot, and to repair them.
+const FILES_LIMIT: Duration = Duration::from_secs(30);
 const NO_LEADER: &str = "no leader answers: check `pando status`, and try again";
 
 impl Api {
@@ -131,6 +133,7 @@ impl Api {
         timeout(DISK_LIMIT, self.children.disk().probe())
             .await
             .map_err(|_| "its disk hangs: repair it, and try again")?;
+        self.ensure_files_intact(FILES_LIMIT).await?;
         // The moves may have taken minutes, so the program and the other voters are checked again.
         self.permit_handover(force).await.map_err(|why| why.to_string())
     }

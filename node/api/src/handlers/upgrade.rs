@@ -18,6 +18,8 @@ use crate::{Api, mismatch};
 
 /// The time for the way to the node and back.
 pub(crate) const ROUND_TRIP: Duration = Duration::from_secs(2);
+/// A restart waits this long for the check of a voter's files. The only voter finishes that check while it stops.
+const FILES_LIMIT: Duration = Duration::from_secs(2);
 
 impl Api {
     pub(crate) async fn upgrade(&self, node: NodeName, restart: bool, force: bool) -> Answer {
@@ -71,9 +73,19 @@ impl Api {
         };
         let installed = program_switch::check(&self.build).await.map_err(refusal)?;
         if restart {
+            let checked = self.ensure_files_intact(FILES_LIMIT).await;
+            checked.map_err(|why| refusal(format!("keeps running, because {why}")))?;
             self.announce_upgrade(force).await?.upgrade();
         }
         Ok(Reply::Installed(installed.build))
+    }
+
+    /// The next program starts from the files, so this is the last chance to repair them from memory.
+    pub(crate) async fn ensure_files_intact(&self, limit: Duration) -> Result<(), String> {
+        match &self.file_watch {
+            Some(file_watch) => file_watch.ensure_intact(limit).await,
+            None => Ok(()),
+        }
     }
 
     /// Tells other voters not to count on this node. Fails if they would be no majority without it.

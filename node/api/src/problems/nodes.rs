@@ -86,12 +86,12 @@ fn of_trouble(trouble: &Trouble, now: u64) -> Problem {
     let severity = match kind {
         Some(
             DiskFull | ChildDiskFull | LogStalled | VoterBehind | TcpBlocked | ServiceFull | ServiceUnreachable
-            | TwinRefused | ForeignNode | ClusterReplaced,
+            | TwinRefused | ForeignNode | ClusterReplaced | VoterDamaged,
         ) => Critical,
         Some(CertificateExpires) if trouble.expires.is_some_and(|end| end < now + EXPIRY_CRITICAL_MS) => Critical,
         Some(
             DiskNearlyFull | ChildDiskNearlyFull | SlowDisk | WrongClock | BrokenLink | CertificateExpires
-            | AddressTaken | FileConflict | LeaseLate,
+            | AddressTaken | FileConflict | LeaseLate | VoterRepaired,
         )
         | None => Warning,
     };

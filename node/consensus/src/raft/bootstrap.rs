@@ -101,7 +101,8 @@ pub fn decide(
 ) -> Decision {
     if exists {
         let why = "the cluster exists, and this node has none of its data: waiting for the leader to replace or add it. \
-                   To create a new cluster, stop all old nodes and start the voters with empty data folders";
+                   To create a new cluster, stop all old nodes and start the voters with empty data folders, \
+                   but keep their folders `work`, which have the data of children";
         return Decision::Wait(why.to_owned());
     }
     let mut members = BTreeMap::new();

@@ -249,8 +249,8 @@ impl MembershipTask {
         } = introduced;
         if initialised {
             return Err(NotChanged::Refused(format!(
-                "its data folder holds a log already, of a former membership or another cluster: stop {name}, move its data \
-                 folder away, start it with --join, and add it again"
+                "its data folder holds a log already, of a former membership or another cluster: stop {name}, move log, \
+                 snapshot and node.id out of its data folder, start it with --join, and add it again"
             )));
         }
         now.ensure_known(rules).map_err(NotChanged::Refused)?;
@@ -518,8 +518,8 @@ fn report(name: &NodeName, actual: &Introduction, now: &MembershipView) {
     if let Err(why) = now.ensure_known(*rules) {
         warn!(%name, raft_id, why, "a member answers under another Raft id, and is not replaced");
     } else if *initialised {
-        warn!(%name, raft_id, "a member answers with data from another membership and is kept out; move its data folder away and start \
-             it again");
+        warn!(%name, raft_id, "a member answers with data from another membership and is kept out; stop it, move log, \
+             snapshot and node.id out of its data folder, and start it again");
     } else {
         warn!(%name, raft_id, "a member has lost its data and comes back under another Raft id: it will be replaced");
     }

@@ -102,6 +102,8 @@ pub struct Link {
     progress: Progress,
     /// The stream on which the last heartbeat was answered. The next heartbeat uses it again.
     heartbeats: Option<(FrameWriter, FrameReader)>,
+    /// The pause before the next transfer of a snapshot. It grows while the voter refuses them.
+    snapshot_pause: Duration,
 }
 
 impl Network {
@@ -121,6 +123,7 @@ impl Network {
             election,
             progress,
             heartbeats: None,
+            snapshot_pause: Duration::ZERO,
         }
     }
 }
@@ -550,7 +553,7 @@ impl NetSnapshot<Types> for Link {
         tokio::select! {
             biased;
             closed = cancel => Err(StreamingError::Closed(closed)),
-            done = self.send_snapshot(header, snapshot) => match done {
+            done = self.send_snapshot_after_pause(header, snapshot) => match done {
                 Ok(vote) => Ok(SnapshotResponse::new(vote)),
                 Err(error) => Err(StreamingError::Unreachable(Unreachable::new(&error))),
             },
@@ -559,6 +562,29 @@ impl NetSnapshot<Types> for Link {
 }
 
 impl Link {
+    async fn send_snapshot_after_pause(&mut self, header: SnapshotHeader, snapshot: Snapshot) -> io::Result<Vote> {
+        if !self.snapshot_pause.is_zero() {
+            tokio::time::sleep(self.snapshot_pause).await;
+        }
+        if snapshot.is_damaged() {
+            self.snapshot_pause = Duration::ZERO;
+            return Err(io::Error::other(
+                "the snapshot is damaged, and a new one is being written",
+            ));
+        }
+        let sent = self.send_snapshot(header, snapshot.clone()).await;
+        if sent
+            .as_ref()
+            .is_err_and(|error| error.kind() == io::ErrorKind::InvalidData)
+        {
+            snapshot.doubt();
+            self.snapshot_pause = (self.snapshot_pause * 2).clamp(FIRST_SNAPSHOT_PAUSE, LONGEST_SNAPSHOT_PAUSE);
+        } else {
+            self.snapshot_pause = Duration::ZERO;
+        }
+        sent
+    }
+
     async fn send_snapshot(&self, header: SnapshotHeader, snapshot: Snapshot) -> io::Result<Vote> {
         let (writer, reader) = self.open(Channel::RaftCall, self.deadlines.silence).await?;
         let receiving = receive_progress(reader, self.watch(&writer));
@@ -567,7 +593,9 @@ impl Link {
                 to: Some(self.to),
                 request: Request::Snapshot(header),
             };
-            send_chunks(envelope, snapshot, writer).await?;
+            send_chunks(envelope, snapshot, writer)
+                .await
+                .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
             std::future::pending::<io::Result<Vote>>().await
         };
         tokio::select! {
@@ -615,7 +643,7 @@ async fn receive_progress(mut reader: FrameReader, mut watch: TransferWatch) -> 
         match watch.unless_silent(reader.expect::<SnapshotProgress>()).await?? {
             SnapshotProgress::Taken | SnapshotProgress::Installing => {}
             SnapshotProgress::Installed(vote) => return Ok(vote.into()),
-            SnapshotProgress::Failed(why) => return Err(io::Error::other(why)),
+            SnapshotProgress::Failed(why) => return Err(io::Error::new(io::ErrorKind::InvalidData, why)),
         }
     }
 }
@@ -645,6 +673,10 @@ const COMMIT_WAITS: Duration = Duration::from_millis(5);
 /// already has them. Sending this much takes 26 ms at 10 Mbit/s. For a larger append, asking first is worth a round
 /// trip.
 const SENT_UNASKED: usize = 32 << 10;
+/// The pause after a refused snapshot. The leader checks its own file within this time.
+const FIRST_SNAPSHOT_PAUSE: Duration = Duration::from_secs(1);
+/// That pause doubles up to this limit, so a voter catches up soon after its disk has room again.
+const LONGEST_SNAPSHOT_PAUSE: Duration = Duration::from_secs(8);
 /// The pause between two attempts to reach a voter that does not answer.
 const BACKOFF: Duration = Duration::from_millis(100);
 

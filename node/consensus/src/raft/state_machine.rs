@@ -554,7 +554,7 @@ fn as_raft_snapshot(snapshot: Snapshot) -> RaftSnapshot {
 /// Runs `work` on a new thread of low priority, and waits for its result. This is used for writing snapshots, which are
 /// not urgent and must not delay other work.
 #[expect(clippy::disallowed_methods, reason = "starts a thread of its own")]
-fn at_low_priority<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+pub(crate) fn at_low_priority<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     let working = move || {
         threads::lower_priority(threads::SNAPSHOT);
         _ = rustix::thread::set_name(c"pando-snapshot");

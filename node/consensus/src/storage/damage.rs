@@ -24,7 +24,7 @@ pub struct Cut {
 }
 
 /// How the records of a file end.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Ending {
     /// The offset after the last intact record.
     pub offset: usize,
@@ -39,15 +39,21 @@ pub(super) fn lacks_first_record(bytes: &[u8]) -> bool {
     Record::decode(bytes).is_err_and(|error| error.kind() == io::ErrorKind::UnexpectedEof || is_blank(bytes))
 }
 
-/// Passes each intact record of a file to `take`, with its place. Only the last file may have anything after them.
+/// Passes each intact record of a file to `take`, with its place. It begins at the checkpoint with the offset `from`.
+/// Only the last file may have anything after its records.
 pub(super) fn scan(
     path: &Path,
     bytes: &[u8],
+    from: usize,
     is_last: bool,
     mut take: impl FnMut(&Record, Range<usize>) -> Result<(), StorageError>,
 ) -> Result<Ending, StorageError> {
-    let mut ending = Ending::default();
-    let mut rest = bytes;
+    let mut ending = Ending {
+        offset: from,
+        marks_writes: from > 0,
+        is_torn: false,
+    };
+    let mut rest = &bytes[from..];
     let mut number = 0;
     while !rest.is_empty() {
         let decoded = Record::decode(&mut rest);

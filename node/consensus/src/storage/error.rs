@@ -1,18 +1,12 @@
 //! The errors of the Raft log and of snapshots.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use pando_node_host::disk::remedy;
+use rustix::io::Errno;
 
-/// The advice in error messages about a data folder that cannot be used. It warns against restoring a copy of the
-/// folder. The copy may lack votes and entries that the voter has acknowledged, which would break Raft's guarantees.
-pub(super) const START_EMPTY: &str = "move the data folder away but keep the certificate, and start the node again under the same name and address. \
-     The node starts empty, and the leader adds it again if a majority of the voters is up; never restore an older \
-     copy of a voter while the other voters keep running (if this is the only voter, restore its newest copy)";
-
-/// The reason why the Raft log or a snapshot cannot be used. Each of these errors stops the node, except a
-/// failed transfer of a snapshot, and a full disk after the start.
+/// The reason why the Raft log or a snapshot cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
     /// A file operation has failed.
@@ -26,10 +20,7 @@ pub enum StorageError {
         source: io::Error,
     },
     /// The bytes on disk are not those that were written.
-    #[error(
-        "{} is damaged at byte {offset} ({place}): {what}; nothing was changed; {START_EMPTY}",
-        .path.display()
-    )]
+    #[error("{} is damaged at byte {offset} ({place}): {what}", .path.display())]
     Damaged {
         /// The damaged file.
         path: PathBuf,
@@ -41,23 +32,28 @@ pub enum StorageError {
         what: String,
     },
     /// Every record is intact, but the records or files contradict each other.
-    #[error(
-        "{} cannot be used: {what}; nothing was changed; {START_EMPTY}",
-        .path.display()
-    )]
+    #[error("{} cannot be used: {what}", .path.display())]
     Contradiction {
         /// The file or folder that cannot be used.
         path: PathBuf,
         /// A description of the contradiction.
         what: String,
     },
+    /// An intact entry of the log cannot be decoded, so another build has written it.
+    #[error("{} cannot be used: {what}; nothing was changed", .path.display())]
+    NotUnderstood {
+        /// The folder of the log.
+        path: PathBuf,
+        /// The entry, and what to do.
+        what: String,
+    },
     /// The leader lacks entries that this voter knows to be committed.
     #[error(
         "the cluster has lost acknowledged changes: the entries {first} to {last} in {} were committed, but the leader \
-         does not have them. Another voter has lost the end of its log, because its disk ignores fsync or its folder is \
+         does not have them. Another voter has lost the end of its log, through damage, a disk that ignores fsync, or \
          an old copy. This folder may hold the only copy, and its entries are unchanged. To go on without them, move \
-         the data folder away but keep the certificate, and start the node again. To get them back, save a backup from \
-         this folder and restore it: see \"If a disk ignores fsync\" in docs/disks.md",
+         log, snapshot and node.id out of the data folder, and start the node again. To get them back, save a backup \
+         from this folder and restore it: see \"If a disk ignores fsync\" in docs/disks.md",
         .path.display()
     )]
     LostByCluster {
@@ -115,6 +111,35 @@ impl StorageError {
         let path = path.into();
         move |source| Self::Io { doing, path, source }
     }
+
+    /// Describes the damage, if this error shows that a file has lost what was written to it.
+    pub fn damage(&self) -> Option<String> {
+        match self {
+            Self::Damaged { .. } | Self::Contradiction { .. } => Some(self.to_string()),
+            Self::Io { doing, path, source } => unreadable(doing, path, source),
+            _ => None,
+        }
+    }
+
+    /// The error for a file that has disappeared, or was changed by another program, while the node had it open.
+    pub(super) fn replaced(path: &Path) -> Self {
+        Self::Contradiction {
+            path: path.to_owned(),
+            what: "it was deleted, cut or replaced while the node ran".into(),
+        }
+    }
+}
+
+/// Describes a read that has failed because of a bad sector, or because the file system has found damage itself.
+pub(super) fn unreadable(doing: &str, path: &Path, error: &io::Error) -> Option<String> {
+    let is_damage = matches!(
+        Errno::from_io_error(error),
+        Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN)
+    );
+    if doing == "read" && is_damage {
+        return Some(format!("{} cannot be read: {error}", path.display()));
+    }
+    None
 }
 
 impl From<StorageError> for io::Error {
@@ -123,6 +148,7 @@ impl From<StorageError> for io::Error {
             StorageError::Io { source, .. } => source.kind(),
             StorageError::Damaged { .. }
             | StorageError::LostByCluster { .. }
+            | StorageError::NotUnderstood { .. }
             | StorageError::Contradiction { .. }
             | StorageError::BadTransfer { .. } => io::ErrorKind::InvalidData,
             StorageError::NewerFormat { .. } | StorageError::NewerRules { .. } => io::ErrorKind::Unsupported,

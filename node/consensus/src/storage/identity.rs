@@ -15,28 +15,32 @@
 //!
 //! The Raft id is chosen when the folder is created. A wiped folder gets a new id, because a voter that has forgotten
 //! its votes and entries must not return under the old one. The folder may also hold certificates and other files.
-#![expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "at the start of a node, and on the disk threads"
+)]
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use pando_node_host::disk::remedy;
 use pando_protocol::ids::NodeName;
 use pando_protocol::replace::FileReplacement;
 
-use super::error::START_EMPTY;
+use super::error::{StorageError, unreadable};
 use super::folder;
 use crate::types::RaftId;
 
-const IDENTITY: &str = "node.id";
+pub(super) const IDENTITY: &str = "node.id";
 const UNFINISHED: &str = "node.id.tmp";
 const FIRST_LINE: &str = "pando node 1";
 const FORMAT_PREFIX: &str = "pando node ";
 /// The format version of the data folder, as it appears in [`FIRST_LINE`].
 const FORMAT: u32 = 1;
 // The names of the Raft log and the snapshot in a data folder. If either exists, a node has run there before.
-const DATA_NAMES: [&str; 2] = ["log", "snapshot"];
+pub(super) const DATA_NAMES: [&str; 2] = ["log", "snapshot"];
 
 /// The reason why this node cannot use a data folder.
 #[derive(Debug, thiserror::Error)]
@@ -72,10 +76,7 @@ pub enum DataFolderError {
         found: u32,
     },
     /// The file `node.id` is damaged.
-    #[error(
-        "{} is damaged: {what}; {START_EMPTY}",
-        .path.display()
-    )]
+    #[error("{} is damaged: {what}", .path.display())]
     Damaged {
         /// The path of `node.id`.
         path: PathBuf,
@@ -84,8 +85,7 @@ pub enum DataFolderError {
     },
     /// There is a log or a snapshot, but no `node.id`.
     #[error(
-        "{} holds {trace:?} but no {IDENTITY}: the data cannot be used without the id of the node that wrote it; \
-         {START_EMPTY}",
+        "{} holds {trace:?} but no {IDENTITY}: the data cannot be used without the id of the node that wrote it",
         .folder.display()
     )]
     Lost {
@@ -112,12 +112,23 @@ pub enum DataFolderError {
     },
 }
 
+impl DataFolderError {
+    /// Describes the damage, if `node.id` is damaged or lost.
+    pub fn damage(&self) -> Option<String> {
+        match self {
+            Self::Damaged { .. } | Self::Lost { .. } => Some(self.to_string()),
+            Self::Io { doing, path, source } => unreadable(doing, path, source),
+            _ => None,
+        }
+    }
+}
+
 /// The data folder of this node. It stays locked until this value is dropped.
 #[derive(Debug)]
 pub struct DataFolder {
     path: PathBuf,
-    raft_id: RaftId,
-    _lock: File,
+    identity: FolderIdentity,
+    lock: Mutex<File>,
 }
 
 impl DataFolder {
@@ -168,8 +179,8 @@ impl DataFolder {
         }
         Ok(Self {
             path: path.to_owned(),
-            raft_id: found.raft_id,
-            _lock: lock,
+            identity: found,
+            lock: Mutex::new(lock),
         })
     }
 
@@ -185,7 +196,25 @@ impl DataFolder {
 
     /// This node's Raft id.
     pub fn raft_id(&self) -> RaftId {
-        self.raft_id
+        self.identity.raft_id
+    }
+
+    /// Checks that `node.id` still has the content with which the node has started. This blocks on the disk.
+    pub fn check(&self) -> Result<(), StorageError> {
+        let file = self.path.join(IDENTITY);
+        match fs::read(&file) {
+            Ok(bytes) if bytes == self.identity.text().as_bytes() => Ok(()),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(StorageError::io("read", file)(error)),
+            _ => Err(StorageError::replaced(&file)),
+        }
+    }
+
+    /// Writes `node.id` again, and locks the new file. This blocks on the disk.
+    pub fn repair(&self) -> Result<(), DataFolderError> {
+        let mut held = self.lock.lock().unwrap_or_else(PoisonError::into_inner);
+        write_identity(&self.path, &self.identity)?;
+        *held = lock(&self.path, &self.path.join(IDENTITY))?;
+        Ok(())
     }
 }
 
@@ -196,20 +225,42 @@ pub struct StoppedFolder {
     pub cluster: String,
     /// The name of the node that the folder belongs to.
     pub node: String,
-    _lock: File,
+    /// The Raft id of the node, or the damage for which it is unknown. The two names are placeholders in that case.
+    pub raft_id: Result<RaftId, String>,
+    _lock: Option<File>,
 }
 
 impl StoppedFolder {
     /// Locks the folder, and reads the names of its node and cluster. This changes no file.
     pub fn open(path: &Path) -> Result<Self, DataFolderError> {
         let file = path.join(IDENTITY);
-        let lock = lock(path, &file)?;
-        let FolderIdentity { cluster, node, .. } = read_identity(&file)?;
-        Ok(Self {
-            cluster,
-            node,
-            _lock: lock,
-        })
+        let lock = lock_if_present(path)?;
+        let read = match lock {
+            Some(_) => read_identity(&file),
+            None => refuse_data_without_id(path).and_then(|()| read_identity(&file)),
+        };
+        match read {
+            Ok(FolderIdentity { cluster, node, raft_id }) => Ok(Self {
+                cluster,
+                node,
+                raft_id: Ok(raft_id),
+                _lock: lock,
+            }),
+            Err(error) => Ok(Self {
+                cluster: "unknown".into(),
+                node: "this node".into(),
+                raft_id: Err(error.damage().ok_or(error)?),
+                _lock: lock,
+            }),
+        }
+    }
+}
+
+/// Locks a data folder whose `node.id` may be damaged. Without that file, there is nothing to lock.
+pub(super) fn lock_if_present(folder: &Path) -> Result<Option<File>, DataFolderError> {
+    match lock(folder, &folder.join(IDENTITY)) {
+        Err(DataFolderError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(None),
+        locked => locked.map(Some),
     }
 }
 

@@ -9,7 +9,7 @@
 //! memory at once, and the storage thread writes all changes in order. Raft waits for the disk only to sync a vote, or
 //! if [`LogOptions::flush_queue_bytes`] bytes are still unsynced.
 //!
-//! **Damage.** An entry is acknowledged only after an fsync that covers it. Opening the log distinguishes three cases:
+//! **Damage.** An entry is acknowledged only after an fsync that covers it. Opening the log distinguishes four cases:
 //!
 //! 1. The last file ends inside a record, or in nothing but zeros. A crash during a write or a full disk leaves such an
 //!    end, and no fsync has covered it, so it is cut off. The rest is synced before the log counts as open, because a
@@ -22,16 +22,18 @@
 //!    hole, a missing file before the last one, and entries that are not consecutive. In a file that is not filled ahead,
 //!    a torn write whose blocks reached the disk out of order is refused too, because it looks like damage. Losing an
 //!    acknowledged entry would be worse than a node that must rejoin.
-//! 3. The disk has lost synced data at the end of the last file, or that whole file. This looks like case 1, so this
-//!    node loses the entries after the last intact record, but never earlier ones. A voter whose disk ignores fsync
-//!    must be wiped, so that it returns under a new id. If it is not wiped, the leader sends the lost entries again.
-//!    See `allow_log_reversion` in [`crate::raft::config`]. Damage in the very last write has the same effect, if its
-//!    record happens to contain a sector of zeros.
+//! 3. The log has lost synced data at its end. This looks like case 1, so the log is compared with a record outside it,
+//!    the [`LastEntry`]. If it ends before that entry, it is damaged as in case 2. Otherwise the loss stays unnoticed,
+//!    and the leader sends the entries again. See `allow_log_reversion` in [`crate::raft::config`].
+//! 4. The snapshot covers all entries before a checkpoint, and the log is intact from there on. Any damage before that
+//!    checkpoint is purged.
 //!
 //! If the disk is full, the writes wait for room, as `open_log.rs` describes. After any other failure, the log refuses
 //! all further writes with the first error, until the process ends.
 
+mod expectation;
 mod files;
+mod inventory;
 mod open_log;
 mod positions;
 mod rewind;
@@ -56,13 +58,16 @@ use pando_protocol::codec::CodecError;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::Instant;
 
+pub use self::expectation::Expectation;
 use self::files::{LogChange, LogFiles};
+pub use self::inventory::{Inventory, LogFile};
 use self::positions::LogPositions;
 use self::tail::Tail;
 use self::thread::StorageThread;
 pub use super::damage::Cut;
 use super::error::StorageError;
 use super::format::{StoredLogId, StoredVote, encode_payload};
+use super::last_entry::LastEntry;
 use super::wal::RecordedPayload;
 use crate::instruments::{Durations, Instruments};
 use crate::types::{Entry, LogId, Types, Vote, are_consecutive};
@@ -182,6 +187,31 @@ impl LogStore {
     /// another process.
     pub fn open(folder: &Path, options: &LogOptions) -> Result<Self, StorageError> {
         let (files, cuts) = LogFiles::open(folder)?;
+        Self::start(files, cuts, folder, options)
+    }
+
+    /// Works like [`Self::open`], but also fails if the log holds less than `expected`. If it has purged damage that the
+    /// snapshot covers, it returns a description of that damage too.
+    pub fn open_expecting(
+        folder: &Path,
+        options: &LogOptions,
+        expected: &Expectation,
+    ) -> Result<(Self, Option<String>), StorageError> {
+        let (files, cuts, covered) = LogFiles::open_expecting(folder, expected)?;
+        Ok((Self::start(files, cuts, folder, options)?, covered))
+    }
+
+    /// Opens the intact entries that continue `snapshot`, and destroys the rest. It is meant for a copy of a damaged log.
+    pub fn open_remains(folder: &Path, snapshot: Option<StoredLogId>) -> Result<Self, StorageError> {
+        Self::start(
+            LogFiles::open_remains(folder, snapshot)?,
+            Vec::new(),
+            folder,
+            &LogOptions::default(),
+        )
+    }
+
+    fn start(files: LogFiles, cuts: Vec<Cut>, folder: &Path, options: &LogOptions) -> Result<Self, StorageError> {
         let state = StateInMemory {
             positions: files.positions(),
             unwritten_commit: None,
@@ -240,28 +270,9 @@ impl LogStore {
         vote.is_none() && last.is_none()
     }
 
-    /// Checks at startup that the log continues the snapshot whose last index is `snapshot`. It fails in two cases.
-    ///
-    /// First, the log may have purged entries that the snapshot does not contain. Second, there may be a snapshot but a
-    /// log that was never written. The real log is then lost, and with it the saved vote, so this voter might vote
-    /// twice in a term.
+    /// Checks that the log continues the snapshot whose last index is `snapshot`. [`Self::open_expecting`] does that too.
     pub fn ensure_follows(&self, snapshot: Option<u64>) -> Result<(), StorageError> {
-        let purged = self.state().positions.purged.map(|id| id.index);
-        let what = if snapshot.is_some() && self.is_pristine() {
-            "it is empty, but there is a snapshot: the log that belongs to it is gone".into()
-        } else if purged > snapshot {
-            let covered = snapshot.map_or_else(
-                || "there is no snapshot".into(),
-                |at| format!("the snapshot ends at {at}"),
-            );
-            format!(
-                "its first entry is {}, but {covered}: the newer snapshot is missing",
-                next_index(purged)
-            )
-        } else {
-            return Ok(());
-        };
-        Err(StorageError::Contradiction {
+        expectation::ensure_follows(&self.state().positions, snapshot).map_err(|what| StorageError::Contradiction {
             path: self.shared.folder.to_path_buf(),
             what,
         })
@@ -327,6 +338,29 @@ impl LogStore {
             .ask(|files| Ok(files.extent()))
             .await
             .map_err(|error| self.unreadable(error))
+    }
+
+    /// What the log has on disk, after the storage thread has synced all earlier changes. This causes no write.
+    pub async fn inventory(&self) -> Result<Inventory, StorageError> {
+        // The entry of this commit is queued already, so it is synced when the answer is made.
+        let committed = self.state().positions.committed;
+        let asked = self.shared.thread.ask(move |files| {
+            let LogPositions { vote, purged, .. } = files.positions();
+            Ok(files.inventory(LastEntry {
+                entry: committed.max(purged),
+                vote,
+            }))
+        });
+        asked.await.map_err(|error| self.unreadable(error))
+    }
+
+    /// Gives up a damaged file and all older ones. If it is the newest, later writes go into a new file. A restart needs
+    /// none of them once a snapshot covers [`Inventory::abandoned`].
+    pub async fn abandon(&self, file: &LogFile) -> io::Result<()> {
+        let (answer, done) = oneshot::channel();
+        let path = file.path.clone();
+        self.shared.thread.queue(move |log| _ = answer.send(log.abandon(&path)));
+        done.await.map_err(io::Error::other)?
     }
 
     /// Waits until all changes and the commit index are on disk.

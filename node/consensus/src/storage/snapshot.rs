@@ -18,8 +18,9 @@ mod store;
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use pando_node_host::threads::DropOnDiskThread;
@@ -51,6 +52,10 @@ struct SnapshotContent {
     unadopted: Mutex<Option<PathBuf>>,
     /// The path of the file once it is the current snapshot.
     adopted: PathBuf,
+    /// Whether a transfer has failed since the last check of the content.
+    is_doubted: AtomicBool,
+    /// Whether a check has found damage.
+    is_damaged: AtomicBool,
 }
 
 impl Snapshot {
@@ -107,6 +112,37 @@ impl Snapshot {
                 path: self.path(),
                 what,
             }),
+        }
+    }
+
+    /// Makes the next [`SnapshotStore::check`] read the whole file.
+    pub fn doubt(&self) {
+        self.content.is_doubted.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether [`SnapshotStore::check`] has found this snapshot to be damaged.
+    pub fn is_damaged(&self) -> bool {
+        self.content.is_damaged.load(Ordering::Relaxed)
+    }
+
+    /// Checks that the name of the current snapshot still leads to this file.
+    fn check_presence(&self) -> Result<(), StorageError> {
+        let path = &self.content.adopted;
+        let own = self.content.file.metadata().map_err(StorageError::io("read", path))?;
+        match fs::metadata(path) {
+            Ok(found) if found.ino() == own.ino() && found.len() == self.size() => Ok(()),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(StorageError::io("read", path)(error)),
+            _ => Err(StorageError::replaced(path)),
+        }
+    }
+
+    fn check_content(&self) -> Result<(), StorageError> {
+        // The kernel's cache would hide what has happened to the disk.
+        _ = rustix::fs::fadvise(&self.content.file, 0, None, rustix::fs::Advice::DontNeed);
+        match self.parts() {
+            Ok((header, reader)) if header == *self.header() => reader.check_blocks().map_err(|e| self.refused(e)),
+            Ok(_) | Err(StorageError::NewerFormat { .. }) => Err(StorageError::replaced(&self.path())),
+            Err(error) => Err(error),
         }
     }
 

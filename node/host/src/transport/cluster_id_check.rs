@@ -204,7 +204,8 @@ impl ClusterIdCheck {
             Verdict::Foreign => {
                 return Err(self.refuse(peer, format!(
                     "{peer} belongs to another cluster of the same name: {peer} has {their_id}, but {own} has {our_id}. \
-                     Stop the node that is in the wrong cluster, move its data folder away, and start it again"
+                     Stop the node that is in the wrong cluster, move its data folder away, and start it again. Its \
+                     children have their data in the folder `work` there, so put that back first"
                 )));
             }
             Verdict::Superseded => {

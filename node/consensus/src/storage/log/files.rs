@@ -5,6 +5,7 @@
 )]
 
 mod opening;
+mod salvage;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -20,10 +21,11 @@ use self::opening::FolderLock;
 pub(super) use self::opening::forget_cached;
 use super::positions::LogPositions;
 use super::segment::{self, Segment};
-use super::{FileExtent, LogExtent, LogOptions, next_index, not_understood};
+use super::{FileExtent, Inventory, LogExtent, LogFile, LogOptions, next_index, not_understood};
 use crate::storage::error::StorageError;
 use crate::storage::folder;
 use crate::storage::format::{StoredLogId, StoredVote, decode_payload};
+use crate::storage::last_entry::LastEntry;
 use crate::storage::wal::{Record, RecordedPayload, Records};
 use crate::types::Entry;
 
@@ -40,7 +42,7 @@ pub(super) struct LogFiles {
     unwritten: Vec<u8>,
     /// Whether `unwritten` begins with a checkpoint that is not the first of its file.
     is_marked: bool,
-    _lock: FolderLock,
+    lock: FolderLock,
 }
 
 /// A change of the log.
@@ -71,6 +73,27 @@ impl LogFiles {
             purged: purged.map(|id| id.index),
             last: last.map(|id| id.index),
             files: files.collect(),
+        }
+    }
+
+    pub(super) fn inventory(&self, stored: LastEntry) -> Inventory {
+        let mut files = Vec::new();
+        let mut abandoned = None;
+        for segment in &self.segments {
+            if segment.is_abandoned {
+                abandoned = abandoned.max(segment.last);
+            } else {
+                files.push(LogFile {
+                    path: segment.path.clone(),
+                    inode: segment.inode,
+                    used: segment.used,
+                });
+            }
+        }
+        Inventory {
+            stored,
+            files,
+            abandoned,
         }
     }
 
@@ -140,11 +163,13 @@ impl LogFiles {
 
     /// Deletes the older files that have only purged entries. The purge must be flushed.
     pub(super) fn delete_purged(&mut self) -> io::Result<()> {
-        let Some(purged) = self.positions.purged else {
-            return Ok(());
-        };
-        while self.segments.len() > 1 && self.segments[0].last <= Some(purged) {
-            fs::remove_file(&self.segments[0].path)?;
+        let purged = self.positions.purged;
+        let is_spare = |file: &Segment| file.last <= purged && (purged.is_some() || file.is_abandoned);
+        while self.segments.len() > 1 && is_spare(&self.segments[0]) {
+            match fs::remove_file(&self.segments[0].path) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
             self.segments.remove(0);
             // A crash must not bring back an older file without the ones after it.
             folder::sync(&self.folder)?;

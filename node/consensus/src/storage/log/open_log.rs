@@ -5,7 +5,7 @@
 //! that they take long, as on a frozen disk.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use pando_node_host::disk::{Disk, DiskSpace, Reserve, room};
 
@@ -99,6 +99,16 @@ impl OpenLog {
         self.files.as_ref().ok_or_else(|| self.refusal())
     }
 
+    /// See [`super::LogStore::abandon`]. All writes must be synced.
+    pub fn abandon(&mut self, damaged: &Path) -> io::Result<()> {
+        let (Some(files), None) = (&mut self.files, &self.fatal) else {
+            return Err(self.refusal());
+        };
+        files.abandon(damaged)?;
+        self.synced_end = files.end();
+        files.delete_purged()
+    }
+
     /// Adds a write for the next [`Self::flush`].
     pub fn add(&mut self, write: LogWrite) {
         self.unsynced.push(write);
@@ -159,7 +169,11 @@ impl OpenLog {
         disk.iter().for_each(Disk::note_refusal);
         if self.files.is_none() {
             rewind::cut_at(&self.folder, self.synced_end)?;
-            self.files = Some(LogFiles::open(&self.folder)?.0);
+            let (files, _) = LogFiles::open(&self.folder)?;
+            if files.end() != self.synced_end {
+                return Err(io::Error::other("it has lost records that were synced"));
+            }
+            self.files = Some(files);
         }
         if disk.is_some_and(|disk| Reserve::Log.release(disk.folder())) {
             tracing::warn!("the disk is full, so the Raft log uses a piece of its reserve");

@@ -10,7 +10,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use pando_node_host::disk::room;
@@ -41,6 +41,9 @@ pub(super) struct Segment {
     pub last: Option<StoredLogId>,
     /// Whether the file has a second checkpoint on disk. Only such a file is filled with zeros.
     pub marks_writes: bool,
+    /// Whether the file is damaged, or older than a damaged one. It only waits for its purge.
+    pub is_abandoned: bool,
+    pub inode: u64,
     file: File,
     /// The length of the file, with its zeros.
     length: u64,
@@ -52,15 +55,17 @@ impl Segment {
     /// Opens a file. The caller then sets the fields that describe its records.
     pub fn open(path: PathBuf, start: u64) -> io::Result<Self> {
         let file = File::options().read(true).write(true).open(&path)?;
-        let length = file.metadata()?.len();
+        let metadata = file.metadata()?;
         Ok(Self {
             path,
             start,
             used: 0,
             last: None,
             marks_writes: false,
+            is_abandoned: false,
+            inode: metadata.ino(),
             file,
-            length,
+            length: metadata.len(),
             allocates_at: 0,
         })
     }

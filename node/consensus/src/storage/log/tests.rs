@@ -17,6 +17,7 @@ use crate::storage::wal::Records;
 use crate::types::sealed::Sealed;
 use crate::types::{LeaderId, Types};
 
+mod damaged;
 mod filled;
 mod released;
 

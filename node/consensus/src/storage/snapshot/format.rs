@@ -287,6 +287,14 @@ impl<I: Read> Reader<I> {
         Ok(Some(part))
     }
 
+    /// Reads the rest of the file, and compares only its checksums. That is much quicker than decoding the state.
+    pub fn check_blocks(mut self) -> Result<(), ReadError> {
+        while self.block()?.first() != Some(&FOOTER) {
+            self.next_block();
+        }
+        Ok(())
+    }
+
     fn read_section_or_footer(&mut self) -> Result<(), ReadError> {
         let body = self.block()?;
         match body.first() {

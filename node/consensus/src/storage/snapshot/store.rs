@@ -72,6 +72,23 @@ impl SnapshotStore {
         self.lock().clone()
     }
 
+    /// Checks that the current snapshot is in its place. This also reads its content if `reads_content` is set, or after
+    /// [`Snapshot::doubt`]. A damaged snapshot can then be replaced by one of the same entry.
+    pub fn check(&self, reads_content: bool) -> Result<(), StorageError> {
+        let adopting = self.shared.adopting.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(snapshot) = self.current() else { return Ok(()) };
+        let mut checked = snapshot.check_presence();
+        drop(adopting);
+        let is_doubted = snapshot.content.is_doubted.swap(false, Ordering::Relaxed);
+        if checked.is_ok() && (reads_content || is_doubted) {
+            checked = snapshot.check_content();
+        }
+        if checked.as_ref().is_err_and(|error| error.damage().is_some()) {
+            snapshot.content.is_damaged.store(true, Ordering::Relaxed);
+        }
+        checked
+    }
+
     /// Writes a snapshot of `cluster` and verifies it. It becomes the current snapshot, unless the current one is as
     /// new or newer.
     ///
@@ -111,11 +128,12 @@ impl SnapshotStore {
     /// After an error, the disk has either the old or the new snapshot, and that file is intact.
     pub fn adopt(&self, snapshot: &Snapshot) -> Result<(), StorageError> {
         let _adopting = self.shared.adopting.lock().unwrap_or_else(PoisonError::into_inner);
-        if self
-            .current()
-            .is_some_and(|current| current.header().applied >= snapshot.header().applied)
-        {
-            return Ok(());
+        if let Some(current) = self.current() {
+            let old = current.header().applied;
+            let new = snapshot.header().applied;
+            if old > new || (old == new && !current.is_damaged()) {
+                return Ok(());
+            }
         }
         let folder = &self.shared.folder;
         let mut unadopted = snapshot
@@ -249,6 +267,8 @@ impl Unfinished {
                 file,
                 unadopted,
                 adopted,
+                is_doubted: false.into(),
+                is_damaged: false.into(),
             })),
         })
     }
@@ -313,6 +333,8 @@ fn open_current(path: &Path) -> Result<Option<Snapshot>, StorageError> {
         file,
         unadopted: Mutex::new(None),
         adopted: path.to_owned(),
+        is_doubted: false.into(),
+        is_damaged: false.into(),
     };
     let snapshot = Snapshot {
         content: Arc::new(DropOnDiskThread::new(content)),

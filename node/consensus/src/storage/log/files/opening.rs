@@ -9,19 +9,28 @@ use openraft::EntryPayload;
 use pando_supervision::Command;
 
 use super::LogFiles;
+use super::salvage::Checkpoint;
 use crate::storage::damage::{self, Cut};
 use crate::storage::error::StorageError;
 use crate::storage::folder;
 use crate::storage::format::{decode_payload, newer_codec};
 use crate::storage::log::positions::LogPositions;
 use crate::storage::log::segment::{self, Segment};
-use crate::storage::log::{next_index, not_understood};
+use crate::storage::log::{Expectation, next_index, not_understood};
 
 /// Keeps others from opening the log.
 #[derive(Debug)]
 pub(super) struct FolderLock(File);
 
 impl FolderLock {
+    /// Locks the folder again if the lock file was deleted.
+    pub(super) fn renew(&mut self, folder: &Path) -> Result<(), StorageError> {
+        if !folder.join("LOCK").exists() {
+            *self = Self::take(folder)?;
+        }
+        Ok(())
+    }
+
     fn take(folder: &Path) -> Result<Self, StorageError> {
         let file = File::create(folder.join("LOCK")).map_err(StorageError::io("open the log in", folder))?;
         match file.try_lock() {
@@ -39,51 +48,135 @@ impl Drop for FolderLock {
     }
 }
 
+/// What a crash has left at the end of a log.
+pub(super) struct UnfinishedEnd {
+    files_without_records: Vec<Cut>,
+    torn_record: Option<Cut>,
+}
+
 impl LogFiles {
     /// Opens and checks the log. If it ends in an unfinished write, as after a crash, that end is removed. The returned
     /// list says where this has happened. Only a new log needs room on the disk.
     pub fn open(folder: &Path) -> Result<(Self, Vec<Cut>), StorageError> {
+        let mut files = Self::locked(folder)?;
+        let end = files.read_files(None)?;
+        files.ensure_contiguous()?;
+        files.ensure_known_format()?;
+        let cuts = files.cut(end)?;
+        Ok((files, cuts))
+    }
+
+    /// See [`crate::storage::log::LogStore::open_expecting`].
+    pub fn open_expecting(
+        folder: &Path,
+        expected: &Expectation,
+    ) -> Result<(Self, Vec<Cut>, Option<String>), StorageError> {
+        if !folder.try_exists().map_err(StorageError::io("look for", folder))?
+            && let Err(what) = expected.check(&LogPositions::default())
+        {
+            return Err(StorageError::Contradiction {
+                path: folder.into(),
+                what,
+            });
+        }
+        let mut files = Self::locked(folder)?;
+        let error = match files.read_files(None).and_then(|end| files.ensure_whole(expected, end)) {
+            Ok(end) => {
+                let cuts = files.cut(end)?;
+                return Ok((files, cuts, None));
+            }
+            Err(error) => error,
+        };
+        if let Some(damage) = error.damage()
+            && let Some(cuts) = files.purge_covered_damage(expected)?
+        {
+            return Ok((files, cuts, Some(damage)));
+        }
+        Err(error)
+    }
+
+    pub(super) fn locked(folder: &Path) -> Result<Self, StorageError> {
         folder::make(folder).map_err(StorageError::io("create", folder))?;
-        let mut files = Self {
+        Ok(Self {
             folder: folder.into(),
             segments: Vec::new(),
             positions: LogPositions::default(),
             places: BTreeMap::new(),
             unwritten: Vec::new(),
             is_marked: false,
-            _lock: FolderLock::take(folder)?,
-        };
-        let mut listed = segment::list(folder).map_err(StorageError::io("list", folder))?;
+            lock: FolderLock::take(folder)?,
+        })
+    }
+
+    pub(super) fn list(&self) -> Result<Vec<(u64, PathBuf)>, StorageError> {
+        segment::list(&self.folder).map_err(StorageError::io("list", &self.folder))
+    }
+
+    /// Reads the log anew, from its start or from a checkpoint on. This changes no file.
+    pub(super) fn read_files(&mut self, from: Option<Checkpoint>) -> Result<UnfinishedEnd, StorageError> {
+        self.segments.clear();
+        self.places.clear();
+        self.positions = LogPositions::default();
+        let from = from.unwrap_or_default();
+        let mut listed = self.list()?;
+        listed.retain(|(start, _)| *start >= from.file);
         // This also syncs what a killed node has only written. Raft treats those records as stored from now on.
         for (_, path) in &listed {
             forget_cached(path).map_err(StorageError::io("sync", path))?;
         }
-        let mut cuts = take_files_without_records(&mut listed)?;
-        let mut torn_end = None;
+        let files_without_records = take_files_without_records(&mut listed)?;
+        let mut torn_record = None;
         for (number, (start, path)) in (1..).zip(&listed) {
-            torn_end = files.load(path, *start, number == listed.len())?;
+            let offset = if *start == from.file { from.offset } else { 0 };
+            torn_record = self.load(path, *start, offset, number == listed.len())?;
         }
-        files.ensure_contiguous()?;
-        files.ensure_known_format()?;
+        Ok(UnfinishedEnd {
+            files_without_records,
+            torn_record,
+        })
+    }
 
+    /// Checks the log that was read, and returns its `end` if that may be cut.
+    pub(super) fn ensure_whole(
+        &self,
+        expected: &Expectation,
+        end: UnfinishedEnd,
+    ) -> Result<UnfinishedEnd, StorageError> {
+        self.ensure_contiguous()?;
+        self.ensure_known_format()?;
+        let Err(mut what) = expected.check(&self.positions) else {
+            return Ok(end);
+        };
+        if let Some((_, newest)) = self.list()?.last() {
+            what += &format!(
+                " (the newest file is {})",
+                newest.file_name().unwrap_or_default().display()
+            );
+        }
+        Err(self.contradiction(what))
+    }
+
+    /// Removes an unfinished end, and gives a new log its first file.
+    pub(super) fn cut(&mut self, end: UnfinishedEnd) -> Result<Vec<Cut>, StorageError> {
+        let mut cuts = end.files_without_records;
         for Cut { path, .. } in &cuts {
             fs::remove_file(path).map_err(StorageError::io("remove", path))?;
         }
-        if let Some(cut) = torn_end {
-            files.newest().trim().map_err(StorageError::io("cut", &cut.path))?;
+        if let Some(cut) = end.torn_record {
+            self.newest().trim().map_err(StorageError::io("cut", &cut.path))?;
             cuts.push(cut);
         }
-        if listed.is_empty() {
-            let path = create_first_file(folder).map_err(StorageError::io("open the log in", folder))?;
-            files.load(&path, 0, true)?;
+        if self.segments.is_empty() {
+            let path = create_first_file(&self.folder).map_err(StorageError::io("open the log in", &self.folder))?;
+            self.load(&path, 0, 0, true)?;
         }
-        folder::sync(folder).map_err(StorageError::io("sync the folder", folder))?;
+        folder::sync(&self.folder).map_err(StorageError::io("sync the folder", &self.folder))?;
         cuts.retain(|cut| cut.bytes > 0);
-        Ok((files, cuts))
+        Ok(cuts)
     }
 
-    /// Reads the next file. Returns its torn end, if it has one.
-    fn load(&mut self, path: &Path, start: u64, is_last: bool) -> Result<Option<Cut>, StorageError> {
+    /// Reads the next file from the offset `from` on. Returns its torn end, if it has one.
+    fn load(&mut self, path: &Path, start: u64, from: usize, is_last: bool) -> Result<Option<Cut>, StorageError> {
         if !self.segments.is_empty() && self.end() != start {
             let end = self.end();
             let path = path.display();
@@ -92,7 +185,7 @@ impl LogFiles {
             )));
         }
         let bytes = fs::read(path).map_err(StorageError::io("read", path))?;
-        let ending = damage::scan(path, &bytes, is_last, |record, place| {
+        let ending = damage::scan(path, &bytes, from, is_last, |record, place| {
             self.follow(record, start + place.start as u64, place.len())
                 .map_err(|why| self.contradiction(why))
         })?;
@@ -116,7 +209,10 @@ impl LogFiles {
         let first = next_index(purged.map(|id| id.index).max(after)).min(end);
         for record in self.stored(first, end) {
             let (id, stored) = record.map_err(StorageError::io("read", &self.folder))?;
-            let unknown = |error| self.contradiction(not_understood(id.index, &error));
+            let unknown = |error| StorageError::NotUnderstood {
+                path: self.folder.clone(),
+                what: not_understood(id.index, &error),
+            };
             let EntryPayload::Normal(sealed) = decode_payload(&stored).map_err(unknown)? else {
                 continue;
             };
@@ -172,7 +268,7 @@ impl LogFiles {
         })
     }
 
-    fn contradiction(&self, what: String) -> StorageError {
+    pub(super) fn contradiction(&self, what: String) -> StorageError {
         StorageError::Contradiction {
             path: self.folder.clone(),
             what,

@@ -81,7 +81,7 @@ impl LastWrite {
     }
 
     fn scan(&self, bytes: &[u8]) -> Result<usize, StorageError> {
-        crate::storage::damage::scan(&self.path, bytes, true, |_, _| Ok(())).map(|ending| ending.offset)
+        crate::storage::damage::scan(&self.path, bytes, 0, true, |_, _| Ok(())).map(|ending| ending.offset)
     }
 }
 
