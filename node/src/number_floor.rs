@@ -15,7 +15,7 @@ use pando_protocol::added::SKIPPED_NUMBERS;
 use pando_protocol::replace::FileReplacement;
 use pando_supervision::NumberFloor;
 
-use crate::stopped_voter::read_state;
+use crate::stopped_voter::{has_voted, read_state};
 
 /// The file with the lowest incarnation and the lowest message number. Older builds ignore it.
 const FILE: &str = "number-floor";
@@ -33,12 +33,16 @@ pub async fn record(data: &Path) -> Result<String> {
         opened => opened?,
     };
     let node = &folder.node;
-    if !data.join("log").is_dir() {
+    if !has_voted(data) {
         return Ok(format!("{node} is an agent, so its folder needs no change"));
     }
     let cluster = match read_state(&folder, data, data).await {
         Err(error) if error.is::<EmptyLog>() => return Ok(format!("{node} has no log, so its folder needs no change")),
-        state => state?.state.cluster,
+        Ok(voter) if !voter.is_complete => bail!(
+            "{}; put back an intact copy, in place of the whole folder",
+            voter.damage.join("; ")
+        ),
+        voter => voter?.state.cluster,
     };
     let NumberFloor { incarnation, message } = NumberFloor::above(&cluster);
     let file = data.join(FILE);

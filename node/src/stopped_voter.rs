@@ -75,7 +75,15 @@ impl TemporaryCopy<'_> {
         self.copy_log(&folder)?;
         let (applied, cluster) = self.read_snapshot()?;
         let snapshot = applied.as_ref().map(Into::into);
-        match LogStore::open_expecting(&folder, &LogOptions::default(), &Expectation { snapshot, stored }) {
+        match LogStore::open_expecting(
+            &folder,
+            &LogOptions::default(),
+            &Expectation {
+                snapshot,
+                stored,
+                may_begin_anew: true,
+            },
+        ) {
             Ok((log, covered)) => {
                 if let Some(covered) = covered {
                     self.note(&format!("{covered}; the snapshot covers that part"));
@@ -101,7 +109,7 @@ impl TemporaryCopy<'_> {
         for entry in entries {
             let entry = entry?;
             let mut bytes = Vec::new();
-            if let Err(error) = fs::File::open(entry.path())?.read_to_end(&mut bytes) {
+            if let Err(error) = fs::File::open(entry.path()).and_then(|mut file| file.read_to_end(&mut bytes)) {
                 self.tolerate(StorageError::io("read", entry.path())(error))?;
             }
             fs::write(target.join(entry.file_name()), bytes)?;

@@ -231,7 +231,7 @@ impl ControlPlane {
 
     /// Ends Raft, and waits for its tasks. `stop` must be cancelled before.
     pub async fn end(mut self) {
-        // No other node could replace a damaged file of the only voter.
+        // With fewer than three voters, no leader could replace this one.
         let voters = self
             .control
             .published
@@ -240,7 +240,7 @@ impl ControlPlane {
             .membership()
             .voter_ids()
             .count();
-        if voters == 1 {
+        if matches!(voters, 1 | 2) {
             _ = self.file_watch.ensure_intact(LAST_CHECK_LIMIT).await;
         }
         _ = tokio::time::timeout(END_LIMIT, async {
@@ -477,5 +477,5 @@ const TRANSFER_LIMIT: Duration = Duration::from_secs(5);
 const REASON_LIMIT: Duration = Duration::from_millis(500);
 /// Raft and its tasks have this long to end.
 const END_LIMIT: Duration = Duration::from_secs(3);
-/// The only voter has this long to check and repair its files when it stops.
+/// A voter has this long to check and repair its files when it stops.
 const LAST_CHECK_LIMIT: Duration = Duration::from_secs(8);

@@ -78,6 +78,15 @@ fn a_child_whose_lines_find_no_room_goes_on_and_the_loss_is_told() {
     in_namespace(no_room_for_lines());
 }
 
+#[test]
+fn the_only_voter_loses_nothing_if_its_log_is_deleted_on_a_full_disk() {
+    in_namespace(async {
+        for has_reserve in [true, false] {
+            deleted_log(has_reserve).await;
+        }
+    });
+}
+
 /// Runs the calling test again in a namespace of mounts, and there what it does.
 pub fn in_namespace(test: impl Future<Output = ()>) {
     if !namespace::is_inside() {
@@ -150,6 +159,49 @@ async fn full_disk(of_the_leader: bool) {
     cluster.node(&gone).kill();
     written.take(&cluster, 1).await;
     cluster.whole("/t").await;
+    written.are_confirmed(&cluster).await;
+}
+
+async fn deleted_log(has_reserve: bool) {
+    let mut cluster = Cluster::with(Options {
+        voters: 1,
+        disk: |_| Some(DISK),
+        ..Options::default()
+    })
+    .await;
+    let data = cluster.node("n1").data();
+    let mut written = Written::default();
+    written.take(&cluster, 3).await;
+    wait_until_blocking(
+        "the reserve",
+        SOON,
+        || data.join("reserve/log-7").exists(),
+        |exists| *exists,
+    );
+    cluster.disk("n1").fill();
+    if !has_reserve {
+        fs::rename(data.join("reserve"), data.join("other")).unwrap();
+    }
+    fs::remove_dir_all(data.join("log")).unwrap();
+    if has_reserve {
+        cluster.has_problem("voter_repaired", "data/log").await;
+        cluster.node("n1").kill();
+        cluster.disk("n1").free();
+    } else {
+        cluster.has_problem("voter_damaged", "cannot repair").await;
+        apply(cluster.client(), &spec("large", 10, HEAVY, ""), PATIENCE)
+            .await
+            .unwrap_err();
+        assert!(cluster.node("n1").is_running());
+        cluster.disk("n1").free();
+        // The node ends by itself if that write has reached the disk, and repairs the log otherwise.
+        let has_saved = || data.join("snapshot").exists();
+        wait_until_blocking("a snapshot", SOON, has_saved, |exists| *exists);
+        cluster.node("n1").terminate();
+        cluster.node("n1").wait_for_end();
+    }
+    cluster.node("n1").start();
+    cluster.all_up().await;
     written.are_confirmed(&cluster).await;
 }
 

@@ -17,6 +17,8 @@ use crate::surroundings::{now, shared, trace, violate};
 
 /// A voter that runs on a working disk records an entry within this time after it has applied it.
 const RECORDED_WITHIN_MS: u64 = 3_000;
+/// A record waits for up to six syncs, so that limit does not hold on a slower disk. No seed draws one.
+const SLOWEST_SYNC_MS: u64 = 250;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Harm {
@@ -64,7 +66,8 @@ impl Damage {
 
     pub fn check(&mut self, machines: &[Machine]) {
         for (index, machine) in machines.iter().enumerate() {
-            let works = machine.is_active() && shared().disks[index].takes_writes();
+            let disk = shared().disks[index];
+            let works = machine.is_active() && disk.takes_writes() && disk.sync_ms <= SLOWEST_SYNC_MS;
             let Some(control) = machine.control().filter(|_| works) else {
                 self.owed.remove(&index);
                 continue;

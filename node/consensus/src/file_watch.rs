@@ -15,6 +15,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow};
 use futures_util::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
+use pando_node_host::disk::{Reserve, room};
 use pando_node_host::threads::DiskThreads;
 use pando_protocol::ids::NodeName;
 use tokio::sync::{Mutex, watch};
@@ -25,6 +26,7 @@ use crate::control::Published;
 use crate::raft::Raft;
 use crate::raft::state_machine::at_low_priority;
 use crate::storage::identity::DataFolder;
+use crate::storage::last_entry::LastEntry;
 use crate::storage::log::{Inventory, LogFile, LogStore};
 use crate::storage::snapshot::{Header, SnapshotStore};
 use crate::storage::{StorageError, aside};
@@ -113,12 +115,11 @@ impl FileWatch {
 
     /// Records the last entry now.
     pub async fn record(&self) -> Result<(), StorageError> {
-        self.store_record(&self.log.inventory().await?).await
+        self.store_record(self.log.inventory().await?.stored).await
     }
 
-    async fn store_record(&self, inventory: &Inventory) -> Result<(), StorageError> {
+    async fn store_record(&self, stored: LastEntry) -> Result<(), StorageError> {
         let folder = self.folder.clone();
-        let stored = inventory.stored;
         DiskThreads::Small
             .run(move || stored.store(folder.path(), folder.raft_id()))
             .await
@@ -130,7 +131,7 @@ impl FileWatch {
             // If the log has failed, `Retention` ends the node.
             if let Ok(inventory) = self.log.inventory().await {
                 inventories.send_replace(Some(inventory.clone()));
-                let stored = self.store_record(&inventory).await;
+                let stored = self.store_record(inventory.stored).await;
                 if let Err(error) = &stored
                     && !has_warned
                 {
@@ -181,7 +182,11 @@ impl FileWatch {
         if has_log && !report.is_damaged() {
             return true;
         }
-        report.note_repair(self.repair(found).await);
+        let mut outcome = self.repair(&found).await;
+        while outcome.as_ref().is_err_and(lacks_room) && self.release_reserve().await {
+            outcome = self.repair(&found).await;
+        }
+        report.note_repair(outcome);
         false
     }
 
@@ -213,7 +218,14 @@ impl FileWatch {
         found
     }
 
-    async fn repair(&self, found: Findings) -> Result<()> {
+    async fn release_reserve(&self) -> bool {
+        let folder = self.folder.clone();
+        DiskThreads::Small
+            .run(move || Reserve::Log.release(folder.path()))
+            .await
+    }
+
+    async fn repair(&self, found: &Findings) -> Result<()> {
         if found.identity.is_some() {
             let folder = self.folder.clone();
             DiskThreads::Small.run(move || folder.repair()).await?;
@@ -223,16 +235,33 @@ impl FileWatch {
         }
         let needed = match self.log.inventory().await {
             Ok(inventory) => inventory.abandoned.map(LogId::from),
-            // The node is about to end. A snapshot lets `pando-node backup` save its whole state.
-            Err(error) => {
-                self.write_snapshot(None).await?;
-                return Err(error.into());
-            }
+            Err(_) => return self.save_without_log().await,
         };
         let current = self.snapshots.current();
         let covered = current.as_ref().and_then(|snapshot| snapshot.header().applied);
         if covered < needed || current.is_some_and(|snapshot| snapshot.is_damaged()) {
             self.write_snapshot(needed.max(covered)).await?;
+        }
+        Ok(())
+    }
+
+    /// The log has failed, so the node is about to end. The record names the last entry of the snapshot, which lets the
+    /// only voter start from that alone.
+    async fn save_without_log(&self) -> Result<()> {
+        self.write_snapshot(None).await?;
+        let Some(snapshot) = self.snapshots.current() else {
+            return Ok(());
+        };
+        let Header {
+            applied, membership, ..
+        } = snapshot.header();
+        // Other voters may have committed an entry that this one has not synced.
+        if membership.membership().voter_ids().count() == 1 {
+            self.store_record(LastEntry {
+                entry: applied.as_ref().map(Into::into),
+                vote: None,
+            })
+            .await?;
         }
         Ok(())
     }
@@ -259,6 +288,12 @@ impl FileWatch {
         let write = move || snapshots.write(&header, &cluster).map(drop);
         Ok(DiskThreads::Bulk.run(|| at_low_priority(write)).await?)
     }
+}
+
+fn lacks_room(error: &anyhow::Error) -> bool {
+    error
+        .chain()
+        .any(|cause| cause.downcast_ref().is_some_and(room::is_lacking))
 }
 
 /// Other errors, such as a lack of descriptors, say nothing about the file.

@@ -59,7 +59,9 @@ impl VoterStorage {
         let (machine, published, events) =
             StateMachine::open(snapshots.clone(), rules).context("cannot load the snapshot")?;
         let options = LogOptions::for_size(log_bytes).within_memory(memory.reading().usable);
+        let voters = published.borrow().membership.membership().voter_ids().count();
         let expected = Expectation {
+            may_begin_anew: voters == 1,
             snapshot: published.borrow().applied.as_ref().map(Into::into),
             stored: LastEntry::load(folder.path(), Some(folder.raft_id()))?,
         };

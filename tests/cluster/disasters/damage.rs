@@ -86,7 +86,7 @@ fn log_files(data: &Path) -> Vec<PathBuf> {
 }
 
 fn raft_files(data: &Path) -> Vec<Option<Vec<u8>>> {
-    let others = ["node.id", "snapshot", "last-entry"].map(|name| data.join(name));
+    let others = ["node.id", "snapshot", "node.last"].map(|name| data.join(name));
     log_files(data)
         .into_iter()
         .chain(others)

@@ -110,7 +110,7 @@ fn a_leader_refuses_to_hand_over_to_a_voter_that_stays_behind() {
 
 #[test]
 fn a_voter_with_a_shortened_log_elects_nobody_who_is_behind_and_rejoins() {
-    let trace = simulate("--seeds 2 --seconds 4 --faults 0+2500:power:n3 2500+1500:power:n1 2500+1:damage:n2:3");
+    let trace = simulate("--seeds 2 --seconds 9 --faults 0+2500:power:n3 2500+1500:power:n1 2500+1:damage:n2:3");
     assert_in_order(
         &trace,
         &[

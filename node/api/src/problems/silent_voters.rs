@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use pando_node_consensus::troubles::TroubleKind;
 use pando_node_host::peer::PeerCall;
 use pando_protocol::ids::NodeName;
 use pando_protocol::trouble::Trouble;
@@ -17,7 +18,13 @@ const ADVICE: &str = "a leader needs a majority of the voters; start this one, o
 impl Api {
     /// Asks all other voters at once, and returns one trouble for each that does not answer.
     pub(crate) async fn silent_voters(&self) -> Vec<Trouble> {
-        let voters = self.directory.voters();
+        let mut voters = self.directory.voters();
+        // A damaged voter answers nobody while it waits, and reports that itself.
+        for trouble in self.troubles.all() {
+            if TroubleKind::of(&trouble) == Some(TroubleKind::VoterDamaged) {
+                voters.remove(&trouble.node);
+            }
+        }
         let others = voters.iter().filter(|(name, _)| **name != self.own);
         join_all(others.map(|(name, address)| self.silence_of(name, address)))
             .await

@@ -242,6 +242,7 @@ impl Api {
                      ({tried})"
                 )
             }
+            false if tried.is_empty() => format!("{own} has no state, and knows no other voter: its log says why"),
             false => format!("no voter answers {own} (tried {tried})"),
         };
         no_leader(waited, &why)

@@ -136,7 +136,7 @@ pub(super) fn unreadable(doing: &str, path: &Path, error: &io::Error) -> Option<
         Errno::from_io_error(error),
         Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN)
     );
-    if doing == "read" && is_damage {
+    if matches!(doing, "read" | "open" | "list" | "look for") && is_damage {
         return Some(format!("{} cannot be read: {error}", path.display()));
     }
     None

@@ -1,4 +1,4 @@
-//! The file `last-entry`, which says how much the log must hold at least. A log cannot show that it has become shorter.
+//! The file `node.last`, which says how much the log must hold at least. A log cannot show that it has become shorter.
 //!
 //! ```text
 //!   Raft id | vote | log id | CRC32C | zeros
@@ -23,8 +23,8 @@ use super::folder;
 use super::format::{StoredLogId, StoredVote};
 use crate::types::RaftId;
 
-/// The name does not begin with `log`, so that `rm -r log*` leaves it.
-pub(super) const FILE: &str = "last-entry";
+/// The name is unlike `log`, so that one careless `rm` does not take both.
+pub(super) const FILE: &str = "node.last";
 const FILE_BYTES: usize = 128;
 
 /// What a log has stored for good.
@@ -49,6 +49,10 @@ impl LastEntry {
         };
         match decode(&bytes) {
             Some((id, record)) if of.is_none_or(|of| of == id) => Ok(record),
+            None if !bytes.is_empty() => {
+                tracing::warn!(file = %path.display(), "a file is damaged and is written again: check the disk");
+                Ok(Self::default())
+            }
             _ => Ok(Self::default()),
         }
     }

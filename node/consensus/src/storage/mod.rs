@@ -5,7 +5,7 @@
 //!   ├── node.id        identity   the node and cluster that own this folder
 //!   ├── log/           log        votes, entries and the commit index, each record with a checksum
 //!   ├── snapshot       snapshot   the state at one position of the log
-//!   ├── last-entry     last_entry how much the log must hold at least
+//!   ├── node.last      last_entry how much the log must hold at least
 //!   ├── damaged/       aside      the four files above, from before a voter has rejoined
 //!   └── *.tmp                     unfinished files, which the next start removes
 //! ```

@@ -17,7 +17,7 @@ fn link_to_silence(cluster: &Cluster, lane: Lane) -> (Node, Node, Link) {
     let far = cluster.node("n2");
     let limit = Duration::from_millis(300);
     let deadlines = Deadlines {
-        open: limit,
+        open: LIMIT,
         prompt: LIMIT,
         silence: limit,
         heartbeats_carry_commits: false,
@@ -117,6 +117,7 @@ async fn an_empty_append_is_held_if_heartbeats_carry_the_commit_index() {
     let cluster = Cluster::new("grove");
     let (_near, mut far, mut link) = link_to_silence(&cluster, Lane::Raft);
     link.deadlines.heartbeats_carry_commits = true;
+    link.deadlines.silence = LIMIT;
     let (requests, queue) = tokio::sync::mpsc::channel(4);
     let input = stream::unfold(queue, |mut queue| async move { Some((queue.recv().await?, queue)) }).boxed();
     let mut answers = link.stream_append(input, RPCOption::new(LIMIT)).await.unwrap();

@@ -12,9 +12,16 @@ pub struct Expectation {
     pub snapshot: Option<StoredLogId>,
     /// What the log has held before.
     pub stored: LastEntry,
+    /// Whether the whole log may be lost if the snapshot ends with the stored entry. That gives up entries which were not
+    /// recorded yet, so it is only for a voter that cannot get them from a leader.
+    pub may_begin_anew: bool,
 }
 
 impl Expectation {
+    pub(super) fn needs_no_log(&self) -> bool {
+        self.may_begin_anew && self.snapshot.is_some() && self.snapshot == self.stored.entry
+    }
+
     /// Says what a log with these positions has lost, if anything.
     pub(super) fn check(&self, log: &LogPositions) -> Result<(), String> {
         let last = log.last.map(|id| id.index);

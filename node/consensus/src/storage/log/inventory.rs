@@ -18,7 +18,7 @@ use crate::storage::wal::{CHECKPOINT_TYPE, Record};
 /// What an open log has on disk.
 #[derive(Debug, Clone)]
 pub struct Inventory {
-    /// The values for the file `last-entry`.
+    /// The values for the file `node.last`.
     pub stored: LastEntry,
     /// The files that count as intact, oldest first.
     pub files: Vec<LogFile>,

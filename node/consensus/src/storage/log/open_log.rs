@@ -74,6 +74,8 @@ pub(super) struct OpenLog {
     backoff: u32,
     /// The error after which no further write is tried.
     fatal: Option<io::Error>,
+    /// Why the files could not be opened again. That ends the node only once it has room to save its state from memory.
+    loss: Option<io::Error>,
 }
 
 impl OpenLog {
@@ -89,6 +91,7 @@ impl OpenLog {
             waited: None,
             backoff: 0,
             fatal: None,
+            loss: None,
         }
     }
 
@@ -167,13 +170,20 @@ impl OpenLog {
         self.waited = Some(waited.saturating_add(1));
         let disk = self.unsynced.first().map(|write| write.disk.clone());
         disk.iter().for_each(Disk::note_refusal);
-        if self.files.is_none() {
-            rewind::cut_at(&self.folder, self.synced_end)?;
-            let (files, _) = LogFiles::open(&self.folder)?;
-            if files.end() != self.synced_end {
-                return Err(io::Error::other("it has lost records that were synced"));
+        if self.files.is_none() && self.loss.is_none() {
+            match self.reopen() {
+                Ok(files) => self.files = Some(files),
+                Err(error) if room::is_lacking(&error) => return Err(error),
+                Err(error) => self.loss = Some(error),
             }
-            self.files = Some(files);
+        }
+        if self.loss.is_some() {
+            let has_room = DiskSpace::of_folder(self.folder.parent().unwrap_or(&self.folder))
+                .is_none_or(|space| space.has_margin(100));
+            return match self.loss.take_if(|_| has_room) {
+                Some(error) => Err(error),
+                None => Ok(false),
+            };
         }
         if disk.is_some_and(|disk| Reserve::Log.release(disk.folder())) {
             tracing::warn!("the disk is full, so the Raft log uses a piece of its reserve");
@@ -186,6 +196,15 @@ impl OpenLog {
             return Ok(false);
         }
         Ok(true)
+    }
+
+    fn reopen(&self) -> io::Result<LogFiles> {
+        rewind::cut_at(&self.folder, self.synced_end)?;
+        let (files, _) = LogFiles::open(&self.folder)?;
+        if files.end() != self.synced_end {
+            return Err(io::Error::other("it has lost records that were synced"));
+        }
+        Ok(files)
     }
 
     fn is_worth_a_try(&mut self, waited: u32) -> bool {

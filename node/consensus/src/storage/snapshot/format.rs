@@ -24,7 +24,8 @@ use crate::storage::format::{SnapshotMeta, StoredLogId, StoredMembers, StoredMem
 use crate::types::LogId;
 
 const MAGIC: [u8; 8] = *b"PANDOSN1";
-/// The last byte of the magic is the format's version, a digit.
+/// The last byte of the magic is the format's version, a digit. No checksum covers it, so a later format must also compute
+/// the checksums of its header differently.
 const MAGIC_VERSION: usize = MAGIC.len() - 1;
 /// The usual maximum size of a section, in bytes. A section is a checksummed block of the file that holds items of the
 /// state ([`Part`]). An item that is larger than this gets a section of its own.
@@ -249,7 +250,8 @@ impl<I: Read> Reader<I> {
         };
         let mut magic = [0; MAGIC.len()];
         reader.fill(&mut magic)?;
-        if magic[..MAGIC_VERSION] == MAGIC[..MAGIC_VERSION] && is_newer(magic[MAGIC_VERSION]) {
+        if magic[..MAGIC_VERSION] == MAGIC[..MAGIC_VERSION] && is_newer(magic[MAGIC_VERSION]) && reader.block().is_err()
+        {
             let [found, known] = [magic, MAGIC].map(|magic| char::from(magic[MAGIC_VERSION]));
             return Err(ReadError::Newer(format!(
                 "snapshot format {found} (newer than {known})"

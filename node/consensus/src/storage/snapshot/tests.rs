@@ -111,16 +111,6 @@ fn every_flipped_bit_cut_and_surplus_byte_is_refused_with_its_place() {
     for (what, bad) in spoiled(&good) {
         fs::write(file(folder.path()), &bad).unwrap();
         let read = SnapshotStore::open(folder.path()).and_then(|store| store.current().unwrap().read());
-        if bad
-            .get(7)
-            .is_some_and(|version| version.is_ascii_digit() && *version > good[7])
-        {
-            assert!(
-                matches!(read, Err(StorageError::NewerFormat { .. })),
-                "{what}: {read:?}"
-            );
-            continue;
-        }
         let Err(StorageError::Damaged { path, offset, .. }) = &read else {
             panic!("{what}: {read:?}")
         };
@@ -211,7 +201,7 @@ fn a_snapshot_of_a_newer_format_is_refused_in_words_and_the_folder_stays_as_it_i
         .unwrap();
     let good = fs::read(file(folder.path())).unwrap();
     fs::write(folder.path().join("snapshot-3.tmp"), "half").unwrap();
-    let magic = [&b"PANDOSN2"[..], &good[8..]].concat();
+    let magic = [&b"PANDOSN2"[..], &good[9..]].concat();
     // Build a header block that claims the next version of the codec, with valid checksums.
     let length = usize::from(good[8]);
     let mut body = good[16..16 + length].to_vec();

@@ -72,6 +72,7 @@ impl LogFiles {
         expected: &Expectation,
     ) -> Result<(Self, Vec<Cut>, Option<String>), StorageError> {
         if !folder.try_exists().map_err(StorageError::io("look for", folder))?
+            && !expected.needs_no_log()
             && let Err(what) = expected.check(&LogPositions::default())
         {
             return Err(StorageError::Contradiction {
@@ -88,7 +89,7 @@ impl LogFiles {
             Err(error) => error,
         };
         if let Some(damage) = error.damage()
-            && let Some(cuts) = files.purge_covered_damage(expected)?
+            && let Some(cuts) = files.salvage(expected)?
         {
             return Ok((files, cuts, Some(damage)));
         }
@@ -122,6 +123,7 @@ impl LogFiles {
         listed.retain(|(start, _)| *start >= from.file);
         // This also syncs what a killed node has only written. Raft treats those records as stored from now on.
         for (_, path) in &listed {
+            File::open(path).map_err(StorageError::io("open", path))?;
             forget_cached(path).map_err(StorageError::io("sync", path))?;
         }
         let files_without_records = take_files_without_records(&mut listed)?;

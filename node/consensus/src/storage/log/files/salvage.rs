@@ -17,6 +17,7 @@ use crate::storage::damage::Cut;
 use crate::storage::error::StorageError;
 use crate::storage::folder;
 use crate::storage::format::StoredLogId;
+use crate::storage::log::positions::LogPositions;
 use crate::storage::log::segment::{self, Segment};
 use crate::storage::log::{Expectation, LogOptions, rewind};
 use crate::storage::wal::{CHECKPOINT_TYPE, Record};
@@ -30,9 +31,39 @@ pub(super) struct Checkpoint {
 }
 
 impl LogFiles {
+    /// Works like [`Self::purge_covered_damage`]. It also replaces a log that has nothing beyond the snapshot, if it may.
+    pub(super) fn salvage(&mut self, expected: &Expectation) -> Result<Option<Vec<Cut>>, StorageError> {
+        let purged = self.purge_covered_damage(expected);
+        let is_damaged = match &purged {
+            Ok(cuts) => cuts.is_none(),
+            Err(error) => error.damage().is_some(),
+        };
+        if !is_damaged || !expected.needs_no_log() || self.positions.last > expected.snapshot {
+            return purged;
+        }
+        self.begin_anew(expected)
+            .map_err(StorageError::io("write the log in", &self.folder))?;
+        self.purge_covered_damage(expected)
+    }
+
+    /// Adds a file whose checkpoint continues the snapshot.
+    fn begin_anew(&self, expected: &Expectation) -> io::Result<()> {
+        let start = match segment::list(&self.folder)?.last() {
+            Some((start, path)) => start + fs::metadata(path)?.len(),
+            None => 0,
+        };
+        let positions = LogPositions {
+            vote: self.positions.vote.max(expected.stored.vote),
+            purged: expected.snapshot,
+            committed: expected.snapshot,
+            last: expected.snapshot,
+        };
+        write_file(&segment::path_of(&self.folder, start), &positions.checkpoint()?)
+    }
+
     /// Purges the log up to the snapshot, if the rest is whole. Returns the cuts at its end. If the snapshot does not
     /// cover the damage, this changes nothing, and fails or returns `None`.
-    pub(super) fn purge_covered_damage(&mut self, expected: &Expectation) -> Result<Option<Vec<Cut>>, StorageError> {
+    fn purge_covered_damage(&mut self, expected: &Expectation) -> Result<Option<Vec<Cut>>, StorageError> {
         let Some(snapshot) = expected.snapshot else {
             return Ok(None);
         };
@@ -121,21 +152,9 @@ impl LogFiles {
 
     /// The last checkpoint at which the log had no entry beyond the snapshot. All later entries follow it.
     fn last_checkpoint_within(&self, snapshot: StoredLogId) -> Result<Option<Checkpoint>, StorageError> {
-        let is_within = |bytes: &[u8]| {
-            if !bytes.starts_with(&CHECKPOINT_TYPE) {
-                return None;
-            }
-            match Record::decode(bytes) {
-                Ok(Record::Checkpoint(state)) => Some(state.last().is_none_or(|last| last.index <= snapshot.index)),
-                _ => None,
-            }
-        };
         for (file, path) in self.list()?.into_iter().rev() {
             let bytes = fs::read(&path).map_err(StorageError::io("read", &path))?;
-            if is_within(&bytes) == Some(false) {
-                continue;
-            }
-            if let Some(offset) = (0..bytes.len()).rfind(|offset| is_within(&bytes[*offset..]) == Some(true)) {
+            if let Some(offset) = last_checkpoint_in(&bytes, snapshot) {
                 return Ok(Some(Checkpoint { file, offset }));
             }
         }
@@ -158,6 +177,26 @@ impl LogFiles {
         }
         folder::sync(&self.folder)
     }
+}
+
+/// This steps over intact records, because a message may hold bytes that look like a checkpoint.
+fn last_checkpoint_in(bytes: &[u8], snapshot: StoredLogId) -> Option<usize> {
+    let mut found = None;
+    let mut rest = bytes;
+    while !rest.is_empty() {
+        let offset = bytes.len() - rest.len();
+        match Record::decode(&mut rest) {
+            Ok(Record::Checkpoint(state)) if state.last().is_none_or(|last| last.index <= snapshot.index) => {
+                found = Some(offset)
+            }
+            Ok(_) => {}
+            Err(_) => {
+                let next = (offset + 1..bytes.len()).find(|at| bytes[*at..].starts_with(&CHECKPOINT_TYPE));
+                rest = &bytes[next.unwrap_or(bytes.len())..];
+            }
+        }
+    }
+    found
 }
 
 /// Creates a file of the log, which a crash leaves either whole or missing.

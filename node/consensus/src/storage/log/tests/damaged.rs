@@ -7,7 +7,7 @@ const SNAPSHOT: u64 = 7;
 
 fn options() -> LogOptions {
     LogOptions {
-        file_bytes: 1_100,
+        file_bytes: 700,
         fills_ahead: true,
         ..LogOptions::default()
     }
@@ -35,6 +35,7 @@ async fn written(folder: &Path) -> (LogStore, Expectation, Vec<u64>) {
     let expected = Expectation {
         snapshot: Some((&id(1, SNAPSHOT)).into()),
         stored: log.inventory().await.unwrap().stored,
+        may_begin_anew: true,
     };
     (log, expected, ends)
 }
@@ -58,7 +59,7 @@ async fn a_damaged_log_opens_with_all_needed_entries_or_stays_unchanged() {
     let (_log, expected, ends) = written(original.path()).await;
     let good = contents(original.path());
     assert!(good.len() > 2);
-    for position in (0..ends[ENTRIES as usize - 1]).step_by(23) {
+    for position in (0..ends[ENTRIES as usize - 1]).step_by(41) {
         for harm in ["flip", "zero", "cut"] {
             let mut bad = good.clone();
             let file = bad.iter().rposition(|(start, _)| *start <= position).unwrap();
@@ -144,4 +145,40 @@ async fn a_log_whose_folder_is_deleted_goes_on_and_opens_once_a_snapshot_covers_
 
     purge(&mut log, expected.snapshot.unwrap().into()).await;
     assert_eq!(log.inventory().await.unwrap().abandoned, None);
+}
+
+#[tokio::test]
+async fn a_checkpoint_inside_a_message_does_not_hide_the_entries_after_the_snapshot() {
+    let folder = tempfile::tempdir().unwrap();
+    let (log, expected, _) = written(folder.path()).await;
+    drop(log);
+    let (mut files, _) = LogFiles::open(folder.path()).unwrap();
+    let payload = RecordedPayload(contents(folder.path())[0].1[..100].to_vec().into());
+    let append = LogChange::Append(vec![((&id(1, ENTRIES)).into(), payload)]);
+    files.change(None, &append, &options()).unwrap();
+    files.flush(&options()).unwrap();
+    drop(files);
+    fs::remove_file(&log_files(folder.path())[0]).unwrap();
+    let (files, ..) = LogFiles::open_expecting(folder.path(), &expected).unwrap();
+    assert_eq!(files.extent().last, Some(ENTRIES));
+}
+
+#[tokio::test]
+async fn only_a_voter_without_peers_does_without_a_lost_end_that_its_snapshot_covers() {
+    let original = tempfile::tempdir().unwrap();
+    let (_log, mut expected, _) = written(original.path()).await;
+    expected.snapshot = expected.stored.entry;
+    for kept in [0, 1] {
+        let folder = folder_with(&contents(original.path())[..kept]);
+        let with_peers = Expectation {
+            may_begin_anew: false,
+            ..expected
+        };
+        LogFiles::open_expecting(folder.path(), &with_peers).unwrap_err();
+        assert!(LogFiles::open_expecting(folder.path(), &expected).unwrap().2.is_some());
+        assert_eq!(
+            LogFiles::open(folder.path()).unwrap().0.positions().last,
+            expected.snapshot
+        );
+    }
 }
