@@ -192,6 +192,14 @@ command = ['sh', '-c', 'trap "until rm go; do sleep 0.1; done; sleep 0.5; touch 
         fs::remove_file(folder.join("saved")).unwrap();
         assert!(done(&cluster, "start t --wait").stdout.contains("1 of 1 ready"));
     }
+    // A restart leaves no time after the stop, so the choice is recorded during it.
+    done(&cluster, "restart t/db");
+    let marker = || fs::read(folder.join(".pando-home")).unwrap();
+    let earlier = marker();
+    pando(&cluster, "rehome t/db --accept --timeout 2s").with_code(1);
+    fs::write(folder.join("go"), "").unwrap();
+    done(&cluster, "wait t");
+    assert_ne!(marker(), earlier);
     fs::write(folder.join("go"), "").unwrap();
     done(&cluster, "stop t/db --wait");
     done(&cluster, "stop t --wait");

@@ -96,7 +96,7 @@ fn take(world: &mut World, backup: u64, action: &RestoreAction) -> Result<(), St
     .map_err(|why| why.to_string())
 }
 
-fn restored(state: &Cluster) -> World {
+pub fn restored(state: &Cluster) -> World {
     let mut world = empty();
     for step in steps(state) {
         assert!(world.sim.cluster.members.is_empty(), "only the last step has an effect");

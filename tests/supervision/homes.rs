@@ -54,7 +54,7 @@ fn node_of(world: &mut World, child: &str) -> String {
     world.node_of(child).unwrap_or_default()
 }
 
-fn marker(world: &World) -> FolderMarker {
+pub fn marker(world: &World) -> FolderMarker {
     let Some(Assignment::Run(wanted)) = assignment(&world.sim.cluster, &path(DB)) else {
         panic!("it has no run")
     };

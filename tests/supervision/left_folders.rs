@@ -5,18 +5,40 @@ use pando_protocol::deploy::{NewHome, PlannedChange};
 use pando_protocol::left_data::LeftKind;
 use pando_protocol::mail::Leftover;
 use pando_protocol::message::{Change, Difference};
-use pando_protocol::spec::TreeSpec;
+use pando_protocol::session::Observation;
+use pando_protocol::spec::{FolderMarker, TreeSpec};
 use pando_rules_harness::rules::replay::restore;
 use pando_rules_harness::rules::specs::{ms, path, written};
 use pando_rules_harness::rules::world::World;
 use pando_supervision::tree::specs::differences;
 use pando_supervision::{Command, EventKind, RULES, Stamp};
 
+use super::backups::restored;
+use super::homes::marker;
+
 const DB: &str = "/t/db";
 const STAY: &str = "place.stay = true";
 
 fn spec(keys: &str) -> TreeSpec {
     written("name = 't'", &[("db", &format!("{STAY}\n{keys}"))])
+}
+
+fn without_stay(keys: &str) -> TreeSpec {
+    written("name = 't'", &[("db", keys)])
+}
+
+/// The child has lost `place.stay` on n3, and runs on n1.
+fn strayed() -> World {
+    let mut world = on_n3(RULES);
+    assert_eq!(apply(&mut world, without_stay("")), [LeftKind::Untied]);
+    change(&mut world, Change::Drain("n3".parse().unwrap()));
+    change(&mut world, Change::Undrain("n3".parse().unwrap()));
+    assert_runs(&world, "n1", 0);
+    world
+}
+
+fn returns_to_n3() -> LeftKind {
+    LeftKind::ReturnsTo("n3".parse().unwrap())
 }
 
 /// The child has run on n3, which placement would choose last.
@@ -223,6 +245,117 @@ fn an_edit_names_the_data_that_the_child_stops_using() {
 #[test]
 fn a_long_list_of_folders_is_cut() {
     let mut world = deleted();
-    assert_eq!(apply(&mut world, spec("count = 103")), [LeftKind::NoReturn]);
+    assert_eq!(apply(&mut world, spec("count = 103")), [LeftKind::OtherPath]);
     assert_eq!(delete(&mut world)[99..], [LeftKind::Folder, LeftKind::More(3)]);
+}
+
+#[test]
+fn a_child_that_was_added_without_the_key_returns_once_it_gets_it() {
+    for keys in ["", "update = {}"] {
+        let mut world = deleted();
+        assert_eq!(apply(&mut world, without_stay(keys)), [LeftKind::NoReturn]);
+        assert_runs(&world, "n1", 0);
+        assert_eq!(apply(&mut world, spec(keys)), [returns_to_n3()]);
+        assert_runs(&world, "n3", 0);
+    }
+}
+
+#[test]
+fn the_workers_of_a_pool_return_in_a_rolling_update() {
+    let pool = "count = 2\nupdate = {}";
+    let mut world = deleted();
+    apply(&mut world, spec(&format!("{pool}\nplace.node = 'n3'")));
+    apply(&mut world, without_stay(&format!("{pool}\nplace.node = 'n1'")));
+    assert_eq!(apply(&mut world, spec(pool)), [returns_to_n3(), returns_to_n3()]);
+    assert_eq!(
+        ["/t/db/0", "/t/db/1"].map(|worker| world.node_of(worker).unwrap()),
+        ["n3"; 2]
+    );
+}
+
+#[test]
+fn the_record_survives_the_loss_of_the_key() {
+    for keys in ["", "place.node = 'n3'"] {
+        let mut world = strayed();
+        assert_eq!(apply(&mut world, spec(keys)), [returns_to_n3()]);
+        assert_runs(&world, "n3", 0);
+    }
+    let mut world = strayed();
+    delete(&mut world);
+    assert_eq!(apply(&mut world, spec("")), []);
+    assert_runs(&world, "n3", 0);
+}
+
+#[test]
+fn a_place_or_an_admin_can_keep_a_child_in_its_newer_folder() {
+    let mut world = strayed();
+    assert_eq!(apply(&mut world, spec("place.node = 'n1'")), [LeftKind::NoReturn]);
+    assert_runs(&world, "n1", 1);
+
+    let mut world = strayed();
+    change(
+        &mut world,
+        Change::Planned(PlannedChange::Rehome(path(DB), NewHome::Any)),
+    );
+    assert_eq!(apply(&mut world, spec("")), []);
+    assert_runs(&world, "n1", 0);
+}
+
+#[test]
+fn a_node_that_has_not_joined_after_a_restore_does_not_count_as_removed() {
+    let mut world = restored(&on_n3(RULES).sim.cluster);
+    delete(&mut world);
+    apply(&mut world, spec(""));
+    assert_eq!(world.node_of(DB), None);
+    world.join("n3", 10, &[]);
+    world.advance(ms(60_000));
+    assert_runs(&world, "n3", 0);
+}
+
+#[test]
+fn a_child_that_is_deleted_after_the_removal_of_its_node_starts_afresh() {
+    let mut world = on_n3(RULES);
+    world.lose("n3");
+    change(&mut world, Change::RemoveNode("n3".parse().unwrap()));
+    assert_eq!(world.node_of(DB), None);
+    delete(&mut world);
+    apply(&mut world, spec(""));
+    assert_runs(&world, "n1", 1);
+}
+
+#[test]
+fn a_folder_that_has_lost_its_marker_gets_a_new_number() {
+    for keys in ["", "restart = 'temporary'", "job = true"] {
+        let mut world = deleted();
+        let earlier = world.sim.cluster.left_folders.all()[&path(DB)].marker;
+        world.change(Change::Apply(spec(keys))).unwrap();
+        assert_eq!(marker(&world), FolderMarker::Expect(earlier));
+        let missing = Observation::Rechecked {
+            path: path(DB),
+            incarnation: world.run(DB).unwrap().incarnation,
+            failure: Some("the marker is missing".into()),
+        };
+        world.say("n3", missing);
+        world.advance(ms(5_000));
+        assert_runs(&world, "n3", 1);
+        assert!(matches!(marker(&world), FolderMarker::Write(number) if number != earlier));
+    }
+}
+
+#[test]
+fn the_removal_of_count_names_the_folders_of_the_workers() {
+    let mut world = deleted();
+    apply(&mut world, spec("count = 1"));
+    delete(&mut world);
+    assert_eq!(apply(&mut world, spec("")), [LeftKind::OtherPath]);
+}
+
+#[test]
+fn a_child_can_be_rehomed_while_it_stops_for_a_restart() {
+    let mut world = deleted();
+    apply(&mut world, spec(""));
+    world.change(Change::Restart(path(DB))).unwrap();
+    let to = NewHome::Node("n2".parse().unwrap());
+    change(&mut world, Change::Planned(PlannedChange::Rehome(path(DB), to)));
+    assert_runs(&world, "n2", 0);
 }

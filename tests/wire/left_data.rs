@@ -7,7 +7,6 @@ use pando_protocol::golden::Golden;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::left_data::{LeftData, LeftKind, VolumeQuestion};
 use pando_protocol::message::Difference;
-use pando_protocol::spec::{FolderMarker, Place};
 use pando_supervision::cluster::HomeFolder;
 use pando_supervision::parts::Part;
 use pando_supervision::state::event_facts::EventFacts;
@@ -30,12 +29,13 @@ pub fn compare(golden: &mut Golden) {
         LeftKind::NewMount,
         LeftKind::Volume(text()),
         LeftKind::More(300),
+        LeftKind::OtherPath,
+        LeftKind::ReturnsTo("n2".parse().unwrap()),
     ];
     let left = kinds.map(|what| LeftData::new(path(), node(), what));
     golden.bytes(
         "LeftDataFields",
         &[
-            line(572, |of: Place| of.marker, Some(FolderMarker::Renew(300))),
             line(940, |of: HomeFolder| of.has_returned, true),
             line(941, |of: Difference| of.left, left.into()),
             line(942, |of: FolderUsage| of.has_marker, true),

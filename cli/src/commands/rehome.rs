@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args};
 use pando_protocol::deploy::{NewHome, PlannedChange};
-use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::ids::{Incarnation, NodeName, Path};
 use pando_protocol::message::{Change, Freshness};
 use pando_protocol::view::{Kind, State, TreeRow};
 use tokio::time::Instant;
@@ -57,10 +57,21 @@ impl RehomeCommand {
         };
         let change = Change::Planned(PlannedChange::Rehome(path.clone(), home));
         with(target, async |connection| {
-            let stopped_on = await_stop(connection, &path, WaitLimit(timeout)).await;
-            let stopped_on = stopped_on.map_err(|why| why.context("nothing was changed"))?;
+            let begun = Instant::now();
+            let limit = WaitLimit(timeout);
+            let Some(stop) = stop_under_way(connection, &path).await? else {
+                connection.change(change).await?;
+                return Ok(());
+            };
+            // The change must come before the end of the run, because a restart starts the next one at once.
+            let has_begun = |rows: &[TreeRow]| stop.row_in(rows).is_none_or(|row| row.state == State::Stopping);
+            let waited = until_stopped(connection, &stop.top, begun, limit, has_begun).await;
+            waited.map_err(|why| why.context("nothing was changed"))?;
             connection.change(change).await?;
-            if let Some(node) = stopped_on.filter(|node| !accept && node.as_str() != place) {
+            let has_ended = |rows: &[TreeRow]| stop.row_in(rows).is_none();
+            let waited = until_stopped(connection, &stop.top, begun, limit, has_ended).await;
+            waited.map_err(|why| why.context("the choice of the folder is recorded"))?;
+            if let Some(node) = stop.node.filter(|node| !accept && node.as_str() != place) {
                 stderr::eprint_message(format_args!(
                     "pando: warning: {path} was still stopping on {node}: if you have already copied its folder, copy \
                      it again before you start it"
@@ -75,9 +86,24 @@ impl RehomeCommand {
     }
 }
 
-/// Waits if the child or a supervisor above it is stopping, unless its node is silent. Returns the node if it has waited.
-async fn await_stop(connection: &Connection, path: &Path, limit: WaitLimit) -> Result<Option<NodeName>, Failure> {
-    let begun = Instant::now();
+/// A run that is being stopped.
+struct StopUnderWay {
+    /// The outermost member that is stopping.
+    top: Path,
+    run: Incarnation,
+    node: Option<NodeName>,
+}
+
+impl StopUnderWay {
+    /// The row of the run, unless it has ended or its node is silent.
+    fn row_in<'r>(&self, rows: &'r [TreeRow]) -> Option<&'r TreeRow> {
+        rows.iter()
+            .find(|row| row.incarnation == Some(self.run) && row.state != State::Unreachable)
+    }
+}
+
+/// Finds the run of the child if the child or a supervisor above it is stopping, unless its node is silent.
+async fn stop_under_way(connection: &Connection, path: &Path) -> Result<Option<StopUnderWay>, Failure> {
     connection.let_reads_wait_for_leader();
     let root = Path::root(&path.tree());
     let Some(read) = unless_gone(connection.tree(Some(root), Freshness::Linearizable).await)? else {
@@ -92,11 +118,9 @@ async fn await_stop(connection: &Connection, path: &Path, limit: WaitLimit) -> R
     let Some((run, stopping)) = run.zip(stopping) else {
         return Ok(None);
     };
-    let is_over = |rows: &[TreeRow]| {
-        !rows
-            .iter()
-            .any(|row| is_live(row) && row.incarnation == run.incarnation)
-    };
-    until_stopped(connection, &stopping.path, begun, limit, is_over).await?;
-    Ok(run.node.clone())
+    Ok(run.incarnation.map(|incarnation| StopUnderWay {
+        top: stopping.path.clone(),
+        run: incarnation,
+        node: run.node.clone(),
+    }))
 }

@@ -29,7 +29,7 @@ pub enum LeftKind {
     Folder,
     /// The child loses `place.stay`, so it may move away from its folder.
     Untied,
-    /// The child is added again, but its spec does not let it return to its folder.
+    /// The child is added again or gets `place.stay` again, but its spec does not let it return to its folder.
     NoReturn,
     /// The child no longer works in this folder of the node.
     WorkingFolder(String),
@@ -45,6 +45,10 @@ pub enum LeftKind {
     Volume(String),
     /// The list is cut here, and lacks this many entries.
     More(u64),
+    /// No process has the path of the folder any more, for example because `count` was added or removed.
+    OtherPath,
+    /// The child gets `place.stay`, and leaves its present folder for this node, which has earlier data.
+    ReturnsTo(NodeName),
 }
 
 /// Asks a node which volumes of a child hold data that its next spec does not use. Paths are those in the container.
@@ -110,6 +114,17 @@ impl fmt::Display for LeftData {
                 f,
                 "{path} does not return to its data in {own}: for that it needs place.stay, and a place that allows \
                  this node, also for the children that are colocated with it"
+            ),
+            LeftKind::OtherPath => write!(
+                f,
+                "no child returns to the data in {own}, because no process has the path {path} now: adding or \
+                 removing count changes the paths, so undo that or copy the data"
+            ),
+            LeftKind::ReturnsTo(earlier) => write!(
+                f,
+                "{path} goes to {earlier}, which has the data from an earlier place.stay, and leaves {own}: to use \
+                 that folder instead, stop the child and run `pando rehome {path} --to {}`",
+                self.node
             ),
             LeftKind::WorkingFolder(folder) => write!(
                 f,

@@ -485,8 +485,6 @@ pub enum FolderMarker {
     Write(u64),
     /// The node waits until the folder has this number.
     Expect(u64),
-    /// The child returns to its path. If the folder lacks this number, the node writes it and reports that.
-    Renew(u64),
 }
 
 /// A rule that overrides how certain exits are treated.

@@ -14,7 +14,7 @@ pub struct Trouble {
     /// `certificate_expires`, `voter_silent`, `twin_refused`, `foreign_node`, `token_expires`,
     /// `disk_full`, `disk_nearly_full`, `address_taken`, `lease_late`, `service_full`, `file_conflict`,
     /// `service_unreachable`, `child_disk_full`, `child_disk_nearly_full`, `cluster_replaced`,
-    /// `target_overfull` or `keys_held`. Later versions may add kinds.
+    /// `voter_damaged`, `voter_repaired`, `target_overfull` or `keys_held`. Later versions may add kinds.
     pub kind: String,
     /// The node that has the trouble.
     pub node: NodeName,

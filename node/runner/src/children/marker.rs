@@ -27,15 +27,6 @@ pub fn write(work: &Path, own: &str, number: u64) -> io::Result<()> {
         .try_for_each(|above| File::open(work.join(above))?.sync_all())
 }
 
-/// Writes the marker unless the folder has it. Returns what was wrong.
-pub fn renew(work: &Path, own: &str, number: u64) -> io::Result<Option<String>> {
-    let mismatch = mismatch(&work.join(own), number);
-    if mismatch.is_some() {
-        write(work, own, number)?;
-    }
-    Ok(mismatch)
-}
-
 /// Whether the folder has any marker.
 pub fn is_in(folder: &Path) -> bool {
     folder.join(NAME).symlink_metadata().is_ok()

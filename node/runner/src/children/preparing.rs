@@ -205,22 +205,6 @@ impl RunSources {
         }
     }
 
-    /// Writes the marker of a child that returns to its path if the folder has lost it, and reports that.
-    async fn renew_marker(&self, run: (&Path, Incarnation), folder: &str, number: u64) -> Result<(), String> {
-        let work = self.disk.folder().join("work");
-        let own = folder.to_owned();
-        let renewed = self.disk.run(move || marker::renew(&work, &own, number)).await;
-        let failure = renewed.map_err(|error| format!("cannot write the marker of its folder: {error}"))?;
-        if failure.is_some() {
-            _ = self.report_marker.send(Observation::Rechecked {
-                path: run.0.clone(),
-                incarnation: run.1,
-                failure,
-            });
-        }
-        Ok(())
-    }
-
     /// Waits while the disk is frozen. A child that has never run here also waits while the disk is full.
     #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     async fn admit(&self, path: &Path, folder: &str, spec: &ProcessSpec) {
@@ -278,9 +262,6 @@ impl RunSources {
             let own = folder.to_owned();
             let written = self.disk.run(move || marker::write(&work, &own, number)).await;
             written.map_err(|error| format!("cannot write the marker of its folder: {error}"))?;
-        }
-        if let Some(FolderMarker::Renew(number)) = spec.place.marker {
-            self.renew_marker(run, folder, number).await?;
         }
         let socket = match (&spec.mailbox, &spec.run_as) {
             (None, _) => return Ok(None),

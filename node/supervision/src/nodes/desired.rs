@@ -77,7 +77,7 @@ pub fn assignment(cluster: &Cluster, path: &Path) -> Option<Assignment> {
 fn spec_for_node(cluster: &Cluster, path: &Path, spec: &Arc<ProcessSpec>) -> Arc<ProcessSpec> {
     let mut spec = cluster.spawned.fill_in(path, spec);
     if spec.place.stay {
-        Arc::make_mut(&mut spec).place.marker = cluster.process(path).and_then(|process| process.marker(cluster));
+        Arc::make_mut(&mut spec).place.marker = cluster.process(path).and_then(Process::marker);
     }
     if spec.on_disconnect == OnDisconnect::Continue {
         Arc::make_mut(&mut spec).local_restarts = cluster.member(path).map(|own| Box::new((own.restart, own.backoff)));

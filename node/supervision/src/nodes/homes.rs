@@ -1,4 +1,4 @@
-//! The requests of operators about children that stay on a node.
+//! The requests of operators and the reports of nodes about children that stay on a node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,10 +12,13 @@ use crate::command::EventKind;
 use crate::nodes::moves::moving_with;
 use crate::placement::pinned::Pins;
 use crate::state::agenda::FollowUp;
-use crate::state::cluster::{Cluster, Home, Process, Stage, StopReason, Tie};
+use crate::state::cluster::{Cluster, Home, Process, Run, Stage, StopReason, Tie};
+use crate::state::event_facts::EventFacts;
 use crate::state::groups::{group_of, moves_as_one};
 use crate::state::left_folders::{FolderFate, LeftFolder};
 use crate::state::queries::{is_drained, is_temporary, runs_on};
+use crate::state::run_end::MAX_WHY;
+use crate::state::text::clipped;
 use crate::state::transition::Transition;
 use crate::state::turns::has_dependent_on_its_node;
 use crate::tree::operators::known;
@@ -29,9 +32,8 @@ impl Transition<'_> {
                 why,
             })
         };
-        if self.cluster.member(path).is_none()
-            && let Some(left) = self.cluster.left_folders.all().get(path)
-        {
+        let stays = self.cluster.process(path).is_some() && self.cluster.should_stay(path);
+        if !stays && let Some(left) = self.cluster.left_folders.all().get(path) {
             return self.rehome_gone(path, left.clone(), to);
         }
         known(&self.cluster, path)?;
@@ -78,7 +80,7 @@ impl Transition<'_> {
         Ok(vec![Difference::new(path.clone(), DifferenceKind::Changed)])
     }
 
-    /// Chooses the folder to which a child that is gone will return.
+    /// Chooses the folder to which a child will return that is gone or has lost `place.stay`.
     fn rehome_gone(&mut self, path: &Path, mut left: LeftFolder, to: &NewHome) -> Result<Vec<Difference>, Rejection> {
         let node = match to {
             NewHome::Same => Some(left.node.clone()),
@@ -90,6 +92,7 @@ impl Transition<'_> {
                 return Err(Rejection::NoSuchNode(name.clone()));
             }
             left.node = name.clone();
+            left.marker = self.new_marker(path);
             left.is_marked = false;
             left.fate = FolderFate::Kept;
             self.cluster.records().left_folders.insert(path.clone(), left);
@@ -106,6 +109,24 @@ impl Transition<'_> {
             None => format!("an operator released {path} to any node"),
         };
         self.event(EventKind::ChildRehomed, Some(path), node, text);
+    }
+
+    /// Records what the node has found instead of the marker for a run that waits to start.
+    pub fn folder_checked(&mut self, path: &Path, run: &Run, mismatch: Option<&str>) {
+        if run.stage == Stage::Assigned
+            && let Some(folder) = self.process(path).home_folder_mut()
+        {
+            let mismatch = mismatch.map(|why| clipped(why, MAX_WHY).into());
+            let waits = !folder.has_returned || folder.marked_by.is_some();
+            if waits {
+                folder.mismatch = mismatch;
+            } else if let Some(mismatch) = mismatch.filter(|_| run.stopping.is_none()) {
+                // The real folder may come back, as a disk does, so this one must not get the same number.
+                self.set_home(path, run.node.clone(), false);
+                self.stop_run(path, StopReason::Restart);
+                self.report(path, Some(&run.node), EventFacts::MarkerRenewed { mismatch });
+            }
+        }
     }
 
     /// Lets the children with `on_disconnect = "keep"` wait for a node that is about to restart.

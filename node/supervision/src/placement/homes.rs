@@ -12,18 +12,16 @@ use pando_protocol::spec::{Place, Pool, ProcessSpec, TreeSpec, Work};
 
 use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Cluster, Home, HomeFolder, Process, Run, Stage, Tie};
-use crate::state::event_facts::EventFacts;
 use crate::state::history::never_ran;
 use crate::state::intensity::pseudo_random;
-use crate::state::run_end::{MAX_WHY, RunEnd};
+use crate::state::run_end::RunEnd;
 use crate::state::subtree::{entries_within, name_below};
-use crate::state::text::clipped;
 use crate::state::transition::Transition;
 
 impl Transition<'_> {
     /// Ties a child to whatever its folder on this node holds.
     pub fn set_home(&mut self, path: &Path, node: NodeName, is_tentative: bool) {
-        let marker = pseudo_random(path, self.wall().rotate_left(24) ^ self.cluster.head.next_incarnation);
+        let marker = self.new_marker(path);
         self.tie(
             path,
             node,
@@ -35,6 +33,11 @@ impl Transition<'_> {
                 has_returned: false,
             }),
         );
+    }
+
+    /// A number that no earlier folder of this path has.
+    pub fn new_marker(&self, path: &Path) -> u64 {
+        pseudo_random(path, self.wall().rotate_left(24) ^ self.cluster.head.next_incarnation)
     }
 
     pub fn tie(&mut self, path: &Path, node: NodeName, tie: Tie) {
@@ -79,21 +82,6 @@ impl Transition<'_> {
         }
     }
 
-    /// Records what the node has found instead of the marker for a run that waits to start.
-    pub fn folder_checked(&mut self, path: &Path, run: &Run, mismatch: Option<&str>) {
-        if run.stage == Stage::Assigned
-            && let Some(folder) = self.process(path).home_folder_mut()
-        {
-            let mismatch = mismatch.map(|why| clipped(why, MAX_WHY).into());
-            let waits = !folder.has_returned || folder.marked_by.is_some();
-            if waits {
-                folder.mismatch = mismatch;
-            } else if let Some(mismatch) = mismatch {
-                self.report(path, Some(&run.node), EventFacts::MarkerRenewed { mismatch });
-            }
-        }
-    }
-
     /// Call this when a run has ended.
     pub fn home_left(&mut self, path: &Path, run: &Run, end: &RunEnd) {
         let never_ran = match end {
@@ -105,15 +93,21 @@ impl Transition<'_> {
             return;
         };
         folder.mismatch = None;
-        if (std::mem::take(&mut folder.is_tentative) && never_ran) || !self.cluster.should_stay(path) {
-            self.untie(path);
-        } else if !never_ran {
+        if std::mem::take(&mut folder.is_tentative) && never_ran {
+            return self.untie(path);
+        }
+        if !never_ran && self.process(path).only_node() == Some(&run.node) {
             self.forget_left_folder(path);
+        }
+        if !self.cluster.should_stay(path) {
+            self.leave_folder(path);
+            self.untie(path);
         }
     }
 
     /// Call this before a new spec takes effect. A child to which it gives `place.stay` stays where it has last run.
-    pub fn tie_to_last_nodes(&mut self, spec: &TreeSpec, differences: &[Difference]) {
+    /// Returns these children with their nodes.
+    pub fn tie_to_last_nodes(&mut self, spec: &TreeSpec, differences: &[Difference]) -> BTreeMap<Path, NodeName> {
         // An upgrade may have been given up, so a new `place` wins over the wait for it.
         for Difference { path, .. } in differences
             .iter()
@@ -128,14 +122,17 @@ impl Transition<'_> {
             }
         }
         let paths = Vec::from_iter(staying(spec).flat_map(|(top, _)| self.cluster.walk(&top)));
+        let mut tied = BTreeMap::new();
         for path in paths {
             let is_new = |process: &Process| !process.spec.place.stay && process.home_folder().is_none();
             if self.cluster.process(&path).is_some_and(is_new)
                 && let Some(node) = last_node(&self.cluster, &path)
             {
+                tied.insert(path.clone(), node.clone());
                 self.set_home(&path, node.clone(), false);
             }
         }
+        tied
     }
 
     /// Frees the children of a tree from which a new spec has taken `place.stay`.
@@ -144,6 +141,7 @@ impl Transition<'_> {
             .filter(|(_, member)| member.process().and_then(Process::home_folder).is_some());
         for path in Vec::from_iter(tied.map(|(path, _)| path.clone())) {
             if !self.cluster.should_stay(&path) {
+                self.leave_folder(&path);
                 self.untie(&path);
             }
         }
@@ -191,7 +189,14 @@ fn node_to_stay_on<'c>(cluster: &'c Cluster, path: &Path, next: &'c ProcessSpec)
     match process.home_folder() {
         Some(_) => process.only_node(),
         None if process.spec.place.stay => next.place.node.as_ref(),
-        None => last_node(cluster, path),
+        None => {
+            let last = last_node(cluster, path)?;
+            let earlier = cluster.usable_folder(path).map(|left| &left.node);
+            let mut nodes = std::iter::once(last).chain(earlier);
+            nodes
+                .find(|node| cluster.place_allows(&next.place, node))
+                .or(Some(last))
+        }
     }
 }
 
@@ -236,7 +241,7 @@ pub(crate) fn last_node<'c>(cluster: &'c Cluster, path: &Path) -> Option<&'c Nod
 
 impl Cluster {
     /// During a rolling update, a child stays if either its old or its new spec says so.
-    pub(super) fn should_stay(&self, path: &Path) -> bool {
+    pub(crate) fn should_stay(&self, path: &Path) -> bool {
         let present = self.process(path).map(|process| &process.spec);
         present
             .into_iter()

@@ -1,6 +1,7 @@
 //! A child with `place.stay` that returns to its path returns to its folder. See `docs/data.md`.
 //!
-//! The record of the folder lasts until the new child has run. So a spec that could never start does not cost it.
+//! The record of the folder belongs to the path, and lasts until a staying child has run there again. So a spec that
+//! lacks `place.stay` or could never start does not cost it.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,7 @@ use crate::state::transition::Transition;
 use crate::versions::REMEMBER_FOLDERS;
 
 impl Transition<'_> {
-    /// Call this before a member is dropped from the state.
+    /// Call this before a member is dropped from the state, or is untied because it has lost `place.stay`.
     pub fn leave_folder(&mut self, path: &Path) {
         if !self.cluster.follows(REMEMBER_FOLDERS) {
             return;
@@ -24,16 +25,22 @@ impl Transition<'_> {
         let Some((node, folder)) = self.cluster.process(path).and_then(Process::folder_on_node) else {
             return;
         };
-        let is_known = self.cluster.nodes.contains_key(node);
+        let is_marked = folder.marked_by.is_some() || folder.has_returned;
+        if !is_marked && self.cluster.usable_folder(path).is_some_and(|left| left.node != *node) {
+            return;
+        }
+        let earlier = self.cluster.left_folders.all().get(path);
+        let is_removed = !self.cluster.nodes.contains_key(node)
+            && earlier.is_some_and(|left| left.node == *node && left.fate == FolderFate::NodeRemoved);
         let left = LeftFolder {
             node: node.clone(),
             marker: folder.marker,
-            is_marked: folder.marked_by.is_some() || folder.has_returned,
+            is_marked,
             since: self.wall(),
-            fate: if is_known {
-                FolderFate::Kept
-            } else {
+            fate: if is_removed {
                 FolderFate::NodeRemoved
+            } else {
+                FolderFate::Kept
             },
         };
         self.cluster.records().left_folders.insert(path.clone(), left);
@@ -41,10 +48,36 @@ impl Transition<'_> {
 
     /// Ties the staying children at and below `top` that have no folder to those that were left at their paths.
     pub fn return_to_folders(&mut self, top: &Path) {
+        self.tie_to_left_folders(top, &BTreeMap::new());
+    }
+
+    /// Does the same after a new spec has taken effect. `newly_tied` has the children that got `place.stay` from it,
+    /// with their last nodes. An earlier folder wins over such a node.
+    pub fn return_after_apply(&mut self, root: &Path, newly_tied: &BTreeMap<Path, NodeName>) {
+        let mut returning = newly_tied.clone();
+        returning.retain(|path, _| {
+            let is_tied = self.cluster.process(path).and_then(Process::home_folder).is_some();
+            is_tied && self.cluster.usable_folder(path).is_some()
+        });
+        for path in returning.keys() {
+            self.untie(path);
+        }
+        self.tie_to_left_folders(root, &returning);
+        for (path, last) in returning {
+            if self.process(&path).home.is_none() {
+                let node = colocated_home(&self.cluster, &path).unwrap_or(last);
+                self.set_home(&path, node, false);
+            }
+        }
+    }
+
+    /// A child that has a run is tied only if it is among the `returning` ones, which restart for their new spec.
+    fn tie_to_left_folders(&mut self, top: &Path, returning: &BTreeMap<Path, NodeName>) {
         let mut allowed = BTreeMap::new();
         let records = self.cluster.left_folders.all().clone();
         for (path, left) in entries_within(&records, top) {
-            if !self.cluster.may_have(left) || !needs_folder(&self.cluster, path) {
+            let is_free = returning.contains_key(path) || needs_folder(&self.cluster, path);
+            if !is_free || !self.cluster.may_have(left) {
                 continue;
             }
             let together = colocated_by(&self.cluster, path).unwrap_or_else(|| path.clone());
@@ -91,6 +124,12 @@ impl Transition<'_> {
 
     /// Call this when an operator removes a node. A node that is merely unknown, as after a restore, may still join.
     pub fn give_up_folders_on(&mut self, node: &NodeName) {
+        // A child that stays there goes on waiting. Its record tells of the removal if the child is deleted later.
+        let members = self.cluster.members.iter();
+        let tied = members.filter(|(_, member)| member.process().and_then(Process::only_node) == Some(node));
+        for path in Vec::from_iter(tied.map(|(path, _)| path.clone())) {
+            self.leave_folder(&path);
+        }
         let records = self.cluster.left_folders.all().clone();
         self.set_fates(records.iter(), node, FolderFate::NodeRemoved);
     }
@@ -109,6 +148,11 @@ impl Transition<'_> {
 }
 
 impl Cluster {
+    /// The folder that was left at this path, if it may still be in the cluster.
+    pub(super) fn usable_folder(&self, path: &Path) -> Option<&LeftFolder> {
+        self.left_folders.all().get(path).filter(|left| self.may_have(left))
+    }
+
     /// Whether a folder that a child has left may still be in the cluster.
     pub(crate) fn may_have(&self, left: &LeftFolder) -> bool {
         match left.fate {
@@ -117,6 +161,14 @@ impl Cluster {
             FolderFate::Pruned => false,
         }
     }
+}
+
+/// The node on which a child stays that is colocated with this one.
+fn colocated_home(cluster: &Cluster, path: &Path) -> Option<NodeName> {
+    let together = colocated_by(cluster, path)?;
+    entries_within(&cluster.members, &together)
+        .filter(|(_, member)| !member.removed)
+        .find_map(|(_, member)| Some(member.process()?.folder_on_node()?.0.clone()))
 }
 
 fn needs_folder(cluster: &Cluster, path: &Path) -> bool {

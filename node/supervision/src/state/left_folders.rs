@@ -1,4 +1,4 @@
-//! The folders of staying children that are gone. `placement/left_folders.rs` has the rules.
+//! The folders of children that are gone or have lost `place.stay`. `placement/left_folders.rs` has the rules.
 
 use imbl::{OrdMap, OrdSet};
 use pando_protocol::ids::{NodeName, Path};
@@ -16,7 +16,7 @@ pub struct LeftFolders {
     by_worth: OrdSet<(FolderFate, u64, Path)>,
 }
 
-/// The folder that a child with `place.stay` had when it was removed.
+/// The folder that a child with `place.stay` had when it lost that key, or when it or its node was removed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeftFolder {
     /// The node of the folder.
@@ -25,7 +25,7 @@ pub struct LeftFolder {
     pub marker: u64,
     /// Whether a run has started with that marker.
     pub is_marked: bool,
-    /// When the child was removed, in milliseconds since the Unix epoch.
+    /// When the record was made, in milliseconds since the Unix epoch.
     pub since: u64,
     /// What has happened to the folder since.
     pub fate: FolderFate,

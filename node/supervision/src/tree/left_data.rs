@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pando_protocol::ids::Path;
+use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::left_data::{LeftData, LeftKind};
 use pando_protocol::message::{Difference, DifferenceKind};
 use pando_protocol::package::Mount;
@@ -51,24 +51,47 @@ impl LeftByChange {
         found
     }
 
-    /// Adds the folders to which the added children do not return. `cluster` is the state after the change.
+    /// Adds the folders on the last nodes of the children that get `place.stay` and go to another node.
+    pub fn add_returns(
+        &mut self,
+        cluster: &Cluster,
+        differences: &[Difference],
+        newly_tied: &BTreeMap<Path, NodeName>,
+    ) {
+        for (position, Difference { path, .. }) in differences.iter().enumerate() {
+            if let Some(last) = newly_tied.get(path)
+                && let Some((node, _)) = cluster.process(path).and_then(Process::folder_on_node)
+                && node != last
+            {
+                let what = LeftKind::ReturnsTo(node.clone());
+                self.add(position, LeftData::new(path.clone(), last.clone(), what));
+            }
+        }
+    }
+
+    /// Adds the folders to which added or newly placed children do not return. `cluster` is the state after the change.
     pub fn add_unclaimed(&mut self, cluster: &Cluster, differences: &[Difference]) {
         let mut seen = BTreeSet::new();
         for (position, difference) in differences.iter().enumerate() {
             let top = &difference.path;
-            if difference.what != DifferenceKind::Added || cluster.member(top).is_none() {
+            let may_return = difference.what == DifferenceKind::Added
+                || (difference.keys.iter().any(|key| key == "place") && cluster.should_stay(top));
+            if !may_return || cluster.member(top).is_none() {
                 continue;
             }
             // A single process may take the path of a pool or supervisor, whose children had the folders.
             let is_process = cluster.process(top).is_some();
             let records = entries_within(cluster.left_folders.all(), top);
             for (path, left) in records.take_while(|(path, _)| is_process || *path == top) {
-                let has_folder = cluster.process(path).and_then(Process::home_folder).is_some();
-                if !has_folder && cluster.may_have(left) && seen.insert(path) {
-                    self.add(
-                        position,
-                        LeftData::new(path.clone(), left.node.clone(), LeftKind::NoReturn),
-                    );
+                let process = cluster.process(path);
+                let home = process.and_then(Process::folder_on_node).map(|(node, _)| node);
+                if home != Some(&left.node) && cluster.may_have(left) && seen.insert(path) {
+                    let what = if process.is_some() {
+                        LeftKind::NoReturn
+                    } else {
+                        LeftKind::OtherPath
+                    };
+                    self.add(position, LeftData::new(path.clone(), left.node.clone(), what));
                 }
             }
         }

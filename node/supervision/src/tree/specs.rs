@@ -110,7 +110,7 @@ impl Transition<'_> {
         }
         let mut left = LeftByChange::find(&self.cluster, Some(&spec), &differences);
         self.review_jobs_before(&spec);
-        self.tie_to_last_nodes(&spec, &differences);
+        let newly_tied = self.tie_to_last_nodes(&spec, &differences);
         share(&mut spec, &self.cluster);
         let spec = Arc::new(spec);
         match origin {
@@ -167,7 +167,8 @@ impl Transition<'_> {
         self.mail().put_mailboxes(&root, Some(&spec), leftover);
         self.put_job_schedules(&root, Some(&spec));
         self.untie_those_that_may_move(&root);
-        self.return_to_folders(&root);
+        self.return_after_apply(&root, &newly_tied);
+        left.add_returns(&self.cluster, &differences, &newly_tied);
         left.add_unclaimed(&self.cluster, &differences);
         left.attach_to(&mut differences);
         self.start_root(&root);

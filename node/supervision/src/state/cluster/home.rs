@@ -5,8 +5,7 @@ use pando_protocol::ids::{Incarnation, NodeName, SessionId};
 use pando_protocol::spec::FolderMarker;
 use serde::{Deserialize, Serialize};
 
-use super::{Cluster, Process, ProcessPhase, Stage};
-use crate::versions::REMEMBER_FOLDERS;
+use super::{Process, ProcessPhase, Stage};
 
 /// The only node on which a child may run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,7 +36,7 @@ pub struct HomeFolder {
     pub is_tentative: bool,
     /// What the node has found instead of the marker.
     pub mismatch: Option<String>,
-    /// Whether an earlier child with this path has left the marker. The first run starts even if the marker is gone.
+    /// Whether the child has returned to a marker. If its first run does not find that, the folder gets a new one.
     #[serde(default, with = "added::ReturnedChild")]
     pub has_returned: bool,
 }
@@ -82,7 +81,7 @@ impl Process {
     }
 
     /// What the node must do with the marker before it starts the current run.
-    pub(crate) fn marker(&self, cluster: &Cluster) -> Option<FolderMarker> {
+    pub(crate) fn marker(&self) -> Option<FolderMarker> {
         let ProcessPhase::Assigned(run) = &self.phase else {
             return None;
         };
@@ -90,15 +89,9 @@ impl Process {
             return None;
         }
         let folder = self.home_folder()?;
-        let can_renew = || {
-            cluster
-                .nodes
-                .get(&run.node)
-                .is_some_and(|node| node.knows(REMEMBER_FOLDERS))
-        };
         Some(match folder.marked_by {
             Some(first) if first != run.incarnation => FolderMarker::Expect(folder.marker),
-            Some(_) | None if folder.has_returned && can_renew() => FolderMarker::Renew(folder.marker),
+            Some(_) | None if folder.has_returned => FolderMarker::Expect(folder.marker),
             Some(_) | None => FolderMarker::Write(folder.marker),
         })
     }
