@@ -40,6 +40,10 @@ impl LastEntry {
     /// Reads the record in a data folder. It is empty if the file is missing or damaged, or names another Raft id than
     /// `of`.
     pub fn load(data: &Path, of: Option<RaftId>) -> Result<Self, StorageError> {
+        Ok(Self::read(data, of)?.unwrap_or_default())
+    }
+
+    fn read(data: &Path, of: Option<RaftId>) -> Result<Option<Self>, StorageError> {
         let path = data.join(FILE);
         let bytes = match fs::read(&path).map_err(StorageError::io("read", &path)) {
             Ok(bytes) => bytes,
@@ -48,29 +52,30 @@ impl LastEntry {
             Err(error) => return Err(error),
         };
         match decode(&bytes) {
-            Some((id, record)) if of.is_none_or(|of| of == id) => Ok(record),
+            Some((id, record)) if of.is_none_or(|of| of == id) => Ok(Some(record)),
             None if !bytes.is_empty() => {
                 tracing::warn!(file = %path.display(), "a file is damaged and is written again: check the disk");
-                Ok(Self::default())
+                Ok(None)
             }
-            _ => Ok(Self::default()),
+            _ => Ok(None),
         }
     }
 
     /// Raises the stored record to this one, and syncs it. It never lowers a value, because a restarted voter may know
-    /// of fewer commits than before.
+    /// of fewer commits than before. An empty record is stored too, so that the file has its room before the disk is full.
     pub fn store(self, data: &Path, id: RaftId) -> Result<(), StorageError> {
-        let stored = Self::load(data, Some(id))?;
+        let found = Self::read(data, Some(id))?;
+        let stored = found.unwrap_or_default();
         let newest = Self {
             entry: self.entry.max(stored.entry),
             vote: self.vote.max(stored.vote),
         };
-        if newest == stored {
+        if found == Some(newest) {
             return Ok(());
         }
         let path = data.join(FILE);
         newest.write(&path, id).map_err(StorageError::io("write", &path))?;
-        if stored == Self::default() {
+        if found.is_none() {
             folder::sync(data).map_err(StorageError::io("sync the folder", data))?;
         }
         Ok(())

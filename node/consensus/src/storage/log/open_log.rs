@@ -174,7 +174,10 @@ impl OpenLog {
             match self.reopen() {
                 Ok(files) => self.files = Some(files),
                 Err(error) if room::is_lacking(&error) => return Err(error),
-                Err(error) => self.loss = Some(error),
+                Err(error) => {
+                    tracing::warn!(%error, "the log is lost and the disk is full: free space there, and do not stop this node");
+                    self.loss = Some(error);
+                }
             }
         }
         if self.loss.is_some() {

@@ -16,7 +16,7 @@ use super::{LogChange, LogFiles};
 use crate::storage::damage::Cut;
 use crate::storage::error::StorageError;
 use crate::storage::folder;
-use crate::storage::format::StoredLogId;
+use crate::storage::format::{StoredLogId, StoredVote};
 use crate::storage::log::positions::LogPositions;
 use crate::storage::log::segment::{self, Segment};
 use crate::storage::log::{Expectation, LogOptions, rewind};
@@ -52,8 +52,14 @@ impl LogFiles {
             Some((start, path)) => start + fs::metadata(path)?.len(),
             None => 0,
         };
+        // The recorded vote may be older than the snapshot, but this voter has followed the leader of its last entry.
+        let followed = expected.snapshot.map(|StoredLogId { term, node, .. }| StoredVote {
+            term,
+            node,
+            committed: true,
+        });
         let positions = LogPositions {
-            vote: self.positions.vote.max(expected.stored.vote),
+            vote: self.positions.vote.max(expected.stored.vote).max(followed),
             purged: expected.snapshot,
             committed: expected.snapshot,
             last: expected.snapshot,
