@@ -176,6 +176,14 @@ fn raft_messages(golden: &mut Golden) {
     golden.values("RaftAnswer", &answers);
 }
 
+fn volume_question() -> pando_protocol::left_data::VolumeQuestion {
+    let mut question =
+        pando_protocol::left_data::VolumeQuestion::new("/t/a".parse().unwrap(), Some(vec!["/data".into()]));
+    question.covered.push("/c".into());
+    question.mounted.push("/m".into());
+    question
+}
+
 fn messages_between_nodes(golden: &mut Golden) {
     let task = |step| {
         PeerCall::Task(TaskCall::new(
@@ -248,10 +256,7 @@ fn messages_between_nodes(golden: &mut Golden) {
         PeerCall::Handover(HandoverStep::Check),
         PeerCall::Handover(HandoverStep::Begin { force: true }),
         PeerCall::Handover(HandoverStep::Watch),
-        PeerCall::UnusedVolumes(Box::new(pando_protocol::left_data::VolumeQuestion::new(
-            "/t/a".parse().unwrap(),
-            Some(vec!["/data".into()]),
-        ))),
+        PeerCall::UnusedVolumes(Box::new(volume_question())),
     ];
     golden.values("PeerCall", &calls);
     // The test `wire` has samples of everything in a spec, so these calls are compared without a survey.

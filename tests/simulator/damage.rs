@@ -102,7 +102,7 @@ impl Harm {
             Self::BitInNodeId => change(&data.join("node.id"), |bytes| bytes[20] ^= 1),
             Self::BitInSnapshot => change(&data.join("snapshot"), |bytes| bytes[20] ^= 1),
             Self::BitInOldestFile => change(log_files(&log)?.first().ok_or(io::ErrorKind::NotFound)?, |bytes| {
-                bytes[4] ^= 1
+                bytes[4] ^= 1;
             }),
             Self::DeletedLog => {
                 recorded(data).ok_or(io::ErrorKind::NotFound)?;

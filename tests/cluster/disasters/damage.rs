@@ -162,7 +162,7 @@ async fn a_deleted_log_loses_no_message() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_zeroed_block_loses_no_message() {
     damage_while_another_is_behind(1, |data| {
-        harm_end(data, |bytes, end| bytes[end / 4096 * 4096..].fill(0))
+        harm_end(data, |bytes, end| bytes[end / 4096 * 4096..].fill(0));
     })
     .await;
 }

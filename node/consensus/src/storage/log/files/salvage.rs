@@ -193,7 +193,7 @@ fn last_checkpoint_in(bytes: &[u8], snapshot: StoredLogId) -> Option<usize> {
         let offset = bytes.len() - rest.len();
         match Record::decode(&mut rest) {
             Ok(Record::Checkpoint(state)) if state.last().is_none_or(|last| last.index <= snapshot.index) => {
-                found = Some(offset)
+                found = Some(offset);
             }
             Ok(_) => {}
             Err(_) => {
