@@ -422,7 +422,7 @@ async fn a_handover_ends_an_open_ask_and_an_attached_task_with_an_error() {
     run.stdout.as_mut().unwrap().read_u8().await.unwrap();
 
     installation.install(&new_program());
-    cluster.done(&["node", "upgrade", "n1"]);
+    cluster.done(&["node", "upgrade", "n1", "--interrupt-jobs"]);
 
     let ran = ended(run).await;
     assert!(ran.code != Some(0) && ran.stderr.contains("upgraded"), "{ran:#?}");

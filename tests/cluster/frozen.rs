@@ -385,7 +385,8 @@ async fn the_voter_with_the_only_copy_of_acknowledged_changes_says_that_the_clus
     }
     cluster.node("n1").kill();
     cluster.node("n2").kill();
-    // The disk of n2 loses what it has confirmed since the copy.
+    // The disk of n2 loses what it has confirmed since the copy, and its record of that.
+    fs::remove_file(log.with_file_name("node.last")).unwrap();
     fs::remove_dir_all(&log).unwrap();
     fs::rename(&copy, &log).unwrap();
     cluster.node("n2").start();
