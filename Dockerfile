@@ -2,7 +2,10 @@
 
 FROM rust:1.95-bookworm AS build
 WORKDIR /build
-# The container test sets these to compile without optimization, which is several times faster.
+# `release` makes optimized programs. `dev` builds several times faster, and is the default of docker-compose.yml.
+ARG PANDO_PROFILE=release
+RUN case "$PANDO_PROFILE" in dev | release) ;; *) echo "PANDO_PROFILE must be dev or release" >&2; exit 1 ;; esac
+# These tune the profile `release`.
 ARG CARGO_PROFILE_RELEASE_OPT_LEVEL
 ARG CARGO_PROFILE_RELEASE_CODEGEN_UNITS
 
@@ -30,7 +33,7 @@ RUN for package in protocol node/*/ node cli examples tests tests/*/; do \
       printf '//! Empty.\nfn main() {}\n' >$package/src/main.rs || exit 1; \
     done \
  && mkdir examples/workers && cp examples/src/main.rs examples/workers/worker.rs \
- && cargo build --release --locked \
+ && cargo build --profile "$PANDO_PROFILE" --locked \
  && rm -r protocol/src node/*/src node/src cli/src examples/src examples/workers
 
 # The real sources. They may be older than the empty ones, and cargo goes by the time of change.
@@ -39,13 +42,14 @@ COPY node node
 COPY cli cli
 COPY examples examples
 RUN find protocol node cli examples -name '*.rs' -exec touch {} + \
- && cargo build --release --locked \
+ && cargo build --profile "$PANDO_PROFILE" --locked \
  && mkdir -p /image/bin /image/examples \
- && cd target/release && cp pando pando-node shop-web shop-load shop-feed mail-worker /image/bin/ \
- && cd /build/examples && cp -r *.toml *.sh poison workers /image/examples/ && rm /image/examples/Cargo.toml
+ && if [ "$PANDO_PROFILE" = dev ]; then cd target/debug; else cd target/release; fi \
+ && cp pando pando-node shop-web shop-load shop-feed mail-worker /image/bin/ \
+ && cd /build/examples && cp -r *.toml *.sh relay.py poison workers /image/examples/ && rm /image/examples/Cargo.toml
 
 FROM debian:bookworm-slim
-# Nodes need the certificate authorities to download files over HTTPS. Python runs one of the example workers.
+# Nodes need the certificate authorities to download files over HTTPS. Python runs the relay and one of the example workers.
 RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates python3 \
  && apt-get clean && rm -r /var/lib/apt/lists/*
 # A number that no user of a host is likely to have. The home folder is where a volume belongs: identity and data.

@@ -4,6 +4,9 @@
 #   docker-compose up -d --build
 #   docker-compose exec n1 pando apply examples/shop.toml --wait
 #   docker-compose exec n1 pando tree
+#   curl http://127.0.0.1:28080/
+#   docker-compose exec relay examples/dashboard-link.sh
+#                              prints the link that logs you in to the dashboard
 #   docker-compose exec n2 examples/kill-node.sh
 #                              kills the node process; its guard reports that the children are gone, so they move to
 #                              other nodes at once
@@ -11,6 +14,11 @@
 #                              n2's lease (2 s) and a margin have passed
 #   docker-compose start n2    starts it again; Docker does not restart a container after `kill` or `stop`
 #   docker-compose down -v     removes the containers and all data
+#
+# Variables, in your shell or in a file .env beside this one:
+#   PANDO_PROFILE=release      builds optimized programs, which takes several times as long
+#   PANDO_SERVICE_PORT         the port of the shop on the host, by default 28080
+#   PANDO_DASHBOARD_PORT       the port of the dashboard on the host, by default 27480
 #
 # Keys: the service `certs` makes the cluster's CA in a volume that no node sees. It puts each node's identity into that
 # node's volume, together with an *admin* identity, so that `docker-compose exec n1 pando ...` works. As a result,
@@ -23,6 +31,8 @@ x-environment: &environment
   PANDO_NODE_SLOTS: "64"
   # lan: a lease of 2 s. wan: 20 s, for nodes that are far from each other.
   PANDO_NODE_NETWORK: lan
+  # The relay must reach the service on this port. All other services stay on the loopback of the nodes.
+  PANDO_NODE_PUBLISH: "18080"
   # For the command line inside the containers.
   PANDO_ENDPOINTS: n1:7400,n2:7400,n3:7400,n4:7400,n5:7400
 
@@ -67,7 +77,10 @@ services:
   certs:
     image: pando
     pull_policy: never
-    build: .
+    build:
+      context: .
+      args:
+        PANDO_PROFILE: ${PANDO_PROFILE:-dev}
     user: root
     network_mode: none
     restart: "no"
@@ -84,6 +97,9 @@ services:
           chown -R pando:pando "$$folder"
           chmod 700 "$$folder"
         done
+        pando certs --ca /ca --cluster grove --admin /nodes/relay/admin
+        chown -R pando:pando /nodes/relay
+        chmod 700 /nodes/relay
     volumes:
       - ca:/ca
       - n1:/nodes/n1
@@ -91,6 +107,7 @@ services:
       - n3:/nodes/n3
       - n4:/nodes/n4
       - n5:/nodes/n5
+      - relay:/nodes/relay
 
   n1:
     <<: *node
@@ -113,7 +130,21 @@ services:
     environment: {<<: *environment, PANDO_NODE_NAME: n5, PANDO_NODE_ADVERTISE: "n5:7400", PANDO_NODE_LABELS: zone=b}
     volumes: ["n5:/var/lib/pando"]
 
-# Nothing is published: the nodes see each other, and the host reaches them through `docker-compose exec`.
+  # Opens the dashboard and the shop on the host's loopback, through any node that is up. It is no node itself.
+  relay:
+    <<: *node
+    entrypoint: []
+    command: [python3, examples/relay.py]
+    healthcheck: {disable: true}
+    environment:
+      <<: *environment
+      PANDO_DASHBOARD_PORT: ${PANDO_DASHBOARD_PORT:-27480}
+    ports:
+      - "127.0.0.1:${PANDO_DASHBOARD_PORT:-27480}:7480"
+      - "127.0.0.1:${PANDO_SERVICE_PORT:-28080}:18080"
+    volumes: ["relay:/var/lib/pando"]
+
+# The nodes publish no port on the host, and their plain HTTP API stays on their own loopback.
 networks:
   grove: {}
 
@@ -124,3 +155,4 @@ volumes:
   n3: {}
   n4: {}
   n5: {}
+  relay: {}

@@ -1,10 +1,57 @@
 //! The command line: all subcommands with their flags.
 
-use clap::{CommandFactory, Parser, Subcommand};
+mod changes;
+mod habits;
+mod paths;
 
-use crate::commands;
+use clap::{Command, CommandFactory, FromArgMatches, Parser, Subcommand};
+
+use self::changes::RequestedChange;
 use crate::context::Target;
 use crate::exit::Failure;
+use crate::{commands, help, output};
+
+/// A command line that was understood.
+pub struct Invocation {
+    line: CommandLine,
+    change: Option<RequestedChange>,
+    /// The first word of the command.
+    name: String,
+}
+
+impl Invocation {
+    /// Reads the arguments of this process. It ends the process if they are wrong, or ask for help.
+    pub fn of_process() -> Self {
+        let mut command = definition();
+        let matches = command.try_get_matches_from_mut(std::env::args_os());
+        let mut matches = matches.unwrap_or_else(|error| habits::point_to_command(error, definition()).exit());
+        let change = RequestedChange::of(&matches);
+        let name = matches.subcommand_name().unwrap_or_default().to_owned();
+        let line = CommandLine::from_arg_matches_mut(&mut matches);
+        let line = line.unwrap_or_else(|error| error.format(&mut command).exit());
+        Self { line, change, name }
+    }
+
+    /// Does what was asked.
+    pub async fn run(self) -> Result<(), Failure> {
+        let target = self.line.target.clone();
+        let command = Box::pin(self.line.run());
+        let result = match self.change {
+            Some(change) => change.run(&target, command).await,
+            None => command.await,
+        };
+        match result {
+            Ok(()) => Ok(()),
+            Err(failure) => Err(paths::add_hint(failure, &self.name, &target).await),
+        }
+    }
+}
+
+/// All commands, with the flags that they share and with their help.
+pub fn definition() -> Command {
+    let command = changes::add_wait_flags(CommandLine::command(), &[]);
+    help::complete(habits::add_short_flags(command))
+}
 
 /// Runs supervision trees on a cluster, and keeps their processes running when a process, a node or the leader fails.
 ///
@@ -25,6 +72,8 @@ enum TopLevelSubcommand {
     Setup(commands::setup::SetupCommand),
     Certs(commands::certs::CertsCommand),
     Token(commands::token::TokenCommand),
+    Context(commands::context::ContextCommand),
+    Init(commands::init::InitCommand),
     Apply(commands::apply::ApplyCommand),
     Check(commands::check::CheckCommand),
     Diff(commands::diff::DiffCommand),
@@ -67,6 +116,8 @@ enum TopLevelSubcommand {
     Cluster(commands::cluster::ClusterCommand),
     Completions(commands::completions::CompletionsCommand),
     Man(commands::man::ManualCommand),
+    /// Prints the version of this program; `pando cluster status` shows those of the nodes
+    Version,
 }
 
 impl CommandLine {
@@ -78,6 +129,8 @@ impl CommandLine {
             TopLevelSubcommand::Setup(subcommand) => subcommand.run(&target),
             TopLevelSubcommand::Certs(subcommand) => subcommand.run(&target).await,
             TopLevelSubcommand::Token(subcommand) => subcommand.run(&target).await,
+            TopLevelSubcommand::Context(subcommand) => subcommand.run(&target),
+            TopLevelSubcommand::Init(subcommand) => subcommand.run(),
             TopLevelSubcommand::Apply(subcommand) => subcommand.run(&target).await,
             TopLevelSubcommand::Check(subcommand) => subcommand.run(),
             TopLevelSubcommand::Diff(subcommand) => subcommand.run(&target).await,
@@ -118,8 +171,9 @@ impl CommandLine {
             TopLevelSubcommand::Work(subcommand) => subcommand.run().await,
             TopLevelSubcommand::Node(subcommand) => subcommand.run(&target).await,
             TopLevelSubcommand::Cluster(subcommand) => subcommand.run(&target).await,
-            TopLevelSubcommand::Completions(subcommand) => subcommand.run(Self::command()),
-            TopLevelSubcommand::Man(subcommand) => subcommand.run(crate::help::complete(Self::command())),
+            TopLevelSubcommand::Completions(subcommand) => subcommand.run(definition()),
+            TopLevelSubcommand::Man(subcommand) => subcommand.run(definition()),
+            TopLevelSubcommand::Version => output::emit(&Self::command().render_version()),
         }
     }
 }
@@ -129,12 +183,12 @@ mod tests {
     use super::*;
 
     fn parse(line: &str) -> Result<CommandLine, clap::Error> {
-        CommandLine::try_parse_from(line.split(' '))
+        CommandLine::from_arg_matches(&definition().try_get_matches_from(line.split(' '))?)
     }
 
     #[test]
     fn the_command_line_is_consistent() {
-        CommandLine::command().debug_assert();
+        definition().debug_assert();
     }
 
     #[test]

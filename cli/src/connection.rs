@@ -3,6 +3,7 @@
 mod access;
 mod deploys;
 mod files;
+mod health;
 mod mail;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,7 +20,6 @@ use pando_protocol::job::JobRow;
 use pando_protocol::message::{
     Call, Change, Changed, Difference, Found, Freshness, MemberChange, MembersChanged, Query, Reply, Settled, ViewAge,
 };
-use pando_protocol::problem::Problem;
 use pando_protocol::rejection::Rejection;
 pub use pando_protocol::sentences::unconfirmed;
 use pando_protocol::service::InstanceRow;
@@ -284,18 +284,6 @@ impl Connection {
             Err(failure) if is_too_old(&failure) => Ok(Vec::new()),
             read => Ok(read?.value),
         }
-    }
-
-    /// The problems of the cluster.
-    pub async fn problems(&self, freshness: Freshness) -> Result<Read<Vec<Problem>>, Failure> {
-        let take = |found| {
-            if let Found::Problems(problems) = found {
-                Some(problems)
-            } else {
-                None
-            }
-        };
-        self.read(Query::Problems(None), freshness, take).await
     }
 
     /// What takes the space on a node, after it has deleted the folders in `remove`.

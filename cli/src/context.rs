@@ -5,7 +5,7 @@
 //!   --context NAME                 a flag that names a context of the file
 //!   PANDO_ENDPOINTS, PANDO_IDENTITY
 //!   PANDO_CONTEXT
-//!   the file's current context     written by `pando dev` and `pando certs`
+//!   the file's current context     set by `pando context`, `dev`, `setup` and `certs`
 //! ```
 //!
 //! The first in this list that gives a value wins, for endpoints and identity each. The file is `context.json` in
@@ -23,6 +23,8 @@ use pando_protocol::replace::FileReplacement;
 use serde::{Deserialize, Serialize};
 
 use crate::exit::Failure;
+use crate::output::shell_word;
+use crate::stderr;
 
 /// The flags that say which cluster to speak to.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
@@ -154,12 +156,38 @@ impl Contexts {
         })
     }
 
-    /// Adds `context` under `name`, and makes it the current one; the file is replaced as a whole.
+    /// Adds `context` under `name`, and makes it the current one. It says so if commands went elsewhere before.
     pub fn remember(file: &Path, name: &str, context: Context) -> Result<(), Failure> {
         let mut contexts = Self::read(file)?;
-        contexts.contexts.insert(name.into(), context);
-        contexts.current = Some(name.into());
-        let text = serde_json::to_string_pretty(&contexts).map_err(Failure::failed)? + "\n";
+        let identity = context.identity.clone();
+        let replaced = contexts.contexts.insert(name.into(), context);
+        let before = contexts.current.replace(name.into());
+        contexts.write(file)?;
+        if let Some(old) = replaced.filter(|old| old.identity != identity) {
+            stderr::eprint_message(format_args!(
+                "pando: the context {name} was replaced; it led to {} with the identity in {}",
+                old.endpoints.join(","),
+                old.identity.display()
+            ));
+        }
+        if let Some(before) = before.filter(|before| before != name) {
+            stderr::eprint_message(format_args!(
+                "pando: the current context is now {name}, in all terminals; `pando context {}` switches back",
+                shell_word(&before)
+            ));
+        }
+        Ok(())
+    }
+
+    /// Makes an existing context the current one.
+    pub fn select(&mut self, file: &Path, name: &str) -> Result<(), Failure> {
+        self.named(name, file)?;
+        self.current = Some(name.into());
+        self.write(file)
+    }
+
+    fn write(&self, file: &Path) -> Result<(), Failure> {
+        let text = serde_json::to_string_pretty(self).map_err(Failure::failed)? + "\n";
         replace_file(file, &text)
             .with_context(|| format!("context file {} cannot be written", file.display()))
             .map_err(Failure::failed)
@@ -213,7 +241,7 @@ pub fn resolve(flags: &Target, environment: &Environment) -> Result<Context, Fai
         return Ok(Context {
             endpoints: endpoints.clone(),
             identity: identity.clone(),
-            data: None,
+            data: flag_context.and_then(|context| context.data),
         });
     }
     let rest = remembered(environment)?;
@@ -231,6 +259,44 @@ pub fn resolve(flags: &Target, environment: &Environment) -> Result<Context, Fai
             "no identity is known, and nodes only accept clients with a certificate: name a folder with --identity \
              DIR or PANDO_IDENTITY; `pando certs` makes one"
         ))),
+    }
+}
+
+/// Names the cluster that a command reaches, if the user has several contexts.
+pub fn label(flags: &Target) -> Option<String> {
+    let environment = Environment::of_process();
+    let Contexts { current, contexts } = Contexts::read(&environment.context_file().ok()?).ok()?;
+    if contexts.len() < 2 {
+        return None;
+    }
+    let endpoints = resolve(flags, &environment).ok()?.endpoints;
+    let more = if endpoints.len() > 1 { ", …" } else { "" };
+    let address = format!("{}{more}", endpoints.first()?);
+    let variable = environment.context.and_then(|name| name.into_string().ok());
+    let chosen = flags.context.clone().or(variable).or(current);
+    // Endpoints from a flag or a variable can lead away from the chosen context.
+    let is_reached = |context: &Context| endpoints.iter().all(|one| context.endpoints.contains(one));
+    let mut names = chosen.iter().chain(contexts.keys());
+    Some(match names.find(|name| contexts.get(*name).is_some_and(is_reached)) {
+        Some(name) => format!("context {name} ({address})"),
+        None => format!("the cluster at {address}"),
+    })
+}
+
+/// Warns if a variable keeps this terminal from using the current context, which is `name`.
+pub fn warn_if_overridden(name: &str, environment: &Environment) {
+    let variables = [
+        ("PANDO_ENDPOINTS", environment.endpoints.is_some()),
+        ("PANDO_IDENTITY", environment.identity.is_some()),
+        (
+            "PANDO_CONTEXT",
+            environment.context.as_ref().is_some_and(|other| other != name),
+        ),
+    ];
+    for (variable, _) in variables.into_iter().filter(|(_, overrides)| *overrides) {
+        stderr::eprint_message(format_args!(
+            "pando: warning: {variable} overrides the context {name} in this terminal: `unset {variable}` ends that"
+        ));
     }
 }
 

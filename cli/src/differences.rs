@@ -1,17 +1,20 @@
 //! Formats the differences that a change has made or would make.
 
-use pando_protocol::message::{Change, Difference, DifferenceKind};
+use pando_protocol::message::{Difference, DifferenceKind};
 
-use crate::connection::with;
-use crate::context::Target;
 use crate::exit::Failure;
 use crate::left_data;
 use crate::output::{self, Style};
 
-/// Changes something and shows what that did; `same` where it was so already.
-pub async fn make(target: &Target, change: Change, same: &str) -> Result<(), Failure> {
-    let changed = with(target, async |connection| connection.change(change).await).await?;
-    show(&changed.differences, same)
+/// Prints the starts, stops and restarts that have begun; `same` if there are none.
+pub fn show_begun(differences: &[Difference], same: &str) -> Result<(), Failure> {
+    if differences.is_empty() {
+        return show(differences, same);
+    }
+    let width = path_width(differences);
+    let colour = output::wants_colour();
+    let lines = differences.iter().map(|one| line(one, Stage::Begun, width, colour));
+    output::emit(&String::from_iter(lines))
 }
 
 /// Prints the differences, and warns about the data that they leave behind.
@@ -36,18 +39,29 @@ pub fn render_with(
     if differences.is_empty() {
         return format!("{same}\n");
     }
-    let width = differences
-        .iter()
-        .map(|difference| difference.path.as_str().len())
-        .max()
-        .unwrap_or_default();
+    let width = path_width(differences);
     differences
         .iter()
-        .map(|difference| line(difference, width, colour) + &below(difference))
+        .map(|difference| line(difference, Stage::Outcome, width, colour) + &below(difference))
         .collect()
 }
 
-fn line(difference: &Difference, width: usize, colour: bool) -> String {
+/// Whether a line tells what is happening to a member, or what comes of it.
+#[derive(Clone, Copy, PartialEq)]
+enum Stage {
+    Begun,
+    Outcome,
+}
+
+fn path_width(differences: &[Difference]) -> usize {
+    differences
+        .iter()
+        .map(|one| one.path.as_str().len())
+        .max()
+        .unwrap_or_default()
+}
+
+fn line(difference: &Difference, stage: Stage, width: usize, colour: bool) -> String {
     let Difference {
         path,
         what,
@@ -57,6 +71,9 @@ fn line(difference: &Difference, width: usize, colour: bool) -> String {
         left: _,
     } = difference;
     let (sign, style, word) = match what {
+        DifferenceKind::Restarted if stage == Stage::Begun => ("~", Style::Yellow, "restarting"),
+        DifferenceKind::Started if stage == Stage::Begun => (">", Style::Green, "starting"),
+        DifferenceKind::Stopped if stage == Stage::Begun => ("x", Style::Yellow, "stopping"),
         DifferenceKind::Added => ("+", Style::Green, "added"),
         DifferenceKind::Removed => ("-", Style::Red, "removed"),
         DifferenceKind::Restarted => ("~", Style::Yellow, "restarted"),

@@ -1,6 +1,6 @@
 //! How a command ends: an exit code that programs can act on, and one message for people.
 
-use std::fmt::Display;
+use std::fmt::{self, Display};
 use std::io;
 use std::process::ExitCode;
 
@@ -101,10 +101,19 @@ impl Failure {
         self
     }
 
+    /// Adds messages that are printed after the error.
+    pub fn with_notes(mut self, notes: Vec<String>) -> Self {
+        self.error = self.error.map(|error| anyhow::Error::msg(NotedError { error, notes }));
+        self
+    }
+
     /// Prints the error, and returns the exit code of the program.
     pub fn report(self) -> ExitCode {
         if let Some(error) = self.error {
             stderr::eprint_message(format_args!("pando: {error:#}"));
+            for note in error.downcast_ref::<NotedError>().iter().flat_map(|noted| &noted.notes) {
+                stderr::eprint_message(format_args!("pando: {note}"));
+            }
         }
         self.code.map_or(ExitCode::SUCCESS, |code| ExitCode::from(code as u8))
     }
@@ -114,6 +123,19 @@ impl Failure {
             code: Some(code),
             error: Some(error),
         }
+    }
+}
+
+/// An error with the messages that follow it.
+#[derive(Debug)]
+struct NotedError {
+    error: anyhow::Error,
+    notes: Vec<String>,
+}
+
+impl Display for NotedError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:#}", self.error)
     }
 }
 

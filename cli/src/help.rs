@@ -6,7 +6,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("Try Pando", &["dev"]),
     (
         "Deploy",
-        &["apply", "check", "diff", "spec", "revert", "delete", "wait"],
+        &["init", "apply", "check", "diff", "spec", "revert", "delete", "wait"],
     ),
     (
         "See what happens",
@@ -43,18 +43,19 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ),
     (
         "Manage the cluster",
-        &["setup", "node", "rebalance", "cluster", "certs", "token"],
+        &["context", "setup", "node", "rebalance", "cluster", "certs", "token"],
     ),
-    ("Get help", &["completions", "man"]),
+    ("Get help", &["completions", "man", "version"]),
 ];
 
-const EXAMPLES: [(&str, &[&str]); 24] = [
-    ("dev", &["--nodes 3"]),
+const EXAMPLES: [(&str, &[&str]); 25] = [
+    ("dev", &["--nodes 3", "kill n2", "start n2"]),
     (
         "setup",
         &["--cluster prod n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3", "n4=10.0.0.4"],
     ),
-    ("apply", &["shop.toml --wait"]),
+    ("apply", &["--wait", "shop.toml --wait"]),
+    ("context", &["prod"]),
     ("diff", &["shop.toml --exit-code"]),
     ("check", &["shop.toml"]),
     ("revert", &["shop --list", "shop --wait"]),
@@ -62,11 +63,11 @@ const EXAMPLES: [(&str, &[&str]); 24] = [
     ("tree", &["/shop", "--watch"]),
     ("explain", &["/shop/web"]),
     ("logs", &["/shop/web --follow", "/shop --since 10m"]),
-    ("events", &["--follow"]),
-    ("start", &["/shop/web"]),
-    ("stop", &["/shop/web"]),
-    ("restart", &["/shop/web"]),
-    ("scale", &["/shop/orders 8"]),
+    ("events", &["--follow", "/shop --since 10m"]),
+    ("start", &["/shop/web --wait"]),
+    ("stop", &["/shop/web --wait"]),
+    ("restart", &["/shop/web --wait"]),
+    ("scale", &["/shop/orders 8 --wait"]),
     ("run", &["-- uname -a"]),
     ("exec", &["/shop/web -- sh"]),
     ("send", &["/shop/orders hello", "/shop/orders --lines orders.jsonl"]),
@@ -80,6 +81,30 @@ const EXAMPLES: [(&str, &[&str]); 24] = [
     ),
     ("token", &["create ci --role admin --path /shop"]),
 ];
+
+const FIRST_STEPS: &str = "\
+First steps:
+  pando dev                                   start a cluster here, and leave it running
+  pando init --port 8080 -- python3 app.py    in another terminal: write pando.toml for your program
+  pando apply --wait                          deploy it, and again after each change
+  pando status                                see how it is doing
+
+A spec file describes a tree of processes, its children. The path /shop/web names the child web
+of the tree shop.";
+
+/// The spec in the help of `pando apply`.
+const SMALL_SPEC: &str = r#"  edition = 3
+  name = "shop"
+
+  [[children]]
+  id = "web"
+  command = ["python3", "app.py"]
+  files = ["app.py"]                # sent to the nodes; a child does not run in your folder
+  env = { PYTHONUNBUFFERED = "1" }
+  count = 2
+  ports = { http = "auto" }         # each process must listen on $PORT
+  service = { port = 8080 }         # the port for clients
+  ready = { http = "/" }            # --wait waits for this check"#;
 
 /// The width of the column of names, and of the descriptions beside it. Together they fit 100 columns.
 const NAME_WIDTH: usize = 16;
@@ -95,13 +120,17 @@ pub fn complete(mut command: Command) -> Command {
     }
     for (name, examples) in EXAMPLES {
         let lines: Vec<_> = examples.iter().map(|words| format!("  pando {name} {words}")).collect();
-        command = command.mut_subcommand(name, |subcommand| {
-            subcommand.after_help(format!("Examples:\n{}", lines.join("\n")))
-        });
+        let mut text = format!("Examples:\n{}", lines.join("\n"));
+        if name == "apply" {
+            text += &format!(
+                "\n\n`pando init` writes a spec for your program. A small one looks like this:\n\n{SMALL_SPEC}"
+            );
+        }
+        command = command.mut_subcommand(name, |subcommand| subcommand.after_help(text));
     }
     let end = "Options:\n{options}\n\n`pando help COMMAND` explains a command.";
     command.help_template(format!(
-        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{list}{end}"
+        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{FIRST_STEPS}\n\n{list}{end}"
     ))
 }
 

@@ -12,6 +12,7 @@
 
 mod advice;
 mod arguments;
+mod command_files;
 mod commands;
 mod connection;
 mod context;
@@ -35,16 +36,13 @@ mod waiting;
 
 use std::process::ExitCode;
 
-use clap::{CommandFactory, FromArgMatches};
 use pando_protocol::{human, timestamp};
 
-use crate::arguments::CommandLine;
+use crate::arguments::Invocation;
 use crate::exit::Failure;
 
 fn main() -> ExitCode {
-    let mut command = help::complete(CommandLine::command());
-    let arguments = CommandLine::from_arg_matches_mut(&mut command.get_matches_mut());
-    let arguments = arguments.unwrap_or_else(|error| error.format(&mut command).exit());
+    let arguments = Invocation::of_process();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return Failure::failed(anyhow::Error::new(error).context("cannot start")).report(),

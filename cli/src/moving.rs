@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::connection::Connection;
 use crate::exit::Failure;
-use crate::waiting::WaitLimit;
+use crate::waiting::{FailedWait, WaitLimit};
 use crate::{output, stderr, waiting};
 
 /// One line for each move.
@@ -40,11 +40,12 @@ pub async fn make(connection: &Connection, moves: &[Move], limit: WaitLimit) -> 
 /// Makes the moves of one pool or single child.
 async fn make_together(connection: &Connection, together: &[Move], limit: WaitLimit) -> Result<usize, Failure> {
     let at = unit(&together[0].path);
-    connection
+    let changed = connection
         .change(Change::Planned(PlannedChange::Move(together.to_vec())))
         .await?;
     output::emit(&render(together))?;
-    waiting::until_whole(connection, &at, Instant::now(), limit).await?;
+    let waited = waiting::until_whole(connection, &at, Instant::now(), limit).await;
+    FailedWait::new(connection, &at).after(&changed).explain(waited).await?;
     let rows = connection.tree(Some(at), Freshness::Linearizable).await?.confirmed()?;
     let nodes: BTreeMap<&Path, _> = rows.iter().map(|row| (&row.path, row.node.as_ref())).collect();
     let mut count = 0;

@@ -8,8 +8,8 @@ mod table;
 use std::io::{self, IsTerminal, Write};
 
 use clap::ValueEnum;
+use pando_protocol::ids::Path;
 use pando_protocol::safe_text;
-use pando_protocol::view::Verdict;
 use serde::Serialize;
 
 pub use self::table::{Cell, Table};
@@ -81,6 +81,16 @@ pub fn shell_word(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
+/// The first few paths of a list, and the number of the others.
+pub fn first_paths(paths: &[Path]) -> String {
+    const SHOWN: usize = 5;
+    let mut text = Vec::from_iter(paths.iter().take(SHOWN).map(Path::as_str)).join(", ");
+    if paths.len() > SHOWN {
+        text += &format!(" and {} more", paths.len() - SHOWN);
+    }
+    text
+}
+
 /// How a piece of text looks on a terminal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Style {
@@ -102,17 +112,6 @@ pub enum Style {
 }
 
 impl Style {
-    /// The style of a verdict.
-    pub fn of(verdict: Verdict) -> Self {
-        match verdict {
-            Verdict::Healthy => Self::Green,
-            Verdict::Churning | Verdict::Short | Verdict::Quarantined => Self::Yellow,
-            Verdict::Failed | Verdict::Looping | Verdict::Unreachable => Self::Red,
-            Verdict::Waiting => Self::Cyan,
-            Verdict::Stopped => Self::Dim,
-        }
-    }
-
     /// `text` as one safe line, in this style if `colour` is set.
     pub fn paint(self, text: &str, colour: bool) -> String {
         let mut painted = String::new();

@@ -35,10 +35,15 @@ pub struct Receipt {
     pub due: Option<u64>,
 }
 
+/// Whether this command runs in a child, and the user has named no cluster.
+pub fn uses_own_node(target: &Target) -> bool {
+    let environment = Environment::of_process();
+    environment.node_socket.is_some() && !is_cluster_named(target, &environment)
+}
+
 /// Connects to the node of this child. The result is `None` outside a child, or if the user has named a cluster.
 pub async fn own_node(target: &Target) -> Result<Option<NodeClient>, Failure> {
-    let environment = Environment::of_process();
-    if environment.node_socket.is_none() || is_cluster_named(target, &environment) {
+    if !uses_own_node(target) {
         return Ok(None);
     }
     Ok(Some(NodeClient::connect().await?))

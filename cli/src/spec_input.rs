@@ -1,35 +1,50 @@
 //! The spec file that a command is given, with the flags that adapt it to an environment.
 
+mod image_cache;
+mod images;
+mod ports;
+mod registry;
+mod skopeo;
+mod variables;
+
 use std::collections::BTreeSet;
 use std::path::{Path as FilePath, PathBuf};
 
 use anyhow::anyhow;
 use clap::Args;
-use pando_protocol::added::{DEPLOYING, IMAGE_SIGNALS};
+use pando_protocol::added::{DEPLOYING, Feature, IMAGE_SIGNALS};
+use pando_protocol::codec;
 use pando_protocol::ids::TreeName;
 use pando_protocol::message::{Freshness, ViewAge};
-use pando_protocol::on_demand::assignments;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::sentences;
 use pando_protocol::spec::{Pool, TreeSpec, Work};
 use pando_protocol::spec_file::{self, ReadOptions, SpecSources};
 use pando_protocol::view::NodeRow;
 
+pub use self::images::PullFlag;
+pub use self::ports::check_ports;
+use self::variables::VariableFlags;
 use crate::connection::Connection;
 use crate::exit::{Code, Failure};
 use crate::{stderr, values};
 
+const DEFAULT_FILE: &str = "pando.toml";
+const STANDARD_INPUT: &str = "-";
+
 /// The arguments of every command that reads a spec file.
 #[derive(Debug, Args)]
 pub struct SpecInput {
-    /// Spec file, TOML or JSON; `-` reads standard input
-    file: PathBuf,
+    /// Spec file in TOML or JSON, or a folder with a pando.toml; `-` reads standard input [default: pando.toml]
+    file: Option<PathBuf>,
+    /// The same as FILE
+    #[arg(long = "file", short = 'f', value_name = "FILE", conflicts_with = "file")]
+    file_flag: Option<PathBuf>,
     /// Use this name for the tree instead of the one in the file; paths into the own tree follow it
     #[arg(long, value_name = "TREE", value_parser = values::tree_name)]
     name: Option<TreeName>,
-    /// Set a variable that the file declares; may be repeated
-    #[arg(long = "var", value_name = "NAME=VALUE")]
-    variables: Vec<String>,
+    #[command(flatten)]
+    variables: VariableFlags,
 }
 
 impl SpecInput {
@@ -37,16 +52,30 @@ impl SpecInput {
     pub fn read(&self) -> Result<SpecSources, Failure> {
         let mut options = ReadOptions::default();
         options.name.clone_from(&self.name);
-        options.variables = assignments(&self.variables).map_err(|why| Failure::usage(anyhow!("--var: {why}")))?;
-        let read = match self.file == FilePath::new("-") {
-            true => spec_file::read_sources_from("standard input", std::io::stdin(), FilePath::new(""), &options),
-            false => spec_file::read_sources(&self.file, &options),
+        let file = &self.path();
+        if self.named_file().is_none() && matches!(file.try_exists(), Ok(false)) {
+            return Err(Failure::usage(anyhow!(
+                "there is no {DEFAULT_FILE} in this folder: write one with `pando init`, or name a spec file"
+            )));
+        }
+        if file.ends_with("Procfile") {
+            return Err(Failure::usage(anyhow!(
+                "a Procfile is no spec: run `pando init` in its folder, and then `pando apply`"
+            )));
+        }
+        let uses_stdin = file == FilePath::new(STANDARD_INPUT);
+        options.variables = self.variables.read(uses_stdin).map_err(Failure::usage)?;
+        let read = if uses_stdin {
+            spec_file::read_sources_from("standard input", std::io::stdin(), FilePath::new(""), &options)
+        } else {
+            spec_file::read_sources(file, &options)
         };
         // Each line begins with the place of its mistake, which editors understand.
         let sources = read.map_err(|error| {
             stderr::eprint_lines(&format!("{:#}", anyhow::Error::new(error)));
             Failure::already_reported(Code::Usage)
         })?;
+        self.variables.ensure_unsent(&sources).map_err(Failure::usage)?;
         let of_files = sources
             .check_own_files()
             .map_err(|mistake| Failure::usage(anyhow!(sentences::warning(&mistake))))?;
@@ -61,6 +90,52 @@ impl SpecInput {
         }
         Ok(sources)
     }
+
+    /// The folder in which the relative paths of the spec begin.
+    pub fn folder(&self) -> &FilePath {
+        if let Some(folder) = self.project_folder() {
+            return folder;
+        }
+        let parent = self.named_file().and_then(FilePath::parent);
+        parent
+            .filter(|folder| !folder.as_os_str().is_empty())
+            .unwrap_or(FilePath::new("."))
+    }
+
+    fn path(&self) -> PathBuf {
+        match self.project_folder() {
+            Some(folder) => folder.join(DEFAULT_FILE),
+            None => self.named_file().unwrap_or(FilePath::new(DEFAULT_FILE)).into(),
+        }
+    }
+
+    fn project_folder(&self) -> Option<&FilePath> {
+        self.named_file().filter(|folder| folder.join(DEFAULT_FILE).is_file())
+    }
+
+    fn named_file(&self) -> Option<&FilePath> {
+        self.file.as_deref().or(self.file_flag.as_deref())
+    }
+}
+
+/// The name in the pando.toml of the current folder, as `pando init` writes it. It serves only for hints.
+pub fn tree_of_this_folder() -> Option<TreeName> {
+    let text = std::fs::read_to_string(DEFAULT_FILE).ok()?;
+    let value = text.lines().find_map(|line| line.strip_prefix("name = "))?;
+    value.split(['"', '\'']).nth(1)?.parse().ok()
+}
+
+/// Says which key the nodes lack. An old node knows only the number of that key, and seems to blame this program.
+pub async fn explain_old_nodes(connection: &Connection, spec: &TreeSpec, failure: Failure) -> Failure {
+    if let Some(Rejection::BadRequest(_)) = failure.rejection()
+        && let Some(Feature { since, name }) = codec::newest_demand(spec)
+        && let Ok(false) = connection.has_rules(since, Freshness::Stale).await
+    {
+        return failure.with_notes(vec![format!(
+            "the nodes are too old for {name}, which the spec or its edition sets: upgrade them to release 0.{since}"
+        )]);
+    }
+    failure
 }
 
 /// Points to the newest edition if the file names none, and its retries end sooner because of that.

@@ -1,5 +1,10 @@
 //! Polls the cluster until a condition holds or a time limit passes, and shows a progress line meanwhile.
 
+mod failure;
+mod flags;
+mod suspects;
+pub mod unchecked;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -9,13 +14,16 @@ use pando_protocol::ids::Path;
 use pando_protocol::message::Settled;
 use pando_protocol::readiness::{DeployWatch, ReadinessVerdict, ReadinessWatch};
 use pando_protocol::sentences;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
+pub use self::failure::{FailedWait, describe_run};
+pub use self::flags::{ChangeWait, WaitFlags, described, note_beginning};
+pub use self::suspects::Suspect;
 use crate::connection::{Connection, Read, unconfirmed};
 use crate::exit::{Code, Failure};
-use crate::human;
 use crate::stderr::eprint_message;
 use crate::terminal::ProgressLine;
+use crate::{human, output};
 
 /// Pause between two questions: short beside what a person notices, long beside what an answer costs.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -28,6 +36,9 @@ const FIRST_REPORT: Duration = Duration::from_secs(3);
 
 /// If the last poll has had no answer for this long, the error says so.
 const LONG_SILENCE: Duration = Duration::from_secs(2);
+
+/// A question that only adds detail to a result may take this long. The result is then shown without the detail.
+const DETAIL_LIMIT: Duration = Duration::from_secs(3);
 
 /// What one look at the cluster showed.
 pub enum WaitProgress<T> {
@@ -128,6 +139,7 @@ pub async fn until_all_whole(
             .map(|tree| (tree, ReadinessWatch::new(tree.clone(), limit))),
     );
     let mut done = BTreeMap::new();
+    let mut awaited = None;
     let poll = async || {
         let mut missing = None;
         watches.retain(|(tree, _)| !done.contains_key(tree));
@@ -138,17 +150,27 @@ pub async fn until_all_whole(
                 Some(read) => match watch.judge(started.elapsed(), &read.value.settled) {
                     ReadinessVerdict::Ready => whole(tree, &read.value.settled),
                     ReadinessVerdict::NotYet(seen) => {
-                        missing.get_or_insert_with(|| format!("{tree}: {seen}"));
+                        if missing.is_none() {
+                            missing = Some(format!("{tree}: {seen}"));
+                            awaited = Some(*tree);
+                        }
                         continue;
                     }
-                    ReadinessVerdict::Hopeless(why) => return Err(Failure::failed(anyhow!(why))),
+                    ReadinessVerdict::Hopeless(why) => {
+                        awaited = Some(*tree);
+                        return Err(Failure::failed(anyhow!(why)));
+                    }
                 },
             };
             done.insert(*tree, sentence);
         }
         Ok(missing.map_or(WaitProgress::There(()), WaitProgress::NotYet))
     };
-    until("the trees to be whole", started, limit, poll).await?;
+    let waited = until("the trees to be whole", started, limit, poll).await;
+    match awaited {
+        Some(tree) => FailedWait::new(connection, tree).explain(waited).await?,
+        None => waited?,
+    }
     Ok(done.into_values().collect())
 }
 
@@ -204,6 +226,11 @@ pub fn unless_gone<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> 
     }
 }
 
+/// Asks for a detail that the command can do without. It is `None` if the answer is an error, or is late.
+pub async fn look_briefly<T>(question: impl Future<Output = Result<T, Failure>>) -> Option<T> {
+    timeout(DETAIL_LIMIT, Box::pin(question)).await.ok()?.ok()
+}
+
 /// The value of `--timeout`. Without one, the time does not count in which an update is in progress, or which
 /// the spec grants its children to get ready. It also begins again with each worker that gets its turn.
 #[derive(Debug, Clone, Copy)]
@@ -214,6 +241,12 @@ impl WaitLimit {
     pub fn time(self) -> Duration {
         self.0.unwrap_or(Duration::from_secs(60))
     }
+}
+
+/// Says that a path is whole, and names its children that have no readiness check.
+pub async fn report_whole(connection: &Connection, path: &Path, settled: &Settled) -> Result<(), Failure> {
+    unchecked::look_up(connection, path, settled).await;
+    output::emit(&whole(path, settled))
 }
 
 /// What a path that is whole is, in a sentence. What is stopped lacks nothing, and runs nothing.

@@ -246,7 +246,7 @@ tests:
           - exp_labels: { tree: shop, severity: warning }
             exp_annotations:
               summary: "2 children of tree shop end each time they are started, at the longest delay"
-              todo: "pando tree /shop shows which (looping); pando explain PATH says why"
+              todo: "pando tree /shop shows which; pando explain PATH says why"
       - eval_time: 5m
         alertname: PandoLooping
         exp_alerts: []

@@ -67,7 +67,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} children of tree {{ $labels.tree }} end each time they are started, at the longest delay"
-          todo: "pando tree /{{ $labels.tree }} shows which (looping); pando explain PATH says why"
+          todo: "pando tree /{{ $labels.tree }} shows which; pando explain PATH says why"
       - alert: PandoChildTakesNodesDown
         expr: max by (cluster, job, path, verdict, nodes) (pando_child_node_losses) > 0
         labels: { severity: critical }

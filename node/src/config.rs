@@ -88,6 +88,10 @@ pub struct Arguments {
     /// Address that answers DNS queries for names such as web.shop.pando, over UDP and TCP; for example 127.0.0.1:7453
     #[arg(long, env = "PANDO_NODE_DNS", default_value = "off", value_name = "HOST:PORT", value_parser = values::http)]
     dns: AddressOrOff,
+    /// Ports of services for which this node listens on all its IPv4 addresses instead of 127.0.0.1, as a node in a
+    /// container must. Everybody who reaches the node can then use these services, unless service.allow refuses them
+    #[arg(long, env = "PANDO_NODE_PUBLISH", value_name = "PORT,..", value_parser = values::ports)]
+    publish: Vec<CommaList<u16>>,
     /// URL of an OpenTelemetry collector that accepts OTLP over HTTP, such as http://127.0.0.1:4318. Needs a build with
     /// the feature `traces`
     #[arg(long, env = "PANDO_NODE_OTLP", value_name = "URL", value_parser = values::collector)]
@@ -217,6 +221,8 @@ pub struct Config {
     pub http_rate: u32,
     /// The address for DNS queries, if any.
     pub dns: Option<SocketAddr>,
+    /// The ports of the services that it opens to other machines.
+    pub published_ports: Vec<u16>,
     /// The collector of traces. Without one, the node makes no traces.
     pub collector: Option<Collector>,
     /// Whether it ends with its standard input.
@@ -324,6 +330,7 @@ impl Arguments {
             private_metrics,
             http_rate,
             dns,
+            publish,
             otlp,
             otlp_share,
             hold_rules,
@@ -385,6 +392,7 @@ impl Arguments {
             private_metrics,
             http_rate,
             dns,
+            published_ports: publish.concat(),
             collector: otlp.map(|url| Collector { url, share: otlp_share }),
             exit_with_stdin,
             network,

@@ -390,6 +390,7 @@ fn service_setup(resources: &Resources, api: &Api, handover: ServiceHandover) ->
         routes: resources.directory.routes(),
         children: api.children.clone(),
         lease: resources.config.times.lease,
+        published_ports: resources.config.published_ports.clone(),
         carried: api.carried.clone(),
         unserved: api.unserved.clone(),
         troubles: resources.troubles.clone(),

@@ -9,7 +9,7 @@
 //! The reader collects all mistakes, not only the first. After a syntax error it does not read the keys, because
 //! further findings would be guesses. Nothing here talks to a cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::fs::File;
 use std::io::{self, Read};
@@ -27,7 +27,8 @@ pub(crate) mod cron;
 mod document;
 mod duration;
 mod foreign_keys;
-#[cfg(feature = "json")]
+mod image_archive;
+mod image_name;
 mod images;
 mod invisible;
 mod json;
@@ -51,6 +52,7 @@ mod warnings;
 #[cfg(feature = "json")]
 mod writing;
 
+pub use image_name::ImageName;
 pub use mistake::Mistake;
 pub use packing::LocalPackage;
 #[cfg(feature = "json")]
@@ -83,6 +85,8 @@ pub struct SpecSources {
     pub packages: Vec<LocalPackage>,
     /// Whether the file has no key `edition`, and newer editions would change the retries of a mailbox or job.
     pub has_old_defaults: bool,
+    /// The processes and pools to which `network = "host"` applies. That is the default, so the spec does not store it.
+    pub on_host_network: BTreeSet<crate::types::ids::Path>,
 }
 
 /// Options that let one spec file serve several environments.
@@ -191,6 +195,8 @@ pub fn read_bundle(path: &Path) -> Result<SpecBundle, SpecFileError> {
 
 /// Reads the spec of a tree from a file, together with all local content that must be uploaded for it. Unlike
 /// [`read_bundle`], this also accepts large files, archives and images.
+///
+/// This uses no network. Images from a registry still have to be [pulled](crate::package::Image::needs_pull).
 pub fn read_sources(path: &Path, options: &ReadOptions) -> Result<SpecSources, SpecFileError> {
     read_file(path, Some(options))
 }

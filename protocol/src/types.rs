@@ -7,7 +7,7 @@
 //! | --- | --- |
 //! | 6. Uses of requests | `added`, `operation`, `logs`, `readiness`, `sentences`, `json` |
 //! | 5. Requests and answers | `message` |
-//! | 4. Mail and sessions | `schedule`, `mail`, `keyed`, `backup`, `task_streams`, `session`, `view`, `deploy` |
+//! | 4. Mail and sessions | `schedule`, `mail`, `keyed`, `backup`, `task_streams`, `session`, `view`, `health`, `deploy` |
 //! | 3. Parts of requests | `token`, `rejection`, `cause`, `left_data`, `files`, `job`, `on_demand`, `live`, `service`, `trouble`, `disk`, `problem`, `handover`, `fixed_texts` |
 //! | 2. Specs | `signal`, `checksum`, `package`, `input`, `cron_fields`, `spelling`, `spec` |
 //! | 1. Basics | `codec`, `golden`, `ids`, `role`, `human`, `timestamp`, `safe_text` |
@@ -28,6 +28,7 @@ pub mod fixed_texts;
 #[cfg(any(test, feature = "golden"))]
 pub mod golden;
 pub mod handover;
+pub mod health;
 pub mod human;
 pub mod ids;
 pub mod input;

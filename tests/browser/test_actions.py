@@ -103,6 +103,34 @@ def test_a_purge_asks_again_if_more_messages_wait(grove, app, page):
     assert grove.mailbox("/app/jobs")["purged"] == 2
 
 
+def test_one_stuck_message_is_retried_and_removed_and_the_other_stays(grove: Grove, page: Any) -> None:
+    grove.apply("""
+        name = "stuck"
+        [[children]]
+        id = "jobs"
+        command = ["python3", "WORKER"]
+        mailbox = { max_attempts = 10, retry_delay = "1h" }
+    """)
+    for name in ["first", "second"]:
+        grove.run("send", "/stuck/jobs", '{"error": "no stock", "retry": true}', "--id", name)
+    page.open("mailbox?path=/stuck/jobs")
+    for attempts in [2, 3]:
+        wait_until("both buttons", lambda: page.count("[data-key=retry-message]") == 2)
+        act(page, "Retry now", "This retries 1 message.")
+        page.follow("first")
+        wait_until("the next attempt", lambda count=attempts: page.count("#attempts li") == count)
+        page.follow("/stuck/jobs")
+    page.shows("messages failing", ".head .badge")
+    assert grove.member("/stuck")["health"] == "messages_failing"
+    assert page.violations() == []
+    page.follow("first")
+    act(page, "Remove", "This deletes 1 message.")
+    page.shows("second", "#oldest-messages")
+    page.shows("healthy", ".head .badge")
+    mailbox = grove.mailbox("/stuck/jobs")
+    assert (mailbox["waiting"], mailbox["purged"]) == (1, 1)
+
+
 def test_a_failed_job_is_shown_run_and_paused(grove: Grove, page: Any) -> None:
     grove.apply("""
         name = "nightly"

@@ -66,6 +66,8 @@ def test_a_page_says_that_it_is_old_and_names_the_other_nodes(grove, page):
     with grove.without("n2", "n3"):
         page.shows("n1 has no leader")
         page.shows("s old", "#age")
+        page.shows("? of 4", ".figures")
+        assert page.count("#trees .badge.good") == 0
         assert "Everything is fine" not in page.text()
         grove.run("dev", "kill", "n1")
         try:

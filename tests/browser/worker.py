@@ -18,8 +18,9 @@ for line in node.makefile("rb"):
     if "payload" not in message:
         break
     say(type="started", id=message["id"])
-    error = json.loads(message["payload"]).get("error")
+    payload = json.loads(message["payload"])
+    error = payload.get("error")
     if error and message["life"] == 1:
-        say(type="failed", id=message["id"], error=error, retry=False)
+        say(type="failed", id=message["id"], error=error, retry=payload.get("retry", False))
     else:
         say(type="done", id=message["id"])

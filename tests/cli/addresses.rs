@@ -245,6 +245,16 @@ async fn a_port_that_is_taken_is_refused_or_shown() {
     wait_until_blocking("both nodes to report it", SOON, nodes, |list| {
         list.matches(&note).count() == 2
     });
+    wait_until_blocking(
+        "a wait to warn",
+        SOON,
+        || pando(&cluster, "wait t"),
+        |ran| ran.stderr.contains(&note),
+    );
+    let status = || pando(&cluster, "status t --check");
+    wait_until_blocking("the tree to show it", SOON, status, |ran| {
+        ran.code == Some(1) && ran.stdout.contains("address taken")
+    });
     _ = wait_until_blocking(
         "the old port to close",
         SOON,

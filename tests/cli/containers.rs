@@ -17,7 +17,7 @@ use super::exec::{exec, start, use_terminal};
 use super::health_checks::shows;
 use super::{one_node, pando, spec_file};
 
-fn can_run() -> bool {
+pub fn can_run() -> bool {
     let is_root = rustix::process::geteuid().is_root();
     if !is_root {
         needs::skip("only root can run containers");

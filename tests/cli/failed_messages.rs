@@ -104,7 +104,7 @@ async fn five_poison_messages_stay_dead_and_their_restarts_are_visible() {
             (restarts(&cluster, "crash").await, cluster.row("/t/w/0").await.restarts),
             ([0.0, 15.0], 15)
         );
-        assert!(pando(&cluster, "tree").stdout.contains("churning"));
+        assert!(pando(&cluster, "tree --output json").stdout.contains("churning"));
     }
 }
 

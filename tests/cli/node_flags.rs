@@ -1,11 +1,12 @@
 //! The flags and variables of `pando-node` as people write them.
 
 use std::fs;
+use std::net::TcpStream;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::net::UnixDatagram;
 use std::process::{Child, Command, Stdio};
 
-use pando_tests::cluster::{Cluster, Options, SOON, free_address};
+use pando_tests::cluster::{Cluster, Options, SOON, free_address, free_socket};
 use pando_tests::programs;
 use pando_tests::wait::wait_until;
 
@@ -166,7 +167,7 @@ async fn without_a_host_a_node_listens_on_both_families() {
             ran.code == Some(0) && ran.stdout.contains(" up ")
         })
         .await;
-        std::net::TcpStream::connect(&endpoint).unwrap();
+        TcpStream::connect(&endpoint).unwrap();
     }
     running.wait().unwrap();
 }
@@ -215,4 +216,30 @@ async fn systemd_gets_the_status_signs_of_life_and_the_priority_of_each_line() {
             .any(|line| line.starts_with("<6>") && line.contains("the node starts")),
         "{log}"
     );
+}
+
+#[tokio::test]
+async fn only_a_published_service_listens_beyond_its_loopback_address() {
+    let ports = [free_socket().port(), free_socket().port()];
+    let cluster = Cluster::with(Options {
+        voters: 1,
+        flags: vec![format!("--publish={}", ports[0])],
+        ..Options::default()
+    })
+    .await;
+    let child = |port| {
+        format!("[[children]]\nid = 'p{port}'\ncommand = ['sleep', '600']\nports.a = 'auto'\nservice = {port}\n")
+    };
+    cluster
+        .apply(&format!("name = 't'\n{}", ports.map(child).concat()))
+        .await;
+    let open_at = |host: &str| ports.map(|port| TcpStream::connect((host, port)).is_ok());
+    wait_until(
+        "both services",
+        SOON,
+        async || open_at("127.0.0.1"),
+        |open| *open == [true; 2],
+    )
+    .await;
+    assert_eq!(open_at("127.0.0.2"), [true, false]);
 }

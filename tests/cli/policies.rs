@@ -3,6 +3,7 @@
 use std::fs;
 
 use pando_protocol::view::{State, TreeRow};
+use pando_supervision::RULES;
 use pando_tests::cluster::{Cluster, Options, SOON};
 use pando_tests::wait::wait_until;
 
@@ -108,6 +109,43 @@ async fn a_broken_version_halts_at_the_first_worker_and_is_reverted_after_a_node
 }
 
 #[tokio::test]
+async fn a_revert_skips_the_specs_that_never_worked_and_warns_if_none_did() {
+    let cluster = Cluster::with(Options {
+        voters: 1,
+        ..Options::default()
+    })
+    .await;
+    let rules = async || cluster.status().await.rules;
+    wait_until("the newest rules", SOON, rules, |rules| *rules == Some(RULES)).await;
+    let apply = |program: &str| {
+        let root = "name = 't'\nintensity = { max_restarts = 0, within = '1m' }";
+        spec_file(
+            &cluster,
+            "t.toml",
+            &format!("{root}\n[[children]]\nid = 'a'\ncommand = ['{program}', 'infinity']"),
+        );
+        pando(&cluster, "apply t.toml --wait")
+    };
+    apply("/missing/1").with_code(1);
+    apply("/missing/2").with_code(1);
+    let ran = pando(&cluster, "revert t").with_code(0);
+    assert!(ran.stderr.contains("no earlier spec is known to work"), "{ran:#?}");
+
+    apply("sleep").with_code(0);
+    apply("/missing/4").with_code(1);
+    apply("/missing/5").with_code(1);
+    let ran = pando(&cluster, "revert t --wait").with_code(0);
+    assert!(!ran.stderr.contains("known to work"), "{ran:#?}");
+    let kept = pando(&cluster, "revert t --list --output json").with_code(0).json();
+    for row in kept.as_array().unwrap() {
+        assert_eq!(row["complete"], row["number"] == 3, "{kept}");
+    }
+    let ran = pando(&cluster, "revert t --number 4").with_code(0);
+    assert!(ran.stderr.contains("spec 4 is not known to work"), "{ran:#?}");
+    assert!(pando(&cluster, "revert").with_code(2).stderr.contains("name the tree"));
+}
+
+#[tokio::test]
 async fn clients_wait_for_their_database_and_a_broken_child_fails_alone() {
     let cluster = Cluster::with(Options {
         voters: 1,
@@ -198,4 +236,24 @@ async fn a_pool_of_edition_3_is_one_problem_while_its_dependency_is_away_and_the
     wait_until("the recovery", SOON, failed, |count| *count == Some(0.0)).await;
     pando(&cluster, "wait t").with_code(0);
     assert!(!pando(&cluster, "status").stdout.contains("no broker"));
+}
+
+#[tokio::test]
+async fn a_problem_names_both_children_that_have_one_port_on_the_only_node() {
+    let cluster = Cluster::with(Options {
+        voters: 1,
+        ..Options::default()
+    })
+    .await;
+    // Neither program listens, so the test needs no free port.
+    for tree in ["result", "vote"] {
+        let text = format!("name = '{tree}'\n[[children]]\nid = 'web'\ncommand = ['sleep', 'infinity']\nport = 8080");
+        spec_file(&cluster, "t.toml", &text);
+        pando(&cluster, "apply t.toml --wait").with_code(0);
+    }
+    let status = async || format!("{:?}", pando(&cluster, "status"));
+    let title = "/vote/web shares port 8080 on n1 with /result/web";
+    wait_until("the problem", SOON, status, |text| text.contains(title)).await;
+    pando(&cluster, "stop result").with_code(0);
+    wait_until("its end", SOON, status, |text| !text.contains(title)).await;
 }

@@ -284,9 +284,9 @@ async fn is_named(cluster: &mut Cluster, kind: &str, node: &str, finder: &str, w
 /// Waits until `status` has no warning. The disk of a busy machine may really be slow.
 async fn is_calm(cluster: &Cluster) {
     let is_calm = |text: &String| {
-        !text
-            .lines()
-            .any(|line| line.starts_with("warning:") && !line.contains("the disk of"))
+        !text.lines().any(|line| {
+            (line.starts_with("warning:") || line.starts_with("critical:")) && !line.contains("the disk of")
+        })
     };
     wait_until(
         "the warnings to end",

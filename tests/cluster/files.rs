@@ -219,7 +219,7 @@ async fn a_url_is_downloaded_once_and_a_wrong_one_stops_nothing() {
     assert!(!history.await.contains("secret"));
 
     cluster.apply(&use_url("/run", "downloaded")).await;
-    refused(&cluster, "revert t", "answered with 404");
+    refused(&cluster, "revert t --number 3", "answered with 404");
 }
 
 #[tokio::test]

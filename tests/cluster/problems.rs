@@ -1,8 +1,10 @@
 //! Problems that take minutes or hours to show. These tests run the rules with a simulated clock.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use pando_node_api::problems::{Observations, ProblemMemory};
+use pando_node_api::problems::{Observations, ProblemList, ProblemMemory};
+use pando_protocol::health::HealthReport;
 use pando_protocol::message::Change;
 use pando_protocol::problem::Problem;
 use pando_rules_harness::rules::jobs::{PERIOD, due_command};
@@ -33,6 +35,14 @@ impl Watched {
     }
 
     fn list(&mut self) -> Vec<Problem> {
+        self.review().listed.clone()
+    }
+
+    fn health(&mut self, path: &str) -> String {
+        self.review().health.of(&self.world.row(path)).word()
+    }
+
+    fn review(&mut self) -> Arc<ProblemList> {
         self.world.command(Command::Tick);
         let (own, cluster, wall) = (&"n1".parse().unwrap(), &self.world.sim.cluster, self.world.sim.wall());
         let seen = Observations {
@@ -43,7 +53,7 @@ impl Watched {
             troubles: &[],
             panics: 0,
         };
-        self.memory.review(&seen).listed.clone()
+        self.memory.review(&seen)
     }
 
     fn after(&mut self, seconds: u64) -> String {
@@ -191,4 +201,68 @@ fn a_run_that_gets_no_process_or_does_not_stop_is_a_problem() {
     assert_eq!(watched.list(), []);
     watched.world.sim.now += Duration::from_secs(200);
     assert_eq!(watched.list()[0].title, "/t/a hangs in its stop");
+}
+
+#[test]
+fn crashes_from_before_a_repair_do_not_count() {
+    let repairs: [fn(&mut World, &str); 2] = [
+        |world, _| world.restart("/t"),
+        |world, root| {
+            world.apply(&written(&format!("name = 't'\n{root}"), &[("a", "cwd = 'new'")]));
+        },
+    ];
+    for root in ["", "when_spent = 'hold'", "edition = 3"] {
+        for repair in repairs {
+            let mut watched = Watched::with(root, &[("a", "")]);
+            watched.world.crash_times("/t/a", 6);
+            assert_eq!(watched.health("/t"), "failed");
+            repair(&mut watched.world, root);
+            assert_eq!([watched.after(1), watched.health("/t")], ["", "healthy"], "{root}");
+            watched.world.crash("/t/a", 1);
+            assert_eq!(watched.after(1), "restarted /t/a", "{root}");
+            watched.world.crash("/t/a", 1);
+            assert_eq!(watched.after(1), "crashing /t/a", "{root}");
+        }
+    }
+}
+
+#[test]
+fn neither_a_try_nor_a_change_to_a_sibling_is_a_repair() {
+    let root = "edition = 3\nwhen_spent = 'escalate'";
+    let spec = |a, b| written(&format!("name = 't'\n{root}"), &[("a", a), ("b", b)]);
+    let mut watched = Watched::with(root, &[("a", ""), ("b", "")]);
+    watched.world.crash_times("/t/a", 6);
+    assert_eq!(watched.after(15), "failed /t");
+    assert!(watched.world.is_ready("/t/a"));
+    watched.world.apply(&spec("", "cwd = 'new'"));
+    assert_eq!(watched.after(1), "failed /t");
+    watched.world.apply(&spec("cwd = 'new'", "cwd = 'new'"));
+    assert_eq!(watched.after(1), "");
+}
+
+#[test]
+fn a_worker_has_its_own_health_although_its_pool_has_the_problem() {
+    let mut watched = Watched::new(&[("p", "count = 3")]);
+    for _ in 0..2 {
+        watched.world.crash("/t/p/0", 1);
+        watched.world.crash("/t/p/1", 1);
+        watched.after(200);
+    }
+    assert_eq!(watched.after(0), "crashing /t/p");
+    let words = ["/t", "/t/p/1", "/t/p/2"].map(|path| watched.health(path));
+    assert_eq!(words, ["crashing", "crashing", "healthy"]);
+}
+
+#[test]
+fn a_member_is_healthy_only_if_that_is_known() {
+    let mut watched = Watched::new(&[("a", "")]);
+    assert_eq!(HealthReport::default().of(&watched.world.row("/t")).name, "unknown");
+    let larger = written("name = 't'", &[("a", ""), ("b", "")]);
+    watched.world.change(Change::Apply(larger)).unwrap();
+    assert_eq!([watched.health("/t"), watched.health("/t/b")], ["not ready"; 2]);
+    watched.world.settle();
+    let older = HealthReport::from_problems(&watched.list());
+    watched.world.crash("/t/a", 1);
+    watched.after(1);
+    assert_eq!(older.of(&watched.world.row("/t")).name, "restarted");
 }

@@ -6,6 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use pando_tests::cluster::free_socket;
 use serde::Deserialize;
 
 use crate::image::Image;
@@ -82,6 +83,10 @@ pub struct Grove {
     program: Vec<&'static str>,
     file: PathBuf,
     project: String,
+    /// The port of the dashboard on the host.
+    pub dashboard_port: u16,
+    /// The port of the shop on the host.
+    pub service_port: u16,
     /// Whether something of it may be there.
     is_up: bool,
 }
@@ -98,6 +103,8 @@ impl Grove {
             program: compose_program()?,
             file,
             project,
+            dashboard_port: free_socket().port(),
+            service_port: free_socket().port(),
             is_up: true,
         };
         image.build(root, grove.compose())?;
@@ -300,13 +307,16 @@ impl Grove {
         Ok(id)
     }
 
-    fn compose(&self) -> Command {
+    /// The Compose command for these containers.
+    pub fn compose(&self) -> Command {
         let mut command = Command::new(self.program[0]);
         command
             .args(&self.program[1..])
             .arg("-f")
             .arg(&self.file)
-            .args(["-p", &self.project]);
+            .args(["-p", &self.project])
+            .env("PANDO_DASHBOARD_PORT", self.dashboard_port.to_string())
+            .env("PANDO_SERVICE_PORT", self.service_port.to_string());
         command
     }
 }

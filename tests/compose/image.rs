@@ -11,12 +11,7 @@ use pando_tests::programs;
 use crate::process;
 
 /// For building the image from nothing, on two slow cores.
-const BUILD: Duration = Duration::from_secs(40 * 60);
-/// Optimizing the programs would take longer than all other tests together.
-const UNOPTIMIZED: [&str; 2] = [
-    "--build-arg=CARGO_PROFILE_RELEASE_OPT_LEVEL=0",
-    "--build-arg=CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16",
-];
+const BUILD: Duration = Duration::from_secs(90 * 60);
 /// The programs that the first stage of the Dockerfile builds.
 const PROGRAMS: [&str; 6] = [
     "pando",
@@ -30,10 +25,10 @@ const PROGRAMS: [&str; 6] = [
 /// How the programs get into the image.
 #[derive(Debug, Clone, Copy)]
 pub enum Image {
-    /// The Dockerfile builds them, as it does for users.
-    Shipped,
-    /// The Dockerfile builds them without optimization.
-    Unoptimized,
+    /// The Dockerfile builds them with optimization.
+    Optimized,
+    /// The Dockerfile builds them as Compose does by default.
+    Default,
     /// The last stage of the Dockerfile copies those of `cargo build`.
     OfBuiltPrograms,
 }
@@ -42,8 +37,8 @@ impl Image {
     /// Builds the image `pando` from the project in `root`. `compose` is the Compose command for that project.
     pub fn build(self, root: &Path, mut compose: Command) -> Result<()> {
         match self {
-            Self::Shipped => process::run(compose.arg("build"), BUILD).map(drop),
-            Self::Unoptimized => process::run(compose.arg("build").args(UNOPTIMIZED), BUILD).map(drop),
+            Self::Optimized => process::run(compose.arg("build").env("PANDO_PROFILE", "release"), BUILD).map(drop),
+            Self::Default => process::run(compose.arg("build").env_remove("PANDO_PROFILE"), BUILD).map(drop),
             Self::OfBuiltPrograms => build_last_stage(root),
         }
     }

@@ -12,6 +12,7 @@
 //! These tests need a Docker engine, so they are ignored unless they are asked for:
 //! `cargo test --workspace --test compose -- --ignored --nocapture built_programs`.
 
+mod from_host;
 mod grove;
 mod image;
 mod process;
@@ -38,7 +39,7 @@ fn a_grove_with_the_built_programs_survives_its_node_processes_its_containers_an
 #[test]
 #[ignore = "needs a Docker engine and compiles Pando in it; `.ci/long image` runs it, and `.ci/run` if the Dockerfile has changed"]
 fn a_grove_from_the_dockerfile_survives_its_node_processes_its_containers_and_its_leader() -> Result<()> {
-    survive_all_faults(Image::Unoptimized)
+    survive_all_faults(Image::Default)
 }
 
 fn survive_all_faults(image: Image) -> Result<()> {
@@ -53,6 +54,8 @@ fn survive_all_faults(image: Image) -> Result<()> {
         .pando("n4", &["apply", "examples/workers.toml", "--wait"])
         .context("sending files through an agent")?;
     grove.pando("n4", &["ask", "workers/shell", "order"])?;
+    from_host::the_pages_and_a_poison_message_outlast_the_loss_of_each_node(&grove).context("killing each node")?;
+    from_host::a_spec_is_applied_with_its_files(&grove).context("applying a spec from the host")?;
     for node in NODES {
         grove.until("nothing dead is left in a container", SOON, |grove| {
             grove.has_no_zombies(node)
@@ -65,7 +68,7 @@ fn survive_all_faults(image: Image) -> Result<()> {
 #[ignore = "needs a Docker engine and a quiet machine; prints a table"]
 fn failover_in_containers_is_measured() -> Result<()> {
     let _alone = alone();
-    let mut grove = shop_in_containers(Image::Shipped)?;
+    let mut grove = shop_in_containers(Image::Optimized)?;
     let process = measure(&grove, a_killed_node_process_is_failed_over_by_its_guards_word)?;
     let container = measure(&grove, a_killed_container_is_failed_over_by_the_end_of_its_lease)?;
     println!("\nfailover of /shop/web to another container, while its node does not lead");

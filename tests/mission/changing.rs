@@ -26,7 +26,7 @@ async fn a_member_is_stopped_started_restarted_and_killed_and_each_verb_says_wha
 
     assert_eq!(
         pando(&cluster, "stop t/stay").with_code(0).stdout,
-        "x /t/stay  stopped\n"
+        "x /t/stay  stopping\n"
     );
     assert!(
         pando(&cluster, "stop t/stay")
@@ -52,13 +52,13 @@ async fn a_member_is_stopped_started_restarted_and_killed_and_each_verb_says_wha
 
     assert_eq!(
         pando(&cluster, "start t/stay").with_code(0).stdout,
-        "> /t/stay  started\n"
+        "> /t/stay  starting\n"
     );
     cluster.whole("/t").await;
     let first = cluster.row("/t/stay").await.incarnation;
     assert_eq!(
         pando(&cluster, "restart t/stay").with_code(0).stdout,
-        "~ /t/stay  restarted\n"
+        "~ /t/stay  restarting\n"
     );
     wait_until(
         "the restart",

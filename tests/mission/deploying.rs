@@ -26,7 +26,11 @@ async fn one_spec_is_checked_applied_compared_and_printed_under_another_name() {
     spec_file(&cluster, "site.toml", SITE);
     pando(&cluster, "check site.toml").with_code(2);
     pando(&cluster, "apply site.toml --name staging --var key=first --wait").with_code(0);
-    let diff = pando(&cluster, "diff site.toml --name staging --var key=second --exit-code").with_code(1);
+    let diff = pando(
+        &cluster,
+        "diff site.toml --name staging --var key=second --exit-code --show-values",
+    )
+    .with_code(1);
     assert!(diff.stdout.contains(r#"env.KEY: "first" -> "second""#), "{diff:#?}");
     spec_file(
         &cluster,

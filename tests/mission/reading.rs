@@ -182,12 +182,15 @@ async fn people_read_tables_and_sentences_on_standard_output() {
         ("cluster status", "n1     leader"),
         ("events", "node_up"),
         ("diff t.toml", "/t already matches the spec"),
-        ("wait /t", "/t is whole: 2 of 2 ready"),
     ] {
         let ran = pando(&cluster, line).with_code(0);
         assert!(ran.stdout.contains(expected), "{line}: {ran:#?}");
         assert_eq!(ran.stderr, "", "{line}");
     }
+    assert_eq!(
+        pando(&cluster, "wait /t").with_code(0).stdout,
+        "/t is whole: 2 of 2 ready\n"
+    );
     // A view that nobody confirmed says how old it is, and leaves standard output to the data.
     for line in ["tree --stale", "node ls --stale", "tree --stale --output json"] {
         let stale = pando(&cluster, line).with_code(0);

@@ -13,7 +13,7 @@ use pando_protocol::client::identity::Identity;
 use pando_protocol::client::quic::{self, Tuning};
 use pando_protocol::deploy::{MoveGoal, PlannedChange};
 use pando_protocol::ids::NodeName;
-use pando_protocol::mail::NewMessage;
+use pando_protocol::mail::{Leftover, NewMessage};
 use pando_protocol::message::{Call, Change, Found, Freshness, MemberChange, Query, Reply};
 use pando_protocol::on_demand::OnDemandChange;
 use pando_protocol::spec_file::{self, Format};
@@ -232,6 +232,25 @@ impl Clients {
                 _ = client
                     .change(Change::Restart(SERVERS.parse().expect("a path")), CALL_LIMIT)
                     .await;
+            }
+        });
+    }
+
+    /// Applies two specs and reverts. The first is replaced too soon to become good, unless a fault delays the second.
+    pub fn revise_and_revert(&mut self, version: u64) {
+        let base = Part::Reverts.spec(0).expect("it is a tree");
+        let [first, second] = [1_000, 1_001].map(|grace| {
+            let text = format!("{base}shutdown = '{}ms'", grace + version % 1_000);
+            spec_file::parse("spec.toml", Format::Toml, &text).unwrap_or_else(|wrong| panic!("{wrong}"))
+        });
+        let revert = Change::Revert {
+            tree: first.name.clone(),
+            to: None,
+            leftover: Leftover::Refuse,
+        };
+        self.act(async move |client| {
+            for change in [Change::Apply(first), Change::Apply(second), revert] {
+                _ = client.change(change, CALL_LIMIT).await;
             }
         });
     }

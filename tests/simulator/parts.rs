@@ -66,6 +66,10 @@ pub enum Part {
     Edition3,
     /// A tree of edition 3 that fails as a whole in that outage, and has a job that must not run again.
     Escalating,
+    /// Three children with the same fixed port.
+    Ports,
+    /// A tree that gets two new specs and a revert at each update of the servers.
+    Reverts,
     /// The nodes run with `--network wan`.
     Wan,
     /// The lease doubles while all nodes are up, and shrinks soon after one is lost.
@@ -93,6 +97,7 @@ pub fn draw(seed: u64) -> BTreeSet<Part> {
     parts.extend((random.percent(25) && !parts.contains(&Wan)).then_some(Growth));
     parts.extend(random.percent(30).then_some(Edition3));
     parts.extend(random.percent(30).then_some(Escalating));
+    parts.extend([Ports, Reverts].into_iter().filter(|_| random.percent(25)));
     parts
 }
 
@@ -156,6 +161,11 @@ impl Part {
                 ),
                 child("app", "'needy'", "after = ['job']")
             ),
+            Self::Ports => {
+                child("vote", "'vote'", "count = 2\nport = 80\nsame_port = true")
+                    + &child("result", "'result'", "port = 80")
+            }
+            Self::Reverts => child("app", "'app'", ""),
             Self::Stay => child("db", "'db'", "place.stay = true"),
             Self::Template => child("session", "'session'", "max_children = 10"),
             Self::EveryNode => child("agent", "'agent'", "count = 'every_node'"),
@@ -172,8 +182,8 @@ impl Part {
     pub fn steady_children(self, nodes: usize) -> usize {
         match self {
             Self::Web => WEB_WORKERS,
-            Self::Patient | Self::Kept | Self::After | Self::Stay | Self::Escalating => 1,
-            Self::Edition3 => 3,
+            Self::Patient | Self::Kept | Self::After | Self::Stay | Self::Escalating | Self::Reverts => 1,
+            Self::Edition3 | Self::Ports => 3,
             Self::Group => 2,
             Self::Template => SPAWNED.len(),
             Self::EveryNode => nodes,

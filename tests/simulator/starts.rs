@@ -202,6 +202,8 @@ fn limit_of(path: &Path, setup: &Setup, cluster: &Cluster) -> Option<u64> {
     let own = match spec.command.program.as_str() {
         _ if path.as_str() == CRON_JOB => CRON_EVERY_MS,
         _ if is_exempt => return None,
+        // It prefers a half-broken node with its port to a healthy one without.
+        _ if spec.has_ports() => return None,
         CRASHER | NEEDY => return None,
         WEB => setup.web_start_ms,
         PATIENT => scaled(PATIENCE_MS),

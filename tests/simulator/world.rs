@@ -229,7 +229,12 @@ impl World {
                     self.clients.drain(index, lasts);
                 }
                 FaultKind::Promote => self.clients.promote(index, lasts),
-                FaultKind::Update => self.clients.deploy(Some(fault.at), fault.value - 1),
+                FaultKind::Update => {
+                    self.clients.deploy(Some(fault.at), fault.value - 1);
+                    if self.setup.has(Part::Reverts) {
+                        self.clients.revise_and_revert(fault.at);
+                    }
+                }
                 // Older rules would restart all servers at once.
                 FaultKind::Restart if self.books.has_keys => self.clients.deploy(None, 0),
                 FaultKind::Move => self.clients.move_servers_off(index),

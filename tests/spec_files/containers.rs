@@ -27,6 +27,13 @@ fn keys_that_cannot_work_are_refused() {
         (&mount("a"), "and a whole path"),
         (&mount("~/a:/a"), "whole paths"),
         (&reloaded, "mount its folder"),
+        ("image = 'postgres:17'", "only `pando apply` can pull"),
+        ("image = 'Postgres:17'", "lower case"),
+        ("image = 'postgres:'", "a tag has"),
+        ("image = 'postgres@sha256:12'", "64 hexadecimal"),
+        ("image = 'postgres'", "{ pull = \"postgres\" }"),
+        ("image = { pull = 'a', from = 'a.tar' }", "remove from"),
+        ("network = 'private'", "unknown value"),
     ] {
         let what = only_mistake(&format!("{CHILD}{keys}")).what;
         assert!(what.contains(why), "{keys}: {what}");
@@ -76,5 +83,28 @@ fn a_relative_env_file_is_compared_with_the_sent_files() {
         let keys = format!("env_file = './.env'\nfiles = [{files}]");
         assert_eq!(check("A=1", &keys), Ok(vec![]));
         assert!(check("A=1\nB", &keys).unwrap_err().what.contains("line 2 has no ="));
+    }
+}
+
+#[test]
+fn a_relative_folder_that_seems_to_be_shared_gets_a_warning() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::create_dir(folder.path().join("public")).unwrap();
+    fs::write(folder.path().join("public/a"), "").unwrap();
+    let warnings = |web: &str, worker: &str| {
+        let children = format!("[{{ id = 'web', mounts = ['{web}'] }}, {{ id = 'worker', mounts = ['{worker}'] }}]");
+        let text = format!("name = 't'\nimage = 'app:1'\nfiles = ['public']\nchildren = {children}");
+        fs::write(folder.path().join("t.toml"), text).unwrap();
+        let sources = read_sources(&folder.path().join("t.toml"), &ReadOptions::default()).unwrap();
+        sources.check_own_files().unwrap()
+    };
+    assert!(
+        warnings("./public:/a:ro", "public/:/b")[0]
+            .what
+            .contains("/t/web does not see")
+    );
+    assert!(warnings("db-data:/a", "/srv")[0].what.contains("VOLUME"));
+    for harmless in ["public:/a:ro", "public/a:/a", "/srv"] {
+        assert_eq!(warnings(harmless, harmless), []);
     }
 }

@@ -1,6 +1,9 @@
 //! What a supervisor passes on to its children.
 
-use pando_protocol::spec_file::to_toml;
+use std::fs;
+use std::path::Path;
+
+use pando_protocol::spec_file::{ReadOptions, SpecSources, read_sources_from, to_toml};
 
 use super::{CHILD, only_mistake, toml};
 
@@ -43,4 +46,60 @@ fn an_env_whose_copies_do_not_fit_into_a_request_is_refused() {
                 .contains("its own copy of the env")
         );
     }
+}
+
+fn read(folder: &Path, keys: &str) -> SpecSources {
+    let text = format!("name = 't'\n{keys}");
+    read_sources_from("t.toml", text.as_bytes(), folder, &ReadOptions::default())
+        .unwrap_or_else(|error| panic!("{error}"))
+}
+
+#[test]
+fn the_files_of_a_supervisor_are_packed_once_and_add_up() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::create_dir(folder.path().join("lib")).unwrap();
+    for name in ["app.py", ".env", "venv", "lib/venv"] {
+        fs::write(folder.path().join(name), name).unwrap();
+    }
+    std::os::unix::fs::symlink("lib", folder.path().join("link")).unwrap();
+    let children = "children = [{ id = 'a', command = ['x'] }, { id = 'none', command = ['x'], files = [] }, \
+                    { id = 's', children = [{ id = 'b', command = ['x'], files = ['.env'] }] }]";
+    let without = |patterns| {
+        let files = format!("files = [{{ from = '.', to = '.', keep_links = true, exclude = [{patterns}] }}]");
+        read(folder.path(), &format!("{children}\n{files}"))
+    };
+    let sources = without("'.env', '/venv'");
+    let spec = &sources.bundle.spec;
+    let sent = spec.children_with_files().into_iter().map(|(_, process)| {
+        ["./app.py", ".env", "venv", "lib/venv", "link/venv"].map(|name| sources.may_send(process, Path::new(name)))
+    });
+    assert_eq!(
+        Vec::from_iter(sent),
+        [[true, false, false, true, true], [true, true, false, true, true]]
+    );
+    assert_eq!(sources.packages.len(), 1);
+    assert_eq!(toml(&to_toml(spec)).unwrap(), *spec);
+    assert!(without("'*'").packages.is_empty());
+}
+
+#[test]
+fn the_nearest_image_wins() {
+    let keys = "children = [{ id = 'a', args = ['-v'] }, { id = 'plain', image = false, command = ['x'], stop_group = false }, \
+                { id = 's', image = { pull = 'other' }, network = 'host', children = [{ id = 'b' }] }]\nimage = 'app:1'";
+    let sources = read(Path::new("."), keys);
+    let spec = &sources.bundle.spec;
+    let images = spec.images().into_values();
+    let images = images.map(|image| (image.origin.as_ref().unwrap().name.as_str(), image.args.is_some()));
+    assert_eq!(Vec::from_iter(images), [("app:1", true), ("other", false)]);
+    assert_eq!(sources.on_host_network, ["/t/s/b".parse().unwrap()].into());
+    assert_eq!(
+        read(Path::new("."), to_toml(spec).split_once('\n').unwrap().1)
+            .bundle
+            .spec,
+        *spec
+    );
+    assert_eq!(
+        only_mistake("name = 't'\nimage = 1\nchildren = [{ id = 'a', args = [] }]").line,
+        2
+    );
 }

@@ -11,6 +11,7 @@ mod limits;
 mod mistakes;
 mod policies;
 mod reading;
+mod saved_images;
 mod schedules;
 mod surprises;
 mod syntax;

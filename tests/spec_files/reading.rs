@@ -132,6 +132,7 @@ fn web() -> ChildSpec {
         same_port: false,
         expand_env: false,
         has_new_archives: false,
+        stops_only_main: false,
         exec: None,
         on_every_node: false,
         variable_files: Box::default(),

@@ -45,6 +45,10 @@ fn mailbox(cluster: &mut Cluster) -> &mut Mailbox {
 type Damage = (&'static str, fn(&mut Cluster));
 
 const DAMAGES: &[Damage] = &[
+    ("a spec is judged as a wait would", |cluster| {
+        let kept = &mut cluster.spec_history[&path("/t").tree()][0];
+        kept.trial.get_or_insert_default().whole_since = Some(cluster.head.now);
+    }),
     ("a session lists exactly the runs", |cluster| run(cluster).slots += 1),
     ("no run is assigned under a session that is over", |cluster| {
         node(cluster).sessions.clear();

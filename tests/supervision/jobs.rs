@@ -628,6 +628,7 @@ fn naming_the_stop_signal_of_its_image_does_not_repeat_a_job() {
         Enforcement {
             abilities,
             cgroup_problem: None,
+            architecture: None,
         }
         .into(),
     );

@@ -10,7 +10,7 @@ use pando_rules_harness::rules::generator;
 use pando_rules_harness::rules::on_demand;
 use pando_rules_harness::rules::recovery;
 use pando_rules_harness::rules::sim::Sim;
-use pando_rules_harness::rules::{jobs, outages, planned, policies, returns};
+use pando_rules_harness::rules::{jobs, outages, planned, policies, ports, returns};
 use pando_supervision::EventKind;
 
 use super::amount::Amount;
@@ -338,6 +338,12 @@ fn random_sequences_with_jobs_break_no_rule_and_heal() {
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn random_sequences_with_recovery_break_no_rule_and_heal() {
     sequences_reach(OF_RECOVERY, recovery::run);
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
+fn random_sequences_with_fixed_ports_break_no_rule_and_heal() {
+    sequences_reach([EventKind::NodeDrained], ports::run);
 }
 
 fn sequences_reach<const N: usize>(kinds: [EventKind; N], run: fn(u64, usize) -> Result<Sim, String>) {

@@ -31,7 +31,9 @@ type Log = Vec<(Stamp, Command)>;
 type Story = fn() -> Log;
 
 /// What is recorded of the newest version.
-const STORIES: [(&str, Story); 20] = [
+const STORIES: [(&str, Story); 22] = [
+    ("fixed_ports", crate::fixed_ports::story),
+    ("good_specs", crate::good_specs::story),
     ("avoided_nodes", crate::avoided_nodes::story),
     ("trees", trees),
     ("groups", groups),

@@ -100,6 +100,7 @@ fn pool() -> Member {
         operator: None,
         free_restarts: Default::default(),
         downtime: None,
+        repaired_at: None,
         handover: None,
         exits: Default::default(),
         restart: Restart::Permanent,

@@ -58,8 +58,8 @@ fn mask(word: &str, before: &str, after: &str, is_first: bool) -> String {
     if is_clock(word) {
         return "CLOCK".into();
     }
-    if word == "churning" {
-        return "healthy".into(); // Which it becomes a minute after the last restart.
+    if word == "restarted" {
+        return "healthy".into(); // Which it becomes within a minute of the last restart.
     }
     if let Some((node, number)) = word.split_once('/')
         && is_node(node)
@@ -132,7 +132,7 @@ mod tests {
     fn what_differs_from_run_to_run_is_masked() {
         for (line, expected) in [
             (
-                "├─ web    running  n1    6     13 s  1 (1/min)  churning",
+                "├─ web    running  n1    6     13 s  1 (1/min)  restarted",
                 "├─ web running n1 N TIME 1 healthy",
             ),
             (

@@ -7,6 +7,7 @@ use std::time::Duration;
 use pando_protocol::cause::{Exit, ExitKind};
 use pando_protocol::files::{Checksum, ChildFile};
 use pando_protocol::golden::Golden;
+use pando_protocol::health::{HealthCoverage, HealthReport, HealthScope};
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::mail::{Duplicates, Sent};
 use pando_protocol::message::{Difference, Settled};
@@ -543,6 +544,7 @@ fn of_disks_and_problems(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
     );
     handovers(golden);
     super::recovery::compare(golden);
+    super::deploys::compare(golden);
     super::left_data::compare(golden);
     let problem = |severity| {
         Problem::new("kind", path(), severity, "title".into())
@@ -551,6 +553,24 @@ fn of_disks_and_problems(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
     };
     let problems = Found::Problems([Severity::Critical, Severity::Warning].map(problem).into());
     golden.values("Problems", &[(Query::Problems(Some(path())), problems)]);
+    let scopes = [
+        HealthScope::Tree(Some(path())),
+        HealthScope::Roots,
+        HealthScope::Member(path()),
+    ];
+    golden.values("HealthQueries", &scopes.map(Query::Health));
+    let report = |coverage| {
+        let mut report = HealthReport::new(coverage);
+        report.add(&problem(Severity::Critical));
+        Found::Health(report)
+    };
+    let coverages = [
+        HealthCoverage::Nothing,
+        HealthCoverage::Partial,
+        HealthCoverage::Recent,
+        HealthCoverage::Current,
+    ];
+    golden.values("HealthReports", &coverages.map(report));
     golden.values(
         "Kinds",
         &[(
@@ -993,6 +1013,7 @@ fn health_and_limits() -> Vec<(String, Vec<u8>)> {
     let enforces = Enforcement {
         abilities,
         cgroup_problem: Some(text()),
+        architecture: None,
     };
     let recovery = PoolRecovery {
         restarting: "/t/p/0".parse().ok(),

@@ -6,6 +6,7 @@
 mod added;
 mod attributes;
 mod counting;
+mod deploys;
 mod desired;
 mod frames;
 mod fuzz;

@@ -6,39 +6,53 @@ use clap::Args;
 use pando_protocol::ids::Path;
 use pando_protocol::message::{Change, DifferenceKind, Freshness};
 use pando_protocol::spec_file::SpecSources;
-use tokio::time::Instant;
 
 use crate::commands::diff::show_differences;
 use crate::commands::job::NextTimes;
 use crate::connection::{Connection, Reading, no_leader, with};
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::spec_input::{SpecInput, fit_to_rules, hint_at_edition, keep_sizes, warn_about_labels};
+use crate::spec_input::{
+    PullFlag, SpecInput, explain_old_nodes, fit_to_rules, hint_at_edition, keep_sizes, warn_about_labels,
+};
 use crate::values::LeftoverFlags;
-use crate::waiting::{WaitLimit, WaitProgress};
-use crate::{advice, differences, human, left_data, output, stderr, waiting};
+use crate::waiting::{WaitFlags, WaitProgress, described};
+use crate::{advice, differences, left_data, stderr, waiting};
 
 /// Creates or updates a tree from a spec file: starts, stops, adds and removes children to match it
 #[derive(Debug, Args)]
+#[command(mut_arg(
+    "wait",
+    described(
+        "Wait until this spec runs and its jobs have succeeded; fail if the tree, a child or an update fails, or if the \
+     spec is replaced"
+    )
+))]
+#[command(mut_arg(
+    "timeout",
+    described(
+        "How long --wait waits, not counting the transfer of files [default: 60s beyond the times in the spec, and \
+     longer during a rolling update]"
+    )
+))]
 pub struct ApplyCommand {
     #[command(flatten)]
     input: SpecInput,
     /// Print what would change, and change nothing
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
+    /// With --dry-run, also print the values of env, of headers and of URLs, which may be secrets
+    #[arg(long, requires = "dry_run")]
+    show_values: bool,
+    #[command(flatten)]
+    pull: PullFlag,
     /// Leave each pool that exists at its present size, whatever its count says
     #[arg(long)]
     keep_size: bool,
     #[command(flatten)]
     leaving: LeftoverFlags,
-    /// Wait until this spec runs and its jobs have succeeded; fail if the tree, a child or an update fails, or if the spec
-    /// is replaced
-    #[arg(long)]
-    wait: bool,
-    /// How long --wait waits, not counting the transfer of files [default: 60s beyond the times in the spec, and longer
-    /// during a rolling update]
-    #[arg(long, value_name = "DURATION", value_parser = human::parse_duration)]
-    timeout: Option<Duration>,
+    #[command(flatten)]
+    waiting: WaitFlags,
 }
 
 impl ApplyCommand {
@@ -46,13 +60,23 @@ impl ApplyCommand {
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let mut sources = self.input.read()?;
         hint_at_edition(&sources);
-        advice::hint_at_staying(&sources);
+        advice::hint_at_unsent_files(&sources, self.input.folder());
         with(target, async |connection| {
             fit_to_rules(connection, &mut sources, Freshness::Linearizable).await?;
+            self.pull
+                .resolve_images(connection, &mut sources, Freshness::Linearizable)
+                .await?;
+            advice::hint_at_staying(&sources);
             if self.dry_run {
-                show_differences(connection, &sources, self.keep_size, Reading::default())
-                    .await
-                    .map(drop)
+                show_differences(
+                    connection,
+                    &sources,
+                    self.keep_size,
+                    self.show_values,
+                    Reading::default(),
+                )
+                .await
+                .map(drop)
             } else {
                 self.apply(connection, sources).await
             }
@@ -63,14 +87,13 @@ impl ApplyCommand {
     async fn apply(&self, connection: &Connection, sources: SpecSources) -> Result<(), Failure> {
         connection.send_files(&sources).await?;
         let mut spec = sources.bundle.spec.clone();
-        let begun = Instant::now();
-        let limit = WaitLimit(self.timeout);
+        let wait = self.waiting.begin(connection);
         let mut read_sizes = async || match keep_sizes(connection, &mut spec, Freshness::Linearizable).await? {
             Some(view) => Err(no_leader(&view)),
             None => Ok(WaitProgress::There(())),
         };
-        if self.keep_size && self.wait {
-            waiting::until("the sizes of the pools", begun, limit.time(), read_sizes).await?;
+        if self.keep_size && wait.is_wanted {
+            waiting::until("the sizes of the pools", wait.begun, wait.limit.time(), read_sizes).await?;
         } else if self.keep_size {
             connection.let_reads_wait_for_leader();
             read_sizes()
@@ -78,17 +101,12 @@ impl ApplyCommand {
                 .map_err(|why| why.context("the spec was not applied"))?;
         }
         let root = Path::root(&spec.name);
-        let fingerprint = spec.fingerprint();
         let advice = advice::on_default_budgets(&spec);
         let next_times = NextTimes::of(&spec);
         let change = Change::apply(spec.clone(), self.leaving.leftover());
-        let mut changed = match self.wait {
-            true => {
-                connection
-                    .change_within(change, limit.time().saturating_sub(begun.elapsed()))
-                    .await?
-            }
-            false => connection.change(change).await?,
+        let mut changed = match wait.change(change).await {
+            Ok(changed) => changed,
+            Err(failure) => return Err(explain_old_nodes(connection, &spec, failure).await),
         };
         left_data::look_at_volumes(connection, &sources, &mut changed.differences).await;
         let same = format!("{root} already matches the spec: nothing was changed");
@@ -104,17 +122,12 @@ impl ApplyCommand {
         for (_, text) in advice.iter().filter(|(path, _)| is_new(path)).take(2) {
             stderr::eprint_message(format_args!("pando: warning: {text}"));
         }
-        if !self.wait {
-            return Ok(());
-        }
         // A new tree has no update that would watch its processes.
         let healthy_for = if is_new(&root) {
-            let policies = spec.policies.update.values();
-            policies.map(|policy| policy.healthy_for).max().unwrap_or_default()
+            spec.longest_healthy_for()
         } else {
             Duration::ZERO
         };
-        let settled = waiting::until_deployed(connection, &root, begun, limit, Some(fingerprint), healthy_for).await?;
-        output::emit(&waiting::whole(&root, &settled))
+        wait.until_applied(&spec, healthy_for, &changed).await
     }
 }

@@ -4,7 +4,7 @@ use clap::Args;
 use pando_protocol::ids::Path;
 
 use crate::exit::Failure;
-use crate::spec_input::{SpecInput, hint_at_edition};
+use crate::spec_input::{SpecInput, check_ports, hint_at_edition};
 use crate::{advice, human, output, stderr};
 
 /// Checks a spec file and the files that it names; needs no cluster
@@ -20,8 +20,10 @@ impl CheckCommand {
     /// Checks the file.
     pub fn run(self) -> Result<(), Failure> {
         let sources = self.input.read()?;
+        check_ports(&sources)?;
         hint_at_edition(&sources);
         advice::hint_at_staying(&sources);
+        advice::hint_at_unsent_files(&sources, self.input.folder());
         let spec = sources.bundle.spec;
         for (_, text) in advice::on_default_budgets(&spec).iter().take(2) {
             stderr::eprint_message(format_args!("pando: warning: {text}"));

@@ -69,7 +69,7 @@ struct DeadLetterFilter {
     #[arg(long, value_name = "TIME", value_parser = pando_protocol::timestamp::since)]
     since: Option<Duration>,
     /// Only dead letters with this text in their reason, in an error, or in a worker's last output
-    #[arg(long, visible_alias = "error")]
+    #[arg(long = "error", alias = "text")]
     text: Option<String>,
     /// Only dead letters with this key
     #[arg(long)]

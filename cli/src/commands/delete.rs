@@ -11,23 +11,21 @@ use crate::connection::{Connection, unconfirmed, with};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::values::{LeftoverFlags, tree_name};
-use crate::waiting::{self, WaitProgress};
-use crate::{human, left_data, output};
+use crate::waiting::{self, WaitFlags, WaitProgress, described};
+use crate::{left_data, output};
 
 /// Stops everything in a tree, then deletes the tree
 #[derive(Debug, Args)]
+#[command(mut_arg("wait", described("Wait until its last process is gone")))]
+#[command(mut_arg("timeout", described("How long --wait waits [default: 60s]")))]
 pub struct DeleteCommand {
     /// Name of the tree
     #[arg(value_parser = tree_name)]
     tree: TreeName,
     #[command(flatten)]
     leaving: LeftoverFlags,
-    /// Return when its last process is gone
-    #[arg(long)]
-    wait: bool,
-    /// How long --wait waits, from the start of the command
-    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = human::parse_duration)]
-    timeout: Duration,
+    #[command(flatten)]
+    waiting: WaitFlags,
 }
 
 impl DeleteCommand {
@@ -36,13 +34,14 @@ impl DeleteCommand {
         with(target, async |connection| {
             let root = Path::root(&self.tree);
             let change = Change::delete(self.tree.clone(), self.leaving.leftover());
-            let begun = Instant::now();
-            if !self.wait {
-                left_data::warn(&connection.change(change).await?.differences);
+            let wait = self.waiting.begin(connection);
+            let changed = wait.change(change).await?;
+            left_data::warn(&changed.differences);
+            if !wait.is_wanted {
                 return output::emit(&format!("{root} is being deleted\n"));
             }
-            left_data::warn(&connection.change_within(change, self.timeout).await?.differences);
-            until_gone(connection, &root, begun, self.timeout).await?;
+            let waited = until_gone(connection, &root, wait.begun, wait.limit.time()).await;
+            wait.failed(&root, &changed).explain(waited).await?;
             output::emit(&format!("{root} is gone\n"))
         })
         .await

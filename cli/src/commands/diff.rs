@@ -14,7 +14,7 @@ use crate::connection::{Connection, Reading, with};
 use crate::context::Target;
 use crate::exit::{Code, Failure};
 use crate::output::OutputFormat;
-use crate::spec_input::{SpecInput, fit_to_rules, keep_sizes, warn_about_labels};
+use crate::spec_input::{PullFlag, SpecInput, explain_old_nodes, fit_to_rules, keep_sizes, warn_about_labels};
 use crate::{differences, left_data, output};
 
 /// Shows what applying a spec file would change, with the old and the new values
@@ -28,6 +28,11 @@ pub struct DiffCommand {
     /// Exit with 1 if something differs
     #[arg(long)]
     exit_code: bool,
+    /// Also print the values of env, of headers and of URLs, which may be secrets
+    #[arg(long)]
+    show_values: bool,
+    #[command(flatten)]
+    pull: PullFlag,
     #[command(flatten)]
     reading: Reading,
 }
@@ -40,7 +45,10 @@ impl DiffCommand {
         let mut sources = self.input.read()?;
         let differs = with(target, async |connection| {
             fit_to_rules(connection, &mut sources, self.reading.freshness()).await?;
-            show_differences(connection, &sources, self.keep_size, self.reading).await
+            self.pull
+                .resolve_images(connection, &mut sources, self.reading.freshness())
+                .await?;
+            show_differences(connection, &sources, self.keep_size, self.show_values, self.reading).await
         });
         if differs.await? && self.exit_code {
             Err(Failure::already_reported(Code::Failed))
@@ -55,6 +63,7 @@ pub async fn show_differences(
     connection: &Connection,
     sources: &SpecSources,
     keeps_sizes: bool,
+    shows_secrets: bool,
     reading: Reading,
 ) -> Result<bool, Failure> {
     let mut spec = sources.bundle.spec.clone();
@@ -63,14 +72,17 @@ pub async fn show_differences(
     } else {
         None
     };
-    let mut read = connection.diff(spec.clone(), reading.freshness()).await?;
+    let mut read = match connection.diff(spec.clone(), reading.freshness()).await {
+        Ok(read) => read,
+        Err(failure) => return Err(explain_old_nodes(connection, &spec, failure).await),
+    };
     left_data::look_at_volumes(connection, sources, &mut read.value).await;
     let differs = !read.value.is_empty();
     match reading.output {
         OutputFormat::Table => {
             let has_values = differs && !reading.stale;
             let mut values = if has_values {
-                changed(connection, spec.clone()).await
+                changed(connection, spec.clone(), shows_secrets).await
             } else {
                 BTreeMap::new()
             };
@@ -84,10 +96,7 @@ pub async fn show_differences(
                 values
                     .remove(&one.path)
                     .or_else(|| values.remove(&of_pool?))
-                    .iter()
-                    .flatten()
-                    .map(line)
-                    .collect()
+                    .unwrap_or_default()
             };
             let same = format!(
                 "{} already matches the spec: apply would change nothing",
@@ -108,9 +117,11 @@ pub async fn show_differences(
     reading.judge(&unconfirmed.unwrap_or(read.view)).map(|()| differs)
 }
 
+/// The lines about the changed values of each member.
+///
 /// There are no values to show for a new tree, or if the cluster is too old to show its spec.
-async fn changed(connection: &Connection, mut new: TreeSpec) -> BTreeMap<Path, Vec<ChangedValue>> {
-    let Ok(old) = connection
+async fn changed(connection: &Connection, mut new: TreeSpec, shows_secrets: bool) -> BTreeMap<Path, String> {
+    let Ok(mut old) = connection
         .spec(new.name.clone(), None, true, Freshness::Linearizable)
         .await
         .map(|read| read.value)
@@ -121,7 +132,40 @@ async fn changed(connection: &Connection, mut new: TreeSpec) -> BTreeMap<Path, V
     if old.check().is_err() {
         new.hide_secrets();
     }
-    changed_values(&old, &new)
+    let all = changed_values(&old, &new);
+    if !shows_secrets {
+        old.hide_secrets();
+        new.hide_secrets();
+    }
+    let visible = changed_values(&old, &new);
+    let mut lines: BTreeMap<Path, String> = BTreeMap::new();
+    for (path, values) in all {
+        let visible = BTreeMap::from_iter(
+            visible
+                .get(&path)
+                .into_iter()
+                .flatten()
+                .map(|value| (&value.key, value)),
+        );
+        let text = lines.entry(path).or_default();
+        for value in &values {
+            if visible.get(&value.key) == Some(&value) {
+                text.push_str(&line(value));
+            } else {
+                text.push_str(&secret_line(value));
+            }
+        }
+    }
+    lines
+}
+
+fn secret_line(ChangedValue { key, old, new, .. }: &ChangedValue) -> String {
+    let what = match (old, new) {
+        (None, _) => "added",
+        (_, None) => "removed",
+        _ => "changed",
+    };
+    format!("    {}: {what} (--show-values prints it)\n", key.escape_debug())
 }
 
 fn line(ChangedValue { key, old, new, .. }: &ChangedValue) -> String {

@@ -5,20 +5,24 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use clap::Args;
+use pando_protocol::ids::Path;
 use pando_protocol::json::EventJson;
-use pando_protocol::message::{Call, Item};
+use pando_protocol::message::{Call, Freshness, Item};
 use pando_protocol::safe_text::one_line;
 use pando_protocol::view::EventRow;
 
-use crate::connection::with;
+use crate::connection::{Connection, with};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::{OutputFormat, Style};
-use crate::{following, output, timestamp, values};
+use crate::{following, output, stderr, timestamp, values};
 
 /// Shows what happened in the cluster, the oldest first; times are UTC
 #[derive(Debug, Args)]
 pub struct EventsCommand {
+    /// Only events about the members at and below this path, also if they are gone
+    #[arg(value_parser = values::path)]
+    path: Option<Path>,
     /// Keep printing new events as they happen
     #[arg(long, short)]
     follow: bool,
@@ -40,6 +44,7 @@ impl EventsCommand {
     /// Shows them.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self {
+            path,
             follow,
             after,
             since,
@@ -51,6 +56,9 @@ impl EventsCommand {
         let colour = output::wants_colour();
         let last = Cell::new(after);
         with(target, async |connection| {
+            if let Some(path) = &path {
+                check_path(connection, path, follow).await?;
+            }
             let call = |_| Call::Events {
                 after: last.get(),
                 last: None,
@@ -62,6 +70,7 @@ impl EventsCommand {
                 };
                 last.set(row.number);
                 match output {
+                    _ if path.as_ref().is_some_and(|path| !is_about(&row, path)) => Ok(String::new()),
                     _ if !span.contains(&Duration::from_millis(row.at)) => Ok(String::new()),
                     OutputFormat::Table => Ok(line(&row, colour)),
                     OutputFormat::Json => output::json_line(&EventJson::from(row)),
@@ -71,6 +80,26 @@ impl EventsCommand {
         })
         .await
     }
+}
+
+/// Refuses a path that neither exists nor has events. With `follow` it only warns, because the path may still come.
+async fn check_path(connection: &Connection, path: &Path, follow: bool) -> Result<(), Failure> {
+    let unknown = match connection.history(path.clone(), Freshness::Linearizable).await {
+        Err(failure) if failure.is_gone() => failure,
+        _ => return Ok(()),
+    };
+    if connection.events(0).await?.iter().any(|row| is_about(row, path)) {
+        return Ok(());
+    }
+    if !follow {
+        return Err(unknown);
+    }
+    stderr::eprint_message(format_args!("pando: warning: there is no {path} yet"));
+    Ok(())
+}
+
+fn is_about(row: &EventRow, path: &Path) -> bool {
+    row.path.as_ref().is_some_and(|at| at.is_within(path))
 }
 
 fn event_number(text: &str) -> Result<u64, String> {

@@ -38,6 +38,12 @@ pub struct ExecCommand {
     /// Give the command no terminal
     #[arg(long, short = 'T')]
     no_terminal: bool,
+    /// Read standard input (the default)
+    #[arg(long, short, conflicts_with = "no_input")]
+    interactive: bool,
+    /// Give the command a terminal (the default if standard input and output are one)
+    #[arg(long, short, conflicts_with_all = ["no_input", "no_terminal"])]
+    tty: bool,
     /// Program and arguments, as the child would find them
     #[arg(required = true, trailing_var_arg = true)]
     command: Vec<String>,
@@ -50,7 +56,7 @@ impl ExecCommand {
         let ending = with(target, async |connection| {
             let mut interrupts = Interrupts::catch().map_err(Failure::failed)?;
             let task = Task::new(connection, spec.name.clone(), ABANDON_AFTER);
-            task.run(spec, &mut TaskInput::new(!self.no_input), &mut interrupts)
+            task.run(spec, &mut TaskInput::new(self.reads_input()), &mut interrupts)
                 .await
         });
         let (code, remark) = match ending.await? {
@@ -69,12 +75,21 @@ impl ExecCommand {
         std::process::exit(code.into())
     }
 
+    fn reads_input(&self) -> bool {
+        self.interactive || !self.no_input
+    }
+
     fn spec(&self) -> Result<TreeSpec, Failure> {
-        let size = if !self.no_input && !self.no_terminal {
+        let size = if self.reads_input() && !self.no_terminal {
             terminal::size()
         } else {
             None
         };
+        if self.tty && size.is_none() {
+            stderr::eprint_message(
+                "pando: warning: the command gets no terminal, because standard input or output is not one",
+            );
+        }
         let mut env = assignments(&self.env).map_err(|why| Failure::usage(anyhow!("--env: {why}")))?;
         if size.is_some()
             && let Ok(kind) = std::env::var("TERM")

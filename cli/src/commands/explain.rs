@@ -4,12 +4,13 @@ use std::fmt::Write;
 
 use clap::Args;
 use pando_protocol::cause::{Cause, CauseChain};
+use pando_protocol::health::{Health, HealthReport, HealthScope};
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::safe_text::one_line;
 use pando_protocol::view::{AvoidedNode, Explanation, Kind, StartFailure, State, TreeRow};
 
 use crate::commands::node::start_failure;
-use crate::commands::tree::{mailbox_depth, state_name, verdict_name};
+use crate::commands::tree::{mailbox_depth, shown_state, style_of};
 use crate::connection::{Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
@@ -30,22 +31,25 @@ impl ExplainCommand {
     /// Prints the explanation.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { path, reading } = self;
-        let (read, avoided) = with(target, async |connection| {
-            let read = connection.explain(path, reading.freshness()).await?;
-            Ok((read, connection.avoided_nodes(reading.freshness()).await?))
+        let (read, health, avoided) = with(target, async |connection| {
+            let read = connection.explain(path.clone(), reading.freshness()).await?;
+            let health = connection.health(HealthScope::Member(path), &read.view).await;
+            Ok((read, health, connection.avoided_nodes(reading.freshness()).await?))
         })
         .await?;
         let colour = output::wants_colour();
         match reading.output {
-            OutputFormat::Table => output::emit(&(render(&read.value, colour) + &avoided_by_all(&avoided, colour)))?,
-            OutputFormat::Json => output::emit_json(&read.value)?,
+            OutputFormat::Table => {
+                output::emit(&(render(&read.value, &health, colour) + &avoided_by_all(&avoided, colour)))?
+            }
+            OutputFormat::Json => output::emit_json(&health.explanation_json(&read.value))?,
         }
         reading.judge(&read.view)
     }
 }
 
 /// The explanation in words.
-pub fn render(explanation: &Explanation, colour: bool) -> String {
+pub fn render(explanation: &Explanation, health: &HealthReport, colour: bool) -> String {
     let Explanation {
         row,
         now,
@@ -58,7 +62,7 @@ pub fn render(explanation: &Explanation, colour: bool) -> String {
         start_failures,
         avoided_nodes,
     } = explanation;
-    let mut text = headline(row, colour);
+    let mut text = headline(row, health.of(row), colour);
     let update = &update.clone().unwrap_or_default();
     let live = row.live.clone().unwrap_or_default();
     let uses = live
@@ -92,8 +96,8 @@ pub fn render(explanation: &Explanation, colour: bool) -> String {
     text
 }
 
-/// The first line: the kind of the member, its node and its verdict.
-fn headline(row: &TreeRow, colour: bool) -> String {
+/// The first line: the kind of the member, its node and its health.
+fn headline(row: &TreeRow, health: Health<'_>, colour: bool) -> String {
     let kind = match row.kind {
         Kind::Supervisor => "supervisor",
         Kind::Process => "process",
@@ -101,7 +105,7 @@ fn headline(row: &TreeRow, colour: bool) -> String {
     let mut text = format!(
         "{}: {kind}, {}",
         Style::Bold.paint(row.path.as_str(), colour),
-        state_name(row.state)
+        shown_state(row, health)
     );
     if let Some(node) = &row.node {
         text.push_str(&format!(" on {node}"));
@@ -118,10 +122,7 @@ fn headline(row: &TreeRow, colour: bool) -> String {
     if row.kind == Kind::Supervisor {
         text.push_str(&format!(", {} of {} ready", row.alive, row.configured));
     }
-    text.push_str(&format!(
-        "; {}\n",
-        Style::of(row.verdict).paint(verdict_name(row.verdict), colour)
-    ));
+    text.push_str(&format!("; {}\n", style_of(health).paint(&health.word(), colour)));
     text
 }
 
@@ -224,7 +225,7 @@ mod tests {
     use pando_protocol::view::Verdict;
 
     use super::*;
-    use crate::commands::tree::tests::{process, row};
+    use crate::commands::tree::tests::{calm, process, row};
 
     fn crash(path: &str, incarnation: u64, stderr: &str) -> Cause {
         Cause {
@@ -286,7 +287,7 @@ what ended last
       │ Traceback
       │ KeyError: 'price'
 ";
-        assert_eq!(render(&explanation, false), expected);
+        assert_eq!(render(&explanation, &calm(), false), expected);
     }
 
     #[test]
@@ -320,6 +321,6 @@ nodes that were lost while it ran there
 nodes on which it could not be started
   n4: no such program: shop-web
 ";
-        assert_eq!(render(&explanation, false), expected);
+        assert_eq!(render(&explanation, &calm(), false), expected);
     }
 }

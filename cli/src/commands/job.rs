@@ -20,7 +20,7 @@ use crate::connection::{Connection, Reading, SHORTEST_CALL, unconfirmed, with};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::{self, Cell, OutputFormat, Style, Table};
-use crate::waiting::WaitProgress;
+use crate::waiting::{FailedWait, WaitFlags, WaitProgress, described};
 use crate::{human, stderr, values, waiting};
 
 /// Lists, runs, pauses and resumes jobs
@@ -43,6 +43,11 @@ enum JobSubcommand {
         reading: Reading,
     },
     /// Starts a run now, also if the schedule is paused; refused while the last run has not ended
+    #[command(mut_arg("wait", described("Wait for the result, and fail unless the run succeeds")))]
+    #[command(mut_arg(
+        "timeout",
+        described("How long --wait waits; the run goes on after that [default: until the run has ended]")
+    ))]
     Run {
         /// The job
         #[arg(value_parser = values::path)]
@@ -51,12 +56,8 @@ enum JobSubcommand {
         /// offset, as in 2026-12-24T03:00+01:00
         #[arg(long = "for", value_name = "TIME", value_parser = pando_protocol::timestamp::of_run)]
         time: Option<u64>,
-        /// Wait for the result, and fail unless the run succeeds
-        #[arg(long)]
-        wait: bool,
-        /// How long --wait waits; the run goes on after that [default: until the run has ended]
-        #[arg(long, value_name = "DURATION", value_parser = human::parse_duration, requires = "wait")]
-        timeout: Option<Duration>,
+        #[command(flatten)]
+        waiting: WaitFlags,
     },
     /// Lets the times of a cron job pass; a run that has begun goes on, and one that waits to start is dropped
     Pause {
@@ -77,15 +78,10 @@ impl JobCommand {
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         with(target, async |connection| match self.subcommand {
             JobSubcommand::Ls { path, reading } => list(connection, path, reading).await,
-            JobSubcommand::Run {
-                path,
-                time,
-                wait,
-                timeout,
-            } => {
+            JobSubcommand::Run { path, time, waiting } => {
                 let change = Change::Job(path.clone(), time.map_or(JobAction::Run, JobAction::RunFor));
-                if wait {
-                    return run_and_wait(connection, &path, change, timeout).await;
+                if waiting.wait {
+                    return run_and_wait(connection, &path, change, waiting.timeout).await;
                 }
                 connection.change(change).await?;
                 output::emit(&format!(
@@ -149,10 +145,10 @@ async fn run_and_wait(
     let before = jobs_within(connection, path, limit).await;
     let before = by_path(before.map_err(|why| why.context("no run was started"))?);
     let counts = |path: &Path| before.get(path).map_or((0, 0), |job| (job.succeeded, job.failed));
-    let runs = connection
+    let changed = connection
         .change_within(change, limit.saturating_sub(started.elapsed()))
-        .await?
-        .differences;
+        .await?;
+    let runs = &changed.differences;
     let what = format!("the run of {path}");
     let ended = waiting::until(&what, started, limit, async || {
         let read = connection.jobs(Some(path.clone()), Freshness::Linearizable).await?;
@@ -166,14 +162,17 @@ async fn run_and_wait(
             WaitProgress::There(jobs)
         })
     });
-    let jobs = ended.await?;
+    let jobs = FailedWait::new(connection, path)
+        .after(&changed)
+        .explain(ended.await)
+        .await?;
     let mut failures = Vec::new();
-    for Difference { path, .. } in &runs {
+    for Difference { path, .. } in runs {
         let (succeeded, failed) = counts(path);
         match jobs.get(path) {
             Some(job) if job.failed > failed => {
                 let why = job.problem.as_deref().unwrap_or("the run has failed");
-                failures.push(format!("{path}: {why}; `pando logs {path}` shows its output"));
+                failures.push(format!("{path}: {why}"));
             }
             Some(job) if job.succeeded > succeeded => {
                 output::emit(&format!(
@@ -187,14 +186,15 @@ async fn run_and_wait(
             None => failures.push(format!("{path} is gone: `pando events` says how its run ended")),
         }
     }
-    match failures.as_slice() {
+    let outcome = match failures.as_slice() {
         [] => Ok(()),
         [only] => Err(Failure::failed(anyhow!("{only}"))),
         [first, others @ ..] => Err(Failure::failed(anyhow!(
             "{first}; {} more did not succeed: see `pando job ls {path}`",
             others.len()
         ))),
-    }
+    };
+    FailedWait::new(connection, path).after(&changed).explain(outcome).await
 }
 
 fn render(jobs: &[JobRow], now: u64, colour: bool) -> String {

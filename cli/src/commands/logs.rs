@@ -32,7 +32,7 @@ pub struct LogsCommand {
     #[arg(long, short)]
     follow: bool,
     /// Show only this many of the newest lines of each child on each node [default: 100, or all with --since]
-    #[arg(long, value_name = "N", value_parser = lines)]
+    #[arg(long, short = 'n', value_name = "N", value_parser = lines)]
     tail: Option<u32>,
     /// Show only lines since this time: an age such as 10m, or a time in UTC such as 14:30 or 2026-12-24T14:30:00Z
     #[arg(long, value_name = "TIME", value_parser = timestamp::since)]

@@ -1,6 +1,7 @@
 //! `pando mailbox`: shows mailboxes with their messages and workers, and pauses or purges them.
 
 mod messages;
+mod pause;
 pub mod rows;
 mod selection;
 mod wait;
@@ -80,8 +81,7 @@ enum MailboxSubcommand {
         reading: Reading,
     },
     Wait(wait::Wait),
-    /// Stops handing out messages until the mailbox is resumed; workers may finish the messages they hold
-    Pause(One),
+    Pause(pause::Pause),
     /// Lets a paused mailbox hand out messages again
     Resume(One),
     /// Ends the delay of messages that wait for a retry; their attempts still count
@@ -141,11 +141,7 @@ impl MailboxCommand {
             }) => list(target, path, reading).await,
             Some(MailboxSubcommand::Show { one, reading }) => show(target, one.path, reading).await,
             Some(MailboxSubcommand::Wait(wait)) => wait.run(target).await,
-            Some(MailboxSubcommand::Pause(One { path })) => {
-                let done = format!("{path} is paused\n");
-                let same = format!("{path} is paused already\n");
-                change(target, Change::Pause(path), done, same).await
-            }
+            Some(MailboxSubcommand::Pause(pause)) => pause.run(target).await,
             Some(MailboxSubcommand::Resume(One { path })) => {
                 let done = format!("{path} is resumed\n");
                 let same = format!("{path} is not paused\n");

@@ -1,20 +1,17 @@
 //! `pando rehome`: changes where a child with `place.stay` stays.
 
-use std::time::Duration;
-
 use clap::{ArgGroup, Args};
 use pando_protocol::deploy::{NewHome, PlannedChange};
 use pando_protocol::ids::{Incarnation, NodeName, Path};
 use pando_protocol::message::{Change, Freshness};
 use pando_protocol::view::{Kind, State, TreeRow};
-use tokio::time::Instant;
 
 use crate::connection::{Connection, with};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::stopping::until_stopped;
-use crate::waiting::{WaitLimit, unless_gone};
-use crate::{human, output, stderr, values};
+use crate::waiting::{WaitFlags, described, unless_gone};
+use crate::{output, stderr, values};
 
 /// Lets a child with place.stay start in another folder than before, even in an empty one
 ///
@@ -22,6 +19,11 @@ use crate::{human, output, stderr, values};
 /// stopping, this waits until it has ended.
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("home").args(["accept", "to", "release"]).required(true))]
+#[command(mut_arg("wait", described("Also wait until the child is ready, unless it is stopped")))]
+#[command(mut_arg(
+    "timeout",
+    described("How long to wait, also for a stop that is under way [default: 60s beyond the times in the spec]")
+))]
 pub struct RehomeCommand {
     /// The child, or one worker of a pool
     #[arg(value_parser = values::path)]
@@ -35,9 +37,8 @@ pub struct RehomeCommand {
     /// Start on any node, and stay there
     #[arg(long)]
     release: bool,
-    /// How long to wait for a stop that is under way [default: 60s beyond the child's shutdown time]
-    #[arg(long, value_name = "DURATION", value_parser = human::parse_duration)]
-    timeout: Option<Duration>,
+    #[command(flatten)]
+    waiting: WaitFlags,
 }
 
 impl RehomeCommand {
@@ -48,7 +49,7 @@ impl RehomeCommand {
             accept,
             to,
             release: _,
-            timeout,
+            waiting,
         } = self;
         let (place, home) = match to {
             Some(node) => (node.to_string(), NewHome::Node(node)),
@@ -56,20 +57,21 @@ impl RehomeCommand {
             None => ("the node where it starts next".into(), NewHome::Any),
         };
         let change = Change::Planned(PlannedChange::Rehome(path.clone(), home));
+        let done = format!("{path} stays on {place}, with whatever its folder there holds\n");
         with(target, async |connection| {
-            let begun = Instant::now();
-            let limit = WaitLimit(timeout);
+            let wait = waiting.begin(connection);
             let Some(stop) = stop_under_way(connection, &path).await? else {
-                connection.change(change).await?;
-                return Ok(());
+                let changed = wait.change(change).await?;
+                output::emit(&done)?;
+                return wait.until_whole(&path, &changed).await;
             };
             // The change must come before the end of the run, because a restart starts the next one at once.
             let has_begun = |rows: &[TreeRow]| stop.row_in(rows).is_none_or(|row| row.state == State::Stopping);
-            let waited = until_stopped(connection, &stop.top, begun, limit, has_begun).await;
+            let waited = until_stopped(connection, &stop.top, wait.begun, wait.limit, has_begun).await;
             waited.map_err(|why| why.context("nothing was changed"))?;
-            connection.change(change).await?;
+            let changed = wait.change(change).await?;
             let has_ended = |rows: &[TreeRow]| stop.row_in(rows).is_none();
-            let waited = until_stopped(connection, &stop.top, begun, limit, has_ended).await;
+            let waited = until_stopped(connection, &stop.top, wait.begun, wait.limit, has_ended).await;
             waited.map_err(|why| why.context("the choice of the folder is recorded"))?;
             if let Some(node) = stop.node.filter(|node| !accept && node.as_str() != place) {
                 stderr::eprint_message(format_args!(
@@ -77,12 +79,10 @@ impl RehomeCommand {
                      it again before you start it"
                 ));
             }
-            Ok(())
+            output::emit(&done)?;
+            wait.until_whole(&path, &changed).await
         })
-        .await?;
-        output::emit(&format!(
-            "{path} stays on {place}, with whatever its folder there holds\n"
-        ))
+        .await
     }
 }
 

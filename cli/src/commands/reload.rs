@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use clap::Args;
-use pando_protocol::ids::Path;
+use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::message::Freshness;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::view::{Kind, TreeRow};
@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use crate::connection::{Connection, Read, Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::waiting::unless_gone;
+use crate::waiting::{Suspect, describe_run, unless_gone};
 use crate::{human, output, values};
 
 /// A child has this long to send `RELOADING=1`, or to die of its new configuration, before the next one is asked.
@@ -93,6 +93,12 @@ impl ReloadCommand {
         let began = Instant::now();
         let mut live = before.live.clone().unwrap_or_default();
         let earlier = live.reloads;
+        let run = Suspect::new(
+            path,
+            Some(&sent.node),
+            Some(Incarnation(sent.incarnation)),
+            "was asked to reload",
+        );
         loop {
             sleep(POLL).await;
             let read = connection.tree(Some(path.clone()), Freshness::Linearizable).await;
@@ -102,14 +108,16 @@ impl ReloadCommand {
             let Some(row) = row.filter(|row| row.incarnation.is_some_and(|run| run.0 == sent.incarnation)) else {
                 return Err(Failure::failed(anyhow!(
                     "{path} ended after its reload signal: `pando history {path}` or `pando events` says how"
-                )));
+                ))
+                .with_notes(describe_run(connection, &run).await));
             };
             live = row.live.unwrap_or(live);
             if live.reloading && began.elapsed() >= self.timeout {
                 let limit = human::duration(self.timeout);
                 return Err(Failure::failed(anyhow!(
                     "{path} is still reloading after {limit}: see `pando logs {path}`"
-                )));
+                ))
+                .with_notes(describe_run(connection, &run).await));
             } else if !live.reloading && earlier.is_some() && live.reloads > earlier {
                 return output::emit(&format!("{path} has reloaded on {}\n", sent.node));
             } else if !live.reloading && began.elapsed() >= REACTION {

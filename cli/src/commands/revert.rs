@@ -1,33 +1,36 @@
 //! `pando revert`: returns a tree to an earlier spec.
 
-use std::time::Duration;
-
+use anyhow::anyhow;
 use clap::Args;
 use pando_protocol::deploy::PlannedChange;
 use pando_protocol::ids::{Path, TreeName};
-use pando_protocol::message::Change;
+use pando_protocol::message::{Change, Freshness};
 use pando_protocol::view::SpecRow;
-use tokio::time::Instant;
 
-use crate::connection::{Connection, LONGEST_CALL, Reading, with};
+use crate::connection::{Connection, Read, Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::{OutputFormat, Table};
 use crate::values::LeftoverFlags;
-use crate::waiting::WaitLimit;
-use crate::{differences, human, output, timestamp, values, waiting};
+use crate::waiting::WaitFlags;
+use crate::{differences, output, spec_input, stderr, timestamp, values};
 
-/// Restores the previous spec of a tree, at the pace of its rolling updates
+/// Under older rules, the mark of a spec says only that its updates have finished.
+const GOOD_SPECS_SINCE: u32 = 9;
+
+/// Restores the last good spec of a tree, at the pace of its rolling updates
 ///
-/// The previous spec is the last one before the current spec that was rolled out completely. Each further revert goes one
-/// more step back. Pando keeps ten specs of each tree.
+/// A spec is good once `pando apply --wait` would succeed, unless it spends a restart budget in its first minute. Each
+/// further revert goes one more step back. Pando keeps ten specs of each tree, and never drops the last good one.
 #[derive(Debug, Args)]
+#[command(override_usage = "pando revert [OPTIONS] <TREE>")]
 pub struct RevertCommand {
-    /// The tree
+    /// The tree, which is the `name` in its spec
     #[arg(value_parser = values::tree_name)]
-    tree: TreeName,
+    tree: Option<TreeName>,
     /// Restore the spec with this number instead
-    #[arg(long, value_name = "NUMBER", value_parser = |text: &str| values::number::<u64>(text, "the number of a spec"))]
+    #[arg(long = "number", alias = "to", value_name = "NUMBER")]
+    #[arg(value_parser = |text: &str| values::number::<u64>(text, "the number of a spec"))]
     to: Option<u64>,
     /// Leave each pool at its present size
     #[arg(long)]
@@ -40,62 +43,88 @@ pub struct RevertCommand {
     output: OutputFormat,
     #[command(flatten)]
     leaving: LeftoverFlags,
-    /// Wait until the revert has finished and every child that should run is ready
-    #[arg(long)]
-    wait: bool,
-    /// How long --wait waits [default: 60s, or longer while a rolling update is in progress]
-    #[arg(long, value_name = "DURATION", value_parser = human::parse_duration)]
-    timeout: Option<Duration>,
+    #[command(flatten)]
+    waiting: WaitFlags,
 }
 
 impl RevertCommand {
     /// Reverts the tree, or lists its specs.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
+        let Some(tree) = &self.tree else {
+            let example = spec_input::tree_of_this_folder().map_or("shop".into(), |tree| tree.to_string());
+            return Err(Failure::usage(anyhow!(
+                "name the tree to revert, as in `pando revert {example}`: it is the `name` in its spec, and `pando status` \
+                 lists all trees"
+            )));
+        };
         with(target, async |connection| {
             if self.list {
-                self.list(connection).await
+                self.list(connection, tree).await
             } else {
-                self.revert(connection).await
+                self.revert(connection, tree).await
             }
         })
         .await
     }
 
-    async fn revert(&self, connection: &Connection) -> Result<(), Failure> {
-        let root = Path::root(&self.tree);
-        let begun = Instant::now();
-        let tree = self.tree.clone();
+    async fn revert(&self, connection: &Connection, tree: &TreeName) -> Result<(), Failure> {
+        let root = Path::root(tree);
+        let wait = self.waiting.begin(connection);
+        let tree = tree.clone();
         let to = self.to;
         let leftover = self.leaving.leftover();
-        let change = match self.keep_size {
-            true => Change::Planned(PlannedChange::RevertKeepingSizes { tree, to, leftover }),
-            false => Change::Revert { tree, to, leftover },
+        let change = if self.keep_size {
+            Change::Planned(PlannedChange::RevertKeepingSizes { tree, to, leftover })
+        } else {
+            Change::Revert { tree, to, leftover }
         };
-        let timeout = if self.wait { self.timeout } else { None };
-        let limit = timeout.unwrap_or(LONGEST_CALL);
-        let changed = connection.change_within(change, limit).await?;
+        let changed = wait.change(change).await?;
         let same = format!("{root} has that spec now: no child had to be changed");
         differences::show(&changed.differences, &same)?;
-        if !self.wait {
-            return Ok(());
-        }
-        let settled =
-            waiting::until_deployed(connection, &root, begun, WaitLimit(self.timeout), None, Duration::ZERO).await?;
-        output::emit(&waiting::whole(&root, &settled))
+        self.name_restored_spec(connection, root.tree()).await;
+        wait.until_reverted(&root, &changed).await
     }
 
-    async fn list(&self, connection: &Connection) -> Result<(), Failure> {
-        let read = connection.specs(self.tree.clone()).await?;
+    /// The revert is stored by now, so a failed read must not fail the command.
+    async fn name_restored_spec(&self, connection: &Connection, tree: TreeName) {
+        let Ok(rows) = connection.specs(tree).await.and_then(Read::confirmed) else {
+            return;
+        };
+        let Some(SpecRow { number, complete, .. }) = rows.iter().find(|row| row.current) else {
+            return;
+        };
+        if *complete {
+            return stderr::eprint_message(format_args!("pando: the tree returns to spec {number}"));
+        }
+        let doubt = match self.to {
+            Some(_) => format!("spec {number} is not known to work"),
+            None => format!("no earlier spec is known to work, so the tree returns to spec {number}"),
+        };
+        stderr::eprint_message(format_args!(
+            "pando: warning: {doubt}; if that spec fails, apply a corrected one"
+        ));
+    }
+
+    async fn list(&self, connection: &Connection, tree: &TreeName) -> Result<(), Failure> {
+        let read = connection.specs(tree.clone()).await?;
         match self.output {
-            OutputFormat::Table => output::emit(&render(&read.value, output::wants_colour()))?,
+            OutputFormat::Table => {
+                let knows_good = connection.has_rules(GOOD_SPECS_SINCE, Freshness::Stale).await;
+                let mark = if knows_good.unwrap_or(true) {
+                    "GOOD"
+                } else {
+                    "ROLLED OUT"
+                };
+                output::emit(&render(&read.value, mark, output::wants_colour()))?;
+            }
             OutputFormat::Json => output::emit_json(&read.value)?,
         }
         Reading::default().judge(&read.view)
     }
 }
 
-fn render(rows: &[SpecRow], colour: bool) -> String {
-    let mut table = Table::new(["SPEC", "APPLIED", "ROLLED OUT", "ROLE"]);
+fn render(rows: &[SpecRow], mark: &'static str, colour: bool) -> String {
+    let mut table = Table::new(["SPEC", "APPLIED", mark, "ROLE"]);
     for SpecRow {
         number,
         applied,
@@ -108,11 +137,11 @@ fn render(rows: &[SpecRow], colour: bool) -> String {
         let role = [(current, "current"), (previous, "previous")]
             .into_iter()
             .find_map(|(is, role)| is.then_some(role));
-        let rolled_out = if *complete { "yes" } else { "no" };
+        let good = if *complete { "yes" } else { "no" };
         table.row([
             number.to_string().into(),
             applied.into(),
-            rolled_out.into(),
+            good.into(),
             role.unwrap_or_default().into(),
         ]);
     }

@@ -4,12 +4,18 @@ use clap::Args;
 use pando_protocol::ids::Path;
 use pando_protocol::message::Change;
 
+use crate::connection::with;
 use crate::context::Target;
 use crate::exit::Failure;
+use crate::waiting::{WaitFlags, described};
 use crate::{differences, values};
 
 /// Changes the number of workers in a pool, until its spec is applied again
 #[derive(Debug, Args)]
+#[command(mut_arg(
+    "wait",
+    described("Wait until the new workers are ready and the removed ones have ended")
+))]
 pub struct ScaleCommand {
     /// The pool: a child whose spec has the key `count`
     #[arg(value_parser = values::path)]
@@ -17,14 +23,27 @@ pub struct ScaleCommand {
     /// How many workers
     #[arg(value_name = "N", value_parser = workers)]
     count: u32,
+    #[command(flatten)]
+    waiting: WaitFlags,
 }
 
 impl ScaleCommand {
     /// Asks for it, and shows what that changes.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        let Self { pool, count } = self;
+        let Self { pool, count, waiting } = self;
         let same = format!("{pool} already has that size: nothing was changed");
-        differences::make(target, Change::Scale { pool, count }, &same).await
+        with(target, async |connection| {
+            let wait = waiting.begin(connection);
+            let changed = wait
+                .change(Change::Scale {
+                    pool: pool.clone(),
+                    count,
+                })
+                .await?;
+            differences::show(&changed.differences, &same)?;
+            wait.until_whole(&pool, &changed).await
+        })
+        .await
     }
 }
 

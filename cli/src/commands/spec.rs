@@ -20,7 +20,8 @@ pub struct SpecCommand {
     #[arg(value_parser = values::tree_name)]
     tree: TreeName,
     /// Print the spec with this number; `pando revert TREE --list` shows the numbers
-    #[arg(long, value_name = "NUMBER", value_parser = |text: &str| values::number::<u64>(text, "the number of a spec"))]
+    #[arg(long, alias = "to", value_name = "NUMBER")]
+    #[arg(value_parser = |text: &str| values::number::<u64>(text, "the number of a spec"))]
     number: Option<u64>,
     /// How the spec is written
     #[arg(long, value_enum, default_value = "toml", ignore_case = true)]

@@ -1,18 +1,20 @@
 //! `pando status`: shows a summary of the cluster.
 
 use clap::Args;
+use pando_protocol::health::{HealthReport, HealthScope};
+use pando_protocol::ids::Path;
 use pando_protocol::json::{ClusterJson, StatusJson, weakest};
 use pando_protocol::message::{Freshness, ViewAge};
 use pando_protocol::problem::{Problem, Severity};
 use pando_protocol::safe_text::one_line;
-use pando_protocol::view::{NodeState, TreeRow};
+use pando_protocol::view::{NodeState, State, TreeRow, Verdict};
 
-use crate::commands::tree::{state_name, verdict_name};
-use crate::connection::{Connection, Reading, is_too_old, with};
+use crate::commands::tree::{shown_state, style_of};
+use crate::connection::{Connection, Read, Reading, is_too_old, with};
 use crate::context::Target;
 use crate::exit::{Code, Failure};
 use crate::output::{self, Cell, OutputFormat, Style, Table};
-use crate::{commands, human};
+use crate::{commands, human, values};
 
 /// Further problems are only counted, so that the status stays short.
 const PROBLEMS_SHOWN: usize = 20;
@@ -20,6 +22,9 @@ const PROBLEMS_SHOWN: usize = 20;
 /// Shows the cluster at a glance: the leader, the problems, the trees and the nodes
 #[derive(Debug, Args)]
 pub struct StatusCommand {
+    /// Only this tree, supervisor or child, and the problems at and below it
+    #[arg(value_parser = values::path)]
+    path: Option<Path>,
     #[command(flatten)]
     reading: Reading,
     /// Exit with 1 if there is a problem, and with 3 if the cluster does not answer
@@ -31,13 +36,17 @@ impl StatusCommand {
     /// Shows it.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let read = with(target, async |connection| {
-            read(connection, self.reading.freshness()).await
+            let (glance, listed) = read(connection, self.path.as_ref(), self.reading.freshness()).await?;
+            let scope = self.path.clone().map_or(HealthScope::Roots, HealthScope::Member);
+            let health = connection.health(scope, &glance.view).await;
+            Ok((glance, listed, health))
         })
         .await;
-        let (glance, listed) = read.map_err(|failure| if self.check { without_answer(failure) } else { failure })?;
+        let (glance, listed, health) =
+            read.map_err(|failure| if self.check { without_answer(failure) } else { failure })?;
         let printed = match self.reading.output {
-            OutputFormat::Table => output::emit(&render(&glance, output::wants_colour())),
-            OutputFormat::Json => output::emit_json(&glance),
+            OutputFormat::Table => output::emit(&render(&glance, self.path.as_ref(), &health, output::wants_colour())),
+            OutputFormat::Json => output::emit_json(&health.status_json(&glance)),
         };
         if !self.check {
             printed?;
@@ -47,9 +56,10 @@ impl StatusCommand {
         // A closed pipe counts as success, so the verdict comes first.
         self.reading.judge(&glance.view)?;
         self.reading.judge(&listed.map_err(without_answer)?)?;
-        match glance.cluster.problems.is_some_and(|problems| problems.is_empty()) {
-            true => printed,
-            false => Err(Failure::already_reported(Code::Failed)),
+        if glance.cluster.problems.is_some_and(|problems| problems.is_empty()) {
+            printed
+        } else {
+            Err(Failure::already_reported(Code::Failed))
         }
     }
 }
@@ -57,44 +67,69 @@ impl StatusCommand {
 /// Reads the status, and says how fresh its problems are or why they are missing.
 async fn read(
     connection: &Connection,
+    path: Option<&Path>,
     freshness: Freshness,
 ) -> Result<(StatusJson, Result<ViewAge, Failure>), Failure> {
     connection.connect().await?;
-    let (cluster, nodes, trees) = tokio::try_join!(biased; connection.cluster(freshness), connection.nodes(freshness), connection.roots(freshness))?;
+    let (cluster, nodes, trees) = tokio::try_join!(biased; connection.cluster(freshness), connection.nodes(freshness), top_rows(connection, path, freshness))?;
     let view = weakest([cluster.view, nodes.view, trees.view]);
     // The node may notice only during those reads that it has no leader, so the problems come last.
     let freshness = if view.confirmed { freshness } else { Freshness::Stale };
     let (troubles, lease, problems) = tokio::join!(
         connection.troubles(),
         connection.lease(),
-        connection.problems(freshness)
+        connection.problems_at(path.and(trees.value.first()).map(source_of_problems), freshness)
     );
     let own = connection.own_trouble(&view.answered_by);
     let mut cluster =
         ClusterJson::from(cluster.value).with_troubles(troubles?.into_iter().chain(own.clone()).collect());
     cluster.lease_ms = lease?.map(|lease| lease.as_millis() as u64);
-    let listed = problems
-        .map_err(|failure| failure.context("the problems cannot be listed"))
-        .map(|read| {
-            let own =
-                own.map(|own| Problem::new(&own.kind, "client", Severity::Warning, own.message).advising(own.advice));
-            cluster.problems = Some(
-                read.value
-                    .into_iter()
-                    .chain(own.map(|own| own.began(Some(human::now()))))
-                    .collect(),
-            );
-            read.view
-        });
-    Ok((
-        StatusJson {
-            cluster,
-            nodes: nodes.value,
-            trees: trees.value,
-            view,
-        },
-        listed,
-    ))
+    let mut status = StatusJson {
+        cluster,
+        nodes: nodes.value,
+        trees: trees.value,
+        view,
+    };
+    let mut problems = match problems {
+        Ok(read) => read,
+        Err(failure) => return Ok((status, Err(failure.context("the problems cannot be listed")))),
+    };
+    if let Some(path) = path {
+        let is_related = |subject: Path| subject.is_within(path) || path.is_within(&subject);
+        problems.value.retain(|problem| problem.path().is_none_or(is_related));
+    } else if let Some(own) = own {
+        let problem = Problem::new(&own.kind, "client", Severity::Warning, own.message);
+        problems
+            .value
+            .push(problem.advising(own.advice).began(Some(human::now())));
+    }
+    status.add_problems(problems.value, &problems.view);
+    Ok((status, Ok(problems.view)))
+}
+
+/// The row of the member at `path`, or those of all roots.
+async fn top_rows(
+    connection: &Connection,
+    path: Option<&Path>,
+    freshness: Freshness,
+) -> Result<Read<Vec<TreeRow>>, Failure> {
+    let Some(path) = path else {
+        return connection.roots(freshness).await;
+    };
+    let Read { value, view } = connection.explain(path.clone(), freshness).await?;
+    Ok(Read {
+        value: vec![value.row],
+        view,
+    })
+}
+
+/// If a member should run but is down, or is a sick worker, its problem may be listed at a supervisor above it.
+fn source_of_problems(row: &TreeRow) -> Path {
+    let is_down = matches!(row.state, State::Stopped | State::Failed) && row.configured > 0;
+    if is_down || row.verdict == Verdict::Looping {
+        return Path::root(&row.path.tree());
+    }
+    row.path.clone()
 }
 
 /// With `--check`, the exit code 1 means only that the cluster has named a problem.
@@ -111,10 +146,10 @@ fn without_answer(failure: Failure) -> Failure {
 
 /// The problems, or the troubles if the cluster is too old for that list.
 fn warnings(cluster: &ClusterJson, colour: bool) -> String {
-    let warning = |what: &str, advice: &str| {
+    let warning = |severity: Severity, what: &str, advice: &str| {
         format!(
             "{} {}\n  {}\n",
-            Style::Red.paint("warning:", colour),
+            style_of_severity(severity).paint(&format!("{}:", severity.as_str()), colour),
             one_line(what),
             one_line(advice)
         )
@@ -123,18 +158,17 @@ fn warnings(cluster: &ClusterJson, colour: bool) -> String {
         return cluster
             .troubles
             .iter()
-            .map(|trouble| warning(&trouble.message, &trouble.advice))
+            .map(|trouble| warning(Severity::Warning, &trouble.message, &trouble.advice))
             .collect();
     };
     let mut text = String::new();
     for problem in problems.iter().take(PROBLEMS_SHOWN) {
-        let severity = if problem.severity == Severity::Critical {
-            "critical, "
-        } else {
-            ""
-        };
         let age = human::millis(human::now().saturating_sub(problem.since));
-        text += &warning(&format!("{} ({severity}for {age})", problem.summary()), &problem.action);
+        text += &warning(
+            problem.severity,
+            &format!("{} (for {age})", problem.summary()),
+            &problem.action,
+        );
     }
     if problems.len() > PROBLEMS_SHOWN {
         text += &format!(
@@ -145,7 +179,15 @@ fn warnings(cluster: &ClusterJson, colour: bool) -> String {
     text
 }
 
-fn render(glance: &StatusJson, colour: bool) -> String {
+/// The style of the word before a problem.
+pub fn style_of_severity(severity: Severity) -> Style {
+    match severity {
+        Severity::Critical => Style::Red,
+        Severity::Warning => Style::Yellow,
+    }
+}
+
+fn render(glance: &StatusJson, path: Option<&Path>, health: &HealthReport, colour: bool) -> String {
     let StatusJson {
         cluster,
         nodes,
@@ -171,14 +213,17 @@ fn render(glance: &StatusJson, colour: bool) -> String {
         false => format!("; view of {}, {} old", view.answered_by, human::millis(view.age_ms)),
     };
     // Without a leader, nobody records that a node or a child has died.
-    let is_known = view.confirmed || view.leader.is_some();
+    let is_known = view.has_leader();
     let all_nodes = human::count(nodes.len() as u64, "node");
     let nodes_up = if is_known {
         format!("{up} of {all_nodes} up")
     } else {
         all_nodes
     };
-    let all_trees = human::count(trees.len() as u64, "tree");
+    let all_trees = match path {
+        Some(path) => format!("showing only {path}"),
+        None => human::count(trees.len() as u64, "tree"),
+    };
     let lease = cluster
         .lease_ms
         .map(|ms| format!(", lease {}", human::millis(ms)))
@@ -195,25 +240,22 @@ fn render(glance: &StatusJson, colour: bool) -> String {
     };
     format!(
         "{head}{warnings}\n{}\n{}",
-        trees_table(trees, is_known, colour),
+        trees_table(trees, health, colour),
         render_nodes(nodes, colour)
     )
 }
 
-fn trees_table(trees: &[TreeRow], is_known: bool, colour: bool) -> String {
+fn trees_table(trees: &[TreeRow], report: &HealthReport, colour: bool) -> String {
     if trees.is_empty() {
         return "no trees yet: `pando apply FILE` starts one\n".into();
     }
-    let mut table = Table::new(["TREE", "VERDICT", "STATE", "READY", "RESTARTS", "WAITING"]);
+    let mut table = Table::new(["TREE", "HEALTH", "STATE", "READY", "RESTARTS", "WAITING"]);
     for row in trees {
-        let verdict = match is_known {
-            true => Cell::styled(verdict_name(row.verdict), Style::of(row.verdict)),
-            false => Cell::styled("unknown", Style::Yellow),
-        };
+        let health = report.of(row);
         table.row([
             row.path.as_str().into(),
-            verdict,
-            state_name(row.state).into(),
+            Cell::styled(health.word(), style_of(health)),
+            shown_state(row, health).into(),
             format!("{} of {}", row.alive, row.configured).into(),
             if row.restart_rate == 0 {
                 "".into()
@@ -228,10 +270,10 @@ fn trees_table(trees: &[TreeRow], is_known: bool, colour: bool) -> String {
 
 #[cfg(test)]
 mod tests {
-    use pando_protocol::view::{ClusterRow, Kind, State, Verdict};
+    use pando_protocol::view::{ClusterRow, Kind};
 
     use super::*;
-    use crate::commands::tree::tests::row;
+    use crate::commands::tree::tests::{calm, row};
 
     fn view(confirmed: bool, age_ms: u64) -> ViewAge {
         ViewAge {
@@ -271,22 +313,31 @@ mod tests {
         let expected = "\
 cluster grove: leader n2, 0 of 0 nodes up, 2 trees
 
-TREE     VERDICT  STATE    READY   RESTARTS
+TREE     HEALTH   STATE    READY   RESTARTS
 /ladder  failed   failed   0 of 1  12 in the last minute
 /shop    healthy  running  1 of 1
 
 no node has joined yet
 ";
-        assert_eq!(render(&glance, false), expected);
+        assert_eq!(render(&glance, None, &calm(), false), expected);
         let mut stale = StatusJson {
             view: view(false, 12_000),
             ..glance
         };
-        assert!(render(&stale, false).contains("/shop    unknown  running"));
+        assert!(render(&stale, None, &HealthReport::default(), false).contains("/shop    unknown  running"));
         stale.view.leader = stale.cluster.leader.clone();
-        let text = render(&stale, false);
+        let text = render(&stale, None, &calm(), false);
         assert!(
             text.starts_with("cluster grove: leader n2, 0 of 0 nodes up, 2 trees; view of n1, 12 s old\n"),
+            "{text}"
+        );
+        let no_leader = vec![Problem::no_leader("an election is under way")];
+        stale.add_problems(no_leader.clone(), &view(true, 0));
+        assert_eq!(render(&stale, None, &calm(), false), text);
+        stale.add_problems(no_leader, &view(false, 0));
+        let text = render(&stale, None, &calm(), false);
+        assert!(
+            text.starts_with("cluster grove: no leader") && text.contains("\ncritical: No leader"),
             "{text}"
         );
     }

@@ -29,17 +29,17 @@ use pando_protocol::ids::Path;
 use pando_protocol::message::Freshness;
 
 use crate::connection::with;
-use crate::context::Target;
+use crate::context::{self, Target};
 use crate::exit::Failure;
 use crate::{terminal, values};
 
-/// Shows trees, mailboxes, nodes and events live on one screen, with keys to inspect and control them
+/// Shows problems, trees, mailboxes, nodes and events live on one screen, with keys to inspect and control them
 ///
 /// `?` shows the keys. `q` quits and leaves the trees running. This command needs a terminal; without one, use `pando
 /// tree --watch`.
 #[derive(Debug, Args)]
 pub struct TopCommand {
-    /// Only the trees and mailboxes at and below this path
+    /// Only the problems, trees and mailboxes at and below this path
     #[arg(value_parser = values::path)]
     path: Option<Path>,
     /// Show what the contacted node knows without asking the leader; the data may be out of date
@@ -63,7 +63,7 @@ impl TopCommand {
             Freshness::Linearizable
         };
         with(target, async |connection| {
-            screen::run(connection, path, freshness).await
+            screen::run(connection, path, context::label(target), freshness).await
         })
         .await
     }

@@ -4,10 +4,11 @@ mod rows;
 mod watch;
 
 use clap::Args;
+use pando_protocol::health::HealthScope;
 use pando_protocol::ids::Path;
 #[cfg(test)]
 pub use rows::tests;
-pub use rows::{HEADINGS, cells, mailbox_depth, state_name, stems, verdict_name};
+pub use rows::{HEADINGS, cells, mailbox_depth, shown_state, stems, style_of};
 
 use crate::connection::{Reading, with};
 use crate::context::Target;
@@ -44,13 +45,15 @@ impl TreeCommand {
             if watch {
                 return watch::run(connection, path, reading).await;
             }
-            let read = match usage {
-                true => connection.usage(path, reading.freshness()).await?,
-                false => connection.tree(path, reading.freshness()).await?,
+            let read = if usage {
+                connection.usage(path.clone(), reading.freshness()).await?
+            } else {
+                connection.tree(path.clone(), reading.freshness()).await?
             };
+            let health = connection.health(HealthScope::Tree(path), &read.view).await;
             match reading.output {
-                OutputFormat::Table => rows::emit(&read.value)?,
-                OutputFormat::Json => output::emit_json(&read.value)?,
+                OutputFormat::Table => rows::emit(&read.value, &health)?,
+                OutputFormat::Json => output::emit_json(&health.rows_json(&read.value))?,
             }
             reading.judge(&read.view)
         })

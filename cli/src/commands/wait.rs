@@ -10,7 +10,7 @@ use crate::connection::with;
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::OutputFormat;
-use crate::waiting::WaitLimit;
+use crate::waiting::{FailedWait, WaitLimit, unchecked};
 use crate::{human, output, stderr, values, waiting};
 
 /// Waits until every child that should run at or below a path is ready
@@ -38,7 +38,10 @@ impl WaitCommand {
         let Self { path, timeout, output } = self;
         let begun = Instant::now();
         let settled = with(target, async |connection| {
-            waiting::until_whole(connection, &path, begun, WaitLimit(timeout)).await
+            let waited = waiting::until_whole(connection, &path, begun, WaitLimit(timeout)).await;
+            let settled = FailedWait::new(connection, &path).explain(waited).await?;
+            unchecked::look_up(connection, &path, &settled).await;
+            Ok(settled)
         })
         .await?;
         if let Some(why) = &settled.reverted {

@@ -2,9 +2,10 @@
 
 use pando_protocol::deploy::{Deployment, Move, MoveGoal};
 use pando_protocol::ids::{Path, TreeName};
-use pando_protocol::message::{Found, Freshness, Query};
+use pando_protocol::message::{Call, Found, Freshness, Item, Query};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::TreeSpec;
+use pando_protocol::view::EventRow;
 
 use super::{Connection, Read};
 use crate::exit::Failure;
@@ -66,6 +67,24 @@ impl Connection {
             value: Deployment::new(value),
             view,
         })
+    }
+
+    /// The stored events after the one with this number.
+    pub async fn events(&self, after: u64) -> Result<Vec<EventRow>, Failure> {
+        let mut items = self
+            .stream(Call::Events {
+                after,
+                last: None,
+                follow: false,
+            })
+            .await?;
+        let mut events = Vec::new();
+        while let Some(item) = items.next().await? {
+            if let Item::Event(event) = item {
+                events.push(event);
+            }
+        }
+        Ok(events)
     }
 
     /// The moves that would reach a goal.

@@ -18,6 +18,8 @@ mod mailboxes;
 mod memory;
 mod nodes;
 mod pools;
+mod ports;
+mod repairs;
 mod schedules;
 pub(crate) mod silent_voters;
 pub(crate) mod token_troubles;
@@ -28,9 +30,10 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use pando_node_consensus::control::Control;
-use pando_node_host::memory::Memory;
+use pando_protocol::health::{HealthCoverage, HealthReport, HealthScope};
 use pando_protocol::human;
 use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::message::ViewAge;
 use pando_protocol::problem::{NO_LEADER, Problem, TOO_MANY};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::trouble::Trouble;
@@ -48,16 +51,28 @@ const WATCH_EVERY: Duration = Duration::from_secs(5);
 const WATCH_SHARE: u32 = 200;
 
 /// Finds all problems. It also returns those of children that a lost node hides.
-fn find(facts: &Facts<'_>, crashes: &mut crashes::CrashTimes, pools: &mut pools::SharedPools) -> ProblemList {
-    let of_trees = trees::find(facts, crashes, pools);
+fn find(
+    facts: &Facts<'_>,
+    coverage: HealthCoverage,
+    crashes: &mut crashes::CrashTimes,
+    pools: &mut pools::SharedPools,
+) -> ProblemList {
+    let of_trees = trees::find(facts, coverage, crashes, pools);
     let mut listed = nodes::of_cluster(facts, &of_trees.stranded);
     listed.extend(schedules::ahead_of_the_clock(facts));
     listed.extend(nodes::of_nodes(facts, &of_trees.stranded));
     listed.extend(of_trees.listed);
+    let of_services = nodes::of_services(facts, &of_trees.stranded);
+    let mut health = of_trees.health;
+    for (service, problem) in &of_services {
+        health.add_at(service.clone(), problem.severity, &problem.kind);
+    }
     ProblemList {
         listed,
         hidden: of_trees.hidden,
         covered: of_trees.covered,
+        of_services,
+        health,
     }
 }
 
@@ -75,6 +90,21 @@ impl ProblemSource {
     /// The problems of the cluster, or those at and below a path, the worst first. This visits every member, so call it
     /// in a queue of long reads.
     pub fn list(&self, within: Option<&Path>) -> Vec<Problem> {
+        self.review().within(within)
+    }
+
+    /// Makes the list agree with an answer that has this view. A new leader confirms answers before its regular check
+    /// of the majority has run.
+    #[must_use]
+    pub fn seen_with(self, view: &ViewAge) -> Self {
+        Self {
+            has_leader: view.has_leader(),
+            ..self
+        }
+    }
+
+    /// All problems, and the health of the members. This takes as long as [`Self::list`].
+    pub fn review(&self) -> Arc<ProblemList> {
         let cluster = as_of_now(&self.control);
         let panics = self.control.published.borrow().panics;
         let Self {
@@ -83,16 +113,27 @@ impl ProblemSource {
             troubles,
             ..
         } = self;
-        let all = self.memory.review(&Observations {
+        self.memory.review(&Observations {
             own,
             cluster: &cluster,
             wall: human::now(),
             has_leader: *has_leader,
             troubles,
             panics,
-        });
+        })
+    }
+
+    /// Whether the last list was empty.
+    pub fn was_calm(&self) -> bool {
+        self.memory.was_calm()
+    }
+}
+
+impl ProblemList {
+    /// The problems of the cluster, or those at and below a path, the worst first.
+    pub fn within(&self, within: Option<&Path>) -> Vec<Problem> {
         let Some(within) = within else {
-            return all.listed.clone();
+            return self.listed.clone();
         };
         let is_shown = |problem: &&Problem| {
             problem
@@ -101,23 +142,25 @@ impl ProblemSource {
                     path.is_within(within)
                 })
         };
-        let mut shown: Vec<_> = all.listed.iter().chain(&all.hidden).filter(is_shown).cloned().collect();
-        for (by, problem) in &all.covered {
+        let mut shown: Vec<_> = self
+            .listed
+            .iter()
+            .chain(&self.hidden)
+            .filter(is_shown)
+            .cloned()
+            .collect();
+        for (by, problem) in &self.covered {
             if is_shown(&problem) && !by.is_within(within) {
+                shown.push(problem.clone());
+            }
+        }
+        for (service, problem) in &self.of_services {
+            if service.is_within(within) {
                 shown.push(problem.clone());
             }
         }
         shown.sort_by_key(|problem| problem.severity);
         shown
-    }
-
-    /// Whether the last list was empty.
-    pub fn was_calm(&self) -> bool {
-        self.memory.was_calm()
-    }
-
-    fn list_within_memory(&self, within: Option<&Path>, memory: &Memory) -> Result<Vec<Problem>, crate::Busy> {
-        reports::ensure_memory(&self.control.cluster(), 1, memory).map(|()| self.list(within))
     }
 }
 
@@ -141,8 +184,29 @@ impl Api {
         &self,
         control: &Control,
         within: Option<Path>,
+        confirmed: bool,
     ) -> Result<Vec<Problem>, Rejection> {
-        let mut source = self.problem_source(control);
+        self.read_problems(control, confirmed, move |all| all.within(within.as_ref()))
+            .await
+    }
+
+    pub(super) async fn report_health(
+        &self,
+        control: &Control,
+        scope: HealthScope,
+        confirmed: bool,
+    ) -> Result<HealthReport, Rejection> {
+        self.read_problems(control, confirmed, move |all| all.health.part(&scope))
+            .await
+    }
+
+    async fn read_problems<T: Send + 'static>(
+        &self,
+        control: &Control,
+        confirmed: bool,
+        take: impl FnOnce(&ProblemList) -> T + Send + 'static,
+    ) -> Result<T, Rejection> {
+        let mut source = self.problem_source(control).seen_with(&self.view(control, confirmed));
         if !source.has_leader {
             source
                 .troubles
@@ -152,7 +216,9 @@ impl Api {
         let listed = self
             .reads
             .problems
-            .alone(move || source.list_within_memory(within.as_ref(), &memory))
+            .alone(move || {
+                reports::ensure_memory(&source.control.cluster(), 1, &memory).map(|()| take(&source.review()))
+            })
             .await;
         listed.flatten().map_err(|busy| self.busy(busy))
     }
@@ -165,7 +231,7 @@ impl Api {
                 if let Some(control) = self.control.as_ref()
                     && self.holds_state()
                 {
-                    _ = self.list_problems(control, None).await;
+                    _ = self.list_problems(control, None, false).await;
                 }
             }
         })

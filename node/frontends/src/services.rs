@@ -61,6 +61,7 @@ struct Forwarder {
     local: LocalChildren,
     /// The configured lease. The one in use may be longer.
     lease: Duration,
+    published_ports: Vec<u16>,
     carried: CarriedConnections,
     unserved: UnservedAddresses,
     spare: SpareTunnels,
@@ -105,10 +106,12 @@ impl Forwarder {
                 .values()
                 .map(|address| format!("{own} {address}")),
         );
-        self.troubles.set(
-            TroubleKind::AddressTaken,
-            (!taken.is_empty()).then(|| (own.clone(), taken.join("; "))),
-        );
+        let trouble = self.unserved.borrow().values().next().map(|first| {
+            let mut trouble = TroubleKind::AddressTaken.on(own.clone(), taken.join("; "));
+            trouble.path = Some(first.path.clone());
+            trouble
+        });
+        self.troubles.set_detailed(TroubleKind::AddressTaken, trouble);
     }
 }
 
@@ -126,6 +129,8 @@ pub struct ServiceSetup {
     pub children: LocalChildren,
     /// Its configured lease.
     pub lease: Duration,
+    /// The ports of the services that it opens to other machines.
+    pub published_ports: Vec<u16>,
     /// Receives the connections that pass through it.
     pub carried: CarriedConnections,
     /// Receives the addresses on which it cannot listen.
@@ -155,6 +160,7 @@ pub fn serve(
         routes,
         children,
         lease,
+        published_ports,
         carried,
         unserved,
         troubles,
@@ -172,6 +178,7 @@ pub fn serve(
         children: children.board().ports.clone(),
         local: children,
         lease,
+        published_ports,
         carried,
         unserved,
         spare: SpareTunnels::new(limit / 4),

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_protocol::ids::Incarnation;
+use pando_protocol::package::own_architecture;
 use pando_protocol::spec::{Enforcement, NodeAbilities};
 use rustix::process::{Pid, Resource, geteuid, getrlimit};
 
@@ -87,6 +88,7 @@ impl Cgroups {
             enforcement: Arc::new(Enforcement {
                 abilities,
                 cgroup_problem,
+                architecture: Some(own_architecture().into()),
             }),
         }
     }

@@ -202,7 +202,9 @@ impl RunAccount {
             ownership::give(&folder, self.uid, self.gid)?;
             worker_socket
                 .iter()
-                .try_for_each(|socket| lchown(OsStr::from_bytes(socket), uid, None))?;
+                .map(|socket| Path::new(OsStr::from_bytes(socket)))
+                .filter(|socket| *socket != work.join(own_folder))
+                .try_for_each(|socket| lchown(socket, uid, None))?;
         }
         Ok((folder, work.join(own_folder)))
     }

@@ -263,7 +263,10 @@ pub struct Confinement {
     pub work: Vec<u8>,
     /// The child's own folder, relative to `work`.
     pub own_folder: String,
-    /// The socket of a worker.
+    /// The socket of a worker. If it is set, the main process gets the stop signal alone.
+    ///
+    /// A child with `stop_group = false` and no socket has its own folder here. So the guard of release 0.8, which keeps
+    /// running after a handover, obeys that key too. It gives the path to the child's user, who owns it already.
     pub worker_socket: Option<Vec<u8>>,
 }
 

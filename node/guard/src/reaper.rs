@@ -144,8 +144,9 @@ struct Reaper<'a> {
     killed: bool,
     /// Whether a client is attached to the run's streams. Only such a run gets a standard input.
     is_attached: bool,
-    /// Whether the run handles messages. The reaper signals its subprocesses only when the main process has ended, so
-    /// that a running handler can finish. The node may do so earlier, through [`crate::SparedProcesses`].
+    /// Whether the run handles messages, or has `stop_group = false`. The reaper signals its subprocesses only when the
+    /// main process has ended, so that a running handler can finish. The node may do so earlier, through
+    /// [`crate::SparedProcesses`].
     is_worker: bool,
     /// The processes of a worker that have received the stop signal without their group.
     stopped_alone: HashSet<Pid>,

@@ -97,6 +97,15 @@ pub fn milliseconds(text: &str) -> Result<u64, String> {
         .map_err(|_| "expected milliseconds, a whole number such as 200".to_owned())
 }
 
+pub fn ports(text: &str) -> Result<CommaList<u16>, String> {
+    list(text, |word| match word.parse() {
+        Ok(port) if port > 0 => Ok(port),
+        _ => Err(format!(
+            "{word:?} is not a port: write numbers from 1 to 65535, as in 8080,8443"
+        )),
+    })
+}
+
 pub fn slots(text: &str) -> Result<u32, String> {
     text.trim()
         .parse()

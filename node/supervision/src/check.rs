@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pando_protocol::ids::{NodeName, Path};
 
-pub use crate::placement::choice::{can_return, can_return_alone, choose, is_reserved};
+pub use crate::placement::choice::{can_return, can_return_alone, choose, choose_for_move, is_reserved};
 use crate::report::waiting::{WaitReasons, waiting};
 pub use crate::state::clients::weight;
 use crate::state::cluster::{Cluster, Member};

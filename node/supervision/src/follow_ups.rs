@@ -20,6 +20,7 @@ impl Transition<'_> {
     ///    that wait for a dependency, and recoveries, are checked at the same time.
     /// 6. Events about children without a node come last, so that a child that is placed after all causes no event.
     /// 7. Messages are delivered when the workers no longer change. Delivery starts and stops no child, so it needs no loop.
+    /// 8. Specs are judged by the final state.
     pub(crate) fn work_off_agenda(&mut self) {
         self.agenda.begin_working_off();
         self.begin_step();
@@ -46,6 +47,7 @@ impl Transition<'_> {
         self.mail().deliver_changed();
         self.apply_deferred_charges(); // Only older rules have any, and these charge no budget.
         self.update_index();
+        self.judge_specs();
         if cfg!(probes) {
             assert!(
                 self.is_cache_true(),

@@ -11,6 +11,7 @@ pub(crate) mod gathering;
 pub(crate) mod homes;
 mod left_folders;
 pub(crate) mod pinned;
+pub(crate) mod ports;
 mod queue;
 pub(crate) mod reservations;
 pub(crate) mod start_rate_limit;

@@ -32,6 +32,7 @@ pub mod schedules;
 pub(crate) mod sharing;
 pub(crate) mod spec_change;
 pub mod spec_history;
+pub mod spec_trial;
 pub(crate) mod steps;
 pub(crate) mod subtree;
 pub mod suspicion;

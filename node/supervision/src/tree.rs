@@ -7,6 +7,7 @@ pub(crate) mod diff;
 pub(crate) mod ended_on_purpose;
 pub mod escalation;
 mod exec;
+mod good_specs;
 mod handover;
 pub(crate) mod isolation;
 pub(crate) mod jobs;

@@ -461,6 +461,18 @@ pub const EXEC_RUNS_ONCE: RuleChange = RuleChange(RULES_9);
 /// Before, it was refused.
 pub const EXEC_ON_DRAINED_NODE: RuleChange = RuleChange(RULES_9);
 
+/// A member keeps the time of its last repair, so that its earlier crashes are no problem any more.
+/// Before, an update of a member that was down left no trace.
+pub const NOTE_REPAIRS: RuleChange = RuleChange(RULES_9);
+
+/// A revert restores the last good spec, which is never dropped.
+/// Before, it restored the last spec whose rolling updates had finished, even if that never worked.
+pub const REVERT_TO_GOOD_SPEC: RuleChange = RuleChange(RULES_9);
+
+/// Placement prefers a node on which no other child has the same fixed port, and a planned move waits for one.
+/// Before, it compared ports only within a pool with `same_port`.
+pub const AVOID_TAKEN_PORTS: RuleChange = RuleChange(RULES_9);
+
 impl RuleChange {
     /// The first version of the rules that has this change.
     pub fn version(self) -> u32 {

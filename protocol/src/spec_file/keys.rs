@@ -99,6 +99,7 @@ pub(super) const MEMBER: &[(&[MemberKind], SpecKey<MemberKeys>)] = &[
     (SUPERVISORS, key!("colocate" => colocate = boolean())),
     (PROCESSES, key!("shutdown" => process.shutdown = shutdown())),
     (PROCESSES, key!("stop_signal" => process.stop_signal = signal())),
+    (PROCESSES, key!("stop_group" => process.stops_only_main = negated())),
     (CHILDREN, key!("significant" => significant = boolean())),
     (PROCESSES, key!("normal_exit" => process.normal_exit = codes())),
     (
@@ -109,21 +110,22 @@ pub(super) const MEMBER: &[(&[MemberKind], SpecKey<MemberKeys>)] = &[
     (ALL, key!("env_file" => process.variable_files = variable_files())),
     (ALL, key!("cwd" => process.cwd = working_folder())),
     (
-        PROCESSES,
+        ALL,
         SpecKey {
             name: "files",
-            read: |reader, element, member| reader.files(element, &mut member.process),
+            read: |reader, element, member| reader.files(element, &mut member.process, member.supervises),
             shape: shape!(files()),
         },
     ),
     (
-        PROCESSES,
+        ALL,
         SpecKey {
             name: "image",
             read: |reader, element, member| _ = reader.image(element, &mut member.process),
             shape: shape!(image()),
         },
     ),
+    (ALL, key!("network" => on_host_network = choice(NETWORKS))),
     (PROCESSES, key!("mounts" => mounts = mounts())),
     (PROCESSES, key!("args" => args = arguments())),
     (PROCESSES, key!("expand_env" => process.expand_env = boolean())),
@@ -240,6 +242,7 @@ pub(super) const READY: &[SpecKey<ReadyKeys>] = &[
     key!("every" => every = duration("10s")),
     key!("failures" => failures = integer(1..=MAX_ATTEMPTS)),
     key!("headers" => headers = headers()),
+    key!("accept_4xx" => accept_4xx = boolean()),
 ];
 
 pub(super) const UPDATE: &[SpecKey<UpdatePolicy>] = &[
@@ -312,6 +315,8 @@ pub(super) const FILES: &[SpecKey<FileKeys>] = &[
 
 pub(super) const IMAGE: &[SpecKey<FileKeys>] = &[
     key!("from" => from = string("a path such as \"app.tar\", or a URL")),
+    key!("pull" => pull = string("the name of an image, such as \"postgres:17\"")),
+    key!("digest" => digest = checksum()),
     key!("sha256" => sha256 = checksum()),
     key!("headers" => headers = headers()),
     key!("pieces" => pieces = pieces()),
@@ -364,6 +369,7 @@ const RESTARTS: &[(&str, Restart)] = &[
     ("transient", Restart::Transient),
     ("temporary", Restart::Temporary),
 ];
+const NETWORKS: &[(&str, bool)] = &[("host", true)];
 const MISSED: &[(&str, Missed)] = &[("once", Missed::Once), ("skip", Missed::Skip)];
 const OTHERWISE: &[(&str, Otherwise)] = &[("halt", Otherwise::Halt), ("revert", Otherwise::Revert)];
 const WHEN_SPENT: &[(&str, WhenSpent)] = &[("escalate", WhenSpent::Escalate), ("hold", WhenSpent::Hold)];
@@ -442,6 +448,11 @@ pub(super) struct MemberKeys {
     pub job: JobKeys,
     pub mounts: Vec<Mount>,
     pub args: Option<Vec<String>>,
+    /// Whether the member is the root or a supervisor.
+    pub supervises: bool,
+    /// Whether the member names or inherits an image, even one with a mistake.
+    pub has_image: bool,
+    pub on_host_network: bool,
 }
 
 impl Default for MemberKeys {
@@ -469,6 +480,9 @@ impl Default for MemberKeys {
             job: JobKeys::default(),
             mounts: Vec::new(),
             args: None,
+            supervises: false,
+            has_image: false,
+            on_host_network: false,
         }
     }
 }
@@ -507,6 +521,7 @@ pub(super) struct ReadyKeys {
     pub every: Option<Duration>,
     pub failures: Option<u32>,
     pub headers: CheckHeaders,
+    pub accept_4xx: bool,
 }
 
 impl Default for ReadyKeys {
@@ -521,6 +536,7 @@ impl Default for ReadyKeys {
             every: None,
             failures: None,
             headers: CheckHeaders::new(),
+            accept_4xx: false,
         }
     }
 }
@@ -578,6 +594,10 @@ pub(super) struct FileKeys {
     pub reload: bool,
     pub headers: CheckHeaders,
     pub pieces: Option<Box<[Checksum]>>,
+    pub pull: Option<String>,
+    pub digest: Option<Checksum>,
+    /// Whether the entry belongs to a supervisor.
+    pub is_shared: bool,
 }
 
 /// A placeholder for a command that is missing or invalid. It never runs, because such a spec is refused.

@@ -2,7 +2,8 @@
 //! one piece is in memory at a time.
 //!
 //! The cuts in an archive depend on the names of the files and on offsets within each file. A change to one file
-//! therefore changes only the pieces around it, and the other pieces need not be uploaded again.
+//! therefore changes only the pieces around it, and the other pieces need not be uploaded again. Each large layer of an
+//! image has pieces of its own, so all images with that layer share them.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -11,6 +12,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use tar::{Builder, EntryType, Header};
 
+use super::image_archive::ImageArchive;
 use super::scan::{Entry, EntryKind, unreadable};
 use crate::types::checksum::Checksum;
 use crate::types::files::MAX_SENT_FILE;
@@ -32,17 +34,27 @@ pub struct LocalPackage {
     pub path: PathBuf,
     /// The checksum and the length of each piece.
     pub pieces: Vec<(Checksum, usize)>,
-    /// The entries that are packed into a tar archive. It is `None` if the file is sent as it is.
-    pub(super) entries: Option<Vec<Entry>>,
+    pub(super) content: Content,
+}
+
+/// What the stream of a package is made of.
+#[derive(Debug, Clone)]
+pub(super) enum Content {
+    /// The file is sent as it is.
+    Verbatim,
+    /// These entries are packed into a tar archive.
+    Entries(Vec<Entry>),
+    /// The parts of an image are packed into its canonical archive.
+    Image(ImageArchive),
 }
 
 impl LocalPackage {
     /// Reads the files once, to learn the checksums.
-    pub(super) fn new(path: PathBuf, entries: Option<Vec<Entry>>) -> Result<Self, String> {
+    pub(super) fn new(path: PathBuf, content: Content) -> Result<Self, String> {
         let mut package = Self {
             path,
             pieces: Vec::new(),
-            entries,
+            content,
         };
         let mut pieces = Vec::new();
         package.cut(&mut |piece| {
@@ -73,9 +85,20 @@ impl LocalPackage {
         if is_stopped { Ok(()) } else { read }
     }
 
+    /// The checksums of the pieces, by which a spec names the package.
+    pub fn checksums(&self) -> Box<[Checksum]> {
+        self.pieces.iter().map(|(piece, _)| *piece).collect()
+    }
+
+    pub(super) fn entries(&self) -> Option<&[Entry]> {
+        match &self.content {
+            Content::Entries(entries) => Some(entries),
+            Content::Verbatim | Content::Image(_) => None,
+        }
+    }
+
     pub(super) fn has_only_folders(&self) -> bool {
-        self.entries
-            .as_ref()
+        self.entries()
             .is_some_and(|all| all.iter().all(|one| matches!(one.kind, EntryKind::Folder { .. })))
     }
 
@@ -86,13 +109,14 @@ impl LocalPackage {
             has_failed: false,
         };
         let whole = |error| unreadable(&self.path, &error);
-        match &self.entries {
-            None => {
+        match &self.content {
+            Content::Image(image) => write_image(&mut cutter, image).map_err(whole)?,
+            Content::Verbatim => {
                 File::open(&self.path)
                     .and_then(|mut file| io::copy(&mut file, &mut cutter))
                     .map_err(whole)?;
             }
-            Some(entries) => {
+            Content::Entries(entries) => {
                 let mut archive = Builder::new(&mut cutter);
                 for entry in entries {
                     append(&mut archive, entry).map_err(|error| match archive.get_ref().has_failed {
@@ -110,12 +134,7 @@ impl LocalPackage {
 const CHANGED: &str = "it has changed while it was sent: run the command again";
 
 fn append(archive: &mut Builder<&mut Cutter<'_>>, Entry { path, name, mode, kind }: &Entry) -> io::Result<()> {
-    let mut header = Header::new_gnu();
-    header.set_mode(*mode);
-    header.set_size(0);
-    header.set_uid(0);
-    header.set_gid(0);
-    header.set_mtime(0);
+    let mut header = bare_header(*mode);
     let is_large = matches!(kind, EntryKind::File { bytes } if *bytes >= BLOCK);
     if is_large || Checksum::of(name.as_bytes()).0[0].is_multiple_of(FILES_BETWEEN_PLACES) {
         archive.get_mut().may_end_piece()?;
@@ -146,9 +165,49 @@ fn append(archive: &mut Builder<&mut Cutter<'_>>, Entry { path, name, mode, kind
                     cutter.may_end_piece()?;
                 }
             }
-            cutter.write_all(&[0; 512][..(bytes.next_multiple_of(512) - bytes) as usize])
+            cutter.pad(*bytes)
         }
     }
+}
+
+fn write_image(cutter: &mut Cutter<'_>, image: &ImageArchive) -> io::Result<()> {
+    for (name, blob) in image.layers.iter().chain(&image.configurations) {
+        write_part(cutter, name, blob.bytes, blob.open()?)?;
+    }
+    let manifest = image.manifest.as_bytes();
+    write_part(cutter, "manifest.json", manifest.len() as u64, manifest)?;
+    // Two empty blocks end a tar archive.
+    cutter.write_all(&[0; 1_024])
+}
+
+fn write_part(cutter: &mut Cutter<'_>, name: &str, bytes: u64, mut content: impl Read) -> io::Result<()> {
+    let mut header = bare_header(0o644);
+    header.set_path(name)?;
+    header.set_size(bytes);
+    header.set_cksum();
+    cutter.write_all(header.as_bytes())?;
+    let is_large = bytes >= BLOCK;
+    if is_large {
+        cutter.end_piece()?;
+    }
+    if io::copy(&mut content, cutter)? != bytes {
+        return Err(io::Error::other(CHANGED));
+    }
+    if is_large {
+        cutter.end_piece()?;
+    }
+    cutter.pad(bytes)
+}
+
+/// A header without a size, an owner or a time.
+fn bare_header(mode: u32) -> Header {
+    let mut header = Header::new_gnu();
+    header.set_mode(mode);
+    header.set_size(0);
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_mtime(0);
+    header
 }
 
 /// Collects a stream into pieces.
@@ -162,6 +221,11 @@ struct Cutter<'t> {
 }
 
 impl Cutter<'_> {
+    /// Fills the last tar block of a file of this size.
+    fn pad(&mut self, bytes: u64) -> io::Result<()> {
+        self.write_all(&[0; 512][..(bytes.next_multiple_of(512) - bytes) as usize])
+    }
+
     fn may_end_piece(&mut self) -> io::Result<()> {
         if self.piece.len() >= SHORTEST_PIECE {
             self.end_piece()

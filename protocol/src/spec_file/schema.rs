@@ -24,7 +24,7 @@ pub fn json_schemas() -> BTreeMap<String, Value> {
         (
             "SpecChild",
             "id",
-            "A process if it has `command` or `image`, or a supervisor if it has `children`.",
+            "A supervisor if it has `children`, or else a process with a `command` or an image.",
         ),
         ("SpecTask", "command", "A process that runs once."),
     ] {
@@ -64,7 +64,7 @@ impl SpecSchemas {
             "umask" => text_like("027"),
             "file_mode" => text_like("755"),
             "integer" => integer,
-            "boolean" => boolean,
+            "boolean" | "negated" => boolean,
             "signal" | "account" | "http" => either([text, integer]),
             "tcp" => either([text, integer, boolean]),
             "millicores" => either([text, json!({ "type": "number" })]),
@@ -80,7 +80,7 @@ impl SpecSchemas {
                 boolean,
                 map(json!({ "type": "boolean" })),
             ])),
-            "image" => either([text, self.table("SpecImage", keys::IMAGE)]),
+            "image" => either([text, self.table("SpecImage", keys::IMAGE), boolean]),
             "mounts" => list(either([text, self.table("SpecMount", keys::MOUNT)])),
             "dependencies" | "variable_files" | "patterns" => either([list(text.clone()), text]),
             "children" => list(reference("SpecChild")),

@@ -9,8 +9,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::SpecSources;
+use super::image_archive::ImageArchive;
 use super::keys::FileKeys;
-use super::packing::LocalPackage;
+use super::packing::{Content, LocalPackage};
 use super::scan::{Entry, EntryKind, scan, unreadable};
 use crate::types::checksum::Checksum;
 use crate::types::files::{MAX_SENT_BYTES, MAX_SENT_FILE};
@@ -33,12 +34,15 @@ pub(super) struct FileSources {
     pub contents: BTreeMap<Checksum, Bytes>,
     pub packages: Vec<LocalPackage>,
     checksums: BTreeMap<PathBuf, Checksum>,
+    /// The pieces of each archive and image that was read.
+    archives: BTreeMap<(PathBuf, PackageKind), Box<[Checksum]>>,
     bytes: usize,
     files: usize,
 }
 
 /// What one entry of the spec key `files` expands to: small files that are uploaded one by one, and an optional
 /// package, which is content that is uploaded in pieces.
+#[derive(Default)]
 pub(super) struct ResolvedEntry {
     pub files: Vec<ChildFile>,
     pub package: Option<Package>,
@@ -58,22 +62,37 @@ impl FileSources {
     /// `earlier` is the number of files that the child already has, which counts toward its limit of files.
     pub fn read(&mut self, from: &Path, to: &str, keys: &FileKeys, earlier: usize) -> Result<ResolvedEntry, String> {
         let mut entries = scan(from, &keys.exclude, keys.keep_links)?;
-        if !self.may_pack || self.fit_one_by_one(&entries, earlier) {
+        // Each process below a supervisor lists its files again. A package keeps that list short, and it is installed
+        // before the process's own files.
+        let must_pack = keys.is_shared && !keys.reload;
+        if must_pack && from.is_dir() && entries.len() == 1 {
+            if keys.exclude.is_empty() {
+                return Err(no_files(from));
+            }
+            return Ok(ResolvedEntry::default());
+        }
+        if !self.may_pack || (!must_pack && self.fit_one_by_one(&entries, earlier)) {
             let files = self.read_one_by_one(to, &entries, keys)?;
             // The files were just read for upload one by one, which older clusters also support. That way cannot create
             // empty folders, so keep only those entries, to pack them into an archive below.
             entries.retain(|entry| self.may_pack && entry.kind == EntryKind::Folder { is_empty: true });
             if files.is_empty() && entries.iter().all(|entry| entry.name.is_empty()) {
-                return Err(format!("the folder {from:?} has no files"));
+                return Err(no_files(from));
             }
-            let pieces = (!entries.is_empty())
-                .then(|| self.pack(from, Some(entries)))
-                .transpose()?;
+            let pieces = (!entries.is_empty()).then(|| self.pack(from, entries)).transpose()?;
             let package = pieces.map(|pieces| Package::new(to.into(), PackageKind::Files, pieces));
             return Ok(ResolvedEntry { files, package });
         }
         if let Some(expected) = keys.sha256 {
             ensure_checksum(from, expected)?;
+        }
+        if keys.is_shared {
+            for entry in entries
+                .iter_mut()
+                .filter(|entry| !matches!(entry.kind, EntryKind::Link { .. }))
+            {
+                entry.mode &= MODE_MASK;
+            }
         }
         let is_file = |entry: &&mut Entry| matches!(entry.kind, EntryKind::File { .. });
         entries
@@ -96,11 +115,16 @@ impl FileSources {
             entries[0].name = name.into();
             folder
         };
-        Ok(Package::new(to.into(), PackageKind::Files, self.pack(from, Some(entries))?).into())
+        Ok(Package::new(to.into(), PackageKind::Files, self.pack(from, entries)?).into())
     }
 
-    /// Reads an archive or an image, which is sent as it is.
-    pub fn read_archive(&mut self, from: &Path, sha256: Option<Checksum>) -> Result<Box<[Checksum]>, String> {
+    /// Reads an archive or an image. An image is sent as its canonical archive if it has one.
+    pub fn read_archive(
+        &mut self,
+        from: &Path,
+        sha256: Option<Checksum>,
+        kind: PackageKind,
+    ) -> Result<Box<[Checksum]>, String> {
         if !self.may_pack {
             return Err(format!("{from:?} is an archive: {NO_PACKAGES}"));
         }
@@ -113,24 +137,34 @@ impl FileSources {
             .and_then(ArchiveFormat::of)
             .map_err(|error| unreadable(from, &error))?;
         sha256.map_or(Ok(()), |expected| ensure_checksum(from, expected))?;
-        self.pack(from, None)
+        let key = (from.to_owned(), kind);
+        if let Some(known) = self.archives.get(&key) {
+            return Ok(known.clone());
+        }
+        let image = match kind {
+            PackageKind::Image => ImageArchive::of_saved(from).map_err(|error| unreadable(from, &error))?,
+            PackageKind::Files | PackageKind::Archive => None,
+        };
+        let pieces = self.add(from, image.map_or(Content::Verbatim, Content::Image))?;
+        self.archives.insert(key, pieces.clone());
+        Ok(pieces)
     }
 
     /// Cuts local content into pieces for upload, and returns their checksums. If an earlier child named the same
     /// content, its pieces are reused and the files are not read again.
-    fn pack(&mut self, from: &Path, entries: Option<Vec<Entry>>) -> Result<Box<[Checksum]>, String> {
-        let known = self
-            .packages
-            .iter()
-            .position(|known| known.path == from && known.entries == entries);
-        if known.is_none() {
-            self.packages.push(LocalPackage::new(from.into(), entries)?);
+    fn pack(&mut self, from: &Path, entries: Vec<Entry>) -> Result<Box<[Checksum]>, String> {
+        let is_same = |known: &&LocalPackage| known.path == from && known.entries() == Some(entries.as_slice());
+        match self.packages.iter().find(is_same) {
+            Some(known) => Ok(known.checksums()),
+            None => self.add(from, Content::Entries(entries)),
         }
-        Ok(self.packages[known.unwrap_or(self.packages.len() - 1)]
-            .pieces
-            .iter()
-            .map(|(piece, _)| *piece)
-            .collect())
+    }
+
+    fn add(&mut self, from: &Path, content: Content) -> Result<Box<[Checksum]>, String> {
+        let package = LocalPackage::new(from.into(), content)?;
+        let pieces = package.checksums();
+        self.packages.push(package);
+        Ok(pieces)
     }
 
     /// Whether these entries are few and small enough to be uploaded as single files, instead of as one archive.
@@ -243,6 +277,10 @@ impl SpecSources {
             }
         });
     }
+}
+
+fn no_files(folder: &Path) -> String {
+    format!("the folder {folder:?} has no files")
 }
 
 fn ensure_checksum(path: &Path, expected: Checksum) -> Result<(), String> {

@@ -6,27 +6,41 @@ use super::keys::{MEMBER, MemberKeys, MemberKind, SpecKey, is_member_key};
 use super::mistake::RawMistake;
 use super::values::{SpecReader, TableEntries};
 use super::walk::jobs::is_job_key;
+use super::walk::shared::SharedProgram;
 use crate::types::spelling::nearest;
 
 impl SpecReader<'_> {
     /// Reads the keys of the current member.
     pub fn member(&mut self, fields: TableEntries<'_>, kind: MemberKind) -> MemberKeys {
-        let mut member = MemberKeys::default();
+        let mut member = MemberKeys {
+            supervises: matches!(kind, MemberKind::Root | MemberKind::Supervisor),
+            ..MemberKeys::default()
+        };
         let zone_above = self.zone.clone();
-        if matches!(kind, MemberKind::Root | MemberKind::Supervisor) {
+        if member.supervises {
             self.pass_zone_on(fields);
         }
-        for entry in fields.entries() {
-            let Some(key) = kind.keys().find(|key| key.name == entry.key) else {
-                self.findings.push(not_a_key_of(kind, entry));
-                continue;
-            };
-            self.places.key(&self.at, entry.key.clone(), entry);
-            (key.read)(self, &entry.element, &mut member);
+        for entry in fields.entries().iter().filter(|entry| entry.key != "children") {
+            self.member_key(entry, kind, &mut member);
+        }
+        self.inherit_program(fields, &mut member);
+        if let Some(children) = fields.entry("children") {
+            let shared_above = self.shared.replace(SharedProgram::of(&member));
+            self.member_key(children, kind, &mut member);
+            self.shared = shared_above;
         }
         self.zone = zone_above;
         self.collect_policies(&member);
         member
+    }
+
+    fn member_key(&mut self, entry: &KeyValue, kind: MemberKind, member: &mut MemberKeys) {
+        let Some(key) = kind.keys().find(|key| key.name == entry.key) else {
+            self.findings.push(not_a_key_of(kind, entry));
+            return;
+        };
+        self.places.key(&self.at, entry.key.clone(), entry);
+        (key.read)(self, &entry.element, member);
     }
 
     /// Reads the table that the current member has under the key `name`.

@@ -11,6 +11,7 @@ use super::duration;
 use super::mistake::RawMistake;
 use super::places::Places;
 use super::sources::FileSources;
+use super::walk::shared::SharedProgram;
 use crate::types::ids::{Path, TreeName};
 use crate::types::spec::TreePolicies;
 use crate::types::spelling;
@@ -37,6 +38,10 @@ pub(super) struct SpecReader<'t> {
     pub zone: Option<Arc<str>>,
     /// The bytes of the defaults that were copied into processes so far.
     pub inherited_bytes: usize,
+    /// What the supervisor of the current member gives to it.
+    pub shared: Option<SharedProgram>,
+    /// The processes and pools to which `network = "host"` applies.
+    pub on_host_network: BTreeSet<Path>,
 }
 
 /// The entries of a table.
@@ -75,6 +80,8 @@ impl<'t> SpecReader<'t> {
             has_old_defaults: false,
             zone: None,
             inherited_bytes: 0,
+            shared: None,
+            on_host_network: BTreeSet::new(),
         }
     }
 
@@ -121,6 +128,11 @@ impl<'t> SpecReader<'t> {
             self.wrong(element, "true or false");
         }
         value
+    }
+
+    /// Reads a boolean whose field stores the opposite, because the key is true by default.
+    pub fn negated(&mut self, element: &Element) -> Option<bool> {
+        self.boolean(element).map(|value| !value)
     }
 
     /// The value if it is an integer. This records no mistake.

@@ -47,7 +47,7 @@ pub(super) fn substitute(
         None => {}
     }
     for name in Vec::from_iter(given.keys().filter(|name| !filler.values.contains_key(*name))) {
-        filler.unknown(&place, name, "--var sets");
+        filler.unknown(&place, name, "--var or --var-file sets");
     }
     if filler.findings.is_empty() {
         entries

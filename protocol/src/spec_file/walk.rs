@@ -28,6 +28,7 @@ mod policies;
 mod ports;
 mod process;
 mod schedules;
+pub(super) mod shared;
 mod template;
 
 /// Builds and validates the tree that the document describes. The error lists every mistake.
@@ -102,6 +103,7 @@ pub(super) fn tree(
             bundle,
             packages,
             has_old_defaults: reader.has_old_defaults,
+            on_host_network: reader.on_host_network,
         })
     } else {
         Err(findings)
@@ -221,10 +223,7 @@ impl SpecReader<'_> {
     }
 
     fn kind(&mut self, fields: TableEntries<'_>, span: &TextSpan) -> MemberKind {
-        match (
-            fields.entry("command").or(fields.entry("image")),
-            fields.entry("children"),
-        ) {
+        match (fields.entry("command"), fields.entry("children")) {
             (Some(_), None) => MemberKind::Process,
             (None, Some(_)) => MemberKind::Supervisor,
             (Some(command), Some(children)) => {
@@ -240,6 +239,7 @@ impl SpecReader<'_> {
             }
             (None, None) if is_misspelled(fields, "command") => MemberKind::Process,
             (None, None) if is_misspelled(fields, "children") => MemberKind::Supervisor,
+            (None, None) if self.has_image(fields) => MemberKind::Process,
             (None, None) => {
                 let place = fields.get("id").map_or(span, |element| &element.span);
                 let what =

@@ -98,7 +98,10 @@ fn single_values(keys: Keys) -> BTreeMap<String, String> {
                         .as_object_mut()
                         .and_then(|file| file.remove("to"))
                         .unwrap_or_default();
-                    let name = format!("{key}.{}", to.as_str().unwrap_or_default());
+                    let name = match to.as_str() {
+                        None | Some("" | ".") => key.to_owned(),
+                        Some(to) => format!("{key}.{to}"),
+                    };
                     values.entry(name).or_insert_with(String::new).push_str(&summary(file));
                 }
             }
@@ -119,6 +122,9 @@ fn single_values(keys: Keys) -> BTreeMap<String, String> {
 /// A file or package with a short checksum.
 fn summary(mut entry: Value) -> String {
     if let Some(table) = entry.as_object_mut() {
+        if let Some(Value::String(digest)) = table.get_mut("digest") {
+            digest.truncate("sha256:".len() + 12);
+        }
         let of_pieces = table
             .remove("pieces")
             .map(|all| crate::types::checksum::Checksum::of(all.to_string().as_bytes()).to_string());

@@ -36,7 +36,7 @@ pub enum PlannedChange {
     RevertKeepingSizes {
         /// The tree to revert.
         tree: TreeName,
-        /// The number of the spec to revert to. `None` means the spec before the current one.
+        /// The number of the spec to revert to. `None` means the last good spec.
         to: Option<u64>,
         /// What happens to the messages of current mailboxes that the older spec does not have.
         leftover: Leftover,

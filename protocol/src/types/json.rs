@@ -1,15 +1,18 @@
 //! The JSON types that `--output json` and the HTTP API share. A type is defined here only if its JSON differs from the
 //! struct that nodes send.
 
+mod health;
+
 use serde::Serialize;
 use utoipa::ToSchema;
 
+pub use self::health::TreeRowJson;
 use crate::types::ids::{Incarnation, NodeName, Path, TokenName};
 use crate::types::keyed::Marks;
 use crate::types::left_data::LeftData;
 use crate::types::mail::{DeadLetterRow, Duplicates, MessageRow, Sent, Shown};
 use crate::types::message::{Difference, DifferenceKind, LogLine, ViewAge};
-use crate::types::problem::Problem;
+use crate::types::problem::{NO_LEADER, Problem};
 use crate::types::trouble::Trouble;
 use crate::types::view::{BuildRow, ClusterRow, EventRow, MemberRow, NodeRow, TreeRow, VoterRow};
 
@@ -25,6 +28,25 @@ pub struct StatusJson {
     pub trees: Vec<TreeRow>,
     /// The age of the oldest part of this answer.
     pub view: ViewAge,
+}
+
+impl StatusJson {
+    /// Adds the problems, which were read after the rest with this view. The status then never has both a leader and
+    /// the problem that none answers.
+    pub fn add_problems(&mut self, mut problems: Vec<Problem>, view: &ViewAge) {
+        if view.confirmed {
+            // A leader of release 0.8 lists this problem in its first second.
+            problems.retain(|problem| problem.kind != NO_LEADER);
+        }
+        if problems.iter().any(|problem| problem.kind == NO_LEADER) {
+            if self.view.confirmed {
+                self.view = view.clone();
+            }
+            self.view.leader = None;
+            self.cluster.leader = None;
+        }
+        self.cluster.problems = Some(problems);
+    }
 }
 
 /// Picks the least fresh of three query answers, given their ages. An answer that the leader has not confirmed as

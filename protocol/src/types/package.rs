@@ -125,6 +125,9 @@ pub struct Image {
     /// Whether the spec names SIGTERM as its stop signal. Otherwise that default stands for the image's `STOPSIGNAL`.
     #[serde(default, with = "added::ImageSigterm")]
     pub stops_with_sigterm: bool,
+    /// Set if a client has pulled the archive from a registry. Nodes do not use it.
+    #[serde(default, with = "added::ImageOrigin")]
+    pub origin: Option<ImageOrigin>,
 }
 
 impl Image {
@@ -135,7 +138,36 @@ impl Image {
             mounts: Vec::new(),
             args: None,
             stops_with_sigterm: false,
+            origin: None,
         }
+    }
+}
+
+/// The place of an image in a registry.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ImageOrigin {
+    /// The name as the spec gives it, such as `postgres:17`.
+    pub name: String,
+    /// The digest for which the name stood when the image was pulled.
+    pub digest: Option<Checksum>,
+}
+
+impl ImageOrigin {
+    /// The image with this name and digest.
+    pub fn new(name: String, digest: Option<Checksum>) -> Self {
+        Self { name, digest }
+    }
+}
+
+/// The architecture of this machine, under the name that Go and OCI images use.
+pub fn own_architecture() -> &'static str {
+    match std::env::consts::ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        "powerpc64" if cfg!(target_endian = "little") => "ppc64le",
+        "powerpc64" => "ppc64",
+        same => same,
     }
 }
 

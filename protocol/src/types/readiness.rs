@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use crate::types::deploy::Deployment;
 use crate::types::ids::Path;
+use crate::types::spec::TreeSpec;
 use crate::types::view::settled::Settled;
 
 /// How long all children must stay ready before a wait succeeds. A child without a readiness check counts as ready as
-/// soon as it starts, so a child in a crash loop would otherwise end the wait.
-const HOLD: Duration = Duration::from_millis(500);
+/// soon as it starts, so a child in a crash loop would otherwise end the wait. The rules mark a spec as good after the same
+/// time, so another value needs a new version of them.
+pub const HOLD: Duration = Duration::from_millis(500);
 
 /// Decides from repeated polls of one path whether a wait for its children is over.
 #[derive(Debug)]
@@ -67,6 +69,14 @@ impl ReadinessWatch {
             None => format!("; missing: {}", settled.missing.join("; ")),
         };
         ReadinessVerdict::NotYet(format!("{} of {} ready{rest}", settled.ready, settled.configured))
+    }
+}
+
+impl TreeSpec {
+    /// The longest `update.healthy_for`. A new tree must stay whole for this long, because no update watches it.
+    pub fn longest_healthy_for(&self) -> Duration {
+        let policies = self.policies.update.values();
+        policies.map(|policy| policy.healthy_for).max().unwrap_or_default()
     }
 }
 

@@ -321,6 +321,9 @@ pub struct ProcessSpec {
     /// refuse an archive with a flaw, accept xz, and use the image's stop signal. The cluster fills it in.
     #[serde(default, with = "added::NewArchives")]
     pub has_new_archives: bool,
+    /// Whether the main process gets the stop signal without its group, as `stop_group = false` requests.
+    #[serde(default, with = "added::StopGroupKey")]
+    pub stops_only_main: bool,
 }
 
 /// A program and its arguments.
@@ -618,6 +621,7 @@ impl ProcessSpec {
             same_port: false,
             expand_env: false,
             has_new_archives: false,
+            stops_only_main: false,
             exec: None,
         }
     }

@@ -50,7 +50,8 @@ pub enum State {
     Unreachable,
 }
 
-/// The health of a member in one word. New variants are appended, so their order does not rank them.
+/// Sums up the runs of a member, without regard to the list of problems. New variants are appended, so their order does
+/// not rank them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
@@ -87,7 +88,7 @@ pub struct TreeRow {
     pub kind: Kind,
     /// The current state of the member.
     pub state: State,
-    /// The health of the member in one word.
+    /// Sums up the runs of the member, without regard to the list of problems.
     pub verdict: Verdict,
     /// The node of the current run.
     pub node: Option<NodeName>,
@@ -140,7 +141,8 @@ pub struct SpecRow {
     pub current: bool,
     /// Whether a revert without a number restores this spec.
     pub previous: bool,
-    /// Whether all rolling updates of this spec have finished at some time.
+    /// Whether the spec is good: its updates have finished, its children were ready, its jobs have succeeded, and it
+    /// has spent no restart budget in its first minute.
     pub complete: bool,
 }
 

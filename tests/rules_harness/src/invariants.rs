@@ -15,6 +15,7 @@ use pando_supervision::state::events::EVENTS_KEPT;
 use pando_supervision::state::history::HISTORY_KEPT;
 
 mod drains;
+mod good_specs;
 mod groups;
 pub(crate) mod homes;
 mod jobs;
@@ -22,6 +23,7 @@ mod keys;
 mod mail;
 mod on_demand;
 mod policies;
+pub(crate) mod ports;
 mod steps;
 
 pub(crate) use policies::has_its_turn;
@@ -46,7 +48,12 @@ pub fn check(cluster: &Cluster) -> Result<(), Vec<Broken>> {
 type Invariant = fn(&Cluster) -> Result<(), Broken>;
 
 /// Every invariant of one state, by its name.
-const ALL: [(&str, Invariant); 45] = [
+const ALL: [(&str, Invariant); 47] = [
+    (
+        "a spec is judged as a wait would",
+        good_specs::a_spec_is_judged_as_a_wait_would,
+    ),
+    ("a revert prefers a good spec", good_specs::a_revert_prefers_a_good_spec),
     (
         "the indexes match the state",
         pando_supervision::check::the_indexes_match_the_state,

@@ -28,6 +28,7 @@ pub mod picture;
 pub mod places;
 pub mod planned;
 pub mod policies;
+pub mod ports;
 pub mod recovery;
 pub mod replay;
 pub mod returns;

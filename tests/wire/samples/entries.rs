@@ -36,6 +36,7 @@ pub fn batches() -> Vec<Batch> {
                 Enforcement {
                     abilities: Default::default(),
                     cgroup_problem: Some("none".into()),
+                    architecture: None,
                 }
                 .into(),
             ),

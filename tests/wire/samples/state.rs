@@ -230,6 +230,7 @@ fn member(body: Body) -> Member {
         operator: None,
         free_restarts: Default::default(),
         downtime: None,
+        repaired_at: None,
         handover: None,
         exits: Default::default(),
         restart: Restart::Permanent,

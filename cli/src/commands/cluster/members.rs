@@ -11,6 +11,10 @@ use crate::connection::{Connection, Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::{self, Cell, OutputFormat, Style, Table};
+use crate::waiting::{self, WaitFlags, WaitProgress, described};
+
+/// The leader promotes a learner that is at most this many entries behind. In a busy cluster, the lag is seldom zero.
+const CAUGHT_UP: u64 = 1_000;
 
 /// Voters, which hold the log and count for majorities, and learners, which only hold it
 #[derive(Debug, Args)]
@@ -25,12 +29,16 @@ pub struct MembersCommand {
 #[derive(Debug, Subcommand)]
 enum MembersSubcommand {
     /// Adds a node as a learner; the node must have been started with --join
+    #[command(mut_arg("wait", described("Wait until the learner has caught up")))]
+    #[command(mut_arg("timeout", described("How long --wait waits [default: 60s]")))]
     Add {
         /// The node, as in its certificate
         name: NodeName,
         /// The address at which other nodes reach it (its --advertise)
         #[arg(value_name = "HOST:PORT", value_parser = input::address)]
         address: String,
+        #[command(flatten)]
+        waiting: WaitFlags,
     },
     /// Promotes a learner to voter; the learner must have caught up
     Promote {
@@ -50,7 +58,9 @@ impl MembersCommand {
         let Self { change, reading } = self;
         let change = match change {
             None => return show(target, reading).await,
-            Some(MembersSubcommand::Add { name, address }) => MemberChange::Add { name, address },
+            Some(MembersSubcommand::Add { name, address, waiting }) => {
+                return add(target, MemberChange::Add { name, address }, waiting).await;
+            }
             Some(MembersSubcommand::Promote { name }) => MemberChange::Promote(name),
             Some(MembersSubcommand::Remove { name }) => MemberChange::Remove(name),
         };
@@ -61,6 +71,32 @@ impl MembersCommand {
         })
         .await
     }
+}
+
+async fn add(target: &Target, change: MemberChange, flags: WaitFlags) -> Result<(), Failure> {
+    let name = change.name();
+    with(target, async |connection| {
+        let wait = flags.begin(connection);
+        let changed = connection.change_members(change.clone()).await?;
+        output::emit(&outcome(&change, &changed, false))?;
+        if !wait.is_wanted {
+            return Ok(());
+        }
+        let poll = async || {
+            let rows = connection.members(Freshness::Linearizable).await?.confirmed()?;
+            let has_caught_up =
+                |row: &MemberRow| row.lag.is_some_and(|lag| lag <= CAUGHT_UP) && row.answers == Some(true);
+            if rows.iter().any(|row| row.name == *name && has_caught_up(row)) {
+                return Ok(WaitProgress::There(()));
+            }
+            Ok(WaitProgress::NotYet(
+                "it is behind or silent: see `pando cluster members`".into(),
+            ))
+        };
+        waiting::until(&format!("{name} to catch up"), wait.begun, wait.limit.time(), poll).await?;
+        output::emit(&format!("{name} has caught up\n"))
+    })
+    .await
 }
 
 /// Whether a node is known to be up. The change has already been made, so a failed query is not an error.

@@ -17,6 +17,7 @@ use crate::connection::with;
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::{self, OutputFormat};
+use crate::waiting::{WaitFlags, described};
 use crate::{human, stderr, timestamp, values};
 
 /// Saves, inspects and restores backups
@@ -48,12 +49,22 @@ enum SnapshotSubcommand {
     /// Restores a backup into a running cluster that is empty and starts its trees, or brings back one deleted tree
     ///
     /// Stop the cluster that the backup comes from first. Otherwise every child runs twice.
+    #[command(mut_arg(
+        "wait",
+        described("Wait until the restored trees are whole; with --tree, nothing starts")
+    ))]
+    #[command(mut_arg(
+        "timeout",
+        described("How long --wait waits once the backup is restored [default: 60s]")
+    ))]
     Restore {
         /// The backup, or - for standard input
         file: PathBuf,
         /// Restore only this tree with its mailboxes. The cluster may run other trees, and this one arrives stopped
         #[arg(long, value_parser = values::tree_name)]
         tree: Option<TreeName>,
+        #[command(flatten)]
+        waiting: WaitFlags,
     },
 }
 
@@ -81,7 +92,9 @@ impl SnapshotCommand {
                 file,
                 output: OutputFormat::Json,
             } => output::emit_json(&verified(&file)?.summary),
-            SnapshotSubcommand::Restore { file, tree: Some(tree) } => {
+            SnapshotSubcommand::Restore {
+                file, tree: Some(tree), ..
+            } => {
                 let mut backup = verified(&file)?.only(tree.clone());
                 with(target, async |connection| {
                     restore::restore(connection, &file, &mut backup).await
@@ -93,7 +106,11 @@ impl SnapshotCommand {
                     timestamp::to_second(backup.summary.saved_at)
                 ))
             }
-            SnapshotSubcommand::Restore { file, tree: None } => {
+            SnapshotSubcommand::Restore {
+                file,
+                tree: None,
+                waiting,
+            } => {
                 let mut backup = verified(&file)?;
                 with(target, async |connection| {
                     restore::restore(connection, &file, &mut backup).await
@@ -102,7 +119,14 @@ impl SnapshotCommand {
                 output::emit(&format!(
                     "restored {}\n`pando tree` shows how the children start\n",
                     contents(&backup.summary)
-                ))
+                ))?;
+                if !waiting.wait {
+                    return Ok(());
+                }
+                with(target, async |connection| {
+                    restore::until_whole(connection, waiting).await
+                })
+                .await
             }
         }
     }

@@ -19,7 +19,7 @@ use super::walk;
 use crate::commands::certs;
 use crate::commands::dashboard::PageGateway;
 use crate::connection::{Connection, unconfirmed};
-use crate::context::{Context, Contexts, Environment};
+use crate::context::{Context, Contexts, Environment, warn_if_overridden};
 use crate::exit::Failure;
 use crate::waiting::{self, WaitProgress};
 use crate::{output, stderr};
@@ -39,6 +39,7 @@ pub async fn run(
     let served = match cluster.start_all() {
         Ok(()) => {
             serve(&mut cluster, &listener, &mut stop, &context, || {
+                warn_if_overridden(context_name, environment);
                 Contexts::remember(&context_file, context_name, context.clone())
             })
             .await

@@ -90,6 +90,10 @@ fn compose(
     for (step, why) in steps {
         text.push_str(&format!("  {pando} {step:width$}   {why}\n"));
     }
+    text.push_str("\nRun your own program, from its folder:\n\n");
+    text.push_str(&format!(
+        "  {pando} init --port 8080 -- python3 app.py\n  {pando} apply --wait\n"
+    ));
     text.push_str("\nCtrl-C here stops everything.\n");
     text
 }
@@ -218,6 +222,11 @@ Try, in another terminal:
   pando dev start n2                     bring it back
   pando dev kill n1                      kill the leader: another takes over, the tree lives on
   pando events --after 0                 read the whole story
+
+Run your own program, from its folder:
+
+  pando init --port 8080 -- python3 app.py
+  pando apply --wait
 
 Ctrl-C here stops everything.
 ";

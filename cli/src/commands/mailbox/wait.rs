@@ -13,7 +13,7 @@ use crate::connection::{unconfirmed, with};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::{self, OutputFormat};
-use crate::waiting::{self, WaitProgress};
+use crate::waiting::{self, FailedWait, WaitProgress};
 use crate::{human, values};
 
 /// Waits until no message waits or is in flight; dead letters and scheduled messages do not count
@@ -43,7 +43,7 @@ impl Wait {
         let goal = format!("{path} to be empty");
         let mut finished = 0;
         let rows = with(target, async |connection| {
-            waiting::until(&goal, begun, timeout.unwrap_or(STALL_LIMIT), async || {
+            let waited = waiting::until(&goal, begun, timeout.unwrap_or(STALL_LIMIT), async || {
                 let read = connection
                     .mailboxes(Some(path.clone()), Freshness::Linearizable)
                     .await?;
@@ -62,7 +62,8 @@ impl Wait {
                     Some(rest) => WaitProgress::NotYet(rest),
                 })
             })
-            .await
+            .await;
+            FailedWait::new(connection, &path).explain(waited).await
         })
         .await?;
         match (output, rows.iter().map(|row| row.dead).sum()) {

@@ -17,7 +17,7 @@ use super::staying::{names, staying_on};
 use crate::connection::{Connection, unconfirmed, with};
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::waiting::WaitProgress;
+use crate::waiting::{FailedWait, WaitProgress};
 use crate::{human, output, waiting};
 
 /// Moves a node's children to other nodes as soon as there is room, and gives the node no new work
@@ -33,8 +33,8 @@ pub struct Drain {
     /// The node
     node: NodeName,
     /// How long to wait for the node to be empty; the drain itself continues after that
-    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = human::parse_duration)]
-    deadline: Duration,
+    #[arg(long, alias = "deadline", value_name = "DURATION", default_value = "5m", value_parser = human::parse_duration)]
+    timeout: Duration,
     /// Wait until the drain is done (the default)
     #[arg(long, overrides_with = "no_wait")]
     wait: bool,
@@ -51,7 +51,7 @@ impl Drain {
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self {
             node,
-            deadline,
+            timeout,
             wait: _,
             no_wait,
             allow_staying,
@@ -61,8 +61,8 @@ impl Drain {
             let changed = connection.change(Change::Drain(node.clone())).await?;
             let moving: BTreeSet<Path> = changed
                 .differences
-                .into_iter()
-                .map(|difference| difference.path)
+                .iter()
+                .map(|difference| difference.path.clone())
                 .collect();
             if no_wait {
                 connection.let_reads_wait_for_leader();
@@ -81,10 +81,17 @@ impl Drain {
                 return output::emit(&text);
             }
             let what = format!("{node} to be empty");
-            let moved = waiting::until(&what, started, deadline, async || {
-                poll(connection, &node, &moving).await
-            })
-            .await?;
+            let mut waited =
+                waiting::until(&what, started, timeout, async || poll(connection, &node, &moving).await).await;
+            if waited.is_err()
+                && let Some(child) = first_unready(connection, &moving).await
+            {
+                waited = FailedWait::new(connection, &child)
+                    .after(&changed)
+                    .explain(waited)
+                    .await;
+            }
+            let moved = waited?;
             warn_of_slow_stops(connection, &node, &moved.staying).await;
             if moved.staying.is_empty() {
                 return output::emit(&format!("{node} is drained: nothing runs there, and {moved}\n"));
@@ -102,6 +109,17 @@ impl Drain {
         })
         .await
     }
+}
+
+/// A child that was to move, and is not ready.
+async fn first_unready(connection: &Connection, moving: &BTreeSet<Path>) -> Option<Path> {
+    let rows = waiting::look_briefly(connection.tree(None, Freshness::Linearizable))
+        .await?
+        .value;
+    let unready = rows
+        .into_iter()
+        .find(|row| moving.contains(&row.path) && row.alive < row.configured)?;
+    Some(unready.path)
 }
 
 /// What became of the children that were to move.

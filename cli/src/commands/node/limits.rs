@@ -28,6 +28,7 @@ pub fn render(rows: &[NodeRow], colour: bool) -> String {
         let Enforcement {
             abilities,
             cgroup_problem,
+            architecture: _,
         } = row.enforces.as_deref().cloned().unwrap_or_default();
         let NodeAbilities {
             memory,

@@ -113,6 +113,7 @@ impl Model {
             }
             KeyCode::Tab => self.pane = self.pane.turn(true),
             KeyCode::BackTab => self.pane = self.pane.turn(false),
+            KeyCode::Char('p') => self.open(Overlay::Problems),
             KeyCode::Char('?') => self.open(Overlay::Help),
             KeyCode::Char('/') => self.is_typing = true,
             KeyCode::Enter | KeyCode::Char('e') => self.open_details(),

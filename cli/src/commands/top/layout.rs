@@ -12,6 +12,8 @@ const ROWS_FOR_ALL: u16 = 30;
 const ROWS_FOR_EVENTS: u16 = 16;
 /// Events beside one pane, with their heading.
 const EVENTS_BESIDE: u16 = 5;
+/// The problems take at most one row in this many.
+const ROWS_PER_PROBLEM: u16 = 6;
 /// Wider texts are hard to read.
 const WIDEST_SHEET: u16 = 120;
 
@@ -20,6 +22,8 @@ const WIDEST_SHEET: u16 = 120;
 pub struct ScreenLayout {
     /// What all of it is.
     pub header: Rect,
+    /// One line for each of the worst problems.
+    pub problems: Rect,
     /// The panes that are shown, from above.
     pub panes: Vec<(Pane, Rect)>,
     /// The line with the keys or the last notice.
@@ -31,19 +35,27 @@ pub fn of(model: &Model) -> ScreenLayout {
     let (columns, rows) = model.size;
     let header = Rect::new(0, 0, columns, rows.min(1));
     let footer = Rect::new(0, rows.saturating_sub(1), columns, u16::from(rows > 1));
-    let body = rows.saturating_sub(2);
+    let count = model.problems.as_ref().map_or(0, Vec::len);
+    let height = u16::try_from(count).unwrap_or(u16::MAX).min(rows / ROWS_PER_PROBLEM);
+    let problems = Rect::new(0, header.bottom(), columns, height);
+    let body = rows.saturating_sub(2 + height);
     let heights = if rows >= ROWS_FOR_ALL {
         all(model, body)
     } else {
         one(model, rows, body)
     };
     let mut panes = Vec::new();
-    let mut y = header.bottom();
+    let mut y = problems.bottom();
     for (pane, height) in heights {
         panes.push((pane, Rect::new(0, y, columns, height)));
         y += height;
     }
-    ScreenLayout { header, panes, footer }
+    ScreenLayout {
+        header,
+        problems,
+        panes,
+        footer,
+    }
 }
 
 /// How many lines of a pane are shown at once.
@@ -69,9 +81,12 @@ pub fn sheet(model: &Model, sheet: &Sheet) -> (Rect, Vec<String>) {
     let wanted = match sheet.overlay {
         // What is asked again and again changes its length, and would jump.
         Overlay::Logs { .. } | Overlay::Explain(..) => most,
-        Overlay::Help | Overlay::Mailbox(_) | Overlay::Node(_) | Overlay::Message { .. } | Overlay::Question(_) => {
-            u16::try_from(lines.len() + 2).unwrap_or(u16::MAX)
-        }
+        Overlay::Help
+        | Overlay::Problems
+        | Overlay::Mailbox(_)
+        | Overlay::Node(_)
+        | Overlay::Message { .. }
+        | Overlay::Question(_) => u16::try_from(lines.len() + 2).unwrap_or(u16::MAX),
     };
     let height = wanted.min(most);
     let area = Rect::new((columns - width) / 2, (rows - height) / 2, width, height);

@@ -4,9 +4,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use pando_protocol::health::HealthReport;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::mail::MailboxRow;
 use pando_protocol::message::ViewAge;
+use pando_protocol::problem::{NO_LEADER, Problem};
 use pando_protocol::view::{EventRow, NodeRow, TreeRow};
 use tokio::time::Instant;
 
@@ -26,7 +28,7 @@ const QUIET: Duration = Duration::from_secs(3);
 /// A part of the screen, in the order in which Tab goes through them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pane {
-    /// Trees with verdicts.
+    /// Trees with the health of each member.
     Tree,
     /// Mailboxes.
     Mailboxes,
@@ -52,12 +54,18 @@ impl Pane {
 pub struct Model {
     /// Only what lies at and below it is shown of trees and mailboxes.
     pub root: Option<Path>,
+    /// Names the cluster, if the user has several.
+    pub context: Option<String>,
     /// Columns and rows of the terminal.
     pub size: (u16, u16),
     /// The pane that keys are for.
     pub pane: Pane,
     /// Members.
     pub tree: List<TreeRow>,
+    /// The health of the members.
+    pub health: HealthReport,
+    /// The problems, the worst first. It is `None` until a node has listed them.
+    pub problems: Option<Vec<Problem>>,
     /// What is drawn before the name of each member that is shown.
     pub stems: Vec<String>,
     /// Supervisors of which only the line of their own is shown.
@@ -99,9 +107,12 @@ impl Model {
     pub fn new(root: Option<Path>, is_stale_fine: bool, now: Instant) -> Self {
         Self {
             root,
+            context: None,
             size: (80, 24),
             pane: Pane::Tree,
             tree: List::default(),
+            health: HealthReport::default(),
+            problems: None,
             stems: Vec::new(),
             folded: BTreeSet::new(),
             mailboxes: List::default(),
@@ -129,12 +140,22 @@ impl Model {
             Update::Tree(answer) => {
                 let asked = answer.asked;
                 let Some(read) = self.accept_answer(answer, now) else {
+                    self.health = HealthReport::default();
                     return;
                 };
                 self.seen = Some((asked, read.view));
                 let shown = self.members_shown(&read.value);
                 self.tree.arrange(read.value, shown);
                 self.draw_stems();
+            }
+            Update::Health(health) => self.health = health,
+            Update::Problems(answer) => {
+                let Ok(Read { mut value, view }) = answer.result else {
+                    return;
+                };
+                // A leader of release 0.8 lists this problem in its first second.
+                value.retain(|problem| problem.kind != NO_LEADER || !view.confirmed);
+                self.problems = Some(value);
             }
             Update::Mailboxes(answer) => {
                 let Some(read) = self.accept_answer(answer, now) else {
@@ -204,6 +225,11 @@ impl Model {
     /// The leader, as far as it is known.
     pub fn leader(&self) -> Option<&NodeName> {
         self.seen.as_ref().and_then(|(_, view)| view.leader.as_ref())
+    }
+
+    /// Whether the last answer came from a node without a leader, which does not know who is up.
+    pub fn lacks_leader(&self) -> bool {
+        self.seen.as_ref().is_some_and(|(_, view)| !view.has_leader())
     }
 
     /// How old the picture of the trees is; `None` before there is one.

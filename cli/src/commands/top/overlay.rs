@@ -16,6 +16,8 @@ const LINES_KEPT: usize = 1_000;
 pub enum Overlay {
     /// The keys.
     Help,
+    /// All problems, with what to do about them.
+    Problems,
     /// Why a member is as it is.
     Explain(Path, Option<Result<Box<Explanation>, String>>),
     /// What a member writes.
@@ -81,9 +83,12 @@ impl Sheet {
         match &self.overlay {
             Overlay::Explain(path, _) => Watched::Explain(path.clone()),
             Overlay::Logs { path, .. } => Watched::Logs(path.clone()),
-            Overlay::Help | Overlay::Mailbox(_) | Overlay::Node(_) | Overlay::Message { .. } | Overlay::Question(_) => {
-                self.below.as_ref().map_or(Watched::Nothing, |below| below.watched())
-            }
+            Overlay::Help
+            | Overlay::Problems
+            | Overlay::Mailbox(_)
+            | Overlay::Node(_)
+            | Overlay::Message { .. }
+            | Overlay::Question(_) => self.below.as_ref().map_or(Watched::Nothing, |below| below.watched()),
         }
     }
 

@@ -1,6 +1,7 @@
 //! The title and text of each overlay.
 
 use pando_protocol::ids::NodeName;
+use pando_protocol::safe_text::one_line;
 use pando_protocol::view::TreeRow;
 
 use super::model::Model;
@@ -12,6 +13,7 @@ impl Sheet {
     pub fn title(&self) -> String {
         match &self.overlay {
             Overlay::Help => "Keys".into(),
+            Overlay::Problems => "Problems".into(),
             Overlay::Explain(path, _) => format!("Explain {path}"),
             Overlay::Logs { path, remark, .. } => {
                 let remark = remark.as_ref().map(|remark| format!(": {remark}")).unwrap_or_default();
@@ -28,8 +30,9 @@ impl Sheet {
     pub fn text(&self, model: &Model) -> String {
         match &self.overlay {
             Overlay::Help => HELP.into(),
+            Overlay::Problems => problems(model),
             Overlay::Explain(_, None) => "asking …".into(),
-            Overlay::Explain(_, Some(Ok(explanation))) => explain::render(explanation, false),
+            Overlay::Explain(_, Some(Ok(explanation))) => explain::render(explanation, &model.health, false),
             Overlay::Explain(_, Some(Err(why))) => why.clone(),
             Overlay::Logs { lines, .. } if lines.is_empty() => "no output was written, or none has arrived yet".into(),
             Overlay::Logs { lines, .. } => {
@@ -45,19 +48,39 @@ impl Sheet {
             Overlay::Message { text, .. } => text.clone(),
             Overlay::Question(operation) => {
                 let consequence = operation.consequence(model.tree.rows(), model.nodes.rows());
-                format!("{consequence}\n\nDo it? y: yes, n: no")
+                let place = model
+                    .context
+                    .as_ref()
+                    .map(|name| format!(" in {name}"))
+                    .unwrap_or_default();
+                format!("{consequence}\n\nDo it{place}? y: yes, n: no")
             }
         }
     }
+}
+
+fn problems(model: &Model) -> String {
+    let Some(problems) = &model.problems else {
+        return "no node has listed the problems".into();
+    };
+    if problems.is_empty() {
+        return "there is no problem".into();
+    }
+    let mut text = String::new();
+    for problem in problems {
+        let severity = problem.severity.as_str();
+        text += &format!("{severity}: {}\n  {}\n", problem.summary(), one_line(&problem.action));
+    }
+    text
 }
 
 fn what_runs_on(node: &NodeName, model: &Model) -> String {
     let runs = |row: &&TreeRow| row.node.as_ref() == Some(node);
     let mut text = String::new();
     for row in model.tree.rows().iter().filter(runs) {
-        let state = tree::state_name(row.state);
-        let verdict = tree::verdict_name(row.verdict);
-        text.push_str(&format!("{}  {state}, {verdict}\n", row.path));
+        let health = model.health.of(row);
+        let state = tree::shown_state(row, health);
+        text.push_str(&format!("{}  {state}, {}\n", row.path, health.word()));
     }
     match (text.is_empty(), &model.root) {
         (true, None) => format!("nothing runs on {node}"),
@@ -72,6 +95,7 @@ Tab, Shift-Tab      another pane
 j k, arrows         choose a line; Page Up, Page Down, Home (g), End (G) go further
 h, left, right      in the tree: fold and unfold what lies below (also Space)
 Enter, e            explain a member, show a mailbox's ledger and workers, or list a node's children
+p                   list all problems, and what to do about them
 l                   follow the member's output
 r                   restart the member (asks first)
 d                   drain the node (asks first)

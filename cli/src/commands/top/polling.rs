@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use pando_protocol::health::HealthScope;
 use pando_protocol::ids::Path;
 use pando_protocol::message::{Call, Freshness, Item};
 use tokio::sync::{mpsc, watch};
@@ -11,7 +12,7 @@ use super::model::EVENTS_KEPT;
 use super::operation::KeyOperation;
 use super::updates::{Polled, Update, Watched};
 use crate::commands::logs::{self, LogLayout};
-use crate::connection::{Connection, Read};
+use crate::connection::{Connection, Read, is_too_old};
 use crate::exit::{Code, Failure};
 
 /// Uptimes grow without events: asked at least this often.
@@ -46,7 +47,17 @@ pub async fn run(
 ) -> Result<(), Failure> {
     let (happened, happens) = watch::channel(0);
     let Scope { root, freshness } = &scope;
-    let tree = async || connection.usage(root.clone(), *freshness).await;
+    let tree = async || {
+        let read = connection.usage(root.clone(), *freshness).await?;
+        let health = connection.health(HealthScope::Tree(root.clone()), &read.view).await;
+        // `poll` notices if nobody receives updates any more.
+        _ = updates.send(Update::Health(health)).await;
+        Ok(read)
+    };
+    let problems = async || match connection.problems_at(root.clone(), *freshness).await {
+        Err(failure) if is_too_old(&failure) => std::future::pending().await,
+        answer => answer,
+    };
     let mailboxes = async || connection.mailboxes(root.clone(), *freshness).await;
     let nodes = async || connection.nodes(*freshness).await;
     let endpoint = || connection.endpoint().to_owned();
@@ -56,6 +67,7 @@ pub async fn run(
         () = follow_watched(connection, scope.freshness, watched, &updates) => Ok(()),
         () = listen(connection, root.as_ref(), &happened, &updates) => Ok(()),
         over = poll(tree, &endpoint, Update::Tree, happens.clone(), &updates) => over,
+        over = poll(problems, &endpoint, Update::Problems, happens.clone(), &updates) => over,
         over = poll(nodes, &endpoint, Update::Nodes, happens.clone(), &updates) => over,
         over = poll(mailboxes, &endpoint, Update::Mailboxes, happens, &updates) => over,
     }

@@ -31,7 +31,12 @@ const TICK: Duration = Duration::from_secs(1);
 const UPDATES_WAITING: usize = 64;
 
 /// Shows the cluster until the operator quits. The terminal is as before then, also after a signal or a panic.
-pub async fn run(connection: &Connection, root: Option<Path>, freshness: Freshness) -> Result<(), Failure> {
+pub async fn run(
+    connection: &Connection,
+    root: Option<Path>,
+    context: Option<String>,
+    freshness: Freshness,
+) -> Result<(), Failure> {
     let signals = Signals::new()?;
     // It has a panic hook restore the terminal before the panic is printed.
     let mut terminal = ratatui::try_init().map_err(|error| {
@@ -39,7 +44,7 @@ pub async fn run(connection: &Connection, root: Option<Path>, freshness: Freshne
         let _ = ratatui::try_restore();
         unusable(error)
     })?;
-    let shown = show(&mut terminal, signals, connection, root, freshness).await;
+    let shown = show(&mut terminal, signals, connection, root, context, freshness).await;
     let restored = terminal.show_cursor().and_then(|()| ratatui::try_restore());
     shown.and(restored.map_err(unusable))
 }
@@ -49,9 +54,11 @@ async fn show(
     signals: Signals,
     connection: &Connection,
     root: Option<Path>,
+    context: Option<String>,
     freshness: Freshness,
 ) -> Result<(), Failure> {
-    let model = Model::new(root.clone(), freshness == Freshness::Stale, Instant::now());
+    let mut model = Model::new(root.clone(), freshness == Freshness::Stale, Instant::now());
+    model.context = context;
     let (updates, received) = mpsc::channel(UPDATES_WAITING);
     let (watched, watches) = watch::channel(Watched::Nothing);
     // The model asks for one operation at a time.

@@ -6,6 +6,7 @@ use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use pando_protocol::ids::{Path, SessionId};
 use pando_protocol::mail::MailboxRow;
 use pando_protocol::message::ViewAge;
+use pando_protocol::problem::{Problem, Severity};
 use pando_protocol::session::NodeRole;
 use pando_protocol::view::{EventRow, Explanation, Kind, NodeRow, NodeState, State, TreeRow, Verdict};
 use ratatui::buffer::Buffer;
@@ -17,7 +18,7 @@ use super::model::{Model, Pane};
 use super::operation::KeyOperation;
 use super::updates::{Polled, Update, Watched};
 use super::view::{self, Appearance};
-use crate::commands::tree::tests::{process, row};
+use crate::commands::tree::tests::{calm, process, row};
 use crate::connection::Read;
 
 /// A model, and the time that passes for it.
@@ -72,6 +73,7 @@ impl Scenario {
     }
 
     fn tree(&mut self, rows: Vec<TreeRow>) {
+        self.handle_update(Update::Health(calm()));
         self.handle_update(Update::Tree(self.answer(rows)));
     }
 
@@ -219,12 +221,12 @@ fn everything_is_on_a_large_screen() {
     let expected = "\
 pando top: leader n1, 3 of 3 nodes up, 1 tree, 4 of 4 ready                                under 1 s old
 ━━ Tree ━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━ 1 of 6 ━━
-  TREE              STATE    NODE  INCARNATION  UPTIME  RESTARTS   VERDICT
+  TREE              STATE    NODE  INCARNATION  UPTIME  RESTARTS   HEALTH
 > /shop             running                             0          healthy 4/4
   ├─ web            running  n1    1            2 m     0          healthy
   ├─ ingest         running                             0          healthy 2/2
   │  ├─ connection  running  n1    3            2 m     0          healthy
-  │  └─ feed        running  n2    9            3.4 s   5 (2/min)  churning
+  │  └─ feed        running  n2    9            3.4 s   5 (2/min)  restarted
   └─ orders         running  n3    4            1 m     0          healthy
 ── Mailboxes ────────────────────────────────────────────────────────────────────────────────────── 1 ──
   MAILBOX       WAITING  IN FLIGHT  DEAD  DONE  OLDEST  IN/MIN  DONE/MIN  WORKERS
@@ -258,12 +260,12 @@ fn a_small_screen_shows_one_pane_and_the_last_events() {
     let expected = "\
 pando top: leader n1, 3 of 3 nodes up, 1 tre…  under 1 s old
 ━━ Tree ━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━ 1 of 6 ━━
-  TREE              STATE    NODE  RESTARTS   VERDICT
+  TREE              STATE    NODE  RESTARTS   HEALTH
 > /shop             running        0          healthy 4/4
   ├─ web            running  n1    0          healthy
   ├─ ingest         running        0          healthy 2/2
   │  ├─ connection  running  n1    0          healthy
-  │  └─ feed        running  n2    5 (2/min)  churning
+  │  └─ feed        running  n2    5 (2/min)  restarted
   └─ orders         running  n3    0          healthy
 
 ── Events ───────────────────────────────────────────── 3 ──
@@ -389,10 +391,10 @@ fn a_filter_shows_what_mentions_it_with_what_lies_above() {
     scenario.keys("/feed");
     let screen = scenario.screen(80, 24);
     let only = "\
-  TREE        STATE    NODE  INCARNATION  UPTIME  RESTARTS   VERDICT
+  TREE        STATE    NODE  INCARNATION  UPTIME  RESTARTS   HEALTH
 > /shop       running                             0          healthy 4/4
   └─ ingest   running                             0          healthy 2/2
-     └─ feed  running  n2    9            3.4 s   5 (2/min)  churning
+     └─ feed  running  n2    9            3.4 s   5 (2/min)  restarted
 ";
     assert!(screen.contains(only), "{screen}");
     assert!(
@@ -629,4 +631,21 @@ fn it_is_drawn_only_when_something_changed() {
     assert!(scenario.model.is_to_be_drawn() && !scenario.model.is_to_be_drawn());
     scenario.keys("j");
     assert!(scenario.model.is_to_be_drawn() && !scenario.model.is_to_be_drawn());
+}
+
+#[test]
+fn the_worst_problems_stand_above_the_panes_and_a_key_lists_all() {
+    let mut scenario = Scenario::of_shop();
+    let problem = |number| {
+        Problem::new("failed", "/shop/web", Severity::Critical, format!("fault {number}")).advising("repair it")
+    };
+    scenario.handle_update(Update::Problems(scenario.answer((1..=6).map(problem).collect())));
+    let screen = scenario.screen(80, 24);
+    assert!(screen.contains("\ncritical: fault 4  (p: 2 more)\n━━ Tree"), "{screen}");
+    scenario.keys("p");
+    let screen = scenario.screen(80, 24);
+    assert!(screen.contains("fault 6") && screen.contains("repair it"), "{screen}");
+    for size in 0..34 {
+        scenario.screen(size, size);
+    }
 }

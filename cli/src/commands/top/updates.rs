@@ -1,7 +1,9 @@
 //! The updates that the model gets from the cluster.
 
+use pando_protocol::health::HealthReport;
 use pando_protocol::ids::Path;
 use pando_protocol::mail::MailboxRow;
+use pando_protocol::problem::Problem;
 use pando_protocol::view::{EventRow, Explanation, NodeRow, TreeRow};
 use tokio::time::Instant;
 
@@ -24,6 +26,10 @@ pub struct Polled<T> {
 pub enum Update {
     /// The rows of the trees.
     Tree(Polled<TreeRow>),
+    /// The health of the members.
+    Health(HealthReport),
+    /// The problems.
+    Problems(Polled<Problem>),
     /// The mailboxes.
     Mailboxes(Polled<MailboxRow>),
     /// The nodes.

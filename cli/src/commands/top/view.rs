@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use super::model::Model;
 use super::overlay::{Overlay, Sheet};
 use super::{layout, text};
+use crate::commands::status::style_of_severity;
 use crate::{human, output};
 
 /// How the screen looks beside what it shows.
@@ -32,6 +33,7 @@ pub struct Appearance {
 pub fn draw(model: &Model, appearance: Appearance, buffer: &mut Buffer) {
     let parts = layout::of(model);
     header(model, appearance, parts.header, buffer);
+    problems(model, appearance, parts.problems, buffer);
     for (pane, area) in parts.panes {
         panes::draw(model, pane, appearance, area, buffer);
     }
@@ -85,10 +87,30 @@ fn header(model: &Model, appearance: Appearance, area: Rect, buffer: &mut Buffer
     line(&age, appearance.style(output::Style::Dim), right, buffer);
 }
 
+/// Draws the worst problems. The last line names the key for the whole list.
+fn problems(model: &Model, appearance: Appearance, area: Rect, buffer: &mut Buffer) {
+    let all = model.problems.as_deref().unwrap_or_default();
+    for (y, problem) in (area.y..area.bottom()).zip(all) {
+        let hint = match all.len() - usize::from(area.height) {
+            _ if y + 1 < area.bottom() => String::new(),
+            0 => "  (p: details)".into(),
+            more => format!("  (p: {more} more)"),
+        };
+        let summary = format!("{}: {}", problem.severity.as_str(), problem.summary());
+        let shown = text::cut_end(&summary, usize::from(area.width).saturating_sub(hint.len())) + &hint;
+        let style = appearance.style(style_of_severity(problem.severity));
+        line(&shown, style, Rect { y, height: 1, ..area }, buffer);
+    }
+}
+
 fn summary(model: &Model) -> String {
+    let name = model.context.as_deref().unwrap_or("pando top");
+    if model.lacks_leader() {
+        return format!("{name}: no leader");
+    }
     let rows = model.tree.rows();
     let Some(base) = rows.first().map(|row| row.path.depth()) else {
-        return "pando top".into();
+        return name.into();
     };
     let roots: Vec<&TreeRow> = rows.iter().filter(|row| row.path.depth() == base).collect();
     let sum = |of: fn(&TreeRow) -> u32| roots.iter().map(|row| of(row)).sum::<u32>();
@@ -101,7 +123,7 @@ fn summary(model: &Model) -> String {
         .map_or("no leader".into(), |leader| format!("leader {leader}"));
     let trees = human::count(roots.len() as u64, if model.root.is_some() { "part" } else { "tree" });
     format!(
-        "pando top: {leader}, {up} of {} up, {trees}, {alive} of {configured} ready",
+        "{name}: {leader}, {up} of {} up, {trees}, {alive} of {configured} ready",
         human::count(nodes.len() as u64, "node")
     )
 }

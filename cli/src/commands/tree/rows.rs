@@ -1,7 +1,8 @@
 //! Draws the rows of a tree as a table.
 
+use pando_protocol::health::{Health, HealthLevel, HealthReport};
 use pando_protocol::ids::Path;
-use pando_protocol::view::{Kind, MailboxDepth, State, TreeRow, Verdict};
+use pando_protocol::view::{Kind, MailboxDepth, State, TreeRow};
 
 use crate::exit::Failure;
 use crate::human;
@@ -15,7 +16,7 @@ pub const HEADINGS: [&str; 12] = [
     "INCARNATION",
     "UPTIME",
     "RESTARTS",
-    "VERDICT",
+    "HEALTH",
     "MEMORY",
     "CPU",
     "MAILBOX",
@@ -24,32 +25,32 @@ pub const HEADINGS: [&str; 12] = [
 ];
 
 /// The rows, which come in tree order, as a drawing with a column for each thing worth knowing.
-pub fn render(rows: &[TreeRow], colour: bool) -> String {
+pub fn render(rows: &[TreeRow], health: &HealthReport, colour: bool) -> String {
     if rows.is_empty() {
         return "no trees yet: `pando apply FILE` starts one\n".into();
     }
-    table(rows).render(colour)
+    table(rows, health).render(colour)
 }
 
 /// Prints what [`render`] returns.
-pub fn emit(rows: &[TreeRow]) -> Result<(), Failure> {
+pub fn emit(rows: &[TreeRow], health: &HealthReport) -> Result<(), Failure> {
     if rows.is_empty() {
-        output::emit(&render(rows, false))
+        output::emit(&render(rows, health, false))
     } else {
-        table(rows).emit()
+        table(rows, health).emit()
     }
 }
 
-fn table(rows: &[TreeRow]) -> Table {
+fn table(rows: &[TreeRow], health: &HealthReport) -> Table {
     let mut table = Table::new(HEADINGS);
     for (row, stem) in rows.iter().zip(stems(rows.iter().map(|row| &row.path))) {
-        table.row(cells(row, &stem));
+        table.row(cells(row, health.of(row), &stem));
     }
     table
 }
 
 /// A row as cells under [`HEADINGS`]; `stem` is drawn before its name.
-pub fn cells(row: &TreeRow, stem: &str) -> [Cell; 12] {
+pub fn cells(row: &TreeRow, health: Health<'_>, stem: &str) -> [Cell; 12] {
     let name = if stem.is_empty() {
         row.path.as_str()
     } else {
@@ -60,14 +61,14 @@ pub fn cells(row: &TreeRow, stem: &str) -> [Cell; 12] {
         (restarts, 0) => restarts.to_string(),
         (restarts, rate) => format!("{restarts} ({rate}/min)"),
     };
-    let verdict = match row.kind {
-        // Of a supervisor the verdict sums up all below it: say in what measure.
-        Kind::Supervisor => format!("{} {}/{}", verdict_name(row.verdict), row.alive, row.configured),
-        Kind::Process => verdict_name(row.verdict).into(),
+    let word = if row.kind == Kind::Supervisor && row.configured > 0 && health.level != HealthLevel::Unknown {
+        format!("{} {}/{}", health.word(), row.alive, row.configured)
+    } else {
+        health.word()
     };
     [
         [stem, name].concat().into(),
-        state_name(row.state).into(),
+        shown_state(row, health).into(),
         row.node.as_ref().map(ToString::to_string).unwrap_or_default().into(),
         row.incarnation
             .map(|incarnation| incarnation.to_string())
@@ -75,7 +76,7 @@ pub fn cells(row: &TreeRow, stem: &str) -> [Cell; 12] {
             .into(),
         row.uptime_ms.map(human::millis).unwrap_or_default().into(),
         restarts.into(),
-        Cell::styled(verdict, Style::of(row.verdict)),
+        Cell::styled(word, style_of(health)),
         usage.map(|usage| usage.memory_text()).unwrap_or_default().into(),
         usage.map(|usage| usage.cpu_text()).unwrap_or_default().into(),
         row.mailbox.as_ref().map(mailbox_depth).unwrap_or_default().into(),
@@ -128,9 +129,10 @@ pub fn stems<'a>(paths: impl ExactSizeIterator<Item = &'a Path> + DoubleEndedIte
     stems
 }
 
-/// A state in words, as in JSON but for people.
-pub fn state_name(state: State) -> &'static str {
-    match state {
+/// The state of a member for people.
+pub fn shown_state(row: &TreeRow, health: Health<'_>) -> &'static str {
+    match row.state {
+        State::Running if health.is_down(row) => "down",
         State::Waiting => "waiting",
         State::BackingOff => "backing off",
         State::Starting => "starting",
@@ -144,26 +146,28 @@ pub fn state_name(state: State) -> &'static str {
     }
 }
 
-/// A verdict in words.
-pub fn verdict_name(verdict: Verdict) -> &'static str {
-    match verdict {
-        Verdict::Failed => "failed",
-        Verdict::Unreachable => "unreachable",
-        Verdict::Stopped => "stopped",
-        Verdict::Quarantined => "quarantined",
-        Verdict::Waiting => "waiting",
-        Verdict::Looping => "looping",
-        Verdict::Churning => "churning",
-        Verdict::Short => "short",
-        Verdict::Healthy => "healthy",
+/// The style of the word for health.
+pub fn style_of(health: Health<'_>) -> Style {
+    match health.level {
+        HealthLevel::Critical => Style::Red,
+        HealthLevel::Warning | HealthLevel::Unknown => Style::Yellow,
+        HealthLevel::Pending => Style::Cyan,
+        HealthLevel::Stopped => Style::Dim,
+        HealthLevel::Healthy => Style::Green,
     }
 }
 
 #[cfg(test)]
 pub mod tests {
     use pando_protocol::ids::Incarnation;
+    use pando_protocol::view::Verdict;
 
     use super::*;
+
+    /// A report without problems, which may be older than the rows.
+    pub fn calm() -> HealthReport {
+        HealthReport::from_problems(&[])
+    }
 
     /// A member that is well.
     pub fn row(path: &str, kind: Kind) -> TreeRow {
@@ -236,17 +240,17 @@ pub mod tests {
         rows.push(row("/solo", Kind::Supervisor));
         rows.push(process("/solo/only", "n3", 12, 500));
         let expected = "\
-TREE              STATE    NODE  INCARNATION  UPTIME  RESTARTS   VERDICT       WAITING
-/shop             running                             0 (2/min)  churning 3/4
+TREE              STATE    NODE  INCARNATION  UPTIME  RESTARTS   HEALTH         WAITING
+/shop             running                             0 (2/min)  restarted 3/4
 ├─ web            running  n1    1            2 m     0          healthy
-├─ ingest         running                             0          churning 2/2
+├─ ingest         running                             0          restarted 2/2
 │  ├─ connection  running  n1    3            2 m     0          healthy
-│  └─ feed        running  n2    9            3.4 s   5 (2/min)  churning
-└─ load           waiting                             0          waiting       no node has disk=ssd
+│  └─ feed        running  n2    9            3.4 s   5 (2/min)  restarted
+└─ load           waiting                             0          waiting        no node has disk=ssd
 /solo             running                             0          healthy 1/1
 └─ only           running  n3    12           500 ms  0          healthy
 ";
-        assert_eq!(render(&rows, false), expected);
+        assert_eq!(render(&rows, &calm(), false), expected);
     }
 
     #[test]
@@ -261,21 +265,21 @@ TREE              STATE    NODE  INCARNATION  UPTIME  RESTARTS   VERDICT       W
             ..row("/shop/orders", Kind::Supervisor)
         };
         orders.alive = 1;
-        orders.configured = 2;
+        orders.configured = 1;
         let worker = process("/shop/orders/0", "n1", 3, 125_000);
         let empty = TreeRow {
             mailbox: Some(MailboxDepth::default()),
             ..process("/shop/mail", "n2", 4, 125_000)
         };
         let expected = "\
-TREE       STATE    NODE  INCARNATION  UPTIME  RESTARTS  VERDICT      MAILBOX
+TREE       STATE    NODE  INCARNATION  UPTIME  RESTARTS  HEALTH       MAILBOX
 /shop      running                             0         healthy 1/1
-├─ orders  running                             0         healthy 1/2  12 waiting, 3 in flight, 1 dead
+├─ orders  running                             0         healthy 1/1  12 waiting, 3 in flight, 1 dead
 │  └─ 0    running  n1    3            2 m     0         healthy
 └─ mail    running  n2    4            2 m     0         healthy      empty
 ";
         assert_eq!(
-            render(&[row("/shop", Kind::Supervisor), orders, worker, empty], false),
+            render(&[row("/shop", Kind::Supervisor), orders, worker, empty], &calm(), false),
             expected
         );
     }
@@ -283,12 +287,12 @@ TREE       STATE    NODE  INCARNATION  UPTIME  RESTARTS  VERDICT      MAILBOX
     #[test]
     fn a_part_of_a_tree_begins_with_its_own_path() {
         let expected = "\
-TREE           STATE    NODE  INCARNATION  UPTIME  RESTARTS   VERDICT
-/shop/ingest   running                             0          churning 2/2
+TREE           STATE    NODE  INCARNATION  UPTIME  RESTARTS   HEALTH
+/shop/ingest   running                             0          restarted 2/2
 ├─ connection  running  n1    3            2 m     0          healthy
-└─ feed        running  n2    9            3.4 s   5 (2/min)  churning
+└─ feed        running  n2    9            3.4 s   5 (2/min)  restarted
 ";
-        assert_eq!(render(&shop()[2..5], false), expected);
+        assert_eq!(render(&shop()[2..5], &calm(), false), expected);
     }
 
     #[test]

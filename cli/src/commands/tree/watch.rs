@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use pando_protocol::health::{HealthReport, HealthScope};
 use pando_protocol::ids::Path;
 use pando_protocol::message::{Call, Freshness, Item};
 use pando_protocol::safe_text::one_line;
@@ -81,7 +82,8 @@ async fn redraw(
             Ok(read) => {
                 let is_sure = read.view.confirmed || reading.freshness() == Freshness::Stale;
                 screen.latest = happening.borrow_and_update().latest.clone();
-                screen.show(read.value, (!is_sure).then(|| unconfirmed(&read.view)))?;
+                let health = connection.health(HealthScope::Tree(path.clone()), &read.view).await;
+                screen.show(read.value, health, (!is_sure).then(|| unconfirmed(&read.view)))?;
             }
             Err(Failure {
                 code: Some(Code::Unreached),
@@ -125,6 +127,7 @@ struct Screen {
     picture: Picture,
     format: OutputFormat,
     rows: Vec<TreeRow>,
+    health: HealthReport,
     latest: VecDeque<EventRow>,
     remark: Option<String>,
     is_empty: bool,
@@ -138,6 +141,7 @@ impl Screen {
             picture: Picture::default(),
             format,
             rows,
+            health: HealthReport::default(),
             latest,
             remark: None,
             is_empty: true,
@@ -152,6 +156,7 @@ impl Screen {
         }
         self.remark = Some(why);
         if self.is_drawn() {
+            self.health = HealthReport::default();
             self.picture.draw(&self.drawing())
         } else {
             Ok(())
@@ -163,10 +168,11 @@ impl Screen {
     }
 
     /// On a terminal every look is drawn. Elsewhere a drawing is data: one for each change that is more than time passing.
-    fn show(&mut self, rows: Vec<TreeRow>, remark: Option<String>) -> Result<(), Failure> {
-        let has_changed = self.is_empty || without_times(&rows) != without_times(&self.rows);
+    fn show(&mut self, rows: Vec<TreeRow>, health: HealthReport, remark: Option<String>) -> Result<(), Failure> {
+        let has_changed = self.is_empty || health != self.health || without_times(&rows) != without_times(&self.rows);
         let is_new_remark = remark.is_some() && remark != self.remark;
         self.rows = rows;
+        self.health = health;
         self.remark = remark;
         self.is_empty = false;
         if self.is_drawn() {
@@ -177,8 +183,8 @@ impl Screen {
         }
         match self.format {
             _ if !has_changed => Ok(()),
-            OutputFormat::Table => output::emit(&(render(&self.rows, false) + "\n")),
-            OutputFormat::Json => output::emit_json_line(&self.rows),
+            OutputFormat::Table => output::emit(&(render(&self.rows, &self.health, false) + "\n")),
+            OutputFormat::Json => output::emit_json_line(&self.health.rows_json(&self.rows)),
         }
     }
 
@@ -188,7 +194,7 @@ impl Screen {
         let mut drawing = if self.is_empty {
             String::new()
         } else {
-            render(&self.rows, colour)
+            render(&self.rows, &self.health, colour)
         };
         if let Some(remark) = &self.remark {
             drawing.push_str(&format!("{}\n", Style::Red.paint(remark, colour)));

@@ -164,6 +164,7 @@ fn read_path(query: &Query) -> Option<Path> {
     match query {
         Query::Tree(path) | Query::Usage(path) | Query::Where(path) | Query::Mailboxes(path) => path.clone(),
         Query::Jobs(path) | Query::Problems(path) => path.clone(),
+        Query::Health(scope) => scope.path().cloned(),
         Query::Explain(path) | Query::History(path) | Query::Settled(path) | Query::Deployment(path) => {
             Some(path.clone())
         }
@@ -300,6 +301,7 @@ fn access_for_call(call: &Call) -> Access {
             | Query::Lease
             | Query::AvoidedNodes
             | Query::Problems(_)
+            | Query::Health(_)
             | Query::Kinds(_)
             | Query::Jobs(_)
             | Query::Explain(_)

@@ -88,7 +88,7 @@ impl Inspection<'_> {
 
     /// The source of the list of problems.
     pub fn problems(&self) -> ProblemSource {
-        self.api.problem_source(self.control)
+        self.api.problem_source(self.control).seen_with(&self.view)
     }
 
     /// The state.

@@ -92,7 +92,7 @@ impl Api {
             }
         }
         let mut found = self
-            .find(control, query)
+            .find(control, query, false)
             .await
             .map_err(|refusal| unconfirmed_refusal(refusal, freshness))?;
         if let Found::Cluster(row) = &mut found {
@@ -116,14 +116,15 @@ impl Api {
 
     /// Answers a query as the leader.
     pub(crate) async fn read_here(&self, control: &Control, query: Query) -> LeaderOutcome {
-        let found = self.find(control, query).await;
+        let found = self.find(control, query, true).await;
         LeaderOutcome::Answered(found.map(|found| Reply::Found {
             found,
             view: self.view(control, true),
         }))
     }
 
-    async fn find(&self, control: &Control, query: Query) -> Result<Found, Rejection> {
+    /// `confirmed` says whether this node has just proved that it leads.
+    async fn find(&self, control: &Control, query: Query, confirmed: bool) -> Result<Found, Rejection> {
         let cluster = as_of_now(control);
         Ok(match query {
             Query::Nodes => Found::Nodes(self.with_leases(with_roles(control, report::nodes(&cluster))).await),
@@ -138,7 +139,8 @@ impl Api {
                 };
                 Found::Troubles([silent, self.troubles.all(), mail, tokens].concat())
             }
-            Query::Problems(within) => Found::Problems(Box::pin(self.list_problems(control, within)).await?),
+            Query::Problems(within) => Found::Problems(Box::pin(self.list_problems(control, within, confirmed)).await?),
+            Query::Health(scope) => Found::Health(Box::pin(self.report_health(control, scope, confirmed)).await?),
             Query::Lease => {
                 let configured = self.leases.as_ref().map(|leases| leases.lease).unwrap_or_default();
                 let lone = control.lone_lease().unwrap_or_default();

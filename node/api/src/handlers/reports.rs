@@ -172,7 +172,13 @@ pub fn find(cluster: &Cluster, query: Query) -> Result<Found, Rejection> {
             })?;
             Found::Differences(specs::differences(cluster, &spec)?)
         }
-        Query::Nodes | Query::Members | Query::Cluster | Query::Troubles | Query::Lease | Query::Problems(_) => {
+        Query::Nodes
+        | Query::Members
+        | Query::Cluster
+        | Query::Troubles
+        | Query::Lease
+        | Query::Problems(_)
+        | Query::Health(_) => {
             return Err(Rejection::Internal("the state alone cannot answer this query".into()));
         }
     })
@@ -207,7 +213,7 @@ pub fn is_long(cluster: &Cluster, query: &Query) -> bool {
         Query::Jobs(None) | Query::NamedContent => is_large,
         Query::Kinds(paths) => paths.len() > FEW,
         // The leader answers this from what it remembers, in a queue.
-        Query::Problems(_) => false,
+        Query::Problems(_) | Query::Health(_) => false,
         Query::Moves(_) => cluster.members.len() * cluster.nodes.len() > FEW,
         Query::Spec { tree, .. } => has_many(&Path::root(tree)),
         Query::Deployment(path) => is_searched(path) || has_many(&Path::root(&path.tree())),

@@ -16,7 +16,7 @@ use pando_supervision::{EventKind, report};
 
 use super::crashes::CrashTimes;
 use super::facts::Facts;
-use super::jobs;
+use super::{jobs, repairs};
 
 /// A run hangs in its start if it has no process after this time.
 const START_LIMIT: Duration = Duration::from_secs(30);
@@ -122,7 +122,7 @@ impl Child<'_, '_> {
         let problem = match self.row.state {
             State::Failed if self.member.downtime.is_none() => self
                 .problem("failed", Critical, "has failed")
-                .advising(format!("fix the cause, and run `pando restart {path}`")),
+                .advising(self.advice_after_failure()),
             _ if is_stopped_by_rule => self
                 .problem("stopped_by_rule", Warning, "was stopped by an on_exit rule")
                 .advising(format!(
@@ -135,10 +135,29 @@ impl Child<'_, '_> {
         Some(problem.began(self.member.history.last().map(|entry| entry.last)))
     }
 
-    /// A downtime is one problem, from the first failure until a try has lasted.
+    /// The failed workers of a pool share a problem, so its advice must start them all.
+    fn advice_after_failure(&self) -> String {
+        let is_pool = |parent: &Path| {
+            self.facts
+                .cluster
+                .supervisor(parent)
+                .is_some_and(|parent| parent.is_pool)
+        };
+        let advice = format!("fix the cause, and run `pando restart {}`", self.path);
+        match self.path.parent().filter(is_pool) {
+            Some(pool) => format!("{advice}, or `pando start {pool}` for all failed workers"),
+            None => advice,
+        }
+    }
+
+    /// A downtime is one problem, from the first failure until a try has lasted or its culprit is repaired.
     fn recovers(&self) -> Option<Problem> {
         let path = self.path;
         let downtime = self.member.downtime.as_ref()?;
+        let is_up_above_culprit = self.row.state == State::Running && downtime.culprit != *path;
+        if is_up_above_culprit && repairs::is_repaired(self.facts, &downtime.culprit) {
+            return None;
+        }
         let progress = report::recovery::progress(self.facts.cluster, path)?;
         let problem = self
             .problem("failed", Critical, "has failed")

@@ -12,6 +12,7 @@ use pando_protocol::view::{State, TreeRow, Verdict};
 use pando_supervision::cluster::{HistoryEntry, Member};
 
 use super::facts::Facts;
+use super::repairs::last_repair_of_culprit;
 
 /// A single crash is a problem for this long. That is less than a minute, so it calls nobody.
 const SINGLE_SHOWN_FOR: Duration = Duration::from_secs(50);
@@ -37,7 +38,7 @@ impl CrashTimes {
             .retain(|_, times| times.last().is_some_and(|last| facts.since(*last) < LONGEST_GAP * 2));
     }
 
-    /// A stop ends a series, because an update or an operator may have removed the cause.
+    /// A stop or a repair ends a series, because an update or an operator may have removed the cause.
     pub fn series<'a>(&mut self, facts: &Facts<'_>, row: &TreeRow, member: &'a Member) -> Option<CrashSeries<'a>> {
         if member.is_down() || member.process().is_some_and(|process| process.spec.job.is_some()) {
             return None;
@@ -54,7 +55,13 @@ impl CrashTimes {
         let crashes = since_stop.filter(|entry| entry.charged || is_crash(*entry));
         let mut crashes: Vec<_> = crashes.take(TIMES_KEPT).collect();
         // The problem of a downtime has covered the crashes before its end.
-        crashes.retain(|entry| Some(entry.last) > facts.downtimes().last_end(&row.path));
+        let fresh_start = |entry: &HistoryEntry| {
+            facts
+                .downtimes()
+                .last_end(&row.path)
+                .max(last_repair_of_culprit(facts, entry))
+        };
+        crashes.retain(|entry| Some(entry.last) > fresh_start(entry));
         let newest = *crashes.first()?;
         let oldest = *crashes.last()?;
         let is_down_from_it = row.state == State::BackingOff && member.history.last() == Some(newest);
@@ -63,14 +70,12 @@ impl CrashTimes {
             return None;
         }
         let times = self.0.entry(row.path.clone()).or_default();
-        if times.is_empty() && newest.count > 2 {
+        if times.is_empty() && newest.count > 2 && Some(newest.first) > fresh_start(newest) {
             // This voter has not seen the crashes between the first and the last, so it assumes equal gaps.
             times.insert(newest.last - newest.last.saturating_sub(newest.first) / (newest.count - 1));
         }
         times.extend(crashes.iter().flat_map(|entry| [entry.first, entry.last]));
-        let earliest = oldest
-            .first
-            .max(facts.downtimes().last_end(&row.path).unwrap_or_default());
+        let earliest = oldest.first.max(fresh_start(oldest).map_or(0, |time| time + 1));
         *times = times.range(earliest..).rev().take(TIMES_KEPT).copied().collect();
         let (since, gap) = loop_of(times, newest.last);
         let lasts = is_down_from_it || quiet_for < SINGLE_SHOWN_FOR.max(gap * 2);

@@ -35,6 +35,7 @@ pub(super) struct Facts<'a> {
     /// The cluster time at which this voter first saw each run stopping.
     pub stopping_since: BTreeMap<Incarnation, Duration>,
     downtimes: OnceCell<Downtimes<'a>>,
+    fresh_starts: OnceCell<BTreeMap<&'a Path, u64>>,
     newest: OnceCell<BTreeMap<&'a str, BTreeMap<EventKind, &'a Event>>>,
 }
 
@@ -57,6 +58,7 @@ impl<'a> Facts<'a> {
             cluster,
             last_panic,
             stopping_since,
+            fresh_starts: OnceCell::new(),
             newest: OnceCell::new(),
             downtimes: OnceCell::new(),
         }
@@ -64,6 +66,24 @@ impl<'a> Facts<'a> {
 
     pub fn downtimes(&self) -> &Downtimes<'a> {
         self.downtimes.get_or_init(|| Downtimes::of(self.cluster))
+    }
+
+    /// When a request has last given a fresh start to the member at `path` and to all below it.
+    pub fn last_fresh_start(&self, path: &Path) -> Option<u64> {
+        let times = self.fresh_starts.get_or_init(|| {
+            let mut times = BTreeMap::new();
+            for event in self.cluster.events.values() {
+                if matches!(
+                    event.kind,
+                    EventKind::MemberRestarted | EventKind::MemberStopped | EventKind::TreeCleared
+                ) && let Some(path) = &event.path
+                {
+                    times.insert(path, event.wall);
+                }
+            }
+            times
+        });
+        times.get(path).copied()
     }
 
     /// The newest event of this kind about a path or a node.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use pando_protocol::health::{HealthCoverage, HealthReport};
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::problem::{NO_LEADER, Problem};
 use pando_supervision::check::is_held_or_removed;
@@ -12,6 +13,7 @@ use tokio::time::Instant;
 use super::crashes::CrashTimes;
 use super::facts::{Facts, Observations};
 use super::pools::SharedPools;
+use super::repairs::last_repair_of_workers;
 
 /// The signs of these problems may pause, although the cause lasts. If one returns within [`RELAPSE_WITHIN`], it is the
 /// same problem, and ends only after that time without a sign.
@@ -50,6 +52,10 @@ pub struct ProblemList {
     /// The problems that the problem of another member includes, each with that member. Only callers who cannot see
     /// that member get them.
     pub covered: Vec<(Path, Problem)>,
+    /// The listed problems of nodes that also concern a service, each with that service.
+    pub of_services: Vec<(Path, Problem)>,
+    /// The worst problem at or below each member, whether or not it is listed.
+    pub health: HealthReport,
 }
 
 /// The memory of one voter. Clones share it.
@@ -82,6 +88,9 @@ struct Sighting {
     problem: Problem,
     /// The cluster time of the last sign.
     at: Duration,
+    /// The same time by the wall clock.
+    wall: u64,
+    is_listed: bool,
     has_paused: bool,
     has_relapsed: bool,
 }
@@ -98,8 +107,9 @@ impl ProblemMemory {
             past.last_panic = Some(seen.wall);
         }
         let facts = Facts::new(seen, past.last_panic, &past.stopping_since);
-        let mut list = super::find(&facts, &mut past.crashes, &mut past.pools);
+        let mut list = super::find(&facts, coverage(seen), &mut past.crashes, &mut past.pools);
         past.complete(&mut list, &facts);
+        list.listed.iter().for_each(|problem| list.health.add(problem));
         past.stopping_since = facts.stopping_since;
         list.listed.sort_by_key(|problem| problem.severity);
         let list = Arc::new(list);
@@ -136,7 +146,14 @@ impl Past {
         let mut before = std::mem::take(&mut self.problems);
         before.retain(|_, known| !known.has_paused || facts.age(known.at) < RELAPSE_WITHIN);
         let covered = list.covered.iter_mut().map(|(_, problem)| problem);
-        for problem in list.listed.iter_mut().chain(&mut list.hidden).chain(covered) {
+        let listed = list.listed.len();
+        for (index, problem) in list
+            .listed
+            .iter_mut()
+            .chain(&mut list.hidden)
+            .chain(covered)
+            .enumerate()
+        {
             let known = before.remove(&problem.id);
             let own = if problem.since == 0 {
                 facts.seen.wall
@@ -149,18 +166,24 @@ impl Past {
             let sighting = Sighting {
                 problem: problem.clone(),
                 at: facts.cluster.head.now,
+                wall: facts.seen.wall,
+                is_listed: index < listed,
                 has_paused: false,
                 has_relapsed,
             };
             self.problems.insert(problem.id.clone(), sighting);
         }
         for (id, known) in before {
-            let is_stopped = known
-                .problem
-                .path()
-                .is_some_and(|path| is_held_or_removed(facts.cluster, &path));
-            if WAVERING.contains(&known.problem.kind.as_str()) && !is_stopped && facts.age(known.at) < RELAPSE_WITHIN {
-                list.listed.extend(known.has_relapsed.then(|| known.problem.clone()));
+            if WAVERING.contains(&known.problem.kind.as_str())
+                && !known.is_ended_by_operator(facts)
+                && facts.age(known.at) < RELAPSE_WITHIN
+            {
+                if known.has_relapsed {
+                    list.health.add(&known.problem);
+                }
+                if known.has_relapsed && known.is_listed {
+                    list.listed.push(known.problem.clone());
+                }
                 self.problems.insert(
                     id,
                     Sighting {
@@ -170,6 +193,26 @@ impl Past {
                 );
             }
         }
+    }
+}
+
+impl Sighting {
+    /// Whether the member was stopped, or repaired after the last sign.
+    fn is_ended_by_operator(&self, facts: &Facts<'_>) -> bool {
+        let Some(path) = self.problem.path() else {
+            return false;
+        };
+        is_held_or_removed(facts.cluster, &path) || last_repair_of_workers(facts, &path) >= Some(self.wall)
+    }
+}
+
+fn coverage(seen: &Observations<'_>) -> HealthCoverage {
+    if !seen.has_leader {
+        HealthCoverage::Nothing
+    } else if seen.cluster.members.len() > MANY_MEMBERS {
+        HealthCoverage::Recent
+    } else {
+        HealthCoverage::Current
     }
 }
 

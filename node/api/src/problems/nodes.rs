@@ -53,6 +53,27 @@ pub(super) fn of_cluster(facts: &Facts<'_>, stranded: &BTreeMap<NodeName, Vec<Pa
     found
 }
 
+/// The problems of nodes that keep clients from a service, each with that service.
+pub(super) fn of_services(facts: &Facts<'_>, stranded: &BTreeMap<NodeName, Vec<Path>>) -> Vec<(Path, Problem)> {
+    let mut found = Vec::new();
+    for (trouble, since) in facts.seen.troubles {
+        if let Some(TroubleKind::AddressTaken | TroubleKind::ServiceUnreachable) = TroubleKind::of(trouble)
+            && let Some(service) = &trouble.path
+            && !is_explained_by_lost_node(trouble, stranded)
+        {
+            // The sentence of the node may name the services of other trees.
+            let mut trouble = trouble.clone();
+            trouble.message = format!("Clients cannot reach {service} through {}", trouble.node);
+            let since = since.unwrap_or(facts.seen.wall);
+            found.push((
+                service.clone(),
+                of_trouble(&trouble, facts.seen.wall).began(Some(since)),
+            ));
+        }
+    }
+    found
+}
+
 /// This is the only problem that calls while there is no leader, so it names an expired certificate itself.
 fn no_leader(facts: &Facts<'_>) -> Problem {
     let seen = facts.seen;
@@ -252,7 +273,7 @@ fn lost_lately(facts: &Facts<'_>, name: &NodeName) -> Option<Problem> {
             .in_family("node")
             .because(event.map_or(penalty.setbacks.why.as_str().into(), Event::sentence))
             .advising(format!(
-                "its log says why; this ends in {left}, or with `pando node undrain {name}`"
+                "its log says why; children prefer other nodes for now, and this ends in {left}, or with `pando node undrain {name}`"
             ))
             .began(event.map(|event| event.wall)),
     )

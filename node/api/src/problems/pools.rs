@@ -21,6 +21,8 @@ pub(super) fn pool_for(cluster: &Cluster, member: &Path, problem: &Problem) -> O
 pub(super) struct TroubledWorkers {
     worst: Option<Problem>,
     count: u64,
+    /// The pool, if none of its workers is ready.
+    dead_pool: Option<Path>,
 }
 
 impl TroubledWorkers {
@@ -33,6 +35,10 @@ impl TroubledWorkers {
         }
     }
 
+    pub fn note_that_none_is_ready(&mut self, pool: &Path) {
+        self.dead_pool = Some(pool.clone());
+    }
+
     pub fn are_several(&self) -> bool {
         self.count > 1
     }
@@ -42,6 +48,12 @@ impl TroubledWorkers {
         let mut worst = self.worst?;
         if self.count > 1 {
             worst.title += &format!(" ({} workers have a problem)", self.count);
+        }
+        if let Some(pool) = self.dead_pool
+            && self.count > 1
+            && SHARED_KINDS.contains(&worst.kind.as_str())
+        {
+            worst.title = format!("{pool} is down: {}", worst.title);
         }
         Some(worst)
     }

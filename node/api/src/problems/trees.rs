@@ -1,11 +1,12 @@
 //! Goes through all trees, and decides which problems of their members are listed, merged or hidden.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use pando_protocol::health::{HealthCoverage, HealthReport};
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::problem::Severity::{Critical, Warning};
 use pando_protocol::problem::{Problem, TOO_MANY};
-use pando_protocol::view::{State, TreeRow};
+use pando_protocol::view::{Kind, State, TreeRow};
 use pando_supervision::{EventKind, mail, report};
 
 use super::children;
@@ -24,23 +25,38 @@ pub(super) struct TreeProblems {
     pub covered: Vec<(Path, Problem)>,
     /// The children whose problems each lost node hides.
     pub stranded: BTreeMap<NodeName, Vec<Path>>,
+    pub health: HealthReport,
     counts: [usize; 2],
 }
 
-pub(super) fn find(facts: &Facts<'_>, crashes: &mut CrashTimes, shared: &mut SharedPools) -> TreeProblems {
+pub(super) fn find(
+    facts: &Facts<'_>,
+    coverage: HealthCoverage,
+    crashes: &mut CrashTimes,
+    shared: &mut SharedPools,
+) -> TreeProblems {
     let cluster = facts.cluster;
-    let mut found = TreeProblems::default();
+    let mut found = TreeProblems {
+        health: HealthReport::new(coverage),
+        ..TreeProblems::default()
+    };
     of_updates(facts).into_iter().for_each(|problem| found.list(problem));
+    super::ports::shared(facts).for_each(|problem| found.list(problem));
     let mut workers = BTreeMap::<Path, TroubledWorkers>::new();
     let mut of_workers = Vec::new();
     let mut pools = BTreeMap::<Path, TroubledWorkers>::new();
+    let mut without_ready_child = BTreeSet::new();
     crashes.forget_old(facts);
     // The client of a task sees how it ends.
     for tree in cluster.trees.values().filter(|tree| tree.abandon_after().is_none()) {
         for row in report::tree(cluster, Some(&Path::root(&tree.name))) {
+            if row.kind == Kind::Supervisor && row.alive == 0 {
+                without_ready_child.insert(row.path.clone());
+            }
             let Some(problem) = children::of_member(facts, crashes, &row) else {
                 continue;
             };
+            found.health.add_at(row.path.clone(), problem.severity, &problem.kind);
             let mailbox = cluster.process(&row.path).and_then(|_| cluster.mailbox_of(&row.path));
             if let Some(node) = lost_node_of(facts, &row) {
                 found.stranded.entry(node.clone()).or_default().push(row.path);
@@ -48,6 +64,9 @@ pub(super) fn find(facts: &Facts<'_>, crashes: &mut CrashTimes, shared: &mut Sha
             } else if let Some(by) = facts.downtimes().cause_of(&row.path, &problem) {
                 found.covered.push((by, problem));
             } else if let Some(mailbox) = mailbox.filter(|path| cluster.mailbox(path).is_some()) {
+                if mailbox != row.path {
+                    found.covered.push((mailbox.clone(), problem.clone()));
+                }
                 workers.entry(mailbox).or_default().add(problem);
             } else if let Some(pool) = pool_for(cluster, &row.path, &problem) {
                 pools.entry(pool.clone()).or_default().add(problem.clone());
@@ -55,6 +74,11 @@ pub(super) fn find(facts: &Facts<'_>, crashes: &mut CrashTimes, shared: &mut Sha
             } else {
                 found.list(problem);
             }
+        }
+    }
+    for (pool, troubled) in pools.iter_mut().chain(&mut workers) {
+        if without_ready_child.contains(pool) {
+            troubled.note_that_none_is_ready(pool);
         }
     }
     // The problem of a single worker keeps its subject, so every caller finds it in the list.
@@ -65,6 +89,14 @@ pub(super) fn find(facts: &Facts<'_>, crashes: &mut CrashTimes, shared: &mut Sha
     }
     for row in mail::report::mailboxes(cluster, None).unwrap_or_default() {
         if let Some(problem) = mailboxes::of_mailbox(facts, &row, workers.remove(&row.path).unwrap_or_default()) {
+            found.health.add(&problem);
+            if problem.kind == "messages_failing" {
+                for worker in row.workers.iter().filter(|worker| worker.sick) {
+                    found
+                        .health
+                        .add_at(worker.path.clone(), problem.severity, &problem.kind);
+                }
+            }
             match facts.downtimes().cause_of(&row.path, &problem) {
                 Some(by) => found.covered.push((by, problem)),
                 None => found.list(problem),
@@ -78,6 +110,7 @@ pub(super) fn find(facts: &Facts<'_>, crashes: &mut CrashTimes, shared: &mut Sha
 
 impl TreeProblems {
     fn list(&mut self, problem: Problem) {
+        self.health.add(&problem);
         let count = &mut self.counts[problem.severity as usize];
         *count += 1;
         if *count <= MOST_LISTED {

@@ -17,7 +17,9 @@ use std::time::Duration;
 
 use imbl::OrdMap;
 use pando_node_host::transport::IncomingStream;
-use pando_protocol::added::{KNOWN_SESSIONS, LIMITS_KNOWN, NODE_KNOWS, SERVICES, STORED_LEASES, SUSPECT_NODES};
+use pando_protocol::added::{
+    ARCHITECTURES, KNOWN_SESSIONS, LIMITS_KNOWN, NODE_KNOWS, SERVICES, STORED_LEASES, SUSPECT_NODES,
+};
 use pando_protocol::client::frames::{FrameReader, FrameWriter, SENT_TOGETHER};
 use pando_protocol::client::quic::Purpose;
 use pando_protocol::codec::{self, CodecError, FRAME_LIMIT};
@@ -387,13 +389,8 @@ impl SessionStream {
         if cluster.head.rules < NODE_KNOWS.since {
             return;
         }
-        // Leave out the node's enforceable resource limits while the cluster uses rules that are too old to store them.
-        // This function runs again after an upgrade, and records them then.
-        let enforces = if in_force >= LIMITS_KNOWN.since {
-            self.enforces.clone()
-        } else {
-            None
-        };
+        // This function runs again after the rules are raised, and records the rest then.
+        let enforces = self.enforces_under(in_force);
         self.recorded = Some((session, epoch, in_force));
         if cluster
             .nodes
@@ -416,6 +413,18 @@ impl SessionStream {
                     .await,
             );
         }
+    }
+
+    /// What the node can enforce, without the parts that these rules are too old to store.
+    fn enforces_under(&self, rules: u32) -> Option<Arc<Enforcement>> {
+        if rules < LIMITS_KNOWN.since {
+            return None;
+        }
+        let mut enforces = self.enforces.clone()?;
+        if rules < ARCHITECTURES.since {
+            Arc::make_mut(&mut enforces).architecture = None;
+        }
+        Some(enforces)
     }
 
     /// Handles a node's request for a session. The request waits until a majority confirms that this voter leads, and a
@@ -487,7 +496,7 @@ impl SessionStream {
             Some(rules) => Command::GrantKnownSession {
                 request,
                 rules,
-                enforces: self.enforces.clone(),
+                enforces: self.enforces_under(in_force),
             },
             None => Command::GrantSession(request),
         };

@@ -6,7 +6,7 @@
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 
@@ -40,7 +40,10 @@ pub struct ServiceListener {
 impl ServiceListener {
     /// Waits until it is this node's turn. Meanwhile it reports why the address cannot be served, if that is so.
     #[expect(clippy::disallowed_methods, reason = "an abstract socket has no file")]
-    pub async fn acquire(forwarder: &Forwarder, address: SocketAddr, mut copy: Option<OwnedFd>) -> Self {
+    pub async fn acquire(forwarder: &Forwarder, mut address: SocketAddr, mut copy: Option<OwnedFd>) -> Self {
+        if address.ip() == Ipv4Addr::LOCALHOST && forwarder.published_ports.contains(&address.port()) {
+            address.set_ip(Ipv4Addr::UNSPECIFIED.into());
+        }
         let name = format!("\0pando-service-{address}");
         let mut pause = Duration::ZERO;
         loop {
@@ -201,4 +204,5 @@ fn report(forwarder: &Forwarder, address: SocketAddr, error: Option<&io::Error>)
             tracing::warn!(%problem, "a service address is not served here; the node keeps trying");
         }
     });
+    forwarder.report_troubles();
 }

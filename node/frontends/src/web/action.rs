@@ -10,7 +10,7 @@ use maud::{Markup, html};
 use pando_node_api::{Api, Caller, Inspection};
 use pando_protocol::ids::{ClientId, NodeName, Path};
 use pando_protocol::job::JobAction;
-use pando_protocol::mail::{Leftover, Letters};
+use pando_protocol::mail::{Leftover, Letters, Treatment};
 use pando_protocol::message::{Call, Change, Changed, Freshness, MailChanged, Write};
 use pando_protocol::rejection::Rejection;
 
@@ -34,6 +34,8 @@ pub enum PageAction {
     Redrive(Path),
     PurgeDead(Path),
     PurgeWaiting(Path),
+    /// Retries or removes the waiting message with this number.
+    Message(Path, u64, Treatment),
     DeleteState(Path, String),
     Job(Path, JobAction),
 }
@@ -61,6 +63,8 @@ impl PageAction {
             "redrive" => Self::Redrive(address.path()?),
             "purge" => Self::PurgeDead(address.path()?),
             "purge-waiting" => Self::PurgeWaiting(address.path()?),
+            "retry-message" => Self::Message(address.path()?, address.required("number")?, Treatment::Retry),
+            "remove-message" => Self::Message(address.path()?, address.required("number")?, Treatment::Purge),
             "delete-state" => Self::DeleteState(address.path()?, address.key()?.into()),
             "run-job" => Self::Job(address.path()?, JobAction::Run),
             "pause-job" => Self::Job(address.path()?, JobAction::Pause),
@@ -84,6 +88,8 @@ impl PageAction {
             Self::Redrive(_) => ("redrive", "Redrive"),
             Self::PurgeDead(_) => ("purge", "Purge"),
             Self::PurgeWaiting(_) => ("purge-waiting", "Purge waiting"),
+            Self::Message(_, _, Treatment::Retry) => ("retry-message", "Retry now"),
+            Self::Message(_, _, Treatment::Purge) => ("remove-message", "Remove"),
             Self::DeleteState(..) => ("delete-state", "Delete state"),
             Self::Job(_, JobAction::Run) => ("run-job", "Run now"),
             Self::Job(_, JobAction::Pause) => ("pause-job", "Pause schedule"),
@@ -105,6 +111,7 @@ impl PageAction {
             | Self::Resume(path)
             | Self::Redrive(path)
             | Self::PurgeDead(path)
+            | Self::Message(path, ..)
             | Self::PurgeWaiting(path) => PageAddress::at("mailbox", path),
             Self::DeleteState(path, key) => PageAddress::at("key", path).with("key", key),
         }
@@ -133,6 +140,11 @@ impl PageAction {
             },
             Self::PurgeDead(from) => Change::PurgeDead { from, letters },
             Self::PurgeWaiting(path) => Change::PurgeWaiting(path),
+            Self::Message(of, number, treatment) => Change::TreatWaiting {
+                of,
+                numbers: vec![number],
+                treatment,
+            },
             Self::DeleteState(from, key) => Change::DeleteStates {
                 from,
                 keys: Some(vec![key]),
@@ -175,9 +187,14 @@ impl PageAction {
         if matches!(self, Self::Revert(_)) {
             address = address.with("spec", visit.address.text("spec"));
         }
+        let mut spoken = format!("{label} {path}{node}");
+        if let Self::Message(_, number, _) = self {
+            address = address.with("number", number);
+            spoken = format!("{label} message {number} of {path}");
+        }
         html! {
             @if self.is_allowed(&visit.caller) {
-                a.button.action data-key=(name) href=(address) aria-label={ (label) " " (path) (node) } { (label) }
+                a.button.action data-key=(name) href=(address) aria-label=(spoken) { (label) }
             }
         }
     }
@@ -243,6 +260,11 @@ pub async fn submit(api: &Arc<Api>, inspection: &Inspection<'_>, visit: &PageVis
             }
         }
     }
+    if matches!(action, PageAction::Message(..)) && moved == 0 {
+        return Ok(Submitted::Again(
+            "Nothing was changed, because a worker has the message now, or it has no delay that can be skipped.".into(),
+        ));
+    }
     // The next page should show the change. If this node is too far behind for that, the page catches up by itself.
     _ = api.inspect(caller, Freshness::Linearizable).await;
     Ok(Submitted::Done(
@@ -260,6 +282,8 @@ pub fn receipt(address: &PageAddress) -> Markup {
         "undrain" => "The node accepts children again.".into(),
         "pause" => "Delivery is paused.".into(),
         "resume" => "Delivery has resumed.".into(),
+        "retry-message" => "The message goes to the next free worker.".into(),
+        "remove-message" => "The message is removed.".into(),
         "delete-state" => "The state is deleted.".into(),
         "run-job" => "The job starts a run.".into(),
         "pause-job" => "The schedule is paused.".into(),

@@ -1,8 +1,9 @@
 //! Turns the list of problems into the cards of the overview. It adds quiet cards for what operators have asked for.
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use maud::{Markup, html};
+use pando_node_api::problems;
 use pando_protocol::ids::Path;
 use pando_protocol::job::JobAction;
 use pando_protocol::mail::MailboxRow;
@@ -24,8 +25,8 @@ const CARDS: usize = 20;
 pub struct ProblemList {
     pub all: Vec<Problem>,
     pub first: Vec<ProblemCard>,
-    /// The tone and the label of the worst problem at or below each path that has one.
-    pub worst: BTreeMap<Path, (PageTone, String)>,
+    /// What the voter has found, also outside the path of the callers.
+    pub review: Arc<problems::ProblemList>,
 }
 
 /// One card of the overview.
@@ -42,7 +43,8 @@ pub struct ProblemCard {
     pub action: Option<PageAction>,
 }
 
-pub fn show(survey: &StateSurvey, all: Vec<Problem>) -> ProblemList {
+pub fn show(survey: &StateSurvey, review: Arc<problems::ProblemList>) -> ProblemList {
+    let all = review.within(survey.within.as_ref());
     let cluster = &survey.cluster;
     let cards = all
         .iter()
@@ -51,23 +53,7 @@ pub fn show(survey: &StateSurvey, all: Vec<Problem>) -> ProblemList {
         .chain(survey.rows().iter().filter_map(|row| planned_for_member(cluster, row)))
         .chain(survey.mailboxes().iter().filter(|row| row.paused).map(paused_mailbox));
     let first = cards.take(CARDS).collect();
-    let mut worst = BTreeMap::new();
-    for problem in &all {
-        for path in std::iter::successors(problem.path(), Path::parent) {
-            let is_above_failed = problem.kind == "failed" && path.as_str() != problem.subject;
-            worst.entry(path).or_insert_with(|| {
-                (
-                    tone(problem),
-                    if is_above_failed {
-                        "failed child".into()
-                    } else {
-                        label(problem)
-                    },
-                )
-            });
-        }
-    }
-    ProblemList { all, first, worst }
+    ProblemList { all, first, review }
 }
 
 /// The problems of one node or member, for its own page.

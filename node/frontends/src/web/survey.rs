@@ -7,6 +7,7 @@ use std::time::Duration;
 use pando_node_api::problems::ProblemSource;
 use pando_node_api::{Inspection, Trends};
 use pando_node_host::threads::Pool;
+use pando_protocol::health::Health;
 use pando_protocol::human;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::mail::MailboxRow;
@@ -48,6 +49,8 @@ pub struct StateSurvey {
     rows: OnceLock<Vec<TreeRow>>,
     nodes: OnceLock<Vec<NodeRow>>,
     mailboxes: OnceLock<Vec<MailboxRow>>,
+    /// The places of the members with a mailbox in `rows`.
+    mailbox_owners: OnceLock<BTreeMap<Path, usize>>,
     source: ProblemSource,
     problems: OnceLock<ProblemList>,
     explanations: Mutex<BTreeMap<Path, Arc<Explanation>>>,
@@ -119,8 +122,20 @@ impl StateSurvey {
     }
 
     pub fn problems(&self) -> &ProblemList {
-        self.problems
-            .get_or_init(|| problems::show(self, self.source.list(self.within.as_ref())))
+        self.problems.get_or_init(|| problems::show(self, self.source.review()))
+    }
+
+    pub fn health(&self, row: &TreeRow) -> Health<'_> {
+        self.problems().review.health.of(row)
+    }
+
+    /// The health of the process or pool that has this mailbox.
+    pub fn health_of_mailbox(&self, path: &Path) -> Option<Health<'_>> {
+        let owners = self.mailbox_owners.get_or_init(|| {
+            let owners = self.rows().iter().enumerate().filter(|(_, row)| row.mailbox.is_some());
+            owners.map(|(index, row)| (row.path.clone(), index)).collect()
+        });
+        Some(self.health(&self.rows()[*owners.get(path)?]))
     }
 
     pub fn explain(&self, path: &Path) -> Result<Arc<Explanation>, Rejection> {
@@ -219,6 +234,7 @@ impl SurveyCache {
             rows: OnceLock::new(),
             nodes: OnceLock::new(),
             mailboxes: OnceLock::new(),
+            mailbox_owners: OnceLock::new(),
             source: inspection.problems(),
             problems: OnceLock::new(),
             explanations: Mutex::default(),

@@ -4,8 +4,9 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 use maud::{Markup, html};
+use pando_protocol::health::{Health, HealthLevel};
 use pando_protocol::ids::{NodeName, Path};
-use pando_protocol::view::{NodeState, Verdict};
+use pando_protocol::view::NodeState;
 use pando_protocol::{human, safe_text, timestamp};
 use serde::Serialize;
 
@@ -34,12 +35,12 @@ impl PageTone {
         }
     }
 
-    pub fn of_verdict(verdict: Verdict) -> Self {
-        match verdict {
-            Verdict::Failed | Verdict::Looping | Verdict::Unreachable => Self::Bad,
-            Verdict::Waiting | Verdict::Churning | Verdict::Short | Verdict::Quarantined => Self::Warning,
-            Verdict::Stopped => Self::Quiet,
-            Verdict::Healthy => Self::Good,
+    pub fn of_health(health: Health<'_>) -> Self {
+        match health.level {
+            HealthLevel::Critical => Self::Bad,
+            HealthLevel::Warning | HealthLevel::Unknown | HealthLevel::Pending => Self::Warning,
+            HealthLevel::Stopped => Self::Quiet,
+            HealthLevel::Healthy => Self::Good,
         }
     }
 
@@ -57,8 +58,13 @@ pub fn badge(tone: PageTone, text: &str) -> Markup {
     html! { span class={ "badge " (tone.class()) } { (text) } }
 }
 
-pub fn verdict_badge(verdict: Verdict) -> Markup {
-    badge(PageTone::of_verdict(verdict), &variant_name(verdict))
+pub fn health_badge(health: Health<'_>) -> Markup {
+    badge(PageTone::of_health(health), &health.word())
+}
+
+/// Stands for a state while there is no leader, because nobody then records that a node or a child has died.
+pub fn unknown_badge() -> Markup {
+    badge(PageTone::Warning, "unknown")
 }
 
 /// The name that a variant has in JSON, with spaces.

@@ -29,7 +29,7 @@ pub async fn watch_liveness(spec: LivenessSpec, headers: CheckHeaders, prober: P
             LivenessCheck::Network(check) => {
                 after(
                     spec.every,
-                    network_check::run(check, &headers, &prober.ports, spec.timeout),
+                    network_check::run(check, &headers, false, &prober.ports, spec.timeout),
                 )
                 .await
             }

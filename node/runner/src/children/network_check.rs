@@ -26,7 +26,13 @@ const BODY_BYTES: usize = 64 << 10;
 const BODY_LIMIT: Duration = Duration::from_millis(200);
 
 /// Runs one check.
-pub async fn run(check: &NetworkCheck, headers: &CheckHeaders, ports: &RunPorts, limit: Duration) -> CheckResult {
+pub async fn run(
+    check: &NetworkCheck,
+    headers: &CheckHeaders,
+    accept_4xx: bool,
+    ports: &RunPorts,
+    limit: Duration,
+) -> CheckResult {
     let own_port = ports.number(check.port_name.as_deref());
     let port = check.port.or(own_port).ok_or("has no port")?;
     let address = format!("{}:{port}", check.host);
@@ -60,7 +66,7 @@ pub async fn run(check: &NetworkCheck, headers: &CheckHeaders, ports: &RunPorts,
         .map_err(broken)?;
     let status = response.status();
     let body = beginning(response.into_body()).await;
-    if status.is_success() || status.is_redirection() {
+    if status.is_success() || status.is_redirection() || (accept_4xx && status.is_client_error()) {
         return Ok(());
     }
     Err(format!(

@@ -86,7 +86,14 @@ async fn probe(ready: &Ready, options: &ReadyOptions, prober: &Prober) -> CheckR
         Ready::Started | Ready::Notify { .. } => Ok(()),
         Ready::Exec { command, interval, .. } => prober.exec(command, limit(interval)).await,
         Ready::Network { check, interval, .. } => {
-            network_check::run(check, &options.headers, &prober.ports, limit(interval)).await
+            network_check::run(
+                check,
+                &options.headers,
+                options.accept_4xx,
+                &prober.ports,
+                limit(interval),
+            )
+            .await
         }
     }
 }

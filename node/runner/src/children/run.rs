@@ -257,12 +257,13 @@ impl LocalRun {
         }));
     }
 
-    /// Asks a worker to stop. Its subprocesses get the stop signal once its handlers have finished. In a container, only
-    /// process 1 gets it.
+    /// Asks a worker to stop. Its subprocesses get the stop signal once its handlers have finished. In a container, or
+    /// with `stop_group = false`, only the main process gets it.
     pub fn stop_worker(&mut self, most: Option<Duration>, machine: &Arc<dyn Machine>) {
         let Some(worker) = &self.worker else { return };
         if self.subprocess_stop.is_none()
             && self.spec.image.is_none()
+            && !self.spec.stops_only_main
             && let Some((main, reaper)) = self.main_and_reaper()
         {
             let spared = SparedProcesses::new(main, reaper, self.spec.stop_signal, machine.now());

@@ -72,6 +72,11 @@ impl RunSetup {
         });
         // runc must run as root, so for a container it sets the user and the umask itself.
         let is_plain = container.is_none();
+        let worker_socket = match sockets.worker {
+            Some(socket) => Some(socket.to_owned()),
+            None if spec.stops_only_main && is_plain => Some(work.join(&own_folder)),
+            None => None,
+        };
         Self {
             container,
             image_args: spec.image_args().to_vec(),
@@ -97,7 +102,7 @@ impl RunSetup {
                 cgroup: cgroups.of_run(run.incarnation),
                 work: work.as_os_str().as_bytes().to_vec(),
                 own_folder,
-                worker_socket: sockets.worker.map(|socket| socket.as_os_str().as_bytes().to_vec()),
+                worker_socket: worker_socket.map(|socket| socket.as_os_str().as_bytes().to_vec()),
             }),
         }
     }

@@ -10,11 +10,11 @@ use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
 use pando_node_guard::container::{CONTENT_FOLDER, SETTINGS_FILE};
-use pando_protocol::package::PackageKind;
+use pando_protocol::package::{PackageKind, own_architecture};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use self::formats::{Descriptor, ImageConfiguration, ImageIndex, ImageManifest, Platform, own_architecture};
+use self::formats::{Descriptor, ImageConfiguration, ImageIndex, ImageManifest, Platform};
 use super::archive::Unpacker;
 use super::findings::Findings;
 
@@ -92,7 +92,12 @@ struct Parts(PathBuf);
 impl Parts {
     /// The image for this machine. Of several variants it takes the lowest, so that all nodes run the same one.
     fn only_image(&self) -> io::Result<ImageFiles> {
-        let (own, others): (Vec<_>, Vec<_>) = self.images()?.into_iter().partition(|(platform, _)| platform.is_own());
+        let mut listed = self.images()?;
+        // An index also lists the images that were not saved. If none is whole, the error names a missing file.
+        if listed.iter().any(|image| self.is_whole(image)) {
+            listed.retain(|image| self.is_whole(image));
+        }
+        let (own, others): (Vec<_>, Vec<_>) = listed.into_iter().partition(|(platform, _)| platform.is_own());
         let lowest = own
             .iter()
             .map(|(platform, _)| platform.level().to_owned())
@@ -122,15 +127,31 @@ impl Parts {
 
     fn images(&self) -> io::Result<Vec<ListedImage>> {
         match ["manifest.json", "index.json"].map(|name| self.0.join(name).exists()) {
-            [true, _] => {
-                let listed: Vec<ImageFiles> = self.json("manifest.json".as_ref())?;
-                listed.into_iter().map(|files| self.with_platform(files)).collect()
-            }
+            [true, false] => self.images_of_manifest(),
+            // An exporter may list all platforms in the index, but only its own in the manifest.
+            [true, true] => match self.images_of_manifest() {
+                Ok(images) if images.iter().any(|image| image.0.is_own() && self.is_whole(image)) => Ok(images),
+                of_manifest => match self.images_of_index() {
+                    Ok(images) if images.iter().any(|image| self.is_whole(image)) => Ok(images),
+                    _ => of_manifest,
+                },
+            },
             [false, true] => self.images_of_index(),
             [false, false] => Err(io::Error::other(
                 "it is not an image: make the archive with `docker save`, not `docker export`",
             )),
         }
+    }
+
+    fn is_whole(&self, (platform, files): &ListedImage) -> bool {
+        let Ok(files) = files else { return false };
+        let mut names = files.layers.iter().chain([&files.config]);
+        platform.os != "unknown" && names.all(|name| self.open(name).is_ok())
+    }
+
+    fn images_of_manifest(&self) -> io::Result<Vec<ListedImage>> {
+        let listed: Vec<ImageFiles> = self.json("manifest.json".as_ref())?;
+        listed.into_iter().map(|files| self.with_platform(files)).collect()
     }
 
     fn images_of_index(&self) -> io::Result<Vec<ListedImage>> {

@@ -626,6 +626,7 @@ impl Transition<'_> {
             Budget::Unlimited => OwnCharge::Paid("its own budget: unlimited".into()),
             Budget::Spent { crashes, within } => {
                 process.window.crashes.clear();
+                self.note_spent_budget(path);
                 let message = crashes_in(&self.cluster, crashes, within);
                 let outer = cause.as_ref().clone().below(escalated(path, message));
                 OwnCharge::Passed(Arc::new(outer), Some("its own budget, which is spent".into()))

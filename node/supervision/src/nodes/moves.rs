@@ -134,7 +134,7 @@ impl Transition<'_> {
         let drained_reservations = needing.iter().any(|path| has_drained_reservation(&self.cluster, path));
         let place_of = |path: &Path| Some((path.clone(), self.cluster.process(path)?.reservation.clone()));
         let former: Vec<_> = needing.iter().filter_map(place_of).collect();
-        if self.reserve_all(needing).is_err() {
+        if self.reserve_all_for_move(needing).is_err() {
             without_room.extend(whole);
             return;
         }

@@ -8,6 +8,7 @@ use pando_protocol::ids::{NodeName, Path, SessionId};
 use crate::placement::choice::nodes_that_fit;
 use crate::placement::exclusion::exclusion;
 use crate::placement::fit::{crowds, rank};
+use crate::placement::ports::WantedPorts;
 use crate::state::cluster::Cluster;
 use crate::state::groups::{colocated_by, is_group, is_taken_down_with};
 use crate::state::queries::{goes_on, is_drained, is_temporary};
@@ -93,8 +94,9 @@ fn better_node(
 ) -> Option<(NodeName, NodeName, SessionId)> {
     let process = cluster.process(path)?;
     let here = &cluster.run(path)?.node;
+    let ports = WantedPorts::of(cluster, path);
     let mut nodes = nodes_that_fit(cluster, process, |name, node| {
-        name != here && exclusion(path, process, name, node).is_none()
+        name != here && exclusion(path, process, name, node).is_none() && !ports.are_taken_on(name)
     })?;
     nodes.insert(0, (here, cluster.nodes.get(here)?));
     let ranks = nodes
@@ -107,6 +109,7 @@ fn better_node(
             // to move a running child.
             rank.is_avoided &= *name != here;
             rank.is_late &= *name != here;
+            rank.lacks_port = ports.stay_taken_on(name);
             (rank, *name, node.current)
         });
     // Skip other nodes that have recently failed to start the child, and the current node if the child must leave. The

@@ -2,8 +2,9 @@
 //!
 //! A node must have the required labels and enough free slots, for the child and for all children colocated with it.
 //! The nodes that qualify are ranked by these criteria, which never exclude a node: being the destination of a planned
-//! move, no failed start since the child last started, no late beats, no penalty of the node, preferred labels, the
-//! child's penalty for failed starts there, `spread`, fewest workers of the same pool, fewest children, and the node's name.
+//! move, no failed start since the child last started, free fixed ports, no late beats, no penalty of the node, preferred
+//! labels, the child's penalty for failed starts there, `spread`, fewest workers of the same pool, fewest children, and
+//! the node's name. A planned move accepts only a node with free fixed ports.
 //! A child that has filled the disk of a node stays there, if that node qualifies.
 
 use std::cell::LazyCell;
@@ -14,6 +15,7 @@ use pando_protocol::ids::{NodeName, Path, SessionId};
 use crate::placement::colocation::colocation;
 use crate::placement::exclusion::exclusion;
 use crate::placement::fit::{crowds, has_room, is_its_node, obstacle, rank, suits, takes};
+use crate::placement::ports::WantedPorts;
 use crate::placement::trials::best_for_trial;
 use crate::state::cluster::{Cluster, DownReason, Node, Process, ProcessPhase, Reservation, Run};
 use crate::state::colocated::CachedView;
@@ -24,17 +26,46 @@ use crate::state::subtree::name_below;
 /// The node that should run the child at `path`, with its session. Slots that are reserved count as used. The error is
 /// a sentence that names the nodes and what each lacks.
 pub fn choose(view: CachedView<'_>, path: &Path) -> Result<(NodeName, SessionId), String> {
+    choose_node(view, path, TakenPorts::LastResort)
+}
+
+/// Like [`choose`], for a child that can stay on its present node until another one has its fixed ports free.
+pub fn choose_for_move(view: CachedView<'_>, path: &Path) -> Result<(NodeName, SessionId), String> {
+    // Such a child only starts with a group that moves, and no wait would give it another node.
+    if view
+        .cluster
+        .process(path)
+        .is_some_and(|process| process.only_node().is_some() || process.spec.on_every_node)
+    {
+        return choose(view, path);
+    }
+    choose_node(view, path, TakenPorts::Excluded)
+}
+
+/// How a choice treats a node on which another child has one of the fixed ports.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TakenPorts {
+    LastResort,
+    Excluded,
+}
+
+fn choose_node(view: CachedView<'_>, path: &Path, taken: TakenPorts) -> Result<(NodeName, SessionId), String> {
     let cluster = view.cluster;
     let Some(process) = cluster.process(path) else {
         return Err("it is no process".into());
     };
     // This is lazy, because the colocated siblings do not matter if no node fits the child itself.
     let colocation = LazyCell::new(|| colocation(view, path));
+    let ports = LazyCell::new(|| match &*colocation {
+        Some(together) if together.is_open() => WantedPorts::with_colocated(cluster, path),
+        Some(_) | None => WantedPorts::of(cluster, path),
+    });
     let fits = |&(name, node): &(&NodeName, &Node)| {
         is_its_node(path, process, name)
             && takes(name, node, process)
             && exclusion(path, process, name, node).is_none()
             && colocation.as_ref().is_none_or(|together| together.fits(name, node))
+            && (taken == TakenPorts::LastResort || !ports.are_taken_on(name))
     };
     let own: Option<NodeName> = if process.spec.on_every_node {
         path.name().parse().ok()
@@ -59,7 +90,9 @@ pub fn choose(view: CachedView<'_>, path: &Path) -> Result<(NodeName, SessionId)
             ));
         }
         let because_of_others = |name: &_, node: &_| {
-            exclusion(path, process, name, node).or_else(|| colocation.as_ref()?.obstacle(name, node))
+            exclusion(path, process, name, node)
+                .or_else(|| colocation.as_ref()?.obstacle(name, node))
+                .or_else(|| ports.obstacle(name))
         };
         return Err(nothing_fits(cluster, process, because_of_others));
     }
@@ -70,7 +103,7 @@ pub fn choose(view: CachedView<'_>, path: &Path) -> Result<(NodeName, SessionId)
         nodes = vec![*filled];
     }
     if cluster.suspicion(path).is_some() {
-        nodes = best_for_trial(cluster, path, process, nodes.into_iter().filter(fits).collect());
+        nodes = best_for_trial(cluster, path, process, &ports, nodes.into_iter().filter(fits).collect());
     }
     let crowds = crowds(cluster, path, &process.spec, &nodes);
     // If no colocated sibling has a node yet, they will all follow this child. So rank the nodes by the preferred
@@ -81,7 +114,8 @@ pub fn choose(view: CachedView<'_>, path: &Path) -> Result<(NodeName, SessionId)
     };
     let mut best = None;
     for ((name, node), crowd) in nodes.into_iter().zip(crowds) {
-        let rank = rank(cluster, name, node, all, crowd);
+        let mut rank = rank(cluster, name, node, all, crowd);
+        rank.lacks_port = ports.are_taken_on(name);
         // Keep the best node that can take the child. `fits` compares labels, which is slow, so it is called only for a
         // node that ranks better than the best so far.
         if best.is_none_or(|(best, _, _)| rank < best) && fits(&(name, node)) {
@@ -108,7 +142,7 @@ fn has_filled(cluster: &Cluster, path: &Path, node: &Node) -> bool {
 /// new node must also have at least as many of the child's preferred labels as `here`, and must not be avoided.
 pub(crate) fn better_spread(view: CachedView<'_>, path: &Path, here: &NodeName) -> Option<(NodeName, SessionId)> {
     let spec = &view.cluster.process(path)?.spec;
-    let best = choose(view, path).ok()?;
+    let best = choose_for_move(view, path).ok()?;
     let nodes = [here, &best.0].map(|name| (name, view.cluster.nodes[name].as_ref()));
     let preferred = nodes.map(|(_, node)| spec.place.prefer.intersection(&node.labels).count());
     let crowds = view.cluster.siblings_near(path, spec.place.spread.as_ref()?, &nodes);
@@ -283,8 +317,16 @@ fn moving_along(cluster: &Cluster, path: &Path) -> Option<Vec<Path>> {
 /// Whether a child can restart on the node of its ended run. A drained node is allowed only if no other node can take
 /// the child, so that a drain never keeps a child down.
 pub(crate) fn can_stay(view: CachedView<'_>, path: &Path, run: &Run) -> bool {
-    let could_leave = || has_reservation(view, path) || choose(view, path).is_ok();
-    can_return(view, path, &run.node, run.session) && !(is_drained(view.cluster, &run.node) && could_leave())
+    let could_leave = || has_reservation(view, path) || choose_for_move(view, path).is_ok();
+    can_return(view, path, &run.node, run.session)
+        && !(is_drained(view.cluster, &run.node) && could_leave())
+        && !finds_its_port_elsewhere(view, path, &run.node)
+}
+
+/// Whether another child has a fixed port of this child on `here`, and placement would choose a node without that clash.
+pub(crate) fn finds_its_port_elsewhere(view: CachedView<'_>, path: &Path, here: &NodeName) -> bool {
+    let ports = WantedPorts::of(view.cluster, path);
+    ports.stay_taken_on(here) && choose(view, path).is_ok_and(|(node, _)| !ports.are_taken_on(&node))
 }
 
 /// Whether a child has a usable reservation: the node is up and not drained, and no colocated sibling ties the child to

@@ -85,6 +85,8 @@ pub(crate) struct Rank {
     /// change meanwhile, the fetch could start over forever.
     is_no_destination: bool,
     pub has_refused: bool,
+    /// Whether another child has one of the fixed ports there. The caller sets this.
+    pub lacks_port: bool,
     /// After an outage all nodes are avoided, so a late one needs a rank of its own.
     pub is_late: bool,
     pub is_avoided: bool,
@@ -118,6 +120,7 @@ pub(crate) fn rank(cluster: &Cluster, name: &NodeName, node: &Node, all: &[&Proc
         has_refused: all.iter().any(|process| process.refused_by.contains(name)),
         is_avoided: node.is_avoided(cluster.head.now),
         preferred: std::cmp::Reverse(preferred),
+        lacks_port: false,
         penalty,
         crowd,
         children: children + incoming,

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use pando_protocol::ids::{NodeName, Path, SessionId};
 
 use crate::placement::fit::{lacking_labels, rank};
+use crate::placement::ports::WantedPorts;
 use crate::state::cluster::{Body, Cluster, Node, Process, Run};
 use crate::state::groups::{is_apart, is_taken_down_with, restarting_with};
 use crate::state::queries::{free, goes_on, has_its_last_run, is_to_run};
@@ -107,6 +108,7 @@ impl<'a> ColocatedSet<'a> {
         let staying = |name: &NodeName| self.running.iter().filter(|(_, run)| run.node == *name).count();
         let best = nodes.min_by_key(|(name, node)| {
             (
+                self.lacks_port_on(name),
                 std::cmp::Reverse(staying(name)),
                 rank(self.cluster, name, node, &all, (0, 0)),
             )
@@ -133,8 +135,18 @@ impl<'a> ColocatedSet<'a> {
             .iter()
             .filter(|(_, node)| !node.is_avoided(self.cluster.head.now));
         let fitting = healthy.filter(|(name, node)| self.obstacle(name, node).is_none());
-        let (name, node) = fitting.min_by_key(|(name, node)| rank(self.cluster, name, node, &all, (0, 0)))?;
+        let (name, node) = fitting
+            .min_by_key(|(name, node)| (self.lacks_port_on(name), rank(self.cluster, name, node, &all, (0, 0))))?;
         Some((name.clone(), node.current?))
+    }
+
+    /// Whether another child has a fixed port there that a process needs which would come to this node.
+    fn lacks_port_on(&self, name: &NodeName) -> bool {
+        let with_ports = self.needing.iter().filter(|(_, process)| process.spec.has_ports());
+        let coming = with_ports
+            .map(|(path, _)| path)
+            .filter(|path| self.cluster.run(path).is_none_or(|run| run.node != *name));
+        WantedPorts::of_all(self.cluster, &self.by, coming).are_taken_on(name)
     }
 
     /// The reason why a node cannot take all these colocated processes together, or `None` if it can.

@@ -7,7 +7,10 @@ use std::collections::BTreeMap;
 
 use pando_protocol::ids::{NodeName, Path, SessionId};
 
-use crate::placement::choice::{can_return, can_return_alone, choose, fitting, fitting_all, has_reservation};
+use crate::placement::choice::{
+    can_return, can_return_alone, choose, choose_for_move, finds_its_port_elsewhere, fitting, fitting_all,
+    has_reservation,
+};
 use crate::placement::drained::{
     beside_its_group, beside_those_it_stays_with, going_back, has_drained_reservation, waiting_for,
 };
@@ -41,7 +44,10 @@ impl Transition<'_> {
     /// Reserves the slots of a run that has just ended for the child's next run, if the node can still take the child.
     /// The node may be drained. A child with a usable reservation keeps that one.
     pub fn reserve_same_node(&mut self, path: &Path, run: &Run) {
-        if !has_reservation(self.view(), path) && can_return(self.view(), path, &run.node, run.session) {
+        if !has_reservation(self.view(), path)
+            && can_return(self.view(), path, &run.node, run.session)
+            && !finds_its_port_elsewhere(self.view(), path, &run.node)
+        {
             self.reserve(path, run.node.clone(), run.session);
         }
     }
@@ -170,6 +176,11 @@ impl Transition<'_> {
     /// If a child does not fit, the error explains what is missing, and all reservations are as before the call.
     pub fn reserve_all(&mut self, paths: Vec<Path>) -> Result<(), String> {
         self.reserve_all_by(paths, |change, path| choose(change.view(), path))
+    }
+
+    /// Like [`Self::reserve_all`], but only on nodes that have the fixed ports of these children free.
+    pub fn reserve_all_for_move(&mut self, paths: Vec<Path>) -> Result<(), String> {
+        self.reserve_all_by(paths, |change, path| choose_for_move(change.view(), path))
     }
 
     fn reserve_all_by(

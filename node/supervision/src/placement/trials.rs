@@ -3,16 +3,18 @@
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::session::NodeRole;
 
+use crate::placement::ports::WantedPorts;
 use crate::state::cluster::{Cluster, Node, Process};
 use crate::state::queries::used;
 
 /// If the child is suspected of taking nodes down, this narrows `nodes` to the best ones for testing that suspicion. It
-/// prefers nodes without other suspected children, nodes not tested yet, healthy nodes, emptier nodes, and nodes that
-/// are no voters.
+/// prefers nodes without other suspected children, nodes not tested yet, free fixed ports, healthy nodes, emptier
+/// nodes, and nodes that are no voters.
 pub(super) fn best_for_trial<'c>(
     cluster: &Cluster,
     path: &Path,
     process: &Process,
+    ports: &WantedPorts<'_>,
     mut nodes: Vec<(&'c NodeName, &'c Node)>,
 ) -> Vec<(&'c NodeName, &'c Node)> {
     let Some(evidence) = cluster.suspicion(path) else {
@@ -37,6 +39,7 @@ pub(super) fn best_for_trial<'c>(
             process.refused_by.contains(*name),
             suspects,
             proves_little,
+            ports.are_taken_on(name),
             node.is_avoided(cluster.head.now),
             load,
         )

@@ -10,6 +10,7 @@ use pando_protocol::ids::{NodeName, Path};
 
 use crate::placement::choice::can_return;
 use crate::placement::drained::drained_reservations;
+use crate::placement::ports::needs_its_port_first;
 use crate::state::cluster::{Cluster, Group, Supervisor};
 use crate::state::groups::{colocated_by, stays_with};
 use crate::state::index::{Ticket, lost_node, turn};
@@ -17,7 +18,9 @@ use crate::state::queries::is_drained;
 use crate::state::steps::{NEXT_STEP, is_large};
 use crate::state::subtree::upwards;
 use crate::state::transition::Transition;
-use crate::versions::{INDEX_LOST_CHILDREN, INDEXED_PLACEMENT, LARGE_WORK_IN_STEPS, LOST_CHILDREN_FIRST};
+use crate::versions::{
+    AVOID_TAKEN_PORTS, INDEX_LOST_CHILDREN, INDEXED_PLACEMENT, LARGE_WORK_IN_STEPS, LOST_CHILDREN_FIRST,
+};
 
 /// The reason shown for a child that waits only because the placement queue is paused.
 pub(crate) const ITS_TURN: &str = "its turn to be placed";
@@ -31,6 +34,19 @@ impl Transition<'_> {
                 .placements()
                 .map(|(order, path)| turn(&self.cluster, path, *order));
             for Ticket { order, path, .. } in turns.filter(|turn| !turn.yields).collect::<Vec<_>>() {
+                self.agenda.cancel_placement(order, &path);
+                self.place_newcomer(&path);
+            }
+        }
+        if self.cluster.follows(AVOID_TAKEN_PORTS)
+            && self.agenda.placements().len() > 1
+            && self.cluster.index.ports.with_fixed_ports().next().is_some()
+        {
+            let bound = self
+                .agenda
+                .placements()
+                .filter(|(_, path)| needs_its_port_first(&self.cluster, path));
+            for (order, path) in Vec::from_iter(bound.cloned()) {
                 self.agenda.cancel_placement(order, &path);
                 self.place_newcomer(&path);
             }

@@ -8,17 +8,16 @@ use pando_protocol::ids::{Path, TreeName};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{Pool, TreeSpec, Work};
 
-use crate::report::turns::wishes;
 use crate::report::views::settled;
 use crate::state::cluster::{Cluster, DownReason, Member};
 use crate::state::policies::{has_succeeded, last_class};
 use crate::state::queries::is_held_or_removed;
 use crate::state::subtree::{entries_within, upwards};
-use crate::state::turns::update_policy;
+use crate::state::turns::{update_policy, wishes};
 use crate::tree::revert::spec_to_restore;
 
-/// The default of `ready.within`, the time that a child has to become ready. If a child's `ready.within` is longer than
-/// this, a client that waits for the deployment adds it to its own timeout.
+/// The default timeout of a client covers a start or a pause of this length. If a child's `ready.within` is longer, a
+/// client that waits for the deployment adds it to that timeout.
 const USUAL_START: Duration = Duration::from_secs(10);
 
 /// Returns the spec of a tree with this number, or its current spec. It fails if there is no such tree or spec.

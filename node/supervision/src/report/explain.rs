@@ -12,7 +12,7 @@ use crate::report::policies::update_story;
 use crate::report::unproven::missing_proof;
 use crate::report::views::{rows, state};
 use crate::report::waiting::{WaitReasons, awaited, waiting};
-use crate::report::{jobs, liveness, recovery, start_failures};
+use crate::report::{jobs, liveness, ports, recovery, start_failures};
 use crate::state::cluster::{
     Body, Cluster, CutOffCopy, DownReason, Group, Hold, Member, ProcessPhase, Run, Stage, Supervisor, SupervisorPhase,
     Then,
@@ -41,7 +41,7 @@ pub fn explain(cluster: &Cluster, path: &Path) -> Option<Explanation> {
     };
     let avoided = start_failures::start_failures(entries_within(&cluster.members, path), cluster.head.now);
     let window = covering_window(cluster, path, member);
-    let mut now = with_evidence(now_sentence(cluster, path, member), cluster, path)
+    let mut now = with_evidence(now_sentence(cluster, &row, member), cluster, path)
         + &liveness::of_pool(cluster, path).unwrap_or_default()
         + &sickness(cluster, path).unwrap_or_default()
         + &recovery::story(cluster, path).unwrap_or_default();
@@ -53,6 +53,7 @@ pub fn explain(cluster: &Cluster, path: &Path) -> Option<Explanation> {
         next = job.next.or(waits).unwrap_or(next);
         gives_up = job.gives_up;
     }
+    now += &ports::story(cluster, path).unwrap_or_default();
     next = recovery::outlook(cluster, path).unwrap_or(next);
     Some(Explanation {
         now,
@@ -192,7 +193,8 @@ fn covering_window(cluster: &Cluster, path: &Path, member: &Member) -> Vec<Cause
     }
 }
 
-fn now_sentence(cluster: &Cluster, path: &Path, member: &Member) -> String {
+fn now_sentence(cluster: &Cluster, row: &TreeRow, member: &Member) -> String {
+    let path = &row.path;
     let now = cluster.head.now;
     match &member.body {
         Body::Process(process) => match &process.phase {
@@ -215,6 +217,7 @@ fn now_sentence(cluster: &Cluster, path: &Path, member: &Member) -> String {
                             supervisor.children.len()
                         )
                     }
+                    Group::Settled if row.alive == 0 && row.configured > 0 => "has no child that is ready".into(),
                     Group::Settled => format!("has been up for {since}"),
                     Group::TakingDown { .. } => format!("has been up for {since} and is restarting its group"),
                     Group::Pending { .. } => {

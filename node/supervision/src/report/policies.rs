@@ -8,27 +8,26 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::view::{SpecRow, State, TreeRow, Verdict};
 
 use crate::report::recovery::next_try;
-use crate::report::turns::unfinished;
 use crate::state::cluster::Cluster;
 use crate::state::rollouts::{ReplacementStage, Rollout, RolloutQueues};
 use crate::state::subtree::{entries_within, upwards};
 use crate::state::text::human;
-use crate::state::turns::{busy_workers, pool_of};
+use crate::state::turns::{busy_workers, pool_of, unfinished};
 use crate::tree::rollouts::has_given_up;
 
 /// Lists the specs in a tree's history, the oldest first. It fails if there is no such tree.
 pub fn kept_specs(cluster: &Cluster, tree: &TreeName) -> Result<Vec<SpecRow>, Rejection> {
     let all = cluster.specs_of(tree);
-    let current = all
-        .iter()
-        .find(|kept| kept.is_current)
-        .ok_or_else(|| Rejection::NoSuchTree(tree.clone()))?;
+    if all.is_empty() {
+        return Err(Rejection::NoSuchTree(tree.clone()));
+    }
+    let target = cluster.revert_target(&all);
     let rows = all.iter().map(|kept| SpecRow {
         number: kept.number,
         applied: kept.applied,
         current: kept.is_current,
-        previous: current.previous == Some(kept.number),
-        complete: kept.is_complete,
+        previous: target == Some(kept.number),
+        complete: cluster.is_good(kept),
     });
     Ok(rows.collect())
 }

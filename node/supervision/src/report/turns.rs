@@ -6,10 +6,9 @@ use std::sync::Arc;
 use pando_protocol::ids::{Incarnation, NodeName, Path};
 use pando_protocol::spec::ProcessSpec;
 
-use crate::placement::choice::choose;
+use crate::placement::choice::choose_for_move;
 use crate::state::cluster::{Cluster, FileArrival, Member, Run, Wish};
 use crate::state::queries::is_drained;
-use crate::state::subtree::within;
 use crate::state::text::human;
 use crate::state::turns::{
     Obstacle, awaited_files, leaves_in_turn, missing_spare, obstacle_in_pool, own_obstacle, pace_of, pool_of,
@@ -76,7 +75,8 @@ pub(super) fn what_a_turn_waits_for(cluster: &Cluster, path: &Path, run: &Run) -
     };
     let obstacle = (own_obstacle(cluster, path).or_else(|| awaited_files(cluster, path)))
         .or_else(|| obstacle_in_pool(cluster, pool?));
-    if obstacle.is_none() && run.wish().is_none() && (pool.is_none() || choose(cluster.into(), path).is_err()) {
+    if obstacle.is_none() && run.wish().is_none() && (pool.is_none() || choose_for_move(cluster.into(), path).is_err())
+    {
         return None;
     }
     let spare = || missing_spare(cluster, pool?, pace_of(cluster, pool?).extra).map(Obstacle::Spare);
@@ -107,20 +107,4 @@ pub(super) fn describe(cluster: &Cluster, obstacle: &Obstacle) -> String {
         },
         Obstacle::Files(_, node, Some(why)) => format!("{node} lacks its files, and tries again: {why}"),
     }
-}
-
-/// The runs at and below `top` that an operator has asked to restart or move.
-pub(super) fn wishes<'c>(cluster: &'c Cluster, top: &'c Path) -> impl Iterator<Item = &'c Path> {
-    within(cluster.index.turns.restarts(), top).chain(within(cluster.index.turns.moves(), top))
-}
-
-/// Finds a sign that a restart or move which an operator has requested at or below `top` is unfinished. That is a run
-/// which still waits to restart or move, or an extra worker that a pool started for the work and has not removed yet.
-/// Moves off a drained node do not count.
-pub(super) fn unfinished<'c>(cluster: &'c Cluster, top: &'c Path) -> Option<&'c Path> {
-    let turns = &cluster.index.turns;
-    let is_on_its_way_out = |spare: &&Path| spare.parent().is_some_and(|pool| turns.waiting(&pool).next().is_none());
-    wishes(cluster, top)
-        .next()
-        .or_else(|| within(turns.spares(), top).find(is_on_its_way_out))
 }

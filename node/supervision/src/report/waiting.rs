@@ -6,11 +6,12 @@ use pando_protocol::ids::{NodeName, Path};
 
 use crate::nodes::moves::{MovePlan, moving_with};
 use crate::placement::assignment::first_to_ask;
-use crate::placement::choice::{choose, nodes_that_fit, nothing_fits};
+use crate::placement::choice::{choose, choose_for_move, nodes_that_fit, nothing_fits};
 use crate::placement::colocation::colocation;
 use crate::placement::exclusion::exclusion;
 use crate::placement::gathering::ColocatedSet;
 use crate::placement::pinned::node_of_exec;
+use crate::placement::ports::WantedPorts;
 use crate::placement::reservations::no_place;
 use crate::placement::waiting::ITS_TURN;
 use crate::report::liveness;
@@ -101,11 +102,13 @@ pub(crate) fn what_a_move_waits_for(cluster: &Cluster, path: &Path, known: &mut 
     }
     let together = known.of_those_it_stays_with(cluster, path);
     let process = cluster.process(path)?;
+    let ports = WantedPorts::of(cluster, path);
     let because_of_others = |name: &NodeName, node: &_| {
         together
             .get(name)
             .cloned()
             .or_else(|| exclusion(path, process, name, node))
+            .or_else(|| ports.obstacle(name))
     };
     let fits = nodes_that_fit(cluster, process, |name, node| because_of_others(name, node).is_none());
     let reason = match (fits, moves_as_one(cluster, path)) {
@@ -135,7 +138,7 @@ fn what_others_miss(cluster: &Cluster, path: &Path) -> String {
     needing.extend(unstarted);
     match needing
         .iter()
-        .find_map(|with| Some((with, choose(cluster.into(), with).err()?)))
+        .find_map(|with| Some((with, choose_for_move(cluster.into(), with).err()?)))
     {
         Some((with, reason)) => format!("{with} has to go along, and {reason}"),
         None => format!("no room for all {} that have to move together", needing.len()),

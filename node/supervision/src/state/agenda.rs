@@ -21,7 +21,7 @@ use std::mem::take;
 use std::sync::Arc;
 
 use pando_protocol::cause::CauseChain;
-use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::ids::{NodeName, Path, TreeName};
 
 use crate::state::subtree::upwards;
 
@@ -55,6 +55,8 @@ pub(crate) enum FollowUp {
     AnnounceWait(Path),
     /// Deliver the messages of this mailbox, and set its timer.
     Deliver(Path),
+    /// Note whether this tree is whole, if its spec is not good yet.
+    JudgeSpec(TreeName),
     /// Record in a worker's history which message or budget was charged for its earlier crashes, once that is decided.
     /// Only rules before version 7 use this.
     NamePayer(DeferredCharge),
@@ -90,6 +92,7 @@ pub(crate) struct Agenda {
     advance_waits: BTreeSet<Path>,
     announce: BTreeSet<Path>,
     deliver: BTreeSet<Path>,
+    judge: BTreeSet<TreeName>,
     name_payers: Vec<DeferredCharge>,
     charge_late: Vec<(Path, Arc<CauseChain>)>,
 }
@@ -117,6 +120,7 @@ impl Agenda {
             FollowUp::AdvanceWaits(path) => _ = self.advance_waits.insert(path),
             FollowUp::AnnounceWait(path) => _ = self.announce.insert(path),
             FollowUp::Deliver(mailbox) => _ = self.deliver.insert(mailbox),
+            FollowUp::JudgeSpec(tree) => _ = self.judge.insert(tree),
             FollowUp::NamePayer(charge) => self.name_payers.push(charge),
             FollowUp::ChargeLate(worker, cause) => self.charge_late.push((worker, cause)),
         }
@@ -225,6 +229,10 @@ impl Agenda {
 
     pub fn next_delivery(&mut self) -> Option<Path> {
         self.deliver.pop_first()
+    }
+
+    pub fn take_specs_to_judge(&mut self) -> BTreeSet<TreeName> {
+        take(&mut self.judge)
     }
 
     pub fn take_payers(&mut self) -> Vec<DeferredCharge> {

@@ -279,6 +279,9 @@ impl Transition<'_> {
         self.agenda.add_each(FollowUp::ReviewMember, members.keys().cloned());
         self.agenda.add_each(FollowUp::AdvanceWaits, members.keys().cloned());
         self.agenda.add_each(FollowUp::Deliver, mail.keys().cloned());
+        for tree in trees.keys() {
+            self.agenda.add(FollowUp::JudgeSpec(tree.clone()));
+        }
     }
 }
 

@@ -31,10 +31,12 @@ mod links;
 mod lost;
 mod overflow;
 mod placement_request;
+mod port_holders;
 mod queue;
 mod siblings;
 mod spread;
 mod turns;
+mod unsettled;
 
 pub(crate) use placement_request::open_nodes;
 pub(crate) use queue::Ticket;
@@ -66,6 +68,8 @@ pub(crate) struct Index {
     pub siblings: siblings::Candidates,
     pub spread: spread::Spread,
     pub ports: PortIndex,
+    pub port_holders: port_holders::PortHolders,
+    pub unsettled: unsettled::Unsettled,
     pub links: links::Links,
     pub turns: turns::Turns,
     pub lost: lost::LostChildren,
@@ -80,6 +84,8 @@ impl Index {
         index.lost.update(cluster, cluster.members.keys());
         for (path, member) in &cluster.members {
             index.downtimes.set(path, member.downtime.as_deref());
+            index.port_holders.update(path, member);
+            index.unsettled.update(path, Some(member));
         }
         index
             .turns
@@ -398,6 +404,14 @@ impl Transition<'_> {
         if self.stale.unindexed.is_empty() {
             return;
         }
+        let Cluster { members, index, .. } = &mut *self.cluster.0;
+        for path in &self.stale.unindexed {
+            index.unsettled.update(path, members.get(path).map(AsRef::as_ref));
+        }
+        let has_same_tree = |one: &Path, next: &Path| one.as_str().split('/').nth(1) == next.as_str().split('/').nth(1);
+        for of_tree in self.stale.unindexed.chunk_by(has_same_tree) {
+            self.agenda.add(FollowUp::JudgeSpec(of_tree[0].tree()));
+        }
         let mut turns = std::mem::take(&mut self.cluster.0.index.turns);
         turns.update(&self.cluster, self.stale.unindexed.iter());
         self.cluster.0.index.turns = turns;
@@ -450,9 +464,19 @@ pub fn the_indexes_match_the_state(cluster: &Cluster) -> Result<(), String> {
         refused,
         ..
     } = index;
-    if (&index.links, &index.turns, &index.lost) != (&built.links, &built.turns, &built.lost) {
-        let [kept, built] = [index, &built].map(|index| format!("{:?}", (&index.links, &index.turns, &index.lost)));
-        return Err(format!("the indexes hold {kept}, and the state gives {built}"));
+    let [kept_lists, built_lists] = [index, &built].map(|index| {
+        (
+            &index.links,
+            &index.turns,
+            &index.lost,
+            &index.port_holders,
+            &index.unsettled,
+        )
+    });
+    if kept_lists != built_lists {
+        return Err(format!(
+            "the indexes hold {kept_lists:?}, and the state gives {built_lists:?}"
+        ));
     }
     let kept = (
         due,

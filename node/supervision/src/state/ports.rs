@@ -9,7 +9,7 @@ use imbl::OrdMap;
 use pando_protocol::ids::{Path, TreeName};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::service::{ServiceRoute, ServiceTerms};
-use pando_protocol::spec::{MAX_SERVICES, SpecMistake, SupervisorSpec, TreePolicies, TreeSpec, Work};
+use pando_protocol::spec::{MAX_SERVICES, ProcessSpec, SpecMistake, SupervisorSpec, TreePolicies, TreeSpec, Work};
 
 /// The service ports and fixed ports of each tree that has any. This index is derived from the specs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -32,6 +32,11 @@ impl PortIndex {
 
     pub fn remove(&mut self, tree: &TreeName) {
         self.0.remove(tree);
+    }
+
+    /// The processes and pools with fixed ports. Each appears once for each of its ports.
+    pub fn with_fixed_ports(&self) -> impl Iterator<Item = &Path> {
+        self.0.values().flat_map(|tree| &tree.fixed).map(|(path, _)| path)
     }
 
     /// All services, without their workers.
@@ -99,6 +104,11 @@ impl PortIndex {
         }
         Ok(())
     }
+}
+
+/// The numbers of the fixed ports that the process at `path` has with this spec.
+pub(crate) fn fixed_ports<'a>(path: &'a Path, spec: &'a ProcessSpec) -> impl Iterator<Item = u16> {
+    spec.all_ports().filter_map(|port| spec.port_at(&port, path))
 }
 
 impl TreePorts {

@@ -9,8 +9,10 @@ use pando_protocol::spec::TreeSpec;
 use serde::{Deserialize, Serialize};
 
 use crate::state::cluster::Cluster;
+use crate::state::spec_trial::SpecTrial;
 use crate::state::subtree::entries_within;
 use crate::state::working_state::WorkingState;
+use crate::versions::REVERT_TO_GOOD_SPEC;
 
 /// The maximum number of stored specs per tree, including the current one.
 pub const SPECS_KEPT: usize = 10;
@@ -25,8 +27,8 @@ pub struct KeptSpec {
     pub applied: Option<u64>,
     /// The spec. If a pool was scaled while this spec was current, it has the pool's last size.
     pub spec: Arc<TreeSpec>,
-    /// The number of the spec that a revert from this one restores. That is the last earlier spec whose rolling updates
-    /// had all finished.
+    /// The number of the spec that a revert from this one restores. That is the last good spec before this one was
+    /// applied, or else the last one whose rolling updates had all finished.
     pub previous: Option<u64>,
     /// Whether the tree has this spec now.
     pub is_current: bool,
@@ -37,6 +39,9 @@ pub struct KeptSpec {
     /// The jobs without a schedule that have succeeded for this spec.
     #[serde(default, with = "added::SucceededJobs")]
     pub succeeded_jobs: OrdSet<Path>,
+    /// How the spec has fared. It is `None` if the spec dates from before version 9 of the rules.
+    #[serde(default, with = "added::SpecTrial")]
+    pub trial: Option<SpecTrial>,
 }
 
 impl WorkingState<'_> {
@@ -54,18 +59,31 @@ impl WorkingState<'_> {
     pub fn keep_spec(&mut self, spec: &Arc<TreeSpec>, wall: u64) {
         let mut all = self.specs_of(&spec.name);
         let current = all.iter().find(|kept| kept.is_current);
-        let previous = current.and_then(|kept| {
+        let last_complete = current.and_then(|kept| {
             if kept.is_complete {
                 Some(kept.number)
             } else {
                 kept.previous
             }
         });
+        let good = self.good_numbers(&all);
+        let newest_good = good.last().copied();
+        // After a revert, the newest good spec may be the one that the operator has undone.
+        let mut line = current
+            .into_iter()
+            .flat_map(|kept| [Some(kept.number), kept.previous])
+            .flatten();
+        let previous = line
+            .find(|number| good.contains(number))
+            .or(newest_good)
+            .or(last_complete);
         let number = all.last().map_or(1, |newest| newest.number + 1);
-        if all.len() >= SPECS_KEPT {
-            // The history is full, so drop its oldest spec. If a revert would return to that spec, drop the second
-            // oldest instead, so that a series of broken specs cannot push out the last good one.
-            all.remove(usize::from(Some(all[0].number) == previous));
+        // A full history drops its oldest spec, but a series of broken specs must not push out the last good one.
+        let may_go = |kept: &KeptSpec| ![previous, newest_good].contains(&Some(kept.number));
+        if all.len() >= SPECS_KEPT
+            && let Some(oldest) = all.iter().position(may_go)
+        {
+            all.remove(oldest);
         }
         all.push(KeptSpec {
             number,
@@ -78,7 +96,11 @@ impl WorkingState<'_> {
     }
 
     pub fn make_current(&mut self, tree: &TreeName, number: u64) {
+        let now = self.head.now;
         for kept in self.0.spec_history.get_mut(tree).into_iter().flatten() {
+            if let Some(trial) = kept.trial.as_mut().filter(|trial| !trial.is_passed(now)) {
+                trial.whole_since = None;
+            }
             kept.is_current = kept.number == number;
             kept.restored_because = None;
         }
@@ -119,6 +141,28 @@ impl Cluster {
             .unwrap_or_default()
     }
 
+    /// The number of the spec that a plain revert restores. `all` is the history of the tree.
+    pub(crate) fn revert_target(&self, all: &[KeptSpec]) -> Option<u64> {
+        let current = all.iter().find(|kept| kept.is_current)?;
+        let good = self.good_numbers(all);
+        if current.previous.is_some_and(|number| good.contains(&number)) {
+            return current.previous;
+        }
+        good.into_iter()
+            .rfind(|number| *number < current.number)
+            .or(current.previous)
+    }
+
+    fn good_numbers(&self, all: &[KeptSpec]) -> Vec<u64> {
+        if !self.follows(REVERT_TO_GOOD_SPEC) {
+            return Vec::new();
+        }
+        all.iter()
+            .filter(|kept| self.is_good(kept))
+            .map(|kept| kept.number)
+            .collect()
+    }
+
     pub(crate) fn current_spec(&self, tree: &TreeName) -> Option<&KeptSpec> {
         self.spec_history.get(tree)?.iter().find(|kept| kept.is_current)
     }
@@ -135,6 +179,7 @@ impl KeptSpec {
             is_complete: false,
             restored_because: None,
             succeeded_jobs: OrdSet::new(),
+            trial: None,
         }
     }
 }

@@ -201,6 +201,22 @@ pub(crate) fn old_worker<'c>(cluster: &'c Cluster, pool: &'c Path) -> Option<(&'
     Some((&cluster.process(path)?.spec, part))
 }
 
+/// The runs at and below `top` that an operator has asked to restart or move.
+pub(crate) fn wishes<'c>(cluster: &'c Cluster, top: &'c Path) -> impl Iterator<Item = &'c Path> {
+    within(cluster.index.turns.restarts(), top).chain(within(cluster.index.turns.moves(), top))
+}
+
+/// Finds a sign that a restart or move which an operator has requested at or below `top` is unfinished. That is a run
+/// which still waits to restart or move, or an extra worker that a pool started for the work and has not removed yet.
+/// Moves off a drained node do not count.
+pub(crate) fn unfinished<'c>(cluster: &'c Cluster, top: &'c Path) -> Option<&'c Path> {
+    let turns = &cluster.index.turns;
+    let is_on_its_way_out = |spare: &&Path| spare.parent().is_some_and(|pool| turns.waiting(&pool).next().is_none());
+    wishes(cluster, top)
+        .next()
+        .or_else(|| within(turns.spares(), top).find(is_on_its_way_out))
+}
+
 /// Finds a run on the same node that depends on `run`. During a drain, that run has to leave the node first.
 ///
 /// Returns `None` if the group of `run` and other children on the node depend on each other in a cycle. Each would

@@ -31,7 +31,7 @@ use crate::versions::{AUTOMATIC_FOLLOW_UPS, REPLACE_HUNG_TRIAL_START};
 /// ready at once, even if it then fails to connect.
 const TRIAL_START_RUNS: Duration = Duration::from_secs(1);
 /// When a dependency becomes ready, one waiting child starts first to test it. If that child does not become ready
-/// within this time, the others start anyway. The time exceeds the default of `ready.within`.
+/// within this time, the others start anyway. They do not wait for its whole `ready.within`, which may be minutes.
 const TRIAL_START_LIMIT: Duration = Duration::from_secs(15);
 /// The time between the starts of the children that waited for a dependency, once the first of them has stayed up.
 const SPACING: Duration = Duration::from_millis(100);

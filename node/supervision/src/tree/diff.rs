@@ -494,6 +494,7 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
         same_port,
         expand_env,
         has_new_archives: _,
+        stops_only_main,
         exec,
         job,
         sends_to,
@@ -523,6 +524,13 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
         old.map(|image| &image.archive) != new.map(|image| &image.archive),
         "image",
     );
+    // Another name for the same content restarts nothing.
+    push_if(
+        keys,
+        old.zip(new)
+            .is_some_and(|(old, new)| old.archive == new.archive && old.origin != new.origin),
+        "image.pull",
+    );
     push_if(
         keys,
         old.zip(new).is_some_and(|(old, new)| old.mounts != new.mounts),
@@ -545,6 +553,7 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
         known.stop_signal != *stop_signal || names_other_signal,
         "stop_signal",
     );
+    push_if(keys, known.stops_only_main != *stops_only_main, "stop_group");
     push_if(keys, known.normal_exit != *normal_exit, "normal_exit");
     push_if(keys, known.intensity != *intensity, "intensity");
     push_if(keys, known.slots != *slots, "slots");
@@ -619,7 +628,7 @@ pub(crate) fn needs_restart(cluster: &Cluster, known: &Process, spec: &ProcessSp
         ("files", ProcessPhase::Assigned(run)) if run.serves() => !known.spec.only_reloads_files_for(spec),
         ("files" | "parameters" | "env_file" | "mounts" | "args" | "expand_env", _) => true,
         (key, _) if ENFORCED.contains(&key) => true,
-        ("port" | "ports" | "same_port" | "umask", _) => true,
+        ("port" | "ports" | "same_port" | "umask" | "stop_group", _) => true,
         // A server cannot begin or cease to expect the PROXY protocol header while it runs.
         ("service.proxy_protocol", _) => true,
         ("alive", _) if known.spec.watchdog() != spec.watchdog() => true,

@@ -95,6 +95,7 @@ impl Transition<'_> {
             cause,
             mut earlier,
         } = escalation;
+        self.note_spent_budget(path);
         earlier.drain(..earlier.len().saturating_sub(EARLIER_KEPT));
         let outer = Arc::new(cause.as_ref().clone().below(escalated(path, message.clone())));
         let decision = match path.parent() {

@@ -43,6 +43,7 @@ impl Transition<'_> {
         let member = Member {
             removed: false,
             downtime: None,
+            repaired_at: None,
             handover: Some(Handover::Postponed),
             body: new_body(&child),
             ..former

@@ -18,6 +18,7 @@ pub(crate) fn hold_down(change: &mut Transition<'_>, path: &Path, cause: &Arc<Ca
         None => "stays down as failed; its siblings keep running".into(),
     };
     change.conclude(path, cause, true, "its own budget, which is spent".into(), decision);
+    change.note_spent_budget(path);
     change.set_down(path, DownReason::Failed);
     if change.plan_recovery(path) {
         return;

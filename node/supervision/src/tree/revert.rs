@@ -19,7 +19,7 @@ pub(crate) enum PoolSizes {
     Kept,
 }
 
-/// Applies the spec with the number `to`, or the previous one.
+/// Applies the spec with the number `to`, or the last good one.
 pub(crate) fn revert(
     change: &mut Transition<'_>,
     tree: &TreeName,
@@ -37,15 +37,14 @@ pub(crate) fn revert(
     change.apply_spec(spec, leftover, SpecOrigin::Revert(number))
 }
 
-/// Returns the spec that a revert would apply: the one with the number `to`, or else the previous one. It fails if
+/// Returns the spec that a revert would apply: the one with the number `to`, or else the last good one. It fails if
 /// there is no such tree or spec.
 pub fn spec_to_restore(cluster: &Cluster, tree: &TreeName, to: Option<u64>) -> Result<KeptSpec, Rejection> {
     let all = cluster.specs_of(tree);
-    let current = all
-        .iter()
-        .find(|kept| kept.is_current)
-        .ok_or_else(|| Rejection::NoSuchTree(tree.clone()))?;
-    let why = match to.or(current.previous) {
+    if all.is_empty() {
+        return Err(Rejection::NoSuchTree(tree.clone()));
+    }
+    let why = match to.or_else(|| cluster.revert_target(&all)) {
         Some(number) if let Some(kept) = all.iter().find(|kept| kept.number == number) => return Ok(kept.clone()),
         Some(number) => {
             format!("has no spec {number}: Pando keeps {SPECS_KEPT} specs, and `pando revert {tree} --list` shows them")

@@ -144,6 +144,7 @@ pub(crate) fn advance_rollouts(change: &mut Transition<'_>, changed: &BTreeSet<P
     }
     for scope in scopes {
         let wake = advance(change, &scope);
+        change.agenda.add(FollowUp::JudgeSpec(scope.tree()));
         change.cluster.records().rollouts.set_timer(&scope, wake);
         // Check the pools of this update again. If an updated worker has now been healthy for long enough, another
         // worker may restart or move, and the pool may no longer need its extra workers (`update.extra`).

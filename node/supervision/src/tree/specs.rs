@@ -37,7 +37,7 @@ use crate::tree::left_data::LeftByChange;
 use crate::tree::rollout_plan::ensure_old_version_stays;
 use crate::tree::rollouts::begin_rollouts;
 use crate::versions::{
-    CONVERT_POOLS, MAILBOXES, PURGE_DELETED_TREES, REINDEX_SPARES, STORE_EVERY_NEW_SPEC, UPDATE_IN_PLACE,
+    CONVERT_POOLS, MAILBOXES, NOTE_REPAIRS, PURGE_DELETED_TREES, REINDEX_SPARES, STORE_EVERY_NEW_SPEC, UPDATE_IN_PLACE,
     WIDER_SPEC_VALUES,
 };
 
@@ -106,6 +106,9 @@ impl Transition<'_> {
         let is_new = self.cluster.follows(STORE_EVERY_NEW_SPEC)
             && self.cluster.trees.get(&spec.name).is_none_or(|old| **old != spec);
         if differences.is_empty() && !is_new && !matches!(origin, SpecOrigin::Revert(_)) {
+            if origin == SpecOrigin::Apply {
+                self.begin_spec_trial(&spec.name);
+            }
             return Ok(differences);
         }
         let mut left = LeftByChange::find(&self.cluster, Some(&spec), &differences);
@@ -133,6 +136,9 @@ impl Transition<'_> {
                     format!("tree {} returns to its spec {number}", spec.name),
                 );
             }
+        }
+        if origin != SpecOrigin::Scale {
+            self.begin_spec_trial(&spec.name);
         }
         self.insert_tree(&spec);
         let text = format!(
@@ -551,6 +557,7 @@ impl Transition<'_> {
             fatal_runs: None,
             operator: None,
             downtime: None,
+            repaired_at: None,
             free_restarts: Default::default(),
             handover: self.spec_change.is_postponed(path).then_some(Handover::Postponed),
             exits: Default::default(),
@@ -659,6 +666,10 @@ impl Transition<'_> {
     /// Clears a member's record of failures: its own budget, its backoff, its crashes in its supervisor's budget, and
     /// any suspicion that it takes nodes down.
     pub fn forgive(&mut self, path: &Path) {
+        if self.cluster.follows(NOTE_REPAIRS) {
+            let wall = self.wall();
+            self.member(path).repaired_at = Some(wall);
+        }
         let member = self.member(path);
         member.clear_suspicion();
         member.forget_failures();

@@ -13,8 +13,10 @@ use pando_protocol::message::{Difference, DifferenceKind};
 use pando_protocol::rejection::Rejection;
 
 use crate::placement::balance::may_move_alone;
+use crate::placement::choice::choose_for_move;
 use crate::placement::exclusion::exclusion;
 use crate::placement::fit::takes;
+use crate::placement::ports::WantedPorts;
 use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Destination, FileArrival, ProcessPhase, Refusal, Run, RunPlan, StopReason, Wish};
 use crate::state::groups::is_taken_down_with;
@@ -31,7 +33,7 @@ use crate::tree::revert::{PoolSizes, revert};
 use crate::versions::{FETCH_BEFORE_MOVE, TAKE_TURNS};
 
 /// When a pool looks for the next worker to move, it skips workers that must wait for a dependent child to leave their
-/// node. The search gives up after skipping this many.
+/// node, or for a port. The search gives up after skipping this many.
 const MAX_SKIPPED: usize = 16;
 
 /// The result of an attempt to stop a run for its planned restart or move.
@@ -42,9 +44,9 @@ enum Offer {
     Dropped,
     /// The run cannot stop yet, for a reason that also applies to the other waiting runs of its pool.
     Blocked,
-    /// The run cannot stop until a run that depends on it has left their node. A run of the same pool on another node
-    /// may still be able to stop.
-    BlockedOnItsNode,
+    /// The run cannot stop until a run that depends on it has left their node, or until its fixed ports are free on
+    /// another node. Another run of the same pool may still be able to stop.
+    BlockedAlone,
 }
 
 impl Transition<'_> {
@@ -221,8 +223,8 @@ impl Transition<'_> {
                 match self.offer_turn(path) {
                     Offer::Taken => free -= 1,
                     Offer::Dropped => {}
-                    Offer::BlockedOnItsNode if skipped < MAX_SKIPPED => skipped += 1,
-                    Offer::Blocked | Offer::BlockedOnItsNode => break,
+                    Offer::BlockedAlone if skipped < MAX_SKIPPED => skipped += 1,
+                    Offer::Blocked | Offer::BlockedAlone => break,
                 }
             }
         }
@@ -233,13 +235,23 @@ impl Transition<'_> {
             return Offer::Dropped;
         };
         match own_obstacle(&self.cluster, path) {
-            Some(Obstacle::Dependent(_)) => return Offer::BlockedOnItsNode,
+            Some(Obstacle::Dependent(_)) => return Offer::BlockedAlone,
             Some(_) => return Offer::Blocked,
             None => {}
         }
         let is_leaving = is_drained(&self.cluster, &run.node) && may_move_alone(&self.cluster, path);
+        let mut way_out = if is_leaving {
+            self.choose_node_once(path).ok()
+        } else {
+            None
+        };
+        let ports = WantedPorts::of(&self.cluster, path);
+        let lacks_port = way_out.as_ref().is_some_and(|(node, _)| ports.are_taken_on(node));
+        if lacks_port {
+            way_out = choose_for_move(self.view(), path).ok();
+        }
         let place = match (run.wish(), run.destination()) {
-            _ if is_leaving && let Ok(place) = self.choose_node_once(path) => Some(place),
+            _ if way_out.is_some() => way_out,
             (Some(Wish::Restart), _) => None,
             (Some(Wish::Move), Some(Destination { node, .. })) if !is_leaving => {
                 let process = if may_move_alone(&self.cluster, path) {
@@ -247,11 +259,10 @@ impl Transition<'_> {
                 } else {
                     None
                 };
-                let known = self
-                    .cluster
-                    .nodes
-                    .get(node)
-                    .filter(|known| process.is_some_and(|one| takes(node, known, one)));
+                let known =
+                    self.cluster.nodes.get(node).filter(|known| {
+                        process.is_some_and(|one| takes(node, known, one)) && !ports.are_taken_on(node)
+                    });
                 let known =
                     known.filter(|known| process.is_some_and(|one| exclusion(path, one, node, known).is_none()));
                 let Some(session) = known.and_then(|known| known.current) else {
@@ -260,6 +271,7 @@ impl Transition<'_> {
                 };
                 Some((node.clone(), session))
             }
+            _ if lacks_port => return Offer::BlockedAlone,
             _ => return Offer::Blocked,
         };
         let has_files = place.as_ref().is_none_or(|(node, _)| self.aim_at(path, node));

@@ -6,7 +6,7 @@ use crate::types::codec::{self, FRAME_LIMIT};
 use crate::types::spec::{ChildSpec, Pool, ProcessSpec, TreeSpec, Work};
 
 /// The most bytes in an encoded spec. The rest of a frame is for the request around it.
-const SPEC_BYTES: usize = FRAME_LIMIT - 1_024;
+pub(super) const SPEC_BYTES: usize = FRAME_LIMIT - 1_024;
 /// A spec below this size cannot exceed the memory that the codec allows for decoding it.
 const SMALL_BYTES: usize = 64 << 10;
 

@@ -39,7 +39,8 @@ impl From<EntryError> for String {
 }
 
 impl SpecReader<'_> {
-    pub fn files(&mut self, element: &Element, process: &mut ProcessSpec) {
+    /// `is_shared` says that the key belongs to a supervisor.
+    pub fn files(&mut self, element: &Element, process: &mut ProcessSpec, is_shared: bool) {
         let items = self
             .array(element, "an array of paths such as [\"app.py\", \"templates\"]")
             .unwrap_or_default();
@@ -49,6 +50,7 @@ impl SpecReader<'_> {
             let Some(entry) = self.entry_keys(item, "files", keys::FILES, ENTRY) else {
                 continue;
             };
+            let entry = FileKeys { is_shared, ..entry };
             let resolved = self.resolve_file(&entry, files.len());
             let Some(ResolvedEntry { files: more, package }) = self.unless_refused(item, &entry, resolved) else {
                 continue;
@@ -218,7 +220,7 @@ impl SpecReader<'_> {
                     "pieces names what the cluster has already: remove it, or from and sha256".into(),
                 ));
             }
-            (None, Some(path)) => self.sources.read_archive(&path, entry.sha256)?,
+            (None, Some(path)) => self.sources.read_archive(&path, entry.sha256, kind)?,
             (None, None) => [entry
                 .sha256
                 .ok_or_else(|| without_checksum(entry.from.as_deref().unwrap_or_default()))?]

@@ -23,6 +23,7 @@ impl SpecReader<'_> {
                 every,
                 failures,
                 headers,
+                accept_4xx,
             },
             fields,
         ) = self.subtable(element, "ready", keys::READY, EXPECTED)?;
@@ -67,6 +68,7 @@ impl SpecReader<'_> {
             timeout,
             recheck,
             within: None,
+            accept_4xx,
         };
         Some(())
     }

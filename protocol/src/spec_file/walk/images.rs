@@ -1,30 +1,92 @@
 //! The keys `image`, `mounts` and `args`.
 
 use super::super::document::{Element, ElementValue};
-use super::super::keys::{self, MemberKeys};
+use super::super::image_name::ImageName;
+use super::super::images::NOT_PULLED;
+use super::super::keys::{self, FileKeys, MemberKeys};
 use super::super::values::{SpecReader, TableEntries};
 use super::files::EntryError;
 use crate::types::input::misleading_path;
-use crate::types::package::{Image, Mount, PackageKind};
+use crate::types::package::{Image, ImageOrigin, Mount, Package, PackageKind};
 use crate::types::spec::{Command, ProcessSpec, Signal};
+
+/// A text with one of these endings is a path, even if the file is missing.
+const ARCHIVE_ENDINGS: [&str; 6] = [".tar", ".tgz", ".gz", ".xz", ".zst", ".zip"];
 
 impl SpecReader<'_> {
     pub fn image(&mut self, element: &Element, process: &mut ProcessSpec) -> Option<()> {
-        let expected = "the path of an archive such as \"app.tar\", or a table such as { from = \"https://...\", sha256 = \"...\" }";
-        let entry = self.entry_keys(element, "image", keys::IMAGE, expected)?;
-        let resolved = self
-            .resolve_archive(&entry, String::new(), PackageKind::Image)
-            .map_err(|error| {
-                let advice =
-                    "; Pando does not pull from registries, so save the image first: docker save -o app.tar NAME";
-                match error {
-                    EntryError::MissingFile(why) => why + advice,
-                    EntryError::Other(why) => why,
-                }
-            });
-        process.image = Some(Box::new(Image::new(self.unless_refused(element, &entry, resolved)?)));
+        let expected = "a name such as \"postgres:17\", the path of an archive such as \"app.tar\", or a table such as \
+                        { from = \"https://...\", sha256 = \"...\" }";
+        let entry = match &element.value {
+            ElementValue::Boolean(false) => return None,
+            ElementValue::Text(text) if self.is_image_name(text) => FileKeys {
+                pull: Some(text.clone()),
+                ..FileKeys::default()
+            },
+            _ => self.entry_keys(element, "image", keys::IMAGE, expected)?,
+        };
+        let resolved = match &entry.pull {
+            Some(name) => self.named_image(name, &entry),
+            None => self.saved_image(&entry),
+        };
+        process.image = Some(Box::new(self.unless_refused(element, &entry, resolved)?));
         process.download_headers.extend(entry.into_download_headers());
         Some(())
+    }
+
+    /// Whether a text names no file, and ends in a tag or a digest.
+    fn is_image_name(&self, text: &str) -> bool {
+        if let Some((scheme, _)) = text.split_once("://") {
+            return scheme == "docker";
+        }
+        let has_version = text.rsplit('/').next().is_some_and(|last| last.contains(':'));
+        let is_path = text.starts_with(['/', '.', '~']) || has_archive_ending(text);
+        let folder = self.sources.folder.as_ref();
+        has_version && !is_path && folder.is_none_or(|folder| folder.join(text).symlink_metadata().is_err())
+    }
+
+    fn named_image(&self, name: &str, entry: &FileKeys) -> Result<Image, String> {
+        let parsed: ImageName = name.parse()?;
+        if entry.from.is_some() || entry.sha256.is_some() || !entry.headers.is_empty() {
+            return Err("pull names an image in a registry: remove it, or remove from, sha256 and headers".into());
+        }
+        if parsed.digest.zip(entry.digest).is_some_and(|(one, other)| one != other) {
+            return Err("the name and the key digest give different digests: remove one".into());
+        }
+        if entry.pieces.is_none() && !self.sources.may_pack {
+            return Err(format!(
+                "only `pando apply` can pull {name:?}, because nodes use no registry: apply the spec with it, or name the \
+                 image as `pando spec` prints it"
+            ));
+        }
+        let pieces = entry.pieces.clone().unwrap_or_else(|| [NOT_PULLED].into());
+        Ok(Image {
+            origin: Some(ImageOrigin::new(name.into(), entry.digest.or(parsed.digest))),
+            ..Image::new(Package::new(String::new(), PackageKind::Image, pieces))
+        })
+    }
+
+    fn saved_image(&mut self, entry: &FileKeys) -> Result<Image, String> {
+        if entry.digest.is_some() {
+            return Err("digest goes with pull: for the checksum of an archive, write sha256".into());
+        }
+        let from = entry.from.as_deref().unwrap_or_default();
+        let is_file = self
+            .sources
+            .folder
+            .as_ref()
+            .is_some_and(|folder| folder.join(from).is_file());
+        let may_be_name = !is_file && !has_archive_ending(from) && from.parse::<ImageName>().is_ok();
+        match self.resolve_archive(entry, String::new(), PackageKind::Image) {
+            Ok(archive) => Ok(Image::new(archive)),
+            Err(EntryError::MissingFile(why) | EntryError::Other(why)) if may_be_name => Err(format!(
+                "{why}; for an image in a registry, add its tag, or write image = {{ pull = {from:?} }}"
+            )),
+            Err(EntryError::MissingFile(why)) => Err(format!(
+                "{why}; save the image with `docker save -o app.tar NAME`, or give a name such as \"postgres:17\""
+            )),
+            Err(EntryError::Other(why)) => Err(why),
+        }
     }
 
     pub fn mounts(&mut self, element: &Element) -> Option<Vec<Mount>> {
@@ -82,11 +144,19 @@ impl SpecReader<'_> {
         &mut self,
         fields: TableEntries<'_>,
         MemberKeys {
-            process, mounts, args, ..
+            process,
+            mounts,
+            args,
+            has_image,
+            supervises,
+            ..
         }: &mut MemberKeys,
     ) {
+        if *supervises {
+            return;
+        }
         if let Some(entry) = fields.entry("mounts")
-            && fields.get("image").is_none()
+            && !*has_image
         {
             self.refuse(
                 &entry.key_span,
@@ -94,7 +164,7 @@ impl SpecReader<'_> {
             );
         }
         if let Some(entry) = fields.entry("args")
-            && fields.get("image").is_none()
+            && !*has_image
         {
             self.refuse(
                 &entry.key_span,
@@ -113,6 +183,10 @@ impl SpecReader<'_> {
             }
         }
     }
+}
+
+fn has_archive_ending(text: &str) -> bool {
+    ARCHIVE_ENDINGS.iter().any(|ending| text.ends_with(ending))
 }
 
 /// Lets a relative source begin in the child's own folder. One such as `~/data` is left for the check to refuse.

@@ -16,7 +16,7 @@ use crate::types::spelling::is_one_typo_from;
 ///
 /// Normally, a spec key with a non-string value inside `env` is reported as being in the wrong table. These keys
 /// are exempt because they were added in later releases, and older specs may use them as variable names.
-const KEYS_THAT_MAY_BE_VARIABLES: [&str; 11] = [
+const KEYS_THAT_MAY_BE_VARIABLES: [&str; 13] = [
     "edition",
     "log_size",
     "reads_problems",
@@ -28,6 +28,8 @@ const KEYS_THAT_MAY_BE_VARIABLES: [&str; 11] = [
     "expand_env",
     "same_port",
     "recover",
+    "network",
+    "stop_group",
 ];
 
 impl SpecReader<'_> {

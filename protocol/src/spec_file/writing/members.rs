@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 use crate::types::checksum::Checksum;
 use crate::types::deploy::HIDDEN;
 use crate::types::ids::Path;
-use crate::types::package::{Package, PackageKind};
+use crate::types::package::{Image, Package, PackageKind};
 use crate::types::signal::Signal;
 use crate::types::spec::{
     Attempts, Backoff, CheckHeaders, ChildSpec, Command, ExitMatch, Intensity, LivenessCheck, MailboxSpec,
@@ -281,6 +281,7 @@ fn all_keys(spec: &ProcessSpec, schedules: &[ScheduleSpec]) -> Keys {
         same_port,
         expand_env,
         has_new_archives: _,
+        stops_only_main,
         exec: _,
         max_node_losses,
         job,
@@ -328,10 +329,7 @@ fn all_keys(spec: &ProcessSpec, schedules: &[ScheduleSpec]) -> Keys {
     let limits = spec.resource_limits();
     let run_as = run_as.as_deref().cloned().unwrap_or_default();
     let mut keys = vec![
-        (
-            "image",
-            image.as_ref().map(|image| table(archive(spec, &image.archive))).into(),
-        ),
+        ("image", image.as_ref().map(|image| image_table(spec, image)).into()),
         ("command", command(program)),
         ("args", json!(image.as_ref().and_then(|image| image.args.as_ref()))),
         ("expand_env", (*expand_env).into()),
@@ -364,6 +362,7 @@ fn all_keys(spec: &ProcessSpec, schedules: &[ScheduleSpec]) -> Keys {
             },
         ),
         ("stop_signal", names_signal.then(|| signal(*stop_signal)).into()),
+        ("stop_group", (!stops_only_main).into()),
         ("reload_signal", reload_signal.map(signal).into()),
         ("normal_exit", json!(normal_exit)),
         ("on_exit", rules.collect()),
@@ -426,6 +425,18 @@ fn files(spec: &ProcessSpec) -> Value {
         table([own, source(spec, file.checksum, file.url.as_deref())].concat())
     });
     packages.chain(files).collect()
+}
+
+fn image_table(spec: &ProcessSpec, image: &Image) -> Value {
+    let mut keys = Keys::new();
+    if let Some(origin) = &image.origin {
+        keys.push(("pull", json!(origin.name)));
+        keys.push(("digest", origin.digest.map(|digest| format!("sha256:{digest}")).into()));
+    }
+    if !image.needs_pull() {
+        keys.extend(archive(spec, &image.archive));
+    }
+    table(keys)
 }
 
 fn archive(spec: &ProcessSpec, package: &Package) -> Keys {
@@ -514,6 +525,7 @@ fn ready(spec: &ProcessSpec) -> Option<Value> {
         ("every", options.recheck.map(|again| time(again.every)).into()),
         ("failures", options.recheck.map(|again| again.failures).into()),
         ("headers", headers(&options.headers)),
+        ("accept_4xx", if options.accept_4xx { true.into() } else { Value::Null }),
     ]))
 }
 

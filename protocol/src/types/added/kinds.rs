@@ -144,6 +144,7 @@ fn of_query(query: &Query) -> Option<Feature> {
         Query::Lease => return Some(STORED_LEASES),
         Query::MatchingMessages { .. } => return Some(MESSAGE_FILTERS),
         Query::ListedTokens => (8, "showing the creators of tokens"),
+        Query::Health(_) => (9, "showing the health of members"),
         Query::Problems(_) => (8, "listing problems"),
         Query::Kinds(_) | Query::NamedContent => return Some(DISK_USAGE),
         Query::Jobs(_) => (7, "listing jobs"),

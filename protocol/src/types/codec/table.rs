@@ -267,6 +267,18 @@ fields! {
 
     // Planned work: 960 to 969.
     960 CarriedConnections: Detail since 9, "the open connections that pass through a node";
+
+    // Images and programs from other tools: 970 to 979.
+    970 ImageOrigin: Demand since 9, "an image from a registry";
+    971 StopGroupKey: Demand since 9, "stop_group = false";
+    972 NodeArchitecture: Detail since 9, "the architecture of a node";
+    973 AcceptClientErrors: Demand since 9, "the key ready.accept_4xx";
+
+    // Good specs: 980 to 989.
+    980 SpecTrial: Detail since 9, "whether a spec has worked";
+
+    // Health: 990 to 999.
+    990 RepairedAt: Detail since 9, "the time of a member's last repair";
 }
 
 /// The Raft command with which the leader records the version that a node supports.
@@ -433,4 +445,9 @@ pub const UNPROVEN_SESSIONS: Feature = Feature {
 pub const HANDOVER: Feature = Feature {
     since: 8,
     name: "upgrading a node in place",
+};
+/// The cluster records the architecture of each node.
+pub const ARCHITECTURES: Feature = Feature {
+    since: 9,
+    name: "recording the architecture of a node",
 };

@@ -157,6 +157,8 @@ pub enum Found {
     ListedTokens(Vec<ListedToken>),
     /// The length of the lease.
     Lease(Duration),
+    /// The worst problem at or below each member.
+    Health(crate::types::health::HealthReport),
 }
 
 /// What became of a message whose sender waits for a reply.
@@ -228,4 +230,11 @@ pub struct LogLine {
     /// The position after the line. Older nodes send none.
     #[serde(default, with = "added::LogLinePosition")]
     pub position: Option<LogPosition>,
+}
+
+impl ViewAge {
+    /// Whether a leader keeps this state current. Without one, nobody records that a node or a child has died.
+    pub fn has_leader(&self) -> bool {
+        self.confirmed || self.leader.is_some()
+    }
 }

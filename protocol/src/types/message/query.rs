@@ -181,6 +181,8 @@ pub enum Query {
     ListedTokens,
     /// The lease that a new session gets: [`Found::Lease`].
     Lease,
+    /// The worst problem at or below each of these members: [`Found::Health`].
+    Health(crate::types::health::HealthScope),
 }
 
 impl Query {

@@ -63,6 +63,9 @@ pub struct ReadyOptions {
     /// The time in which a worker without a readiness check must connect. `None` means 10 s.
     #[serde(default, with = "added::WorkerReadyWithin")]
     pub within: Option<Duration>,
+    /// Whether `ready.http` also passes with a status from 400 to 499.
+    #[serde(default, with = "added::AcceptClientErrors")]
+    pub accept_4xx: bool,
 }
 
 /// How the readiness check of a ready child is repeated.
@@ -205,6 +208,7 @@ impl ProcessSpec {
         static NONE: CheckOptions = CheckOptions {
             ready: ReadyOptions {
                 headers: BTreeMap::new(),
+                accept_4xx: false,
                 timeout: None,
                 recheck: None,
                 within: None,

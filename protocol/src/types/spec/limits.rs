@@ -88,6 +88,9 @@ pub struct Enforcement {
     pub abilities: NodeAbilities,
     /// Why the node cannot enforce all limits that need a cgroup, and what to do.
     pub cgroup_problem: Option<String>,
+    /// The architecture for which images must be built, such as `amd64`. An older node does not report it.
+    #[serde(default, with = "added::NodeArchitecture")]
+    pub architecture: Option<String>,
 }
 
 impl ProcessSpec {

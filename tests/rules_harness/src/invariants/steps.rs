@@ -9,7 +9,7 @@ use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::spec::{AutoShutdown, Restart};
 use pando_supervision::EventKind;
 use pando_supervision::check::{
-    can_return, can_return_alone, choose, colocated_by, is_held_or_removed, is_settled, is_startable,
+    can_return, can_return_alone, choose_for_move, colocated_by, is_held_or_removed, is_settled, is_startable,
     returns_with_its_group, weight,
 };
 use pando_supervision::cluster::{
@@ -19,7 +19,7 @@ use pando_supervision::cluster::{
 use pando_supervision::state::clients::REPLY_BYTES_KEPT;
 
 use super::policies::{has_its_turn, is_new_spare};
-use super::{Broken, drains, jobs, mail, policies, processes};
+use super::{Broken, drains, good_specs, jobs, mail, policies, ports, processes};
 
 /// Checks what must hold between a state and the one after it.
 ///
@@ -37,7 +37,12 @@ pub fn check_step(before: &Cluster, after: &Cluster) -> Result<(), Vec<Broken>> 
 type StepInvariant = fn(&Cluster, &Cluster) -> Result<(), Broken>;
 
 /// Every invariant of a step, by its name.
-const ALL: [(&str, StepInvariant); 27] = [
+const ALL: [(&str, StepInvariant); 29] = [
+    ("the last good spec is kept", good_specs::the_last_good_spec_is_kept),
+    (
+        "no planned move goes to a taken port",
+        ports::no_planned_move_goes_to_a_taken_port,
+    ),
     (
         "what clients were answered is weighed",
         what_clients_were_answered_is_weighed,
@@ -664,7 +669,7 @@ fn a_drained_node_is_given_no_work(before: &Cluster, after: &Cluster) -> Result<
                 .is_some_and(is_ungrouped);
         if is_alone
             && run.stopping.is_none()
-            && let Ok((other, _)) = choose(after.into(), path)
+            && let Ok((other, _)) = choose_for_move(after.into(), path)
         {
             return Err(format!(
                 "{path} was placed on {}, which is drained, and {other} fits it",

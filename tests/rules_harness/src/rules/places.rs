@@ -14,6 +14,7 @@ use pando_supervision::cluster::{
 use pando_supervision::{Applied, Command, Done, Event, EventKind};
 
 use super::payers::Step;
+use crate::invariants::ports::{fixed_ports, rival_on};
 
 /// Checks what a step placed, moved and restarted.
 pub fn check(step: Step<'_>, applied: &Applied) -> Result<(), String> {
@@ -212,6 +213,7 @@ fn those_placed_in_one_go_are_spread(step: Step<'_>) -> Result<(), String> {
         let alike = |path: &&Path| {
             let process = step.after.process(path);
             step.after.suspicion(path).is_none()
+                && fixed_ports(step.after, path).is_empty()
                 && process.is_some_and(|one| one.refusals.is_empty() && wishes(&one.spec) == wishes(&first.spec))
         };
         // One that was placed anew where it was chose among them, too; and so did all of a group that begins to start.
@@ -383,7 +385,7 @@ fn fits(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node)
         && node.too_old_for(&process.spec).is_none()
 }
 
-fn rank(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node) -> ([bool; 3], i64, u32, [usize; 3]) {
+fn rank(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node) -> ([bool; 4], i64, u32, [usize; 3]) {
     let Some(process) = cluster.process(path) else {
         return Default::default();
     };
@@ -427,6 +429,7 @@ fn rank(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node)
         .count();
     let is_last = [
         process.refused_by.contains(name),
+        rival_on(cluster, path, name).is_some(),
         node.is_late,
         node.is_avoided(cluster.head.now),
     ];

@@ -68,7 +68,7 @@ fn let_first_children_stay(spec: &mut SupervisorSpec) {
     }
 }
 
-fn with_planned_work(dice: &mut Dice, cluster: &Cluster, change: Change) -> Change {
+pub(super) fn with_planned_work(dice: &mut Dice, cluster: &Cluster, change: Change) -> Change {
     let is_pool = |path: &&Path| cluster.supervisor(path).is_some_and(|supervisor| supervisor.is_pool);
     let pools: Vec<&Path> = cluster.members.keys().filter(is_pool).collect();
     let nodes: Vec<_> = cluster.nodes.keys().collect();

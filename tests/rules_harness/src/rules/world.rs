@@ -47,6 +47,17 @@ impl World {
         world
     }
 
+    /// Like [`Self::new`], but the log raises the rules to this version, and the nodes announce theirs.
+    pub fn under(rules: u32, nodes: &[&str]) -> Self {
+        let mut world = Self::unraised();
+        world.sim.announces_versions = true;
+        world.command(Command::RaiseRules(rules));
+        for node in nodes {
+            world.join(node, 100, &[]);
+        }
+        world
+    }
+
     /// A new machine joins, or one comes back.
     pub fn join(&mut self, name: &str, slots: u32, labels: &[&str]) {
         let runner = Runner::new(name, slots, labels);

@@ -33,6 +33,7 @@ pub fn parts() -> Vec<Part> {
         Part::KeptSpec(KeptSpec {
             number: 3,
             succeeded_jobs: Default::default(),
+            trial: None,
             applied: Some(300),
             spec,
             previous: Some(2),

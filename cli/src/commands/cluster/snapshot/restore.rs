@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use pando_protocol::backup::restore::{RestoreRequest, VerifiedBackup};
 use pando_protocol::files::FileCall;
+use pando_protocol::message::Freshness;
 use tokio::time::Instant;
 
 use super::unusable;
 use crate::connection::Connection;
 use crate::exit::Failure;
+use crate::output;
 use crate::terminal::ProgressLine;
-use crate::waiting::{self, WaitProgress};
+use crate::waiting::{self, WaitFlags, WaitProgress};
 
 /// Once a restore has begun, each step waits this long for a leader, so that a slow election does not waste the work.
 const STEP_LIMIT: Duration = Duration::from_secs(60);
@@ -28,6 +30,15 @@ pub async fn restore(connection: &Connection, path: &Path, backup: &mut Verified
         }
     }
     Ok(())
+}
+
+/// Waits until all trees are whole, and says so.
+pub async fn until_whole(connection: &Connection, flags: WaitFlags) -> Result<(), Failure> {
+    let wait = flags.begin(connection);
+    connection.let_reads_wait_for_leader();
+    let roots = connection.roots(Freshness::Linearizable).await?.confirmed()?;
+    let trees = Vec::from_iter(roots.into_iter().map(|row| row.path));
+    output::emit(&waiting::until_all_whole(connection, &trees, wait.begun, wait.limit.time()).await?)
 }
 
 async fn store(connection: &Connection, file: FileCall) -> Result<(), Failure> {

@@ -24,6 +24,8 @@ const MAILBOXES: [u8; 10] = [0, 0, 1, 1, 2, 3, 6, 5, 4, 7];
 const NODES: [u8; 10] = [0, 1, 0, 2, 3, 5, 7, 4, 8, 6];
 /// The place of the session among the columns of nodes.
 const SESSION: usize = 7;
+/// The place of the state among them.
+const STATE: usize = 2;
 
 const NO_TREES: &str = "no trees yet: `pando apply FILE` starts one";
 const NO_MAILBOXES: &str = "no mailboxes: add the key `mailbox` to a child to give it one";
@@ -45,7 +47,7 @@ pub fn draw(model: &Model, pane: Pane, appearance: Appearance, area: Rect, buffe
     match pane {
         Pane::Tree => {
             let rows = cells(&model.tree, height, |at, row| {
-                let mut cells = tree::cells(row, &model.stems[at]).to_vec();
+                let mut cells = tree::cells(row, model.health.of(row), &model.stems[at]).to_vec();
                 if model.folded.contains(&row.path) && model.filter.is_empty() {
                     cells[0] = Cell::styled(format!("{} […]", cells[0].text()), cells[0].style());
                 }
@@ -99,6 +101,11 @@ fn of_node(row: &NodeRow, model: &Model) -> Vec<Cell> {
     let mut cells = node::cells(row).to_vec();
     if row.role == NodeRole::Voter && model.leader() == Some(&row.name) {
         cells[1] = Cell::styled("leader", Style::Green);
+    }
+    if model.lacks_leader() {
+        cells[STATE] = Cell::styled("unknown", Style::Yellow);
+        cells[SESSION] = "".into();
+        return cells;
     }
     cells[SESSION] = match (row.session, row.lease_age_ms) {
         (Some(_), Some(age)) => format!("held, {}.{} s old", age / 1_000, age % 1_000 / 100).into(),

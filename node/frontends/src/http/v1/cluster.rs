@@ -1,6 +1,7 @@
 //! Reads and changes the nodes, the members of Raft, and the leader.
 
 use pando_node_api::mismatch;
+use pando_protocol::health::HealthScope;
 use pando_protocol::ids::NodeName;
 use pando_protocol::input;
 use pando_protocol::json::{ClusterJson, ClusterStatusJson, MemberJson, StatusJson, weakest};
@@ -59,16 +60,17 @@ async fn get_status(request: ApiRequest) -> ApiResult {
     if let Ok((Found::Lease(lease), _)) = request.api.query(&request.caller, Query::Lease, Freshness::Stale).await {
         cluster.lease_ms = Some(lease.as_millis() as u64);
     }
-    if let Ok((Found::Problems(problems), _)) = request.read(Query::Problems(None)).await {
-        cluster.problems = Some(problems);
-    }
-    let status = StatusJson {
+    let mut status = StatusJson {
         cluster,
         nodes,
         trees,
         view: weakest([first, second, third]),
     };
-    request.show(&status, &status.view)
+    if let Ok((Found::Problems(problems), view)) = request.read(Query::Problems(None)).await {
+        status.add_problems(problems, &view);
+    }
+    let health = request.health(HealthScope::Roots, &status.view).await;
+    request.show(&health.status_json(&status), &status.view)
 }
 
 /// Lists what is wrong, the worst first. A token for a path gets the problems at and below that path.

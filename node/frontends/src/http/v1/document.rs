@@ -91,6 +91,12 @@ fn document() -> Value {
     }
     let mut schemas = generated["components"]["schemas"].clone();
     bound_tuples(&mut schemas);
+    // `TreeRowJson` adds this field to each row.
+    schemas["TreeRow"]["properties"]["health"] = json!({
+        "type": "string",
+        "description": "The word that all screens show: the kind of the worst problem at or below the member, or a word \
+                        such as `healthy`, `not_ready`, `stopped` or `unknown`. Later versions may add words."
+    });
     for (name, schema) in spec_file::json_schemas() {
         schemas[name] = schema;
     }

@@ -5,6 +5,7 @@ use axum::response::IntoResponse;
 use bytes::Bytes;
 use pando_node_api::{Caller, LARGE};
 use pando_node_host::memory::Reserved;
+use pando_protocol::health::{HealthCoverage, HealthReport, HealthScope};
 use pando_protocol::ids::Path;
 use pando_protocol::message::{Found, Freshness, Query, ViewAge};
 use pando_protocol::rejection::Rejection;
@@ -80,6 +81,27 @@ impl ApiRequest {
                 Ok((none, self.try_read(&self.unlimited(), Query::Cluster).await??.1))
             }
             found => found,
+        }
+    }
+
+    /// The health of members whose rows were just read with this view. If it cannot be read, none of them is healthy.
+    pub async fn health(&self, scope: HealthScope, view: &ViewAge) -> HealthReport {
+        if !view.has_leader() {
+            return HealthReport::default();
+        }
+        let within = scope.path().cloned();
+        let mut answer = self.try_read(&self.caller, Query::Health(scope)).await;
+        // The leader may be too old for that query.
+        if matches!(
+            answer,
+            Ok(Err(Rejection::BadRequest(_) | Rejection::RulesTooOld { .. }))
+        ) {
+            answer = self.try_read(&self.caller, Query::Problems(within)).await;
+        }
+        match answer {
+            Ok(Ok((Found::Health(report), _))) => report,
+            Ok(Ok((Found::Problems(problems), _))) => HealthReport::from_problems(&problems),
+            _ => HealthReport::new(HealthCoverage::Partial),
         }
     }
 

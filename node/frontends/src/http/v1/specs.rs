@@ -142,7 +142,7 @@ async fn list_specs(request: ApiRequest) -> ApiResult {
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct RevertParams {
-    /// The number of the spec. The default is the previous one.
+    /// The number of the spec. The default is the last good one, or else the last one whose updates have finished.
     to: Option<u64>,
 }
 

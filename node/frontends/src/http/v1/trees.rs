@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use pando_node_api::mismatch;
+use pando_protocol::health::HealthScope;
 use pando_protocol::ids::Path;
 use pando_protocol::message::{Found, Query, Settled};
 use pando_protocol::readiness::{ReadinessVerdict, ReadinessWatch};
@@ -68,8 +69,10 @@ async fn tree_page(request: &ApiRequest, at: Option<Path>) -> ApiResult {
     } else {
         Query::Tree
     };
+    let scope = HealthScope::Tree(at.clone().or_else(|| request.caller.within.clone()));
     let (rows, view) = read!(request, query, Tree, at at);
-    request.page(rows, |row| row.path.as_str(), &view)
+    let health = request.health(scope, &view).await;
+    request.page(health.rows_json(&rows), |json| json.row.path.as_str(), &view)
 }
 
 /// Lists the node, address and ports of each process that has ports, like `pando where`.
@@ -105,7 +108,8 @@ async fn instance_page(request: &ApiRequest, at: Option<Path>) -> ApiResult {
 )]
 async fn explain(request: ApiRequest) -> ApiResult {
     let (explanation, view) = read!(request, Query::Explain(request.path()?), Explanation);
-    request.show(&explanation, &view)
+    let health = request.health(HealthScope::Member(request.path()?), &view).await;
+    request.show(&health.explanation_json(&explanation), &view)
 }
 
 /// Lists how the last runs ended, the oldest first.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use maud::{Markup, html};
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::job::JobAction;
+use pando_protocol::mail::Treatment;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{MAX_MEMBERS, Restart};
 use pando_protocol::view::{Kind, State, TreeRow, Verdict};
@@ -30,7 +31,7 @@ pub struct ActionEffect {
     pub affected: u64,
     /// The dead letters that it moves.
     pub letters: Vec<u64>,
-    /// When the last of these letters died, in cluster time.
+    /// When the last of these letters died or the message was sent, in cluster time.
     until: Duration,
     /// The number of the spec that it restores.
     spec: Option<u64>,
@@ -68,7 +69,11 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
     } = effect(&action, visit, Duration::MAX)?;
     let is_harsh = matches!(
         action,
-        PageAction::Stop(_) | PageAction::PurgeDead(_) | PageAction::PurgeWaiting(_) | PageAction::DeleteState(..)
+        PageAction::Stop(_)
+            | PageAction::PurgeDead(_)
+            | PageAction::PurgeWaiting(_)
+            | PageAction::DeleteState(..)
+            | PageAction::Message(_, _, Treatment::Purge)
     );
     let unnamed = affected.saturating_sub(names.len() as u64);
     let body = html! {
@@ -196,6 +201,7 @@ pub fn effect(action: &PageAction, visit: &PageVisit, until: Duration) -> Result
             detail: "This cannot be undone.".into(),
             ..on_letters("deletes", path, until, visit)?
         },
+        PageAction::Message(path, number, treatment) => on_message(path, *number, *treatment, until, survey)?,
         PageAction::DeleteState(path, key) => delete_state(path, key, survey)?,
         PageAction::PurgeWaiting(path) => ActionEffect {
             affected: survey.mailbox(path)?.waiting,
@@ -239,6 +245,10 @@ fn on_children(verb: &str, children: Vec<Path>, detail: String) -> ActionEffect 
 fn revert(root: &Path, to: Option<u64>, survey: &StateSurvey) -> Result<ActionEffect, Rejection> {
     let kept = revert::spec_to_restore(&survey.cluster, &root.tree(), to)?;
     let differences = specs::differences(&survey.cluster, &kept.spec)?;
+    let mut detail = "Children are replaced at the pace of their update policy.".to_owned();
+    if !survey.cluster.is_good(&kept) {
+        detail += " This spec is not known to work, so it may fail too.";
+    }
     Ok(ActionEffect {
         affected: differences.len() as u64,
         spec: Some(kept.number),
@@ -247,12 +257,51 @@ fn revert(root: &Path, to: Option<u64>, survey: &StateSurvey) -> Result<ActionEf
             kept.number,
             counted(differences.len(), "member", "members")
         ),
-        detail: "Children are replaced at the pace of their update policy.".into(),
+        detail,
         names: differences
             .iter()
             .take(NAMED)
             .map(|one| format!("{} is {}", one.path, variant_name(one.what)))
             .collect(),
+        ..ActionEffect::default()
+    })
+}
+
+/// A message that was sent after `until` has the same number only because its mailbox was created anew.
+fn on_message(
+    path: &Path,
+    number: u64,
+    treatment: Treatment,
+    until: Duration,
+    survey: &StateSurvey,
+) -> Result<ActionEffect, Rejection> {
+    survey.mailbox(path)?;
+    let message = survey
+        .cluster
+        .mailbox(path)
+        .and_then(|mailbox| mailbox.messages.get(number));
+    let Some(message) = message.filter(|message| message.content.at <= until) else {
+        return Err(Rejection::WrongState {
+            path: path.clone(),
+            why: format!("has no waiting message #{number}: it may be done, removed or a dead letter by now"),
+        });
+    };
+    let (summary, detail) = match treatment {
+        Treatment::Retry => (
+            "This retries 1 message.",
+            "It skips the rest of its delay. Its attempts still count.",
+        ),
+        Treatment::Purge => (
+            "This deletes 1 message.",
+            "This cannot be undone. All other messages stay.",
+        ),
+    };
+    Ok(ActionEffect {
+        affected: 1,
+        until: message.content.at,
+        summary: summary.into(),
+        detail: detail.into(),
+        names: vec![excerpt(&message.content.shown_id(number))],
         ..ActionEffect::default()
     })
 }

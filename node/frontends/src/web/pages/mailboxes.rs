@@ -1,8 +1,9 @@
 //! The list of mailboxes, and the page of one.
 
 use maud::{Markup, html};
+use pando_node_api::problems::blockage;
 use pando_node_api::problems::letter_errors::error_of_attempt;
-use pando_node_api::problems::{backlog, blockage};
+use pando_protocol::health::HealthLevel;
 use pando_protocol::mail::MailboxRow;
 use pando_protocol::rejection::Rejection;
 use pando_supervision::mail::report::{self, Page};
@@ -14,7 +15,7 @@ use crate::web::problems;
 use crate::web::sorting::{self, SortKey};
 use crate::web::widgets::{
     PageTone, ago, badge, card, choice, excerpt, figure, filter, member_link, node_link, number, paged, sentence,
-    since, size, sortable_table, table, variant_name,
+    since, size, sortable_table, table, unknown_badge, variant_name,
 };
 
 /// The page of a mailbox shows this many waiting messages, and this many workers.
@@ -65,7 +66,7 @@ pub fn list_page(visit: &PageVisit) -> PageContent {
             row.path.to_string(),
             [
                 name,
-                badge(tone, state),
+                badge(tone, &state),
                 waiting,
                 in_flight,
                 dead,
@@ -99,7 +100,7 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
     };
     let body = html! {
         div.head {
-            h1 { "Mailbox " (path) } (badge(tone, state))
+            h1 { "Mailbox " (path) } (badge(tone, &state))
             @if !row.closed { div.buttons { (toggle(path.clone()).button(visit)) } }
         }
         @if let Some(why) = &row.blocked { p.banner.warning { strong { "Nothing is delivered: " } (sentence(why)) } }
@@ -119,24 +120,21 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
         (keys::first(path, visit)?)
         @if row.scheduled > 0 { (scheduled::messages(row, visit)?) }
         @if !row.schedules.is_empty() { (scheduled::schedules(row)) }
-        @if !row.closed { (workers(row)) }
+        @if !row.closed { (workers(row, visit)) }
     };
     Ok(PageContent::new("Mailboxes", format!("Mailbox {path}"), body))
 }
 
-fn state(row: &MailboxRow, visit: &PageVisit) -> (PageTone, &'static str) {
-    match row {
-        MailboxRow { closed: true, .. } => (PageTone::Quiet, "closed"),
-        MailboxRow { paused: true, .. } => (PageTone::Quiet, "paused"),
-        _ if blockage(row).is_some() => (PageTone::Warning, "blocked"),
-        _ if backlog::find(&visit.survey.cluster, row).is_some() => (PageTone::Warning, "backlog"),
-        MailboxRow { dead: 1.., .. } => (PageTone::Warning, "dead letters"),
-        _ => visit
-            .survey
-            .problems()
-            .worst
-            .get(&row.path)
-            .map_or((PageTone::Good, "healthy"), |(tone, _)| (*tone, "has a problem")),
+/// The health of the mailbox's member. If that has no problem, the word tells why nothing is delivered.
+fn state(row: &MailboxRow, visit: &PageVisit) -> (PageTone, String) {
+    match visit.survey.health_of_mailbox(&row.path) {
+        None => (PageTone::Quiet, "closed".into()),
+        Some(_) if row.closed => (PageTone::Quiet, "closed".into()),
+        Some(health) if row.paused && health.level > HealthLevel::Unknown => (PageTone::Quiet, "paused".into()),
+        Some(health) if health.level == HealthLevel::Healthy && blockage(row).is_some() => {
+            (PageTone::Warning, "blocked".into())
+        }
+        Some(health) => (PageTone::of_health(health), health.word()),
     }
 }
 
@@ -173,6 +171,7 @@ fn queue(row: &MailboxRow, visit: &PageVisit) -> Result<Markup, Rejection> {
                 ago(message.enqueued),
                 html! { (variant_name(message.state)) },
                 payload,
+                message::buttons(&row.path, message.number, visit),
             ],
         )
     });
@@ -183,6 +182,7 @@ fn queue(row: &MailboxRow, visit: &PageVisit) -> Result<Markup, Rejection> {
             ("Sent", "wide muted"),
             ("State", "wide"),
             ("Payload", "text"),
+            ("Action", "number"),
         ],
         rows,
         "No message waits.",
@@ -194,11 +194,12 @@ fn queue(row: &MailboxRow, visit: &PageVisit) -> Result<Markup, Rejection> {
     ))
 }
 
-fn workers(row: &MailboxRow) -> Markup {
+fn workers(row: &MailboxRow, visit: &PageVisit) -> Markup {
     let mut workers: Vec<_> = row.workers.iter().collect();
     workers.sort_by_key(|worker| (!worker.sick, worker.node.is_some()));
     let rows = workers.iter().take(SHOWN).map(|worker| {
         let state = match (worker.sick, &worker.node) {
+            _ if visit.survey.leader.is_none() => unknown_badge(),
             (true, _) => badge(PageTone::Bad, "sick"),
             (false, None) => badge(PageTone::Warning, "not ready"),
             (false, Some(_)) => badge(PageTone::Good, "ready"),

@@ -85,9 +85,9 @@ fn buttons(row: &TreeRow, visit: &PageVisit) -> Markup {
 fn figures(row: &TreeRow, visit: &PageVisit) -> Markup {
     html! {
         div.figures {
-            (figure("State", variant_name(row.state), ""))
+            (figure("State", trees::state(row, visit), ""))
             @if row.kind == Kind::Supervisor {
-                (figure("Children ready", number(row.alive), &format!("of {}", number(row.configured))))
+                (trees::share("Children ready", row.alive as usize, row.configured as usize, visit))
                 (figure("Restarts in the last minute", number(row.restart_rate), ""))
             } @else {
                 @if row.node.is_some() { (figure("Node", node_link(row.node.as_ref()), "")) }

@@ -3,11 +3,11 @@
 use maud::{Markup, html};
 use pando_protocol::ids::Path;
 use pando_protocol::keyed::Marks;
-use pando_protocol::mail::{AttemptRow, Headers, Payload, Shown};
+use pando_protocol::mail::{AttemptRow, Headers, Payload, Shown, Treatment};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::{human, safe_text};
-use pando_supervision::mail::main_line;
 use pando_supervision::mail::report;
+use pando_supervision::mail::{State, main_line};
 
 use super::{PageContent, PageVisit, keys, scheduled};
 use crate::web::action::PageAction;
@@ -24,6 +24,23 @@ pub fn link(mailbox: &Path, number: u64, id: &str) -> Markup {
     html! { a href=(PageAddress::at("message", mailbox).with("number", number)) { (excerpt(id)) } }
 }
 
+/// The buttons of a message that waits. A message that a worker holds has none.
+pub fn buttons(path: &Path, number: u64, visit: &PageVisit) -> Markup {
+    let mailbox = visit.survey.cluster.mailbox(path);
+    let message = mailbox.and_then(|mailbox| mailbox.messages.get(number));
+    let action = |treatment| PageAction::Message(path.clone(), number, treatment);
+    let treatments: &[Treatment] = match message.map(|message| &message.state) {
+        None | Some(State::Held(_)) => &[],
+        Some(State::Delayed(_) | State::Again | State::Culprit) => &[Treatment::Retry, Treatment::Purge],
+        Some(_) => &[Treatment::Purge],
+    };
+    html! {
+        @if treatments.iter().any(|treatment| action(*treatment).is_allowed(&visit.caller)) {
+            div.buttons { @for treatment in treatments { (action(*treatment).button(visit)) } }
+        }
+    }
+}
+
 pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
     let path = visit.address.path()?;
     let cluster = &visit.survey.cluster;
@@ -34,7 +51,10 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
         let marks = Marks::take_from(&mut message.headers);
         let title = format!("Message {}", excerpt(&message.id));
         let body = html! {
-            div.head { h1 { (title) } (badge(PageTone::Quiet, &variant_name(message.state))) }
+            div.head {
+                h1 { (title) } (badge(PageTone::Quiet, &variant_name(message.state)))
+                (buttons(&path, message.number, visit))
+            }
             div.card { dl.facts {
                 (mailbox)
                 dt { "Sent" } dd { (ago(message.enqueued)) }

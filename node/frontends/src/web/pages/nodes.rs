@@ -8,9 +8,10 @@ use pando_protocol::view::{ClusterRow, NodeRow};
 use super::{PageContent, PageVisit, events, trees, trends};
 use crate::web::action::PageAction;
 use crate::web::sorting::{self, SortKey};
+use crate::web::survey::StateSurvey;
 use crate::web::widgets::{
     PageTone, badge, bar, card, counted, figure, filter, member_link, node_link, number, paged, sentence,
-    sortable_table, variant_name,
+    sortable_table, unknown_badge, variant_name,
 };
 
 pub fn list_page(visit: &PageVisit) -> PageContent {
@@ -59,7 +60,7 @@ pub fn list_page(visit: &PageVisit) -> PageContent {
             row.name.to_string(),
             [
                 node_link(Some(&row.name)),
-                state(row),
+                state(row, &visit.survey),
                 role,
                 children,
                 slots,
@@ -118,7 +119,7 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
         }
     };
     let body = html! {
-        div.head { h1 { "Node " (row.name) } (state(row)) div.buttons { (button(row, visit)) } }
+        div.head { h1 { "Node " (row.name) } (state(row, &visit.survey)) div.buttons { (button(row, visit)) } }
         div.figures {
             (figure("Role", role(row, visit), &lag(row, visit)))
             (figure("Children", number(row.children), ""))
@@ -133,7 +134,10 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
     Ok(PageContent::new("Nodes", format!("Node {}", row.name), body))
 }
 
-fn state(row: &NodeRow) -> Markup {
+pub fn state(row: &NodeRow, survey: &StateSurvey) -> Markup {
+    if survey.leader.is_none() {
+        return unknown_badge();
+    }
     badge(PageTone::of_node(row.state), &variant_name(row.state))
 }
 

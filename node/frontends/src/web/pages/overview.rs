@@ -24,7 +24,11 @@ pub fn page(visit: &PageVisit) -> PageContent {
     let tree_rows = roots.iter().take(TREES_SHOWN).map(|row| {
         (
             row.path.to_string(),
-            [member_link(&row.path), trees::health(row, visit), trees::readiness(row)],
+            [
+                member_link(&row.path),
+                trees::health(row, visit),
+                trees::readiness(row, visit),
+            ],
         )
     });
     let tree_table = table(
@@ -69,8 +73,8 @@ fn totals(roots: &[&TreeRow], visit: &PageVisit) -> Markup {
         .count();
     html! {
         div.figures {
-            (figure("Children ready", number(ready), &format!("of {}", number(configured))))
-            @if visit.survey.within.is_none() { (figure("Nodes up", number(up), &format!("of {}", nodes.len()))) }
+            (trees::share("Children ready", ready as usize, configured as usize, visit))
+            @if visit.survey.within.is_none() { (trees::share("Nodes up", up, nodes.len(), visit)) }
             (figure("Messages waiting", number(mailboxes.iter().map(|row| row.waiting).sum::<u64>()), ""))
             (figure("Dead letters", number(mailboxes.iter().map(|row| row.dead).sum::<u64>()), ""))
         }

@@ -8,9 +8,7 @@ use pando_protocol::view::Kind;
 use super::{PageContent, PageVisit, message};
 use crate::web::address::PageAddress;
 use crate::web::survey::StateSurvey;
-use crate::web::widgets::{
-    PAGE_ROWS, PageTone, badge, excerpt, member_link, node_link, table, variant_name, verdict_badge,
-};
+use crate::web::widgets::{PAGE_ROWS, PageTone, badge, excerpt, health_badge, member_link, node_link, table};
 
 /// A link, what kind of thing it leads to, and the state of that.
 type SearchHit = [Markup; 3];
@@ -78,7 +76,7 @@ fn runs(number: u64, survey: &StateSurvey) -> Vec<SearchHit> {
         ] {
             if matches {
                 let what = html! { (kind) " " (number) " on " (node_link(row.node.as_ref())) };
-                hits.push([member_link(&row.path), what, verdict_badge(row.verdict)]);
+                hits.push([member_link(&row.path), what, health_badge(survey.health(row))]);
             }
         }
     }
@@ -129,7 +127,7 @@ fn names(text: &str, survey: &StateSurvey) -> impl Iterator<Item = SearchHit> {
         [
             node_link(Some(&row.name)),
             html! { "node" },
-            badge(PageTone::of_node(row.state), &variant_name(row.state)),
+            super::nodes::state(row, survey),
         ]
     });
     let mailboxes = survey
@@ -152,7 +150,7 @@ fn names(text: &str, survey: &StateSurvey) -> impl Iterator<Item = SearchHit> {
             [
                 member_link(&row.path),
                 html! { @if row.kind == Kind::Process { "child" } @else { "supervisor" } },
-                verdict_badge(row.verdict),
+                health_badge(survey.health(row)),
             ]
         });
     nodes.chain(mailboxes).chain(members)

@@ -106,7 +106,7 @@ fn list(root: &Path, kept: &[SpecRow]) -> Markup {
         let state = html! {
             @if row.current { (badge(PageTone::Good, "runs")) " " }
             @if row.previous { (badge(PageTone::Quiet, "previous")) " " }
-            @if !row.complete { (badge(PageTone::Warning, "update not finished")) }
+            @if row.complete { (badge(PageTone::Good, "good")) } @else { (badge(PageTone::Warning, "not known to work")) }
         };
         (
             row.number.to_string(),

@@ -10,8 +10,8 @@ use super::{PageContent, PageVisit};
 use crate::web::address::PageAddress;
 use crate::web::sorting::{self, SortKey};
 use crate::web::widgets::{
-    PAGE_ROWS, PageTone, badge, bar, card, choice, counted, excerpt, filter, node_link, number, paged, sentence, since,
-    sortable_table, variant_name, verdict_badge,
+    PAGE_ROWS, PageTone, bar, card, choice, counted, excerpt, figure, filter, health_badge, node_link, number, paged,
+    sentence, since, sortable_table, variant_name,
 };
 
 pub const NO_TREES: &str = "There are no trees yet. Start one with `pando apply FILE`.";
@@ -29,16 +29,11 @@ pub fn members(mut rows: Vec<&TreeRow>, top: Option<usize>, if_empty: &str, visi
     let text = address.text("text").to_lowercase();
     let only_problems = address.text("show") == "problems";
     let is_filtered = !text.is_empty() || only_problems;
-    rows.retain(|row| {
-        row.path.as_str().contains(&text)
-            && (!only_problems
-                || PageTone::of_verdict(row.verdict) < PageTone::Quiet
-                || worse_below(row, visit).is_some())
-    });
+    rows.retain(|row| row.path.as_str().contains(&text) && (!only_problems || tone(row, visit) < PageTone::Quiet));
     let usage = |row| live(row, visit).and_then(|live| live.usage);
     sorting::sort(address, &mut rows, |row, column| match column {
         "health" => SortKey::number(tone(row, visit) as u8),
-        "state" => SortKey::text(variant_name(row.state)),
+        "state" => SortKey::text(state(row, visit)),
         "node" => SortKey::text(row.node.as_ref().map_or("", |node| node.as_str())),
         "up" => SortKey::Number(row.uptime_ms),
         "restarts" => SortKey::number(row.restarts),
@@ -109,7 +104,7 @@ fn cells(row: &TreeRow, top: Option<usize>, folded: Option<usize>, visit: &PageV
         }
     };
     let state = html! {
-        @if is_supervisor && row.state == State::Running { (readiness(row)) } @else { (variant_name(row.state)) }
+        @if is_supervisor && row.state == State::Running { (readiness(row, visit)) } @else { (variant_name(row.state)) }
         @if let Some(mailbox) = row.mailbox {
             " " a.chip href=(PageAddress::at("mailbox", path)) {
                 (number(mailbox.waiting)) " waiting" @if mailbox.dead > 0 { ", " (number(mailbox.dead)) " dead" }
@@ -137,21 +132,25 @@ fn cells(row: &TreeRow, top: Option<usize>, folded: Option<usize>, visit: &PageV
     ]
 }
 
-/// The verdict on a member, or the worst problem below it if that is worse.
 pub fn health(row: &TreeRow, visit: &PageVisit) -> Markup {
-    worse_below(row, visit).map_or_else(|| verdict_badge(row.verdict), |(tone, label)| badge(*tone, label))
+    health_badge(visit.survey.health(row))
 }
 
 pub fn tone(row: &TreeRow, visit: &PageVisit) -> PageTone {
-    worse_below(row, visit).map_or(PageTone::of_verdict(row.verdict), |(tone, _)| *tone)
+    PageTone::of_health(visit.survey.health(row))
 }
 
-fn worse_below<'a>(row: &TreeRow, visit: &'a PageVisit) -> Option<&'a (PageTone, String)> {
-    let worst = visit.survey.problems().worst.get(&row.path);
-    worst.filter(|(tone, _)| row.kind == Kind::Supervisor && *tone < PageTone::of_verdict(row.verdict))
+pub fn state(row: &TreeRow, visit: &PageVisit) -> String {
+    if visit.survey.health(row).is_down(row) {
+        return "down".into();
+    }
+    variant_name(row.state)
 }
 
-pub fn readiness(row: &TreeRow) -> Markup {
+pub fn readiness(row: &TreeRow, visit: &PageVisit) -> Markup {
+    if visit.survey.leader.is_none() {
+        return html! { "? of " (number(row.configured)) };
+    }
     let tone = if row.alive < row.configured {
         PageTone::Warning
     } else {
@@ -177,4 +176,14 @@ pub fn live<'a>(row: &TreeRow, visit: &'a PageVisit) -> Option<&'a LiveRun> {
         .find(|other| other.incarnation == row.incarnation && other.path == row.path)?
         .live
         .as_deref()
+}
+
+/// A figure such as "Nodes up 2 of 3". Only a leader knows the first number.
+pub fn share(name: &str, part: usize, all: usize, visit: &PageVisit) -> Markup {
+    let part = if visit.survey.leader.is_some() {
+        number(part)
+    } else {
+        "?".into()
+    };
+    figure(name, part, &format!("of {}", number(all)))
 }

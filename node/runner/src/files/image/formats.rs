@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use pando_protocol::package::own_architecture;
 use serde::Deserialize;
 
 use super::settings::ProcessSettings;
@@ -51,17 +52,6 @@ impl Platform {
     /// Orders the variants of an architecture, such as amd64 and amd64/v3. The lowest runs on the most processors.
     pub fn level(&self) -> &str {
         self.variant.as_deref().unwrap_or_default()
-    }
-}
-
-/// The architecture of this machine, under the name that Go and OCI images use.
-pub(super) fn own_architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        "powerpc64" if cfg!(target_endian = "little") => "ppc64le",
-        "powerpc64" => "ppc64",
-        same => same,
     }
 }
 

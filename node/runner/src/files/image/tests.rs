@@ -50,6 +50,10 @@ fn unpack_for(architecture: &str, config: &Value) -> io::Result<TempDir> {
         ("blobs/sha256/config", config.to_string().into()),
         ("blobs/sha256/layer", tar_of(&[("hello", b"world".to_vec())])),
     ]);
+    unpack_archive(&archive)
+}
+
+fn unpack_archive(archive: &[u8]) -> io::Result<TempDir> {
     let folder = tempfile::tempdir()?;
     let file = folder.path().join("image.tar");
     fs::write(&file, archive)?;
@@ -122,4 +126,28 @@ fn the_layers_must_be_those_that_the_configuration_names() {
             .to_string()
             .contains("instead of 2")
     );
+}
+
+#[test]
+fn the_index_counts_if_the_manifest_is_for_another_machine() {
+    let platform = |architecture: &str| json!({ "os": "linux", "architecture": architecture });
+    let mut absent = descriptor(MANIFEST, "absent");
+    absent["platform"] = platform(own_architecture());
+    let files = [
+        ("manifest.json", json!([{ "Config": "other", "Layers": [] }])),
+        ("other", platform("mips")),
+        (
+            "index.json",
+            json!({ "manifests": [absent, descriptor(MANIFEST, "own")] }),
+        ),
+        (
+            "blobs/sha256/own",
+            json!({ "config": descriptor("config", "config"), "layers": [] }),
+        ),
+        ("blobs/sha256/config", platform(own_architecture())),
+    ];
+    let files = files.map(|(name, content)| (name, content.to_string().into_bytes()));
+    unpack_archive(&tar_of(&files)).unwrap();
+    let error = unpack_archive(&tar_of(&files[..3])).unwrap_err().to_string();
+    assert!(error.contains("it is for linux/mips"), "{error}");
 }

@@ -67,6 +67,9 @@ pub struct Member {
     /// Set from a failure until the member has recovered, if the key `recover` covers it.
     #[serde(default, with = "added::MemberDowntime")]
     pub downtime: Option<Arc<Downtime>>,
+    /// The wall-clock time at which an operator or a new spec last cleared the member's record of failures.
+    #[serde(default, with = "added::RepairedAt")]
+    pub repaired_at: Option<u64>,
 }
 
 /// What a member still has to go through while its tree changes from an old spec to a new one.

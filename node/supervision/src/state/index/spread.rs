@@ -122,11 +122,12 @@ fn count_down<K: Ord + Clone>(counts: &mut OrdMap<K, u32>, key: K) {
 }
 
 impl WorkingState<'_> {
-    /// Updates the per-node counts of siblings and workers, by which placement spreads children. Call this after each
-    /// change to the spec, node or reservation of a process.
+    /// Updates the per-node counts of siblings and workers, by which placement spreads children, and the holders of
+    /// fixed ports. Call this after each change to the spec, node or reservation of a process.
     pub fn update_spread(&mut self, path: &Path) {
         if let Some(member) = self.0.members.get(path) {
             self.0.index.spread.update(path, member);
+            self.0.index.port_holders.update(path, member);
         }
     }
 }

@@ -67,6 +67,7 @@ impl Check {
                     headers,
                     timeout,
                     recheck,
+                    accept_4xx,
                     within,
                 },
             alive_headers,
@@ -89,6 +90,13 @@ impl Check {
         }
         let is_http = matches!(&spec.ready, Ready::Network { check, .. } if check.path.is_some());
         self.headers(at, "ready.headers", headers, is_http);
+        if *accept_4xx && !is_http {
+            self.refuse(
+                at,
+                "ready.accept_4xx",
+                "only a check with http gets a status: remove this key, or use http",
+            );
+        }
         let alive = spec.alive.as_ref().map(|alive| &alive.check);
         let is_http = matches!(alive, Some(LivenessCheck::Network(check)) if check.path.is_some());
         self.headers(at, "alive.headers", alive_headers, is_http);

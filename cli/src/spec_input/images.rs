@@ -1,0 +1,196 @@
+//! Decides which content each image of a spec gets. Nothing changes unless the user has asked for it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::anyhow;
+use clap::Args;
+use pando_protocol::added::ARCHITECTURES;
+use pando_protocol::files::Checksum;
+use pando_protocol::ids::{Path, TreeName};
+use pando_protocol::message::Freshness;
+use pando_protocol::package::{Image, own_architecture};
+use pando_protocol::spec::TreeSpec;
+use pando_protocol::spec_file::{ImageName, SpecSources};
+use pando_protocol::view::ClusterRow;
+
+use super::ports::warn_about_open_ports;
+use super::registry;
+use crate::connection::Connection;
+use crate::exit::Failure;
+use crate::stderr;
+
+/// The flag of the commands that can pull images.
+#[derive(Debug, Clone, Copy, Args)]
+pub struct PullFlag {
+    /// Ask the registries again what the names of the images stand for; otherwise an unchanged name keeps its image
+    #[arg(long)]
+    pull: bool,
+}
+
+/// What a name stands for.
+#[derive(Clone)]
+struct Version {
+    digest: Checksum,
+    pieces: Box<[Checksum]>,
+}
+
+impl PullFlag {
+    /// Completes the images of a spec from the running tree or from their registries, and warns about their ports.
+    pub async fn resolve_images(
+        self,
+        connection: &Connection,
+        sources: &mut SpecSources,
+        freshness: Freshness,
+    ) -> Result<(), Failure> {
+        if sources.bundle.spec.images().is_empty() {
+            return Ok(());
+        }
+        let mut kept = BTreeMap::new();
+        if let Some(current) = current_spec(connection, &sources.bundle.spec.name, freshness).await? {
+            sources
+                .keep_verbatim_images(&current)
+                .map_err(|why| Failure::failed(anyhow!(why)))?;
+            if !self.pull {
+                kept = kept_versions(&sources.bundle.spec, &current);
+            }
+        }
+        fill_in(&mut sources.bundle.spec, kept);
+        let pulled = pull_missing(connection, sources).await?;
+        fill_in(&mut sources.bundle.spec, pulled);
+        warn_about_open_ports(sources);
+        Ok(())
+    }
+}
+
+async fn current_spec(
+    connection: &Connection,
+    tree: &TreeName,
+    freshness: Freshness,
+) -> Result<Option<TreeSpec>, Failure> {
+    connection.let_reads_wait_for_leader();
+    match connection.spec(tree.clone(), None, false, freshness).await {
+        Err(failure) if failure.is_gone() => Ok(None),
+        // An outdated spec could bring back an older image.
+        read if freshness == Freshness::Linearizable => read?.confirmed().map(Some),
+        read => Ok(Some(read?.value)),
+    }
+}
+
+/// The images whose name the tree uses already. A child keeps its own version, and a new one gets that of another child.
+fn kept_versions(spec: &TreeSpec, current: &TreeSpec) -> BTreeMap<Path, Version> {
+    let mut running: BTreeMap<String, BTreeMap<Path, Version>> = BTreeMap::new();
+    for (path, image) in current.images() {
+        if let Some(origin) = &image.origin
+            && let Some(digest) = origin.digest
+            && let Ok(mut name) = origin.name.parse::<ImageName>()
+        {
+            for known_digest in [name.digest, Some(digest)] {
+                name.digest = known_digest;
+                let pieces = image.archive.pieces.clone();
+                running
+                    .entry(name.reference())
+                    .or_default()
+                    .insert(path.clone(), Version { digest, pieces });
+            }
+        }
+    }
+    let mut kept = BTreeMap::new();
+    let mut tags = BTreeSet::new();
+    for (path, name) in missing_names(spec) {
+        if let Some(users) = running.get(&name.reference())
+            && let Some(version) = users.get(&path).or(users.values().next())
+        {
+            kept.insert(path, version.clone());
+            if name.digest.is_none() {
+                tags.insert(name.reference());
+            }
+        }
+    }
+    if !tags.is_empty() {
+        stderr::eprint_message(format_args!(
+            "pando: the tree keeps its version of {}; --pull looks for a newer one",
+            Vec::from_iter(tags).join(", ")
+        ));
+    }
+    kept
+}
+
+async fn pull_missing(connection: &Connection, sources: &mut SpecSources) -> Result<BTreeMap<Path, Version>, Failure> {
+    let missing = missing_names(&sources.bundle.spec);
+    let mut versions = BTreeMap::new();
+    if missing.is_empty() {
+        return Ok(versions);
+    }
+    let cluster = connection.cluster(Freshness::Stale).await?.value;
+    refuse_old_nodes(&cluster)?;
+    let architectures = architectures(connection, &cluster).await?;
+    let mut pulled = BTreeMap::new();
+    for (path, name) in missing {
+        let reference = name.reference();
+        if !pulled.contains_key(&reference) {
+            let (digest, package) = registry::pull(&name, &architectures)
+                .await
+                .map_err(|why| Failure::failed(why).context(format!("cannot pull {reference} for {path}")))?;
+            let pieces = package.checksums();
+            pulled.insert(reference.clone(), Version { digest, pieces });
+            sources.packages.push(package);
+        }
+        versions.insert(path, pulled[&reference].clone());
+    }
+    Ok(versions)
+}
+
+/// The cluster would refuse the name too, but only after the whole transfer.
+fn refuse_old_nodes(cluster: &ClusterRow) -> Result<(), Failure> {
+    let needed = ARCHITECTURES.since;
+    let mut builds = cluster.builds.iter().filter_map(|row| row.build.as_ref());
+    if cluster.rules < Some(needed) && builds.any(|build| build.rules < needed) {
+        return Err(Failure::refused(anyhow!(
+            "some nodes are too old for an image from a registry: upgrade them, or save the image with `docker save -o \
+             app.tar NAME`, and write image = \"app.tar\""
+        )));
+    }
+    Ok(())
+}
+
+/// The architectures of the nodes that can run images, including those that are down. If there is no such node yet, the
+/// other nodes or this machine stand in for it.
+async fn architectures(connection: &Connection, cluster: &ClusterRow) -> Result<BTreeSet<String>, Failure> {
+    let nodes = connection.nodes(Freshness::Stale).await?.value;
+    let recorded = nodes.iter().filter_map(|node| node.enforces.as_deref());
+    // A new cluster records the architectures a moment after its nodes have announced them.
+    let announced = cluster
+        .builds
+        .iter()
+        .filter_map(|row| row.build.as_ref()?.enforces.as_deref());
+    let mut nodes = Vec::from_iter(recorded.chain(announced));
+    if nodes.iter().any(|node| node.abilities.images) {
+        nodes.retain(|node| node.abilities.images);
+    }
+    let mut found = BTreeSet::from_iter(nodes.into_iter().filter_map(|node| node.architecture.clone()));
+    if found.is_empty() {
+        found.insert(own_architecture().into());
+    }
+    Ok(found)
+}
+
+/// The children whose image has no content yet. A name has a digest if the spec fixes one.
+fn missing_names(spec: &TreeSpec) -> Vec<(Path, ImageName)> {
+    let name = |(path, image): (Path, &Image)| {
+        let origin = image.origin.as_ref()?;
+        let mut name: ImageName = origin.name.parse().ok()?;
+        name.digest = origin.digest;
+        Some((path, name))
+    };
+    let missing = spec.images().into_iter().filter(|(_, image)| image.needs_pull());
+    missing.filter_map(name).collect()
+}
+
+fn fill_in(spec: &mut TreeSpec, mut versions: BTreeMap<Path, Version>) {
+    spec.edit_images(|path, image| {
+        if let Some((version, origin)) = versions.remove(path).zip(image.origin.as_mut()) {
+            origin.digest = Some(version.digest);
+            image.archive.pieces = version.pieces;
+        }
+    });
+}

@@ -1,0 +1,100 @@
+//! What can be said about the ports of a spec without a cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use anyhow::{Result, bail};
+use pando_protocol::ids::Path;
+use pando_protocol::spec::{ProcessSpec, TreeSpec, Work};
+use pando_protocol::spec_file::SpecSources;
+
+use crate::exit::Failure;
+use crate::stderr;
+
+/// Refuses the conflicts within one spec that a cluster would refuse, and warns about the open ports of containers.
+pub fn check_ports(sources: &SpecSources) -> Result<(), Failure> {
+    refuse_conflicts(&sources.bundle.spec).map_err(Failure::usage)?;
+    warn_about_open_ports(sources);
+    Ok(())
+}
+
+/// Most images listen on all addresses, because they expect a private network.
+pub fn warn_about_open_ports(sources: &SpecSources) {
+    let exposed = sources.exposed_ports();
+    for (path, process, fixed) in fixed_ports(&sources.bundle.spec) {
+        if process.image.is_none() || sources.on_host_network.contains(&path) {
+            continue;
+        }
+        let mut ports = BTreeSet::from_iter(fixed.iter().map(describe));
+        let of_image = exposed.get(&path);
+        for port in of_image.into_iter().flatten().map(|port| port.trim_end_matches("/tcp")) {
+            if !port
+                .parse()
+                .is_ok_and(|number: u16| fixed.iter().any(|range| range.contains(&number)))
+            {
+                ports.insert(format!("port {}", port.escape_debug()));
+            }
+        }
+        let list = Vec::from_iter(ports).join(", ");
+        let open = match of_image {
+            Some(_) if list.is_empty() => continue,
+            Some(_) => list,
+            None if list.is_empty() => "any port that it opens".to_owned(),
+            None => format!("{list}, and any other port that it opens"),
+        };
+        stderr::eprint_message(format_args!(
+            "pando: warning: the container {path} shares the network of its node, so other machines may reach {open}. \
+             Use a firewall, or let it listen only on 127.0.0.1. To accept this, set network = \"host\""
+        ));
+    }
+}
+
+fn describe(range: &RangeInclusive<u16>) -> String {
+    if range.start() == range.end() {
+        format!("port {}", range.start())
+    } else {
+        format!("ports {} to {}", range.start(), range.end())
+    }
+}
+
+fn refuse_conflicts(spec: &TreeSpec) -> Result<()> {
+    let children = fixed_ports(spec);
+    let mut services = BTreeMap::new();
+    for (path, process, _) in &children {
+        if let Some(service) = &process.service
+            && let Some(owner) = services.insert(service.port, path)
+        {
+            bail!(
+                "{path}: the service of {owner} has port {}: choose another port",
+                service.port
+            );
+        }
+    }
+    for (path, _, fixed) in &children {
+        if let Some((port, owner)) = fixed.iter().find_map(|range| services.range(range.clone()).next()) {
+            bail!(
+                "the nodes listen on port {port} for the service of {owner}, so {path} cannot listen there too: change \
+                 one of the two ports"
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Each process or pool with its fixed ports. The workers of a pool count up from the number in the spec.
+fn fixed_ports(spec: &TreeSpec) -> Vec<(Path, &ProcessSpec, Vec<RangeInclusive<u16>>)> {
+    let mut found = Vec::new();
+    for (path, child) in spec.children() {
+        let (process, count) = match &child.work {
+            Work::Supervisor(_) => continue,
+            Work::Process(process) => (process, 1),
+            Work::Pool(pool) if pool.process.on_every_node || pool.process.same_port => (&pool.process, 1),
+            Work::Pool(pool) => (&pool.process, pool.count.saturating_add(spec.policies.spares_of(&path))),
+        };
+        let further = u16::try_from(count.saturating_sub(1)).unwrap_or(u16::MAX);
+        let numbers = process.all_ports().filter_map(|port| port.number);
+        let ranges = numbers.map(|first| first..=first.saturating_add(further)).collect();
+        found.push((path, process.as_ref(), ranges));
+    }
+    found
+}

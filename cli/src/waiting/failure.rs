@@ -1,0 +1,170 @@
+//! Adds the output of the run that has failed, and the next command, to the error of a wait.
+
+use pando_protocol::cause::MAX_STDERR_LINES;
+use pando_protocol::ids::Path;
+use pando_protocol::logs::LogRequest;
+use pando_protocol::message::{Changed, Item, LogLine};
+use pando_protocol::safe_text;
+use pando_protocol::view::Verdict;
+
+use super::look_briefly;
+use super::suspects::{self, Suspect};
+use crate::connection::Connection;
+use crate::exit::{Code, Failure};
+
+/// This many lines at the end of a log are searched for those of a run.
+const SEARCHED_LINES: u32 = 500;
+/// Longer lines are cut, so that the error stays on the screen. `pando logs` shows them whole.
+const LONGEST_LINE: usize = 500;
+
+/// The errors of a program that runs on its author's machine but not on a node, each with its cure.
+const USUAL_ERRORS: [(&str, &str); 3] = [
+    (
+        "No module named",
+        "a child uses the Python of its node. To send your packages with the project, run `pip install -r \
+         requirements.txt --target vendor`, and add PYTHONPATH = \"vendor\" to env",
+    ),
+    (
+        "Cannot find module",
+        "the nodes install no packages: run `npm install`, and let the key files send node_modules",
+    ),
+    (
+        "already in use",
+        "let the program listen on $PORT. If it has a fixed port, such as 5000, write port = 5000 instead of ports and \
+         count, and stop any other program that uses that port",
+    ),
+];
+
+/// What a wait was about, in case it fails.
+pub struct FailedWait<'w> {
+    connection: &'w Connection,
+    path: &'w Path,
+    event: Option<u64>,
+    fingerprint: Option<u64>,
+}
+
+impl<'w> FailedWait<'w> {
+    /// A wait for the children at and below `path`.
+    pub fn new(connection: &'w Connection, path: &'w Path) -> Self {
+        Self {
+            connection,
+            path,
+            event: None,
+            fingerprint: None,
+        }
+    }
+
+    /// The wait follows this change, so the runs since then matter most.
+    pub fn after(mut self, changed: &Changed) -> Self {
+        self.event = Some(changed.event);
+        self
+    }
+
+    /// The wait is for the deploy of the spec with this fingerprint.
+    pub fn of_spec(mut self, fingerprint: u64) -> Self {
+        self.fingerprint = Some(fingerprint);
+        self
+    }
+
+    /// Adds what the cluster knows to a failure with exit code 1. All other results stay as they are.
+    pub async fn explain<T>(self, waited: Result<T, Failure>) -> Result<T, Failure> {
+        let failure = match waited {
+            Err(failure) if failure.code == Some(Code::Failed) => failure,
+            other => return other,
+        };
+        let path = self.path;
+        let search = look_briefly(suspects::find(self.connection, path, self.event));
+        let (suspect, cure) = tokio::join!(search, look_briefly(self.cure()));
+        let mut notes = match suspect.flatten() {
+            Some(suspect) => describe_run(self.connection, &suspect).await,
+            None => vec![format!("`pando tree {path}` shows the state of each child")],
+        };
+        notes.extend(cure.flatten());
+        Err(failure.with_notes(notes))
+    }
+
+    /// What to do about a deploy that has failed.
+    async fn cure(&self) -> Result<Option<String>, Failure> {
+        const AGAIN: &str = "correct the program or the spec, and run `pando apply` again";
+        let Some(fingerprint) = self.fingerprint else {
+            return Ok(None);
+        };
+        let now = self.connection.deployment(self.path.clone()).await?.confirmed()?;
+        if now.settled.reverted.is_some() {
+            return Ok(Some(AGAIN.into()));
+        }
+        // A revert would undo the deploy of somebody else, and it does not help a tree that is stopped.
+        if now.fingerprint != fingerprint || now.settled.verdict == Verdict::Stopped {
+            return Ok(None);
+        }
+        let tree = self.path.tree();
+        let specs = self.connection.specs(tree.clone()).await?.confirmed()?;
+        let is_over = now.failure.is_some() || now.settled.failed.is_some() || now.settled.stuck.is_some();
+        let mut cure = if is_over {
+            AGAIN.to_owned()
+        } else {
+            format!("the deploy goes on, and `pando wait {tree}` waits longer")
+        };
+        if now.settled.ready == 0 {
+            cure = format!("{} is down, because no child of it is ready: {cure}", self.path);
+        }
+        if let Some(good) = specs.iter().find(|spec| spec.previous && spec.complete) {
+            cure += &format!("; `pando revert {tree} --wait` returns to spec {}", good.number);
+        }
+        Ok(Some(cure))
+    }
+}
+
+/// The messages that quote the last lines of a run, and say how to get more.
+pub async fn describe_run(connection: &Connection, suspect: &Suspect) -> Vec<String> {
+    let Suspect { path, headline, .. } = suspect;
+    let mut stream = "standard error";
+    let mut lines = Vec::from_iter(suspect.stderr.trim_end().lines().map(str::to_owned));
+    // Without a run or a time, the log would give the lines of an earlier run.
+    if lines.is_empty() && (suspect.run.is_some() || suspect.since.is_some()) {
+        let mut logged = look_briefly(logged_lines(connection, suspect))
+            .await
+            .unwrap_or_default();
+        // Some programs report their errors on standard output, and `redirect_stderr` sends them there.
+        if logged.iter().any(|line| line.is_stderr) {
+            logged.retain(|line| line.is_stderr);
+        } else {
+            stream = "standard output";
+        }
+        lines.extend(logged.into_iter().map(|line| line.line));
+    }
+    let headline = safe_text::one_line(headline);
+    if lines.is_empty() {
+        return vec![format!(
+            "{headline}; no output of that run was found, and `pando events {path}` shows what happened"
+        )];
+    }
+    let mut quotation = format!("{headline}; its last lines of {stream}:");
+    for line in &lines[lines.len().saturating_sub(MAX_STDERR_LINES)..] {
+        let line = safe_text::line(line, false);
+        match line.char_indices().nth(LONGEST_LINE) {
+            Some((end, _)) => quotation.extend(["\n", &line[..end], "…"]),
+            None => quotation.extend(["\n", &line]),
+        }
+    }
+    let cure = USUAL_ERRORS.iter().find(|(sign, _)| quotation.contains(sign));
+    let mut notes = vec![quotation, format!("`pando logs {path}` shows more")];
+    notes.extend(cure.map(|(_, cure)| format!("hint: {cure}")));
+    notes
+}
+
+async fn logged_lines(connection: &Connection, suspect: &Suspect) -> Result<Vec<LogLine>, Failure> {
+    let mut request = LogRequest::below(suspect.path.clone(), Some(SEARCHED_LINES), false, suspect.since);
+    request.options.node.clone_from(&suspect.node);
+    request.options.until = suspect.until;
+    let mut items = connection.stream(request.into()).await?;
+    let mut lines = Vec::new();
+    while let Some(item) = items.next().await? {
+        if let Item::Log(line) = item {
+            lines.push(line);
+        }
+    }
+    let run = suspect.run.or(lines.last().map(|line| line.incarnation));
+    lines.retain(|line| Some(line.incarnation) == run);
+    Ok(lines)
+}

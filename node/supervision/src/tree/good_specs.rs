@@ -1,0 +1,130 @@
+//! Marks the specs that have worked, so that a revert can return to one. See `docs/rolling-updates.md#revert`.
+//!
+//! ```text
+//!              the tree is whole for half a second
+//!   on trial ──────────────────────────────────────► good ◄──────────────────┐
+//!      ▲                                              │ a budget is spent    │ the tree is whole
+//!      │         it is applied or restored again      ▼ in the first minute  │ for a minute
+//!      └─────────────────────────────────────────── failed ──────────────────┘
+//! ```
+
+use std::time::Duration;
+
+use pando_protocol::cause::CauseClass;
+use pando_protocol::ids::{Path, TreeName};
+
+use crate::state::agenda::FollowUp;
+use crate::state::cluster::{Cluster, DownReason};
+use crate::state::policies::{has_succeeded, last_class};
+use crate::state::queries::{is_held_or_removed, is_meant_to_run};
+use crate::state::spec_trial::{FIRST_MINUTE, SpecTrial};
+use crate::state::subtree::{entries_within, within};
+use crate::state::transition::Transition;
+use crate::state::turns::unfinished;
+use crate::versions::REVERT_TO_GOOD_SPEC;
+
+impl Transition<'_> {
+    /// Gives a fresh chance to the current spec, which has just been applied or restored. A good spec stays good.
+    pub(super) fn begin_spec_trial(&mut self, tree: &TreeName) {
+        let Some(kept) = self.cluster.current_spec(tree) else {
+            return;
+        };
+        if self.cluster.follows(REVERT_TO_GOOD_SPEC) && !self.cluster.is_good(kept) {
+            let is_new_tree = kept.number == 1 && kept.trial.is_none();
+            let healthy_for = if is_new_tree {
+                kept.spec.longest_healthy_for()
+            } else {
+                Duration::ZERO
+            };
+            self.edit_spec_trial(tree, |trial| {
+                trial.has_failed = false;
+                trial.healthy_for = healthy_for;
+            });
+            self.agenda.add(FollowUp::JudgeSpec(tree.clone()));
+        }
+    }
+
+    /// Takes the mark from the current spec of this member's tree, if that spec is in its first minute.
+    pub(crate) fn note_spent_budget(&mut self, path: &Path) {
+        let tree = path.tree();
+        let now = self.now();
+        if let Some(trial) = self.cluster.current_spec(&tree).and_then(|kept| kept.trial)
+            && trial.is_passed(now)
+            && trial.whole_since.is_some_and(|since| now < since + FIRST_MINUTE)
+        {
+            self.edit_spec_trial(&tree, |trial| {
+                trial.whole_since = None;
+                trial.has_failed = true;
+            });
+        }
+    }
+
+    /// Notes which of the changed trees are whole, unless their specs are good already. The indexes must be up to date.
+    pub(crate) fn judge_specs(&mut self) {
+        let now = self.now();
+        for tree in self.agenda.take_specs_to_judge() {
+            let trial = self.cluster.current_spec(&tree).and_then(|kept| kept.trial);
+            let Some(trial) = trial.filter(|trial| !trial.is_passed(now)) else {
+                continue;
+            };
+            let is_whole = is_deployed(&self.cluster, &Path::root(&tree));
+            if is_whole != trial.whole_since.is_some() {
+                let since = if is_whole { Some(now) } else { None };
+                self.edit_spec_trial(&tree, |trial| trial.whole_since = since);
+            }
+        }
+    }
+
+    fn edit_spec_trial(&mut self, tree: &TreeName, edit: impl Fn(&mut SpecTrial)) {
+        self.cluster
+            .edit_current_spec(tree, |kept| edit(kept.trial.get_or_insert_default()));
+    }
+}
+
+/// Whether a poll of `apply --wait` would find nothing missing. `report::deployment` visits every member to answer that
+/// poll, so this uses the indexes instead. An invariant compares the two.
+fn is_deployed(cluster: &Cluster, root: &Path) -> bool {
+    let sessions = cluster.nodes.values().flat_map(|node| node.sessions.values());
+    let mut unreachable = sessions
+        .filter(|session| session.silent)
+        .flat_map(|session| within(&session.assigned, root));
+    entries_within(cluster.rollouts.processes(), root).next().is_none()
+        && !within(cluster.index.unsettled.all(), root).any(|path| holds_up(cluster, path))
+        && within(cluster.placement.apart(), root).next().is_none()
+        && unfinished(cluster, root).is_none()
+        && unreachable.all(|path| is_optional(cluster, path))
+}
+
+/// Whether a member in the index of unsettled members keeps a deployment from succeeding.
+fn holds_up(cluster: &Cluster, path: &Path) -> bool {
+    let Some(member) = cluster.member(path) else {
+        return false;
+    };
+    let is_open_job = cluster.is_job(path) && !cluster.is_cron_job(path) && !member.removed && !has_succeeded(member);
+    if (is_open_job || path.depth() == 1) && is_held_or_removed(cluster, path) {
+        return true;
+    }
+    if is_optional(cluster, path) {
+        return false;
+    }
+    if member.conviction().is_some() && path.parent().is_some_and(|parent| is_meant_to_run(cluster, &parent)) {
+        return true;
+    }
+    match member.down_reason() {
+        None | Some(DownReason::Failed) => true,
+        Some(DownReason::Held) => false,
+        Some(DownReason::Supervisor) => is_meant_to_run(cluster, path),
+        Some(DownReason::Finished | DownReason::Rule) => {
+            let has_ended_well = matches!(
+                last_class(member),
+                None | Some(CauseClass::Normal | CauseClass::Stopped)
+            );
+            member.process().is_some() && !has_ended_well && !is_held_or_removed(cluster, path)
+        }
+    }
+}
+
+/// Nobody waits for a cron job, or for a job that may fail after a revert.
+fn is_optional(cluster: &Cluster, path: &Path) -> bool {
+    cluster.stays_cron_job(path) || cluster.is_excused(path)
+}

@@ -1,0 +1,68 @@
+//! What a team needs that comes from another supervisor: secrets in a pipeline, and gentle stops.
+
+use super::health_checks::shows;
+use super::{one_node, pando, spec_file};
+
+#[tokio::test]
+async fn secrets_come_from_a_file_and_stay_out_of_a_diff() {
+    let cluster = one_node().await;
+    let spec = "name = 't'\nvariables = { key = { required = true }, time = 998 }\n\
+                [[children]]\nid = 'a'\ncommand = ['sleep', '${var.time}']\nenv.KEY = '${var.key}'\n";
+    assert!(pando(&cluster, "check").with_code(2).stderr.contains("pando init"));
+    spec_file(&cluster, "pando.toml", spec);
+    spec_file(&cluster, "old.env", "\u{feff}# the first key\r\nkey='secret one'\r\n");
+    spec_file(&cluster, "new.env", "key=secret two\ntime=1");
+    pando(&cluster, "apply --var-file old.env").with_code(0);
+    for command in ["diff", "apply -f pando.toml --dry-run"] {
+        let line = format!("{command} --var time=999 --var-file old.env --var-file new.env");
+        let hidden = pando(&cluster, &line).with_code(0).stdout;
+        assert!(
+            hidden.contains("env.KEY: changed") && hidden.contains("999") && !hidden.contains("secret"),
+            "{hidden}"
+        );
+        let shown = pando(&cluster, &format!("{line} --show-values")).with_code(0).stdout;
+        assert!(shown.contains(r#""secret one" -> "secret two""#), "{shown}");
+    }
+    for (content, why) in [("", "empty"), ("secret", "line 1"), ("kye=secret", "does not declare")] {
+        spec_file(&cluster, "bad.env", content);
+        let error = pando(&cluster, "check --var key=1 --var-file bad.env")
+            .with_code(2)
+            .stderr;
+        assert!(error.contains(why) && !error.contains("secret"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn check_refuses_a_service_on_a_fixed_port_and_warns_about_open_containers() {
+    let cluster = one_node().await;
+    let check = |keys: &str| {
+        let spec = format!("name = 't'\n[[children]]\nid = 'a'\nimage = 'localhost/redis:7'\nport = 6379\n{keys}");
+        spec_file(&cluster, "t.toml", &spec);
+        pando(&cluster, "check t.toml")
+    };
+    for keys in ["service = 6379", "count = 2\nservice = 6380"] {
+        assert!(check(keys).with_code(2).stderr.contains("change one of the two ports"));
+    }
+    assert!(
+        check("service = 6380")
+            .with_code(0)
+            .stderr
+            .contains("other machines may reach port 6379")
+    );
+    assert!(!check("network = 'host'").with_code(0).stderr.contains("other machines"));
+}
+
+#[tokio::test]
+async fn without_stop_group_a_subprocess_finishes_its_task() {
+    let cluster = one_node().await;
+    let script = "trap 'touch finish; wait $!; echo the task ended with $?; exit' TERM\n\
+                  sh -c 'touch up; until test -e finish; do sleep 0.05; done' & wait";
+    spec_file(&cluster, "main.sh", script);
+    let spec = "name = 't'\nfiles = ['main.sh']\n[[children]]\nid = 'a'\ncommand = ['sh', 'main.sh']\n\
+                ready.exec = ['test', '-e', 'up']\nshutdown = '1m'\nstop_group = false";
+    spec_file(&cluster, "t.toml", spec);
+    pando(&cluster, "apply t.toml --wait").with_code(0);
+    pando(&cluster, "stop t/a").with_code(0);
+    let logs = shows(&cluster, "logs t/a", "the task ended").await;
+    assert!(logs.contains("the task ended with 0"), "{logs}");
+}

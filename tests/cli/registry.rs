@@ -1,0 +1,169 @@
+//! Images by name. The real skopeo only ever talks to a registry that the test has started on loopback.
+
+use std::net::TcpStream;
+use std::process::{Child, Command, Stdio};
+
+use pando_protocol::package::own_architecture;
+use pando_tests::cluster::{Cluster, SOON, free_address};
+use pando_tests::needs;
+use pando_tests::wait::wait_until;
+
+use super::containers::can_run;
+use super::health_checks::shows;
+use super::{Ran, one_node, spec_file};
+
+struct Registry {
+    process: Child,
+    address: String,
+}
+
+impl Registry {
+    async fn start(cluster: &Cluster, settings: &str) -> Self {
+        let address = free_address("127.0.0.1");
+        let storage = "storage: { filesystem: { rootdirectory: registry } }";
+        let text = format!("version: 0.1\n{storage}\nhttp: {{ addr: '{address}' }}\n{settings}");
+        spec_file(cluster, "registry.yml", &text);
+        let process = Command::new("docker-registry")
+            .args(["serve", "registry.yml"])
+            .current_dir(cluster.folder())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .unwrap();
+        let registry = Self { process, address };
+        let listens = async || TcpStream::connect(&registry.address).is_ok();
+        wait_until("the registry", SOON, listens, |is_up| *is_up).await;
+        registry
+    }
+
+    /// Pushes an image that prints its version as `app:1`.
+    fn push(&self, cluster: &Cluster, architecture: &str, version: u32) {
+        let config = format!(
+            r#""Cmd": ["sh", "-c", "echo version {version}; exec sleep 999"], "ExposedPorts": {{"5432/tcp": {{}}}}"#
+        );
+        let make = include_str!("../cgroups/make-image");
+        let script = format!(
+            "rm -rf image; ARCH={architecture} CONFIG='{config}'\n{make}\n\
+             skopeo copy --dest-tls-verify=false docker-archive:../app.tar docker://{}/app:1",
+            self.address
+        );
+        shell(cluster, &script);
+    }
+
+    fn write_spec(&self, cluster: &Cluster, name: &str) {
+        write_spec(cluster, &format!("'{}/{name}'", self.address));
+    }
+}
+
+impl Drop for Registry {
+    fn drop(&mut self) {
+        _ = self.process.kill();
+        _ = self.process.wait();
+    }
+}
+
+fn write_spec(cluster: &Cluster, image: &str) {
+    let child = "id = 'a'\nmounts = ['/usr:ro']\nshutdown = '10ms'";
+    spec_file(
+        cluster,
+        "pando.toml",
+        &format!("name = 't'\nimage = {image}\n[[children]]\n{child}"),
+    );
+}
+
+/// Runs a command with the logins and the cache of this test.
+fn run(cluster: &Cluster, command: &mut Command) -> Ran {
+    command.current_dir(cluster.folder()).env("HOME", cluster.folder());
+    command.env("XDG_CACHE_HOME", cluster.folder().join("cache"));
+    command.env("REGISTRY_AUTH_FILE", cluster.folder().join("logins.json"));
+    Ran::of(&command.output().unwrap())
+}
+
+fn shell(cluster: &Cluster, script: &str) {
+    run(cluster, Command::new("sh").args(["-ec", script])).with_code(0);
+}
+
+fn pando(cluster: &Cluster, line: &str) -> Ran {
+    run(cluster, &mut cluster.cli_command(&Vec::from_iter(line.split(' '))))
+}
+
+#[track_caller]
+fn fails(ran: Ran, why: &str) {
+    let error = ran.with_code(1).stderr;
+    assert!(error.contains(why), "{error}");
+}
+
+#[tokio::test]
+async fn a_name_keeps_its_image_until_a_pull_and_the_cluster_needs_no_registry() {
+    if !can_run() || !needs::programs(&["skopeo", "docker-registry"]) {
+        return;
+    }
+    let cluster = one_node().await;
+    let registry = Registry::start(&cluster, "").await;
+    registry.push(&cluster, "mips", 0);
+    registry.write_spec(&cluster, "app:2");
+    fails(pando(&cluster, "apply"), "check the name and the tag");
+    registry.write_spec(&cluster, "app:1");
+    fails(pando(&cluster, "apply"), "it is only for linux/mips");
+
+    registry.push(&cluster, own_architecture(), 1);
+    let warnings = pando(&cluster, "apply --wait").with_code(0).stderr;
+    assert!(warnings.contains("other machines may reach port 5432."), "{warnings}");
+    shows(&cluster, "logs t/a", "version 1").await;
+    pando(&cluster, "diff --pull --exit-code").with_code(0);
+    spec_file(&cluster, "first.toml", &pando(&cluster, "spec t").stdout);
+    let nodes = pando(&cluster, "node ls --output json").json();
+    assert_eq!(nodes[0]["enforces"]["architecture"], own_architecture());
+
+    registry.push(&cluster, own_architecture(), 2);
+    pando(&cluster, "diff --exit-code").with_code(0);
+    pando(&cluster, "apply --pull --wait").with_code(0);
+    shows(&cluster, "logs t/a", "version 2").await;
+
+    drop(registry);
+    pando(&cluster, "revert t --wait").with_code(0);
+    pando(&cluster, "apply --wait").with_code(0);
+    pando(&cluster, "diff first.toml --exit-code").with_code(0);
+}
+
+#[tokio::test]
+async fn a_private_image_needs_the_login_of_the_client() {
+    if !needs::programs(&["skopeo", "docker-registry", "htpasswd"]) {
+        return;
+    }
+    let cluster = one_node().await;
+    shell(&cluster, "htpasswd -Bbc users anna secret");
+    let registry = Registry::start(&cluster, "auth: { htpasswd: { realm: test, path: users } }").await;
+    registry.write_spec(&cluster, "app:1");
+    let login = format!("skopeo login --tls-verify=false {}", registry.address);
+    fails(pando(&cluster, "apply"), &login);
+    shell(&cluster, &format!("{login} -u anna -p secret"));
+    registry.push(&cluster, own_architecture(), 1);
+    pando(&cluster, "apply").with_code(0);
+}
+
+#[tokio::test]
+async fn a_short_name_means_docker_hub_and_needs_skopeo() {
+    let cluster = one_node().await;
+    let without_programs = |word| run(&cluster, cluster.cli_command(&[word]).env("PATH", cluster.folder()));
+    write_spec(&cluster, "'postgres:17'");
+    without_programs("check").with_code(0);
+    fails(without_programs("apply"), "apt install skopeo");
+
+    shell(
+        &cluster,
+        r"printf '#!/bin/sh\necho $* >&2; exit 1' >skopeo; chmod +x skopeo",
+    );
+    let digest = format!("@sha256:{}", "a".repeat(64));
+    for (image, reference) in [
+        ("'postgres:17'", "library/postgres:17"),
+        ("{ pull = 'adminer' }", "library/adminer:latest"),
+        (&format!("'shop/web:1{digest}'"), &format!("shop/web{digest}")),
+    ] {
+        write_spec(&cluster, image);
+        fails(
+            without_programs("apply"),
+            &format!("inspect --raw docker://docker.io/{reference}"),
+        );
+    }
+}

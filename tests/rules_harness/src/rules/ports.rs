@@ -1,0 +1,44 @@
+//! The random sequences of planned work, with children that have the same fixed ports.
+
+use std::sync::Arc;
+
+use pando_protocol::message::Change;
+use pando_protocol::spec::{Pool, SupervisorSpec, Work};
+use pando_supervision::Cluster;
+
+use super::dice::Dice;
+use super::planned::with_planned_work;
+use super::policies::run_with;
+use super::sim::Sim;
+
+/// Runs one sequence of at least `commands` commands, and then heals the cluster.
+pub fn run(seed: u64, commands: usize) -> Result<Sim, String> {
+    run_with(seed, commands, |generator| {
+        generator.rewrite = with_ports;
+        generator.sim.announces_versions = true;
+    })
+}
+
+fn with_ports(dice: &mut Dice, cluster: &Cluster, change: Change) -> Change {
+    match with_planned_work(dice, cluster, change) {
+        Change::Apply(mut spec) => {
+            let valid = spec.clone();
+            draw_ports(dice, &mut spec.root);
+            Change::Apply(if spec.check().is_ok() { spec } else { valid })
+        }
+        other => other,
+    }
+}
+
+fn draw_ports(dice: &mut Dice, spec: &mut SupervisorSpec) {
+    for child in &mut spec.children {
+        match &mut child.work {
+            Work::Supervisor(below) => draw_ports(dice, below),
+            Work::Process(process) | Work::Pool(Pool { process, .. }) => {
+                if dice.once_in(if process.port.is_some() { 8 } else { 2 }) {
+                    Arc::make_mut(process).port = Some([80, 80, 81][dice.below(3)]);
+                }
+            }
+        }
+    }
+}

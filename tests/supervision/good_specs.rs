@@ -1,0 +1,172 @@
+//! Which specs are good, and which one a revert restores.
+
+use pando_protocol::mail::Leftover;
+use pando_protocol::message::Change;
+use pando_protocol::spec::TreeSpec;
+use pando_rules_harness::rules::replay::restore;
+use pando_rules_harness::rules::specs::{ms, path, written};
+use pando_rules_harness::rules::world::World;
+use pando_supervision::{Command, RULES, Stamp, report};
+
+/// One crash spends the budget.
+fn spec(version: u32, keys: &str) -> TreeSpec {
+    let root = "name = 't'\nintensity = { max_restarts = 0, within = '10s' }";
+    written(root, &[("a", &format!("env.V = {version}\n{keys}"))])
+}
+
+/// The spec runs exactly as long as `apply --wait` watches it.
+fn deploy(world: &mut World, version: u32, keys: &str) {
+    world.apply(&spec(version, keys));
+    world.advance(ms(500));
+}
+
+fn deploy_broken(world: &mut World, version: u32) {
+    world.apply(&spec(version, ""));
+    world.advance(ms(499));
+    world.crash("/t/a", 1);
+    world.advance(ms(1_000));
+}
+
+fn good(world: &World) -> Vec<u64> {
+    let rows = report::kept_specs(&world.sim.cluster, &path("/t").tree()).unwrap();
+    rows.iter().filter(|row| row.complete).map(|row| row.number).collect()
+}
+
+fn current(world: &World) -> u64 {
+    report::deployment(&world.sim.cluster, &path("/t")).unwrap().spec
+}
+
+fn revert(world: &mut World, to: Option<u64>) -> u64 {
+    let tree = path("/t").tree();
+    let leftover = Leftover::Refuse;
+    world.change(Change::Revert { tree, to, leftover }).unwrap();
+    world.settle();
+    current(world)
+}
+
+pub fn story() -> Vec<(Stamp, Command)> {
+    let mut world = World::under(RULES, &["n1"]);
+    deploy(&mut world, 1, "");
+    deploy(&mut world, 2, "");
+    world.crash("/t/a", 1);
+    for version in 3..15 {
+        deploy_broken(&mut world, version);
+    }
+    assert_eq!(good(&world), [1]);
+    assert_eq!(revert(&mut world, None), 1);
+    world.sim.log
+}
+
+#[test]
+fn a_revert_finds_the_good_spec_behind_a_dozen_broken_ones() {
+    story();
+}
+
+#[test]
+fn a_spent_budget_takes_the_mark_only_in_the_first_minute() {
+    for keys in ["", "when_spent = 'hold'"] {
+        for (later, marks) in [(59_499, 0), (59_500, 1)] {
+            let mut world = World::under(RULES, &["n1"]);
+            deploy(&mut world, 1, keys);
+            world.sim.cluster = restore(&world.sim.cluster).unwrap();
+            world.advance(ms(later));
+            world.crash("/t/a", 1);
+            assert_eq!(good(&world).len(), marks, "{keys} {later}");
+        }
+    }
+}
+
+#[test]
+fn a_lost_mark_returns_after_a_whole_minute_or_another_deploy() {
+    let mut world = World::under(RULES, &["n1"]);
+    deploy(&mut world, 1, "recover = {}\nwhen_spent = 'hold'");
+    world.crash("/t/a", 1);
+    world.advance_to_run("/t/a");
+    let mut applied_again = world.clone();
+    world.advance(ms(59_999));
+    assert!(good(&world).is_empty());
+    world.advance(ms(1));
+    assert_eq!(good(&world), [1]);
+    deploy(&mut applied_again, 1, "recover = {}\nwhen_spent = 'hold'");
+    assert_eq!(good(&applied_again), [1]);
+}
+
+#[test]
+fn a_lost_node_takes_no_mark_and_a_replaced_spec_earns_none() {
+    let mut world = World::under(RULES, &["n1", "n2"]);
+    deploy(&mut world, 1, "");
+    world.lose("n1");
+    world.advance_to_run("/t/a");
+    world.apply(&spec(2, ""));
+    deploy(&mut world, 3, "");
+    assert_eq!(good(&world), [1, 3]);
+}
+
+#[test]
+fn a_spec_is_not_good_before_its_job_has_succeeded() {
+    for (code, marks) in [(0, 1), (1, 0)] {
+        let mut world = World::under(RULES, &["n1"]);
+        deploy(&mut world, 1, "job = true\nretries = 0");
+        assert!(good(&world).is_empty());
+        world.crash("/t/a", code);
+        world.advance(ms(500));
+        assert_eq!(good(&world).len(), marks);
+    }
+}
+
+#[test]
+fn an_automatic_revert_skips_a_broken_spec_too() {
+    let mut world = World::under(RULES, &["n1"]);
+    deploy(&mut world, 1, "");
+    deploy_broken(&mut world, 2);
+    world.restart("/t");
+    world.apply(&spec(3, "update.otherwise = 'revert'"));
+    world.crash("/t/a", 1);
+    assert_eq!(current(&world), 1);
+}
+
+#[test]
+fn a_revert_does_not_return_to_a_good_spec_that_was_undone() {
+    let mut world = World::under(RULES, &["n1"]);
+    deploy(&mut world, 1, "");
+    deploy(&mut world, 2, "");
+    assert_eq!(revert(&mut world, None), 1);
+    for version in 3..15 {
+        deploy_broken(&mut world, version);
+    }
+    assert_eq!(revert(&mut world, None), 1);
+    assert_eq!(revert(&mut world, Some(2)), 2);
+}
+
+#[test]
+fn without_a_good_spec_a_revert_goes_one_step_back() {
+    let mut world = World::under(RULES, &["n1"]);
+    for version in 1..=3 {
+        deploy_broken(&mut world, version);
+    }
+    assert!(good(&world).is_empty());
+    assert_eq!(revert(&mut world, None), 2);
+}
+
+#[test]
+fn the_marks_of_older_rules_stand() {
+    let mut world = World::under(8, &["n1"]);
+    deploy_broken(&mut world, 1);
+    deploy(&mut world, 2, "");
+    world.command(Command::RaiseRules(RULES));
+    world.crash("/t/a", 1);
+    deploy_broken(&mut world, 3);
+    deploy_broken(&mut world, 4);
+    assert_eq!(good(&world), [1, 2]);
+    assert_eq!(revert(&mut world, None), 2);
+}
+
+#[test]
+fn the_first_spec_must_stay_whole_as_long_as_its_wait_watches_it() {
+    let mut world = World::under(RULES, &["n1"]);
+    world.apply(&spec(1, "update.healthy_for = '5s'"));
+    world.advance(ms(4_999));
+    assert!(good(&world).is_empty());
+    world.advance(ms(1));
+    assert_eq!(good(&world), [1]);
+}
