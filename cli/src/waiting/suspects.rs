@@ -53,10 +53,9 @@ impl Suspect {
         // A spent budget is the outer cause of the run that has spent it.
         let cause = row.chain.last().unwrap_or(&row.cause);
         let what = format!("has failed: {}", cause.message);
-        let node = cause.node.as_ref().or(row.node.as_ref());
         Self {
             stderr: cause.stderr.clone(),
-            ..Self::new(&cause.path, node, cause.incarnation.or(row.incarnation), &what)
+            ..Self::new(&cause.path, row.node.as_ref(), row.incarnation, &what)
         }
     }
 }
