@@ -9,9 +9,13 @@
 
 from ._client import Client
 from ._content import NewMessage, Reply
-from ._errors import Error, Forbidden, MailboxFull, NoReply, Refused, Reject, Retry, Timeout, Unavailable
+from ._errors import AttemptFailed, Error, Forbidden, MailboxFull, NoReply, Refused, Reject, Retry, Timeout, Unavailable
 from ._message import Message
-from ._testing import FollowUp, Outcome, test, test_blocking
+from ._outcome import FollowUp, Outcome
+from ._receipt import Receipt
+from ._status import Cancellation, FailedAttempt, Status
+from ._test_cluster import TestCluster
+from ._testing import test, test_blocking
 from ._worker import serve, serve_async
 
 _client = Client()
@@ -21,10 +25,19 @@ send_many = _client.send_many
 send_many_blocking = _client.send_many_blocking
 ask = _client.ask
 ask_blocking = _client.ask_blocking
+submit = _client.submit
+submit_blocking = _client.submit_blocking
+status = _client.status
+status_blocking = _client.status_blocking
+cancel = _client.cancel
+cancel_blocking = _client.cancel_blocking
 
 __all__ = [
+    "AttemptFailed",
+    "Cancellation",
     "Client",
     "Error",
+    "FailedAttempt",
     "FollowUp",
     "Forbidden",
     "MailboxFull",
@@ -32,20 +45,29 @@ __all__ = [
     "NewMessage",
     "NoReply",
     "Outcome",
+    "Receipt",
     "Refused",
     "Reject",
     "Reply",
     "Retry",
+    "Status",
+    "TestCluster",
     "Timeout",
     "Unavailable",
     "ask",
     "ask_blocking",
+    "cancel",
+    "cancel_blocking",
     "send",
     "send_blocking",
     "send_many",
     "send_many_blocking",
     "serve",
     "serve_async",
+    "status",
+    "status_blocking",
+    "submit",
+    "submit_blocking",
     "test",
     "test_blocking",
 ]

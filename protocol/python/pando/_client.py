@@ -13,13 +13,16 @@ import weakref
 from collections.abc import Awaitable, Coroutine, Iterable, Mapping, Sequence
 from typing import Any, TypeVar
 
-from . import _asking, _background
-from ._content import MAX_PAYLOAD, Duration, Fields, NewMessage, Reply, mailbox_path, milliseconds
+from . import _asking, _background, _test_cluster
+from ._content import MAX_PAYLOAD, Duration, Fields, NewMessage, Reply, check_id, give_ids, mailbox_path, milliseconds
 from ._errors import Error, Timeout
 from ._http_api import HttpApi
 from ._http_connections import Endpoint
 from ._message import Message
 from ._node_socket import NodeSocket
+from ._receipt import Receipt, collect_receipt
+from ._status import Cancellation, Status, read_status
+from ._test_cluster import TestCluster, TestTransport
 
 T = TypeVar("T")
 NodeSockets = dict[tuple[int, asyncio.AbstractEventLoop], NodeSocket]
@@ -85,11 +88,23 @@ class Client:
 
     async def send_many(self, to: str, messages: Iterable[object], *, delay: Duration = 0, timeout: Duration = 30) -> list[str]:
         """Sends payloads or NewMessages in order, and returns their ids. Each batch of up to 1,000 has its own timeout."""
-        return await self._run(self._send(to, _batches(messages), delay, timeout))
+        return (await self.submit(to, messages, delay=delay, timeout=timeout)).ids
 
     def send_many_blocking(self, to: str, messages: Iterable[object], *, delay: Duration = 0, timeout: Duration = 30) -> list[str]:
         """Like `send_many`, for code that is not async."""
-        return _background.run_blocking(self._send(to, _batches(messages), delay, timeout))
+        return self.submit_blocking(to, messages, delay=delay, timeout=timeout).ids
+
+    async def submit(self, to: str, messages: Iterable[object], *, delay: Duration = 0, timeout: Duration = 30) -> Receipt:
+        """Like `send_many`, but also tells how many messages were dropped because the mailbox knew their ids."""
+        with collect_receipt(to) as receipt:
+            await self._run(self._send(to, _batches(messages), delay, timeout, receipt))
+        return receipt
+
+    def submit_blocking(self, to: str, messages: Iterable[object], *, delay: Duration = 0, timeout: Duration = 30) -> Receipt:
+        """Like `submit`, for code that is not async."""
+        with collect_receipt(to) as receipt:
+            self._run_blocking(self._send(to, _batches(messages), delay, timeout, receipt))
+        return receipt
 
     async def ask(
         self,
@@ -101,13 +116,15 @@ class Client:
         headers: Mapping[str, str] | None = None,
         expires: Duration | None = None,
         timeout: Duration | None = None,
+        fail_fast: bool = False,
     ) -> Reply:
         """Sends a message, and waits for the reply of its handler.
 
         The default timeout is 30 seconds. Inside a handler, it also ends before the `handling_timeout`.
+        With `fail_fast`, a failed attempt raises AttemptFailed.
         """
         message = NewMessage(payload, key=key, id=id, headers=headers, expires=expires)
-        return await self._run(self._ask(to, message._fields, timeout, _asking.running_message()))
+        return await self._run(self._ask(to, message._fields, timeout, fail_fast, _asking.running_message()))
 
     def ask_blocking(
         self,
@@ -119,10 +136,27 @@ class Client:
         headers: Mapping[str, str] | None = None,
         expires: Duration | None = None,
         timeout: Duration | None = None,
+        fail_fast: bool = False,
     ) -> Reply:
         """Like `ask`, for code that is not async."""
         message = NewMessage(payload, key=key, id=id, headers=headers, expires=expires)
-        return _background.run_blocking(self._ask(to, message._fields, timeout, _asking.running_message()))
+        return self._run_blocking(self._ask(to, message._fields, timeout, fail_fast, _asking.running_message()))
+
+    async def status(self, to: str, id: str, *, timeout: Duration = 30) -> Status:
+        """Tells what has become of a message of this sender. It does not wait for the message."""
+        return await self._run(self._status(to, id, timeout))
+
+    def status_blocking(self, to: str, id: str, *, timeout: Duration = 30) -> Status:
+        """Like `status`, for code that is not async."""
+        return self._run_blocking(self._status(to, id, timeout))
+
+    async def cancel(self, to: str, id: str, *, timeout: Duration = 30) -> Cancellation:
+        """Cancels a message of this sender. The result is false if the message is done, dead or unknown."""
+        return await self._run(self._cancel(to, id, timeout))
+
+    def cancel_blocking(self, to: str, id: str, *, timeout: Duration = 30) -> Cancellation:
+        """Like `cancel`, for code that is not async."""
+        return self._run_blocking(self._cancel(to, id, timeout))
 
     def close(self) -> None:
         """Closes the connections. A later call opens new ones."""
@@ -133,46 +167,66 @@ class Client:
     def _addresses(self) -> str | Sequence[str] | None:
         return self._urls or os.environ.get("PANDO_URLS")
 
+    def _test_cluster(self) -> TestCluster | None:
+        return _test_cluster.active(knows_real_cluster=bool(self._addresses() or os.environ.get("PANDO_NODE_SOCKET")))
+
     def _run(self, call: Coroutine[Any, Any, T]) -> Awaitable[T]:
-        return _background.run(call) if self._addresses() else call
+        return _background.run(call) if self._addresses() and not self._test_cluster() else call
 
-    async def _send(self, to: str, batches: list[list[Fields]], delay: Duration, timeout: Duration) -> list[str]:
+    def _run_blocking(self, call: Coroutine[Any, Any, T]) -> T:
+        return _test_cluster.run_here(call) if self._test_cluster() else _background.run_blocking(call)
+
+    async def _send(self, to: str, batches: list[list[Fields]], delay: Duration, timeout: Duration, receipt: Receipt) -> None:
         to, delay_ms, seconds = mailbox_path(to), milliseconds("delay", delay), _seconds(timeout)
-        ids: list[str] = []
         for batch in batches:
+            has_own_ids = any("id" in message for message in batch)
             try:
-                ids += await self._transport().send(to, batch, delay_ms, seconds)
+                transport = self._transport()
+                ids = give_ids(batch)
+                answer = await transport.send(to, batch, delay_ms, seconds)
             except Error as error:
-                error.id, error.accepted = batch[0].get("id") if len(batch) == 1 else None, len(ids)
+                error.id, error.accepted = batch[0].get("id") if len(batch) == 1 else None, len(receipt.ids)
                 raise
-        return ids
+            # A generated id can be known only from an earlier try of this call.
+            receipt._add(ids, answer if has_own_ids else {})
 
-    async def _ask(self, to: str, message: Fields, timeout: Duration | None, running: Message | None) -> Reply:
+    async def _status(self, to: str, id: str, timeout: Duration) -> Status:
+        check_id(id)
+        return read_status(await self._transport().status(mailbox_path(to), id, _seconds(timeout)))
+
+    async def _cancel(self, to: str, id: str, timeout: Duration) -> Cancellation:
+        check_id(id)
+        answer = await self._transport().cancel(mailbox_path(to), id, _seconds(timeout))
+        return Cancellation(answer["cancelled"], answer["was"])
+
+    async def _ask(self, to: str, message: Fields, timeout: Duration | None, fail_fast: bool, running: Message | None) -> Reply:
         to = mailbox_path(to)
         try:
             if running and not self._addresses():  # Addresses may lead to another cluster with the same paths.
                 _asking.refuse_own_key(running, to, message.get("key"))
             if running and timeout is None:
-                return await self._ask_in_time(to, message, running)
-            return await self._transport().ask(to, message, _asking.DEFAULT_TIMEOUT if timeout is None else _seconds(timeout))
+                return await self._ask_in_time(to, message, fail_fast, running)
+            return await self._transport().ask(to, message, _asking.DEFAULT_TIMEOUT if timeout is None else _seconds(timeout), fail_fast)
         except Error as error:
             error.id = message.get("id")
             raise
 
-    async def _ask_in_time(self, to: str, message: Fields, running: Message) -> Reply:
+    async def _ask_in_time(self, to: str, message: Fields, fail_fast: bool, running: Message) -> Reply:
         """Waits while the handler has time. If it reports progress or ends meanwhile, the wait goes on under the same id."""
         deadline, timeout = time.monotonic() + _asking.DEFAULT_TIMEOUT, _asking.default_timeout(running)
         while True:
             progress_at, was_over = running._progress_at, running._is_over
             try:
-                return await self._transport().ask(to, message, timeout)
+                return await self._transport().ask(to, message, timeout, fail_fast)
             except Timeout:
                 left = deadline - time.monotonic()
                 if left <= 0 or (progress_at, was_over) == (running._progress_at, running._is_over):
                     raise
                 timeout = left if running._is_over else min(left, _asking.default_timeout(running))
 
-    def _transport(self) -> HttpApi | NodeSocket:
+    def _transport(self) -> HttpApi | NodeSocket | TestTransport:
+        if cluster := self._test_cluster():
+            return TestTransport(cluster)
         pid = os.getpid()
         if urls := self._addresses():
             if pid not in self._http_apis:

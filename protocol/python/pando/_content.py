@@ -145,6 +145,11 @@ def check_key(key: str) -> None:
         raise ValueError(f"{key[:MAX_KEY]!r} cannot be a key: it needs 1 to {MAX_KEY} bytes and no control characters")
 
 
+def check_id(id: str) -> None:
+    if not _size("the id", id):
+        raise ValueError("the id is empty: pass the one that `send` has returned")
+
+
 def _size(what: str, text: object) -> int:
     if not isinstance(text, str):
         raise TypeError(f"{what} must be a string, not {type(text).__name__}")

@@ -4,6 +4,14 @@ from __future__ import annotations
 
 from ._content import Duration, milliseconds
 
+# What the caller of each operation cannot know if no answer comes.
+DOUBTS = {
+    "send": "the message may or may not be stored",
+    "ask": "the message may or may not be stored",
+    "status": "the status could not be read",
+    "cancel": "the message may or may not be cancelled",
+}
+
 
 class Retry(Exception):
     """Fails this attempt without a traceback. `after` replaces the retry delay of the mailbox."""
@@ -46,7 +54,11 @@ class MailboxFull(Error):
 
 
 class NoReply(Error):
-    """The message is a dead letter or was purged, or its reply is not available."""
+    """The message is a dead letter or was purged or cancelled, or its reply is not available."""
+
+
+class AttemptFailed(Error):
+    """An attempt has failed during an `ask` with `fail_fast`. The message is still retried."""
 
 
 class Timeout(Error):

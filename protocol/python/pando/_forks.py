@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+import logging
 import os
 import sys
 import threading
@@ -12,7 +13,7 @@ import time
 from typing import Any, NoReturn
 
 from . import _green
-from ._log import log, traceback_of
+from ._log import log
 from ._message import Message, current
 
 _forking = threading.local()
@@ -40,8 +41,10 @@ def _exit(error: BaseException | None) -> NoReturn:
         reason = error.code if isinstance(error, SystemExit) else error
         if reason is None or isinstance(reason, int):
             code = (reason or 0) & 0xFF
+        elif isinstance(reason, BaseException):
+            log(logging.ERROR, "a forked process failed", error=reason)
         else:
-            log(f"a forked process failed:\n{traceback_of(reason) if isinstance(reason, BaseException) else reason}")
+            log(logging.ERROR, "a forked process failed:\n%s", reason)
         sys.stdout.flush()
         sys.stderr.flush()
     finally:

@@ -10,7 +10,7 @@ import time
 from urllib.parse import quote, urlencode
 
 from ._content import Fields, Reply, get_bytes, give_ids
-from ._errors import Error, Forbidden, MailboxFull, NoReply, Refused, Timeout, Unavailable
+from ._errors import DOUBTS, AttemptFailed, Error, Forbidden, MailboxFull, NoReply, Refused, Timeout, Unavailable
 from ._http_connections import Endpoint
 from ._json import to_json
 
@@ -28,6 +28,7 @@ PROBLEMS: dict[str, type[Error]] = {
     "urn:pando:tls-required": Forbidden,
     "urn:pando:mailbox-full": MailboxFull,
     "urn:pando:no-reply": NoReply,
+    "urn:pando:attempt-failed": AttemptFailed,
     "urn:pando:timed-out": Timeout,
     "urn:pando:internal": Error,
 }
@@ -43,57 +44,64 @@ class HttpApi:
         self._headers = {"Authorization": f"Bearer {_header_value('the token', token)}"} if token else {}
         self._asks, self._sends = asyncio.Semaphore(MAX_REQUESTS), asyncio.Semaphore(MAX_REQUESTS)
 
-    async def send(self, to: str, messages: list[Fields], delay_ms: int, timeout: float) -> list[str]:
-        ids, batch = give_ids(messages), []
+    async def send(self, to: str, messages: list[Fields], delay_ms: int, timeout: float) -> Fields:
+        batch = []
         for message in messages:
             entry = dict(message)
             if "expires_ms" in entry:
                 entry["expires"] = f"{entry.pop('expires_ms')}ms"
             batch.append(entry)
         target = f"/v1/batches{quote(to)}" + (f"?delay={delay_ms}ms" if delay_ms else "")
-        await self._call(target, {"Content-Type": "application/json"}, to_json(batch).encode(), timeout, is_ask=False)
-        return ids
+        return await self._call(target, {"Content-Type": "application/json"}, to_json(batch).encode(), timeout, "send")
 
-    async def ask(self, to: str, message: Fields, timeout: float) -> Reply:
+    async def ask(self, to: str, message: Fields, timeout: float, fail_fast: bool) -> Reply:
         (id,) = give_ids([message])
         query = [("header", f"{name}={value}") for name, value in message.get("headers", {}).items()]
         if "key" in message:
             query.append(("key", message["key"]))
         if "expires_ms" in message:
             query.append(("expires", f"{message['expires_ms']}ms"))
+        if fail_fast:
+            query.append(("fail_fast", "true"))
         target = f"/v1/ask{quote(to)}?{urlencode([*query, ('timeout', '')], quote_via=quote)}"
         headers = {"Content-Type": "application/octet-stream", "Idempotency-Key": _header_value("the id of an ask over HTTP", id)}
-        answer = await self._call(target, headers, get_bytes(message, "payload") or b"", timeout, is_ask=True)
+        answer = await self._call(target, headers, get_bytes(message, "payload") or b"", timeout, "ask")
         return Reply(id, get_bytes(answer, "reply") or b"")
+
+    async def status(self, to: str, id: str, timeout: float) -> Fields:
+        return await self._call(f"/v1/result{quote(to)}?id={quote(id, safe='')}", {}, b"", timeout, "status")
+
+    async def cancel(self, to: str, id: str, timeout: float) -> Fields:
+        return await self._call(f"/v1/cancel{quote(to)}?id={quote(id, safe='')}", {}, b"", timeout, "cancel")
 
     async def close(self) -> None:
         for endpoint in self._endpoints:
             endpoint.close()
 
-    async def _call(self, target: str, headers: dict[str, str], body: bytes, timeout: float, is_ask: bool) -> Fields:
+    async def _call(self, target: str, headers: dict[str, str], body: bytes, timeout: float, operation: str) -> Fields:
         """Waits for a turn. That wait counts towards the timeout, but says nothing about a node."""
-        deadline, turns = time.monotonic() + timeout, self._asks if is_ask else self._sends
+        deadline, turns = time.monotonic() + timeout, self._asks if operation == "ask" else self._sends
         try:
             await (asyncio.wait_for(turns.acquire(), timeout) if turns.locked() else turns.acquire())
         except asyncio.TimeoutError:
-            raise Unavailable(f"the message was not sent: {MAX_REQUESTS} other requests were under way for {timeout:g} s") from None
+            raise Unavailable(f"the request was not sent: {MAX_REQUESTS} other requests were under way for {timeout:g} s") from None
         try:
-            return await self._repeat(target, headers, body, timeout, deadline, is_ask)
+            return await self._repeat(target, headers, body, timeout, deadline, operation)
         finally:
             turns.release()
 
-    async def _repeat(self, target: str, headers: dict[str, str], body: bytes, timeout: float, deadline: float, is_ask: bool) -> Fields:
+    async def _repeat(self, target: str, headers: dict[str, str], body: bytes, timeout: float, deadline: float, operation: str) -> Fields:
         """The target of an ask ends with `timeout=`, and each try appends its own value."""
-        failures = 0
+        failures, method = 0, "GET" if operation == "status" else "POST"
         while True:
             left, index = max(deadline - time.monotonic(), 0.001), self._current
-            if is_ask:
+            if operation == "ask":
                 wait = min(left, WAIT)
                 whole_target, limit = f"{target}{max(round(wait * 1000), 1)}ms", min(wait + PATIENCE, left + GRACE)
             else:
                 whole_target, limit = target, min(left, PATIENCE)
             try:
-                return await self._try(self._endpoints[index], whole_target, headers, body, limit)
+                return await self._try(self._endpoints[index], method, whole_target, headers, body, limit)
             except Timeout as error:
                 if left <= WAIT:
                     raise Timeout(f"waited {timeout:g} s in all; in the last request there was {error}") from None
@@ -104,13 +112,13 @@ class HttpApi:
                 rounds = failures // len(self._endpoints)
                 pause = min(0.02 * rounds * rounds, 1.0) * random.uniform(0.5, 1.0)
                 if time.monotonic() + pause >= deadline:
-                    raise Unavailable(f"no node answered within {timeout:g} s, and the message may or may not be stored: {error}") from None
+                    raise Unavailable(f"no node answered within {timeout:g} s, and {DOUBTS[operation]}: {error}") from None
                 await asyncio.sleep(pause)
 
-    async def _try(self, endpoint: Endpoint, target: str, headers: dict[str, str], body: bytes, limit: float) -> Fields:
+    async def _try(self, endpoint: Endpoint, method: str, target: str, headers: dict[str, str], body: bytes, limit: float) -> Fields:
         """Raises Unavailable if another try may succeed."""
         try:
-            status, text = await asyncio.wait_for(endpoint.post(target, {**self._headers, **headers}, body), limit)
+            status, text = await asyncio.wait_for(endpoint.request(method, target, {**self._headers, **headers}, body), limit)
         except ssl.SSLCertVerificationError as error:
             raise Error(f"the certificate of {endpoint.url} is not trusted: check tls and server_name ({error})") from None
         except asyncio.TimeoutError:

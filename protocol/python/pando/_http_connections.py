@@ -27,10 +27,10 @@ class Endpoint:
         self._server_name = server_name
         self._idle: list[Connection] = []
 
-    async def post(self, target: str, headers: dict[str, str], body: bytes) -> tuple[int, bytes]:
+    async def request(self, method: str, target: str, headers: dict[str, str], body: bytes) -> tuple[int, bytes]:
         """Returns the status and the body. Raises OSError, EOFError, ValueError or asyncio.TimeoutError."""
         headers = {"Host": self._authority, "Content-Length": str(len(body)), **headers}
-        head = f"POST {self._prefix}{target} HTTP/1.1\r\n" + "".join(f"{name}: {value}\r\n" for name, value in headers.items())
+        head = f"{method} {self._prefix}{target} HTTP/1.1\r\n" + "".join(f"{name}: {value}\r\n" for name, value in headers.items())
         request = (head + "\r\n").encode() + body
         if self._idle:
             try:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import logging
 import os
 import queue
 import socket
@@ -13,7 +14,7 @@ from collections.abc import Callable
 
 from ._content import Fields, to_line
 from ._errors import Error, Reject, Retry
-from ._log import MAX_ERROR, error_text, log, traceback_of
+from ._log import MAX_ERROR, error_text, log, summary, traceback_of, warn_once
 from ._message import Message
 from ._signals import StopSignals
 
@@ -22,13 +23,19 @@ MAX_LINE = 12 * (1 << 20) + (64 << 10)
 # A handler may report progress in a tight loop. At most one line for each message is written in this many seconds.
 PROGRESS_INTERVAL = 0.02
 TOO_OLD = "this node is too old for keys, state and follow-up messages, so nothing took effect: upgrade it"
+HUNG = "the handler made no progress for %s and was cancelled: raise mailbox.handling_timeout, or call message.progress()"
 
 
 class Link:
     """Reads messages in a thread of its own, so that it sees `stop` while a handler blocks. Collects lines until `flush`."""
 
-    def __init__(self, concurrency: int, wake: Callable[[], object] = lambda: None) -> None:
-        """`wake` is called from any thread, or from a signal handler, if messages have arrived or the worker should stop."""
+    def __init__(
+        self, concurrency: int, wake: Callable[[], object] = lambda: None, cancel: Callable[[Message], None] | None = None
+    ) -> None:
+        """`wake` is called from any thread, or from a signal handler, if messages have arrived or the worker should stop.
+
+        `cancel` is called from the reader's thread if a handler should end. Without it, the node kills a worker whose handler hangs.
+        """
         if not isinstance(concurrency, int) or concurrency < 1:
             raise ValueError(f"concurrency must be a whole number of at least 1, not {concurrency!r}")
         path = os.environ.get("PANDO_SOCKET")
@@ -44,13 +51,15 @@ class Link:
         self.is_stopping = False
         # A node that knows state and follow-ups sets this variable. An older one would silently ignore those fields.
         self._is_old = "PANDO_NODE_SOCKET" not in os.environ
-        self._wake = wake
+        self._wake, self._cancel, self._concurrency = wake, cancel, concurrency
         # The node's prefetch bounds this queue. None wakes the threads that wait for it.
         self._inbox: queue.SimpleQueue[Fields | None] = queue.SimpleQueue()
         self._lock = threading.Lock()
         self._unwritten: list[bytes] = []
-        # The started messages, each with the time of its last progress line, and those for which a sender waits.
-        self._running: dict[str, float] = {}
+        # The lines in the inbox that the node has not withdrawn.
+        self._waiting: dict[str, Fields] = {}
+        # The started messages, and those for which a sender waits.
+        self._running: dict[str, Message] = {}
         self._asked: set[str] = set()
         self._failure: Exception | None = None
         self._mailbox_paths = _mailbox_paths()
@@ -60,7 +69,10 @@ class Link:
         self._signals = StopSignals(self.stop)
         if reconfigure := getattr(sys.stdout, "reconfigure", None):
             reconfigure(line_buffering=True)  # Otherwise `print` reaches the log late, and not at all after a crash.
-        self._say({"type": "ready", "starts": True, "timeouts": True, "concurrency": concurrency})
+        ready = {"type": "ready", "starts": True, "timeouts": True, "limits": True, "withdraws": True, "concurrency": concurrency}
+        if cancel:
+            ready["cancels"] = True
+        self._say(ready)
         self.flush()
         threading.Thread(target=self._read, name="pando-reader", daemon=True).start()
 
@@ -80,10 +92,16 @@ class Link:
             if line is None:
                 break
             if self.is_stopping:
-                self._say({"type": "returned", "id": line["id"]})
+                self._return(line["id"])
                 break
             message = Message(line, self._report_progress, self._mailbox_paths)
-            self._running[message.id] = 0.0
+            with self._lock:
+                if self._waiting.get(message.id) is not line:
+                    continue
+                del self._waiting[message.id]
+                self._running[message.id] = message
+            if (prefetch := line.get("prefetch", self._concurrency)) < self._concurrency:
+                warn_once("prefetch", f"concurrency is {self._concurrency}, but only {prefetch} run at once: raise mailbox.prefetch")
             if self._is_old or line.get("asked"):
                 self._asked.add(message.id)
             self._say({"type": "started", "id": message.id})
@@ -105,17 +123,32 @@ class Link:
 
     def failed(self, message: Message, error: BaseException) -> None:
         fields: Fields = {"type": "failed", "id": message.id}
-        if isinstance(error, (Retry, Reject)):
-            fields["error"] = str(error)[:MAX_ERROR]
-        else:
-            trace = traceback_of(error)
-            log(f"message {message.id!r} failed in attempt {message.attempt}:\n{trace}")
-            fields["error"] = error_text(error, trace)
         if isinstance(error, Reject):
+            fields["error"] = str(error)[:MAX_ERROR]
             fields["retry"] = False
-        elif isinstance(error, Retry) and error.after_ms is not None:
-            fields["retry_after_ms"] = error.after_ms
+            log(logging.ERROR, "message %r is rejected: %s", message.id, fields["error"], error=error.__cause__)
+        elif isinstance(error, Retry):
+            fields["error"] = str(error)[:MAX_ERROR]
+            if error.after_ms is not None:
+                fields["retry_after_ms"] = error.after_ms
+            level = logging.ERROR if message.is_last_attempt else logging.INFO
+            log(level, "message %r failed in attempt %d: %s", message.id, message.attempt, fields["error"])
+        else:
+            fields["error"] = error_text(summary(error), traceback_of(error))
+            log(logging.ERROR, "message %r failed in attempt %d", message.id, message.attempt, error=error)
         self._settle(message, to_line(fields))
+
+    def interrupted(self, message: Message, error: BaseException | None) -> None:
+        """Settles a message whose handler was cancelled. It fails even if the handler has returned, because work may be missing."""
+        if message._is_withdrawn:
+            text = "the message was cancelled"
+            log(logging.INFO, "message %r was cancelled", message.id)
+        else:
+            text = HUNG % (f"{message._handling_timeout:g} s" if message._handling_timeout else "too long")
+            log(logging.ERROR, "message %r hung in attempt %d: %s", message.id, message.attempt, text, error=error)
+            if error is not None:
+                text = error_text(text, traceback_of(error))
+        self._settle(message, to_line({"type": "failed", "id": message.id, "error": text}))
 
     def flush(self) -> None:
         with self._lock:
@@ -165,17 +198,24 @@ class Link:
     def _report_progress(self, id: str) -> None:
         now = time.monotonic()
         with self._lock:
-            if now - self._running.get(id, now) < PROGRESS_INTERVAL:
+            message = self._running.get(id)
+            if message is None or now - message._progress_written_at < PROGRESS_INTERVAL:
                 return
-            self._running[id] = now
+            message._progress_written_at = now
             self._unwritten.append(to_line({"type": "progress", "id": id}))
         self.flush()
+
+    def _return(self, id: str) -> None:
+        """Does nothing if the message is started, or has been returned."""
+        with self._lock:
+            if self._waiting.pop(id, None):
+                self._unwritten.append(to_line({"type": "returned", "id": id}))
 
     def _give_back(self) -> None:
         try:
             while True:
                 if line := self._inbox.get_nowait():
-                    self._say({"type": "returned", "id": line["id"]})
+                    self._return(line["id"])
         except queue.Empty:
             self._inbox.put(None)
         self.flush()
@@ -199,12 +239,21 @@ class Link:
 
     def _take(self, line: Fields) -> None:
         if line["type"] == "message":
+            self._waiting[line["id"]] = line
             self._inbox.put(line)
+        elif line["type"] == "withdraw":
+            self._return(line["id"])
+            if message := self._running.get(line["id"]):
+                message._is_withdrawn = True
+            self.flush()
+        elif line["type"] == "cancel":
+            if self._cancel and (message := self._running.get(line["id"])):
+                self._cancel(message)
         elif line["type"] == "stop":
             self.stop()
             self._give_back()
         elif line["type"] == "error":
-            log(f"the node refused a line of this worker: {line.get('error')}")
+            log(logging.ERROR, "the node refused a line of this worker: %s", line.get("error"))
 
 
 def _mailbox_paths() -> tuple[str, ...]:

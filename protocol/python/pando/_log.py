@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import builtins
+import logging
 import sys
 import traceback
 
@@ -11,27 +12,40 @@ MAX_ERROR = 4 << 10
 # Python has exception groups since 3.11.
 _GROUP = getattr(builtins, "BaseExceptionGroup", ())
 _warned: set[str] = set()
+_NO_LAST_RESORT = logging.NullHandler()
 
 
-def log(text: str) -> None:
-    if sys.stderr:
-        sys.stderr.write(f"pando: {text}\n")
+def log(level: int, text: str, *values: object, error: BaseException | None = None) -> None:
+    """Logs to the logger `pando`. If the program has no working handler for that, warnings and errors go to the standard error."""
+    # The logger is made late, because `dictConfig` disables the loggers that it finds.
+    logger = logging.getLogger("pando")
+    logger.addHandler(_NO_LAST_RESORT)
+    try:
+        logger.log(level, text, *values, exc_info=error)
+        handlers = logger.handlers + (logging.root.handlers if logger.propagate else [])
+        is_handled = handlers != [_NO_LAST_RESORT] and not logger.disabled
+    except Exception:
+        is_handled = False
+    if not is_handled and level >= max(logger.level, logging.WARNING) and sys.stderr:
+        prefix = "warning: " if level == logging.WARNING else ""
+        trace = "" if error is None else f":\n{traceback_of(error)}"
+        sys.stderr.write(f"pando: {prefix}{text % values if values else text}{trace}\n")
         sys.stderr.flush()
 
 
 def warn_once(topic: str, text: str) -> None:
     if topic not in _warned:
         _warned.add(topic)
-        log(f"warning: {text}")
+        log(logging.WARNING, text)
 
 
 def traceback_of(error: BaseException) -> str:
     return "".join(traceback.format_exception(type(error), error, error.__traceback__)).rstrip()
 
 
-def error_text(error: BaseException, trace: str) -> str:
+def error_text(first_line: str, trace: str) -> str:
     """Lists show the first line of an error, so the exception comes first. Of a long traceback, the end says most."""
-    head = summary(error).encode(errors="replace")[: MAX_ERROR // 4]
+    head = first_line.encode(errors="replace")[: MAX_ERROR // 4]
     tail = trace.encode(errors="replace")[len(head) + 1 - MAX_ERROR :]
     return (head + b"\n" + tail).decode(errors="ignore")
 

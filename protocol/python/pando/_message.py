@@ -35,15 +35,21 @@ class Message(Content):
         """The number of attempts that were charged to the message, plus one."""
         self.redelivered: bool = line.get("redelivered", False)
         """Whether the message may have run before, also in a run that was not charged."""
+        self.is_last_attempt: bool = line.get("last_attempt", False)
+        """Whether a failure of this attempt makes the message a dead letter."""
         self._stored = get_bytes(line, "state")
         self._state: dict[str, Any] | None = None
         self._follow_ups: list[Fields] = []
         self._weight = 0
         self._is_over = False
+        # Whether somebody has cancelled the message by its id, and whether the library has cancelled the task of its handler.
+        self._is_withdrawn = False
+        self._is_interrupted = False
         self._report_progress = report_progress
         self._mailbox_paths = mailbox_paths
         self._handling_timeout: float | None = limit / 1000 if (limit := line.get("handling_timeout_ms")) else None
         self._progress_at = time.monotonic()
+        self._progress_written_at = 0.0
         self._pid = os.getpid()
 
     def __repr__(self) -> str:

@@ -11,7 +11,7 @@ import threading
 import time
 
 from ._content import Fields, Reply, get_bytes, give_ids, to_line
-from ._errors import Error, Forbidden, MailboxFull, NoReply, Refused, Timeout, Unavailable
+from ._errors import DOUBTS, AttemptFailed, Error, Forbidden, MailboxFull, NoReply, Refused, Timeout, Unavailable
 
 # The node reports a late reply itself, with the reason. It gets this many seconds more to do so.
 GRACE = 5.0
@@ -22,6 +22,7 @@ KINDS: dict[str, type[Error]] = {
     "forbidden": Forbidden,
     "full": MailboxFull,
     "dead": NoReply,
+    "attempt_failed": AttemptFailed,
     "timeout": Timeout,
     "unavailable": Unavailable,
 }
@@ -45,15 +46,21 @@ class NodeSocket:
         self._refs = itertools.count(1)
         self._pending: dict[int, asyncio.Future[Fields]] = {}
 
-    async def send(self, to: str, messages: list[Fields], delay_ms: int, timeout: float) -> list[str]:
-        ids = give_ids(messages)
-        await self._call({"op": "send", "to": to, "messages": messages, **({"delay_ms": delay_ms} if delay_ms else {})}, timeout)
-        return ids
+    async def send(self, to: str, messages: list[Fields], delay_ms: int, timeout: float) -> Fields:
+        return await self._call({"op": "send", "to": to, "messages": messages, **({"delay_ms": delay_ms} if delay_ms else {})}, timeout)
 
-    async def ask(self, to: str, message: Fields, timeout: float) -> Reply:
+    async def ask(self, to: str, message: Fields, timeout: float, fail_fast: bool) -> Reply:
         (id,) = give_ids([message])
-        answer = await self._call({"op": "ask", "to": to, "message": message}, timeout)
+        answer = await self._call({"op": "ask", "to": to, "message": message, **({"fail_fast": True} if fail_fast else {})}, timeout)
         return Reply(id, get_bytes(answer, "reply") or b"")
+
+    async def status(self, to: str, id: str, timeout: float) -> Fields:
+        answer = await self._call({"op": "status", "to": to, "id": id}, timeout)
+        return dict(answer["status"])
+
+    async def cancel(self, to: str, id: str, timeout: float) -> Fields:
+        answer = await self._call({"op": "cancel", "to": to, "id": id}, timeout)
+        return dict(answer["cancel"])
 
     def close(self) -> None:
         """Ends the connection. Call it in the thread of the loop, or while that does not run."""
@@ -76,11 +83,11 @@ class NodeSocket:
                 if left <= 0:
                     raise
             except (Refused, Forbidden, MailboxFull) as error:
-                if is_repeated:
+                if is_repeated and request["op"] in ("send", "ask"):
                     raise Unavailable(f"an earlier try may have stored the message, and the next was refused: {error}") from None
                 raise
             await asyncio.sleep(PAUSE)
-        raise Unavailable("the client was closed: the message may or may not be stored")
+        raise Unavailable(f"the client was closed: {DOUBTS[request['op']]}")
 
     async def _try(self, request: Fields, timeout: float) -> Fields:
         ref = next(self._refs)
@@ -92,6 +99,8 @@ class NodeSocket:
         finally:
             timer.cancel()
             del self._pending[ref]
+        if answer["op"] == "lost":
+            raise Unavailable(f"{answer['why']}: {DOUBTS[request['op']]}")
         if answer["op"] == "error":
             raise KINDS.get(answer.get("kind", ""), Error)(answer["error"])
         return answer
@@ -171,7 +180,8 @@ class NodeSocket:
 
 
 def _unavailable(why: str) -> Fields:
-    return {"op": "error", "kind": "unavailable", "error": f"{why}: the message may or may not be stored"}
+    """Stands in for an answer that will not come."""
+    return {"op": "lost", "why": why}
 
 
 LATE = _unavailable("the node did not answer in time")

@@ -3,40 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import json
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+import contextvars
+from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any
 
-from ._content import Content, Fields, NewMessage, encode, get_bytes, mailbox_path
-from ._errors import Reject
-from ._message import Message, current
+from ._content import Fields, NewMessage, encode
+from ._outcome import Outcome, outcome_of, running
+from ._test_cluster import recording
 from ._worker import Handler, call_plain, is_async
-
-
-@dataclass(frozen=True)
-class FollowUp(Content):
-    """A message that the handler has passed to `message.send`. Its times are in seconds."""
-
-    to: str
-    payload: bytes
-    key: str | None
-    id: str | None
-    headers: dict[str, str]
-    delay: float
-    expires: float | None
-
-
-@dataclass(frozen=True)
-class Outcome:
-    """What would take effect in a cluster."""
-
-    reply: Any
-    """What the handler has returned."""
-    state: dict[str, Any]
-    """The state that the next message of the key would get."""
-    sent: list[FollowUp]
 
 
 async def test(
@@ -53,9 +28,11 @@ async def test(
     """Runs an async or plain handler once. Its exceptions pass through, including Retry and Reject.
 
     `mailbox` is the path of the handler's own mailbox. With it, the test also refuses what a handler may not send there.
+    If no cluster is known, `pando.send` only records its message. `pando.ask` needs a TestCluster around the test.
     """
-    with _running(_line(payload, key, state, headers, id, attempt), mailbox) as message:
-        return _outcome(message, await handler(message) if is_async(handler) else call_plain(handler, message))
+    with recording() as sent, running(_line(payload, key, state, headers, id, attempt), mailbox) as message:
+        result = await handler(message) if is_async(handler) else contextvars.copy_context().run(call_plain, handler, message)
+        return replace(outcome_of(message, result), sent_at_once=sent)
 
 
 def test_blocking(
@@ -70,8 +47,9 @@ def test_blocking(
     mailbox: str | None = None,
 ) -> Outcome:
     """Like `test`, for a test that is not async."""
-    with _running(_line(payload, key, state, headers, id, attempt), mailbox) as message:
-        return _outcome(message, asyncio.run(handler(message)) if is_async(handler) else call_plain(handler, message))
+    with recording() as sent, running(_line(payload, key, state, headers, id, attempt), mailbox) as message:
+        result = asyncio.run(handler(message)) if is_async(handler) else contextvars.copy_context().run(call_plain, handler, message)
+        return replace(outcome_of(message, result), sent_at_once=sent)
 
 
 # Without this, pytest would take these functions for tests in every module that imports them.
@@ -87,44 +65,3 @@ def _line(
             raise ValueError("only a message with a key has state: pass a key too")
         line["state"] = encode(state).decode()
     return line
-
-
-@contextlib.contextmanager
-def _running(line: Fields, mailbox: str | None) -> Iterator[Message]:
-    message = Message(line, lambda _: None, () if mailbox is None else (mailbox_path(mailbox),))
-    token = current.set(message)
-    try:
-        yield message
-    finally:
-        message._is_over = True
-        current.reset(token)
-
-
-def _outcome(message: Message, result: object) -> Outcome:
-    effects = message._effects(result, is_asked=True)
-    _check_ids(message)
-    state = None if "delete_state" in effects else effects.get("state", message._stored)
-    return Outcome(result, json.loads(state) if state else {}, [_follow_up(fields) for fields in effects.get("send", [])])
-
-
-def _check_ids(message: Message) -> None:
-    """Rejects the follow-ups that a cluster would reject, as far as one message shows that."""
-    keys: dict[tuple[str, str], str | None] = {}
-    for fields in message._follow_ups:
-        to, id, key = fields["to"], fields.get("id"), fields.get("key")
-        if id == message.id and to in message._mailbox_paths:
-            raise Reject(f"a follow-up to {to} has the id {id!r} of its sender, so it would be dropped: give it another id, or none")
-        if id is not None and keys.setdefault((to, id), key) != key:
-            raise Reject(f"two follow-ups to {to} have the id {id!r}, but the keys {keys[to, id]!r} and {key!r}: give each its own id")
-
-
-def _follow_up(fields: Fields) -> FollowUp:
-    return FollowUp(
-        to=fields["to"],
-        payload=get_bytes(fields, "payload") or b"",
-        key=fields.get("key"),
-        id=fields.get("id"),
-        headers=fields.get("headers", {}),
-        delay=fields.get("delay_ms", 0) / 1000,
-        expires=fields["expires_ms"] / 1000 if "expires_ms" in fields else None,
-    )

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
+import functools
 import inspect
 import threading
 from collections.abc import Awaitable, Callable
@@ -17,54 +19,66 @@ Handler = Callable[[Message], Any]
 AsyncHandler = Callable[[Message], Awaitable[Any]]
 
 
-def serve(handler: Handler, *, concurrency: int = 1) -> None:
+def serve(handler: Handler, *, concurrency: int = 1, cancels: bool = True) -> None:
     """Handles messages until the node stops this worker, and then lets the started ones finish.
 
     An async handler runs in up to `concurrency` tasks. A plain one runs in the calling thread, and in further threads if
     `concurrency` is above 1. What the handler returns is the reply. An exception fails only its message.
+
+    An async handler is cancelled if it hangs, or if somebody cancels its message. `cancels=False` treats it like a plain one:
+    a hang kills the worker, and a cancelled message runs to its end.
     """
     if is_async(handler):
-        asyncio.run(serve_async(handler, concurrency=concurrency))
+        asyncio.run(serve_async(handler, concurrency=concurrency, cancels=cancels))
         return
     _forks.watch()
-    link = Link(concurrency)
-    threads = [threading.Thread(target=_work, args=(link, handler), name=f"pando-{number}") for number in range(1, concurrency)]
+    link, context = Link(concurrency), contextvars.copy_context()
+    threads = [threading.Thread(target=_work, args=(link, handler, context), name=f"pando-{number}") for number in range(1, concurrency)]
     try:
         for thread in threads:
             thread.start()
-        _work(link, handler)
+        _work(link, handler, context)
         for thread in threads:
             thread.join()
     finally:
         link.finish(was_stopped=link.is_stopping)
 
 
-async def serve_async(handler: AsyncHandler, *, concurrency: int = 1) -> None:
+async def serve_async(handler: AsyncHandler, *, concurrency: int = 1, cancels: bool = True) -> None:
     """Like `serve`, for an async handler in an event loop that is already running."""
     loop, changed = asyncio.get_running_loop(), asyncio.Event()
-    tasks: set[asyncio.Task[None]] = set()
+    tasks: dict[Message, asyncio.Task[None]] = {}
 
     def wake() -> None:
         with contextlib.suppress(RuntimeError):  # The loop has just been closed.
             loop.call_soon_threadsafe(changed.set)
 
+    def cancel_soon(message: Message) -> None:
+        with contextlib.suppress(RuntimeError):
+            loop.call_soon_threadsafe(cancel, message)
+
+    def cancel(message: Message) -> None:
+        # A second cancellation would interrupt the handler's cleanup.
+        if message in tasks and not message._is_interrupted:
+            message._is_interrupted = True
+            tasks[message].cancel()
+
     async def handle(message: Message) -> None:
         with _Attempt(link, message) as attempt:
             attempt.result = await handler(message)
 
-    def ended(task: asyncio.Task[None]) -> None:
-        tasks.remove(task)
+    def ended(message: Message, _: asyncio.Task[None]) -> None:
+        del tasks[message]
         changed.set()
 
     _forks.watch()
-    link = Link(concurrency, wake)
+    link = Link(concurrency, wake, cancel_soon if cancels else None)
     try:
         while tasks or not link.is_stopping:
             changed.clear()
             while len(tasks) < concurrency and (message := link.start_next(wait=False)):
-                task = loop.create_task(handle(message))
-                task.add_done_callback(ended)
-                tasks.add(task)
+                tasks[message] = loop.create_task(handle(message))
+                tasks[message].add_done_callback(functools.partial(ended, message))
             # One write has all results and all starts of this round. The new tasks run only after it.
             link.flush()
             await changed.wait()
@@ -73,8 +87,10 @@ async def serve_async(handler: AsyncHandler, *, concurrency: int = 1) -> None:
         was_stopped = link.is_stopping
         link.stop()
         try:
-            if tasks:
-                await asyncio.wait(tasks)
+            while tasks:
+                changed.clear()
+                link.flush()
+                await changed.wait()
         finally:
             link.finish(was_stopped)
 
@@ -93,13 +109,16 @@ def call_plain(handler: Handler, message: Message) -> object:
     return result
 
 
-def _work(link: Link, handler: Handler) -> None:
+def _work(link: Link, handler: Handler, context: contextvars.Context) -> None:
+    def handle(message: Message) -> None:
+        with _Attempt(link, message) as attempt:
+            attempt.result = call_plain(handler, message)
+
     while message := link.start_next(wait=True):
         link.flush()
         if link.is_in_fork():
             break
-        with _Attempt(link, message) as attempt:
-            attempt.result = call_plain(handler, message)
+        context.copy().run(handle, message)
     if link.is_in_fork():
         _forks.leave(None, None)
     link.flush()
@@ -120,6 +139,9 @@ class _Attempt:
         if self._link.is_in_fork():
             _forks.leave(self._message, error)
         current.set(None)
+        if self._message._is_interrupted:
+            self._link.interrupted(self._message, error)
+            return True
         if error is None:
             try:
                 self._link.done(self._message, self.result)

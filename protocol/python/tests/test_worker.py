@@ -26,7 +26,8 @@ class PlainHandler(unittest.TestCase):
 
     def test_the_result_is_the_reply_if_somebody_asked(self) -> None:
         worker = self.worker()
-        self.assertEqual(worker.ready, {"type": "ready", "starts": True, "timeouts": True, "concurrency": self.concurrency})
+        abilities = ["starts", "timeouts", "limits", "withdraws", *(["cancels"] if self.kind == "async def" else [])]
+        self.assertEqual(worker.ready, {"type": "ready", "concurrency": self.concurrency, **dict.fromkeys(abilities, True)})
         for value, fields in [
             ("None", {}),
             ("'ä'", {"reply": "ä"}),
