@@ -1,0 +1,115 @@
+"""Enqueues tasks, and reads their results."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from datetime import datetime, timedelta, timezone
+from typing import Any
+
+from asgiref.sync import sync_to_async
+from django.core.exceptions import ImproperlyConfigured
+from django.tasks import Task, TaskResult
+from django.tasks.backends.base import BaseTaskBackend
+from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist
+from django.tasks.signals import task_enqueued
+from django.utils.json import normalize_json
+
+from .._client import Client
+from .._errors import Reject
+from .._status import Status
+from ._calls import Call, child_id, find_task, in_django, read_call, write_call
+from ._results import new_result, result_from
+
+OPTIONS: dict[str, type | tuple[type, ...]] = {"PATH": str, "CLIENT": Client, "TIMEOUT": (int, float, timedelta)}
+# Django promises ids below 64 characters. An id has the queue, a colon and 24 random digits.
+QUEUE = re.compile(r"[A-Za-z0-9_.-]{1,38}")
+RESULT_ID = re.compile(rf"({QUEUE.pattern}):([!-~]{{1,128}})")
+# Gunicorn kills a worker after 30 s, so a view should get its error before that.
+DEFAULT_TIMEOUT = 20
+# Django makes a backend for each thread and each async request. They share the connections of this client.
+_shared_client = Client()
+
+
+class Backend(BaseTaskBackend):
+    """Each queue is the mailbox of the same name below the option PATH, or else in the tree of this process."""
+
+    supports_defer = True
+    supports_async_task = True
+    supports_get_result = True
+    supports_priority = False
+
+    def __init__(self, alias: str, params: Mapping[str, Any]) -> None:
+        super().__init__(alias, params)
+        for name, value in self.options.items():
+            if not isinstance(value, OPTIONS.get(name, ())):
+                raise ImproperlyConfigured(
+                    f"the option {name!r} of TASKS[{alias!r}] is unknown or has the wrong type: "
+                    "use PATH with a string, CLIENT with a pando.Client, or TIMEOUT with seconds"
+                )
+        self._client: Client = self.options.get("CLIENT", _shared_client)
+        self._timeout = self.options.get("TIMEOUT", DEFAULT_TIMEOUT)
+
+    def validate_task(self, task: Task) -> None:
+        # Django's documentation allows a timedelta, but its own check fails on one.
+        super().validate_task(replace(task, run_after=None) if isinstance(task.run_after, timedelta) else task)
+        if not QUEUE.fullmatch(task.queue_name):
+            raise InvalidTask(f"{task.queue_name!r} cannot be the name of a queue: use at most 38 letters, digits, '-', '_' and '.'")
+
+    def enqueue(self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult:
+        self.validate_task(task)
+        find_task(task.module_path)
+        now = datetime.now(timezone.utc)
+        run_after = now + task.run_after if isinstance(task.run_after, timedelta) else task.run_after
+        delay = max(run_after.timestamp() - now.timestamp(), 0) if run_after else 0
+        task = task.using(backend=self.alias, run_after=in_django(run_after))
+        call, id = Call(task, normalize_json(args), normalize_json(kwargs), in_django(now)), os.urandom(12).hex()
+        self._client.send_blocking(self._mailbox(task.queue_name), write_call(call), id=id, delay=delay, timeout=self._timeout)
+        result = new_result(call, id)
+        task_enqueued.send(type(self), task_result=result)
+        return result
+
+    def get_result(self, result_id: str) -> TaskResult:
+        return self._read_result(result_id, self._timeout)
+
+    def cancel(self, result_id: str) -> bool:
+        """Cancels a task, or returns False if it is too late. A running task is not interrupted, but its result is dropped."""
+        queue, status = self._status(result_id, self._timeout)
+        return bool(self._client.cancel_blocking(self._mailbox(queue), status.id, timeout=self._timeout))
+
+    async def acancel(self, result_id: str) -> bool:
+        """Like `cancel`, for async code."""
+        return bool(await sync_to_async(self.cancel)(result_id))
+
+    def _read_result(self, result_id: str, timeout: float) -> TaskResult:
+        queue, status = self._status(result_id, timeout)
+        if status.payload is None or (status.state == "done" and status.reply is None):
+            raise TaskResultDoesNotExist(
+                f"{result_id!r} is {status.state}, but {self._mailbox(queue)} has not kept its result: raise keep_results or max_bytes"
+            )
+        try:
+            return result_from(read_call(status.payload, queue), status)
+        except (Reject, InvalidTask) as error:
+            raise TaskResultDoesNotExist(f"{result_id!r} is {status.state}, but {error}") from error
+
+    def _status(self, result_id: str, timeout: float) -> tuple[str, Status]:
+        found = RESULT_ID.fullmatch(str(result_id))
+        if not found or (self.queues and found[1] not in self.queues):
+            raise TaskResultDoesNotExist(f"{result_id!r} is not the id of a result in the queues of TASKS[{self.alias!r}]")
+        queue, id = found.groups()
+        status = self._client.status_blocking(self._mailbox(queue), id, timeout=timeout)
+        # A mailbox also finds a message by its number, which a visitor could guess.
+        if status.state == "unknown" or status.id != id:
+            raise TaskResultDoesNotExist(f"{self._mailbox(queue)} does not know {id!r} from this sender, or keep_results has ended")
+        return queue, status
+
+    def _mailbox(self, queue: str) -> str:
+        parent = self.options.get("PATH") or os.environ.get("PANDO_TREE")
+        if not parent:
+            raise ImproperlyConfigured(
+                f"this process is no child of Pando, so the mailbox of the queue {queue!r} is unknown: "
+                f"run it with `pando exec`, or give TASKS[{self.alias!r}] the option PATH, such as '/shop'"
+            )
+        return f"/{parent.strip('/')}/{child_id(queue)}"

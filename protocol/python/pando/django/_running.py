@@ -1,0 +1,85 @@
+"""Runs one attempt at a task, and sends its signals."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+
+from django.tasks import TaskContext, TaskResult, TaskResultStatus
+from django.tasks.base import TaskError
+from django.tasks.exceptions import TaskResultDoesNotExist
+from django.tasks.signals import task_finished, task_started
+from django.utils import timezone
+from django.utils.json import normalize_json
+
+from .._content import MAX_PAYLOAD
+from .._errors import Error, Reject
+from .._json import to_checked_json
+from .._log import summary, traceback_of
+from .._message import Message, current
+from ._backend import Backend
+from ._calls import read_call
+from ._results import new_result, one_per_attempt, update
+
+# A retry waits this many seconds for the errors of the earlier attempts. Then it runs without them.
+HISTORY_TIMEOUT = 1.0
+
+
+def run_task(message: Message) -> bytes:
+    """The handler of a queue. The worker uses it, and a test can give it to `pando.TestCluster`."""
+    result = _running_result(message)
+    task, sender = result.task, type(result.task.get_backend())
+    try:
+        task_started.send(sender, task_result=result)
+        context = [TaskContext(task_result=result)] if task.takes_context else []
+        value, reply = _encoded(task.call(*context, *result.args, **result.kwargs))
+    except BaseException as error:
+        if (message.is_last_attempt or isinstance(error, Reject)) and _counts(message):
+            path = f"{type(error).__module__}.{type(error).__qualname__}"
+            result.errors.append(TaskError(exception_class_path=path, traceback=traceback_of(error)))
+            update(result, status=TaskResultStatus.FAILED, finished_at=timezone.now())
+            task_finished.send_robust(sender, task_result=result)
+        raise
+    if _counts(message):
+        update(result, status=TaskResultStatus.SUCCESSFUL, finished_at=timezone.now(), _return_value=value)
+        # A broken receiver must not repeat a task that has done its work.
+        task_finished.send_robust(sender, task_result=result)
+    return reply
+
+
+def progress() -> None:
+    """Starts the `handling_timeout` of the calling task again. With another backend, it does nothing."""
+    if message := current.get():
+        message.progress()
+
+
+def _counts(message: Message) -> bool:
+    """Whether the outcome of this run will become the result."""
+    return not message._is_withdrawn and not message._is_in_fork()
+
+
+def _running_result(message: Message) -> TaskResult:
+    queue = message._mailbox_paths[-1].rpartition("/")[2] if message._mailbox_paths else None
+    result = new_result(read_call(message.payload, queue), message.id)
+    backend, workers, now = result.task.get_backend(), [], timezone.now()
+    update(result, status=TaskResultStatus.RUNNING, started_at=now, last_attempted_at=now)
+    if message.attempt > 1 and isinstance(backend, Backend):
+        with contextlib.suppress(Error, TaskResultDoesNotExist):
+            earlier = backend._read_result(result.id, HISTORY_TIMEOUT)
+            update(result, started_at=earlier.started_at or now, errors=earlier.errors)
+            workers = earlier.worker_ids[:-1]
+        message.progress()
+    update(result, worker_ids=one_per_attempt([*workers, os.environ.get("PANDO_PATH", "")], message.attempt))
+    return result
+
+
+def _encoded(returned: object) -> tuple[object, bytes]:
+    """Rejects a value that cannot be stored, because a retry would only repeat the work."""
+    try:
+        value = normalize_json(returned)
+        reply = to_checked_json(value).encode()
+        if len(reply) > MAX_PAYLOAD:
+            raise ValueError(f"it has {len(reply)} bytes, and at most {MAX_PAYLOAD} are allowed")
+    except (TypeError, ValueError, RecursionError) as error:
+        raise Reject(f"the task has run, but its return value cannot be stored as JSON ({summary(error)})") from error
+    return value, reply
