@@ -1,25 +1,26 @@
-//! A worker in Rust: handles messages, and shows what becomes of those that it does not handle.
+//! A worker in Rust. It shows what becomes of a message that fails. The library writes each failure to the log.
 //!
-//! | payload | what it does |
+//! | Payload | Result |
 //! | --- | --- |
-//! | `abort …` | the process aborts: this message pays, and the next worker goes on |
-//! | `fail …` | says that it failed: charged, and tried again |
-//! | `reject …` | says that it can never be handled: a dead letter at once |
-//! | anything else | replies |
+//! | `abort …` | The process aborts. The message is charged, and the next run goes on. |
+//! | `fail …` | The message is charged and retried. |
+//! | `reject …` | The message becomes a dead letter at once. |
+//! | anything else | The worker replies. |
 
-use pando_protocol::worker::{Failure, Worker, WorkerError};
+use pando_protocol::worker::{Failure, Incoming, Worker, WorkerError};
+
+async fn handle(message: &mut Incoming<String>) -> Result<String, Failure> {
+    let order = &message.body;
+    match order.split_whitespace().next() {
+        Some("abort") => std::process::abort(),
+        Some("fail") => Err(Failure::retry("it does not work out")),
+        Some("reject") => Err(Failure::reject("nobody can do this")),
+        _ => Ok(format!("handled {order}")),
+    }
+}
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), WorkerError> {
-    let worker = Worker::connect().await?.starts(true).prefetch(100);
-    let work = worker.run(async |message| {
-        let order = str::from_utf8(message.payload.bytes()).map_err(Failure::reject)?;
-        match order.split_whitespace().next() {
-            Some("abort") => std::process::abort(),
-            Some("fail") => Err(Failure::retry("it does not work out")),
-            Some("reject") => Err(Failure::reject("nobody can do this")),
-            _ => Ok(format!("handled {order}")),
-        }
-    });
-    work.await
+    // Without `plain_text`, payloads and replies are JSON, and the body can be a struct of your own.
+    Worker::connect().await?.plain_text().prefetch(100).serve(handle).await
 }

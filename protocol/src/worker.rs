@@ -16,6 +16,7 @@ mod client;
 mod effects;
 mod extensions;
 mod lines;
+mod log;
 mod outcome;
 mod own_key;
 mod repair;

@@ -18,7 +18,7 @@ use std::cell::OnceCell;
 
 use anyhow::anyhow;
 use clap::Args;
-use pando_protocol::worker::{self, Cancellations, Delivery, Worker, WorkerError};
+use pando_protocol::worker::{self, Delivery, Worker, WorkerError};
 use rustix::process::{Resource, getrlimit, setrlimit};
 
 use self::handler::Handled;
@@ -72,13 +72,10 @@ impl WorkCommand {
             .starts(true)
             .timeouts()
             .prefetch(concurrency)
-            .concurrency(concurrency as usize);
-        // If only one command runs, the node may as well kill the whole worker. That also finds its daemons.
-        let cancellations = if concurrency > 1 {
-            worker.cancellations()
-        } else {
-            Cancellations::default()
-        };
+            .concurrency(concurrency as usize)
+            // If only one command runs, the node may as well kill the whole worker. That also finds its daemons.
+            .cancels_hangs(concurrency > 1);
+        let cancellations = worker.cancellations();
         let progress = worker.progress();
         let broken = OnceCell::new();
         let handle = async |delivery: Delivery| match handler::run(&command, &delivery, &cancellations, || {

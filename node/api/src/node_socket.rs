@@ -8,7 +8,9 @@
 //! The secret of a run identifies the child. The rules decide which mailboxes that child may use.
 
 mod asking;
+mod by_id;
 mod connection;
+mod duplicates;
 mod handover;
 mod outbox;
 mod problems;

@@ -52,6 +52,8 @@ pub enum ChildOrder {
     Signal(Incarnation, Signal, SignalReply),
     /// Delivers messages to their workers.
     Deliver(Vec<Hand>),
+    /// Withdraws these deliveries of a session from their workers, because their messages were cancelled.
+    Cancel(SessionId, Vec<u64>),
     /// Pauses (`true`) or resumes reading message results from the workers' sockets. The workers' timeouts pause too,
     /// so that no worker counts as hung because its result is unread. Workers that are stopping are still read.
     HoldWorkers(bool),

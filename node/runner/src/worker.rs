@@ -15,6 +15,7 @@ pub mod state;
 mod window;
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use pando_node_host::deadline::until;
@@ -46,6 +47,7 @@ enum WorkerOrder {
     Limits(WorkerLimits),
     Begun,
     Deliver(Vec<Hand>),
+    Cancel(Arc<[u64]>),
     Stop(Option<Duration>),
     Ended,
 }
@@ -119,6 +121,11 @@ impl WorkerHandle {
     /// Queues messages for the worker.
     pub fn deliver(&self, deliveries: Vec<Hand>) {
         self.order(WorkerOrder::Deliver(deliveries));
+    }
+
+    /// Withdraws those of these deliveries that the worker holds, because their messages were cancelled.
+    pub fn cancel(&self, deliveries: Arc<[u64]>) {
+        self.order(WorkerOrder::Cancel(deliveries));
     }
 
     /// Asks the worker to stop, by sending it a `stop` line. [`RunReport::StopSent`] then tells the runner that this is
@@ -204,6 +211,14 @@ impl WorkerTask {
                     }
                     self.handling.hand(&mut deliveries);
                     self.state.deliver(deliveries, Instant::now());
+                }
+                Wakeup::Order(Some(WorkerOrder::Cancel(deliveries))) => {
+                    let now = Instant::now();
+                    let mut outputs = Outputs::default();
+                    for number in &*deliveries {
+                        self.state.withdraw(*number, now, &mut outputs);
+                    }
+                    self.report_all(outputs);
                 }
                 Wakeup::Order(Some(WorkerOrder::Stop(most))) => {
                     self.state.stop();

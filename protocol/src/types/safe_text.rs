@@ -55,6 +55,16 @@ pub fn lines(text: &str, colour: bool) -> Cow<'_, str> {
         .into()
 }
 
+/// Escapes the characters that JSON allows in a string, but at which some readers end a line. The value stays the same.
+pub fn escape_line_ends(mut json: String) -> String {
+    for (raw, escaped) in [('\u{85}', r"\u0085"), ('\u{2028}', r"\u2028"), ('\u{2029}', r"\u2029")] {
+        if json.contains(raw) {
+            json = json.replace(raw, escaped);
+        }
+    }
+    json
+}
+
 /// Whether the text is free of characters that a terminal would obey instead of showing, apart from `allowed`.
 #[inline]
 fn is_plain(text: &str, allowed: u8) -> bool {

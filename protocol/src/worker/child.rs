@@ -2,8 +2,8 @@
 //! token. See `docs/mailboxes.md#send-from-a-child`.
 //!
 //! ```text
-//!   child ── hello, send, ask ──► node        one JSON object per line, over the socket in $PANDO_NODE_SOCKET
-//!         ◄── sent, reply, error ──
+//!   child ── hello, send, ask, status, cancel ──► node        one JSON object per line,
+//!         ◄── sent, reply, status, cancel, error ──           over the socket in $PANDO_NODE_SOCKET
 //! ```
 //!
 //! [`NodeClient`] is the child's side of a connection. [`Request`] and [`Response`] are the JSON lines in each
@@ -18,6 +18,7 @@ pub use self::client::{NodeClient, json};
 pub use self::error::{ErrorKind, SendError};
 pub use self::request::{AskOptions, Request, hello_line, parse_hello};
 pub use self::response::{Accepted, Response};
+use super::wire::write as write_line;
 
 /// The environment variable with the name of the node's Unix socket. A value that begins with `@` names an abstract
 /// socket.
@@ -27,12 +28,8 @@ pub const SECRET_VARIABLE: &str = "PANDO_NODE_SECRET";
 /// The most bytes in a JSON line, including the newline. The largest payload fits even if JSON escapes every byte of
 /// it.
 pub const MAX_LINE: usize = 8 << 20;
-
-/// Appends a line with its end.
-fn write_line(line: &impl serde::Serialize, to: &mut Vec<u8>) {
-    serde_json::to_writer(&mut *to, line).expect("a line has only texts and numbers");
-    to.push(b'\n');
-}
+/// The most bytes in a `status` line from the node, which holds both a payload and a reply.
+const MAX_STATUS_LINE: usize = 2 * MAX_LINE;
 
 /// Encodes bytes for JSON, and returns either text or base64 in the pair `(text, base64)`. It chooses base64 for
 /// invalid UTF-8, and for text with many control characters, whose escapes are long.

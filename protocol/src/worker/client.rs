@@ -5,12 +5,15 @@
 //!                  └──── next(), started(), done(), failed(), returned(): the same steps, called one by one
 //! ```
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{HashMap, VecDeque};
+use std::io::Read;
+use std::os::fd::AsFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::{env, io};
 
 use futures_util::FutureExt;
+use futures_util::future::{AbortHandle, AbortRegistration, Abortable};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::net::UnixStream;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -18,8 +21,10 @@ use tokio::sync::mpsc;
 
 use super::effects::is_plain;
 use super::extensions::{Cancellations, Extensions, ReadyLine};
+use super::log::log;
 use super::outcome::Consequence;
 use super::own_key::OWN_KEY;
+use super::typed::Format;
 use super::{Delivery, Failure, FromWorker, Line, Lines, MAX_LINE_TO_WORKER, Message, MessageDetails, Reply, ToWorker};
 use crate::types::ids;
 use crate::types::mail::MAX_FAILURE;
@@ -32,6 +37,11 @@ pub const SOCKET_VARIABLE: &str = "PANDO_SOCKET";
 const READ_BYTES: usize = 64 << 10;
 /// Outgoing lines are buffered until a flush, or until they have this many bytes.
 const WRITE_BYTES: usize = 64 << 10;
+/// The most bytes in one read between two messages. Such a read usually finds nothing, so its buffer is small.
+const CATCH_UP_BYTES: usize = 8 << 10;
+/// The error of a handler that was dropped.
+const HUNG: &str = "it made no progress within the handling_timeout, and was cancelled: raise mailbox.handling_timeout, \
+                    or call progress() more often";
 
 /// Why a worker cannot go on.
 #[derive(Debug, thiserror::Error)]
@@ -95,10 +105,12 @@ impl Progress {
 #[derive(Debug)]
 pub struct Worker {
     stream: UnixStream,
+    /// The same socket, for reads that bypass the runtime. The runtime notices no new lines while handlers compute.
+    direct: std::os::unix::net::UnixStream,
     lines: Lines,
     waiting: VecDeque<Delivery>,
-    /// The ids of the messages that are started but not finished. The node accepts progress reports only for these.
-    in_progress: HashSet<String>,
+    /// The messages that are started but not finished, by id. The node accepts progress reports only for these.
+    in_progress: HashMap<String, Running>,
     /// The buffer of JSON lines for the node. The bytes from the offset `written` on have not been sent yet.
     output: Vec<u8>,
     written: usize,
@@ -107,15 +119,29 @@ pub struct Worker {
     concurrency: usize,
     is_ready: bool,
     is_over: bool,
+    is_closed: bool,
     /// Whether the node is too old to support state and follow-up messages. Such a node would silently ignore those
     /// fields.
     is_node_too_old: bool,
     progress: (mpsc::UnboundedSender<String>, mpsc::UnboundedReceiver<String>),
-    /// Set if the handlers can be ended one by one.
+    /// Set if a cancelled handler ends by itself. Otherwise it is dropped.
     cancellations: Option<Cancellations>,
     timeouts: bool,
+    cancels_hangs: bool,
+    has_warned_of_prefetch: bool,
+    pub(super) logs_failures: bool,
+    pub(super) format: Format,
     /// The path of this worker in its tree.
     pub(super) own_path: Option<ids::Path>,
+}
+
+/// A message that is started but not finished.
+#[derive(Debug, Default)]
+struct Running {
+    /// Drops the handler. It is `None` if the program takes its messages with [`Worker::next`].
+    handler: Option<AbortHandle>,
+    /// Whether the message was cancelled by its id.
+    is_withdrawn: bool,
 }
 
 impl Worker {
@@ -129,16 +155,18 @@ impl Worker {
 
     /// Connects to the socket at `path` instead of the one in [`SOCKET_VARIABLE`].
     pub async fn connect_to(path: &Path) -> Result<Self, WorkerError> {
-        let connected = UnixStream::connect(path).await;
-        let stream = connected.map_err(|source| WorkerError::Connect {
+        let failed = |source| WorkerError::Connect {
             path: path.to_owned(),
             source,
-        })?;
+        };
+        let stream = UnixStream::connect(path).await.map_err(failed)?;
+        let direct = stream.as_fd().try_clone_to_owned().map_err(failed)?.into();
         Ok(Self {
             stream,
+            direct,
             lines: Lines::of(MAX_LINE_TO_WORKER),
             waiting: VecDeque::new(),
-            in_progress: HashSet::new(),
+            in_progress: HashMap::new(),
             output: Vec::new(),
             written: 0,
             starts: false,
@@ -146,12 +174,17 @@ impl Worker {
             concurrency: 1,
             is_ready: false,
             is_over: false,
+            is_closed: false,
             // Detect an old node by the environment. Every node sets `PANDO_INCARNATION`, but only nodes that support
             // state and follow-up messages also set `PANDO_NODE_SOCKET`.
             is_node_too_old: env::var_os("PANDO_INCARNATION").is_some() && env::var_os("PANDO_NODE_SOCKET").is_none(),
             progress: mpsc::unbounded_channel(),
             cancellations: None,
             timeouts: false,
+            cancels_hangs: true,
+            has_warned_of_prefetch: false,
+            logs_failures: false,
+            format: Format::Json,
             own_path: env::var("PANDO_PATH").ok().and_then(|path| path.parse().ok()),
         })
     }
@@ -195,14 +228,25 @@ impl Worker {
         self
     }
 
-    /// Promises that a handler ends and fails soon after its message appears in the returned set. If a message hangs,
-    /// the node then puts it there, and the other handlers keep running. Call this before the worker runs.
+    /// Sets whether a handler that exceeds the `handling_timeout` is ended alone, which is the default. Otherwise the
+    /// node kills the whole worker. Choose that if a handler may hang in a thread or process that would outlive it.
+    #[must_use]
+    pub fn cancels_hangs(mut self, cancels: bool) -> Self {
+        self.cancels_hangs = cancels;
+        self
+    }
+
+    /// Promises that a handler ends and fails soon after its message appears in the returned set. If a message hangs or
+    /// is cancelled by its id, the worker then puts it there instead of dropping its handler. Call this before the
+    /// worker runs.
     pub fn cancellations(&mut self) -> Cancellations {
         self.cancellations.get_or_insert_default().clone()
     }
 
     /// Handles messages until the node sends `stop`, SIGTERM arrives, or the node is gone. The worker then finishes the
     /// started messages, and returns the others to the node. If the handler panics, only its own message fails.
+    ///
+    /// If a message hangs or is cancelled by its id, the future of its handler is dropped.
     pub async fn run<H, F, R>(self, handle: H) -> Result<(), WorkerError>
     where
         H: Fn(Message) -> F,
@@ -239,8 +283,11 @@ impl Worker {
             source,
         })?;
         let mut working = FuturesUnordered::new();
-        self.send_ready(u32::try_from(self.concurrency).ok());
+        self.send_ready(u32::try_from(self.concurrency).ok(), true);
         loop {
+            if working.len() < self.concurrency {
+                self.catch_up()?;
+            }
             let mut begun = Vec::new();
             while working.len() + begun.len() < self.concurrency
                 && let Some(delivery) = self.next_delivery()
@@ -256,9 +303,11 @@ impl Worker {
                 let id = delivery.message.id.clone();
                 let own_key = delivery.key.clone().and_then(|key| Some((self.own_path.clone()?, key)));
                 let handling = catch_unwind(AssertUnwindSafe(|| handle(delivery))).map_err(Failure::of_panic);
+                let (handler, dropping) = AbortHandle::new_pair();
+                self.in_progress.entry(id.clone()).or_default().handler = Some(handler);
                 working.push(
                     OWN_KEY
-                        .scope(own_key, outcome_of(handling))
+                        .scope(own_key, outcome_of(handling, dropping))
                         .map(|outcome| (id, outcome)),
                 );
             }
@@ -275,7 +324,7 @@ impl Worker {
                 }
                 Some(id) = self.progress.1.recv() => self.send_progress(id),
                 () = received(&mut terminated), if !self.is_over => self.stop_and_return_waiting(),
-                read = read(&self.stream, &mut self.lines), if !self.is_over => self.handle_read(read)?,
+                read = read(&self.stream, &mut self.lines), if !self.is_closed => self.handle_read(read)?,
             }
         }
     }
@@ -283,7 +332,8 @@ impl Worker {
     /// The next message. Returns `None` if the node sends `stop` or is gone. After a `stop`, the messages that were
     /// received but not taken go back to the node.
     pub async fn next(&mut self) -> Result<Option<Message>, WorkerError> {
-        self.send_ready(None);
+        self.send_ready(None, self.cancellations.is_some());
+        self.catch_up()?;
         loop {
             if let Some(delivery) = self.next_delivery() {
                 return Ok(Some(delivery.message));
@@ -300,7 +350,7 @@ impl Worker {
     /// Reports that the worker starts this message. Call [`Self::flush`] before you handle it, so that the node can
     /// blame the right message after a crash.
     pub fn started(&mut self, id: &str) {
-        self.in_progress.insert(id.to_owned());
+        self.in_progress.entry(id.to_owned()).or_default();
         self.send(&FromWorker::Started { id: id.to_owned() });
     }
 
@@ -348,9 +398,23 @@ impl Worker {
             }
             return self.stop_and_return_waiting();
         }
+        let is_withdrawn = self.in_progress.get(id).is_some_and(|running| running.is_withdrawn);
+        let error = if is_withdrawn {
+            "it was cancelled by its id"
+        } else {
+            error
+        };
         self.end_progress(id);
         let id = id.to_owned();
         let error = error[..error.floor_char_boundary(MAX_FAILURE)].to_owned();
+        if self.logs_failures && !is_withdrawn {
+            let verb = if *consequence == Consequence::Reject {
+                "is rejected"
+            } else {
+                "failed"
+            };
+            log(&format!("message {id} {verb}: {error}"));
+        }
         self.send(&match *consequence {
             Consequence::RetryAfter(after) => FromWorker::RetryAfter { id, error, after },
             other => FromWorker::Failed {
@@ -394,7 +458,7 @@ impl Worker {
         self.stream.try_write(&self.output[self.written..])
     }
 
-    fn send_ready(&mut self, concurrency: Option<u32>) {
+    fn send_ready(&mut self, concurrency: Option<u32>, can_end_handlers: bool) {
         if !std::mem::replace(&mut self.is_ready, true) {
             let ready = FromWorker::Ready {
                 starts: self.starts,
@@ -402,7 +466,9 @@ impl Worker {
                 concurrency,
             };
             let extensions = Extensions {
-                cancels: self.cancellations.is_some(),
+                cancels: can_end_handlers && self.cancels_hangs,
+                limits: true,
+                withdraws: true,
                 timeouts: self.timeouts,
             };
             super::wire::write(&ReadyLine { ready, extensions }, &mut self.output);
@@ -412,7 +478,18 @@ impl Worker {
     fn next_delivery(&mut self) -> Option<Delivery> {
         let delivery = self.waiting.pop_front()?;
         if !self.starts {
-            self.in_progress.insert(delivery.message.id.clone()); // Such a worker starts a message when it receives it.
+            // Such a worker starts a message when it receives it.
+            self.in_progress.entry(delivery.message.id.clone()).or_default();
+        }
+        if let Some(prefetch) = delivery.prefetch
+            && (prefetch as usize) < self.concurrency
+            && !self.has_warned_of_prefetch
+        {
+            self.has_warned_of_prefetch = true;
+            log(&format!(
+                "this worker could handle {} messages at once, but gets only {prefetch}: raise mailbox.prefetch",
+                self.concurrency
+            ));
         }
         Some(delivery)
     }
@@ -434,7 +511,7 @@ impl Worker {
     }
 
     fn send_progress(&mut self, id: String) {
-        if self.in_progress.contains(&id) {
+        if self.in_progress.contains_key(&id) {
             self.send(&FromWorker::Progress { id });
         }
     }
@@ -467,47 +544,85 @@ impl Worker {
         }
     }
 
+    /// Handles the lines that have arrived, without waiting. One of them may withdraw the next message.
+    fn catch_up(&mut self) -> Result<(), WorkerError> {
+        while !self.waiting.is_empty() {
+            let mut bytes = [0; CATCH_UP_BYTES];
+            let read = self.direct.read(&mut bytes);
+            match &read {
+                Ok(count) => self.lines.push(&bytes[..*count]),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                Err(_) => {}
+            }
+            self.handle_read(read)?;
+        }
+        Ok(())
+    }
+
     fn handle_read(&mut self, read: io::Result<usize>) -> Result<(), WorkerError> {
-        if read.map_err(|source| WorkerError::Io {
-            what: "hear from",
-            source,
-        })? == 0
-        {
-            self.is_over = true;
-            self.waiting.clear();
-            return Ok(());
+        match read {
+            Err(source) if !self.is_over => {
+                return Err(WorkerError::Io {
+                    what: "hear from",
+                    source,
+                });
+            }
+            Ok(0) | Err(_) => {
+                self.is_over = true;
+                self.is_closed = true;
+                self.waiting.clear();
+                return Ok(());
+            }
+            Ok(_) => {}
         }
         while let Some(line) = self.lines.next_line() {
             let Line::Whole(line) = line else {
                 return Err(WorkerError::Misunderstood("a line that is too long".into()));
             };
             match Delivery::parse(line).map_err(WorkerError::Misunderstood)? {
+                Err(ToWorker::Cancel { id }) => self.end_handler(id),
+                Err(ToWorker::Withdraw { id }) => self.withdraw(id),
+                // The worker only finishes its handlers now. The node takes other messages back when it exits.
+                _ if self.is_over => {}
                 Ok(delivery) => self.waiting.push_back(delivery),
                 Err(ToWorker::Error { error }) => return Err(WorkerError::Refused(error)),
-                Err(ToWorker::Cancel { id }) => {
-                    if let Some(cancellations) = self.cancellations.as_ref()
-                        && self.in_progress.contains(&id)
-                    {
-                        cancellations.ids().insert(id);
-                    }
-                }
-                Err(_stop) => {
-                    self.stop_and_return_waiting();
-                    return Ok(());
-                }
+                Err(_stop) => self.stop_and_return_waiting(),
             }
         }
         Ok(())
     }
+
+    /// Gives up a message that was cancelled by its id.
+    fn withdraw(&mut self, id: String) {
+        if let Some(running) = self.in_progress.get_mut(&id) {
+            running.is_withdrawn = true;
+            self.end_handler(id);
+        } else if let Some(index) = self.waiting.iter().position(|delivery| delivery.message.id == id) {
+            self.waiting.remove(index);
+            self.returned(&id);
+        }
+    }
+
+    fn end_handler(&self, id: String) {
+        let Some(running) = self.in_progress.get(&id) else {
+            return;
+        };
+        if let Some(cancellations) = &self.cancellations {
+            cancellations.ids().insert(id);
+        } else if let Some(handler) = &running.handler {
+            handler.abort();
+        }
+    }
 }
 
-/// Waits for a handler, and turns its panic into a failure.
-async fn outcome_of<F, R>(handling: Result<F, Failure>) -> Result<Reply, Failure>
+/// Waits for a handler, and turns its panic or its cancellation into a failure.
+async fn outcome_of<F, R>(handling: Result<F, Failure>, dropping: AbortRegistration) -> Result<Reply, Failure>
 where
     F: Future<Output = Result<R, Failure>>,
     R: Into<Reply>,
 {
-    let handling = AssertUnwindSafe(handling?).catch_unwind();
+    let handling = Abortable::new(handling?, dropping).map(|ended| ended.unwrap_or_else(|_| Err(Failure::retry(HUNG))));
+    let handling = AssertUnwindSafe(handling).catch_unwind();
     handling.await.map_err(Failure::of_panic)?.map(Into::into)
 }
 
@@ -532,3 +647,6 @@ async fn received(signal: &mut Signal) {
         std::future::pending::<()>().await;
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::FromWorker;
 use super::wire::from_json;
@@ -35,6 +35,12 @@ pub struct Extensions {
     /// The worker wants the field `handling_timeout_ms` in each message.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub timeouts: bool,
+    /// The worker wants the fields `prefetch` and `last_attempt` in each message.
+    #[serde(skip_serializing_if = "std::ops::Not::not", deserialize_with = "is_true")]
+    pub limits: bool,
+    /// The worker wants a `withdraw` line if a message that it holds is cancelled by its id.
+    #[serde(skip_serializing_if = "std::ops::Not::not", deserialize_with = "is_true")]
+    pub withdraws: bool,
 }
 
 impl Extensions {
@@ -42,6 +48,11 @@ impl Extensions {
     pub fn of(ready: &[u8]) -> Self {
         from_json(ready).unwrap_or_default()
     }
+}
+
+/// A released worker may use the name of a newer field for its own data. That must not turn off its other extensions.
+fn is_true<'de, D: Deserializer<'de>>(field: D) -> Result<bool, D::Error> {
+    Ok(serde_json::Value::deserialize(field)?.as_bool() == Some(true))
 }
 
 #[derive(Serialize)]

@@ -3,7 +3,7 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::typed::{handle, read_state, to_json};
+use super::typed::{Format, handle, read_state, to_json};
 use super::{Delivery, Failure, Incoming, Message};
 use crate::types::mail::effects::{FollowUp, StateChange};
 use crate::types::mail::{Headers, Payload};
@@ -78,6 +78,12 @@ impl TestMessage {
         self
     }
 
+    /// Makes this the last attempt of the message.
+    pub fn last_attempt(mut self) -> Self {
+        self.0.details.last_attempt = true;
+        self
+    }
+
     /// Runs the handler. A panic of the handler reaches the caller.
     ///
     /// Fails if the handler fails, or if a cluster would refuse its effects. Only a cluster can tell whether the target
@@ -92,7 +98,7 @@ impl TestMessage {
         R: Serialize,
     {
         let before = self.0.state.clone();
-        let (reply, effects) = handle(&handler, self.0, None).await?;
+        let (reply, effects) = handle(&handler, self.0, Format::Json, None).await?;
         effects.check_size().map_err(Failure::reject)?;
         for FollowUp { to, message, .. } in &effects.follow_ups {
             let checked = message.clone().take_key_and_expiry();

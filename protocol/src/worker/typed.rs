@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use super::{Delivery, Failure, Message, Progress, Worker, WorkerError};
 use crate::types::input::path;
@@ -15,9 +16,13 @@ use crate::types::mail::{Headers, NewMessage, Payload};
 ///
 /// If the handler returns `Ok`, its reply, its changes of the state and its follow-ups take effect together. If it returns
 /// an error or panics, none of them does, and the message is retried. A payload that is no `B` becomes a dead letter.
+/// Each failure is written to the standard error, which is the log of the child.
 ///
 /// All handlers share the task of the caller, so use `tokio::task::spawn_blocking` for long computations. A handler that can
 /// take longer than the mailbox's `handling_timeout` must call [`Incoming::progress`].
+///
+/// If a message hangs or is cancelled by its id, the future of its handler is dropped, and the others keep running.
+/// Threads and tasks that it has spawned do not end with it. See [`Worker::cancels_hangs`].
 ///
 /// ```no_run
 /// use pando_protocol::worker::{Failure, Incoming, WorkerError, serve};
@@ -35,7 +40,7 @@ use crate::types::mail::{Headers, NewMessage, Payload};
 ///
 /// #[tokio::main]
 /// async fn main() -> Result<(), WorkerError> {
-///     serve(50, account).await
+///     serve(16, account).await
 /// }
 /// ```
 ///
@@ -52,10 +57,56 @@ where
     Worker::connect().await?.concurrency(concurrency).serve(handler).await
 }
 
+/// How the bodies and replies of a typed handler travel.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Format {
+    Json,
+    Text,
+}
+
+impl Format {
+    fn body<B: DeserializeOwned>(self, payload: &Payload) -> Result<B, Failure> {
+        let (name, body) = match self {
+            Self::Json if payload.is_empty() => ("JSON", serde_json::from_slice(b"null")),
+            Self::Json => ("JSON", serde_json::from_slice(payload.bytes())),
+            Self::Text => {
+                let text = str::from_utf8(payload.bytes()).map_err(Failure::reject)?;
+                ("text", serde_json::from_value(text.into()))
+            }
+        };
+        body.map_err(|error| {
+            Failure::reject(format!(
+                "the payload is not the {name} that this worker expects: {error}"
+            ))
+        })
+    }
+
+    fn reply(self, result: &impl Serialize) -> Result<Option<Payload>, Failure> {
+        if let Self::Text = self
+            && let Ok(Value::String(text)) = serde_json::to_value(result)
+        {
+            return Ok(Some(text.into_bytes().into()));
+        }
+        let json = to_json("the reply", result)?;
+        if json == b"null" {
+            return Ok(None);
+        }
+        Ok(Some(json.into()))
+    }
+}
+
 impl Worker {
+    /// Lets [`Self::serve`] take each payload as a string instead of parsing it. If a reply is a string, it is sent
+    /// without quotes. State and follow-ups stay JSON.
+    #[must_use]
+    pub fn plain_text(mut self) -> Self {
+        self.format = Format::Text;
+        self
+    }
+
     /// Like [`serve`], with the settings of this connection.
     pub async fn serve<B, S, R>(
-        self,
+        mut self,
         handler: impl AsyncFn(&mut Incoming<B, S>) -> Result<R, Failure>,
     ) -> Result<(), WorkerError>
     where
@@ -63,10 +114,12 @@ impl Worker {
         S: Default + Serialize + DeserializeOwned,
         R: Serialize,
     {
+        self.logs_failures = true;
+        let format = self.format;
         let handler = &handler;
         let progress = &self.progress();
         let handle_one = move |delivery: Delivery| async move {
-            handle(handler, delivery, Some(progress.clone()))
+            handle(handler, delivery, format, Some(progress.clone()))
                 .await
                 .map(|(_, effects)| effects)
         };
@@ -88,6 +141,8 @@ pub struct Incoming<B, S = ()> {
     pub id: String,
     /// The number of charged attempts, plus one.
     pub attempt: u32,
+    /// Whether `attempt` has reached the mailbox's `max_attempts`.
+    pub last_attempt: bool,
     /// Whether the message may have been handled before. This includes interrupted runs that did not count as an
     /// attempt.
     pub redelivered: bool,
@@ -178,6 +233,7 @@ impl Outgoing<'_> {
 pub(super) async fn handle<B, S, R>(
     handler: &impl AsyncFn(&mut Incoming<B, S>) -> Result<R, Failure>,
     delivery: Delivery,
+    format: Format,
     progress: Option<Progress>,
 ) -> Result<(R, Effects), Failure>
 where
@@ -199,8 +255,7 @@ where
         state,
         ..
     } = delivery;
-    let body = serde_json::from_slice(if payload.is_empty() { b"null" } else { payload.bytes() })
-        .map_err(|error| Failure::reject(format!("the payload is not the JSON that this worker expects: {error}")))?;
+    let body = format.body(&payload)?;
     let state: S = read_state(state.as_ref())?;
     // Serializes the state now, to detect later whether the handler has changed it. The stored bytes cannot serve for
     // that, because their JSON may be formatted differently.
@@ -213,6 +268,7 @@ where
         key,
         id,
         attempt,
+        last_attempt: details.last_attempt,
         redelivered,
         headers,
         follow_ups,
@@ -242,9 +298,7 @@ where
             "the handler changed the state, but the message has no key: send it with a key",
         ));
     }
-    let reply = Some(to_json("the reply", &result)?)
-        .filter(|reply| reply != b"null")
-        .map(Payload::from);
+    let reply = format.reply(&result)?;
     Ok((
         result,
         Effects {
@@ -312,7 +366,8 @@ mod tests {
             let (reader, mut writer) = listener.accept().await.unwrap().0.into_split();
             let mut lines = BufReader::new(reader).lines();
             let mut expect = async |wanted: &str| while lines.next_line().await.unwrap().expect(wanted) != wanted {};
-            expect(r#"{"type":"ready","starts":true,"concurrency":2}"#).await;
+            expect(r#"{"type":"ready","starts":true,"concurrency":2,"cancels":true,"limits":true,"withdraws":true}"#)
+                .await;
             let messages = [
                 r#"{"type":"message","id":"a","attempt":1,"life":1,"payload":"5","key":"k","state":"1"}"#,
                 r#"{"type":"message","id":"b","attempt":1,"life":1,"payload":"0"}"#,

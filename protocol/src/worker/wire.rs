@@ -12,6 +12,7 @@ use crate::types::input::{is_wide_text, without_bom};
 use crate::types::keyed::Marks;
 use crate::types::mail::effects::Effects;
 use crate::types::mail::{Headers, MAX_PAYLOAD, Payload, REDELIVERED};
+use crate::types::safe_text::escape_line_ends;
 
 /// A message, as its worker gets it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,11 +33,13 @@ pub struct Message {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MessageDetails {
-    /// Whether a sender waits for the reply. It is always false on older nodes.
+    /// Whether a sender waits for the reply, or the mailbox keeps it. It is always false on older nodes.
     pub asked: bool,
     /// Whether the message may have been handled before. `attempt` cannot show that, because it does not rise if a stop
     /// or a node loss interrupts the handler.
     pub redelivered: bool,
+    /// Whether `attempt` has reached the mailbox's `max_attempts`. It is always false on older nodes.
+    pub last_attempt: bool,
 }
 
 impl MessageDetails {
@@ -66,6 +69,8 @@ pub struct Delivery {
     pub state: Option<Payload>,
     /// The `handling_timeout` of the mailbox, if the worker has asked for it. Older nodes do not send it.
     pub handling_timeout: Option<Duration>,
+    /// The `prefetch` of the mailbox. Older nodes do not send it.
+    pub prefetch: Option<u32>,
 }
 
 impl Delivery {
@@ -76,6 +81,7 @@ impl Delivery {
         let details = MessageDetails {
             asked: false,
             redelivered: message.headers.remove(REDELIVERED).is_some(),
+            last_attempt: false,
         };
         Self {
             message,
@@ -83,6 +89,7 @@ impl Delivery {
             key,
             state,
             handling_timeout: None,
+            prefetch: None,
         }
     }
 
@@ -94,6 +101,7 @@ impl Delivery {
             key,
             state,
             handling_timeout,
+            prefetch,
         } = self;
         let key = key.as_deref();
         let state = state.as_ref();
@@ -104,6 +112,7 @@ impl Delivery {
                 key,
                 state,
                 handling_timeout: *handling_timeout,
+                prefetch: *prefetch,
             },
             to,
         );
@@ -116,7 +125,9 @@ impl Delivery {
         let details = MessageDetails {
             asked: fields.asked == Some(true),
             redelivered: fields.redelivered == Some(true),
+            last_attempt: effects::field("last_attempt", fields.last_attempt.take())? == Some(true),
         };
+        let prefetch = fields.prefetch;
         let key = fields.key.take();
         let handling_timeout = fields.handling_timeout_ms.take();
         let text = fields.state.take();
@@ -128,6 +139,7 @@ impl Delivery {
                 key: effects::field("key", key)?,
                 state: effects::state(text, base64)?,
                 handling_timeout: effects::field("handling_timeout_ms", handling_timeout)?.map(Duration::from_millis),
+                prefetch,
             }),
             other => Err(other),
         })
@@ -146,9 +158,15 @@ pub enum ToWorker {
         /// The reason for the refusal.
         error: String,
     },
-    /// A message has made no progress for too long, so the worker must end its handler and report `failed`. Only a
-    /// worker that has offered this gets such a line.
+    /// A started message has made no progress for too long, or was cancelled by its id. The worker must end its handler
+    /// and report `failed`. Only a worker that has offered this gets such a line.
     Cancel {
+        /// The id of the message.
+        id: String,
+    },
+    /// A message was cancelled by its id, so the worker should return it instead of starting it. Only a worker that has
+    /// asked for this gets such a line.
+    Withdraw {
         /// The id of the message.
         id: String,
     },
@@ -258,9 +276,12 @@ impl ToWorker {
             Some("cancel") => Ok(Self::Cancel {
                 id: id.ok_or(missing("id"))?,
             }),
+            Some("withdraw") => Ok(Self::Withdraw {
+                id: id.ok_or(missing("id"))?,
+            }),
             Some("stop") => Ok(Self::Stop),
             Some("error") => Ok(Self::Error {
-                error: error.unwrap_or_default(),
+                error: error_text(error),
             }),
             other => Err(unknown(other)),
         }
@@ -273,8 +294,8 @@ impl FromWorker {
         write(self, to);
     }
 
-    /// Parses a line of JSON from a worker, without its newline. If a `done` has an invalid state or invalid follow-up
-    /// messages, it is returned as a failure without retry, so its message becomes a dead letter.
+    /// Parses a line of JSON from a worker, without its newline. If a `done` has an invalid reply, state or
+    /// follow-up, it is returned as a failure without retry, so its message becomes a dead letter.
     pub fn parse(line: &[u8]) -> Result<Self, String> {
         Self::from_fields(LineFields::parse(line)?)
     }
@@ -345,13 +366,17 @@ impl FromWorker {
                 id: id.ok_or(missing("id"))?,
             }),
             Some("done") => {
-                let most = if drop_large_reply == Some(true) {
-                    usize::MAX
-                } else {
-                    MAX_PAYLOAD
+                let mut ids = some(id, ids)?;
+                let (reply, may_drop) = match read_reply(reply, reply_base64, drop_large_reply) {
+                    Ok(read) => read,
+                    Err(why) if ids.len() > 1 => return Err(why),
+                    Err(why) => return Ok(Self::unusable(ids.remove(0), &why)),
                 };
-                let ids = some(id, ids)?;
-                let reply = bytes("reply", reply, reply_base64, most)?.map(cut);
+                let size = reply.as_ref().map_or(0, Payload::len);
+                if size > MAX_PAYLOAD && !may_drop {
+                    return Err(format!("a reply of {size} bytes: expected at most {MAX_PAYLOAD}"));
+                }
+                let reply = reply.map(cut);
                 if reply.is_some() && ids.len() > 1 {
                     return Err("a reply for several messages: expected one id".into());
                 }
@@ -368,14 +393,15 @@ impl FromWorker {
             }
             Some("failed") => {
                 let id = id.ok_or(missing("id"))?;
-                let error = error.unwrap_or_default();
-                Ok(match retry {
-                    Some(false) => Self::Failed {
+                let error = error_text(error);
+                Ok(match effects::field("retry", retry) {
+                    Ok(Some(false)) => Self::Failed {
                         id,
                         error,
                         retry: false,
                     },
-                    Some(true) | None => Self::retry(id, error, retry_after_ms),
+                    Ok(Some(true) | None) => Self::retry(id, error, retry_after_ms),
+                    Err(why) => Self::retry(id, format!("{why}; {error}"), retry_after_ms),
                 })
             }
             Some("returned") => Ok(Self::Returned { ids: some(id, ids)? }),
@@ -394,14 +420,16 @@ impl FromWorker {
                 id: ids.remove(0),
                 effects: Box::new(Effects { reply, ..read }),
             }),
-            Err(why) => {
-                let error = format!("the worker's \"done\" cannot be used: {why}");
-                Ok(Self::Failed {
-                    id: ids.remove(0),
-                    error,
-                    retry: false,
-                })
-            }
+            Err(why) => Ok(Self::unusable(ids.remove(0), &why)),
+        }
+    }
+
+    /// The work of a `done` with a mistake has happened, so its message must not run again.
+    fn unusable(id: String, why: &str) -> Self {
+        Self::Failed {
+            id,
+            error: format!("the worker's \"done\" cannot be used: {why}"),
+            retry: false,
         }
     }
 
@@ -420,6 +448,20 @@ impl FromWorker {
     }
 }
 
+/// The reply of a `done`, and whether it may be dropped if it is too large.
+fn read_reply(text: RawField, base64: RawField, may_drop: RawField) -> Result<(Option<Payload>, bool), String> {
+    let text = effects::field("reply", text)?;
+    let base64 = effects::field("reply_base64", base64)?;
+    let may_drop = effects::field("drop_large_reply", may_drop)? == Some(true);
+    Ok((bytes("reply", text, base64, usize::MAX)?, may_drop))
+}
+
+/// The field `error`. If it is no string, its JSON serves as the text.
+fn error_text(error: RawField) -> String {
+    let Some(error) = error else { return String::new() };
+    from_json(error.get().as_bytes()).unwrap_or_else(|_| error.get().to_owned())
+}
+
 fn has_entries(list: &RawField) -> bool {
     list.as_ref().is_some_and(|list| list.get() != "[]")
 }
@@ -431,7 +473,7 @@ struct LineFields {
     kind: Option<String>,
     id: Option<String>,
     ids: Option<Vec<String>>,
-    error: Option<String>,
+    error: RawField,
     // To the worker.
     attempt: Option<u32>,
     life: Option<u32>,
@@ -442,17 +484,18 @@ struct LineFields {
     asked: Option<bool>,
     key: RawField,
     handling_timeout_ms: RawField,
+    last_attempt: RawField,
     // In both directions.
+    prefetch: Option<u32>,
     state: RawField,
     state_base64: RawField,
     // From the worker.
     starts: Option<bool>,
-    prefetch: Option<u32>,
     concurrency: Option<u32>,
-    reply: Option<String>,
-    reply_base64: Option<String>,
-    drop_large_reply: Option<bool>,
-    retry: Option<bool>,
+    reply: RawField,
+    reply_base64: RawField,
+    drop_large_reply: RawField,
+    retry: RawField,
     retry_after_ms: RawField,
     delete_state: RawField,
     send: RawField,
@@ -525,9 +568,15 @@ fn cut(reply: Payload) -> Payload {
     }
 }
 
+/// Appends a line with its end.
 pub(super) fn write(line: &impl Serialize, to: &mut Vec<u8>) {
+    let start = to.len();
     // This cannot fail, because all keys are strings and the target is a vector.
     serde_json::to_writer(&mut *to, line).expect("a line that can be written");
+    if !to[start..].is_ascii() {
+        let json = String::from_utf8(to.split_off(start)).expect("JSON is UTF-8");
+        to.extend_from_slice(escape_line_ends(json).as_bytes());
+    }
     to.push(b'\n');
 }
 
@@ -537,6 +586,7 @@ struct MessageLine<'m> {
     key: Option<&'m str>,
     state: Option<&'m Payload>,
     handling_timeout: Option<Duration>,
+    prefetch: Option<u32>,
 }
 
 impl<'m> MessageLine<'m> {
@@ -547,10 +597,11 @@ impl<'m> MessageLine<'m> {
             key: None,
             state: None,
             handling_timeout: None,
+            prefetch: None,
         }
     }
 
-    /// Writes the JSON fields of the message. `redelivered` and `asked` are left out if they are false.
+    /// Writes the JSON fields of the message. A flag is left out if it is false.
     fn write_fields<M: SerializeMap>(&self, line: &mut M) -> Result<(), M::Error> {
         let Message {
             id,
@@ -559,7 +610,11 @@ impl<'m> MessageLine<'m> {
             payload,
             headers,
         } = self.message;
-        let MessageDetails { asked, redelivered } = &self.details;
+        let MessageDetails {
+            asked,
+            redelivered,
+            last_attempt,
+        } = &self.details;
         line.serialize_entry("type", "message")?;
         line.serialize_entry("id", id)?;
         line.serialize_entry("attempt", attempt)?;
@@ -580,6 +635,12 @@ impl<'m> MessageLine<'m> {
         }
         if let Some(timeout) = self.handling_timeout {
             line.serialize_entry("handling_timeout_ms", &timeout.as_millis())?;
+        }
+        if let Some(prefetch) = &self.prefetch {
+            line.serialize_entry("prefetch", prefetch)?;
+        }
+        if *last_attempt {
+            line.serialize_entry("last_attempt", last_attempt)?;
         }
         Ok(())
     }
@@ -602,6 +663,7 @@ impl Serialize for ToWorker {
                 line.serialize_entry("type", "cancel")?;
                 line.serialize_entry("id", id)?;
             }
+            Self::Withdraw { id } => write_about(&mut line, "withdraw", std::slice::from_ref(id))?,
             Self::Stop => line.serialize_entry("type", "stop")?,
             Self::Error { error } => {
                 line.serialize_entry("type", "error")?;
@@ -781,6 +843,7 @@ mod tests {
             ToWorker::Message(message(vec![0xff].into())),
             ToWorker::Message(message(Payload::default())),
             ToWorker::Stop,
+            ToWorker::Withdraw { id: id() },
             ToWorker::Error { error: "no".into() },
         ] {
             let line = written(|to| value.write(to));
@@ -860,16 +923,39 @@ mod tests {
             (r#"{"type":"done","ids":[]}"#, "no \"id\""),
             (r#"{"type":"done","id":"a","ids":["b"]}"#, "both \"id\" and \"ids\""),
             (r#"{"type":"done","ids":["a","b"],"reply":"x"}"#, "expected one id"),
-            (
-                r#"{"type":"done","id":"a","reply":"x","reply_base64":"eA=="}"#,
-                "both \"reply\"",
-            ),
-            (r#"{"type":"done","id":"a","reply_base64":"?"}"#, "not base64"),
             (&long, "at most 1048576"),
             (r#"{"type":"stop"}"#, "unknown type"),
         ] {
             let why = FromWorker::parse(line.as_bytes()).unwrap_err();
             assert!(why.contains(expected), "{}: {why}", &line[..line.len().min(80)]);
         }
+    }
+
+    #[test]
+    fn a_result_with_a_wrong_field_ends_its_attempt_at_once() {
+        for (kind, fields, expected) in [
+            ("done", r#""reply":{"ok":true}"#, "expected a string"),
+            ("done", r#""reply_base64":5"#, "expected a string"),
+            ("done", r#""reply_base64":"?""#, "not base64"),
+            ("done", r#""reply":"x","reply_base64":"eA==""#, "both \"reply\""),
+            ("done", r#""drop_large_reply":1"#, "expected a boolean"),
+            ("failed", r#""error":{"code":5}"#, r#"{"code":5}"#),
+            ("failed", r#""retry":"no""#, "expected a boolean"),
+        ] {
+            let line = format!(r#"{{"type":"{kind}","id":"a",{fields}}}"#);
+            let Ok(FromWorker::Failed { error, retry, .. }) = FromWorker::parse(line.as_bytes()) else {
+                panic!("{line} is no failure")
+            };
+            assert!(error.contains(expected), "{error}");
+            assert_eq!(retry, kind == "failed");
+        }
+    }
+
+    #[test]
+    fn the_line_ends_of_unicode_are_escaped() {
+        let value = ToWorker::Message(message("é\u{85}\\\u{2028}\u{2029}".into()));
+        let line = written(|to| value.write(to));
+        assert!(line.contains(r"é\u0085\\\u2028\u2029"), "{line}");
+        assert_eq!(ToWorker::parse(line.as_bytes()), Ok(value));
     }
 }

@@ -22,17 +22,22 @@ pub const PARSERS: &[Parser] = &[
     },
 ];
 
-const REQUESTS: [&str; 4] = [
+const REQUESTS: [&str; 6] = [
     r#"{"op":"send","ref":1,"to":"/t/m","delay_ms":5,"messages":[{"payload":"x","key":"k","expires_ms":9000}]}"#,
     r#"{"op":"send","ref":2,"to":"/t/m","at_ms":5,"messages":[{"payload_base64":"//4=","headers":{"k":"v"}}]}"#,
     r#"{"op":"ask","ref":3,"to":"/t/m","message":{"payload":"x","id":"a"},"timeout_ms":100,"fail_fast":true}"#,
     r#"{"op":"problems","ref":4}"#,
+    r#"{"op":"status","ref":5,"to":"/t/m","id":"a"}"#,
+    r#"{"op":"cancel","ref":6,"to":"/t/m","id":"a"}"#,
 ];
-const RESPONSES: [&str; 4] = [
+const RESPONSES: [&str; 6] = [
     r#"{"op":"sent","ref":1,"ids":["a"],"duplicates":1,"due_ms":5,
         "known_as":{"scheduled":0,"waiting":1,"in_flight":0,"done":0,"dead":0}}"#,
     r#"{"op":"reply","ref":2,"id":"a","reply_base64":"//4="}"#,
     r#"{"op":"error","ref":null,"kind":"full","error":"no room"}"#,
+    r#"{"op":"status","ref":5,"status":{"id":"a","state":"done","headers":{},"reply":"x","reply_lost":false,
+        "attempts":1,"failures":[]}}"#,
+    r#"{"op":"cancel","ref":6,"cancel":{"id":"a","cancelled":true,"was":"waiting"}}"#,
     r#"{"op":"problems","ref":4,"cluster":"c","problems":[{"id":"a:b","kind":"a","subject":"b","severity":"warning",
         "since":1,"title":"t","cause":"c","action":"","stderr":""}]}"#,
 ];

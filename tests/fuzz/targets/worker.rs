@@ -37,11 +37,12 @@ const FROM_WORKER: [&str; 11] = [
     r#"{"type":"failed","id":"m1","error":"busy","retry_after_ms":30000}"#,
     r#"{"type":"returned","ids":["m1"],"reply":null}"#,
 ];
-const TO_WORKER: [&str; 5] = [
+const TO_WORKER: [&str; 6] = [
     r#"{"type":"message","id":"m1","attempt":1,"life":1,"payload":"order 7","headers":{"k":"v"}}"#,
     r#"{"type":"message","id":"m1","attempt":2,"life":1,"payload_base64":"//4=","redelivered":true,"asked":true}"#,
     r#"{"type":"stop"}"#,
     r#"{"type":"cancel","id":"m1"}"#,
+    r#"{"type":"withdraw","id":"m1"}"#,
     r#"{"type":"error","error":"unknown type \"dance\""}"#,
 ];
 /// Far below the real limit, so that short inputs exceed it.

@@ -6,7 +6,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use pando_protocol::problem::Problem;
-use pando_protocol::safe_text::one_line;
+use pando_protocol::safe_text::{escape_line_ends, one_line};
 use serde::Serialize;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep};
@@ -130,7 +130,7 @@ impl Outbox {
 }
 
 async fn call(command: &[String], notice: &Notice) -> anyhow::Result<()> {
-    let json = serde_json::to_string(notice)? + "\n";
+    let json = escape_line_ends(serde_json::to_string(notice)?) + "\n";
     let mut program = Command::new(&command[0]);
     program.args(&command[1..]).env("PANDO_PROBLEM", &notice.text);
     process::run(&mut program, &json).await

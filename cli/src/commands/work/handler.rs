@@ -53,7 +53,10 @@ pub async fn run(command: &[String], delivery: &Delivery, cancellations: &Cancel
     let (reply, last_lines) = pipes.finish().await;
     match status.code() {
         None if is_cancelled() => {
-            let error = format!("it made no progress within the handling_timeout, and was killed\n{last_lines}");
+            let error = format!(
+                "it made no progress within the handling_timeout, and was killed: raise mailbox.handling_timeout, or \
+                 touch $PANDO_PROGRESS more often\n{last_lines}"
+            );
             Handled::Failed(Failure::retry(error.trim_end().to_owned()))
         }
         Some(0) => files

@@ -20,6 +20,7 @@ use tokio::time::{sleep, timeout};
 
 use super::SocketState;
 use super::asking::ask;
+use super::by_id::{cancel, status};
 use super::handover::{PausedConnection, Unanswered};
 use super::outbox::Outbox;
 use super::problems::ProblemReader;
@@ -214,6 +215,8 @@ async fn read_requests(
             Ok((_, Request::Send { messages, .. })) => messages.len(),
             // A list of problems may be large, so only a few are open at a time.
             Ok((_, Request::Problems)) => OPEN_MESSAGES / 4,
+            // A status may have 2 MiB, and a cancel takes one of the writes that all children share.
+            Ok((_, Request::Status { .. } | Request::Cancel { .. })) => OPEN_MESSAGES / 16,
             _ => 1,
         };
         let place = open_messages
@@ -233,6 +236,8 @@ async fn read_requests(
                 (reference, ask(outbox.clone(), to, queued, options).boxed())
             }
             Ok((reference, Request::Problems)) => (reference, problems.clone().read().boxed()),
+            Ok((reference, Request::Status { to, id })) => (reference, status(outbox.clone(), to, id).boxed()),
+            Ok((reference, Request::Cancel { to, id })) => (reference, cancel(outbox.clone(), to, id).boxed()),
             Err((Some(reference), error)) => (reference, std::future::ready(Err(error)).boxed()),
             Err((None, error)) => return Err(error),
         };

@@ -96,7 +96,7 @@ impl Unanswered {
 
     /// Answers each request with the error that its outcome is unknown.
     pub fn give_up(self, lines: &mut Vec<u8>) {
-        let why = "the node was upgraded during this request: the message may or may not have been sent; use an id to repeat it safely";
+        let why = "the node was upgraded during this request: it may or may not have taken effect; use an id to repeat it safely";
         for (reference, count) in self.lock().iter() {
             for _ in 0..*count {
                 Response::Error(ErrorKind::Unavailable.because(why)).write(Some(*reference), lines);

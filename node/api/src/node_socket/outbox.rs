@@ -20,6 +20,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::JoinSet;
 
 use super::SocketState;
+use super::duplicates;
 use crate::routing::changes::CHILD_RETRY_LIMIT;
 use crate::{LARGE, mismatch};
 
@@ -39,7 +40,7 @@ pub(super) struct Outbox {
     pub reply_name: NodeName,
     /// The turns to fetch a reply.
     pub fetches: Semaphore,
-    child: Path,
+    pub child: Path,
     queued_bytes: Arc<Semaphore>,
     queues: Mutex<BTreeMap<Path, MailboxQueue>>,
 }
@@ -186,7 +187,7 @@ impl Outbox {
         let written = self.write(to, std::slice::from_ref(&request)).await;
         let is_reachable = !written.as_ref().is_err_and(is_unreachable);
         match written {
-            Ok(sent) => accept_all(vec![request], &sent, Some(place)),
+            Ok(sent) => accept_all(vec![request], &sent, &BTreeSet::new(), Some(place)),
             Err(rejection) => refuse_all([request], &rejection),
         }
         is_reachable
@@ -200,7 +201,11 @@ impl Outbox {
                 continue;
             }
             match self.write(to, &part).await {
-                Ok(sent) => accept_all(part, &sent, None),
+                Ok(sent) if part.len() == 1 => accept_all(part, &sent, &BTreeSet::new(), None),
+                Ok(sent) => {
+                    let dead = duplicates::find_dead(&self.state.api, to, &sent).await;
+                    accept_all(part, &sent, &dead, None);
+                }
                 Err(rejection) if is_unreachable(&rejection) => {
                     refuse_all(part, &rejection);
                     refuse_all(parts.into_iter().flatten(), &not_tried());
@@ -283,8 +288,13 @@ fn take_mergeable(waiting: &mut VecDeque<QueuedRequest>) -> Vec<QueuedRequest> {
     waiting.drain(..count).collect()
 }
 
-/// Tells each request its part of the outcome of their write.
-fn accept_all(requests: Vec<QueuedRequest>, sent: &Sent, mut place: Option<OwnedSemaphorePermit>) {
+/// Tells each request its part of the outcome of their write. `dead` is the result of [`duplicates::find_dead`].
+fn accept_all(
+    requests: Vec<QueuedRequest>,
+    sent: &Sent,
+    dead: &BTreeSet<u64>,
+    mut place: Option<OwnedSemaphorePermit>,
+) {
     let mut index = 0;
     let mut next = sent.first;
     let mut known = sent.known.iter().peekable();
@@ -295,6 +305,7 @@ fn accept_all(requests: Vec<QueuedRequest>, sent: &Sent, mut place: Option<Owned
             if let Some(known) = known.next_if(|known| known.index == index) {
                 number = known.number;
                 accepted.duplicates += 1;
+                accepted.known_as += duplicates::state_of_one(sent, dead.contains(&number));
             } else {
                 number = next;
                 next += 1;

@@ -205,12 +205,16 @@ impl<P: Processes> Runner<P> {
                     self.processes.order(ChildOrder::Deliver(fresh));
                 }
             }
+            LeaderWord::Cancel { session: id, hands } if id == session.id => {
+                self.processes.order(ChildOrder::Cancel(id, hands));
+            }
             LeaderWord::Rules(rules) => session.mail.learn_rules(rules),
             LeaderWord::Answer { .. }
             | LeaderWord::Applied { .. }
             | LeaderWord::Over { .. }
             | LeaderWord::Desired(_)
             | LeaderWord::Lacks { .. }
+            | LeaderWord::Cancel { .. }
             | LeaderWord::Hands { .. } => {}
             LeaderWord::Part(_) | LeaderWord::Changes(_) => {} // The stream's reader has already assembled these.
             LeaderWord::Granted { .. }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pando_protocol::ids::Path;
-use pando_protocol::spec::{MailboxSpec, ProcessSpec, Ready};
+use pando_protocol::spec::{Attempts, MailboxSpec, ProcessSpec, Ready};
 use pando_protocol::worker::READY_WITHIN;
 
 /// The limits from a run's spec. The spec may change while the run goes on.
@@ -21,6 +21,10 @@ pub struct WorkerLimits {
     pub suspect_after: u32,
     /// Whether the mailbox has `max_crashes`. Only then must the cluster tell a hang from a failure.
     pub counts_crashes: bool,
+    /// The attempts that a message has.
+    pub max_attempts: Attempts,
+    /// Whether the mailbox has a `retry_delay`.
+    pub delays_retries: bool,
 }
 
 impl WorkerLimits {
@@ -33,6 +37,8 @@ impl WorkerLimits {
             is_in_pool: path.index().is_some(),
             suspect_after: mailbox.suspect_after,
             counts_crashes: mailbox.max_crashes.is_some(),
+            max_attempts: mailbox.max_attempts,
+            delays_retries: !mailbox.retry_delay.is_zero(),
         }
     }
 }

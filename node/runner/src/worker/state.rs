@@ -39,6 +39,9 @@ const QUOTED_BYTES: usize = 120;
 /// A worker that still runs this long after its socket closed is killed. The delay is needed because the socket of a
 /// dying process closes a moment before the node learns of the exit.
 const CLOSED_TIMEOUT: Duration = Duration::from_secs(1);
+/// The error of a hung message that its worker returns instead of failing it.
+const RETURNED_AFTER_HANG: &str = "it made no progress within the handling_timeout, and was cancelled: raise \
+                                   mailbox.handling_timeout, or report progress more often";
 
 /// What the node must do after a worker's line or a timeout: send reports to the cluster, and perhaps kill the worker.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -88,7 +91,7 @@ pub struct WorkerState {
     settled: VecDeque<String>,
     /// The deliveries that were not written to the worker yet, each with its arrival time.
     waiting: VecDeque<(u64, Instant, Message)>,
-    /// The `stop` and `error` lines that wait to be written to the worker.
+    /// The lines that wait to be written to the worker, apart from messages.
     lines: VecDeque<ToWorker>,
     /// For each message that the worker has started: the time at which it last reported progress, and the delivery
     /// number.
@@ -96,8 +99,10 @@ pub struct WorkerState {
     /// When the worker last wrote a line. It is `None` if the worker has said nothing since it last started a message.
     last_sign_of_life: Option<Instant>,
     extensions: Extensions,
-    /// The hung deliveries whose handlers the worker was asked to end.
+    /// The deliveries whose handlers the worker was asked to end.
     cancelled: BTreeSet<u64>,
+    /// The deliveries at the worker whose messages were cancelled by their ids.
+    withdrawn: BTreeSet<u64>,
     /// The ids of the messages that the worker has failed since its last success, up to `suspect_after`.
     failed: BTreeSet<String>,
     /// The time since which the worker has held messages without working on any.
@@ -147,6 +152,7 @@ impl WorkerState {
             last_sign_of_life: None,
             extensions: Extensions::default(),
             cancelled: BTreeSet::new(),
+            withdrawn: BTreeSet::new(),
             failed: BTreeSet::new(),
             idle_since: None,
             closed_since: None,
@@ -204,6 +210,35 @@ impl WorkerState {
         }
         self.update_idle_timer(now);
         self.update_window(now);
+    }
+
+    /// Keeps a delivery from running, as far as the worker allows, because its message was cancelled by its id. This
+    /// ignores a repeat, and a delivery that the worker does not hold.
+    pub fn withdraw(&mut self, number: u64, now: Instant, outputs: &mut Outputs) {
+        if let Ok(index) = self.waiting.binary_search_by_key(&number, |(number, ..)| *number) {
+            self.waiting.remove(index);
+            self.return_untouched(number, outputs);
+            self.update_idle_timer(now);
+            self.update_window(now);
+        } else if self.held.contains_key(&number) && self.withdrawn.insert(number) {
+            if self.extensions.withdraws
+                && let Some((id, _)) = self.numbers.iter().find(|(_, held)| **held == number)
+            {
+                self.lines.push_back(ToWorker::Withdraw { id: id.clone() });
+            }
+            self.cancel_if_withdrawn(number, now);
+        }
+    }
+
+    /// A worker expects `cancel` only for a message that it has started.
+    fn cancel_if_withdrawn(&mut self, number: u64, now: Instant) {
+        if self.extensions.cancels
+            && self.withdrawn.contains(&number)
+            && !self.cancelled.contains(&number)
+            && matches!(self.held.get(&number), Some(DeliveryStage::Started { .. }))
+        {
+            self.cancel(&[number].into(), now);
+        }
     }
 
     /// Asks the worker to stop. It gets no further messages, and its timeouts no longer apply.
@@ -369,7 +404,7 @@ impl WorkerState {
         self.decide(verdict, outputs);
     }
 
-    /// Asks the worker to end the handlers of hung messages. It is killed if one still runs after another timeout.
+    /// Asks the worker to end the handlers of these messages. It is killed if one still runs after another timeout.
     fn cancel(&mut self, deliveries: &BTreeSet<u64>, now: Instant) {
         let mut ids: Vec<_> = self
             .numbers
@@ -405,7 +440,7 @@ impl WorkerState {
                 line.write(to);
                 continue;
             }
-            let Some((number, _, message)) = self.may_give().then(|| self.waiting.pop_front()).flatten() else {
+            let Some((number, _, message)) = self.take_next() else {
                 return;
             };
             self.held.insert(number, DeliveryStage::Given);
@@ -413,6 +448,10 @@ impl WorkerState {
             let mut delivery = Delivery::new(message);
             delivery.details.asked = self.asked.contains(&number);
             delivery.handling_timeout = self.extensions.timeouts.then_some(self.limits.handling_timeout);
+            if self.extensions.limits {
+                delivery.prefetch = Some(self.limits.prefetch);
+                delivery.details.last_attempt = self.limits.max_attempts.are_spent(delivery.message.attempt);
+            }
             if delivery.key.is_some() {
                 self.keyed.insert(number);
             }
@@ -477,6 +516,19 @@ impl WorkerState {
 
     fn reports_starts(&self) -> bool {
         self.readiness.is_some_and(|readiness| readiness.starts)
+    }
+
+    /// Removes the next message for the worker from the queue. The id of a cancelled message is free at once, but a
+    /// worker tells its messages apart by their ids. So a message waits while the worker holds another with its id.
+    fn take_next(&mut self) -> Option<(u64, Instant, Message)> {
+        if !self.may_give() {
+            return None;
+        }
+        let index = self
+            .waiting
+            .iter()
+            .position(|(.., message)| !self.numbers.contains_key(&message.id))?;
+        self.waiting.remove(index)
     }
 
     fn may_give(&self) -> bool {
@@ -586,15 +638,20 @@ impl WorkerState {
     fn note_result(&mut self, id: &str, outcome: &Word, outputs: &mut Outputs) {
         match outcome {
             Word::Done { .. } | Word::DoneWith(_) => self.failed.clear(),
+            Word::RetryAfter { .. } if self.limits.delays_retries => {}
             Word::Failed { .. } | Word::RetryAfter { .. } | Word::Hung { .. } => {
                 let most = self.limits.suspect_after as usize;
-                if self.failed.len() < most {
+                let was_sick = self.failed.len() >= most;
+                if !was_sick {
                     self.failed.insert(id.to_owned());
                 }
-                while self.failed.len() >= most
-                    && let Some((number, ..)) = self.waiting.pop_front()
-                {
-                    self.return_untouched(number, outputs);
+                // The cluster knows of the sickness by now, and has chosen this worker all the same. If a delayed
+                // retry can follow, returning its messages after each failure would only slow them.
+                let keeps_messages = was_sick && self.limits.delays_retries && !self.limits.max_attempts.are_spent(1);
+                if self.failed.len() >= most && !keeps_messages {
+                    while let Some((number, ..)) = self.waiting.pop_front() {
+                        self.return_untouched(number, outputs);
+                    }
                 }
             }
             Word::Rejected { .. } | Word::Returned | Word::Untouched => {}
@@ -652,7 +709,7 @@ impl WorkerState {
             FromWorker::Started { id } if !self.numbers.contains_key(&id) && self.was_settled(&id) => {}
             FromWorker::Started { id } => {
                 let number = self.number_of(&id)?;
-                if self.start(number, now, true) {
+                if !self.cancelled.contains(&number) && self.start(number, now, true) {
                     self.last_sign_of_life = None;
                     outputs.begun.push(number);
                 }
@@ -736,6 +793,9 @@ impl WorkerState {
         self.last_progress.insert((now, number));
         self.concurrency = self.concurrency.max(self.last_progress.len());
         self.idle_since = None;
+        if begins {
+            self.cancel_if_withdrawn(number, now);
+        }
         begins
     }
 
@@ -764,17 +824,29 @@ impl WorkerState {
             }
             self.last_result = Some(now);
             self.idle_since = None;
-            let has_hung = self.cancelled.remove(&number);
+            let is_withdrawn = self.withdrawn.remove(&number);
+            let has_hung = self.cancelled.remove(&number) && !is_withdrawn;
             let word = match outcome {
                 // Drop a reply that no sender waits for, because it would only enlarge the Raft log.
                 Word::Done { reply: Some(_) } if !self.asked.contains(&number) => Word::Done { reply: None },
-                Word::Failed { error } if has_hung && self.limits.counts_crashes => Word::Hung { error: error.clone() },
+                Word::Failed { error } | Word::RetryAfter { error, .. } if has_hung && self.limits.counts_crashes => {
+                    Word::Hung { error: error.clone() }
+                }
+                // A returned message is not charged, so it could hang for ever.
+                Word::Returned if has_hung && self.limits.counts_crashes => Word::Hung {
+                    error: RETURNED_AFTER_HANG.into(),
+                },
+                Word::Returned if has_hung => Word::Failed {
+                    error: RETURNED_AFTER_HANG.into(),
+                },
                 outcome => outcome.clone(),
             };
             self.asked.remove(&number);
             self.keyed.remove(&number);
             outputs.settlements.push(Settlement { hand: number, word });
-            self.note_result(&id, outcome, outputs);
+            if !is_withdrawn {
+                self.note_result(&id, outcome, outputs);
+            }
             if self.settled.len() >= SETTLED_KNOWN.max(prefetch) {
                 self.settled.pop_front();
             }

@@ -104,6 +104,8 @@ fn limits(handling_timeout: Duration) -> WorkerLimits {
         ready_within: Some(READY_WITHIN),
         suspect_after: 5,
         counts_crashes: true,
+        max_attempts: pando_protocol::spec::Attempts::Limited(3),
+        delays_retries: false,
         is_in_pool: false,
     }
 }

@@ -12,13 +12,14 @@ use tokio::net::UnixStream;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
-    Accepted, AskOptions, ErrorKind, MAX_LINE, Request, Response, SECRET_VARIABLE, SOCKET_VARIABLE, SendError,
-    hello_line,
+    Accepted, AskOptions, ErrorKind, MAX_LINE, MAX_STATUS_LINE, Request, Response, SECRET_VARIABLE, SOCKET_VARIABLE,
+    SendError, hello_line,
 };
 use crate::types::ids::Path;
-use crate::types::mail::{NewMessage, Payload};
+use crate::types::mail::{CancelReport, NewMessage, Payload, StatusReport};
 use crate::types::problem::Problem;
 use crate::types::schedule::SendTime;
+use crate::worker::log::log;
 use crate::worker::own_key::refuse_own_key;
 
 /// A client with which a child sends messages and waits for replies, through the node on which it runs.
@@ -108,16 +109,61 @@ impl NodeClient {
         Ok(Self { lines, shared })
     }
 
-    /// Sends a message to the mailbox at a path such as `/bank/accounts`. Returns its id once it is durable.
-    pub async fn send(&self, to: &str, message: NewMessage) -> Result<String, SendError> {
-        self.send_all(to, vec![message], None)
-            .await?
-            .ids
-            .pop()
-            .ok_or_else(mismatch)
+    /// A client for tests, which needs no cluster. `answer` plays the node. Call this inside a Tokio runtime.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    ///
+    /// use pando_protocol::child::{ErrorKind, NodeClient, Request, Response, json};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() {
+    /// let node = NodeClient::answered_by(|request| match request {
+    ///     Request::Ask { message, .. } => Response::Reply { id: "#1".into(), reply: Some(message.payload) },
+    ///     _ => Response::Error(ErrorKind::Full.because("no room")),
+    /// });
+    /// let five = json(&5).unwrap();
+    /// assert_eq!(node.ask_json("/t/echo", five.clone(), Duration::from_secs(1)).await, Ok(5));
+    /// assert_eq!(node.send("/t/echo", five).await.unwrap_err().kind, ErrorKind::Full);
+    /// # }
+    /// ```
+    pub fn answered_by(mut answer: impl FnMut(Request) -> Response + Send + 'static) -> Self {
+        let (lines, mut waiting) = mpsc::unbounded_channel::<WaitingLine>();
+        // The task ends with the last clone.
+        tokio::spawn(async move {
+            while let Some(line) = waiting.recv().await {
+                let response = match Request::parse(&line.bytes) {
+                    Ok((_, request)) => answer(request),
+                    Err((_, error)) => Response::Error(error),
+                };
+                // The sender may have given up.
+                _ = line.response.send(response);
+            }
+        });
+        Self {
+            lines,
+            shared: Arc::default(),
+        }
     }
 
-    /// Sends messages now or later. All of them are accepted, or none.
+    /// Sends a message to the mailbox at a path such as `/bank/accounts`. Returns its id once it is durable.
+    ///
+    /// If the mailbox knows the id already, nothing is sent. [`Self::send_all`] shows that in its result. This method
+    /// writes a warning to the standard error if the id belongs to a dead letter.
+    pub async fn send(&self, to: &str, message: NewMessage) -> Result<String, SendError> {
+        let mut accepted = self.send_all(to, vec![message], None).await?;
+        let id = accepted.ids.pop().ok_or_else(mismatch)?;
+        if accepted.known_as.dead > 0 {
+            log(&format!(
+                "message {id} was not sent to {to}, because a dead letter has its id: redrive that letter, or purge it \
+                 and send again"
+            ));
+        }
+        Ok(id)
+    }
+
+    /// Sends messages now or later. All of them are accepted, or none. The result counts the ids that the mailbox knew
+    /// already, and says whether they belong to dead letters.
     pub async fn send_all(
         &self,
         to: &str,
@@ -176,6 +222,32 @@ impl NodeClient {
                 "the message to {to} is done, but its reply has another form: {error}"
             ))
         })
+    }
+
+    /// What has become of a message that this child's tree has sent. The state of any other message is `Unknown`. The
+    /// reply of a finished message is there only if the mailbox has `keep_results`.
+    pub async fn status(&self, to: &str, id: &str) -> Result<StatusReport, SendError> {
+        let request = Request::Status {
+            to: path(to)?,
+            id: id.into(),
+        };
+        match self.call(request).await? {
+            Response::Status(status) => Ok(*status),
+            _ => Err(mismatch()),
+        }
+    }
+
+    /// Cancels a message that this child's tree has sent. It is no error if the message has ended or is unknown, so
+    /// check [`CancelReport::cancelled`].
+    pub async fn cancel(&self, to: &str, id: &str) -> Result<CancelReport, SendError> {
+        let request = Request::Cancel {
+            to: path(to)?,
+            id: id.into(),
+        };
+        match self.call(request).await? {
+            Response::Cancel(outcome) => Ok(outcome),
+            _ => Err(mismatch()),
+        }
     }
 
     /// The name of the cluster and its problems. The spec of this child needs `reads_problems = true`.
@@ -264,7 +336,11 @@ impl ConnectionState {
         let mut reader = BufReader::new(reader);
         loop {
             let mut line = Vec::new();
-            match (&mut reader).take(MAX_LINE as u64).read_until(b'\n', &mut line).await {
+            match (&mut reader)
+                .take(MAX_STATUS_LINE as u64)
+                .read_until(b'\n', &mut line)
+                .await
+            {
                 Ok(0) => return lost("the node has closed it"),
                 Ok(_) => {}
                 Err(error) => return lost(error),
@@ -294,7 +370,7 @@ fn path(text: &str) -> Result<Path, SendError> {
 
 fn lost(why: impl Display) -> SendError {
     ErrorKind::Unavailable.because(format!(
-        "the connection to the node is lost ({why}): the message may or may not have been sent"
+        "the connection to the node is lost ({why}): the request may or may not have taken effect"
     ))
 }
 

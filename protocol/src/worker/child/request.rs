@@ -10,7 +10,7 @@ use super::{ErrorKind, SendError, encode_bytes, write_line};
 use crate::types::ids::Path;
 use crate::types::input::without_bom;
 use crate::types::keyed::{check_expiry, check_key};
-use crate::types::mail::{Headers, MAX_BATCH, NewMessage, Payload};
+use crate::types::mail::{Headers, MAX_BATCH, MAX_MESSAGE_ID, NewMessage, Payload};
 use crate::types::rejection::Rejection;
 use crate::types::schedule::{MAX_DELAY, SendTime};
 
@@ -40,6 +40,20 @@ pub enum Request {
     },
     /// Lists the problems of the cluster. The spec of the child needs `reads_problems`.
     Problems,
+    /// Reads what has become of a message that the child's tree has sent.
+    Status {
+        /// The worker or pool.
+        to: Path,
+        /// The id of the message.
+        id: String,
+    },
+    /// Cancels a message that the child's tree has sent.
+    Cancel {
+        /// The worker or pool.
+        to: Path,
+        /// The id of the message.
+        id: String,
+    },
 }
 
 /// How a sender waits for a reply.
@@ -100,6 +114,8 @@ struct RequestLine {
     timeout_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     fail_fast: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    id: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -107,6 +123,8 @@ struct RequestLine {
 enum RequestKind {
     Send,
     Ask,
+    Status,
+    Cancel,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -161,6 +179,7 @@ impl Request {
             message: None,
             timeout_ms: None,
             fail_fast: None,
+            id: None,
         };
         let mut bytes = Vec::new();
         let line = match self {
@@ -193,6 +212,14 @@ impl Request {
                 timeout_ms: Some(millis(options.timeout)),
                 fail_fast: options.fail_fast.then_some(true),
                 ..empty(RequestKind::Ask, to)
+            },
+            Self::Status { to, id } => RequestLine {
+                id: Some(id),
+                ..empty(RequestKind::Status, to)
+            },
+            Self::Cancel { to, id } => RequestLine {
+                id: Some(id),
+                ..empty(RequestKind::Cancel, to)
             },
         };
         write_line(&line, &mut bytes);
@@ -241,6 +268,7 @@ impl Request {
             message,
             timeout_ms,
             fail_fast,
+            id,
         } = serde_json::from_slice(line).map_err(bad_line)?;
         let to = to.parse::<Path>().map_err(bad_line)?;
         let when = match (delay_ms.filter(|delay| *delay > 0), at_ms) {
@@ -248,7 +276,20 @@ impl Request {
             (Some(delay), None) => Some(SendTime::After(Duration::from_millis(delay))),
             (None, time) => time.map(SendTime::At),
         };
+        let has_options = delay_ms.is_some() || at_ms.is_some() || timeout_ms.is_some() || fail_fast.is_some();
         let request = match (op, messages, message) {
+            (RequestKind::Status, None, None) if !has_options => Self::Status {
+                to,
+                id: checked_id(id)?,
+            },
+            (RequestKind::Cancel, None, None) if !has_options => Self::Cancel {
+                to,
+                id: checked_id(id)?,
+            },
+            (RequestKind::Status | RequestKind::Cancel, ..) => {
+                return Err(bad_line("status and cancel take only to and id"));
+            }
+            _ if id.is_some() => return Err(bad_line("send and ask take no id: put it into the message")),
             (RequestKind::Send, Some(messages), None) if timeout_ms.is_none() && fail_fast.is_none() => Self::Send {
                 to,
                 messages: convert_each(messages, MessageFields::decode)?,
@@ -322,6 +363,13 @@ impl MessageFields {
     }
 }
 
+fn checked_id(id: Option<String>) -> Result<String, SendError> {
+    match id {
+        Some(id) if (1..=MAX_MESSAGE_ID).contains(&id.len()) => Ok(id),
+        _ => Err(bad_line(format!("it needs an id of 1 to {MAX_MESSAGE_ID} bytes"))),
+    }
+}
+
 fn convert_each<A, B>(messages: Vec<A>, convert: fn(A) -> Result<B, String>) -> Result<Vec<B>, SendError> {
     (0..)
         .zip(messages)
@@ -378,6 +426,14 @@ mod tests {
             send(Some(SendTime::At(5))),
             send(Some(SendTime::After(options.timeout))),
             ask,
+            Request::Status {
+                to: to.clone(),
+                id: "a".into(),
+            },
+            Request::Cancel {
+                to: to.clone(),
+                id: "#1".into(),
+            },
         ] {
             assert_eq!(Request::parse(&request.clone().into_line(7).unwrap()), Ok((7, request)));
         }
@@ -405,6 +461,9 @@ mod tests {
                 r#""op":"ask","message":{"payload":""},"delay_ms":5"#,
                 "ask needs message",
             ),
+            (r#""op":"status""#, "needs an id"),
+            (r#""op":"cancel","id":"a","delay_ms":5"#, "only to and id"),
+            (r#""op":"send","messages":[],"id":"a""#, "take no id"),
             (r#""op":"tell""#, "unknown variant `tell`"),
             (many.as_str(), "10001 messages"),
         ] {

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{ErrorKind, SendError, encode_bytes, write_line};
-use crate::types::mail::{Duplicates, Payload};
+use crate::types::mail::{CancelReport, Duplicates, Payload, StatusReport};
 use crate::types::problem::Problem;
 
 /// The outcome of a request.
@@ -27,6 +27,10 @@ pub enum Response {
         /// The problems, the worst first.
         problems: Vec<Problem>,
     },
+    /// What has become of a message.
+    Status(Box<StatusReport>),
+    /// The outcome of a cancel.
+    Cancel(CancelReport),
 }
 
 /// What became of the messages of one request.
@@ -39,8 +43,8 @@ pub struct Accepted {
     /// enqueue them again.
     pub duplicates: u64,
     /// For the messages whose ids the mailbox already knew, how many of the originals are in each state, such as
-    /// waiting or done. All counts are zero if the node batched several requests and cannot split the counts among
-    /// them.
+    /// waiting or done. If the node batched several requests whose originals are in different states, it counts
+    /// only the dead letters.
     pub known_as: Duplicates,
     /// When the new messages are due, in milliseconds since the Unix epoch. It is `None` if none was scheduled.
     pub due: Option<u64>,
@@ -79,6 +83,16 @@ enum ResponseLine {
         reference: Option<u64>,
         cluster: String,
         problems: Vec<Problem>,
+    },
+    Status {
+        #[serde(rename = "ref")]
+        reference: Option<u64>,
+        status: Box<StatusReport>,
+    },
+    Cancel {
+        #[serde(rename = "ref")]
+        reference: Option<u64>,
+        cancel: CancelReport,
     },
 }
 
@@ -141,6 +155,8 @@ impl Response {
                 cluster,
                 problems,
             },
+            Self::Status(status) => ResponseLine::Status { reference, status },
+            Self::Cancel(cancel) => ResponseLine::Cancel { reference, cancel },
             Self::Error(SendError { kind, text }) => ResponseLine::Error {
                 reference,
                 kind,
@@ -206,6 +222,8 @@ impl Response {
                 cluster,
                 problems,
             } => (reference, Self::Problems { cluster, problems }),
+            ResponseLine::Status { reference, status } => (reference, Self::Status(status)),
+            ResponseLine::Cancel { reference, cancel } => (reference, Self::Cancel(cancel)),
             ResponseLine::Error { reference, kind, error } => (reference, Self::Error(kind.because(error))),
         })
     }
@@ -230,6 +248,11 @@ mod tests {
                 Some(2),
                 reply(Some(vec![0xff_u8].into())),
                 r#"{"op":"reply","ref":2,"id":"a","reply_base64":"/w=="}"#,
+            ),
+            (
+                Some(2),
+                reply(Some("\u{2028}".into())),
+                r#"{"op":"reply","ref":2,"id":"a","reply":"\u2028"}"#,
             ),
             (None, error, r#"{"op":"error","ref":null,"kind":"full","error":"why"}"#),
         ] {

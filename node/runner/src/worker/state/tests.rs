@@ -3,9 +3,12 @@
 use pando_protocol::ids::Incarnation;
 use pando_protocol::keyed::{MAX_STATE, Marks, StateChange};
 use pando_protocol::mail::{Headers, MAX_PAYLOAD, Payload};
+use pando_protocol::spec::Attempts;
 use pando_protocol::worker::READY_WITHIN;
 
 use super::*;
+
+mod cancelling;
 
 const LIMIT: Duration = Duration::from_secs(30);
 const LIMITS: WorkerLimits = WorkerLimits {
@@ -14,6 +17,8 @@ const LIMITS: WorkerLimits = WorkerLimits {
     ready_within: Some(READY_WITHIN),
     suspect_after: 5,
     counts_crashes: true,
+    max_attempts: Attempts::Limited(3),
+    delays_retries: false,
     is_in_pool: false,
 };
 
@@ -95,6 +100,7 @@ impl Scene {
             .map(|line| match ToWorker::parse(line).unwrap() {
                 ToWorker::Message(message) => message.id,
                 ToWorker::Cancel { id } => format!("cancel {id}"),
+                ToWorker::Withdraw { id } => format!("withdraw {id}"),
                 ToWorker::Stop => "stop".into(),
                 ToWorker::Error { error } => format!("error: {error}"),
             })
@@ -893,4 +899,41 @@ fn a_failing_worker_that_collects_batches_still_gets_a_whole_one() {
     assert_eq!(scene.lines(), ["m3"]);
     scene.after(BATCH_AFTER);
     assert_eq!(scene.lines(), ["m4", "m5"]);
+}
+
+#[test]
+fn with_a_retry_delay_a_sick_worker_loses_its_messages_only_once_and_never_for_a_requested_delay() {
+    for (fields, expected) in [("", vec![6, 7]), (r#","retry_after_ms":50"#, vec![])] {
+        let mut scene = ready(r#"{"type":"ready","starts":true,"prefetch":1}"#, &[]);
+        scene.state.change(WorkerLimits {
+            delays_retries: true,
+            ..LIMITS
+        });
+        let mut results = Vec::new();
+        for numbers in [1..8, 8..20] {
+            scene.hand(&Vec::from_iter(numbers));
+            while let Some(id) = scene.lines().pop() {
+                let failed = format!(r#"{{"type":"failed","id":"{id}"{fields}}}"#);
+                results.extend(scene.send(&failed).settlements);
+            }
+        }
+        results.retain(|one| one.word == Word::Untouched);
+        assert_eq!(Vec::from_iter(results.iter().map(|one| one.hand)), expected);
+    }
+}
+
+#[test]
+fn only_a_worker_that_asks_learns_the_limits_of_its_mailbox() {
+    for (limits, attempt, end) in [
+        ("true", 2, r#":30000,"prefetch":16}"#),
+        ("true", 3, r#":30000,"prefetch":16,"last_attempt":true}"#),
+        (r#"{"own":1}"#, 3, ":30000}"),
+    ] {
+        let mut scene = ready(&format!(r#"{{"type":"ready","timeouts":true,"limits":{limits}}}"#), &[]);
+        scene.state.deliver(vec![Hand { attempt, ..hand(1) }], scene.now);
+        let mut line = Vec::new();
+        scene.state.write(&mut line);
+        let line = String::from_utf8(line).unwrap();
+        assert!(line.trim_end().ends_with(end), "{line}");
+    }
 }

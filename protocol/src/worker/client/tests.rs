@@ -1,0 +1,97 @@
+//! How the library ends handlers. The tests play the node.
+
+use std::io::{BufRead, BufReader, Write};
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::sync::Barrier;
+use std::time::Duration;
+
+use crate::worker::{Failure, Incoming, Worker};
+
+struct Node(BufReader<UnixStream>);
+
+impl Node {
+    fn say(&mut self, kind: &str, ids: &[&str]) {
+        let line = |id| format!(r#"{{"type":"{kind}","id":"{id}","attempt":1,"life":1,"payload":"{id}"}}"#) + "\n";
+        let lines: String = ids.iter().map(line).collect();
+        self.0.get_mut().write_all(lines.as_bytes()).unwrap();
+    }
+
+    fn expect(&mut self, part: &str) {
+        let mut line = String::new();
+        self.0.read_line(&mut line).unwrap();
+        assert!(line.contains(part), "{line} lacks {part}");
+    }
+}
+
+/// Runs a worker in a thread of its own.
+fn start(
+    settings: fn(Worker) -> Worker,
+    handler: impl AsyncFn(&mut Incoming<String>) -> Result<String, Failure> + Send + 'static,
+) -> Node {
+    let folder = tempfile::tempdir().unwrap();
+    let socket = folder.path().join("socket");
+    let listener = UnixListener::bind(&socket).unwrap();
+    std::thread::spawn(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        runtime.unwrap().block_on(async {
+            let worker = Worker::connect_to(&socket).await?;
+            settings(worker).plain_text().serve(handler).await
+        })
+    });
+    let stream = listener.accept().unwrap().0;
+    stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+    Node(BufReader::new(stream))
+}
+
+async fn hang_unless_good(message: &mut Incoming<String>) -> Result<String, Failure> {
+    if message.body != "good" {
+        std::future::pending::<()>().await;
+    }
+    Ok("fine".into())
+}
+
+#[test]
+fn a_hung_handler_is_dropped_and_the_worker_goes_on() {
+    let mut node = start(|worker| worker, hang_unless_good);
+    node.expect(r#""cancels":true"#);
+    node.say("message", &["a", "good"]);
+    node.expect(r#""started","id":"a""#);
+    node.say("cancel", &["a"]);
+    node.expect("raise mailbox.handling_timeout, or call progress()");
+    node.expect(r#""started","id":"good""#);
+    node.expect(r#""done","id":"good","reply":"fine""#);
+}
+
+#[test]
+fn a_cancel_by_id_ends_only_its_own_handler_even_after_a_stop() {
+    let mut node = start(|worker| worker.concurrency(2).cancels_hangs(false), hang_unless_good);
+    node.expect(r#""concurrency":2,"limits":true,"withdraws":true}"#);
+    node.say("message", &["a", "b", "c"]);
+    node.expect("started");
+    node.expect("started");
+    node.say("stop", &[""]);
+    node.expect(r#""returned","id":"c""#);
+    for id in ["b", "a"] {
+        node.say("withdraw", &[id]);
+        node.expect(&format!(r#""id":"{id}","error":"it was cancelled by its id""#));
+    }
+}
+
+#[test]
+fn a_prefetched_message_never_starts_if_it_is_withdrawn_while_a_handler_blocks() {
+    static WITHDRAWN: Barrier = Barrier::new(2);
+    let mut node = start(
+        |worker| worker,
+        async |_| {
+            WITHDRAWN.wait();
+            Ok(String::new())
+        },
+    );
+    node.expect("ready");
+    node.say("message", &["a", "b"]);
+    node.expect(r#""started","id":"a""#);
+    node.say("withdraw", &["b"]);
+    WITHDRAWN.wait();
+    node.expect(r#""done","id":"a""#);
+    node.expect(r#""returned","id":"b""#);
+}
