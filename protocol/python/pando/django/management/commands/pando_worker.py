@@ -26,7 +26,7 @@ class Command(BaseCommand):
         if concurrency < 1:
             raise CommandError(f"--concurrency must be at least 1, not {concurrency}")
         if not faulthandler.is_enabled():
-            faulthandler.enable(file=2, all_threads=False)  # The dead letter of a crash then shows the line.
+            faulthandler.enable(file=2, all_threads=False)  # The log then shows the line of a crash.
         try:
             # Django keeps its cache clients in the context, and the threads must not share those that the checks have made.
             contextvars.Context().run(serve, _run_like_a_request, concurrency=concurrency)
