@@ -5,8 +5,8 @@
 //!   session ◄─ Started, Ready, Exited ───────────────┘   └── tasks of each run: output, checks, worker
 //! ```
 //!
-//! This module makes no decisions. The `session` module decides what runs and when. It queues an order here without
-//! waiting, and receives the result as an event.
+//! The `session` module decides what runs and when. It queues an order here without waiting, and receives the result as
+//! an event. `RunRules` decides the steps of each run.
 
 mod board;
 mod driver;

@@ -258,7 +258,7 @@ impl ChildDriver {
                 {
                     self.reloads.begin(path.clone(), incarnation, spec.clone());
                 }
-                self.table.adapt(incarnation, spec);
+                self.table.adapt(incarnation, spec, &mut self.outbox);
             }
             ChildOrder::Stop(incarnation) => {
                 self.reloads.cancel(incarnation);
@@ -267,6 +267,7 @@ impl ChildDriver {
             ChildOrder::Withdraw(incarnation) => self.table.withdraw(incarnation, &mut self.outbox),
             ChildOrder::Fence(scope) => self.fences.push(scope),
             ChildOrder::Deliver(deliveries) => self.table.deliver(deliveries),
+            ChildOrder::Cancel(session, deliveries) => self.table.cancel(session, deliveries),
             ChildOrder::HoldWorkers(holds) => self.table.hold_workers(holds),
             ChildOrder::Kill(incarnation) => self.table.kill(incarnation, &mut self.outbox),
             ChildOrder::Signal(incarnation, signal, reply) => {

@@ -66,6 +66,15 @@ impl Prober {
     }
 }
 
+/// A probe that has not started yet.
+#[derive(Debug)]
+pub struct ProbeRequest {
+    /// The command of the check.
+    pub command: Command,
+    /// Receives the result.
+    pub reply: oneshot::Sender<CheckResult>,
+}
+
 /// A running probe.
 pub struct Probe {
     /// The sequence number of this check command among those of its run.

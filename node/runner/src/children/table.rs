@@ -10,32 +10,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_node_guard::cgroups::Cgroups;
-use pando_node_guard::messages::EndedHow;
 use pando_node_guard::messages::{FromGuard, RunEnding, RunId, ToGuard};
-use pando_node_host::disk::Disk;
 use pando_node_host::threads::Pool;
 use pando_node_telemetry::traces::{Handling, Traces};
-use pando_protocol::cause::{Exit, ExitHow, OutOfMemory};
+use pando_protocol::cause::{Exit, ExitHow};
 use pando_protocol::ids::{Incarnation, Path, SessionId};
 use pando_protocol::mail::Hand;
 use pando_protocol::session::Observation;
-use pando_protocol::spec::{Command, OnDisconnect, ProcessSpec, Ready, Shutdown, Signal};
-use tokio::sync::{oneshot, watch};
+use pando_protocol::spec::{OnDisconnect, ProcessSpec, Signal};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
-pub use self::handover::SavedProcess;
 use super::environment::{BaseEnvironment, RunIdentity, Sockets};
 use super::guard_queue::GuardQueue;
-use super::notify::{MAX_EXTENSION, NotifySocket};
+use super::notify::NotifySocket;
 use super::oom::KernelLog;
 use super::ports::RunPorts;
-use super::probe::{CheckResult, Probe};
-use super::run::{LocalRun, MainProcess};
+use super::run::{LocalRun, NO_PROBE, RunContext, RunInput, RunOutput, RunRules, RunServices, main_id};
 use super::setup::RunSetup;
-use super::{ChildOptions, ChildrenError, Machine, RunBoard, StartedRun, Victims};
-use crate::logs::capture::{OutputPause, Pipes, capture};
+use super::{ChildOptions, ChildrenError, StartedRun, Victims};
+use crate::logs::capture::Pipes;
 use crate::logs::expiry::LOGS_KEPT_FOR;
-use crate::logs::writer::{LogSettings, LogWriter};
+use crate::logs::writer::LogWriter;
 use crate::messages::{ChildEvent, FenceScope, Reporter, RunReport, RunStart, Signalled};
 use crate::own_folder::RunFolders;
 use crate::task_streams::terminal::Terminal;
@@ -54,13 +50,9 @@ pub struct RunTable {
     /// Deletes the temporary folders of runs.
     pub folders: RunFolders,
     cgroups: Cgroups,
-    machine: Arc<dyn Machine>,
-    logs: LogWriter,
-    disk: Disk,
+    services: RunServices,
     /// When old paths were last forgotten.
     forgot_at: Instant,
-    report: Reporter,
-    board: RunBoard,
     traces: Traces,
     /// Whether reading from the workers is paused.
     holds_workers: watch::Sender<bool>,
@@ -103,13 +95,15 @@ impl RunTable {
             work: options.data.join("work"),
             folders: RunFolders::new(options.data.join("work")),
             cgroups: options.cgroups.clone(),
-            machine: options.machine.clone(),
-            logs: LogWriter::start(options.disk.clone(), options.log_file_bytes)
-                .map_err(cannot("start the thread that writes logs"))?,
-            disk: options.disk.clone(),
+            services: RunServices {
+                machine: options.machine.clone(),
+                logs: LogWriter::start(options.disk.clone(), options.log_file_bytes)
+                    .map_err(cannot("start the thread that writes logs"))?,
+                disk: options.disk.clone(),
+                report,
+                board: options.board.clone(),
+            },
             forgot_at: Instant::now(),
-            report,
-            board: options.board.clone(),
             traces: options.traces.clone(),
             holds_workers: watch::Sender::new(false),
             runs: BTreeMap::new(),
@@ -126,28 +120,29 @@ impl RunTable {
         self.runs.is_empty()
     }
 
+    fn states(&self) -> impl Iterator<Item = &RunRules> {
+        self.runs.values().map(LocalRun::state)
+    }
+
     /// The reapers of all runs.
     pub fn reapers(&self) -> Vec<u32> {
-        self.runs
-            .values()
-            .filter_map(|run| run.process.map(|process| process.reaper))
+        self.states()
+            .filter_map(RunRules::process)
+            .map(|process| process.reaper)
             .collect()
     }
 
     /// The processes that the node must kill if its guard is late. It is `None` if the runs have ended.
     pub fn victims(&self, scope: FenceScope) -> Option<Victims> {
         let started = |(incarnation, run): (&Incarnation, &LocalRun)| {
-            if run.end.is_some() {
-                return None;
-            }
             Some(StartedRun {
                 incarnation: *incarnation,
-                reaper: run.process?.reaper,
+                reaper: run.state().living_process()?.reaper,
             })
         };
         match scope {
             FenceScope::Runs(overdue) => {
-                let living = self.runs.iter().filter(|(_, run)| run.end.is_none());
+                let living = self.runs.iter().filter(|(_, run)| !run.state().has_ended());
                 let (victims, others): (Vec<_>, Vec<_>) = living.partition(|(number, _)| overdue.contains(number));
                 match victims.into_iter().map(started).collect::<Option<Vec<_>>>() {
                     Some(victims) if victims.is_empty() => None,
@@ -157,7 +152,7 @@ impl RunTable {
                 }
             }
             FenceScope::Session => {
-                let surviving = self.runs.iter().filter(|(_, run)| run.setup.survives_disconnect());
+                let surviving = self.runs.iter().filter(|(_, run)| run.setup().survives_disconnect());
                 Some(Victims::AllBut(surviving.filter_map(started).collect()))
             }
         }
@@ -170,8 +165,8 @@ impl RunTable {
 
     /// Cancels the start of a run, unless the guard has got the order.
     pub fn withdraw(&mut self, incarnation: Incarnation, outbox: &mut GuardQueue) {
-        if outbox.withdraw(RunId { incarnation, probe: 0 }) {
-            self.not_started(incarnation);
+        if outbox.withdraw(main_id(incarnation)) {
+            self.handle(incarnation, RunInput::NotStarted, outbox);
         }
     }
 
@@ -241,7 +236,7 @@ impl RunTable {
         let (secret, entry) = self
             .node_socket
             .as_ref()
-            .map(|_| self.board.secrets.issue(path, spec))
+            .map(|_| self.services.board.secrets.issue(path, spec))
             .unzip();
         let sockets = Sockets {
             node: self.node_socket.as_deref().zip(secret.as_deref()),
@@ -260,19 +255,14 @@ impl RunTable {
             .as_ref()
             .and_then(|exec| self.runs.get(&self.memory_of_paths.get(&exec.child)?.newest))
         {
-            setup.borrow_variables(&child.setup);
+            setup.borrow_variables(child.setup());
         }
-        if let Err(error) = outbox.push(&ToGuard::Start(setup.order(0, &spec.command)), ends) {
+        if let Err(error) = outbox.push(&ToGuard::Start(setup.order(NO_PROBE, &spec.command)), ends) {
             pipes.discard();
             return Err(format!("its command and environment cannot be handed over: {error}"));
         }
-        let log = Arc::new(LogSettings::of(spec));
-        let output = self.capture(
-            pipes.awaited(spec.abandon_after().is_some()),
-            path,
-            incarnation,
-            log.clone(),
-        );
+        let rules = RunRules::new(path.clone(), incarnation, Arc::clone(spec), mail.is_some());
+        let output = RunOutput::capture(pipes, &rules, &self.services);
         let worker = mail.map(|(mailbox, socket)| {
             let limits = WorkerLimits::of(path, mailbox, spec);
             let handling = Handling::new(self.traces.clone());
@@ -281,14 +271,12 @@ impl RunTable {
                 limits,
                 path,
                 incarnation,
-                self.report.clone(),
+                self.services.report.clone(),
                 self.holds_workers.subscribe(),
                 handling,
             )
         });
-        let mut run = LocalRun::new(path.clone(), Arc::clone(spec), setup, ports, notify, worker, output);
-        run.secret = entry;
-        run.log = log;
+        let run = LocalRun::new(rules, setup, ports, notify, entry, worker, output);
         self.runs.insert(incarnation, run);
         Ok(())
     }
@@ -306,13 +294,14 @@ impl RunTable {
         let pipes = pipes.stored(spec.exec.is_none());
         if let Some(size) = spec.exec.as_ref().and_then(|exec| exec.terminal) {
             let terminal = Terminal::open(size).map_err(|error| format!("cannot make a terminal for it: {error}"))?;
-            let output = self
-                .board
-                .tasks
-                .attach(path, run, abandon_after, terminal.keyboard, Some(terminal.window));
+            let output =
+                self.services
+                    .board
+                    .tasks
+                    .attach(path, run, abandon_after, terminal.keyboard, Some(terminal.window));
             return Ok((pipes.on_terminal(terminal.screen).attached(output), terminal.ends));
         }
-        let attached = self.board.tasks.open(path, run, abandon_after);
+        let attached = self.services.board.tasks.open(path, run, abandon_after);
         let (output, input) = attached.map_err(|error| format!("cannot make a pipe for its input: {error}"))?;
         ends.push(input);
         Ok((pipes.attached(output), ends))
@@ -328,73 +317,16 @@ impl RunTable {
         }
     }
 
-    fn capture(
-        &self,
-        mut pipes: Pipes,
-        path: &Path,
-        incarnation: Incarnation,
-        log: Arc<LogSettings>,
-    ) -> (oneshot::Sender<()>, OutputPause) {
-        let pause = pipes.pause_handle();
-        let (output, ended) = oneshot::channel();
-        let path = path.clone();
-        let logs = self.logs.with(log);
-        let report = self.report.clone();
-        tokio::spawn(async move {
-            let stderr = capture(pipes, path, incarnation, ended, logs).await;
-            // The send fails if the node is shutting down.
-            let _ = report.send((incarnation, RunReport::Drained(stderr)));
-        });
-        (output, pause)
-    }
-
     /// Replaces the spec of a run without restarting it. The new spec may differ only in settings that the node applies
     /// from outside the process, such as health checks.
-    pub fn adapt(&mut self, incarnation: Incarnation, spec: Arc<ProcessSpec>) {
-        let Some(run) = self.runs.get_mut(&incarnation) else {
-            return;
-        };
-        if let (Some(worker), Some(mailbox)) = (&run.worker, &spec.mailbox) {
-            worker.change(WorkerLimits::of(&run.path, mailbox, &spec));
-        }
-        let old = run.spec.checks();
-        let new = spec.checks();
-        let is_ready_new = run.spec.ready != spec.ready || old.ready != new.ready;
-        let had_liveness = run.spec.alive.is_some();
-        let had_recheck = old.ready.recheck.is_some();
-        let has_new_check = match run.ready_at {
-            None => is_ready_new && matches!(spec.ready, Ready::Exec { .. }),
-            Some(_) if is_ready_new && (had_recheck || new.ready.recheck.is_some()) => true,
-            Some(_) => run.spec.alive != spec.alive || old.alive_headers != new.alive_headers,
-        };
-        run.log.adapt(&spec);
-        run.spec = spec;
-        if has_new_check {
-            // The spec has changed the health check, so withdraw any failure that the old check has reported. Then kill
-            // the old check's command, which may hang, and start the new check.
-            if run.checks.take().is_some() && run.ready_at.is_some() {
-                let verdicts = [
-                    had_liveness.then_some(RunReport::Checked(None)),
-                    had_recheck.then_some(RunReport::Rechecked(None)),
-                ];
-                verdicts
-                    .into_iter()
-                    .flatten()
-                    .for_each(|verdict| _ = self.report.send((incarnation, verdict)));
-            }
-            _ = self.report.send((incarnation, RunReport::KillProbe));
-            run.fails_recheck = false;
-            run.start_checks(incarnation, &self.report);
-        }
+    pub fn adapt(&mut self, incarnation: Incarnation, spec: Arc<ProcessSpec>, outbox: &mut GuardQueue) {
+        self.handle(incarnation, RunInput::Adapt(spec), outbox);
     }
 
     /// The path and the spec of a run, if it has a process and is not being stopped.
     pub fn running(&self, incarnation: Incarnation) -> Option<(&Path, &Arc<ProcessSpec>)> {
-        let run = self
-            .runs
-            .get(&incarnation)
-            .filter(|run| run.process.is_some() && run.end.is_none() && !run.stopping)?;
-        Some((&run.path, &run.spec))
+        let run = self.runs.get(&incarnation)?.state();
+        run.is_running().then_some((run.path(), run.spec()))
     }
 
     fn note_end(&mut self, path: &Path, incarnation: Incarnation, spec: &ProcessSpec) {
@@ -432,8 +364,20 @@ impl RunTable {
             of_each.entry(delivery.incarnation).or_default().push(delivery);
         }
         for (incarnation, deliveries) in of_each {
-            if let Some(worker) = self.runs.get(&incarnation).and_then(|run| run.worker.as_ref()) {
+            if let Some(worker) = self.runs.get(&incarnation).and_then(LocalRun::worker) {
                 worker.deliver(deliveries);
+            }
+        }
+    }
+
+    /// Tells the workers of a session which deliveries were cancelled. Other sessions use the same numbers.
+    pub fn cancel(&self, session: SessionId, deliveries: Vec<u64>) {
+        let deliveries = Arc::<[u64]>::from(deliveries);
+        for run in self.runs.values() {
+            if let Some(worker) = run.worker()
+                && run.setup().session() == session
+            {
+                worker.cancel(deliveries.clone());
             }
         }
     }
@@ -446,52 +390,7 @@ impl RunTable {
     /// Begins to stop a run. If `most` is set, it caps the grace period before SIGKILL. A worker gets a `stop` message
     /// on its socket before the stop signal.
     pub fn stop(&mut self, incarnation: Incarnation, most: Option<Duration>, outbox: &mut GuardQueue) {
-        let Some(run) = self.runs.get_mut(&incarnation) else {
-            return;
-        };
-        // Cancel the health checks. The `sd_notify` socket stays open, because the child may still send `STOPPING=1`.
-        run.checks = None;
-        run.draining = None;
-        if run.ports.close() && most.is_none() && !run.stopping {
-            run.drain(incarnation, &self.report, &self.board);
-        }
-        run.stopping = true;
-        if run.draining.is_none() {
-            self.begin_stop(incarnation, most, outbox);
-        }
-    }
-
-    fn begin_stop(&mut self, incarnation: Incarnation, most: Option<Duration>, outbox: &mut GuardQueue) {
-        let Some(run) = self.runs.get_mut(&incarnation) else {
-            return;
-        };
-        if run.worker.is_some() && run.end.is_none() && run.spec.shutdown != Shutdown::BrutalKill {
-            run.stop_worker(most, &self.machine);
-        } else {
-            self.send_stop(incarnation, most, outbox);
-        }
-    }
-
-    fn send_stop(&mut self, incarnation: Incarnation, most: Option<Duration>, outbox: &mut GuardQueue) {
-        let Some(run) = self.runs.get_mut(&incarnation) else {
-            return;
-        };
-        let grace = match run.spec.shutdown {
-            Shutdown::BrutalKill => return self.kill(incarnation, outbox),
-            Shutdown::Grace(grace) => Some(most.map_or(grace, |most| grace.min(most))),
-            Shutdown::Infinity => most,
-        };
-        run.latest_kill = if most.is_none() {
-            grace.map(|grace| Instant::now() + grace + MAX_EXTENSION)
-        } else {
-            None
-        };
-        let signal = run.spec.stop_signal;
-        let run = RunId { incarnation, probe: 0 };
-        if outbox.withdraw(run) {
-            return self.not_started(incarnation);
-        }
-        outbox.push_small(&ToGuard::Stop { run, signal, grace });
+        self.with_run(incarnation, outbox, |run, context| run.stop(most, context));
     }
 
     /// Orders a stop of all runs, and refuses all further starts.
@@ -504,19 +403,7 @@ impl RunTable {
 
     /// Orders SIGKILL for all processes of a run.
     pub fn kill(&mut self, incarnation: Incarnation, outbox: &mut GuardQueue) {
-        if self.runs.contains_key(&incarnation) {
-            self.kill_run(RunId { incarnation, probe: 0 }, outbox);
-        }
-    }
-
-    fn kill_run(&mut self, run: RunId, outbox: &mut GuardQueue) {
-        if !outbox.withdraw(run) {
-            return outbox.push_small(&ToGuard::Kill { run });
-        }
-        match run.probe {
-            0 => self.not_started(run.incarnation),
-            _ => self.probe_ended(run, None),
-        }
+        self.handle(incarnation, RunInput::Kill, outbox);
     }
 
     /// Orders a signal to the main process. Fails if the run has no process.
@@ -526,17 +413,13 @@ impl RunTable {
         signal: Signal,
         outbox: &mut GuardQueue,
     ) -> io::Result<Signalled> {
-        let run = self.runs.get_mut(&incarnation).filter(|run| run.end.is_none());
-        let (process, run) = run.and_then(|run| Some((run.process?, run))).ok_or_else(|| {
+        let run = self.runs.get(&incarnation);
+        let process = run.and_then(|run| run.state().living_process()).ok_or_else(|| {
             io::Error::other(format!(
                 "run {incarnation} has no process here: it has not started yet, or it has ended"
             ))
         })?;
-        run.terminated_by_operator |= signal == Signal::TERM;
-        outbox.push_small(&ToGuard::Signal {
-            run: RunId { incarnation, probe: 0 },
-            signal,
-        });
+        self.handle(incarnation, RunInput::Signal(signal), outbox);
         Ok(Signalled {
             incarnation,
             pid: process.pid,
@@ -563,169 +446,47 @@ impl RunTable {
                 self.events.push_back(ChildEvent::Guard(message));
             }
             FromGuard::Overdue { run } => {
-                self.runs
-                    .entry(run.incarnation)
-                    .and_modify(LocalRun::note_stop_by_guard);
+                self.handle(run.incarnation, RunInput::Overdue, outbox);
                 self.events.push_back(ChildEvent::Guard(message));
             }
             FromGuard::Gone { session } => {
                 self.gone.insert(session);
             }
-            FromGuard::Started { run, pid, reaper } if run.probe == 0 => self.started(run.incarnation, pid, reaper),
+            FromGuard::Started { run, pid, reaper } if run.probe == NO_PROBE => {
+                self.handle(run.incarnation, RunInput::Started { pid, reaper }, outbox);
+            }
             FromGuard::Started { .. } => {}
-            FromGuard::MainEnded { run } if run.probe == 0 => self.main_ended(run.incarnation, outbox),
-            FromGuard::MainEnded { run } => self.kill_run(run, outbox),
-            FromGuard::NotStarted { run } if run.probe == 0 => self.not_started(run.incarnation),
-            FromGuard::TooLate { run } if run.probe == 0 => {
+            FromGuard::MainEnded { run } if run.probe == NO_PROBE => {
+                self.handle(run.incarnation, RunInput::MainEnded, outbox);
+            }
+            FromGuard::MainEnded { run } => outbox.push_small(&ToGuard::Kill { run }),
+            FromGuard::NotStarted { run } if run.probe == NO_PROBE => {
+                self.handle(run.incarnation, RunInput::NotStarted, outbox);
+            }
+            FromGuard::TooLate { run } if run.probe == NO_PROBE => {
                 self.events.push_back(ChildEvent::Guard(message));
-                self.not_started(run.incarnation);
+                self.handle(run.incarnation, RunInput::NotStarted, outbox);
             }
-            FromGuard::NotStarted { run } | FromGuard::TooLate { run } => self.probe_ended(run, None),
-            FromGuard::Ended { run, ending } if run.probe == 0 => self.ended(run.incarnation, ending, outbox),
-            FromGuard::Ended { run, ending } => self.probe_ended(run, Some(&ending)),
+            FromGuard::NotStarted { run } | FromGuard::TooLate { run } => self.probe_ended(run, None, outbox),
+            FromGuard::Ended { run, ending } if run.probe == NO_PROBE => {
+                self.note_oom_victims();
+                self.handle(run.incarnation, RunInput::Ended(ending), outbox);
+            }
+            FromGuard::Ended { run, ending } => self.probe_ended(run, Some(&ending), outbox),
         }
     }
 
-    fn started(&mut self, incarnation: Incarnation, pid: u32, reaper: u32) {
-        let Some(run) = self.runs.get_mut(&incarnation) else {
-            return;
-        };
-        debug_assert!(
-            run.process.is_none() && run.end.is_none(),
-            "run {incarnation} must get at most one process for each start order"
-        );
-        let at = Instant::now();
-        run.process = Some(MainProcess {
-            pid,
-            reaper,
-            started: at,
+    fn probe_ended(&mut self, id: RunId, ending: Option<&RunEnding>, outbox: &mut GuardQueue) {
+        self.with_run(id.incarnation, outbox, |run, context| {
+            run.probe_ended(id.probe, ending, context);
         });
-        // With `Ready::Started`, a run is ready as soon as it has started. A worker is the exception, because it
-        // declares on its socket when it is ready.
-        let is_ready = !run.stopping && run.worker.is_none() && run.spec.ready == Ready::Started;
-        run.ready_at = is_ready.then_some(at);
-        self.events.push_back(ChildEvent::Observed(Observation::Started {
-            path: run.path.clone(),
-            incarnation,
-            pid,
-            is_ready,
-        }));
-        run.begin_watching(incarnation, &self.report, &self.board);
-        run.start_checks(incarnation, &self.report);
-        if let (Some(worker), Ready::Started, false) = (&run.worker, &run.spec.ready, run.stopping) {
-            worker.begun();
-        }
-        self.report_worker_ready(incarnation);
-    }
-
-    /// Reports the readiness of a worker, but only after the start of its process was reported. A fast worker may
-    /// declare its readiness before the guard reports the start.
-    fn report_worker_ready(&mut self, incarnation: Incarnation) {
-        let Some(run) = self.runs.get_mut(&incarnation) else {
-            return;
-        };
-        if run.process.is_none() || run.end.is_some() || run.stopping {
-            return;
-        }
-        let Some(readiness) = run.worker_ready.take() else {
-            return;
-        };
-        let path = run.path.clone();
-        let makes_ready = run.spec.ready == Ready::Started;
-        if makes_ready && run.ready_at.is_none() {
-            self.ready(incarnation);
-        }
-        self.events.push_back(ChildEvent::Observed(Observation::WorkerReady {
-            path,
-            incarnation,
-            readiness,
-        }));
-    }
-
-    fn not_started(&mut self, incarnation: Incarnation) {
-        if let Some(run) = self.runs.remove(&incarnation) {
-            self.note_end(&run.path, incarnation, &run.spec);
-            self.events.push_back(ChildEvent::Observed(Observation::NeverStarted {
-                path: run.path,
-                incarnation,
-            }));
-        }
-    }
-
-    /// Stops the processes that have outlived the main process.
-    fn main_ended(&mut self, incarnation: Incarnation, outbox: &mut GuardQueue) {
-        let Some(run) = self.runs.get_mut(&incarnation) else {
-            return;
-        };
-        run.ports.close();
-        if run.draining.take().is_some() || !run.stopping {
-            self.begin_stop(incarnation, None, outbox);
-        }
-    }
-
-    fn ended(&mut self, incarnation: Incarnation, ending: RunEnding, outbox: &mut GuardQueue) {
-        self.note_oom_victims();
-        let Some(run) = self.runs.get_mut(&incarnation) else {
-            return;
-        };
-        run.checks = None;
-        run.output = None;
-        run.secret = None;
-        run.draining = None;
-        run.ports.close();
-        let delay = run.report_delay(&ending);
-        // A child that fails because it has filled the disk must not escalate and move before the leader knows that.
-        let has_failed = !run.stopping && matches!(ending.how, EndedHow::Code(1..));
-        if delay.is_some() || has_failed {
-            run.is_delayed = true;
-            let report = self.report.clone();
-            let disk = self.disk.clone();
-            tokio::spawn(async move {
-                match delay {
-                    Some(delay) => tokio::time::sleep(delay).await,
-                    None => disk.until_filler_is_known().await,
-                }
-                _ = report.send((incarnation, RunReport::DelayOver));
-            });
-        }
-        run.end = Some((ending, Instant::now()));
-        if let Some(worker) = &run.worker {
-            worker.ended();
-        }
-        if let Some(probe) = run.probe.as_ref().map(|probe| probe.number) {
-            self.kill_run(RunId { incarnation, probe }, outbox);
-        }
-        self.finish(incarnation);
-    }
-
-    fn probe_ended(&mut self, run: RunId, ending: Option<&RunEnding>) {
-        let Some(owner) = self.runs.get_mut(&run.incarnation) else {
-            return;
-        };
-        if let Some(probe) = owner.probe.take_if(|probe| probe.number == run.probe) {
-            // If the run is being killed because it was not ready in time, the kill also makes this health check fail.
-            // Keep the error of the previous check then, which says why the run was not ready.
-            let is_cut_short = owner.unready.is_some() && owner.probe_failure.is_some();
-            if let Some(ending) = ending {
-                let failure = probe.failure(ending);
-                if !is_cut_short {
-                    owner.probe_failure.clone_from(&failure);
-                }
-                // The send fails if the task that requested this health check was cancelled.
-                _ = probe.reply.send(failure.map_or(Ok(()), Err));
-            }
-            if let Some((command, reply)) = owner.next_probe.take() {
-                _ = self.report.send((run.incarnation, RunReport::Probe(command, reply)));
-            }
-        }
-        self.finish(run.incarnation);
     }
 
     /// Passes on the guard's reports that all processes of a session are gone. Each report is held back until the exits
     /// of that session's runs were passed on, which happens only after their output has been read.
     fn publish_gone_sessions(&mut self) {
         let runs = &self.runs;
-        let counts = |run: &LocalRun, session| run.setup.session() == session && !run.setup.survives_disconnect();
+        let counts = |run: &LocalRun, session| run.setup().session() == session && !run.setup().survives_disconnect();
         let over = |session: &SessionId| !runs.values().any(|run| counts(run, *session));
         for session in self.gone.extract_if(.., over) {
             self.events.push_back(ChildEvent::Guard(FromGuard::Gone { session }));
@@ -734,179 +495,44 @@ impl RunTable {
 
     /// Handles a report from one of the tasks of a run.
     pub fn take_report(&mut self, incarnation: Incarnation, report: RunReport, outbox: &mut GuardQueue) {
-        let Some(run) = self.runs.get_mut(&incarnation) else {
+        if !self.runs.contains_key(&incarnation) {
             return;
-        };
+        }
         match report {
-            RunReport::Ready => self.ready(incarnation),
-            RunReport::Unready(within, failure) => {
-                if run.end.is_none() && !run.stopping {
-                    run.unready = Some(within);
-                    run.probe_failure = failure.or(run.probe_failure.take());
-                    self.kill(incarnation, outbox);
-                }
-            }
-            RunReport::Checked(failure) => {
-                if run.end.is_none() && !run.stopping {
-                    let path = run.path.clone();
-                    self.events.push_back(ChildEvent::Observed(Observation::Checked {
-                        path,
-                        incarnation,
-                        failure,
-                    }));
-                }
-            }
-            RunReport::Rechecked(failure) => {
-                run.fails_recheck = failure.is_some();
-                if run.end.is_none() && !run.stopping {
-                    let path = run.path.clone();
-                    self.events.push_back(ChildEvent::Observed(Observation::Rechecked {
-                        path,
-                        incarnation,
-                        failure,
-                    }));
-                }
-            }
-            RunReport::Extend(time) => {
-                if let Some(latest) = run.latest_kill {
-                    let time = time.min(latest.saturating_duration_since(Instant::now()));
-                    outbox.push_small(&ToGuard::Extend {
-                        run: RunId { incarnation, probe: 0 },
-                        time,
-                    });
-                }
-            }
             // Nobody waits for the result of this health check any more, so do not start its command.
             RunReport::Probe(_, reply) if reply.is_closed() => {}
-            RunReport::Probe(command, reply) if run.probe.is_some() => run.next_probe = Some((command, reply)),
-            RunReport::Probe(command, reply) => self.probe(incarnation, &command, reply, outbox),
-            RunReport::KillProbe => {
-                run.next_probe = None;
-                if let Some(probe) = run.probe.as_ref().map(|probe| probe.number) {
-                    self.kill_run(RunId { incarnation, probe }, outbox);
-                }
-            }
-            RunReport::Drained(stderr) => run.stderr = Some(stderr),
-            RunReport::ConnectionsOver => {
-                if run.draining.take().is_some() {
-                    self.begin_stop(incarnation, None, outbox);
-                }
-            }
-            RunReport::DelayOver => run.is_delayed = false,
-            RunReport::WorkerReady(readiness) => {
-                run.worker_ready = Some(readiness);
-                self.report_worker_ready(incarnation);
-            }
-            RunReport::Settled(settlements) => {
-                self.events.push_back(ChildEvent::Settled {
-                    incarnation,
-                    settlements,
-                });
-            }
-            RunReport::Kill(verdict) => {
-                if run.end.is_none() && !run.stopping {
-                    tracing::warn!(path = %run.path, %incarnation, ?verdict, "a worker is killed");
-                    run.verdict = Some(verdict);
-                    self.kill(incarnation, outbox);
-                }
-            }
-            RunReport::StopSent(most) => self.send_stop(incarnation, most, outbox),
-            RunReport::Closed(remains) => run.remains = Some(remains),
+            report => self.handle(incarnation, RunInput::Report(report), outbox),
         }
-        self.finish(incarnation);
         self.publish_gone_sessions();
     }
 
-    fn ready(&mut self, incarnation: Incarnation) {
-        let Some(run) = self
-            .runs
-            .get_mut(&incarnation)
-            .filter(|run| run.end.is_none() && !run.stopping)
-        else {
-            return;
-        };
-        run.ready_at = Some(Instant::now());
-        run.start_checks(incarnation, &self.report);
-        self.events.push_back(ChildEvent::Observed(Observation::Ready {
-            path: run.path.clone(),
-            incarnation,
-        }));
+    fn handle(&mut self, incarnation: Incarnation, input: RunInput, outbox: &mut GuardQueue) {
+        self.with_run(incarnation, outbox, |run, context| run.handle(input, context));
     }
 
-    fn probe(
+    /// Lets a run act, and forgets it if it has finished. An unknown run is ignored.
+    fn with_run(
         &mut self,
         incarnation: Incarnation,
-        command: &Command,
-        reply: oneshot::Sender<CheckResult>,
         outbox: &mut GuardQueue,
+        act: impl FnOnce(&mut LocalRun, &mut RunContext<'_>),
     ) {
-        let Some(run) = self
-            .runs
-            .get_mut(&incarnation)
-            .filter(|run| run.end.is_none() && !run.stopping)
-        else {
+        let Some(run) = self.runs.get_mut(&incarnation) else {
             return;
         };
-        run.probes = run.probes.checked_add(1).unwrap_or(1);
-        let order = run.setup.order(run.probes, command);
-        let probe = Probe::new(run.probes, reply).map_err(|error| error.to_string());
-        match probe.and_then(|(probe, output)| outbox.push(&ToGuard::Start(order), output).map(|()| probe)) {
-            Ok(probe) => run.probe = Some(probe),
-            Err(why) => run.probe_failure = Some(format!("could not be started: {why}")),
+        let mut context = RunContext::new(&self.services, outbox, &mut self.events);
+        act(run, &mut context);
+        if context.is_finished()
+            && let Some(run) = self.runs.remove(&incarnation)
+        {
+            self.note_end(run.state().path(), incarnation, run.state().spec());
         }
-    }
-
-    /// Reports the exit of a run and forgets the run, if nothing of it is pending. All its processes, including a
-    /// running health check, must be gone, and its output and its worker socket must be read to the end.
-    fn finish(&mut self, incarnation: Incarnation) {
-        let Some(run) = self.runs.get(&incarnation) else { return };
-        if run.end.is_none() || run.stderr.is_none() || run.remains.is_none() || run.probe.is_some() || run.is_delayed {
-            return;
-        }
-        let Some(run) = self.runs.remove(&incarnation) else {
-            return;
-        };
-        self.note_end(&run.path, incarnation, &run.spec);
-        let (Some((ending, at)), Some(stderr)) = (run.end.clone(), run.stderr.clone()) else {
-            return;
-        };
-        let started = run.accused(&ending);
-        let age = at.elapsed();
-        let may_be_service_stop = ending.may_be_service_stop();
-        let exit = Exit {
-            ran: run.ran(&ending, at),
-            healthy: run.healthy(&ending, at),
-            out_of_memory: if run.is_oom_victim || ending.out_of_memory {
-                OutOfMemory::Yes
-            } else {
-                OutOfMemory::No
-            },
-            left_behind: ending.left_behind,
-            limit: ending.limit,
-            probe_failure: run.unready.and(run.probe_failure.clone()),
-            refused_line: run.remains.as_ref().and_then(|remains| remains.refused.clone()),
-            unstarted: run
-                .remains
-                .as_ref()
-                .map(|remains| remains.unstarted.clone())
-                .unwrap_or_default(),
-            stderr: Some(stderr),
-            how: run.how(ending),
-        };
-        self.events.push_back(ChildEvent::Exited {
-            path: run.path,
-            incarnation,
-            exit,
-            started,
-            age,
-            may_be_service_stop,
-        });
     }
 
     fn note_oom_victims(&mut self) {
         for pid in self.kernel_log.iter_mut().flat_map(KernelLog::new_victims) {
-            for run in self.runs.values_mut().filter(|run| run.end.is_none()) {
-                run.is_oom_victim |= run.process.is_some_and(|process| process.pid == pid);
+            for run in self.runs.values_mut() {
+                run.note_oom_victim(pid);
             }
         }
     }
@@ -915,6 +541,7 @@ impl RunTable {
 #[cfg(test)]
 mod tests {
     use pando_node_guard::GuardLock;
+    use pando_protocol::spec::Command;
 
     use super::*;
 
@@ -946,7 +573,7 @@ mod tests {
         let paths = |table: &RunTable| table.memory_of_paths.keys().map(Path::to_string).collect::<Vec<_>>();
         start(&mut table, "/deleted/a", 1);
         start(&mut table, "/running/a", 2);
-        table.not_started(Incarnation(1));
+        table.handle(Incarnation(1), RunInput::NotStarted, &mut GuardQueue::default());
         tokio::time::advance(LOGS_KEPT_FOR / 2).await;
         start(&mut table, "/running/b", 3);
         assert_eq!(paths(&table), ["/deleted/a", "/running/a", "/running/b"]);

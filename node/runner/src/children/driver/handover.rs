@@ -15,7 +15,8 @@ use tokio::sync::oneshot;
 
 use super::ChildDriver;
 use crate::children::guard_link::GuardLink;
-use crate::children::table::{RunTable, SavedProcess};
+use crate::children::run::SavedProcess;
+use crate::children::table::RunTable;
 use crate::children::{ChildOptions, GuardProcess, SavedGuard};
 
 /// Gets the children if they can be handed over now, and is dropped otherwise.
