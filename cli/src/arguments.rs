@@ -56,7 +56,8 @@ pub fn definition() -> Command {
 /// Runs supervision trees on a cluster, and keeps their processes running when a process, a node or the leader fails.
 ///
 /// Exit codes: 0 success; 1 the operation failed; 2 wrong usage or a bad spec file; 3 no cluster or no leader was
-/// reached; 4 the cluster refused the request. `pando ask` and `pando run` have more exit codes: see their help.
+/// reached; 4 the cluster refused the request. `pando ask`, `pando message result` and `pando run` have more exit
+/// codes: see their help.
 #[derive(Debug, Parser)]
 #[command(name = "pando", version, max_term_width = 110)]
 pub struct CommandLine {
@@ -107,6 +108,7 @@ enum TopLevelSubcommand {
     Rebalance(commands::rebalance::RebalanceCommand),
     Send(commands::send::SendCommand),
     Ask(commands::ask::AskCommand),
+    Message(commands::message::MessageCommand),
     Mailbox(commands::mailbox::MailboxCommand),
     Schedule(commands::schedule::ScheduleCommand),
     State(commands::state::StateCommand),
@@ -164,6 +166,7 @@ impl CommandLine {
             TopLevelSubcommand::Scale(subcommand) => subcommand.run(&target).await,
             TopLevelSubcommand::Send(subcommand) => subcommand.run(&target).await,
             TopLevelSubcommand::Ask(subcommand) => subcommand.run(&target).await,
+            TopLevelSubcommand::Message(subcommand) => subcommand.run(&target).await,
             TopLevelSubcommand::Mailbox(subcommand) => subcommand.run(&target).await,
             TopLevelSubcommand::Schedule(subcommand) => subcommand.run(&target).await,
             TopLevelSubcommand::State(subcommand) => subcommand.run(&target).await,
@@ -324,6 +327,11 @@ mod tests {
             "pando state delete shop/orders --yes",
             "pando state delete shop/orders alice --all",
             "pando mailbox pause",
+            "pando mailbox purge shop/orders --id 7 --last-error KeyError",
+            "pando mailbox purge shop/orders --last-error= --yes",
+            "pando dead-letters purge shop/orders --last-error= --yes",
+            "pando message cancel shop/orders",
+            "pando message result shop/orders 7 --timeout 1m",
             "pando dead-letters",
             "pando dead-letters ls",
             "pando dead-letters show shop/orders",

@@ -339,8 +339,8 @@ fn named_in_file(name: &str, environment: &Environment) -> Result<Context, Failu
 fn nothing_known(environment: &Environment) -> Failure {
     if environment.node_socket.is_some() {
         return Failure::unreached(anyhow!(
-            "no cluster is known: a child can use only `pando send` and `pando ask` through its node; for other commands, \
-             name the cluster with --endpoints HOST:PORT --identity DIR"
+            "no cluster is known: a child can use only `pando send`, `pando ask` and `pando message` through its node; \
+             for other commands, name the cluster with --endpoints HOST:PORT --identity DIR"
         ));
     }
     let file = environment

@@ -39,7 +39,16 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("Run work on request", &["run", "exec", "job", "spawn", "despawn"]),
     (
         "Work with messages",
-        &["send", "ask", "mailbox", "dead-letters", "schedule", "state", "work"],
+        &[
+            "send",
+            "ask",
+            "message",
+            "mailbox",
+            "dead-letters",
+            "schedule",
+            "state",
+            "work",
+        ],
     ),
     (
         "Manage the cluster",
@@ -48,7 +57,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("Get help", &["completions", "man", "version"]),
 ];
 
-const EXAMPLES: [(&str, &[&str]); 25] = [
+const EXAMPLES: [(&str, &[&str]); 26] = [
     ("dev", &["--nodes 3", "kill n2", "start n2"]),
     (
         "setup",
@@ -72,6 +81,14 @@ const EXAMPLES: [(&str, &[&str]); 25] = [
     ("exec", &["/shop/web -- sh"]),
     ("send", &["/shop/orders hello", "/shop/orders --lines orders.jsonl"]),
     ("ask", &["/shop/orders hello"]),
+    (
+        "message",
+        &[
+            "status /shop/orders order-7",
+            "result /shop/orders order-7 --wait",
+            "cancel /shop/orders order-7",
+        ],
+    ),
     ("mailbox", &["/shop/orders", "pause /shop/orders"]),
     ("dead-letters", &["ls /shop/orders", "redrive /shop/orders --dry-run"]),
     ("node", &["ls", "drain n2", "disk"]),

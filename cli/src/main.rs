@@ -20,6 +20,7 @@ mod differences;
 mod exit;
 mod following;
 mod help;
+mod last_errors;
 mod left_data;
 mod message_text;
 mod moving;

@@ -50,7 +50,8 @@ pub fn content(headers: &Headers, payload: &str, base64: Option<&str>, bytes: u6
     text
 }
 
-fn block(title: &str, bytes: u64, shown: &str, colour: bool) -> String {
+/// A quoted payload, reply or state below its title and its size.
+pub fn block(title: &str, bytes: u64, shown: &str, colour: bool) -> String {
     let title = format!("{title}, {}", human::count(bytes, "byte"));
     let mut text = format!("\n{}\n", Style::Dim.paint(&title, colour));
     quote(&mut text, "  ", shown);

@@ -1,9 +1,9 @@
-//! Sends the messages of `pando send` and `pando ask`. It uses the cluster's API, or inside a child the socket of the
-//! child's node.
+//! Sends, follows and cancels messages. It uses the cluster's API, or inside a child the socket of the child's node.
 
 use pando_protocol::child::{Accepted, ErrorKind, NodeClient, SendError};
 use pando_protocol::ids::Path;
-use pando_protocol::mail::{Duplicates, NewMessage, Sent};
+use pando_protocol::mail::{CancelReport, Duplicates, NewMessage, Sent, StatusReport};
+use pando_protocol::message::{Freshness, ViewAge};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::schedule::SendTime;
 
@@ -80,6 +80,30 @@ impl Sender<'_> {
                 .await?
                 .into()),
             Self::OwnNode(_) => self.send(to, vec![message], when).await,
+        }
+    }
+
+    /// The status of a message, with the age of the answer. A child's node always asks the leader, and gives no age.
+    pub async fn status(
+        self,
+        of: &Path,
+        id: &str,
+        freshness: Freshness,
+    ) -> Result<(StatusReport, Option<ViewAge>), Failure> {
+        match self {
+            Self::Cluster(connection) => {
+                let read = connection.message_status(of, id, freshness).await?;
+                Ok((read.value, Some(read.view)))
+            }
+            Self::OwnNode(node) => Ok((node.status(of.as_str(), id).await?, None)),
+        }
+    }
+
+    /// Cancels a message, unless it has ended.
+    pub async fn cancel(self, of: &Path, id: &str) -> Result<CancelReport, Failure> {
+        match self {
+            Self::Cluster(connection) => connection.cancel_message(of, id).await,
+            Self::OwnNode(node) => Ok(node.cancel(of.as_str(), id).await?),
         }
     }
 }

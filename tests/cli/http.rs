@@ -6,6 +6,7 @@ mod document;
 mod input;
 mod keys;
 mod limits;
+mod results;
 mod routes;
 mod streams;
 

@@ -96,7 +96,10 @@ const PRODUCING: [&str; 5] = [
     "ask /t/fed hello --timeout 0s",
 ];
 /// Every verb that asks no cluster, and those that need a terminal, a browser, a backup, a dead letter, a message or a state.
-const OTHERS: [&str; 16] = [
+const OTHERS: [&str; 19] = [
+    "init",
+    "context",
+    "version",
     "setup",
     "check",
     "certs renew",
@@ -114,6 +117,8 @@ const OTHERS: [&str; 16] = [
     "mailbox show-message",
     "state show",
 ];
+/// Every verb whose answer depends on who has sent a message. The tests of results try them.
+const BY_SENDER: [&str; 3] = ["message status", "message result", "message cancel"];
 /// A worker, to be added to [`TREE`].
 const FED: &str = r#"
 [[children]]
@@ -272,7 +277,12 @@ async fn every_verb_is_tried_with_the_roles_that_may_not_use_it() {
     let names = pages.map(|page| page.expect("a page").file_name().into_string().expect("a name"));
     let verbs: Vec<String> = names.map(|name| name.trim_end_matches(".1").to_owned()).collect();
     let is_leaf = |verb: &&String| !verbs.iter().any(|other| other.starts_with(&format!("{verb}-")));
-    let tried = READING.iter().chain(&CHANGING).chain(&PRODUCING).chain(&OTHERS);
+    let tried = READING
+        .iter()
+        .chain(&CHANGING)
+        .chain(&PRODUCING)
+        .chain(&BY_SENDER)
+        .chain(&OTHERS);
     let tried: Vec<String> = tried.map(|line| format!("pando-{}-", line.replace(' ', "-"))).collect();
     let missing = verbs
         .iter()

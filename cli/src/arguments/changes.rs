@@ -40,7 +40,7 @@ fn effect_of(words: &[&str]) -> Option<Effect> {
         ["job", "pause" | "resume"]
         | ["mailbox", "resume" | "retry" | "purge"]
         | ["dead-letters", "redrive" | "purge"]
-        | ["schedule", "cancel"]
+        | ["schedule" | "message", "cancel"]
         | ["state", "set" | "delete"]
         | ["node", "undrain" | "remove" | "disk"]
         | ["cluster", "transfer"]
@@ -80,6 +80,8 @@ pub struct RequestedChange {
     effect: Effect,
     /// Whether its flags keep the command from changing the cluster.
     is_harmless: bool,
+    /// Whether the command goes through the node of a child, if it runs in one.
+    works_in_child: bool,
     waits: bool,
     timeout: Option<Duration>,
 }
@@ -114,6 +116,7 @@ impl RequestedChange {
         Some(Self {
             effect,
             is_harmless,
+            works_in_child: effect == Effect::Sends || words == ["message", "cancel"],
             waits,
             timeout,
         })
@@ -121,7 +124,7 @@ impl RequestedChange {
 
     /// Names the cluster, and then runs the command.
     pub async fn run(self, target: &Target, command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
-        let uses_context = self.effect != Effect::Sends || !sender::uses_own_node(target);
+        let uses_context = !self.works_in_child || !sender::uses_own_node(target);
         if uses_context
             && !self.is_harmless
             && let Some(cluster) = context::label(target)

@@ -47,7 +47,7 @@ pub struct CertsCommand {
     /// Make a certificate for a viewer, who can look at the cluster but change nothing; repeatable
     #[arg(long = "viewer", value_name = "NAME[=DIR]", value_parser = holder)]
     viewers: Vec<Holder>,
-    /// Make a certificate for a producer, which can only send messages and ask for replies; repeatable
+    /// Make a certificate for a producer, which can only send messages, and follow or cancel its own; repeatable
     #[arg(long = "producer", value_name = "NAME[=DIR]", value_parser = holder)]
     producers: Vec<Holder>,
     #[command(flatten)]

@@ -5,6 +5,7 @@ mod rows;
 
 use std::time::Duration;
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use pando_protocol::ids::Path;
 use pando_protocol::json::DeadLetterJson;
@@ -68,7 +69,10 @@ struct DeadLetterFilter {
     /// Only dead letters that were set aside since this time: an age such as 10m, or a time in UTC such as 14:30
     #[arg(long, value_name = "TIME", value_parser = pando_protocol::timestamp::since)]
     since: Option<Duration>,
-    /// Only dead letters with this text in their reason, in an error, or in a worker's last output
+    /// Only dead letters with this text in the line that sums up their last error
+    #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
+    last_error: Option<String>,
+    /// Only dead letters with this text in their reason or any attempt, including tracebacks and a worker's last output
     #[arg(long = "error", alias = "text")]
     text: Option<String>,
     /// Only dead letters with this key
@@ -87,6 +91,7 @@ impl DeadLetterFilter {
             older_than,
             text,
             key,
+            last_error,
         } = self.clone();
         Letters {
             ids,
@@ -95,6 +100,7 @@ impl DeadLetterFilter {
             older_than,
             text,
             key,
+            last_error,
         }
     }
 

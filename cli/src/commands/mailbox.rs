@@ -9,12 +9,14 @@ mod wait;
 use anyhow::anyhow;
 use clap::{Args, Subcommand};
 use pando_protocol::ids::Path;
+use pando_protocol::mail::{MessageFilter, Purgeable};
 use pando_protocol::message::{Change, Freshness};
 
 use self::selection::FilterFlags;
 use crate::connection::{Connection, Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
+use crate::last_errors::LastErrors;
 use crate::output::{self, OutputFormat};
 use crate::{human, values};
 
@@ -51,7 +53,7 @@ struct One {
 #[derive(Debug, Subcommand)]
 enum MailboxSubcommand {
     /// Lists all mailboxes, those at and below a path, or the messages of one
-    #[command(group = clap::ArgGroup::new("listed").args(["messages", "key", "error"]).multiple(true))]
+    #[command(group = clap::ArgGroup::new("listed").args(["messages", "key", "error", "last_error"]).multiple(true))]
     Ls {
         #[command(flatten)]
         selection: MailboxSelection,
@@ -89,7 +91,7 @@ enum MailboxSubcommand {
         #[command(flatten)]
         one: One,
         /// Retry only the message with this id; repeatable
-        #[arg(long = "id", value_name = "ID", conflicts_with_all = ["key", "error"])]
+        #[arg(long = "id", value_name = "ID", conflicts_with_all = ["key", "error", "last_error"])]
         ids: Vec<String>,
         #[command(flatten)]
         which: FilterFlags,
@@ -99,7 +101,7 @@ enum MailboxSubcommand {
         #[command(flatten)]
         one: One,
         /// Delete only the waiting message with this id; repeatable
-        #[arg(long = "id", value_name = "ID", conflicts_with_all = ["key", "error"])]
+        #[arg(long = "id", value_name = "ID", conflicts_with_all = ["key", "error", "last_error"])]
         ids: Vec<String>,
         #[command(flatten)]
         which: FilterFlags,
@@ -221,6 +223,12 @@ async fn change(target: &Target, change: Change, done: String, same: String) -> 
 }
 
 async fn purge(connection: &Connection, path: Path, ids: Vec<String>, is_sure: bool) -> Result<(), Failure> {
+    connection.let_reads_wait_for_leader();
+    let errors = if ids.is_empty() {
+        LastErrors::count(connection, &path, [Purgeable::Waiting(MessageFilter::default())]).await?
+    } else {
+        LastErrors::of_waiting(connection, &path, &ids).await?
+    };
     if is_sure {
         let from = path.clone();
         let change = if ids.is_empty() {
@@ -229,12 +237,13 @@ async fn purge(connection: &Connection, path: Path, ids: Vec<String>, is_sure: b
             Change::PurgeMessages { from, ids }
         };
         let purged = connection.move_messages(change).await?;
-        return output::emit(&format!(
+        output::emit(&format!(
             "{} of {path} purged\n",
             human::count(purged, "waiting message")
-        ));
+        ))?;
+        errors.print_after(purged);
+        return Ok(());
     }
-    connection.let_reads_wait_for_leader();
     let read = connection
         .mailboxes(Some(path.clone()), Freshness::Linearizable)
         .await?;
@@ -248,7 +257,7 @@ async fn purge(connection: &Connection, path: Path, ids: Vec<String>, is_sure: b
         if ids.is_empty() { waiting } else { ids.len() as u64 },
         "waiting message",
     );
-    Err(Failure::usage(anyhow!(
+    Err(errors.add_to(Failure::usage(anyhow!(
         "this deletes {what} of {path} for good: confirm with --yes; nothing was changed"
-    )))
+    ))))
 }

@@ -25,6 +25,7 @@ pub mod kill;
 pub mod logs;
 pub mod mailbox;
 pub mod man;
+pub mod message;
 pub mod node;
 pub mod quarantine;
 pub mod rebalance;

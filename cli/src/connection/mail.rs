@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use pando_protocol::ids::Path;
 use pando_protocol::keyed::{KeyRow, KeySummary};
-use pando_protocol::mail::{DeadLetterRow, Letters, MailboxRow, MessageFilter, MessageRow, NewMessage, Sent};
+use pando_protocol::mail::{
+    CancelReport, DeadLetterRow, ErrorCounts, Letters, MailboxRow, MessageFilter, MessageRow, NewMessage, Purgeable,
+    Requester, Sent, StatusReport,
+};
 use pando_protocol::message::{Asked, Change, Found, Freshness, MailChanged, Query, Reply};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::schedule::SendTime;
@@ -123,6 +126,52 @@ impl Connection {
             .await
     }
 
+    /// What has become of a message, as far as this client may know.
+    pub async fn message_status(
+        &self,
+        of: &Path,
+        id: &str,
+        freshness: Freshness,
+    ) -> Result<Read<StatusReport>, Failure> {
+        let query = Query::MessageStatus {
+            of: of.clone(),
+            id: id.into(),
+            by: self.requester(),
+        };
+        let take = |found| match found {
+            Found::MessageStatus(status) => Some(StatusReport::new(id.into(), status)),
+            _ => None,
+        };
+        self.read(query, freshness, take).await
+    }
+
+    /// Cancels a message, unless it has ended.
+    pub async fn cancel_message(&self, of: &Path, id: &str) -> Result<CancelReport, Failure> {
+        let change = Change::CancelMessage {
+            of: of.clone(),
+            id: id.into(),
+            by: self.requester(),
+        };
+        match self.change(change).await?.mail {
+            Some(MailChanged::Cancelled(cancellation)) => Ok(CancelReport::new(id.into(), cancellation)),
+            _ => Err(mismatched_answer()),
+        }
+    }
+
+    fn requester(&self) -> Requester {
+        Requester::of_client(self.client.identity().role(), self.client.name().clone())
+    }
+
+    /// How many messages of each last error a purge would take.
+    pub async fn last_errors(&self, of: &Path, among: Purgeable) -> Result<Read<ErrorCounts>, Failure> {
+        let query = Query::LastErrors { of: of.clone(), among };
+        let take = |found| match found {
+            Found::LastErrors(counts) => Some(counts),
+            _ => None,
+        };
+        self.read(query, Freshness::Linearizable, take).await
+    }
+
     /// A page of the keys that have state or messages. It is empty if there are none after the key `after`.
     pub async fn keys(
         &self,
@@ -234,7 +283,7 @@ impl Connection {
         {
             Reply::Changed(changed) => match changed.mail {
                 Some(MailChanged::Sent(sent)) => Ok(sent),
-                Some(MailChanged::Moved(_)) | None => Err(mismatched_answer()),
+                _ => Err(mismatched_answer()),
             },
             other => Err(unexpected(&other)),
         }
@@ -262,7 +311,7 @@ impl Connection {
     pub async fn move_messages(&self, change: Change) -> Result<u64, Failure> {
         match self.change(change).await?.mail {
             Some(MailChanged::Moved(count)) => Ok(count),
-            Some(MailChanged::Sent(_)) | None => Err(mismatched_answer()),
+            _ => Err(mismatched_answer()),
         }
     }
 }

@@ -46,7 +46,7 @@ impl Role {
             Self::Node => "do everything that a node has to do",
             Self::Admin => "do everything",
             Self::Viewer => "look at the cluster and change nothing",
-            Self::Producer => "only put messages into mailboxes and ask for replies",
+            Self::Producer => "only put messages into mailboxes, and follow or cancel its own",
             Self::Operator => "read, restart, scale, drain and redrive, but not apply specs or delete anything",
         }
     }

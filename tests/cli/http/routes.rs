@@ -24,6 +24,7 @@ async fn every_documented_route_works() {
     on_demand(&curl);
     jobs(&cluster, &curl);
     super::keys::routes(&cluster, &curl);
+    super::results::routes(&cluster, &curl);
     members(&mut cluster, &curl);
     let uncalled = document::operations()
         .map(|(name, _)| name)

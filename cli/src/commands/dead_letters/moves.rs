@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::anyhow;
 use clap::Args;
 use pando_protocol::ids::Path;
-use pando_protocol::mail::Letters;
+use pando_protocol::mail::{Letters, Purgeable};
 use pando_protocol::message::{Change, Freshness};
 use pando_protocol::rejection::Rejection;
 use tokio::time::sleep;
@@ -15,9 +15,13 @@ use super::{DeadLetterFilter, all, rows};
 use crate::connection::{Connection, SomeLetters, with};
 use crate::context::Target;
 use crate::exit::Failure;
+use crate::last_errors::LastErrors;
 use crate::stderr::eprint_message;
 use crate::terminal::ProgressLine;
 use crate::{human, output, values};
+
+/// The most dead letters that one request for their errors names. That keeps it far below the size of a frame.
+const COUNTED_AT_ONCE: usize = 10_000;
 
 /// Puts dead letters back into their mailbox
 ///
@@ -94,8 +98,11 @@ impl Purge {
         let Self { which, dry_run, yes } = self;
         with(target, async |connection| {
             connection.let_reads_wait_for_leader();
+            let errors = last_errors(connection, &which).await?;
             if dry_run {
-                return show(connection, &which, "purged").await;
+                show(connection, &which, "purged").await?;
+                errors.print();
+                return Ok(());
             }
             let path = &which.path;
             if !yes {
@@ -110,10 +117,10 @@ impl Purge {
                     None => some.confirmed()?.total,
                 };
                 let what = human::count(count, "dead letter");
-                return Err(Failure::usage(anyhow!(
+                return Err(errors.add_to(Failure::usage(anyhow!(
                     "this deletes {what} of {path} for good: preview with --dry-run, or confirm with --yes; nothing \
                      was changed"
-                )));
+                ))));
             }
             let purge = |letters| Change::PurgeDead {
                 from: path.clone(),
@@ -132,10 +139,28 @@ impl Purge {
                 nothing(path)
             } else {
                 format!("{what} of {path} purged\n")
-            })
+            })?;
+            errors.print_after(moved);
+            Ok(())
         })
         .await
     }
+}
+
+async fn last_errors(connection: &Connection, which: &DeadLetterFilter) -> Result<LastErrors, Failure> {
+    if which.since.is_none() {
+        return LastErrors::count(connection, &which.path, [Purgeable::Dead(which.letters())]).await;
+    }
+    let recent = all(connection, which, false, Freshness::Linearizable)
+        .await?
+        .confirmed()?;
+    let selections = recent.chunks(COUNTED_AT_ONCE).map(|letters| {
+        Purgeable::Dead(Letters {
+            ids: letters.iter().map(|letter| format!("#{}", letter.number)).collect(),
+            ..Letters::default()
+        })
+    });
+    LastErrors::count(connection, &which.path, selections).await
 }
 
 /// Refuses an id that the mailbox does not know. A message that is not dead only gets a note, so that the same

@@ -4,11 +4,12 @@ use anyhow::anyhow;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use pando_protocol::ids::Path;
-use pando_protocol::mail::{MessageFilter, MessageState, Treatment};
+use pando_protocol::mail::{MessageFilter, MessageState, Purgeable, Treatment};
 use pando_protocol::message::{Change, Freshness};
 
 use crate::connection::Connection;
 use crate::exit::Failure;
+use crate::last_errors::LastErrors;
 use crate::{human, output};
 
 /// The most messages in one change.
@@ -20,7 +21,10 @@ pub struct FilterFlags {
     /// Only the messages with this key
     #[arg(long, requires = "path", value_parser = NonEmptyStringValueParser::new())]
     key: Option<String>,
-    /// Only the messages with this text in an error, or in a worker's last output
+    /// Only the messages with this text in the column LAST ERROR
+    #[arg(long, value_name = "TEXT", requires = "path", value_parser = NonEmptyStringValueParser::new())]
+    last_error: Option<String>,
+    /// Only the messages with this text anywhere in any attempt, including tracebacks and a worker's last output
     #[arg(long, alias = "text", value_name = "TEXT", requires = "path", value_parser = NonEmptyStringValueParser::new())]
     error: Option<String>,
 }
@@ -28,7 +32,7 @@ pub struct FilterFlags {
 impl FilterFlags {
     /// Whether one of the flags is given.
     pub fn is_given(&self) -> bool {
-        self.key.is_some() || self.error.is_some()
+        self.key.is_some() || self.last_error.is_some() || self.error.is_some()
     }
 
     /// The filter for the cluster.
@@ -36,6 +40,7 @@ impl FilterFlags {
         let mut filter = MessageFilter::default();
         filter.key = self.key;
         filter.text = self.error;
+        filter.last_error = self.last_error;
         filter
     }
 }
@@ -67,13 +72,15 @@ pub async fn retry(connection: &Connection, path: &Path, ids: Vec<String>, flags
 /// Deletes the waiting messages that match.
 pub async fn purge(connection: &Connection, path: &Path, flags: FilterFlags, is_sure: bool) -> Result<(), Failure> {
     connection.let_reads_wait_for_leader();
-    let (mut numbers, in_flight) = matching(connection, path, &flags.filter()).await?;
+    let filter = flags.filter();
+    let errors = LastErrors::count(connection, path, [Purgeable::Waiting(filter.clone())]).await?;
+    let (mut numbers, in_flight) = matching(connection, path, &filter).await?;
     let matches = numbers.len() as u64;
     if !is_sure {
         let what = human::count(matches - in_flight, "waiting message");
-        return Err(Failure::usage(anyhow!(
+        return Err(errors.add_to(Failure::usage(anyhow!(
             "this deletes {what} of {path} for good: confirm with --yes; nothing was changed"
-        )));
+        ))));
     }
     // The newest go first. Otherwise the next message of a key would be delivered between two batches.
     numbers.reverse();
@@ -85,7 +92,9 @@ pub async fn purge(connection: &Connection, path: &Path, flags: FilterFlags, is_
     output::emit(&format!(
         "{} of {path} purged{rest}\n",
         human::count(purged, "waiting message")
-    ))
+    ))?;
+    errors.print_after(purged);
+    Ok(())
 }
 
 /// The numbers of the messages that match, and how many of them are in flight.

@@ -9,6 +9,7 @@ use pando_node_host::transport::IncomingStream;
 use pando_protocol::client::identity::{self, PeerName, Role};
 use pando_protocol::handover::HandoverStep;
 use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::mail::Requester;
 use pando_protocol::message::{Call, Found, Freshness, Query, Reply};
 use pando_protocol::operation::Operation;
 use pando_protocol::rejection::Rejection;
@@ -76,6 +77,11 @@ impl Caller {
             .expect("hexadecimal digits are allowed in a name")
     }
 
+    /// The identity with which the caller reads the status of a message, or cancels one.
+    pub fn requester(&self) -> Requester {
+        Requester::of_client(self.role, self.reply_name())
+    }
+
     /// Names the caller as the author of the writes, and hides the logs of tasks from all but admins. A node passes on
     /// what it has decided itself.
     pub(crate) fn sign(&self, call: &mut Call) {
@@ -111,8 +117,12 @@ impl Caller {
             _ => return,
         };
         for write in writes {
-            // Sending causes no event, so the log is spared these bytes.
-            write.by = (!matches!(write.change.operation(), Operation::Send { .. })).then(|| self.to_string().into());
+            write.by = match write.change.operation() {
+                Operation::Send { .. } if self.role == Role::Producer => Some(self.reply_name().as_str().into()),
+                // Sending causes no event, and an admin sees all messages anyway. So the log is spared these bytes.
+                Operation::Send { .. } => None,
+                _ => Some(self.to_string().into()),
+            };
         }
     }
 }

@@ -6,7 +6,7 @@
 //! | `admin` | ask for everything |
 //! | `operator` | read, and start, stop, scale, signal and move existing members; pause and redrive |
 //! | `viewer` | read: trees, nodes, reasons, history, events, logs, mailboxes, dead letters |
-//! | `producer` | put messages into mailboxes, and wait for the replies to its own |
+//! | `producer` | put messages into mailboxes, and follow or cancel its own |
 //!
 //! Only the node that the client is connected to checks its role. If that node forwards the request, the next node sees
 //! the role `node`. Forwarding the client's role would add no safety, because a node may write anything into the log. A
@@ -15,7 +15,7 @@
 use pando_protocol::deploy::{MoveGoal, PlannedChange};
 use pando_protocol::files::FileCall;
 use pando_protocol::ids::{ClientId, NodeName, Path};
-use pando_protocol::mail::Treatment;
+use pando_protocol::mail::{Requester, Treatment};
 use pando_protocol::message::{Call, Change, Channel, Query, Write};
 use pando_protocol::operation::Operation;
 use pando_protocol::rejection::Rejection;
@@ -31,7 +31,7 @@ use crate::Caller;
 enum Access {
     /// It reads something, and changes nothing.
     Read,
-    /// It puts messages into a mailbox, or asks what became of one.
+    /// It puts messages into a mailbox, or follows or cancels one of its own.
     Produce,
     /// It changes whether or where the programs of a spec run, or delivers messages again. It loses no data.
     Operate,
@@ -69,6 +69,7 @@ impl Caller {
             return Err(TokenRefusal::Insufficient(why).into());
         }
         call.writes().iter().try_for_each(|write| self.check_senders(write))?;
+        requesters(call).try_for_each(|requester| self.check_requester(requester))?;
         let another = asks_as(call)
             .into_iter()
             .find(|name| self.role != Role::Node && **name != self.reply_name());
@@ -112,6 +113,23 @@ impl Caller {
             return Err(TokenRefusal::Insufficient(why).into());
         }
         Ok(())
+    }
+
+    /// A client may name only itself as the sender of a message, and a node only its own children.
+    fn check_requester(&self, requester: &Requester) -> Result<(), Rejection> {
+        let is_node = self.role == Role::Node;
+        let why = match requester {
+            Requester::Client(name) if !is_node && *name != self.reply_name() => {
+                format!("only {name} may follow or cancel messages under that name")
+            }
+            Requester::Child(node, _) if !is_node || *node != self.name => {
+                format!("only node {node} may follow or cancel messages for its children")
+            }
+            Requester::Operator | Requester::Client(_) | Requester::Child(..) => return Ok(()),
+        };
+        Err(Rejection::BadRequest(format!(
+            "{why}, but this request comes from {self}"
+        )))
     }
 
     fn check_role(&self, access: Access) -> Result<(), Rejection> {
@@ -177,6 +195,8 @@ fn read_path(query: &Query) -> Option<Path> {
         | Query::DeadLetter { of, .. }
         | Query::Keys { of, .. }
         | Query::Key { of, .. }
+        | Query::MessageStatus { of, .. }
+        | Query::LastErrors { of, .. }
         | Query::Asked { of, .. } => Some(of.clone()),
         Query::Diff(spec) => Some(Path::root(&spec.name)),
         Query::Specs(tree) | Query::Spec { tree, .. } => Some(Path::root(tree)),
@@ -214,9 +234,26 @@ fn changed_path(change: &Change) -> Option<Path> {
         | Operation::DeleteStates { from: path, .. }
         | Operation::SetStates { of: path, .. }
         | Operation::TreatWaiting { of: path, .. }
+        | Operation::CancelMessage { of: path, .. }
         | Operation::PurgeMessages { from: path, .. } => Some(path.clone()),
         _ => None,
     }
+}
+
+/// The identities with which the call reads the status of messages, or cancels them.
+fn requesters(call: &Call) -> impl Iterator<Item = &Requester> {
+    let reader = match call {
+        Call::Read {
+            query: Query::MessageStatus { by, .. },
+            ..
+        } => Some(by),
+        _ => None,
+    };
+    let cancellers = call.writes().iter().filter_map(|write| match &write.change {
+        Change::CancelMessage { by, .. } => Some(by),
+        _ => None,
+    });
+    cancellers.chain(reader)
 }
 
 /// The client names under which the call asks for replies.
@@ -326,8 +363,13 @@ fn access_for_call(call: &Call) -> Access {
             | Query::Key { .. }
             | Query::Scheduled { .. }
             | Query::DeadLetters { .. }
+            | Query::LastErrors { .. }
+            | Query::MessageStatus {
+                by: Requester::Operator,
+                ..
+            }
             | Query::DeadLetter { .. } => Access::Read,
-            Query::Asked { .. } => Access::Produce,
+            Query::Asked { .. } | Query::MessageStatus { .. } => Access::Produce,
             Query::NamedContent
             | Query::Tokens(_)
             | Query::AllTokens
@@ -391,8 +433,12 @@ fn access_for_change(change: &Change) -> Access {
             ..
         }
         | Operation::PurgeMessages { .. }
+        | Operation::CancelMessage {
+            by: Requester::Operator,
+            ..
+        }
         | Operation::PurgeWaiting(_) => Access::Administer,
-        Operation::Send { .. } => Access::Produce,
+        Operation::Send { .. } | Operation::CancelMessage { .. } => Access::Produce,
     }
 }
 
@@ -577,6 +623,65 @@ mod tests {
                 assert!(refused.contains("as eve with the certificate of till"), "{refused}");
             }
             assert_eq!(may(Role::Node, &call), Ok(()), "{call:?}");
+        }
+    }
+
+    #[test]
+    fn a_message_is_read_and_cancelled_only_under_the_callers_own_identity() {
+        use Role::{Admin, Node, Operator, Producer, Viewer};
+        let of: Path = "/shop/orders".parse().unwrap();
+        let client = |name: &str| Requester::Client(name.parse().unwrap());
+        let child = |node: &str| Requester::Child(node.parse().unwrap(), "/shop/web".parse().unwrap());
+        let allowed = |call: Call| {
+            let mut roles = vec![Node, Admin, Operator, Viewer, Producer];
+            roles.retain(|role| may(*role, &call).is_ok());
+            roles
+        };
+        for (by, readers, cancellers) in [
+            (
+                Requester::Operator,
+                vec![Node, Admin, Operator, Viewer],
+                vec![Node, Admin],
+            ),
+            (client("till"), vec![Node, Admin, Producer], vec![Node, Admin, Producer]),
+            (client("eve"), vec![Node], vec![Node]),
+            (child("till"), vec![Node], vec![Node]),
+            (child("n2"), vec![], vec![]),
+        ] {
+            let query = Query::MessageStatus {
+                of: of.clone(),
+                id: "a".into(),
+                by: by.clone(),
+            };
+            let freshness = Freshness::Stale;
+            assert_eq!(allowed(Call::Read { query, freshness }), readers, "{by:?}");
+            let change = Change::CancelMessage {
+                of: of.clone(),
+                id: "a".into(),
+                by: by.clone(),
+            };
+            let write = Write {
+                change,
+                ..crate::tests::write()
+            };
+            assert_eq!(allowed(Call::Writes(vec![write])), cancellers, "{by:?}");
+        }
+    }
+
+    #[test]
+    fn a_client_cannot_choose_the_sender_of_its_message() {
+        for (role, sender) in [
+            (Role::Producer, Some("till")),
+            (Role::Admin, None),
+            (Role::Node, Some("eve")),
+        ] {
+            let mut call = Call::Write(Write {
+                change: Change::send("/shop/orders".parse().unwrap(), vec![NewMessage::of("hello")], None),
+                by: Some("eve".into()),
+                ..crate::tests::write()
+            });
+            Caller::new("till".parse().unwrap(), role).sign(&mut call);
+            assert_eq!(call.writes()[0].by.as_deref(), sender, "{role:?}");
         }
     }
 

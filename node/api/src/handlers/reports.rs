@@ -140,6 +140,10 @@ pub fn find(cluster: &Cluster, query: Query) -> Result<Found, Rejection> {
             Found::Keys { keys, summary }
         }
         Query::Asked { of, number, by } => Found::Asked(mail::report::asked(cluster, &of, number, &by)?),
+        Query::MessageStatus { of, id, by } => {
+            Found::MessageStatus(mail::report::status(cluster, &of, &id, &by)?.map(Box::new))
+        }
+        Query::LastErrors { of, among } => Found::LastErrors(mail::report::last_errors(cluster, &of, &among)?),
         Query::ClusterId => Found::ClusterId(cluster.head.cluster_id),
         Query::Tokens(Some(hash)) => Found::Tokens(
             cluster
@@ -225,7 +229,11 @@ pub fn is_long(cluster: &Cluster, query: &Query) -> bool {
         | Query::Settled(path)
         | Query::Mailboxes(Some(path)) => is_searched(path) || has_many(path),
         Query::History(path) | Query::DeadLetter { of: path, .. } | Query::Asked { of: path, .. } => is_searched(path),
-        Query::Message { of, .. } | Query::Key { of, .. } => is_searched(of),
+        Query::Message { of, .. } | Query::MessageStatus { of, .. } | Query::Key { of, .. } => is_searched(of),
+        Query::LastErrors { of, .. } => {
+            let has_many = |mailbox: &mail::Mailbox| mailbox.messages.len() + mailbox.dead.len() > FEW;
+            is_searched(of) || cluster.mailbox(of).is_some_and(has_many)
+        }
         Query::Keys { of, .. } => {
             let has_many =
                 |mailbox: &mail::Mailbox| mailbox.key_summary().states as usize + mailbox.messages.len() > FEW;

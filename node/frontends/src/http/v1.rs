@@ -12,12 +12,14 @@ mod document;
 mod events;
 mod files;
 mod jobs;
+mod last_errors;
 mod logs;
 mod mailboxes;
 mod on_demand;
 mod pages;
 mod reading;
 mod request;
+mod results;
 mod scheduled;
 mod sending;
 mod specs;
@@ -76,6 +78,7 @@ fn described() -> ApiRoutes {
         jobs::routes,
         on_demand::routes,
         mailboxes::routes,
+        results::routes,
         scheduled::routes,
         sending::routes,
         specs::routes,

@@ -10,7 +10,7 @@ use maud::{Markup, html};
 use pando_node_api::{Api, Caller, Inspection};
 use pando_protocol::ids::{ClientId, NodeName, Path};
 use pando_protocol::job::JobAction;
-use pando_protocol::mail::{Leftover, Letters, Treatment};
+use pando_protocol::mail::{Leftover, Letters, Requester, Treatment};
 use pando_protocol::message::{Call, Change, Changed, Freshness, MailChanged, Write};
 use pando_protocol::rejection::Rejection;
 
@@ -36,6 +36,8 @@ pub enum PageAction {
     PurgeWaiting(Path),
     /// Retries or removes the waiting message with this number.
     Message(Path, u64, Treatment),
+    /// Cancels the message with this number.
+    CancelMessage(Path, u64),
     DeleteState(Path, String),
     Job(Path, JobAction),
 }
@@ -65,6 +67,7 @@ impl PageAction {
             "purge-waiting" => Self::PurgeWaiting(address.path()?),
             "retry-message" => Self::Message(address.path()?, address.required("number")?, Treatment::Retry),
             "remove-message" => Self::Message(address.path()?, address.required("number")?, Treatment::Purge),
+            "cancel-message" => Self::CancelMessage(address.path()?, address.required("number")?),
             "delete-state" => Self::DeleteState(address.path()?, address.key()?.into()),
             "run-job" => Self::Job(address.path()?, JobAction::Run),
             "pause-job" => Self::Job(address.path()?, JobAction::Pause),
@@ -90,6 +93,7 @@ impl PageAction {
             Self::PurgeWaiting(_) => ("purge-waiting", "Purge waiting"),
             Self::Message(_, _, Treatment::Retry) => ("retry-message", "Retry now"),
             Self::Message(_, _, Treatment::Purge) => ("remove-message", "Remove"),
+            Self::CancelMessage(..) => ("cancel-message", "Abort"),
             Self::DeleteState(..) => ("delete-state", "Delete state"),
             Self::Job(_, JobAction::Run) => ("run-job", "Run now"),
             Self::Job(_, JobAction::Pause) => ("pause-job", "Pause schedule"),
@@ -112,6 +116,7 @@ impl PageAction {
             | Self::Redrive(path)
             | Self::PurgeDead(path)
             | Self::Message(path, ..)
+            | Self::CancelMessage(path, _)
             | Self::PurgeWaiting(path) => PageAddress::at("mailbox", path),
             Self::DeleteState(path, key) => PageAddress::at("key", path).with("key", key),
         }
@@ -144,6 +149,11 @@ impl PageAction {
                 of,
                 numbers: vec![number],
                 treatment,
+            },
+            Self::CancelMessage(of, number) => Change::CancelMessage {
+                of,
+                id: format!("#{number}"),
+                by: Requester::Operator,
             },
             Self::DeleteState(from, key) => Change::DeleteStates {
                 from,
@@ -188,7 +198,7 @@ impl PageAction {
             address = address.with("spec", visit.address.text("spec"));
         }
         let mut spoken = format!("{label} {path}{node}");
-        if let Self::Message(_, number, _) = self {
+        if let Self::Message(_, number, _) | Self::CancelMessage(_, number) = self {
             address = address.with("number", number);
             spoken = format!("{label} message {number} of {path}");
         }
@@ -246,6 +256,15 @@ pub async fn submit(api: &Arc<Api>, inspection: &Inspection<'_>, visit: &PageVis
                 mail: Some(MailChanged::Moved(count)),
                 ..
             }) => moved += count,
+            Ok(Changed {
+                mail: Some(MailChanged::Cancelled(outcome)),
+                ..
+            }) if !outcome.is_cancelled() => {
+                return Err(Rejection::WrongState {
+                    path: form.path()?,
+                    why: "has not cancelled the message, because it has ended meanwhile".into(),
+                });
+            }
             Ok(_) => {}
             Err(refusal) if moved == 0 => return Err(refusal),
             Err(refusal) => {
@@ -284,6 +303,7 @@ pub fn receipt(address: &PageAddress) -> Markup {
         "resume" => "Delivery has resumed.".into(),
         "retry-message" => "The message goes to the next free worker.".into(),
         "remove-message" => "The message is removed.".into(),
+        "cancel-message" => "The message is cancelled.".into(),
         "delete-state" => "The state is deleted.".into(),
         "run-job" => "The job starts a run.".into(),
         "pause-job" => "The schedule is paused.".into(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pando_node_api::mismatch;
 use pando_protocol::json::DeadLetterJson;
-use pando_protocol::mail::{DeadLetterRow, DeathKind, Letters};
+use pando_protocol::mail::{DeadLetterRow, DeathKind, Letters, Purgeable};
 use pando_protocol::message::{Change, Found, Freshness, Query, ViewAge};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::{human, input};
@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
+use super::last_errors::LastErrorsJson;
 use super::mailboxes::{IdParams, IdsParams, PurgeParams, moved};
 use super::pages::PageParams;
 use super::reading::{StaleParams, outcome};
@@ -42,6 +43,8 @@ struct LetterParams {
     older_than: Option<String>,
     /// Only those with this text in one of their errors.
     text: Option<String>,
+    /// Only those with this text in the line that sums up their last error.
+    last_error: Option<String>,
     /// Only those with this key.
     key: Option<String>,
 }
@@ -109,6 +112,10 @@ struct MovedJson {
     count: u64,
     /// If this is not `null`, the request did not get to all of them. Repeat it with this value as `after`.
     next: Option<u64>,
+    /// The last errors of what a purge takes. It is left out if there are none, or if they were not counted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    last_errors: Option<LastErrorsJson>,
 }
 
 /// Puts dead letters back into their mailbox.
@@ -120,12 +127,13 @@ struct MovedJson {
 async fn redrive(request: ApiRequest) -> ApiResult {
     let from = request.path()?;
     let rate = request.params::<RedriveParams>()?.rate.map(NonZeroU32::get);
-    move_all(&request, rate, |letters| Change::Redrive {
+    let redriven = move_all(&request, rate, |letters| Change::Redrive {
         from: from.clone(),
         letters,
         rate,
     })
-    .await
+    .await?;
+    outcome(&redriven)
 }
 
 /// Deletes dead letters for good.
@@ -139,15 +147,18 @@ async fn purge_dead_letters(request: ApiRequest) -> ApiResult {
     if !request.params::<MoveParams>()?.dry_run {
         PurgeParams::confirm(&request, filter(&request)?.is_some())?;
     }
-    move_all(&request, None, |letters| Change::PurgeDead {
+    let among = Purgeable::Dead(filter(&request)?.unwrap_or_default());
+    let last_errors = LastErrorsJson::count(&request, among).await;
+    let purged = move_all(&request, None, |letters| Change::PurgeDead {
         from: from.clone(),
         letters,
     })
-    .await
+    .await?;
+    outcome(&MovedJson { last_errors, ..purged })
 }
 
 /// Moves the dead letters in batches, so that no entry of the log takes long.
-async fn move_all(request: &ApiRequest, rate: Option<u32>, change: impl Fn(Letters) -> Change) -> ApiResult {
+async fn move_all(request: &ApiRequest, rate: Option<u32>, change: impl Fn(Letters) -> Change) -> ApiResult<MovedJson> {
     let MoveParams { dry_run, mut after } = request.params()?;
     let filter = filter(request)?.unwrap_or_default();
     if dry_run && after > 0 {
@@ -156,9 +167,10 @@ async fn move_all(request: &ApiRequest, rate: Option<u32>, change: impl Fn(Lette
         ));
     }
     if dry_run {
-        return outcome(&MovedJson {
+        return Ok(MovedJson {
             count: matching(request, 0, 1, false).await?.1,
             next: None,
+            last_errors: None,
         });
     }
     request.caller.check_change(change(filter.clone()))?;
@@ -190,7 +202,11 @@ async fn move_all(request: &ApiRequest, rate: Option<u32>, change: impl Fn(Lette
         Err(problem) if problem.is_not_found() && count > 0 => None,
         ended => ended?,
     };
-    outcome(&MovedJson { count, next })
+    Ok(MovedJson {
+        count,
+        next,
+        last_errors: None,
+    })
 }
 
 /// Refuses a mistyped id. A known message that is not dead is left out, so that a request can be repeated.
@@ -241,6 +257,7 @@ fn filter(request: &ApiRequest) -> ApiResult<Option<Letters>> {
         worker,
         older_than,
         text,
+        last_error,
         key,
     } = request.params()?;
     let worker = parsed(worker.as_deref(), input::path)?;
@@ -252,6 +269,7 @@ fn filter(request: &ApiRequest) -> ApiResult<Option<Letters>> {
         older_than,
         text,
         key,
+        last_error,
     };
     Ok((letters != Letters::default()).then_some(letters))
 }

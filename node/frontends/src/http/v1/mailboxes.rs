@@ -2,7 +2,7 @@
 
 use pando_node_api::mismatch;
 use pando_protocol::json::MessageJson;
-use pando_protocol::mail::{MailboxRow, MessageFilter};
+use pando_protocol::mail::{MailboxRow, MessageFilter, Purgeable};
 use pando_protocol::message::{Change, Found, MailChanged, Query};
 use pando_protocol::rejection::Rejection;
 use serde::{Deserialize, Serialize};
@@ -10,6 +10,7 @@ use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
 use super::children::{ChangedJson, changed};
+use super::last_errors::LastErrorsJson;
 use super::pages::PageParams;
 use super::reading::{StaleParams, outcome, read};
 use super::request::ApiRequest;
@@ -67,6 +68,8 @@ struct FilterParams {
     key: Option<String>,
     /// Only those with this text in one of their errors.
     text: Option<String>,
+    /// Only those with this text in the line that sums up their last error.
+    last_error: Option<String>,
 }
 
 /// Lists the messages that wait or are in flight.
@@ -78,10 +81,11 @@ struct FilterParams {
 async fn list_messages(request: ApiRequest) -> ApiResult {
     let of = request.path()?;
     let page = request.params::<PageParams>()?;
-    let FilterParams { key, text } = request.params()?;
+    let FilterParams { key, text, last_error } = request.params()?;
     let mut filter = MessageFilter::default();
     filter.key = key;
     filter.text = text;
+    filter.last_error = last_error;
     let query = |after, limit, whole| Query::messages(of.clone(), filter.clone(), after, limit, whole);
     let (rows, view) = read!(request, query(page.after_number()?, page.limit()?, true), Messages);
     let mut next = rows.last().map(|row| row.number);
@@ -176,7 +180,20 @@ impl PurgeParams {
 /// How many messages or states were deleted.
 #[derive(Serialize, ToSchema)]
 pub struct PurgedJson {
-    pub count: u64,
+    count: u64,
+    /// The last errors of what a purge takes. It is left out if there are none, or if they were not counted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    last_errors: Option<LastErrorsJson>,
+}
+
+impl PurgedJson {
+    pub fn new(count: u64) -> Self {
+        Self {
+            count,
+            last_errors: None,
+        }
+    }
 }
 
 /// Deletes waiting messages for good.
@@ -189,13 +206,16 @@ async fn purge_messages(request: ApiRequest) -> ApiResult {
     let from = request.path()?;
     let ids = IdsParams::of(&request).id;
     PurgeParams::confirm(&request, !ids.is_empty())?;
+    let mut last_errors = None;
     let change = if ids.is_empty() {
+        last_errors = LastErrorsJson::count(&request, Purgeable::Waiting(MessageFilter::default())).await;
         Change::PurgeWaiting(from)
     } else {
         Change::PurgeMessages { from, ids }
     };
     outcome(&PurgedJson {
         count: moved(&request, change).await?,
+        last_errors,
     })
 }
 

@@ -9,6 +9,7 @@ use pando_protocol::health::{HealthCoverage, HealthReport, HealthScope};
 use pando_protocol::ids::Path;
 use pando_protocol::message::{Found, Freshness, Query, ViewAge};
 use pando_protocol::rejection::Rejection;
+use pando_protocol::safe_text::escape_line_ends;
 use pando_protocol::sentences::unconfirmed;
 use serde::{Deserialize, Serialize};
 use utoipa::IntoParams;
@@ -141,7 +142,7 @@ pub fn outcome(value: &impl Serialize) -> ApiResult {
 }
 
 pub fn json_line(value: &impl Serialize) -> String {
-    serde_json::to_string(value).expect("answers have only text as keys") + "\n"
+    escape_line_ends(serde_json::to_string(value).expect("answers have only text as keys")) + "\n"
 }
 
 /// A body that counts against the memory for answers until it is sent.

@@ -96,7 +96,7 @@ async fn cancel_scheduled(request: ApiRequest) -> ApiResult {
     let from = request.path()?;
     let ids = Some(IdsParams::of(&request).id).filter(|ids| !ids.is_empty());
     PurgeParams::confirm(&request, ids.is_some())?;
-    outcome(&PurgedJson {
-        count: moved(&request, Change::CancelScheduled { from, ids }).await?,
-    })
+    outcome(&PurgedJson::new(
+        moved(&request, Change::CancelScheduled { from, ids }).await?,
+    ))
 }

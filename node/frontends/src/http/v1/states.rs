@@ -87,9 +87,7 @@ async fn delete_state(request: ApiRequest) -> ApiResult {
     request.caller.check_change(change.clone())?;
     // The cluster would refuse a key without state too, but a client could not tell that from a busy key.
     existing(&request).await?;
-    outcome(&PurgedJson {
-        count: moved(&request, change).await?,
-    })
+    outcome(&PurgedJson::new(moved(&request, change).await?))
 }
 
 /// Deletes the state of several keys, or of all keys, for good. Either all are deleted or none.
@@ -105,9 +103,9 @@ async fn delete_states(request: ApiRequest) -> ApiResult {
     let from = request.path()?;
     let keys = Some(given.key).filter(|keys| !keys.is_empty());
     PurgeParams::confirm(&request, keys.is_some())?;
-    outcome(&PurgedJson {
-        count: moved(&request, Change::DeleteStates { from, keys }).await?,
-    })
+    outcome(&PurgedJson::new(
+        moved(&request, Change::DeleteStates { from, keys }).await?,
+    ))
 }
 
 /// The key that the request names, if it has state.

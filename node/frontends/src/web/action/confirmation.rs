@@ -6,7 +6,7 @@ use std::time::Duration;
 use maud::{Markup, html};
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::job::JobAction;
-use pando_protocol::mail::Treatment;
+use pando_protocol::mail::{ErrorCounts, MessageFilter, Purgeable, Treatment};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{MAX_MEMBERS, Restart};
 use pando_protocol::view::{Kind, State, TreeRow, Verdict};
@@ -65,13 +65,15 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
         summary,
         detail,
         names,
-        letters: _,
+        letters: selected,
     } = effect(&action, visit, Duration::MAX)?;
+    let errors = last_errors(&action, &selected, &visit.survey)?;
     let is_harsh = matches!(
         action,
         PageAction::Stop(_)
             | PageAction::PurgeDead(_)
             | PageAction::PurgeWaiting(_)
+            | PageAction::CancelMessage(..)
             | PageAction::DeleteState(..)
             | PageAction::Message(_, _, Treatment::Purge)
     );
@@ -89,6 +91,7 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
                     }
                 }
             }
+            (error_list(&errors))
             (hidden(address, &["do", "path", "node", "key", "workers"]))
             (hidden(address, &letters::FILTERS))
             input type="hidden" name="affected" value=(affected);
@@ -104,6 +107,29 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
         }
     };
     Ok(PageContent::new("", title, body))
+}
+
+/// Counts what a purge takes by its last error. For any other action, the counts are empty.
+fn last_errors(action: &PageAction, selected: &[u64], survey: &StateSurvey) -> Result<ErrorCounts, Rejection> {
+    let (path, among) = match action {
+        PageAction::PurgeWaiting(path) => (path, Purgeable::Waiting(MessageFilter::default())),
+        PageAction::PurgeDead(path) if !selected.is_empty() => (path, Purgeable::Dead(letters::numbered(selected))),
+        _ => return Ok(ErrorCounts::default()),
+    };
+    mail::report::last_errors(&survey.cluster, path, &among)
+}
+
+fn error_list(counts: &ErrorCounts) -> Markup {
+    html! {
+        @if !counts.errors.is_empty() {
+            p { "By last error:" }
+            ul.affected {
+                @for (error, count) in &counts.errors { li { (number(*count)) " with " (excerpt(error)) } }
+                @if counts.others > 0 { li.muted { (number(counts.others)) " with other errors" } }
+                @if counts.without_error > 0 { li.muted { (number(counts.without_error)) " without an error" } }
+            }
+        }
+    }
 }
 
 fn size_form(title: &str, size: usize, cancel: Markup, visit: &PageVisit) -> Markup {
@@ -202,6 +228,13 @@ pub fn effect(action: &PageAction, visit: &PageVisit, until: Duration) -> Result
             ..on_letters("deletes", path, until, visit)?
         },
         PageAction::Message(path, number, treatment) => on_message(path, *number, *treatment, until, survey)?,
+        PageAction::CancelMessage(path, number) => ActionEffect {
+            summary: "This cancels 1 message.".into(),
+            detail: "This cannot be undone. Its handler is ended if the worker can do that. \
+                     The message is not retried, and none of its state or follow-ups take effect."
+                .into(),
+            ..on_message(path, *number, Treatment::Purge, until, survey)?
+        },
         PageAction::DeleteState(path, key) => delete_state(path, key, survey)?,
         PageAction::PurgeWaiting(path) => ActionEffect {
             affected: survey.mailbox(path)?.waiting,

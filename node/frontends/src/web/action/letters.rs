@@ -79,7 +79,8 @@ pub fn batches(numbers: &[u64]) -> impl Iterator<Item = Letters> {
     numbers.chunks(MOVED_AT_ONCE).map(numbered)
 }
 
-fn numbered(numbers: &[u64]) -> Letters {
+/// The filter for these letters. Without numbers, it matches all letters.
+pub fn numbered(numbers: &[u64]) -> Letters {
     Letters {
         ids: numbers.iter().map(|number| format!("#{number}")).collect(),
         ..Letters::default()

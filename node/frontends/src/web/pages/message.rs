@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use pando_protocol::ids::Path;
 use pando_protocol::keyed::Marks;
-use pando_protocol::mail::{AttemptRow, Headers, Payload, Shown, Treatment};
+use pando_protocol::mail::{AttemptRow, Headers, MessageStage, MessageStatus, Payload, Requester, Shown, Treatment};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::{human, safe_text};
 use pando_supervision::mail::report;
@@ -46,6 +46,11 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
     let cluster = &visit.survey.cluster;
     let id = format!("#{}", visit.address.required::<u64>("number")?);
     let mailbox = html! { dt { "Mailbox" } dd { a href=(PageAddress::at("mailbox", &path)) { (path) } } };
+    let status = report::status(cluster, &path, &id, &Requester::Operator)?;
+    let stage = status.as_ref().map(|status| status.stage);
+    if let Some(status) = status.filter(has_result_page) {
+        return Ok(result_page(&path, &status, &mailbox));
+    }
     let Ok(mut letter) = report::dead_letter(cluster, &path, &id) else {
         let mut message = report::message(cluster, &path, &id)?;
         let marks = Marks::take_from(&mut message.headers);
@@ -54,6 +59,9 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
             div.head {
                 h1 { (title) } (badge(PageTone::Quiet, &variant_name(message.state)))
                 (buttons(&path, message.number, visit))
+                @if stage == Some(MessageStage::Running) {
+                    div.buttons { (PageAction::CancelMessage(path.clone(), message.number).button(visit)) }
+                }
             }
             div.card { dl.facts {
                 (mailbox)
@@ -89,10 +97,45 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
             (headers(&letter.headers))
         } }
         (content("Payload", &letter.payload, letter.payload_base64.as_deref(), letter.bytes))
-        @if let Some(state) = &marks.state { (key_state(state)) }
+        @if let Some(state) = &marks.state { (bytes_card("State that it met", state)) }
         (attempts(&letter.attempts, letter.attempts_left_out))
     };
     Ok(PageContent::new("Mailboxes", title, body))
+}
+
+/// Whether the message is done or cancelled, and the mailbox still has its content.
+pub fn has_result_page(status: &MessageStatus) -> bool {
+    matches!(status.stage, MessageStage::Done | MessageStage::Cancelled) && status.payload.is_some()
+}
+
+pub fn stage_badge(stage: MessageStage) -> Markup {
+    let tone = if stage == MessageStage::Done {
+        PageTone::Good
+    } else {
+        PageTone::Quiet
+    };
+    badge(tone, stage.as_str())
+}
+
+fn result_page(path: &Path, status: &MessageStatus, mailbox: &Markup) -> PageContent {
+    let title = format!("Message {}", excerpt(&status.id));
+    let body = html! {
+        div.head { h1 { (title) } (stage_badge(status.stage)) }
+        div.card { dl.facts {
+            (mailbox)
+            @if let Some(sent) = status.sent { dt { "Sent" } dd { (ago(sent)) } }
+            @if let Some(ended) = status.ended { dt { "Ended" } dd { (ago(ended)) } }
+            dt { "Attempts" } dd { (status.attempts) }
+            @if let Some(worker) = &status.worker { dt { "Worker" } dd { (member_link(worker)) } }
+            @if status.key.is_some() { dt { "Key" } dd { (keys::link(path, status.key.as_deref())) } }
+            @if status.is_reply_dropped { dt { "Reply" } dd { "It was too large to keep." } }
+            (headers(&status.headers))
+        } }
+        @if let Some(payload) = &status.payload { (bytes_card("Payload", payload)) }
+        @if let Some(reply) = &status.reply { (bytes_card("Reply", reply)) }
+        (attempts(&status.failures, 0))
+    };
+    PageContent::new("Mailboxes", title, body)
 }
 
 fn key_and_expiry(mailbox: &Path, marks: &Marks) -> Markup {
@@ -102,10 +145,9 @@ fn key_and_expiry(mailbox: &Path, marks: &Marks) -> Markup {
     }
 }
 
-fn key_state(state: &Payload) -> Markup {
-    let title = "State that it met";
-    let bytes = state.len() as u64;
-    match state.shown() {
+fn bytes_card(title: &str, payload: &Payload) -> Markup {
+    let bytes = payload.len() as u64;
+    match payload.shown() {
         Shown::Text(text) => content(title, &text, None, bytes),
         Shown::Base64(encoded) => content(title, "", Some(&encoded), bytes),
     }

@@ -3,7 +3,9 @@
 use maud::{Markup, html};
 use pando_protocol::fixed_texts::names_incarnation;
 use pando_protocol::ids::Incarnation;
+use pando_protocol::mail::Requester;
 use pando_protocol::view::Kind;
+use pando_supervision::mail::report;
 
 use super::{PageContent, PageVisit, message};
 use crate::web::address::PageAddress;
@@ -51,6 +53,16 @@ fn messages(id: &str, survey: &StateSurvey) -> impl Iterator<Item = SearchHit> {
         .iter()
         .filter(|(path, _)| survey.shows(path))
         .filter_map(move |(path, mailbox)| {
+            let what = html! { "message to " (path) };
+            if let Ok(Some(status)) = report::status(&survey.cluster, path, id, &Requester::Operator)
+                && message::has_result_page(&status)
+            {
+                return Some([
+                    message::link(path, status.number, id),
+                    what,
+                    message::stage_badge(status.stage),
+                ]);
+            }
             let number = mailbox.find(id)?;
             let (link, state) = if mailbox.dead.contains_key(&number) {
                 (message::link(path, number, id), badge(PageTone::Bad, "dead letter"))
@@ -62,7 +74,7 @@ fn messages(id: &str, survey: &StateSurvey) -> impl Iterator<Item = SearchHit> {
                 mailbox.ids.get(id)?;
                 (html! { (excerpt(id)) }, badge(PageTone::Good, "done"))
             };
-            Some([link, html! { "message to " (path) }, state])
+            Some([link, what, state])
         })
 }
 

@@ -1,0 +1,122 @@
+//! `pando message`: follows or cancels one message by its id.
+
+mod result;
+mod status_text;
+
+use anyhow::anyhow;
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, Subcommand};
+use pando_protocol::ids::Path;
+use pando_protocol::mail::ReportedState;
+use pando_protocol::safe_text::one_line;
+
+use crate::connection::Reading;
+use crate::context::Target;
+use crate::exit::Failure;
+use crate::output::{self, OutputFormat};
+use crate::sender::{Sender, with_sender};
+use crate::{human, values};
+
+/// Shows the status or the result of one message, or cancels it
+///
+/// A producer sees only its own messages, and a child only those that its tree has sent. A message that is done keeps
+/// its result only if its mailbox has the key keep_results.
+#[derive(Debug, Args)]
+pub struct MessageCommand {
+    #[command(subcommand)]
+    subcommand: MessageSubcommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum MessageSubcommand {
+    /// Shows whether a message waits, runs, is done or is dead, with its attempts and its last error
+    ///
+    /// Exits with 4 if the message is unknown.
+    Status {
+        #[command(flatten)]
+        message: NamedMessage,
+        #[command(flatten)]
+        reading: Reading,
+    },
+    Result(result::PrintResult),
+    /// Cancels a message that is scheduled, waits or runs
+    ///
+    /// The message is never retried, and none of its state or follow-ups take effect. A handler that runs is ended if
+    /// its worker can do that. Exits with 4 if the message is done, dead or unknown.
+    Cancel {
+        #[command(flatten)]
+        message: NamedMessage,
+        /// How the outcome is shown
+        #[arg(long, value_enum, default_value_t)]
+        output: OutputFormat,
+    },
+}
+
+#[derive(Debug, Args)]
+struct NamedMessage {
+    /// The worker or pool that has the mailbox
+    #[arg(value_parser = values::path)]
+    path: Path,
+    /// The id of the message; `7` also finds `#7`
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    id: String,
+}
+
+impl MessageCommand {
+    /// Reads or cancels the message.
+    pub async fn run(self, target: &Target) -> Result<(), Failure> {
+        with_sender(target, async |sender| match self.subcommand {
+            MessageSubcommand::Status { message, reading } => message.show(sender, reading).await,
+            MessageSubcommand::Result(result) => result.run(sender).await,
+            MessageSubcommand::Cancel { message, output } => message.cancel(sender, output).await,
+        })
+        .await
+    }
+}
+
+impl NamedMessage {
+    async fn show(&self, sender: Sender<'_>, reading: Reading) -> Result<(), Failure> {
+        let (status, view) = sender.status(&self.path, &self.id, reading.freshness()).await?;
+        let is_known = status.state != ReportedState::Unknown;
+        if reading.output == OutputFormat::Json {
+            output::emit_json(&status)?;
+        } else if is_known {
+            let text = status_text::describe(&self.path, &status, human::now(), output::wants_colour());
+            output::emit(&text)?;
+        }
+        if let Some(view) = view {
+            reading.judge(&view)?;
+        }
+        if is_known { Ok(()) } else { Err(self.unknown()) }
+    }
+
+    async fn cancel(&self, sender: Sender<'_>, format: OutputFormat) -> Result<(), Failure> {
+        let report = sender.cancel(&self.path, &self.id).await?;
+        if format == OutputFormat::Json {
+            output::emit_json(&report)?;
+        }
+        let subject = format!("message {} of {}", one_line(&self.id), self.path);
+        let too_late = |why| Failure::refused(anyhow!("{subject} was not cancelled, because {why}"));
+        let outcome = match report.was {
+            ReportedState::Scheduled | ReportedState::Waiting => "is cancelled, and will not run",
+            ReportedState::Running => "is cancelled; its handler may still run, but its result will be dropped",
+            ReportedState::Cancelled => "was cancelled already",
+            ReportedState::Done => return Err(too_late("it is done already")),
+            ReportedState::Dead => return Err(too_late("it is a dead letter: `pando dead-letters purge` deletes it")),
+            ReportedState::Unknown => return Err(self.unknown().context("nothing was cancelled")),
+        };
+        if format == OutputFormat::Table {
+            output::emit(&format!("{subject} {outcome}\n"))?;
+        }
+        Ok(())
+    }
+
+    fn unknown(&self) -> Failure {
+        Failure::refused(anyhow!(
+            "{} knows no message {:?}: it was never sent, belongs to another sender, was purged, or has ended and is \
+             forgotten; the key mailbox.keep_results says how long it is kept",
+            self.path,
+            self.id
+        ))
+    }
+}

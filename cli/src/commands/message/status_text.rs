@@ -1,0 +1,89 @@
+//! The status of a message, as text.
+
+use pando_protocol::ids::Path;
+use pando_protocol::mail::{Payload, Shown, StatusReport};
+use pando_protocol::safe_text::one_line;
+use pando_protocol::schedule::describe_due;
+
+use crate::output::Style;
+use crate::{human, message_text};
+
+/// Why a message that is done has no reply.
+pub const REPLY_LOST: &str = "its reply is not kept: that needs the key mailbox.keep_results, free room in the mailbox, \
+    and a reply within the size limit";
+
+/// The state of a known message, followed by its payload, its reply and its failed attempts.
+pub fn describe(mailbox: &Path, status: &StatusReport, now: u64, colour: bool) -> String {
+    let id = Style::Bold.paint(&status.id, colour);
+    let mut text = format!("message {id} of {mailbox}: {}\n", status.state.as_str());
+    if let Some(sent) = status.sent {
+        text += &format!("  sent {}", human::ago(sent, now));
+        if let Some(ended) = status.ended {
+            text += &format!(", ended {}", human::ago(ended, now));
+        }
+        text += &format!(", {}\n", human::count(status.attempts.into(), "attempt"));
+    }
+    let due = status.due.map(|due| describe_due(due, now));
+    for (name, value) in [
+        ("due", due.as_deref()),
+        ("worker", status.worker.as_ref().map(Path::as_str)),
+        ("why", status.why.as_deref()),
+        ("last error", status.last_error.as_deref()),
+        ("key", status.key.as_deref()),
+    ] {
+        if let Some(value) = value {
+            text += &format!("  {name}: {}\n", one_line(value));
+        }
+    }
+    for (name, value) in &status.headers {
+        text += &format!("  header {}: {}\n", one_line(name), one_line(value));
+    }
+    if status.reply_lost {
+        text += &format!("  {REPLY_LOST}\n");
+    }
+    text.extend(status.payload_bytes().map(|bytes| quoted("payload", &bytes, colour)));
+    text.extend(status.reply_bytes().map(|bytes| quoted("reply", &bytes, colour)));
+    if !status.failures.is_empty() {
+        text += &message_text::attempts(&status.failures, 0, now, colour);
+    }
+    text
+}
+
+fn quoted(title: &str, content: &Payload, colour: bool) -> String {
+    let bytes = content.len() as u64;
+    match content.shown() {
+        Shown::Text(text) => message_text::block(title, bytes, &text, colour),
+        Shown::Base64(text) => message_text::block(&format!("{title} as base64"), bytes, &text, colour),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pando_protocol::mail::{MessageStage, MessageStatus};
+
+    use super::*;
+
+    #[test]
+    fn the_texts_of_a_sender_and_a_worker_cannot_reach_the_terminal() {
+        let mut status = MessageStatus::new("job-7".into(), 7, MessageStage::Done);
+        status.payload = Some("a\x1b[2J".into());
+        status.reply = Some(vec![0xff].into());
+        status.last_error = Some("no\x1b[2J".into());
+        status.sent = Some(30_000);
+        status.ended = Some(40_000);
+        status.attempts = 2;
+        let report = StatusReport::new("job-7".into(), Some(Box::new(status)));
+        let expected = "\
+message job-7 of /t/w: done
+  sent 12 s ago, ended 2.0 s ago, 2 attempts
+  last error: no\u{fffd}[2J
+
+payload, 5 bytes
+  │ a\u{fffd}[2J
+
+reply as base64, 1 byte
+  │ /w==
+";
+        assert_eq!(describe(&"/t/w".parse().unwrap(), &report, 42_000, false), expected);
+    }
+}
