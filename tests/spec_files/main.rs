@@ -9,6 +9,7 @@ mod inherited;
 mod jobs;
 mod limits;
 mod mistakes;
+mod notices;
 mod policies;
 mod reading;
 mod saved_images;

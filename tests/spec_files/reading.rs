@@ -204,6 +204,8 @@ fn orders() -> ChildSpec {
         suspect_after: 6,
         max_node_losses: 3,
         hold_failed_keys: false,
+        keep_results: Duration::ZERO,
+        on_dead_letter: None,
         max_crashes: None,
     };
     let process = ProcessSpec {

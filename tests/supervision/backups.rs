@@ -33,7 +33,7 @@ fn empty_with_rules(version: u32) -> World {
     world
 }
 
-fn steps(state: &Cluster) -> Vec<RestoreAction> {
+pub fn steps(state: &Cluster) -> Vec<RestoreAction> {
     let saved = backup::portable(state.clone(), 0);
     let mut steps = vec![RestoreAction::Begin(BackupSummary {
         rules: saved.head.rules,

@@ -10,7 +10,7 @@ use pando_rules_harness::rules::sizes::{running, workers};
 use pando_rules_harness::rules::specs::{path, permanent, tree};
 use pando_rules_harness::rules::world::World;
 use pando_supervision::cluster::{Body, DownReason, Hold, Member, Node, Process, ProcessPhase, Reservation, Run};
-use pando_supervision::mail::Mailbox;
+use pando_supervision::mail::{Content, FailureRecord, KeptResult, Mailbox, Message, MessageEnd, MessageLabel, State};
 use pando_supervision::state::dependency_waits::DependencyStage;
 use pando_supervision::{Cluster, Command, Done, EventKind, RULES, Stamp, apply};
 
@@ -41,10 +41,41 @@ fn mailbox(cluster: &mut Cluster) -> &mut Mailbox {
     Arc::make_mut(&mut cluster.mail[&path("/t/p")])
 }
 
+fn content() -> Content {
+    Content::new("x".into(), MessageLabel::default(), Duration::ZERO, 0)
+}
+
 /// The invariant that must notice, and the damage.
 type Damage = (&'static str, fn(&mut Cluster));
 
 const DAMAGES: &[Damage] = &[
+    ("results use only free room", |cluster| {
+        let result = KeptResult {
+            content: content(),
+            failure_record: None,
+            end: MessageEnd::Cancelled,
+            holder: None,
+            at: Duration::ZERO,
+            wall: 0,
+        };
+        mailbox(cluster).spec.max_bytes = 1;
+        mailbox(cluster).results.insert(999, result.into());
+    }),
+    ("a cancelled message never waits or dies", |cluster| {
+        let record = FailureRecord {
+            is_cancelled: true,
+            ..FailureRecord::default()
+        };
+        let message = Message {
+            content: content(),
+            failure_record: Some(record.into()),
+            state: State::Again,
+        };
+        mailbox(cluster).take_back(999, message);
+    }),
+    ("a notice waits only for room", |cluster| {
+        mailbox(cluster).owed_notices.insert(999);
+    }),
     ("a spec is judged as a wait would", |cluster| {
         let kept = &mut cluster.spec_history[&path("/t").tree()][0];
         kept.trial.get_or_insert_default().whole_since = Some(cluster.head.now);

@@ -53,6 +53,7 @@ mod random_mail;
 mod recorded_logs;
 mod recovery;
 mod reports;
+mod results;
 mod rolling_updates;
 mod runner_plans;
 mod schedules;

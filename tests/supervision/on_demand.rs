@@ -256,7 +256,7 @@ fn a_broken_update_costs_only_the_first_temporary_child() {
     assert!(world.history("/t/s/b").is_empty());
 }
 
-fn exec(name: &str, child: &str) -> TreeSpec {
+pub fn exec(name: &str, child: &str) -> TreeSpec {
     let mut spec = task(name);
     let Work::Process(process) = &mut spec.root.children[0].work else {
         panic!("no process")

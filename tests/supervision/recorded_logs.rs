@@ -31,7 +31,7 @@ type Log = Vec<(Stamp, Command)>;
 type Story = fn() -> Log;
 
 /// What is recorded of the newest version.
-const STORIES: [(&str, Story); 22] = [
+const STORIES: [(&str, Story); 24] = [
     ("fixed_ports", crate::fixed_ports::story),
     ("good_specs", crate::good_specs::story),
     ("avoided_nodes", crate::avoided_nodes::story),
@@ -43,6 +43,8 @@ const STORIES: [(&str, Story); 22] = [
     ("drains", drains),
     ("suspects", || crate::suspects::story().sim.log),
     ("mail", mail),
+    ("results", crate::results::story),
+    ("failing_workers", crate::mail_failures::new_versions::story),
     ("schedules", crate::schedules::story),
     ("policies", policies),
     ("recovery", crate::recovery::story),

@@ -147,6 +147,7 @@ fn node(deliveries: u32) -> Node {
         lease: Duration::MAX,
         deliveries: (0..u64::from(deliveries)).map(|hand| (hand, at(hand))).collect(),
         last_delivery: deliveries.into(),
+        cancels: 0,
     };
     Node {
         address: "n:1".into(),
@@ -227,6 +228,7 @@ fn full_mailbox(deliveries: u32) -> Mailbox {
         failures: None,
         setbacks: None,
         quiet: None,
+        doubts: Default::default(),
     };
     let accusation = Accusation {
         worker: path(0),

@@ -81,6 +81,7 @@ pub fn compare(golden: &mut Golden) {
         has_crashed: true,
         is_sick: true,
         is_announced: false,
+        series: None,
         pauses: 3,
         paused_until: Some(time),
     };
@@ -545,7 +546,9 @@ fn of_disks_and_problems(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
     handovers(golden);
     super::recovery::compare(golden);
     super::deploys::compare(golden);
+    super::sickness::compare(golden);
     super::left_data::compare(golden);
+    super::results::compare(golden);
     let problem = |severity| {
         Problem::new("kind", path(), severity, "title".into())
             .because("cause")
@@ -780,7 +783,7 @@ fn of_retries_and_states(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
         line(491, |of: mail::FailureRecord| of.crashes, 300),
         line(
             492,
-            |of| if let Part::EndedId(.., key) = of { key } else { None },
+            |of| if let Part::EndedId(.., key, _) = of { key } else { None },
             Some(300),
         ),
         line(493, |of: Letters| of.key, Some(text())),

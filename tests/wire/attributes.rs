@@ -16,7 +16,7 @@ fn types_that_are_sent_or_kept_have_no_attribute_that_the_codec_cannot_carry() {
     for folder in ["protocol/src", "node/supervision/src"] {
         // The types in these places only ever become JSON.
         let is_json = |file: &PathBuf| {
-            ["types/json.rs", "worker/child", "worker/extensions.rs"]
+            ["types/json.rs", "types/json", "worker/child", "worker/extensions.rs"]
                 .iter()
                 .any(|name| file.starts_with(root.join("protocol/src").join(name)))
         };
@@ -29,6 +29,7 @@ fn types_that_are_sent_or_kept_have_no_attribute_that_the_codec_cannot_carry() {
                 "watched",
                 "culprits",
                 "again_by_attempts",
+                "prompt",
                 "expiring",
                 "by_missed",
             ]
@@ -40,8 +41,10 @@ fn types_that_are_sent_or_kept_have_no_attribute_that_the_codec_cannot_carry() {
             let text = text.replace("#[serde(skip)]\n    trial_starts: OrdMap<", "");
             // Snapshots store an unfinished restore in parts of its own.
             let text = text.replace("#[serde(skip)]\n    pub restore: Option<Arc<UnfinishedRestore>>,", "");
-            // The same holds for scheduled messages and for keys.
+            // The same holds for scheduled messages, keys, results and notices.
             let text = text.replace("#[serde(skip)]\n    pub keys: Keys,", "");
+            let text = text.replace("#[serde(skip)]\n    pub results: KeptResults,", "");
+            let text = text.replace("#[serde(skip)]\n    pub owed_notices: OrdSet<", "");
             let text = text.replace("#[serde(skip)]\n    pub ended_keys: OrdMap<", "");
             let text = text.replace("#[serde(skip)]\n    pub scheduled: ScheduledMail,", "");
             // The codec knows added fields. Their `default` is for JSON.

@@ -15,7 +15,9 @@ mod guard;
 mod handover;
 mod left_data;
 mod recovery;
+mod results;
 mod samples;
+mod sickness;
 
 use std::fmt::Debug;
 

@@ -129,6 +129,19 @@ pub fn capacity_command(cluster: &Cluster, capacities: &Capacities) -> Option<Co
     (capacity.abs_diff(cluster.mail_capacity()) > capacity / 20).then_some(Command::NoteMailCapacity(capacity))
 }
 
+/// The command that drops kept results, if they take more than the memory that the voters have to spare. They are no
+/// part of the state's [`weight`], so they give way before a write is refused.
+pub fn trim_command(cluster: &Cluster, capacities: &Capacities) -> Option<Command> {
+    let kept = cluster.result_bytes();
+    if kept <= ALWAYS_ADMITTED_BYTES {
+        return None;
+    }
+    let free = capacities.smallest(cluster).1.now.saturating_sub(weight(cluster));
+    let room = free.max(ALWAYS_ADMITTED_BYTES);
+    // A little more is dropped than necessary, so that few log entries need this command.
+    (kept > room).then_some(Command::TrimResults(room - room / 32))
+}
+
 /// Whether all messages are for keys with state, in a mailbox that holds little else. Their handlers can free memory.
 fn may_clear_state(cluster: &Cluster, to: &Path, messages: &[NewMessage], added: u64) -> bool {
     cluster.mailbox(to).is_some_and(|mailbox| {
@@ -217,6 +230,7 @@ fn growth(cluster: &Cluster, change: &Change) -> u64 {
         | Operation::Redrive { .. }
         | Operation::PurgeDead { .. }
         | Operation::CancelScheduled { .. }
+        | Operation::CancelMessage { .. }
         | Operation::TreatWaiting { .. }
         | Operation::PurgeMessages { .. }
         | Operation::DeleteStates { .. }
@@ -291,14 +305,17 @@ mod tests {
         )
     }
 
-    #[test]
-    fn a_full_voter_refuses_new_messages_but_not_those_that_are_in_already() {
+    /// A cluster with the mailbox `/t/w`, after these writes.
+    fn after(writes: Vec<Write>) -> Cluster {
         let command = spec::Command {
             program: "true".into(),
             args: Vec::new(),
         };
         let work = Work::Process(Arc::new(ProcessSpec {
-            mailbox: Some(MailboxSpec::default()),
+            mailbox: Some(MailboxSpec {
+                keep_results: Duration::from_secs(60),
+                ..MailboxSpec::default()
+            }),
             ..ProcessSpec::new(command)
         }));
         let child = ChildSpec {
@@ -317,12 +334,8 @@ mod tests {
         };
         let tree = write(1, Change::Apply(TreeSpec::new("t".parse().unwrap(), root)));
         let mut cluster = Cluster::default();
-        for command in [
-            Command::RaiseRules(RULES),
-            Command::Write(tree),
-            Command::Write(send(2, None)),
-            Command::Write(send(3, Some("a"))),
-        ] {
+        let first = [Command::RaiseRules(RULES), Command::Write(tree)];
+        for command in first.into_iter().chain(writes.into_iter().map(Command::Write)) {
             apply(
                 &mut cluster,
                 Stamp {
@@ -334,7 +347,32 @@ mod tests {
             .outcome
             .unwrap();
         }
+        cluster
+    }
 
+    #[test]
+    fn a_full_voter_drops_results_and_refuses_nothing_for_them() {
+        let cancelled = |number: u64| {
+            let cancel = Change::CancelMessage {
+                of: "/t/w".parse().unwrap(),
+                id: number.to_string(),
+                by: pando_protocol::mail::Requester::Operator,
+            };
+            [send(2 * number, None), write(2 * number + 1, cancel)]
+        };
+        let mut cluster = after((1..=4).flat_map(cancelled).collect());
+        let capacities = Capacities::new("n1".parse().unwrap(), Memory::new(Some(64 << 20)));
+        assert_eq!(Admission::new(&cluster, &capacities).admit(&send(10, None)), Ok(()));
+        let command = trim_command(&cluster, &capacities).unwrap();
+        let at = Duration::ZERO;
+        apply(&mut cluster, Stamp { at, wall: 0 }, command).outcome.unwrap();
+        assert_eq!(cluster.result_bytes() / (900 << 10), 2);
+        assert_eq!(trim_command(&cluster, &capacities), None);
+    }
+
+    #[test]
+    fn a_full_voter_refuses_new_messages_but_not_those_that_are_in_already() {
+        let cluster = after(vec![send(2, None), send(3, Some("a"))]);
         let capacities = Capacities::new("n1".parse().unwrap(), Memory::new(Some(64 << 20)));
         let mut admission = Admission::new(&cluster, &capacities);
         let refused = admission.admit(&send(4, None)).unwrap_err().to_string();

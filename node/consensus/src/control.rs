@@ -392,6 +392,7 @@ fn mail_bytes(command: &Command) -> Option<u64> {
         | Command::NoteLate(_)
         | Command::EndSessions(_)
         | Command::NoteMailCapacity(_)
+        | Command::TrimResults(_)
         | Command::NoteCommitTime(_)
         | Command::EndSession { .. }
         | Command::Observe { .. }

@@ -13,6 +13,7 @@ pub use self::wakeups::next_deadline;
 use crate::backup::restore::drop_abandoned_restore;
 use crate::command::{Applied, Command, Done, Outcome, Stamp};
 use crate::mail::permission::may_send_from;
+use crate::mail::senders::sender_of;
 use crate::state::agenda::FollowUp;
 use crate::state::clients::earlier_reply;
 use crate::state::cluster::Cluster;
@@ -115,6 +116,10 @@ impl Transition<'_> {
                 self.cluster.records().head.mail_capacity = bytes;
                 Ok(Done::Ticked)
             }
+            Command::TrimResults(bytes) => {
+                self.mail().trim_results(bytes);
+                Ok(Done::Ticked)
+            }
             Command::SkipNumbers(floor) => {
                 self.skip_to(floor);
                 Ok(Done::Ticked)
@@ -155,7 +160,7 @@ impl Transition<'_> {
     }
 
     /// Passes a client's change to the rule that handles it.
-    pub fn request(&mut self, mut request: Change) -> Result<Changed, Rejection> {
+    pub fn request(&mut self, mut request: Change, by: Option<&str>) -> Result<Changed, Rejection> {
         if let Change::SendWith(sending) = &request
             && let Some((node, child)) = &sending.child
         {
@@ -193,15 +198,15 @@ impl Transition<'_> {
             Operation::Restore(step) => (self.restore(step)?, None),
             Operation::Pause(path) => (self.mail().pause(path)?, None),
             Operation::Resume(path) => (self.mail().resume(path)?, None),
-            Operation::Send { to, asks, when, .. } => (
-                Vec::new(),
-                Some(MailChanged::Sent(self.mail().send(
-                    to,
-                    messages,
-                    asks.cloned(),
-                    when,
-                )?)),
-            ),
+            Operation::Send { to, asks, when, .. } => {
+                let sender = sender_of(&self.cluster, &request, by);
+                let sent = self.mail().send(to, messages, asks.cloned(), when, sender)?;
+                (Vec::new(), Some(MailChanged::Sent(sent)))
+            }
+            Operation::CancelMessage { of, id, by } => {
+                let outcome = self.mail().cancel_message(of, id, by)?;
+                (Vec::new(), Some(MailChanged::Cancelled(outcome)))
+            }
             Operation::Redrive { from, letters, rate } => moved(self.mail().redrive(from, letters, rate)?),
             Operation::CancelScheduled { from, ids } => moved(self.mail().cancel_scheduled(from, ids)?),
             Operation::PurgeDead { from, letters } => moved(self.mail().purge_dead(from, letters)?),

@@ -130,6 +130,8 @@ pub enum Command {
     NoteLate(Vec<(NodeName, SessionId, bool)>),
     /// Ends several sessions before any of their children is placed, so that no child goes to one of these nodes.
     EndSessions(Vec<(NodeName, SessionId, EndProof)>),
+    /// Drops the oldest kept results, because the voters have memory only for this many bytes of them.
+    TrimResults(u64),
 }
 
 /// Numbers above all that a cluster can have used before its data folders were restored from a copy.

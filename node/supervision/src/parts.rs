@@ -16,7 +16,9 @@ use pando_protocol::token::{TokenHash, TokenRow};
 use serde::{Deserialize, Serialize};
 
 use crate::command::Event;
-use crate::mail::{Accusation, Content, DeadLetter, Delivery, Mailbox, Message, StoredReply, Worker};
+use crate::mail::{
+    Accusation, Content, DeadLetter, Delivery, KeptResult, Mailbox, Message, SenderId, StoredReply, Worker,
+};
 use crate::state::cluster::{Body, ClientRecord, Cluster, Head, HistoryEntry, Member, Node, Session};
 use crate::state::deferred::{PlacementRetry, SessionTeardown};
 use crate::state::dependency_waits::DependencyWait;
@@ -57,12 +59,13 @@ pub enum Part {
     /// A dead letter of a mailbox.
     DeadLetter(Path, u64, Arc<DeadLetter>),
     /// The sender's id of a done or purged message, kept to detect duplicates. The pair holds the time at which the
-    /// message ended and its number in the mailbox. The last value is the hash of its key.
+    /// message ended and its number in the mailbox. The last values are the hash of its key, and its sender.
     EndedId(
         Path,
         (Duration, u64),
         Arc<str>,
         #[serde(default, with = "added::EndedKey")] Option<u64>,
+        #[serde(default, with = "added::EndedSender")] Option<SenderId>,
     ),
     /// The stored reply to a message, with the time at which the message ended and its number.
     Reply(Path, (Duration, u64), Arc<StoredReply>),
@@ -122,6 +125,10 @@ pub enum Part {
     KeyState(Path, Arc<str>, Payload),
     /// The folder of a staying child that is gone. Since version 9 of the rules.
     LeftFolder(Path, LeftFolder),
+    /// A kept result of a mailbox, with the number of its message. Since version 9 of the rules.
+    KeptResult(Path, u64, Arc<KeptResult>),
+    /// The number of a dead letter whose notice has not been sent yet. Since version 9 of the rules.
+    OwedNotice(Path, u64),
 }
 
 /// Splits the state into the records of a snapshot, in the order that [`from_parts`] expects. The iterator holds a
@@ -317,14 +324,22 @@ pub(crate) fn with_parts(mut cluster: Cluster, parts: impl Iterator<Item = Part>
                 }
                 mailbox.dead.insert(number, letter);
             }
+            Part::KeptResult(path, number, result) => mailbox(&mut cluster, &path)?.results.insert(number, result),
+            Part::OwedNotice(path, number) => {
+                let mailbox = mailbox(&mut cluster, &path)?;
+                if !mailbox.dead.contains_key(&number) {
+                    return Err(format!("a notice of {path} comes before its dead letter {number}"));
+                }
+                mailbox.owed_notices.insert(number);
+            }
             Part::KeyState(path, key, state) => mailbox(&mut cluster, &path)?.keys.set_state(&key, Some(state)),
-            Part::EndedId(path, (at, number), id, key) => {
+            Part::EndedId(path, (at, number), id, key, sender) => {
                 let mailbox = mailbox(&mut cluster, &path)?;
                 // Remember the id for detecting duplicates. If a newer message has reused the id, keep the entry of
                 // that message.
                 mailbox.ids.entry(id.clone()).or_insert(number);
                 mailbox.ended_ids.insert((at, number), id);
-                mailbox.ended_keys.extend(key.map(|key| (number, key)));
+                mailbox.ended_keys.extend(key.map(|key| (number, (key, sender))));
             }
             Part::Reply(path, (at, number), reply) => {
                 let mailbox = mailbox(&mut cluster, &path)?;
@@ -513,8 +528,10 @@ fn mailbox_parts(path: Path, mailbox: &Mailbox) -> impl Iterator<Item = Part> + 
     let replies = std::mem::take(&mut rest.replies);
     let scheduled = std::mem::take(&mut rest.scheduled).messages.into_iter();
     let states = std::mem::take(&mut rest.keys).into_states();
+    let results = std::mem::take(&mut rest.results).all().clone().into_iter();
+    let notices = std::mem::take(&mut rest.owed_notices).into_iter();
     let [of_message, of_letter, of_id, of_reply, of_state] = [(); 5].map(|()| path.clone());
-    let [of_worker, of_accusation, of_risky, of_due] = [(); 4].map(|()| path.clone());
+    let [of_worker, of_accusation, of_risky, of_due, of_result, of_notice] = [(); 6].map(|()| path.clone());
     std::iter::once(Part::Mailbox(path, Box::new(rest)))
         .chain(
             workers
@@ -540,11 +557,10 @@ fn mailbox_parts(path: Path, mailbox: &Mailbox) -> impl Iterator<Item = Part> + 
             dead.into_iter()
                 .map(move |(number, letter)| Part::DeadLetter(of_letter.clone(), number, letter)),
         )
-        .chain(
-            ended_ids
-                .into_iter()
-                .map(move |(end, id)| Part::EndedId(of_id.clone(), end, id, ended_keys.get(&end.1).copied())),
-        )
+        .chain(ended_ids.into_iter().map(move |(end, id)| {
+            let (key, sender) = ended_keys.get(&end.1).copied().unzip();
+            Part::EndedId(of_id.clone(), end, id, key, sender.flatten())
+        }))
         .chain(
             replies
                 .into_iter()
@@ -552,6 +568,8 @@ fn mailbox_parts(path: Path, mailbox: &Mailbox) -> impl Iterator<Item = Part> + 
         )
         .chain(scheduled.map(move |(number, (due, content))| Part::Scheduled(of_due.clone(), number, due, content)))
         .chain(states.map(move |(key, state)| Part::KeyState(of_state.clone(), key, state)))
+        .chain(results.map(move |(number, result)| Part::KeptResult(of_result.clone(), number, result)))
+        .chain(notices.map(move |number| Part::OwedNotice(of_notice.clone(), number)))
 }
 
 fn worker_part(mailbox: Path, name: Path, mut worker: Arc<Worker>) -> Part {

@@ -473,6 +473,26 @@ pub const REVERT_TO_GOOD_SPEC: RuleChange = RuleChange(RULES_9);
 /// Before, it compared ports only within a pool with `same_port`.
 pub const AVOID_TAKEN_PORTS: RuleChange = RuleChange(RULES_9);
 
+/// With a `retry_delay`, reported failures slow only retries, and only first failures make a worker sick.
+/// Before, every failure counted, and a sick worker got all messages slowly.
+pub const SLOW_ONLY_RETRIES: RuleChange = RuleChange(RULES_9);
+
+/// A rolling update judges a worker by the messages that had not failed before, and counts their rejections.
+/// Before, it asked whether the worker was sick or had crashed.
+pub const JUDGE_BY_NEW_MESSAGES: RuleChange = RuleChange(RULES_9);
+
+/// A new version of the workers ends the retry delays of their messages.
+/// Before, the messages waited them out.
+pub const NEW_VERSION_ENDS_DELAYS: RuleChange = RuleChange(RULES_9);
+
+/// The cause of a hang names `handling_timeout` and `progress()`.
+/// Before, it named only the time.
+pub const HANG_NAMES_REMEDY: RuleChange = RuleChange(RULES_9);
+
+/// A message stores its sender, who may ask for its status and cancel it.
+/// Before, it stored only who waits for its reply.
+pub const REMEMBER_SENDERS: RuleChange = RuleChange(RULES_9);
+
 impl RuleChange {
     /// The first version of the rules that has this change.
     pub fn version(self) -> u32 {
@@ -527,6 +547,7 @@ impl Command {
             Self::GrantKnownSession { .. } => Some(added::KNOWN_SESSIONS),
             Self::Penalize { .. } | Self::NoteLease(_) => Some(added::SUSPECT_NODES),
             Self::NoteCommitTime(_) => Some(added::COMMIT_TIMES),
+            Self::TrimResults(_) => Some(added::KEPT_RESULTS),
             Self::NoteMailCapacity(_) => Some(added::LARGE_MAILBOXES),
             Self::AdviseLease(_) | Self::NoteLate(_) | Self::EndSessions(_) => Some(added::STORED_LEASES),
             Self::SkipNumbers(_) => Some(added::SKIPPED_NUMBERS),

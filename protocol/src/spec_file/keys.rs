@@ -339,6 +339,8 @@ pub(super) const MAILBOX: &[SpecKey<MailboxSpec>] = &[
     key!("suspect_after" => suspect_after = integer(1..=MAX_ATTEMPTS)),
     key!("max_node_losses" => max_node_losses = integer(1..=MAX_ATTEMPTS)),
     key!("hold_failed_keys" => hold_failed_keys = boolean()),
+    key!("keep_results" => keep_results = duration("24h")),
+    key!("on_dead_letter" => on_dead_letter = dependency()),
     SpecKey {
         name: "schedule",
         read: |reader, element, _| reader.collect_schedules(element),

@@ -57,7 +57,7 @@ impl SpecSchemas {
             ValueShape::ReadBy(method) => method,
         };
         match method {
-            "string" | "node_name" | "working_folder" | "checksum" | "port_name" | "ip_address" => text,
+            "string" | "node_name" | "working_folder" | "checksum" | "port_name" | "ip_address" | "dependency" => text,
             "duration" => text_like("10s"),
             "shutdown" => text_like("5s"),
             "memory" | "mailbox_bytes" => text_like("64MiB"),

@@ -10,7 +10,9 @@
 //! [`Settlement`] reports the outcome of that delivery.
 
 pub(crate) mod effects;
+mod reports;
 mod selection;
+mod status;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,7 +24,9 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 
 use self::effects::Effects;
-pub use self::selection::{MessageFilter, Treatment};
+pub use self::reports::{CancelReport, ReportedState, StatusReport};
+pub use self::selection::{ErrorCounts, MessageFilter, Purgeable, Treatment};
+pub use self::status::{Cancellation, MessageStage, MessageStatus, Requester};
 use crate::types::cause::CauseClass;
 use crate::types::codec::table as added;
 pub use crate::types::fixed_texts::{FINISHED_MESSAGE, UNKNOWN_MESSAGE};
@@ -257,6 +261,9 @@ pub struct Letters {
     /// Selects the letters with this key.
     #[serde(default, with = "added::LettersKey")]
     pub key: Option<String>,
+    /// Selects the letters with this text in the line that sums up their last error.
+    #[serde(default, with = "added::LettersLastError")]
+    pub last_error: Option<String>,
 }
 
 /// Why a message is a dead letter.
@@ -335,7 +342,7 @@ pub struct Hand {
     pub attempt: u32,
     /// The number of times that the message was redriven, plus one.
     pub life: u32,
-    /// Whether a sender waits for the worker's reply. If not, any reply is dropped.
+    /// Whether a sender waits for the worker's reply, or the mailbox keeps it. If not, any reply is dropped.
     pub asks: bool,
     /// The headers of the message.
     pub headers: Headers,
@@ -523,8 +530,8 @@ pub struct WorkerRow {
     pub done: u64,
     /// The number of different messages on which the worker has failed or crashed since its last success.
     pub streak: u32,
-    /// Whether the worker is sick, which means that it has failed on several different messages in a row. It then gets
-    /// one message at a time, with pauses.
+    /// Whether the worker is sick, which means that it has failed on several different messages in a row. It is then
+    /// slowed down.
     pub sick: bool,
 }
 

@@ -9,7 +9,7 @@ use crate::types::deploy::PlannedChange;
 use crate::types::ids::{NodeName, Path, TreeName};
 use crate::types::job::JobAction;
 use crate::types::keyed::Sending;
-use crate::types::mail::{Leftover, Letters, NewMessage, Payload, Treatment};
+use crate::types::mail::{Leftover, Letters, NewMessage, Payload, Requester, Treatment};
 use crate::types::message::Change;
 use crate::types::on_demand::OnDemandChange;
 use crate::types::schedule::SendTime;
@@ -84,6 +84,11 @@ pub enum Operation<'a> {
         of: &'a Path,
         numbers: &'a [u64],
         treatment: Treatment,
+    },
+    CancelMessage {
+        of: &'a Path,
+        id: &'a str,
+        by: &'a Requester,
     },
 }
 
@@ -223,6 +228,7 @@ impl Change {
                 numbers,
                 treatment: *treatment,
             },
+            Self::CancelMessage { of, id, by } => Operation::CancelMessage { of, id, by },
             Self::Planned(change) => Operation::Planned(change),
             Self::Token(change) => Operation::Token(change),
             Self::Restore(step) => Operation::Restore(step),

@@ -403,6 +403,14 @@ pub enum LeaderWord {
         /// The lease that the log stores for the session.
         lease: Duration,
     },
+    /// The messages of these deliveries were cancelled. The node must still settle each, and the outcome does not
+    /// matter. This comes after the deliveries, and may be repeated. Nodes that do not support version 9 never get it.
+    Cancel {
+        /// The session.
+        session: SessionId,
+        /// The numbers of the deliveries.
+        hands: Vec<u64>,
+    },
 }
 
 impl LeaderWord {

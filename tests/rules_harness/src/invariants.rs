@@ -24,6 +24,7 @@ mod mail;
 mod on_demand;
 mod policies;
 pub(crate) mod ports;
+mod results;
 mod steps;
 
 pub(crate) use policies::has_its_turn;
@@ -48,7 +49,7 @@ pub fn check(cluster: &Cluster) -> Result<(), Vec<Broken>> {
 type Invariant = fn(&Cluster) -> Result<(), Broken>;
 
 /// Every invariant of one state, by its name.
-const ALL: [(&str, Invariant); 47] = [
+const ALL: [(&str, Invariant); 50] = [
     (
         "a spec is judged as a wait would",
         good_specs::a_spec_is_judged_as_a_wait_would,
@@ -207,6 +208,12 @@ const ALL: [(&str, Invariant); 47] = [
     ),
     ("each charge has its evidence", mail::each_charge_has_its_evidence),
     ("what a mailbox keeps is bounded", mail::what_a_mailbox_keeps_is_bounded),
+    ("results use only free room", results::results_use_only_free_room),
+    (
+        "a cancelled message never waits or dies",
+        results::a_cancelled_message_never_waits_or_dies,
+    ),
+    ("a notice waits only for room", results::a_notice_waits_only_for_room),
 ];
 
 fn processes(cluster: &Cluster) -> impl Iterator<Item = (&Path, &Member, &Process)> {

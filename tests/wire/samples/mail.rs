@@ -206,6 +206,7 @@ fn new_message() -> NewMessage {
 
 fn letters() -> Letters {
     Letters {
+        last_error: None,
         key: None,
         ids: vec!["order-7".into()],
         cause: Some(DeathKind::Attempts),

@@ -120,6 +120,8 @@ pub fn mailbox() -> MailboxSpec {
         suspect_after: 4,
         max_node_losses: 3,
         hold_failed_keys: false,
+        keep_results: Duration::ZERO,
+        on_dead_letter: None,
     }
 }
 

@@ -444,6 +444,7 @@ fn nodes() -> Vec<(NodeName, Node)> {
         lease: Duration::ZERO,
         deliveries: Default::default(),
         last_delivery: 300,
+        cancels: 0,
     };
     let node = |role| Node {
         rules: 0,

@@ -80,6 +80,7 @@ fn effort(cluster: &Cluster, command: &Command) -> u64 {
         | Command::Penalize { .. }
         | Command::NoteLease(_)
         | Command::NoteMailCapacity(_)
+        | Command::TrimResults(_)
         | Command::NoteCommitTime(_)
         | Command::Observe { .. }
         | Command::RaiseRules(_)
@@ -109,7 +110,7 @@ fn effort(cluster: &Cluster, command: &Command) -> u64 {
         Operation::DeleteStates { keys, .. } => keys.map_or(MOST, |keys| keys.len() as u64),
         Operation::Token(_) => 1 + cluster.tokens.len() as u64 / 100,
         Operation::PurgeWaiting(_) | Operation::Restore(_) => MOST,
-        Operation::Pause(_) | Operation::Resume(_) => 1,
+        Operation::Pause(_) | Operation::Resume(_) | Operation::CancelMessage { .. } => 1,
     }
 }
 

@@ -25,7 +25,7 @@ use super::commit_times::CommitTimes;
 use super::sealed::Sealed;
 use super::types::{CommittedLeaderId, Outcomes, Types};
 use super::{Raft, effort};
-use crate::admission::{Admission, Capacities, capacity_command, is_memory_short};
+use crate::admission::{Admission, Capacities, capacity_command, is_memory_short, trim_command};
 use crate::control::{Leadership, NotProposed, Proposal, Published, WriteGate};
 use crate::instruments::Durations;
 use crate::schedules::{self, JobHold};
@@ -200,7 +200,9 @@ impl Proposer {
                 waiting.insert(0, Proposal::new(command, None).0);
             }
             let capacity = capacity_command(&self.published.borrow().cluster, &self.capacities);
-            let note = capacity.or_else(|| commit_times.command(&self.published.borrow().cluster));
+            let note = capacity
+                .or_else(|| trim_command(&self.published.borrow().cluster, &self.capacities))
+                .or_else(|| commit_times.command(&self.published.borrow().cluster));
             if !is_turn_of_others
                 && waiting.len() == others
                 && let Some(command) = note

@@ -6,12 +6,12 @@
 
 use std::time::Duration;
 
-use pando_protocol::added::KEYS;
+use pando_protocol::added::{KEYS, MESSAGE_STATUS};
 use pando_protocol::ids::{NodeName, SessionId};
 use pando_protocol::keyed::MAX_STATE;
 use pando_protocol::session::{LeaderWord, RunnerWord};
 use pando_supervision::cluster::{Cluster, Session};
-use pando_supervision::mail::deliveries;
+use pando_supervision::mail::{cancelled_deliveries, deliveries};
 use tokio::sync::mpsc;
 
 use crate::control::Control;
@@ -37,6 +37,7 @@ pub async fn serve(
         control,
         sent: None,
         sent_rules: None,
+        sent_cancels: 0,
         window: u64::MAX,
         unsettled: u64::MAX,
     };
@@ -44,7 +45,7 @@ pub async fn serve(
         // Reserve a slot in `outgoing` before building a batch, so that deliveries that become ready during the wait
         // join that batch.
         let Ok(slot) = outgoing.reserve().await else { return };
-        if let Some(hands) = feed.next() {
+        if let Some(hands) = feed.cancellations().or_else(|| feed.next()) {
             slot.send(hands);
             // Before the next batch, read the node's reports of which deliveries it already has.
             while let Ok(message) = messages.try_recv() {
@@ -76,6 +77,8 @@ struct DeliveryFeed {
     sent: Option<(SessionId, u64)>,
     /// The session to which the version of the state machine's rules was last sent, and that version.
     sent_rules: Option<(SessionId, u32)>,
+    /// The session's count of cancelled deliveries when the node was last told of them.
+    sent_cancels: u64,
     /// The most bytes of messages that the node can hold while its workers have not finished them.
     window: u64,
     /// An upper bound of the bytes of unfinished messages that the node holds. Counting them exactly is costly, so the
@@ -91,8 +94,30 @@ impl DeliveryFeed {
         self.window = window.unwrap_or(u64::MAX);
         if self.sent.is_none_or(|(of, newest)| of != session || newest < hand) {
             self.sent = Some((session, hand));
+            self.sent_cancels = 0;
             self.unsettled = u64::MAX;
         }
+    }
+
+    /// Names the cancelled deliveries that the node has, if there may be new ones. A full window does not delay this.
+    fn cancellations(&mut self) -> Option<LeaderWord> {
+        let (session, newest) = self.sent?;
+        self.control.leader_epoch()?;
+        let cluster = {
+            let published = self.control.published.borrow();
+            let cancels = published.cluster.session(&self.node, session)?.cancels;
+            if cancels == self.sent_cancels {
+                return None;
+            }
+            let node = published.cluster.nodes.get(&self.node)?;
+            if node.current != Some(session) || node.rules < MESSAGE_STATUS.since {
+                return None;
+            }
+            self.sent_cancels = cancels;
+            published.cluster.clone()
+        };
+        let hands = cancelled_deliveries(&cluster, &self.node, session, newest);
+        (!hands.is_empty()).then_some(LeaderWord::Cancel { session, hands })
     }
 
     /// Returns the next batch of deliveries for the node. If the node must first learn the cluster's version of the

@@ -58,7 +58,7 @@ impl Transition<'_> {
             _ => None,
         };
         let first = self.events().len();
-        let changed = self.request(change)?;
+        let changed = self.request(change, by.as_deref())?;
         self.note_operator(first, by.as_ref());
         let Some(by) = by else { return Ok(changed) };
         if let Some(hash) = new_token {
@@ -251,6 +251,7 @@ fn is_routine(cluster: &Cluster, change: &Change) -> bool {
         | Operation::Scale { .. }
         | Operation::Planned(PlannedChange::FilesFetched { .. })
         | Operation::Job(_, JobAction::Run | JobAction::RunFor(_))
+        | Operation::CancelMessage { .. }
         | Operation::CancelScheduled { ids: Some(_), .. } => true,
         _ => false,
     }

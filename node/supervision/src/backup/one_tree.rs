@@ -180,6 +180,8 @@ fn belongs_to(part: &Part, root: &Path) -> bool {
         | Part::Risky(path, ..)
         | Part::Scheduled(path, ..)
         | Part::LeftFolder(path, _)
+        | Part::KeptResult(path, ..)
+        | Part::OwedNotice(path, _)
         | Part::KeyState(path, ..) => path.is_within(root),
         Part::Head(_)
         | Part::Node(..)
@@ -231,6 +233,7 @@ impl TimeShift {
             at,
             content.wall,
         )
+        .sent_by(content.sender)
     }
 
     fn part(self, mut part: Part) -> Part {
@@ -243,6 +246,9 @@ impl TimeShift {
             let letter = Arc::make_mut(letter);
             letter.content = self.content(&letter.content);
             letter.at = self.time(letter.at);
+        } else if let Part::KeptResult(_, _, result) = &mut part {
+            let result = Arc::make_mut(result);
+            result.at = self.time(result.at);
         } else if let Part::Scheduled(_, _, _, content) = &mut part {
             *content = self.content(content);
         } else if let Part::EndedId(_, (at, _), ..) | Part::Reply(_, (at, _), _) = &mut part {

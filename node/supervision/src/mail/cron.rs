@@ -10,6 +10,7 @@ use pando_protocol::spec::{Missed, ScheduleSpec};
 use pando_protocol::timestamp;
 
 use super::context::Mail;
+use super::senders::own_sender;
 use super::sending::room_for;
 use super::{Content, MessageLabel};
 use crate::command::EventKind;
@@ -129,7 +130,8 @@ impl Mail<'_> {
             ..MessageLabel::default()
         };
         let now = self.now();
-        let content = Content::new(schedule.spec.payload.as_ref().into(), label, now, self.wall);
+        let content = Content::new(schedule.spec.payload.as_ref().into(), label, now, self.wall)
+            .sent_by(own_sender(self.cluster, &id.mailbox));
         let is_full = is_memory_short || room_for(self.cluster, mailbox, &id.mailbox, 1, content.weight()).is_err();
         let is_held = |(_, number)| mailbox.messages.contains_key(number) || mailbox.dead.contains_key(&number);
         if is_full && schedule.last.is_some_and(is_held) {

@@ -12,7 +12,7 @@ use pando_protocol::rejection::Rejection;
 use super::context::Mail;
 use super::sending::any_mailbox;
 use super::sweeps::CLOSED;
-use super::{DeadLetter, FailureRecord, Mailbox, Message, Payer, State, Suspicion};
+use super::{DeadLetter, FailureRecord, Mailbox, Message, Payer, SenderId, State, Suspicion};
 use crate::command::EventKind;
 use crate::probes::count_visit;
 use crate::state::text::quantity;
@@ -90,6 +90,9 @@ impl Mail<'_> {
         }
         let failure_record = failure_record.unwrap_or_default();
         *mailbox.counters.died.entry(kind).or_default() += 1;
+        if mailbox.spec.on_dead_letter.is_some() && content.sender != Some(SenderId::NOTICES) {
+            mailbox.owed_notices.insert(number);
+        }
         let letter = DeadLetter {
             content,
             failure_record,
@@ -215,9 +218,16 @@ fn is_meant(letter: &DeadLetter, letters: &Letters, now: Duration) -> bool {
         older_than,
         text,
         key,
+        last_error,
     } = letters;
     let age = now.saturating_sub(letter.at);
     let says = |text: &String| letter.why.contains(text) || letter.failure_record.mentions(text);
+    let says_last = |text: &String| {
+        letter
+            .failure_record
+            .last_error()
+            .is_some_and(|line| line.contains(text))
+    };
     let last = letter.failure_record.attempts.last().map(|attempt| &attempt.worker);
     cause.is_none_or(|cause| letter.kind == cause)
         && worker.as_ref().is_none_or(|worker| last == Some(worker))
@@ -226,6 +236,7 @@ fn is_meant(letter: &DeadLetter, letters: &Letters, now: Duration) -> bool {
             .as_deref()
             .is_none_or(|key| letter.content.label().key.as_deref() == Some(key))
         && text.as_ref().is_none_or(says)
+        && last_error.as_ref().is_none_or(says_last)
 }
 
 impl FailureRecord {
@@ -251,6 +262,7 @@ impl Mailbox {
             return;
         };
         self.bytes -= letter.weight();
+        self.owed_notices.remove(&number);
         let mut failure_record = letter.failure_record.as_ref().clone();
         failure_record.begin_life();
         let message = Message {

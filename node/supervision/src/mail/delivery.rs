@@ -10,7 +10,7 @@ use super::choice::{Choice, Company, choose};
 use super::context::Mail;
 use super::{Delivery, State, Worker, WorkerRun, legacy};
 use crate::state::cluster::Cluster;
-use crate::versions::{MARK_REDELIVERIES, MESSAGE_KEYS};
+use crate::versions::{MARK_REDELIVERIES, MESSAGE_KEYS, PROBE_BEFORE_TRIAL};
 
 impl Mail<'_> {
     /// Delivers as many messages of a mailbox as possible. Returns `true` if it stopped early because one command may
@@ -67,7 +67,7 @@ impl Mail<'_> {
         let now = self.now();
         let is_legacy = self.is_legacy();
         let is_probe = self.needs_probe(at, number, worker);
-        self.note_last_attempt(at, number, worker);
+        self.note_slow_delivery(at, number, worker);
         self.hand_over(at, number, worker, is_probe)?;
         let mailbox = self.mailbox(at);
         if company != Company::Any {
@@ -217,11 +217,17 @@ pub fn deliveries(cluster: &Cluster, node: &NodeName, session: SessionId, after:
             id: known.content.shown_id(*message),
             attempt: known.counted() + 1,
             life: known.life(),
-            asks: label.asks.is_some(),
+            asks: label.asks.is_some() || !mailbox.spec.keep_results.is_zero(),
             headers,
             payload: known.content.payload.clone(),
         };
-        found.push(if *is_probe { hand.into_probe() } else { hand });
+        // If the node does not have a cancelled message yet, it gets a probe instead, which it returns at once.
+        let is_withheld = known.is_cancelled() && cluster.nodes[node].knows(PROBE_BEFORE_TRIAL);
+        found.push(if *is_probe || is_withheld {
+            hand.into_probe()
+        } else {
+            hand
+        });
     }
     found
 }

@@ -11,6 +11,7 @@ use super::Delivery;
 use super::context::Mail;
 use super::overfull::Size;
 use super::permission::why_forbidden;
+use super::senders::own_sender;
 use super::sending::{Accepted, NewIds};
 use crate::state::cluster::Cluster;
 use crate::versions::REFUSE_CONFLICTING_IDS;
@@ -45,7 +46,10 @@ impl Mail<'_> {
         // Note the sizes of the mailboxes that this result writes to. They are compared afterwards, because a result
         // that makes a full mailbox grow can pause further deliveries. The stored reply expires by itself and must not
         // count as growth, so add its size in advance.
-        let reply = effects.reply.as_ref().map_or(0, |reply| reply.len() as u64);
+        let reply = match &effects.reply {
+            Some(reply) if !self.is_reply_only_kept(held) => reply.len() as u64,
+            Some(_) | None => 0,
+        };
         let size = |to: &Path| (to.clone(), Size::of(self.cluster, at, to).plus(reply));
         let sizes: Vec<_> = targets.into_iter().map(size).collect();
         let mailbox = self.mailbox(at);
@@ -58,11 +62,17 @@ impl Mail<'_> {
         self.done(held, effects.reply);
         for (to, message, due) in follow_ups {
             *self.work += 1;
-            self.follow_up(&to, message, due);
+            self.follow_up(&to, message, due, own_sender(self.cluster, at));
         }
         for (target, before) in sizes {
             self.pause_if_overfull(at, target, before);
         }
+    }
+
+    /// Whether the reply goes only into a kept result, which does not add to the size of the mailbox.
+    fn is_reply_only_kept(&self, held: &Delivery) -> bool {
+        let mailbox = &self.cluster.mail[&held.mailbox];
+        !mailbox.spec.keep_results.is_zero() && mailbox.messages[held.message].content.label().asks.is_none()
     }
 
     /// Validates the state change and the follow-up messages in a worker's result. Takes the messages out of `effects`,

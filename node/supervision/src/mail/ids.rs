@@ -9,7 +9,7 @@ use pando_protocol::ids::Path;
 use pando_protocol::rejection::Rejection;
 
 use super::context::Mail;
-use super::{Content, ID_OVERHEAD, IDS_KEPT, IDS_KNOWN_FOR, Mailbox, State};
+use super::{Content, ID_OVERHEAD, IDS_KEPT, IDS_KNOWN_FOR, Mailbox, State, stable_hash};
 use crate::command::EventKind;
 use crate::versions::{MAILBOXES, UNIQUE_MESSAGE_NUMBERS};
 
@@ -85,7 +85,7 @@ impl Mailbox {
     }
 
     /// The content of a message that is scheduled, waits, is in flight or is dead.
-    fn content_of(&self, number: u64) -> Option<&Content> {
+    pub(super) fn content_of(&self, number: u64) -> Option<&Content> {
         let dead = || self.dead.get(&number).map(|letter| &letter.content);
         let scheduled = || self.scheduled.messages.get(&number).map(|(_, content)| content);
         self.messages
@@ -99,7 +99,10 @@ impl Mailbox {
     pub(super) fn knows_with_another_key(&self, id: &str, key: Option<&Arc<str>>) -> bool {
         self.ids.get(id).is_some_and(|number| match self.content_of(*number) {
             Some(content) => content.key() != key,
-            None => self.ended_keys.get(number).is_some_and(|known| *known != key_hash(key)),
+            None => self
+                .ended_keys
+                .get(number)
+                .is_some_and(|(known, _)| *known != key_hash(key)),
         })
     }
 
@@ -172,11 +175,8 @@ pub fn id_weight(id: &str) -> u64 {
     id.len() as u64 + ID_OVERHEAD
 }
 
-/// The FNV-1a hash of a key, which a remembered id stores to save memory. No key is empty, so the empty text stands for
-/// a message without one. The algorithm must never change, because snapshots contain its results.
+/// The hash of a key, which a remembered id stores to save memory. No key is empty, so the empty text stands for a
+/// message without one.
 pub(super) fn key_hash(key: Option<&Arc<str>>) -> u64 {
-    let bytes = key.into_iter().flat_map(|key| key.bytes());
-    bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
-    })
+    stable_hash(key.map_or("", |key| key))
 }

@@ -58,7 +58,7 @@ impl Mail<'_> {
             self.mailbox(at).worker(worker, |worker| {
                 worker.run.as_mut().map(|run| run.held.remove(delivery))
             });
-            if held.is_probe {
+            if held.is_probe || self.is_cancelled(at, *number) {
                 self.put_back(at, *number, false);
                 continue;
             }

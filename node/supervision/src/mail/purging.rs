@@ -92,6 +92,7 @@ impl Mail<'_> {
             return;
         };
         mailbox.bytes -= letter.weight();
+        mailbox.owed_notices.remove(&number);
         mailbox.counters.purged += 1;
         if let Some(key) = letter.content.key()
             && letter.holds_key

@@ -1,6 +1,8 @@
 //! Read-only reports about mailboxes, messages and dead letters.
 
+mod errors;
 mod keys;
+mod status;
 
 use pando_protocol::fixed_texts::FINISHED_MESSAGE;
 use pando_protocol::ids::{NodeName, Path};
@@ -13,13 +15,15 @@ use pando_protocol::message::Asked;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::schedule::ScheduleRow;
 
+pub use self::errors::last_errors;
 pub use self::keys::{key, keys};
+pub use self::status::status;
 use super::cron::NO_ROOM;
 use super::dead_letters::select;
 use super::delivery::too_old_node;
 use super::ids::not_found;
 use super::sending::any_mailbox;
-use super::{Attempt, Chore, Content, DeadLetter, Mailbox, Message, Payer, State, Worker};
+use super::{Attempt, Chore, Content, DeadLetter, Mailbox, Message, Payer, Slowed, State, Worker};
 use crate::state::cluster::Cluster;
 use crate::state::schedules::{NextTime, Schedule};
 use crate::state::text::{first_few, human};
@@ -182,7 +186,7 @@ fn blocked(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Option<String> 
     let sick: Vec<_> = mailbox
         .workers
         .iter()
-        .filter(|(_, worker)| worker.is_sick() && worker.is_ready())
+        .filter(|(_, worker)| worker.slowed() != Slowed::Nothing && worker.is_ready())
         .collect();
     if sick.len() == ready {
         let who = first_few(sick.iter().map(|(path, _)| path));
@@ -190,8 +194,13 @@ fn blocked(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Option<String> 
             Some(rest) => format!("; the next last attempt of a message is in {}", human(rest)),
             None => String::new(),
         };
+        let what = if sick.iter().any(|(_, worker)| worker.slowed() == Slowed::Retries) {
+            "failed messages are retried"
+        } else {
+            "messages are tried"
+        };
         return Some(format!(
-            "{who} failed or crashed on one message after the other: messages are tried slowly until one succeeds{next}"
+            "{who} failed or crashed on one message after the other: {what} slowly until one succeeds{next}"
         ));
     }
     if mailbox.in_flight() > 0 {
@@ -263,15 +272,7 @@ pub fn dead_letters(
 ) -> Result<(Vec<DeadLetterRow>, u64), Rejection> {
     let Page { after, limit, whole } = page;
     let mailbox = any_mailbox(cluster, of)?;
-    let exact = |id: &String| {
-        mailbox
-            .find(id)
-            .map_or_else(|| id.clone(), |number| format!("#{number}"))
-    };
-    let letters = &Letters {
-        ids: letters.ids.iter().map(exact).collect(),
-        ..letters.clone()
-    };
+    let letters = &with_exact_ids(mailbox, letters);
     let meant = |after| select(mailbox, letters, after, cluster.head.now);
     let limit = usize::try_from(limit).unwrap_or(LETTERS_SHOWN).min(LETTERS_SHOWN);
     let mut rows = Vec::new();
@@ -283,7 +284,7 @@ pub fn dead_letters(
         let Some(found) = mailbox.dead.get(&number) else {
             continue;
         };
-        let row = letter(of, number, found, whole);
+        let row = letter(of, mailbox, number, found, whole);
         bytes += size(&row);
         rows.push(row);
     }
@@ -294,6 +295,19 @@ pub fn dead_letters(
         mailbox.dead.len()
     };
     Ok((rows, total as u64))
+}
+
+/// Replaces each id of a filter with the number that it stands for, so that `7` also selects `#7`.
+fn with_exact_ids(mailbox: &Mailbox, letters: &Letters) -> Letters {
+    let exact = |id: &String| {
+        mailbox
+            .find(id)
+            .map_or_else(|| id.clone(), |number| format!("#{number}"))
+    };
+    Letters {
+        ids: letters.ids.iter().map(exact).collect(),
+        ..letters.clone()
+    }
 }
 
 /// The approximate number of bytes that a dead letter takes in an answer.
@@ -312,7 +326,7 @@ pub fn dead_letter(cluster: &Cluster, of: &Path, id: &str) -> Result<DeadLetterR
     let mailbox = any_mailbox(cluster, of)?;
     let found = mailbox
         .find(id)
-        .and_then(|number| Some(letter(of, number, mailbox.dead.get(&number)?, true)));
+        .and_then(|number| Some(letter(of, mailbox, number, mailbox.dead.get(&number)?, true)));
     found.ok_or_else(|| not_found(of, mailbox, id, "it is no dead letter"))
 }
 
@@ -479,7 +493,9 @@ fn payload(content: &Content) -> (String, Option<String>) {
 /// answer is `Asked::Unknown`. Message numbers are easy to guess, so anyone could otherwise read the replies of others.
 pub fn asked(cluster: &Cluster, of: &Path, number: u64, by: &NodeName) -> Result<Asked, Rejection> {
     let mailbox = any_mailbox(cluster, of)?;
-    if let Some(message) = mailbox.messages.get(number) {
+    if let Some(message) = mailbox.messages.get(number)
+        && !message.is_cancelled()
+    {
         if message.content.label().asks.as_ref() != Some(by) {
             return Ok(Asked::Unknown);
         }
@@ -510,7 +526,7 @@ pub fn asked(cluster: &Cluster, of: &Path, number: u64, by: &NodeName) -> Result
     })
 }
 
-fn letter(of: &Path, number: u64, letter: &DeadLetter, whole: bool) -> DeadLetterRow {
+fn letter(of: &Path, mailbox: &Mailbox, number: u64, letter: &DeadLetter, whole: bool) -> DeadLetterRow {
     let DeadLetter {
         content,
         failure_record,
@@ -529,7 +545,12 @@ fn letter(of: &Path, number: u64, letter: &DeadLetter, whole: bool) -> DeadLette
         mailbox: of.clone(),
         life: failure_record.life,
         cause: *kind,
-        why: why.clone(),
+        why: match mailbox.owes_notices_to() {
+            Some(target) if mailbox.owed_notices.contains(&number) => {
+                format!("{why}; its notice waits until {target} exists and has room")
+            }
+            Some(_) | None => why.clone(),
+        },
         died: *wall,
         enqueued: content.wall,
         headers: marked_headers(content, whole, state, Some(content.wall)),

@@ -8,11 +8,13 @@ use pando_protocol::schedule::MAX_DELAY;
 
 use super::context::Mail;
 use super::ids::key_hash;
-use super::{Delivery, Pace, Payer, Suspicion};
+use super::sickness::Setback;
+use super::{Delivery, Doubts, Message, MessageEnd, Pace, Payer, Suspicion};
 use crate::state::event_facts::Recovery;
 use crate::state::text::clipped;
 use crate::versions::{
-    PURGE_FREES_IDS, REFUSE_CONFLICTING_IDS, REPORT_DROPPED_REPLIES, SPARE_RECENT_REPLIES, UNTOUCHED_IS_UNDELIVERED,
+    PURGE_FREES_IDS, REFUSE_CONFLICTING_IDS, REPORT_DROPPED_REPLIES, SLOW_ONLY_RETRIES, SPARE_RECENT_REPLIES,
+    UNTOUCHED_IS_UNDELIVERED,
 };
 
 /// The delay of a message after a worker first gives it back, and the first pause of a sick worker. Both double with
@@ -49,7 +51,8 @@ impl Mail<'_> {
         let now = self.now();
         let is_legacy = self.is_legacy();
         self.mail_changed(at);
-        if held.is_probe && word == Word::Untouched && self.deliver_after_probe(held, delivery) {
+        let is_cancelled = self.is_cancelled(at, *number);
+        if held.is_probe && !is_cancelled && word == Word::Untouched && self.deliver_after_probe(held, delivery) {
             return;
         }
         self.end_trial(at, *number);
@@ -58,7 +61,7 @@ impl Mail<'_> {
             if let Some(run) = &mut worker.run {
                 run.held.remove(&delivery);
                 match word {
-                    _ if held.is_probe => {}
+                    _ if held.is_probe || is_cancelled => {}
                     Word::Untouched => run.pace = Pace::slow(now),
                     _ => run.pace.settle(now, commit_time),
                 }
@@ -67,6 +70,9 @@ impl Mail<'_> {
             }
             worker.run.as_ref().is_some_and(|run| run.stopping)
         });
+        if is_cancelled {
+            return self.purge(at, *number);
+        }
         match word {
             Word::Done { reply } => self.done(held, reply),
             Word::Untouched if self.cluster.follows(UNTOUCHED_IS_UNDELIVERED) => self.requeue(at, *number, None),
@@ -75,11 +81,11 @@ impl Mail<'_> {
             Word::Failed { error } | Word::RetryAfter { error, .. } if is_legacy => {
                 self.legacy_failed(held, node, &error);
             }
-            Word::Failed { error } => self.failed(held, node, &error, None),
-            Word::RetryAfter { error, after } => self.failed(held, node, &error, Some(after)),
+            Word::Failed { error } => self.failed(held, node, &error, Setback::Failure, None),
+            Word::RetryAfter { error, after } => self.failed(held, node, &error, Setback::RequestedDelay, Some(after)),
             Word::Hung { error } => {
                 self.count_crash(at, *number);
-                self.failed(held, node, &error, Some(Duration::ZERO));
+                self.failed(held, node, &error, Setback::Hang, Some(Duration::ZERO));
             }
             Word::Rejected { error } => {
                 let why = format!("{worker} said that it can never be handled: {}", clipped(&error, 200));
@@ -107,6 +113,7 @@ impl Mail<'_> {
 
     /// Makes the message a dead letter at once. Its last attempt stores `error`, and the letter stores `why`.
     pub(super) fn reject(&mut self, held: &Delivery, node: &NodeName, error: &str, why: String) {
+        self.doubt_for_rejection(held);
         let attempt = self.attempt(held, node, AttemptEnd::Rejected, error, Payer::Nobody);
         self.note_attempt(&held.mailbox, held.message, attempt);
         self.die(&held.mailbox, held.message, DeathKind::Rejected, why);
@@ -114,7 +121,7 @@ impl Mail<'_> {
 
     /// Charges a failed attempt to the message, and queues its retry. A `delay` from the worker replaces the mailbox's
     /// retry delay.
-    fn failed(&mut self, held: &Delivery, node: &NodeName, error: &str, delay: Option<Duration>) {
+    fn failed(&mut self, held: &Delivery, node: &NodeName, error: &str, setback: Setback, delay: Option<Duration>) {
         let Delivery {
             mailbox: at,
             message: number,
@@ -126,15 +133,18 @@ impl Mail<'_> {
             *number,
             self.attempt(held, node, AttemptEnd::Failed, error, Payer::Message),
         );
+        self.doubt_for_failure(held, setback);
         self.charge_message(at, *number);
+        let has_requested_delay = setback == Setback::RequestedDelay && self.cluster.follows(SLOW_ONLY_RETRIES);
         self.mailbox(at).failure_record(*number, |failure_record| {
             failure_record.accused = true;
+            failure_record.has_requested_delay = has_requested_delay;
             failure_record.suspicion = Suspicion::None;
         });
         // Count the failure towards the worker's sickness, unless the worker is stopping. The failures of an old
         // version must not make its replacement sick.
         if self.mailbox(at).workers[worker].is_ready() {
-            self.note_setback(at, worker, *number, AttemptEnd::Failed, error);
+            self.note_setback(at, worker, *number, setback, error);
         }
         match delay {
             // Without a minimum delay, a message with unlimited attempts could be retried as fast as the log commits.
@@ -175,13 +185,20 @@ impl Mail<'_> {
             Ok(None)
         };
         self.legacy_handled(at, number, worker);
-        self.end_message(at, number, reply, false);
+        let end = reply.clone().map_or(MessageEnd::ReplyDropped, MessageEnd::Done);
+        if let Some(message) = self.end_message(at, number, reply, false) {
+            self.keep_result(at, number, message, end, Some(held));
+        }
         let mailbox = self.mailbox(at);
         mailbox.counters.done += 1;
         mailbox.counters.worked += now.saturating_sub(*delivered);
         mailbox.done_rate.count_many(now, 1);
+        if !mailbox.failed_in_a_row.is_empty() {
+            mailbox.failed_in_a_row.clear();
+        }
         let has_setbacks = mailbox.worker(worker, |worker| {
             worker.done += 1;
+            worker.doubts = Doubts::default();
             if let Some(run) = &mut worker.run {
                 run.succeeded = true;
             }
@@ -201,20 +218,22 @@ impl Mail<'_> {
         number: u64,
         reply: Result<Option<Payload>, String>,
         is_purged: bool,
-    ) {
+    ) -> Option<Message> {
         let now = self.now();
         let is_id_free = is_purged && self.cluster.follows(PURGE_FREES_IDS);
         let spares_recent = self.cluster.follows(SPARE_RECENT_REPLIES);
         let keeps_key = self.cluster.follows(REFUSE_CONFLICTING_IDS) && !is_id_free;
         let mailbox = self.mailbox(at);
-        let Some(message) = mailbox.take(number) else { return };
+        let message = mailbox.take(number)?;
         if let Some(to) = message.content.label().asks.clone() {
             mailbox.keep_reply(now, number, to, reply, spares_recent);
         }
         mailbox.end_id(now, number, message.content.id(), is_id_free);
         if keeps_key && message.content.id().is_some() {
-            mailbox.ended_keys.insert(number, key_hash(message.content.key()));
+            let key = key_hash(message.content.key());
+            mailbox.ended_keys.insert(number, (key, message.content.sender));
         }
+        Some(message)
     }
 }
 

@@ -123,7 +123,7 @@ impl Mailbox {
         }
     }
 
-    fn unschedule(&mut self, number: u64) -> Option<Content> {
+    pub(super) fn unschedule(&mut self, number: u64) -> Option<Content> {
         self.scheduled
             .remove(number)
             .inspect(|content| self.bytes -= content.weight())

@@ -13,7 +13,7 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::schedule::SendTime;
 
 use super::context::Mail;
-use super::{Content, Mailbox, MessageLabel, State};
+use super::{Content, Mailbox, MessageLabel, SenderId, State};
 use crate::state::cluster::Cluster;
 use crate::state::nearest::nearest;
 use crate::versions::{COUNT_DUPLICATES, FULL_MAILBOX_EXCEPTIONS, MESSAGE_KEYS, REFUSE_CONFLICTING_IDS};
@@ -73,6 +73,7 @@ impl Mail<'_> {
         messages: Vec<NewMessage>,
         asks: Option<NodeName>,
         when: Option<SendTime>,
+        sender: Option<SenderId>,
     ) -> Result<Sent, Rejection> {
         let mailbox = open_mailbox(self.cluster, to)?;
         check(&messages, asks.is_some())?;
@@ -97,14 +98,14 @@ impl Mail<'_> {
                 return Err(full);
             }
         }
-        Ok(self.put_in(to, messages, known, asks, due))
+        Ok(self.put_in(to, messages, known, asks, due, sender))
     }
 
     /// Puts a worker's follow-up message into an open mailbox, even if the mailbox is full.
-    pub(super) fn follow_up(&mut self, to: &Path, message: Accepted, due: Option<u64>) {
+    pub(super) fn follow_up(&mut self, to: &Path, message: Accepted, due: Option<u64>, sender: Option<SenderId>) {
         let messages = vec![message];
         let (known, _) = sort_out(self.mailbox(to), &messages);
-        self.put_in(to, messages, known, None, due);
+        self.put_in(to, messages, known, None, due, sender);
     }
 
     fn put_in(
@@ -114,6 +115,7 @@ impl Mail<'_> {
         mut known: Vec<Known>,
         asks: Option<NodeName>,
         due: Option<u64>,
+        sender: Option<SenderId>,
     ) -> Sent {
         let mailbox = &self.cluster.mail[to];
         let accepted = (messages.len() - known.len()) as u64;
@@ -145,6 +147,7 @@ impl Mail<'_> {
             number += 1;
             if let Some(id) = &id {
                 mailbox.ids.insert(id.clone(), number);
+                mailbox.forget_result_of(id, sender);
             }
             let content = Content::new(
                 payload,
@@ -157,7 +160,8 @@ impl Mail<'_> {
                 },
                 at,
                 wall,
-            );
+            )
+            .sent_by(sender);
             match due {
                 Some(due) => mailbox.schedule(number, due, content),
                 None => mailbox.enqueue(number, content),

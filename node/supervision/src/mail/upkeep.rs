@@ -25,6 +25,7 @@ impl Mail<'_> {
     pub fn deliver_changed(&mut self) {
         while let Some(path) = self.agenda.next_delivery() {
             if self.cluster.mail.contains_key(&path) {
+                let are_notices_left = self.take_notices(&path);
                 let is_unfinished = self.expire(&path) || self.deliver(&path);
                 if self.cluster.follows(AUTOMATIC_FOLLOW_UPS) {
                     // One worker may be set aside to retry the messages that were involved in a crash. Release it if
@@ -33,8 +34,9 @@ impl Mail<'_> {
                 }
                 self.flush_deaths(&path);
                 self.sum_up(&path);
-                self.reschedule(&path, is_unfinished);
+                self.reschedule(&path, is_unfinished || are_notices_left);
                 self.cluster.update_trials(&path);
+                self.index_mailbox(&path);
             }
         }
     }
@@ -48,6 +50,7 @@ impl Mail<'_> {
         let Some(mailbox) = mail.get_mut(path).map(Arc::make_mut) else {
             return;
         };
+        mailbox.fit_results();
         let others = head.id_bytes - mailbox.ids_summed;
         mailbox.keep_ids_within(IDS_BYTES.saturating_sub(others), head.now);
         mailbox.ids_summed = mailbox.id_bytes;
@@ -69,9 +72,11 @@ impl Mail<'_> {
         mailbox.end_legacy_pauses(now);
         self.end_pauses(path);
         let mailbox = self.mailbox(path);
-        let remembered = |mailbox: &Mailbox| mailbox.ended_ids.len() + mailbox.replies.len();
+        let remembered =
+            |mailbox: &Mailbox| mailbox.ended_ids.len() + mailbox.replies.len() + mailbox.results.all().len();
         let before = remembered(mailbox);
         mailbox.forget_old(now);
+        mailbox.forget_old_results(now);
         let forgotten = before - remembered(mailbox);
         self.sweep(path);
         *self.work += CHILD + forgotten;
@@ -133,7 +138,11 @@ impl Mailbox {
         // If the timer is already set to an earlier time, keep that time. Otherwise frequent log entries would postpone
         // the timer again and again, and it would never fire.
         let soon = self.wake.filter(|wake| *wake > now).map_or(soon, |wake| wake.min(soon));
-        let sweep = (is_unfinished || !self.sweeps.is_empty()).then_some(soon);
+        // One cleanup drops only a limited number of results, so the next comes soon if it has fallen behind.
+        let result = self.first_result_ends();
+        let is_behind =
+            self.results.bytes() > self.room_for_results() || result.is_some_and(|end| end + 2 * FORGET_EVERY <= now);
+        let sweep = (is_unfinished || is_behind || !self.sweeps.is_empty()).then_some(soon);
         // Wake up when the first retry delay ends. If that has passed, this log entry had too much work to requeue the
         // message, so wake up again soon.
         let retry = self
@@ -143,7 +152,12 @@ impl Mailbox {
             .map(|(until, _)| if *until > now { *until } else { soon });
         let id = self.ended_ids.get_min().map(|((at, _), _)| *at + IDS_KNOWN_FOR);
         let reply = self.replies.get_min().map(|((at, _), _)| *at + REPLIES_KEPT_FOR);
-        let forget = id.into_iter().chain(reply).min().map(|at| at.max(now + FORGET_EVERY));
+        let forget = id
+            .into_iter()
+            .chain(reply)
+            .chain(result)
+            .min()
+            .map(|at| at.max(now + FORGET_EVERY));
         // If the timer is already set to an earlier time, keep that time, so that frequent commands cannot postpone the
         // cleanup of old ids and replies forever.
         let forget = forget.map(|at| self.wake.filter(|wake| *wake > now && *wake < at).unwrap_or(at));

@@ -58,8 +58,8 @@ fn sentence(facts: &EventFacts, path: &str, node: &str) -> String {
             messages,
             error,
         } => format!(
-            "{path} is sick: it failed or crashed on {messages} different messages of {mailbox} in a row. It gets one \
-             message at a time until it succeeds. The last error: {error}"
+            "{path} is sick: it failed or crashed on {messages} different messages of {mailbox} in a row. It is slowed \
+             down until it succeeds. The last error: {error}"
         ),
         EventFacts::WorkerWell {
             mailbox,
@@ -130,6 +130,7 @@ fn sentence(facts: &EventFacts, path: &str, node: &str) -> String {
                 pando_protocol::human::count(*count, "key")
             )
         }
+        EventFacts::MessageCancelled { id } => format!("an operator cancelled message {id} of {path}"),
         EventFacts::MessagesRetried { count } => {
             format!(
                 "an operator retried {} of {path} at once",

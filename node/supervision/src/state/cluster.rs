@@ -276,6 +276,9 @@ pub struct Session {
     /// What has changed around the node, if it has restarted and cannot prove that this session is over.
     #[serde(default, with = "added::SessionSurroundings")]
     pub surroundings: Option<Surroundings>,
+    /// How many deliveries were cancelled. If this number rises, the leader tells the node which ones.
+    #[serde(default, with = "added::SessionCancels")]
+    pub cancels: u64,
 }
 
 /// The stored replies to one client.

@@ -168,6 +168,11 @@ pub enum EventFacts {
         /// What the node has found instead.
         mismatch: String,
     },
+    /// An operator has cancelled a message.
+    MessageCancelled {
+        /// The id of the message.
+        id: String,
+    },
 }
 
 /// Why a worker is no longer sick. Variants are only ever appended.
@@ -217,6 +222,7 @@ impl EventFacts {
             Self::JobPaused => EventKind::JobPaused,
             Self::JobResumed => EventKind::JobResumed,
             Self::StatesSet { .. } => EventKind::StateSet,
+            Self::MessageCancelled { .. } => EventKind::MailPurged,
             Self::MessagesRetried { .. } => EventKind::MessagesRetried,
             Self::JobSkips { .. } | Self::JobMissed { .. } => EventKind::ScheduleDisturbed,
             Self::JobFailed { .. } => EventKind::JobFailed,

@@ -29,6 +29,7 @@ use crate::versions::LARGE_WORK_IN_STEPS;
 mod downtimes;
 mod links;
 mod lost;
+mod mailboxes;
 mod overflow;
 mod placement_request;
 mod port_holders;
@@ -74,6 +75,7 @@ pub(crate) struct Index {
     pub turns: turns::Turns,
     pub lost: lost::LostChildren,
     pub downtimes: downtimes::Downtimes,
+    pub mailboxes: mailboxes::MailboxIndex,
 }
 
 impl Index {
@@ -111,10 +113,10 @@ impl Index {
             .map(|(path, _)| path.clone())
             .collect();
         cluster.trees.values().for_each(|spec| index.ports.put(spec));
-        cluster
-            .mail
-            .iter()
-            .for_each(|(path, mailbox)| index.update_trials(path, Some(mailbox)));
+        for (path, mailbox) in &cluster.mail {
+            index.update_trials(path, Some(mailbox));
+            index.mailboxes.update(path, Some(mailbox));
+        }
         index
     }
 
@@ -471,6 +473,7 @@ pub fn the_indexes_match_the_state(cluster: &Cluster) -> Result<(), String> {
             &index.lost,
             &index.port_holders,
             &index.unsettled,
+            &index.mailboxes,
         )
     });
     if kept_lists != built_lists {

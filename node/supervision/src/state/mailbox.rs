@@ -20,13 +20,18 @@ use crate::state::schedules::ScheduledMail;
 mod content;
 mod keys;
 mod pace;
+mod results;
+mod sender;
 mod suspicion;
 mod worker_index;
 
 pub use content::{Content, MessageLabel};
 pub use keys::{KeyLine, Keys};
 pub use pace::{MOST_AHEAD, Pace, ahead_for};
-pub use suspicion::{Quiet, Setbacks, Suspicion};
+pub use results::{KeptResult, KeptResults, MessageEnd};
+pub use sender::SenderId;
+pub(crate) use sender::stable_hash;
+pub use suspicion::{Doubts, Quiet, Series, Setbacks, Slowed, Suspicion};
 pub use worker_index::WorkerIndex;
 
 /// The maximum number of recorded attempts of a message in total, including those from before its redrives.
@@ -90,9 +95,10 @@ pub struct Mailbox {
     pub ids: OrdMap<Arc<str>, u64>,
     /// The remembered ids of done or purged messages, by the time of their end and their number.
     pub ended_ids: OrdMap<(Duration, u64), Arc<str>>,
-    /// The hashed keys of the messages in `ended_ids`, by number. Those that ended before version 8 have none.
+    /// The hashed keys and the senders of the messages in `ended_ids`, by number. Those that ended before version 8
+    /// have no entry.
     #[serde(skip)]
-    pub ended_keys: OrdMap<u64, u64>,
+    pub ended_keys: OrdMap<u64, (u64, Option<SenderId>)>,
     /// The memory that the entries of `ended_ids` take.
     pub id_bytes: u64,
     /// The memory for this mailbox's remembered message ids, as the cluster-wide total counts it. The total is updated
@@ -137,6 +143,13 @@ pub struct Mailbox {
     /// their `max_messages` or `max_bytes`. This mailbox delivers nothing until those have space again.
     #[serde(default, with = "added::OverfullTargets")]
     pub overfull_targets: BTreeSet<Path>,
+    /// The messages that have failed in any way since the last success of any worker. The set stops growing once it
+    /// shows an outage.
+    #[serde(default, with = "added::FailedInARow")]
+    pub failed_in_a_row: OrdSet<u64>,
+    /// Whether the workers are getting a new version, which will end the retry delays.
+    #[serde(default, with = "added::AwaitsNewVersion")]
+    pub awaits_new_version: bool,
     /// The order of the messages of each key, and the state of the keys.
     #[serde(skip)]
     pub keys: Keys,
@@ -153,6 +166,12 @@ pub struct Mailbox {
     /// The scheduled messages that are not due yet. Serde skips them, because a snapshot stores each in its own record.
     #[serde(skip)]
     pub scheduled: ScheduledMail,
+    /// The results that `keep_results` asks for. A snapshot stores each in its own record.
+    #[serde(skip)]
+    pub results: KeptResults,
+    /// The numbers of the dead letters whose notice has not been sent yet. A snapshot stores each in its own record.
+    #[serde(skip)]
+    pub owed_notices: OrdSet<u64>,
 }
 
 /// The totals of the messages and attempts of a mailbox.
@@ -215,6 +234,9 @@ pub struct Queues {
     /// The messages in `again`, ordered by the number of their charged attempts.
     #[serde(skip)]
     pub again_by_attempts: OrdSet<(u32, u64)>,
+    /// The [prompt](Message::is_prompt) messages in `again`, ordered by their crashes and charged attempts.
+    #[serde(skip)]
+    pub prompt: OrdSet<(u32, u32, u64)>,
     /// The waiting messages that have an expiry, ordered by that time. They are also in their usual queue.
     #[serde(skip)]
     pub expiring: OrdSet<(Duration, u64)>,
@@ -290,6 +312,12 @@ pub struct FailureRecord {
     /// How many of the `charged` attempts were crashes or hangs.
     #[serde(default, with = "added::MessageCrashes")]
     pub crashes: u32,
+    /// Whether the handler has chosen the delay after the last charged attempt.
+    #[serde(default, with = "added::RequestedDelay")]
+    pub has_requested_delay: bool,
+    /// Whether the message was cancelled while a worker held it. It is purged when that delivery ends.
+    #[serde(default, with = "added::MessageCancelled")]
+    pub is_cancelled: bool,
 }
 
 impl Default for FailureRecord {
@@ -309,6 +337,8 @@ impl Default for FailureRecord {
             left_out: 0,
             suspicion: Suspicion::None,
             crashes: 0,
+            is_cancelled: false,
+            has_requested_delay: false,
         }
     }
 }
@@ -412,6 +442,9 @@ pub struct Worker {
     /// gets none until a run has lasted a second.
     #[serde(default, with = "added::WorkerQuiet")]
     pub quiet: Option<Arc<Quiet>>,
+    /// What speaks against the worker's version in a rolling update.
+    #[serde(default, with = "added::WorkerDoubts")]
+    pub doubts: Doubts,
 }
 
 /// A run that is ready for messages.
@@ -494,6 +527,11 @@ impl FailureRecord {
     pub fn weight(&self) -> u64 {
         self.attempts.iter().map(|attempt| attempt.weight()).sum()
     }
+
+    /// The number of attempts that have ended without success, charged or not, including those before a redrive.
+    pub fn ended_attempts(&self) -> u32 {
+        self.left_out.saturating_add(self.attempts.len() as u32)
+    }
 }
 
 impl Attempt {
@@ -527,6 +565,14 @@ impl Message {
             .map_or(0, |failure_record| failure_record.charged)
     }
 
+    /// Whether the next attempt is the first of this life, or follows a requested delay. It then does not wait for the
+    /// pause of a worker with [`Slowed::Retries`].
+    pub fn is_prompt(&self) -> bool {
+        self.failure_record
+            .as_ref()
+            .is_none_or(|record| record.charged == 0 || record.has_requested_delay)
+    }
+
     /// How many of the charged attempts were crashes or hangs.
     pub fn crashes(&self) -> u32 {
         self.failure_record
@@ -540,6 +586,11 @@ impl Message {
         self.failure_record
             .as_ref()
             .map_or(0, |failure_record| failure_record.charged + failure_record.undecided)
+    }
+
+    /// Whether the message was cancelled, and only waits for the end of its delivery.
+    pub fn is_cancelled(&self) -> bool {
+        self.failure_record.as_ref().is_some_and(|record| record.is_cancelled)
     }
 }
 
@@ -587,6 +638,14 @@ impl Mailbox {
     pub fn is_empty(&self) -> bool {
         self.count() == 0 && self.keys.state_count() == 0
     }
+
+    /// The mailbox for which notices about dead letters wait, if any do.
+    pub fn owes_notices_to(&self) -> Option<&Path> {
+        if self.owed_notices.is_empty() {
+            return None;
+        }
+        self.spec.on_dead_letter.as_ref()
+    }
 }
 
 impl Worker {
@@ -610,6 +669,28 @@ impl Worker {
         self.setbacks.as_ref().is_some_and(|setbacks| setbacks.is_sick) || self.sick || self.failing().is_some()
     }
 
+    /// The course of the worker's failures since its last success. Rules before version 9 keep none.
+    pub fn series(&self) -> Option<&Series> {
+        self.setbacks.as_ref()?.series.as_ref()
+    }
+
+    /// Which messages the worker gets slowly.
+    pub fn slowed(&self) -> Slowed {
+        match self.series() {
+            Some(series) => series.slowed,
+            None if self.is_sick() => Slowed::Everything,
+            None => Slowed::Nothing,
+        }
+    }
+
+    /// Whether the worker still holds the retry that it got after its last pause.
+    pub fn holds_slow_retry(&self) -> bool {
+        let retry = self.series().and_then(|series| series.retry);
+        retry
+            .zip(self.run.as_ref())
+            .is_some_and(|(retry, run)| run.held.values().any(|held| *held == retry))
+    }
+
     /// Whether the worker belongs in [`Mailbox::watched`].
     pub fn is_watched(&self) -> bool {
         self.quiet.is_some() || self.setbacks.as_ref().is_some_and(|setbacks| setbacks.is_sick)
@@ -620,7 +701,7 @@ impl Worker {
         self.run.as_ref().is_some_and(|run| !run.stopping)
     }
 
-    /// Whether the worker must get no message right now, because of its failures or crashes.
+    /// Whether the worker must get no [slowed](Self::slowed) message right now, because of its failures or crashes.
     pub fn is_paused(&self) -> bool {
         self.quiet.is_some()
             || self
@@ -696,6 +777,8 @@ pub enum Chore {
     SetAsideScheduled,
     /// The states of all keys are deleted.
     DeleteStates,
+    /// The retry delays end, because the workers have a new version. Since version 9 of the rules.
+    EndDelays,
 }
 
 /// The progress of a bulk operation on a mailbox, such as a purge, which may take several log entries.

@@ -38,7 +38,7 @@ impl SpecReader<'_> {
             max_crashes: source("max_crashes").max_crashes,
             retry_delay: source("retry_delay").retry_delay,
             max_node_losses: source("max_node_losses").max_node_losses,
-            ..old
+            ..old.clone()
         };
         self.by_edition(old, new)
     }

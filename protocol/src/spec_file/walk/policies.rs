@@ -52,7 +52,7 @@ impl SpecReader<'_> {
     }
 
     /// Reads the path of a dependency. A name without a slash means a sibling. A path may omit its leading slash.
-    fn dependency(&mut self, element: &Element) -> Option<Path> {
+    pub fn dependency(&mut self, element: &Element) -> Option<Path> {
         let text = self.text(element, "a path such as \"/db/postgres\", or the id of a sibling")?;
         let parent = if text.contains('/') { None } else { self.at.parent() };
         let path = match parent {

@@ -563,6 +563,8 @@ fn mailbox_table(mailbox: &MailboxSpec, schedules: &[ScheduleSpec]) -> Value {
             max_node_losses,
             hold_failed_keys,
             max_crashes,
+            keep_results,
+            ref on_dead_letter,
         } = *mailbox;
         vec![
             ("max_attempts", attempts(max_attempts)),
@@ -575,6 +577,11 @@ fn mailbox_table(mailbox: &MailboxSpec, schedules: &[ScheduleSpec]) -> Value {
             ("suspect_after", suspect_after.into()),
             ("max_node_losses", max_node_losses.into()),
             ("hold_failed_keys", hold_failed_keys.into()),
+            ("keep_results", time(keep_results)),
+            (
+                "on_dead_letter",
+                on_dead_letter.as_ref().map(ToString::to_string).into(),
+            ),
         ]
     };
     let schedules = ("schedule", some(schedules.iter().map(schedule).map(table).collect()));

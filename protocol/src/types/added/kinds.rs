@@ -5,9 +5,9 @@ use std::fmt;
 use crate::types::backup::RestoreAction;
 use crate::types::codec;
 use crate::types::codec::table::{
-    CLUSTER_ID, DEPLOYING, DISK_USAGE, FILES, Feature, HANDOVER, HOMES, KEYS, LARGE_MAILBOXES, LEFT_FOLDERS,
-    MESSAGE_FILTERS, RELOAD, SCHEDULING, SERVICES, STORED_LEASES, SUSPECT_NODES, TEAMS, TOKENS, UNPROVEN_SESSIONS,
-    UPGRADE,
+    CLUSTER_ID, DEPLOYING, DISK_USAGE, FILES, Feature, HANDOVER, HOMES, KEYS, LARGE_MAILBOXES, LAST_ERRORS,
+    LEFT_FOLDERS, MESSAGE_FILTERS, MESSAGE_STATUS, RELOAD, SCHEDULING, SERVICES, STORED_LEASES, SUSPECT_NODES, TEAMS,
+    TOKENS, UNPROVEN_SESSIONS, UPGRADE,
 };
 use crate::types::deploy::{MoveGoal, PlannedChange};
 use crate::types::files::FileCall;
@@ -55,6 +55,7 @@ pub fn of_change(change: &Change) -> Option<Feature> {
         Change::Job(_, JobAction::RunFor(_)) => (8, "running a job for a given time"),
         Change::SetStates { .. } => (8, "setting the state of keys"),
         Change::TreatWaiting { .. } => return Some(MESSAGE_FILTERS),
+        Change::CancelMessage { .. } => return Some(MESSAGE_STATUS),
         Change::Job(..) => (7, "a request about a job"),
         Change::DeleteStates { .. } => return Some(KEYS),
         Change::Planned(PlannedChange::Rehome(..) | PlannedChange::ExpectReturn(_)) => return Some(HOMES),
@@ -143,6 +144,8 @@ fn of_query(query: &Query) -> Option<Feature> {
         Query::AvoidedNodes => return Some(SUSPECT_NODES),
         Query::Lease => return Some(STORED_LEASES),
         Query::MatchingMessages { .. } => return Some(MESSAGE_FILTERS),
+        Query::MessageStatus { .. } => return Some(MESSAGE_STATUS),
+        Query::LastErrors { .. } => return Some(LAST_ERRORS),
         Query::ListedTokens => (8, "showing the creators of tokens"),
         Query::Health(_) => (9, "showing the health of members"),
         Query::Problems(_) => (8, "listing problems"),

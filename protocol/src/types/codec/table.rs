@@ -279,6 +279,23 @@ fields! {
 
     // Health: 990 to 999.
     990 RepairedAt: Detail since 9, "the time of a member's last repair";
+
+    // Failing messages: 1010 to 1019.
+    1010 FailureSeries: Detail since 9, "what the failures of a worker slow down";
+    1011 FailedInARow: Detail since 9, "the messages that have failed since the last success";
+    1012 RequestedDelay: Detail since 9, "whether a handler has requested the delay of a message";
+    1013 WorkerDoubts: Detail since 9, "the new messages that a worker has not handled";
+    1014 AwaitsNewVersion: Detail since 9, "whether a new version will end the retry delays";
+
+    // Results, cancelling and notices: 1020 to 1039.
+    1020 KeepResultsKey: Demand since 9, "the key mailbox.keep_results";
+    1021 OnDeadLetterKey: Demand since 9, "the key mailbox.on_dead_letter";
+    1022 FilterLastError: Demand since 9, "selecting messages by their last error";
+    1023 LettersLastError: Demand since 9, "selecting dead letters by their last error";
+    1024 StoredSender: Detail since 9, "the sender of a message";
+    1025 MessageCancelled: Detail since 9, "whether a running message was cancelled";
+    1026 SessionCancels: Detail since 9, "the number of a node's deliveries that were cancelled";
+    1027 EndedSender: Detail since 9, "the sender of a message that is done";
 }
 
 /// The Raft command with which the leader records the version that a node supports.
@@ -450,4 +467,19 @@ pub const HANDOVER: Feature = Feature {
 pub const ARCHITECTURES: Feature = Feature {
     since: 9,
     name: "recording the architecture of a node",
+};
+/// The requests that show the status of a message, and that cancel one.
+pub const MESSAGE_STATUS: Feature = Feature {
+    since: 9,
+    name: "showing the status of a message, or cancelling it",
+};
+/// The request that counts messages by their last error.
+pub const LAST_ERRORS: Feature = Feature {
+    since: 9,
+    name: "counting messages by their last error",
+};
+/// The command with which the leader drops kept results if memory is short.
+pub const KEPT_RESULTS: Feature = Feature {
+    since: 9,
+    name: "dropping kept results",
 };

@@ -2,6 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::Letters;
+use crate::types::codec::table as added;
+
 /// A filter for the messages that wait or are in flight. A message must match all fields.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -12,6 +15,9 @@ pub struct MessageFilter {
     pub text: Option<String>,
     /// Selects only the messages that have failed or are in a delay.
     pub awaits_retry: bool,
+    /// Selects the messages with this text in the line that sums up their last error.
+    #[serde(default, with = "added::FilterLastError")]
+    pub last_error: Option<String>,
 }
 
 /// What an operator does with waiting messages.
@@ -21,4 +27,25 @@ pub enum Treatment {
     Retry,
     /// The messages are deleted.
     Purge,
+}
+
+/// What a purge would take.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Purgeable {
+    /// The waiting messages that match the filter. Those in flight are left out.
+    Waiting(MessageFilter),
+    /// The dead letters that match the filter.
+    Dead(Letters),
+}
+
+/// How many messages have each last error.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ErrorCounts {
+    /// Up to 20 errors with the number of their messages, the most frequent first.
+    pub errors: Vec<(String, u64)>,
+    /// The number of messages with other errors.
+    pub others: u64,
+    /// The number of messages that have no error.
+    pub without_error: u64,
 }

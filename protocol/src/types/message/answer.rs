@@ -13,7 +13,7 @@ use crate::types::files::FileReply;
 use crate::types::ids::{Incarnation, NodeName, Path};
 use crate::types::job::JobRow;
 use crate::types::keyed::{KeyRow, KeySummary};
-use crate::types::mail::{DeadLetterRow, MailboxRow, MessageRow, Payload};
+use crate::types::mail::{DeadLetterRow, ErrorCounts, MailboxRow, MessageRow, MessageStatus, Payload};
 use crate::types::rejection::Rejection;
 use crate::types::service::InstanceRow;
 use crate::types::session::Build;
@@ -159,6 +159,10 @@ pub enum Found {
     Lease(Duration),
     /// The worst problem at or below each member.
     Health(crate::types::health::HealthReport),
+    /// What has become of a message. It is `None` if the mailbox knows no such message of the requester.
+    MessageStatus(Option<Box<MessageStatus>>),
+    /// How many messages have each last error.
+    LastErrors(ErrorCounts),
 }
 
 /// What became of a message whose sender waits for a reply.

@@ -11,7 +11,7 @@ use crate::types::ids::{ClientId, NodeName, Path, TreeName};
 use crate::types::job::JobAction;
 use crate::types::keyed::Sending;
 use crate::types::left_data::LeftData;
-use crate::types::mail::{Leftover, Letters, NewMessage, Payload, Sent, Treatment};
+use crate::types::mail::{Cancellation, Leftover, Letters, NewMessage, Payload, Requester, Sent, Treatment};
 use crate::types::on_demand::OnDemandChange;
 use crate::types::schedule::SendTime;
 use crate::types::spec::TreeSpec;
@@ -30,7 +30,8 @@ pub struct Write {
     pub lowest_unanswered: u64,
     /// The change to apply.
     pub change: Change,
-    /// The author of the change, as events show it. The node that receives the request fills this in.
+    /// The author of the change, as events show it. For a send, it is the name of [`Requester::Client`]. The node that
+    /// receives the request fills this in.
     #[serde(default, with = "added::WriteAuthor")]
     pub by: Option<Arc<str>>,
 }
@@ -175,6 +176,15 @@ pub enum Change {
         /// What happens to them.
         treatment: Treatment,
     },
+    /// Cancels a message that is scheduled, waits or runs. The answer has [`MailChanged::Cancelled`].
+    CancelMessage {
+        /// The mailbox of the message.
+        of: Path,
+        /// The id of the message.
+        id: String,
+        /// Who cancels it.
+        by: Requester,
+    },
 }
 
 /// What a change did.
@@ -195,6 +205,8 @@ pub enum MailChanged {
     Sent(Sent),
     /// This many messages were redriven or purged.
     Moved(u64),
+    /// The outcome of [`Change::CancelMessage`].
+    Cancelled(Cancellation),
 }
 
 /// One difference between the current tree and a spec.

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::deploy::MoveGoal;
 use crate::types::ids::{NodeName, Path, TreeName};
-use crate::types::mail::{Letters, MessageFilter};
+use crate::types::mail::{Letters, MessageFilter, Purgeable, Requester};
 use crate::types::spec::TreeSpec;
 use crate::types::token::TokenHash;
 #[cfg(doc)]
@@ -183,6 +183,22 @@ pub enum Query {
     Lease,
     /// The worst problem at or below each of these members: [`Found::Health`].
     Health(crate::types::health::HealthScope),
+    /// What has become of a message: [`Found::MessageStatus`].
+    MessageStatus {
+        /// The mailbox.
+        of: Path,
+        /// The id of the message.
+        id: String,
+        /// Who asks.
+        by: Requester,
+    },
+    /// How many messages of each last error a purge would take: [`Found::LastErrors`].
+    LastErrors {
+        /// The mailbox.
+        of: Path,
+        /// The messages to count.
+        among: Purgeable,
+    },
 }
 
 impl Query {

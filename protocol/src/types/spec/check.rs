@@ -19,6 +19,7 @@ mod confinement;
 mod disconnect;
 mod health;
 mod jobs;
+mod notices;
 mod on_demand;
 mod ports;
 pub(super) mod process;
@@ -68,6 +69,9 @@ impl TreeSpec {
             let what =
                 format!("its files need more than {MAX_TREE_FILES} pieces, which is about 4 GiB: use several trees");
             check.refuse(&root, "children", what);
+        }
+        if check.mistakes.is_empty() {
+            check.notice_targets(self);
         }
         if check.mistakes.is_empty() {
             check
@@ -220,6 +224,8 @@ impl Check {
             max_node_losses,
             hold_failed_keys: _,
             max_crashes,
+            keep_results,
+            on_dead_letter: _,
         } = mailbox;
         match max_attempts {
             Attempts::Unlimited if retry_delay.is_zero() => {
@@ -245,6 +251,7 @@ impl Check {
             );
         }
         self.time(at, "mailbox.handling_timeout", *handling_timeout);
+        self.time(at, "mailbox.keep_results", *keep_results);
         self.count(at, "mailbox.prefetch", *prefetch, 1..=MAX_PREFETCH);
         self.count(at, "mailbox.max_messages", *max_messages, 1..=MAX_MESSAGES);
         if !(1..=MAX_MAILBOX_BYTES).contains(max_bytes) {

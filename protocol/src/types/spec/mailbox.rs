@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Backoff, MAX_BACKOFF};
 use crate::types::codec::table as added;
+use crate::types::ids::Path;
 
 /// The bytes that all mailboxes of a cluster may hold together, unless its voters have memory for more. See
 /// `docs/mailboxes.md#capacity`.
@@ -45,6 +46,12 @@ pub struct MailboxSpec {
     /// `retry_delay`. Default `None`.
     #[serde(default, with = "added::MaxCrashesKey")]
     pub max_crashes: Option<u32>,
+    /// How long the mailbox keeps a message that is done or cancelled, with its reply, if it has room. Default zero.
+    #[serde(default, with = "added::KeepResultsKey")]
+    pub keep_results: Duration,
+    /// The mailbox that gets a notice for each dead letter. Default `None`.
+    #[serde(default, with = "added::OnDeadLetterKey")]
+    pub on_dead_letter: Option<Path>,
 }
 
 /// How many attempts a message is given.
@@ -80,6 +87,8 @@ impl Default for MailboxSpec {
             max_node_losses: 2,
             hold_failed_keys: false,
             max_crashes: None,
+            keep_results: Duration::ZERO,
+            on_dead_letter: None,
         }
     }
 }

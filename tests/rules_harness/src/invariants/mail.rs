@@ -9,7 +9,7 @@ use pando_protocol::mail::{DeathKind, Leftover, MAX_FAILURE};
 use pando_supervision::cluster::Cluster;
 use pando_supervision::mail::{
     ATTEMPT_STDERR, ATTEMPTS_KEPT, Chore, DeadLetter, IDS_BYTES, IDS_KEPT, LIFE_KEPT, MAIL_REPLIES_KEPT, Mailbox,
-    Message, Payer, Queues, State, Suspicion, Worker, WorkerRun, id_weight,
+    Message, Payer, Queues, Slowed, State, Suspicion, Worker, WorkerRun, id_weight,
 };
 use pando_supervision::probes::swept_at_once;
 
@@ -24,7 +24,7 @@ fn each_today(cluster: &Cluster, holds: impl Fn(&Path, &Mailbox) -> Result<(), B
     }
 }
 
-fn each(cluster: &Cluster, holds: impl Fn(&Path, &Mailbox) -> Result<(), Broken>) -> Result<(), Broken> {
+pub(super) fn each(cluster: &Cluster, holds: impl Fn(&Path, &Mailbox) -> Result<(), Broken>) -> Result<(), Broken> {
     cluster
         .mail
         .iter()
@@ -56,6 +56,9 @@ pub(super) fn each_message_stands_where_its_state_says(cluster: &Cluster) -> Res
                 State::Again => {
                     expected.again.insert(number);
                     expected.again_by_attempts.insert((message.charged(), number));
+                    if message.is_prompt() {
+                        expected.prompt.insert((message.crashes(), message.charged(), number));
+                    }
                 }
                 State::Culprit => _ = expected.culprits.insert((message.charged(), number)),
                 State::Risky => _ = expected.risky.insert(number),
@@ -203,7 +206,7 @@ pub(super) fn a_mailbox_knows_what_it_weighs(cluster: &Cluster) -> Result<(), Br
 fn credit(mailbox: &Mailbox, worker: &Worker) -> u64 {
     match &worker.run {
         None => 0,
-        Some(_) if worker.is_paused() => 0,
+        Some(_) if worker.is_paused() || worker.slowed() == Slowed::Retries => 0,
         Some(run) if run.readiness.starts && !worker.is_sick() => {
             let in_doubt =
                 worker.setbacks.is_some() || mailbox.workers.values().any(|worker| !worker.streak.is_empty());
@@ -325,7 +328,7 @@ pub(super) fn suspects_are_kept_apart(cluster: &Cluster) -> Result<(), Broken> {
             }
             let is_in_round =
                 |number| matches!(suspicion(number), Some(Suspicion::Among(_))) && !mailbox.risky.contains_key(number);
-            if worker.is_ready() && !worker.is_sick() && run.held.values().any(is_in_round) {
+            if worker.is_ready() && worker.slowed() == Slowed::Nothing && run.held.values().any(is_in_round) {
                 searchers.push(path);
             }
         }
@@ -367,8 +370,28 @@ pub(super) fn nothing_waits_that_a_free_worker_could_take(cluster: &Cluster) -> 
             let takes_fresh = fresh
                 .last()
                 .is_some_and(|number| may_be_last || !mailbox.is_last_attempt(number));
-            let takes_retry = has_room && worker.is_well() && !again.is_empty();
+            let is_rationed = mailbox.has_outage() && cluster.head.now < mailbox.next_last_attempt;
+            let takes_retry = has_room && worker.is_well() && !again.is_empty() && !is_rationed;
             if (takes_fresh && (has_room || !(is_retry_due || run.pace.is_stale(cluster.head.now)))) || takes_retry {
+                withheld.push((&run.node, path));
+            }
+        }
+        // A worker whose retries are slowed still takes new messages up to its prefetch.
+        for (path, worker) in mailbox
+            .workers
+            .iter()
+            .filter(|(_, worker)| worker.slowed() == Slowed::Retries)
+        {
+            let Some(run) = worker.run.as_ref().filter(|run| !tried.contains(&run.node)) else {
+                continue;
+            };
+            let most = if run.readiness.starts {
+                run.readiness.prefetch.min(mailbox.spec.prefetch).max(1)
+            } else {
+                1
+            };
+            let is_open = !run.stopping && !run.alone && worker.quiet.is_none();
+            if is_open && worker.held() < most.into() && !fresh.is_empty() {
                 withheld.push((&run.node, path));
             }
         }
@@ -643,7 +666,7 @@ pub(super) fn each_attempt_that_failed_is_counted_once(before: &Cluster, after: 
         let Some(old) = before.mailbox(path).filter(|_| new.closed != Some(Leftover::Purge)) else {
             continue;
         };
-        if std::ptr::eq(old, new.as_ref()) {
+        if std::ptr::eq(old, new.as_ref()) || old.messages.values().any(Message::is_cancelled) {
             continue;
         }
         let ended = new

@@ -328,6 +328,7 @@ fn mailbox(dice: &mut Dice) -> MailboxSpec {
             limited
         },
         retry_delay,
+        keep_results: retry_delay * 100,
         prefetch: 1 + dice.below(6) as u32,
         suspect_after: 2 + dice.below(3) as u32,
         max_node_losses: 1 + dice.below(3) as u32,

@@ -115,6 +115,7 @@ impl Coverage {
             | Command::NoteLate(_)
             | Command::EndSessions(_)
             | Command::NoteMailCapacity(_)
+            | Command::TrimResults(_)
             | Command::NoteCommitTime(_)
             | Command::RestartCountdowns
             | Command::NodeKnows { .. }

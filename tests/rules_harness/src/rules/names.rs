@@ -29,6 +29,7 @@ pub fn change_name(change: &Change) -> &'static str {
         Change::SendWith(_) => "send_with",
         Change::DeleteStates { .. } => "delete_states",
         Change::SetStates { .. } => "set_states",
+        Change::CancelMessage { .. } => "cancel_message",
         Change::TreatWaiting { .. } => "treat_waiting",
         Change::Token(_) => "token",
         Change::Pause(_) => "pause",

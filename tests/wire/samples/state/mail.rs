@@ -41,6 +41,7 @@ pub fn parts() -> Vec<Part> {
         (Duration::from_secs(2), 30),
         "order-30".into(),
         None,
+        None,
     ));
     let replies = [
         Ok(Some("done".into())),
@@ -101,6 +102,8 @@ fn mailbox() -> Mailbox {
     Mailbox {
         spec: specs::mailbox(),
         ended_keys: Default::default(),
+        results: Default::default(),
+        owed_notices: Default::default(),
         paused: true,
         sweeps: [Chore::PurgeWaiting, Chore::Review, Chore::SetAside, Chore::PurgeDead]
             .map(|chore| {
@@ -179,6 +182,7 @@ fn worker() -> Worker {
         failures: None,
         setbacks: None,
         quiet: None,
+        doubts: Default::default(),
     }
 }
 
@@ -231,6 +235,8 @@ fn trouble() -> FailureRecord {
     FailureRecord {
         life: 2,
         crashes: 0,
+        is_cancelled: false,
+        has_requested_delay: false,
         charged: 3,
         undecided: 1,
         node_losses: 1,

@@ -1,5 +1,5 @@
 use pando_protocol::ids::ClientId;
-use pando_protocol::mail::{NewMessage, Readiness, Settlement, Word};
+use pando_protocol::mail::{NewMessage, Readiness, Requester, Settlement, Word};
 use pando_protocol::message::{Change, Write};
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{
@@ -240,5 +240,45 @@ fn a_runner_that_knows_the_rules_gets_their_version_once_before_its_messages() {
         assert!(matches!(next().await, Some(LeaderWord::Hands { .. })));
         send(&plane, 3).await;
         assert!(matches!(next().await, Some(LeaderWord::Hands { .. })));
+    });
+}
+
+#[test]
+fn each_stream_names_a_cancelled_delivery_once_if_the_node_can_read_that() {
+    simulated(async {
+        let plane = FakeControlPlane::start();
+        let session = with_worker(&plane).await;
+        send(&plane, 2).await;
+        send(&plane, 3).await;
+        let cancel = Change::CancelMessage {
+            of: "/t/a".parse().unwrap(),
+            id: "#2".into(),
+            by: Requester::Operator,
+        };
+        write(&plane, 4, cancel).await;
+        for (rules, times) in [(8, 0), (RULES, 1), (RULES, 1)] {
+            let knows = Command::NodeKnows {
+                node: node(),
+                session,
+                rules,
+                enforces: None,
+            };
+            plane.control.propose(knows).await.unwrap().unwrap();
+            let (to_leader, messages) = mpsc::channel(8);
+            let (answer, mut from_leader) = mpsc::channel(1);
+            drop(tokio::spawn(serve(node(), messages, answer, plane.control.clone())));
+            let holds = RunnerWord::Holds {
+                session,
+                hand: 2,
+                window: Some(1),
+            };
+            to_leader.send(holds).await.unwrap();
+            let mut sent = Vec::new();
+            while let Ok(Some(word)) = tokio::time::timeout(Duration::from_secs(1), from_leader.recv()).await {
+                sent.push(word);
+            }
+            let hands = vec![2];
+            assert_eq!(sent, vec![LeaderWord::Cancel { session, hands }; times]);
+        }
     });
 }

@@ -9,6 +9,8 @@ use pando_protocol::ids::NodeName;
 use pando_protocol::mail::{Headers, MESSAGE_OVERHEAD, Payload};
 use serde::{Deserialize, Serialize};
 
+use super::SenderId;
+
 /// The payload of a message and its metadata. Empty metadata needs no allocation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredContent", into = "StoredContent")]
@@ -19,6 +21,8 @@ pub struct Content {
     pub at: Duration,
     /// When the message was enqueued, in milliseconds since the Unix epoch.
     pub wall: u64,
+    /// Who has sent the message. It is `None` if the cluster or the sending node was older than version 9.
+    pub sender: Option<SenderId>,
     /// The metadata. It is `None` if all its fields are empty.
     label: Option<Arc<MessageLabel>>,
 }
@@ -52,6 +56,8 @@ struct StoredContent {
     key: Option<Arc<str>>,
     #[serde(default, with = "added::StoredExpiry")]
     expires: Option<Duration>,
+    #[serde(default, with = "added::StoredSender")]
+    sender: Option<SenderId>,
 }
 
 static NO_LABEL: MessageLabel = MessageLabel {
@@ -70,8 +76,20 @@ impl Content {
             payload,
             at,
             wall,
+            sender: None,
             label,
         }
+    }
+
+    /// Sets the sender.
+    #[must_use]
+    pub fn sent_by(self, sender: Option<SenderId>) -> Self {
+        Self { sender, ..self }
+    }
+
+    /// A copy of the content with other metadata.
+    pub(crate) fn with_label(&self, label: MessageLabel) -> Self {
+        Self::new(self.payload.clone(), label, self.at, self.wall).sent_by(self.sender)
     }
 
     /// The metadata that the sender added to the payload.
@@ -100,7 +118,7 @@ impl Content {
             expires: None,
             ..self.label().clone()
         };
-        Self::new(self.payload.clone(), label, self.at, self.wall)
+        self.with_label(label)
     }
 
     /// The id that users see: the one that the sender gave, or else `#` and the message number.
@@ -134,6 +152,7 @@ impl From<StoredContent> for Content {
             asks,
             key,
             expires,
+            sender,
         }: StoredContent,
     ) -> Self {
         Self::new(
@@ -148,6 +167,7 @@ impl From<StoredContent> for Content {
             at,
             wall,
         )
+        .sent_by(sender)
     }
 }
 
@@ -166,6 +186,7 @@ impl From<Content> for StoredContent {
             payload: content.payload,
             at: content.at,
             wall: content.wall,
+            sender: content.sender,
             asks,
             key,
             expires,

@@ -1,0 +1,118 @@
+//! Sends one message about each dead letter to the mailbox that `on_dead_letter` names, its *target*.
+//!
+//! A new dead letter *owes* its notice. The target takes the notices that it is owed whenever it changes and has room.
+//! That is usually in the same command. So a full or missing target needs no timer, and holds up nothing.
+
+use pando_protocol::ids::Path;
+use pando_protocol::mail::{Payload, Shown};
+
+use super::context::Mail;
+use super::{Content, DeadLetter, Mailbox, MessageLabel, SenderId};
+
+/// A notice leaves out a larger payload. Escapes can make a text six times as long, and the notice must still be a
+/// valid message.
+const QUOTED_PAYLOAD: usize = 64 << 10;
+/// Writing this many bytes of a notice counts as one unit of a command's work.
+const BYTES_A_UNIT: usize = 128;
+
+impl Mail<'_> {
+    /// Enqueues the notices that wait for `target`, while it has room. Returns `true` if it stopped early because one
+    /// command may do only a limited amount of work.
+    pub(super) fn take_notices(&mut self, target: &Path) -> bool {
+        while let Some(source) = self.cluster.index.mailboxes.first_source(target).cloned() {
+            if !self.cluster.mail[target].takes_notices() {
+                return false;
+            }
+            if self.is_step_over() {
+                return true;
+            }
+            // The index is behind if this command has changed the source too.
+            if self.cluster.mailbox(&source).and_then(Mailbox::owes_notices_to) == Some(target) {
+                self.send_first_notice(&source, target);
+            }
+            self.index_mailbox(&source);
+        }
+        false
+    }
+
+    fn send_first_notice(&mut self, source: &Path, target: &Path) {
+        let mailbox = self.mailbox(source);
+        let Some(letter) = mailbox.owed_notices.remove_min() else {
+            return;
+        };
+        let payload = notice(source, letter, &mailbox.dead[&letter]);
+        *self.work += 1 + payload.len() / BYTES_A_UNIT;
+        let now = self.now();
+        let content = Content::new(payload, MessageLabel::default(), now, self.wall).sent_by(Some(SenderId::NOTICES));
+        let number = self.next_number(&self.cluster.mail[target], 1);
+        self.use_numbers(target, number);
+        let mailbox = self.mailbox(target);
+        mailbox.enqueue(number, content);
+        mailbox.enqueue_rate.count(now);
+    }
+
+    /// Updates the index for one mailbox. If that mailbox has begun to owe notices, their target gets a turn.
+    pub(super) fn index_mailbox(&mut self, path: &Path) {
+        let mailbox = self.cluster.mail.get(path).map(AsRef::as_ref);
+        if let Some(target) = self.cluster.index.mailboxes.update(path, mailbox) {
+            self.mail_changed(&target);
+        }
+    }
+}
+
+impl Mailbox {
+    /// Whether the mailbox is open and below its limits. The size of the next notice does not matter, or a large one
+    /// could hold up all others for ever.
+    pub fn takes_notices(&self) -> bool {
+        self.closed.is_none() && self.count() < u64::from(self.spec.max_messages) && self.bytes < self.spec.max_bytes
+    }
+}
+
+/// The JSON of a notice. It is written by hand, because all builds must agree on its bytes.
+fn notice(mailbox: &Path, number: u64, letter: &DeadLetter) -> Payload {
+    let content = &letter.content;
+    let record = &letter.failure_record;
+    let optional = |text: Option<&str>| text.map_or_else(|| "null".into(), quoted);
+    let shown = (content.payload.len() <= QUOTED_PAYLOAD).then(|| content.payload.shown());
+    let (text, base64) = match &shown {
+        Some(Shown::Text(text)) => (Some(text.as_str()), None),
+        Some(Shown::Base64(text)) => (None, Some(text.as_str())),
+        None => (None, None),
+    };
+    let headers = content.label().headers.iter();
+    let headers = object(headers.map(|(name, value)| (name.as_str(), quoted(value))));
+    let fields = [
+        ("mailbox", quoted(mailbox.as_str())),
+        ("id", quoted(&content.shown_id(number))),
+        ("key", optional(content.label().key.as_deref())),
+        ("life", record.life.to_string()),
+        ("cause", quoted(letter.kind.as_str())),
+        ("why", quoted(&letter.why)),
+        ("attempts", record.ended_attempts().to_string()),
+        ("last_error", optional(record.last_error())),
+        ("died", letter.wall.to_string()),
+        ("headers", headers),
+        ("payload", optional(text)),
+        ("payload_base64", optional(base64)),
+    ];
+    object(fields.into_iter()).into_bytes().into()
+}
+
+fn object<'n>(fields: impl Iterator<Item = (&'n str, String)>) -> String {
+    let fields: Vec<_> = fields.map(|(name, json)| format!("{}:{json}", quoted(name))).collect();
+    format!("{{{}}}", fields.join(","))
+}
+
+fn quoted(text: &str) -> String {
+    let mut json = String::from('"');
+    for character in text.chars() {
+        match character {
+            '"' | '\\' => json.extend(['\\', character]),
+            // Some readers end a line at the last three.
+            '\0'..='\u{1f}' | '\u{85}' | '\u{2028}' | '\u{2029}' => json += &format!("\\u{:04x}", u32::from(character)),
+            _ => json.push(character),
+        }
+    }
+    json.push('"');
+    json
+}

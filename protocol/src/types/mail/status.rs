@@ -1,0 +1,155 @@
+//! What has become of one message, and how its sender cancels it.
+
+use serde::{Deserialize, Serialize};
+
+use super::{AttemptRow, DeathKind, Headers, Payload};
+use crate::types::ids::{NodeName, Path};
+use crate::types::role::Role;
+
+/// Who asks about a message, or cancels it. A message that the requester may not see counts as unknown.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Requester {
+    /// A client whose role lets it see, or cancel, the messages of all senders.
+    Operator,
+    /// A client that sees only what it has sent itself. It has the same name as for the replies that it asks for.
+    Client(NodeName),
+    /// A child, with the node on which it runs. It sees what the children of its tree have sent, in the mailboxes that
+    /// it may send to. A task of `pando exec` belongs to the tree of the child that it runs like.
+    Child(NodeName, Path),
+}
+
+impl Requester {
+    /// The requester that a client with this role and this name for replies uses.
+    pub fn of_client(role: Role, name: NodeName) -> Self {
+        if role == Role::Producer {
+            Self::Client(name)
+        } else {
+            Self::Operator
+        }
+    }
+}
+
+/// How far a message has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
+pub enum MessageStage {
+    /// The message is not due yet.
+    Scheduled,
+    /// The message waits for its first attempt, or for a retry.
+    Waiting,
+    /// A worker or its node holds the message.
+    Running,
+    /// A worker has handled the message.
+    Done,
+    /// The message is a dead letter.
+    Dead,
+    /// The message was cancelled.
+    Cancelled,
+}
+
+impl MessageStage {
+    /// The stable name of the stage.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Scheduled => "scheduled",
+            Self::Waiting => "waiting",
+            Self::Running => "running",
+            Self::Done => "done",
+            Self::Dead => "dead",
+            Self::Cancelled => "cancelled",
+        }
+    }
+
+    /// Whether the message is done, dead or cancelled.
+    pub fn has_ended(self) -> bool {
+        matches!(self, Self::Done | Self::Dead | Self::Cancelled)
+    }
+}
+
+/// What a mailbox knows about one message. All times are in milliseconds since the Unix epoch.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct MessageStatus {
+    /// The id of the message.
+    pub id: String,
+    /// The number of the message in its mailbox.
+    pub number: u64,
+    /// How far the message has come.
+    pub stage: MessageStage,
+    /// The payload. It is `None` if the message is done and the mailbox remembers only its id. All further fields are
+    /// then empty too.
+    pub payload: Option<Payload>,
+    /// The headers that the sender gave.
+    pub headers: Headers,
+    /// The key of the message.
+    pub key: Option<String>,
+    /// The worker's reply, if the message is done.
+    pub reply: Option<Payload>,
+    /// Whether the worker gave a reply that was too large to keep.
+    pub is_reply_dropped: bool,
+    /// When the message was sent.
+    pub sent: Option<u64>,
+    /// When a scheduled message is due.
+    pub due: Option<u64>,
+    /// When the first recorded attempt began.
+    pub first_began: Option<u64>,
+    /// When the latest attempt began.
+    pub last_began: Option<u64>,
+    /// When the message was done, was cancelled or became a dead letter.
+    pub ended: Option<u64>,
+    /// The number of attempts that have begun, including one that runs or has succeeded.
+    pub attempts: u32,
+    /// The worker of the attempt that runs, has succeeded or was cancelled.
+    pub worker: Option<Path>,
+    /// The recorded attempts that did not succeed, with their whole errors, the oldest first. Only
+    /// [`Requester::Operator`] gets their `stderr`, because a worker's output may be about other senders' messages.
+    pub failures: Vec<AttemptRow>,
+    /// One line of the last error.
+    pub last_error: Option<String>,
+    /// Why the message is a dead letter.
+    pub cause: Option<DeathKind>,
+    /// That reason as a sentence.
+    pub why: Option<String>,
+}
+
+impl MessageStatus {
+    /// A status without details.
+    pub fn new(id: String, number: u64, stage: MessageStage) -> Self {
+        Self {
+            id,
+            number,
+            stage,
+            payload: None,
+            headers: Headers::new(),
+            key: None,
+            reply: None,
+            is_reply_dropped: false,
+            sent: None,
+            due: None,
+            first_began: None,
+            last_began: None,
+            ended: None,
+            attempts: 0,
+            worker: None,
+            failures: Vec::new(),
+            last_error: None,
+            cause: None,
+            why: None,
+        }
+    }
+}
+
+/// The outcome of a request to cancel a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cancellation {
+    /// The stage in which the request found the message. It is `None` if the message is unknown.
+    pub was: Option<MessageStage>,
+}
+
+impl Cancellation {
+    /// Whether the message is cancelled now, by this request or an earlier one. If not, nothing has changed.
+    pub fn is_cancelled(self) -> bool {
+        !matches!(self.was, None | Some(MessageStage::Done | MessageStage::Dead))
+    }
+}

@@ -1,0 +1,93 @@
+//! A cancelled message never runs again, has no effects, and is charged to nobody.
+
+use pando_protocol::message::Asked;
+use pando_protocol::schedule::SendTime;
+use pando_supervision::EventKind;
+
+use super::*;
+
+#[test]
+fn a_message_can_be_cancelled_until_it_has_ended() {
+    use MessageStage::{Cancelled, Dead, Scheduled, Waiting};
+
+    let mut queue = Queue::new(&format!("{KEEPS}, retry_delay = '1s'"));
+    queue.send(&["a1", "a2", "b1", "c1"]);
+    queue.change(Change::send(
+        path(JOBS),
+        vec![message("s1")],
+        Some(SendTime::After(SECOND)),
+    ));
+    queue.say("a1", failed("later"));
+    queue.say("b1", done(""));
+    queue.say("c1", rejected());
+    for (id, was, is) in [
+        ("a2", Waiting, Cancelled),
+        ("a1", Waiting, Cancelled),
+        ("a1", Cancelled, Cancelled),
+        ("s1", Scheduled, Cancelled),
+        ("b1", MessageStage::Done, MessageStage::Done),
+        ("c1", Dead, Dead),
+    ] {
+        assert_eq!(queue.cancel(id), Some(was));
+        assert_eq!(queue.stage(id), Some(is));
+    }
+    assert_eq!(queue.mailbox().counters.purged, 3);
+    assert_eq!(queue.mailbox().count(), 1);
+}
+
+#[test]
+fn a_running_message_holds_its_key_and_is_purged_however_its_delivery_ends() {
+    let endings: [fn(&mut Queue, u64); 8] = [
+        |queue, hand| queue.settle(hand, done_with_effects()),
+        |queue, hand| queue.settle(hand, failed("cancelled")),
+        |queue, hand| queue.settle(hand, rejected()),
+        |queue, hand| queue.settle(hand, Word::Hung { error: "hung".into() }),
+        |queue, hand| queue.settle(hand, Word::Returned),
+        |queue, hand| queue.settle(hand, Word::Untouched),
+        |queue, hand| queue.crash(vec![hand]),
+        |queue, _| queue.lose_node(),
+    ];
+    for end in endings {
+        let mut queue = Queue::new(&format!("{KEEPS}, max_attempts = 1, suspect_after = 1"));
+        queue.send(&["a1", "a2"]);
+        let hand = queue.hand("a1");
+        assert_eq!(queue.cancel("a1"), Some(MessageStage::Running));
+        assert!(queue.hands()[0].is_probe(), "a node that lacks it never gets it");
+        assert_eq!(queue.stage("a2"), Some(MessageStage::Waiting));
+        end(&mut queue, hand);
+        assert_eq!(queue.stage("a1"), Some(MessageStage::Cancelled));
+        assert_eq!(queue.stage("a2"), Some(MessageStage::Running));
+        let mailbox = queue.mailbox();
+        let counters = &mailbox.counters;
+        assert_eq!((counters.purged, counters.done, counters.charged), (1, 0, 0));
+        assert_eq!((mailbox.count(), mailbox.keys.state_count()), (1, 0));
+        assert!(mailbox.workers[&path(JOBS)].is_well());
+    }
+}
+
+#[test]
+fn a_worker_that_is_killed_over_a_cancelled_message_costs_the_others_no_attempt() {
+    let mut queue = Queue::new("max_attempts = 1");
+    queue.send(&["a1", "b1"]);
+    let hands = vec![queue.hand("a1"), queue.hand("b1")];
+    queue.cancel("a1");
+    queue.crash(hands);
+    queue.send(&["c1"]);
+    assert!(queue.hands().iter().map(|hand| hand.attempt).eq([1, 1]));
+}
+
+#[test]
+fn a_cancel_answers_an_ask_and_frees_the_id_while_the_worker_still_runs() {
+    let mut queue = Queue::new("");
+    queue.change(Change::ask(path(JOBS), message("a1"), name("ann")));
+    let hand = queue.hand("a1");
+    queue.cancel_as("a1", Requester::Operator);
+    let event = queue.load.cluster.events.values().last().unwrap().kind;
+    assert_eq!(event, EventKind::MailPurged);
+    let asked = report::asked(&queue.load.cluster, &path(JOBS), 1, &name("ann"));
+    let why = "it was cancelled".into();
+    assert_eq!(asked, Ok(Asked::Dead { why }));
+    queue.send(&["a1"]);
+    queue.settle(hand, done(""));
+    assert_eq!(queue.stage("a1"), Some(MessageStage::Running));
+}

@@ -1,0 +1,139 @@
+//! The bytes of the requests and records for the status of messages, kept results, cancelling and notices.
+
+use std::time::Duration;
+
+use pando_protocol::golden::Golden;
+use pando_protocol::ids::{Path, SessionId};
+use pando_protocol::mail::{
+    Cancellation, DeathKind, ErrorCounts, Letters, MessageFilter, MessageStage, MessageStatus, Purgeable, Requester,
+};
+use pando_protocol::message::{Change, Found, MailChanged, Query};
+use pando_protocol::session::LeaderWord;
+use pando_protocol::spec::MailboxSpec;
+use pando_supervision::Command;
+use pando_supervision::cluster::Session;
+use pando_supervision::mail::{Content, FailureRecord, KeptResult, MessageEnd, MessageLabel, SenderId};
+use pando_supervision::parts::Part;
+use pando_supervision::state::event_facts::EventFacts;
+
+use super::added::line;
+
+const TIME: Duration = Duration::from_secs(300);
+
+pub fn compare(golden: &mut Golden) {
+    let ended_sender = |of| {
+        if let Part::EndedId(.., sender) = of {
+            sender
+        } else {
+            None
+        }
+    };
+    golden.bytes(
+        "ResultFields",
+        &[
+            line(1020, |of: MailboxSpec| of.keep_results, TIME),
+            line(1021, |of: MailboxSpec| of.on_dead_letter, Some(path())),
+            line(1022, |of: MessageFilter| of.last_error, Some("KeyError".into())),
+            line(1023, |of: Letters| of.last_error, Some("KeyError".into())),
+            line(1024, |of: Content| of.sender, Some(SenderId::of_tree(&path()))),
+            line(1025, |of: FailureRecord| of.is_cancelled, true),
+            line(1026, |of: Session| of.cancels, 300),
+            line(1027, ended_sender, Some(SenderId::of_client("till"))),
+        ],
+    );
+    let part = |end| {
+        let result = KeptResult {
+            content: Content::new("hello".into(), MessageLabel::default(), TIME, 2).sent_by(Some(SenderId::NOTICES)),
+            failure_record: Some(FailureRecord::default().into()),
+            end,
+            holder: Some((path(), 3)),
+            at: TIME,
+            wall: 4,
+        };
+        Part::KeptResult(path(), 300, result.into())
+    };
+    let ends = [
+        MessageEnd::Done(Some("42".into())),
+        MessageEnd::ReplyDropped,
+        MessageEnd::Cancelled,
+    ];
+    golden.values("KeptResults", &ends.map(part));
+    golden.values("OwedNotice", &[Part::OwedNotice(path(), 300)]);
+    golden.values("TrimResults", &[Command::TrimResults(300)]);
+    golden.values("CancelEvent", &[EventFacts::MessageCancelled { id: "a".into() }]);
+    golden.values(
+        "CancelWord",
+        &[LeaderWord::Cancel {
+            session: SessionId(2),
+            hands: vec![300],
+        }],
+    );
+    requests(golden);
+    answers(golden);
+}
+
+fn requests(golden: &mut Golden) {
+    let requesters = [
+        Requester::Operator,
+        Requester::Client("till".parse().unwrap()),
+        Requester::Child("n1".parse().unwrap(), path()),
+    ];
+    let status = |by| Query::MessageStatus {
+        of: path(),
+        id: "a".into(),
+        by,
+    };
+    let cancel = |by| Change::CancelMessage {
+        of: path(),
+        id: "a".into(),
+        by,
+    };
+    golden.values("StatusQueries", &requesters.clone().map(status));
+    golden.values("CancelMessage", &requesters.map(cancel));
+    let selections = [
+        Purgeable::Waiting(MessageFilter::default()),
+        Purgeable::Dead(Letters::default()),
+    ];
+    golden.values(
+        "LastErrorQueries",
+        &selections.map(|among| Query::LastErrors { of: path(), among }),
+    );
+}
+
+fn answers(golden: &mut Golden) {
+    use MessageStage::{Cancelled, Dead, Done, Running, Scheduled, Waiting};
+
+    let outcome = |stage| MailChanged::Cancelled(Cancellation { was: Some(stage) });
+    golden.values(
+        "Cancellations",
+        &[Scheduled, Waiting, Running, Done, Dead, Cancelled].map(outcome),
+    );
+    let mut status = MessageStatus::new("a".into(), 300, Dead);
+    status.payload = Some("hello".into());
+    status.headers.insert("name".into(), "value".into());
+    status.key = Some("alice".into());
+    status.reply = Some("42".into());
+    status.is_reply_dropped = true;
+    status.sent = Some(2);
+    status.due = Some(3);
+    status.first_began = Some(4);
+    status.last_began = Some(5);
+    status.ended = Some(6);
+    status.attempts = 7;
+    status.worker = Some(path());
+    status.last_error = Some("KeyError".into());
+    status.cause = Some(DeathKind::Rejected);
+    status.why = Some("why".into());
+    let mut counts = ErrorCounts::default();
+    counts.errors.push(("KeyError".into(), 300));
+    counts.others = 2;
+    counts.without_error = 3;
+    golden.values(
+        "StatusAnswers",
+        &[Found::MessageStatus(Some(status.into())), Found::LastErrors(counts)],
+    );
+}
+
+fn path() -> Path {
+    "/t/jobs".parse().unwrap()
+}
