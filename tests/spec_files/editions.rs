@@ -119,6 +119,8 @@ fn a_wrong_or_useless_recover_is_reported() {
         toml(&format!("{CHILD}recover = {{}}")).unwrap().warnings()[0].key,
         "recover"
     );
+    let worker = toml(&format!("{CHILD}recover = {{}}\nmailbox = {{}}")).unwrap();
+    assert!(worker.warnings().iter().all(|warning| warning.key != "recover"));
 }
 
 #[test]

@@ -218,6 +218,7 @@ fn what_is_set_aside_is_kept_and_looking_changes_nothing() {
             while story.sim.deliver(node).expect("it holds") {}
         }
         if round % 20 == 0 {
+            story.sim.advance(Duration::from_millis(50)).expect("it holds");
             let before = story.sim.cluster.clone();
             report::dead_letters(&story.sim.cluster, &at(), &Letters::default(), PAGE).expect("they are listed");
             assert!(story.sim.cluster == before, "looking changes nothing");

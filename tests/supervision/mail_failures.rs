@@ -13,7 +13,11 @@ use pando_rules_harness::rules::specs::{budget, ms};
 use pando_supervision::{EventKind, report};
 
 mod edition_2;
+mod good_messages;
+mod handlers;
+pub mod new_versions;
 mod recovery;
+mod sick_restarts;
 
 /// The workers run for this many seconds, and fail on the messages for which `fails` is true.
 fn work(story: &mut Story, seconds: u32, fails: impl Fn(&Story, u64) -> bool) {

@@ -81,6 +81,7 @@ fn kind(command: &Command) -> String {
         Command::RaiseRules(_) => "raise_rules".into(),
         Command::Penalize { .. } => "penalize".into(),
         Command::NoteCommitTime(_) => "note_commit_time".into(),
+        Command::TrimResults(_) => "trim_results".into(),
         Command::NoteMailCapacity(_) => "note_mail_capacity".into(),
         Command::NoteLease(_) => "note_lease".into(),
         Command::AdviseLease(_) => "advise_lease".into(),

@@ -22,7 +22,7 @@ pub const MAILBOX: &str = "/bench/work";
 /// Nothing that is measured takes longer.
 pub const LIMIT: Duration = Duration::from_secs(300);
 /// What is waited for is looked at this often: it is asked over the network, and takes CPU time of what is measured.
-const LOOK_EVERY: Duration = Duration::from_millis(4);
+pub const LOOK_EVERY: Duration = Duration::from_millis(4);
 /// `f_type` of a file system in memory.
 const TMPFS: u64 = 0x0102_1994;
 
@@ -54,7 +54,12 @@ impl Load {
              mailbox.max_attempts = 3\nmailbox.prefetch = {PREFETCH}\n\
              mailbox.max_messages = 2000000\nmailbox.max_bytes = \"512MiB\"\n"
         );
-        cluster.apply(&spec).await;
+        Self::of_spec(cluster, &spec).await
+    }
+
+    /// Applies a spec that has the mailbox, and waits for its workers.
+    pub async fn of_spec(cluster: Cluster, spec: &str) -> Self {
+        cluster.apply(spec).await;
         cluster.whole("/bench").await;
         let (client, leader) = (Arc::new(cluster.client_of_all()), cluster.leader().await);
         Self {

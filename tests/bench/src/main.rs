@@ -27,6 +27,7 @@ mod agents;
 mod always;
 mod arguments;
 mod asking;
+mod behind_failures;
 mod busy;
 mod chart;
 mod commands;
@@ -196,6 +197,7 @@ async fn measure_once(subject: Subject, arguments: &Arguments) -> Measured {
         Subject::MillionKeys => keys::million().await,
         Subject::Failing => poison::failing().await,
         Subject::Aborting => poison::aborting().await,
+        Subject::BehindFailures => behind_failures::run().await,
         Subject::Leader => leader::run().await,
         Subject::Memory => memory::run().await,
         Subject::Overload => overload::run(time).await,

@@ -121,6 +121,10 @@ pub enum Row {
     Failing,
     /// The same, where the worker's process aborts.
     Aborting,
+    /// The time until 100 good messages between 600 failing ones are done.
+    BehindFailures,
+    /// That time, compared with workers that never become sick.
+    BehindFailuresRatio,
     /// Leader killed during steady publish and consume: the longest time without a confirmation.
     LeaderConfirms,
     /// The same: the longest time without a message that a worker handled.
@@ -206,6 +210,8 @@ pub enum Subject {
     Failing,
     /// Poison that kills.
     Aborting,
+    /// Good messages between failing ones.
+    BehindFailures,
     /// The leader dies under messages.
     Leader,
     /// Many messages wait.
@@ -540,6 +546,11 @@ impl Row {
                 "s",
                 AtMost(0.5),
             ),
+            Self::BehindFailures => told(Subject::BehindFailures, "100 good messages between 600 that fail", "ms"),
+            Self::BehindFailuresRatio => {
+                let what = "the same, compared with `suspect_after = 1000`";
+                row(Subject::BehindFailures, what, "×", AtMost(2.0))
+            }
             Self::LeaderConfirms => {
                 let what = "leader `kill -9` during 500 messages a second: longest time in which none was confirmed";
                 row(Subject::Leader, what, "ms", AtMost(100.0))
@@ -639,7 +650,7 @@ impl Row {
 
 impl Subject {
     /// Every subject, in order.
-    pub const ALL: [Self; 28] = [
+    pub const ALL: [Self; 29] = [
         Self::Commands,
         Self::Flushes,
         Self::Restart,
@@ -663,6 +674,7 @@ impl Subject {
         Self::MillionKeys,
         Self::Failing,
         Self::Aborting,
+        Self::BehindFailures,
         Self::Leader,
         Self::Memory,
         Self::Overload,
@@ -681,6 +693,7 @@ impl Subject {
             Self::Throughput | Self::Failing | Self::Aborting | Self::Leader => &[Peer::Nats, Peer::Rabbit],
             Self::Python => &[Peer::Arq, Peer::Dramatiq, Peer::Celery],
             Self::AlwaysFailing
+            | Self::BehindFailures
             | Self::Flushes
             | Self::SlowCommits
             | Self::Idle

@@ -1,5 +1,6 @@
 //! Extracts the error of a dead letter from its worker's output, and groups the letters that have the same error.
 
+use pando_protocol::cause::CauseClass;
 use pando_protocol::mail::{AttemptEnd, DeathKind};
 use pando_supervision::mail::{Attempt, DeadLetter, main_line};
 
@@ -26,6 +27,8 @@ pub fn error_of(letter: &DeadLetter) -> &str {
 /// One line that says why an attempt failed.
 pub fn error_of_attempt(attempt: &Attempt) -> Option<&str> {
     match attempt.how {
+        // Pando has killed the worker, so its last output is no error.
+        AttemptEnd::Crashed if attempt.class == Some(CauseClass::Unhealthy) => main_line(&attempt.why),
         AttemptEnd::Crashed => main_line(&attempt.stderr).or_else(|| main_line(&attempt.why)),
         // The Python library puts the exception before its traceback, which may end with notes.
         _ if let Some((first, rest)) = attempt.why.split_once('\n')

@@ -119,7 +119,8 @@ fn failing(facts: &Facts<'_>, row: &MailboxRow, mailbox: &Mailbox) -> Option<Pro
         problem.cause = event.sentence().into_owned();
     }
     let action = format!(
-        "fix the worker or what it depends on; `pando mailbox ls {} --messages` shows the errors",
+        "fix the worker or what it depends on; `pando mailbox ls {0} --messages` shows the errors, and \
+         `pando restart {0}` renews broken connections",
         row.path
     );
     Some(problem.advising(action).began(event.map(|event| event.wall)))

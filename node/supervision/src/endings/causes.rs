@@ -11,7 +11,7 @@ use pando_protocol::spec::{ExitAction, ExitMatch, ProcessSpec, Restart, Signal};
 use crate::state::cluster::{Cluster, Hold, Run, StopReason};
 use crate::state::run_end::{MAX_WHY, RunEnd};
 use crate::state::text::{clipped, human};
-use crate::versions::{GIVE_BACK_RUNS, SERVICE_STOP_IS_NO_CRASH};
+use crate::versions::{GIVE_BACK_RUNS, HANG_NAMES_REMEDY, SERVICE_STOP_IS_NO_CRASH};
 
 /// The cause of the end of a run.
 pub(crate) fn cause_of(cluster: &Cluster, path: &Path, run: &Run, over: &RunEnd, spec: &ProcessSpec) -> Cause {
@@ -31,6 +31,12 @@ pub(crate) fn cause_of(cluster: &Cluster, path: &Path, run: &Run, over: &RunEnd,
     let (code, signal, stderr) = match over {
         RunEnd::NeverStarted | RunEnd::Stopped { .. } | RunEnd::Lost { .. } => (None, None, String::new()),
         RunEnd::Exited { exit, .. } => {
+            if matches!(exit.how, ExitHow::Hung(_))
+                && class == CauseClass::Unhealthy
+                && cluster.follows(HANG_NAMES_REMEDY)
+            {
+                message.push_str("; if it needs longer, raise mailbox.handling_timeout or call progress()");
+            }
             message.extend(remark(exit, class));
             if let (Some(ReachedLimit::Processes(most)), false) = (exit.limit, class == CauseClass::Stopped) {
                 message.push_str(&format!("; it had reached its limit of processes ({most})"));

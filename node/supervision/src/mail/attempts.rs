@@ -135,7 +135,10 @@ impl Mail<'_> {
     pub(super) fn charge_message(&mut self, at: &Path, number: u64) {
         let mailbox = self.mailbox(at);
         mailbox.counters.charged += 1;
-        mailbox.failure_record(number, |failure_record| failure_record.charged += 1);
+        mailbox.failure_record(number, |failure_record| {
+            failure_record.charged += 1;
+            failure_record.has_requested_delay = false;
+        });
     }
 
     /// Returns a message that no worker holds to its queue, or makes it a dead letter if it has used up its attempts.
@@ -156,6 +159,9 @@ impl Mail<'_> {
     }
 
     pub(super) fn put_back_until(&mut self, at: &Path, number: u64, until: Option<Duration>) {
+        if self.is_cancelled(at, number) {
+            return self.purge(at, number);
+        }
         let why_spent = self.why_spent(at, number);
         let is_strict = self.cluster.follows(STRICT_NODE_LOSSES);
         let is_legacy = self.is_legacy();

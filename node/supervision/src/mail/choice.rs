@@ -2,15 +2,18 @@
 //!
 //! A *culprit* is a message that has crashed a worker alone. A *suspect* is one of several messages that a worker
 //! crashed on. Deliveries are chosen in this order: a message that must run alone on a node because it may kill nodes,
-//! a message for a sick worker, a batch of suspects, the retry of a culprit, and the oldest other message.
+//! a message for a sick worker, a batch of suspects, the retry of a culprit, the oldest other message, and a message
+//! that a sick worker may get at full speed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use pando_protocol::ids::{NodeName, Path};
 
-use super::{Mailbox, Queues, Suspicion, Worker, WorkerRun};
+use super::{Mailbox, Queues, Slowed, Suspicion, Worker, WorkerRun};
 use crate::probes::count_visit;
+
+mod slowed;
 
 /// The messages to deliver next, and the worker that gets them.
 pub(super) struct Choice {
@@ -56,9 +59,11 @@ pub(super) fn choose(mailbox: &Mailbox, elsewhere: &BTreeSet<NodeName>, now: Dur
     chooser
         .trial(elsewhere)
         .or_else(|| chooser.for_sick_worker())
+        .or_else(|| chooser.after_pause())
         .or_else(|| chooser.search())
         .or_else(|| chooser.culprit())
         .or_else(|| chooser.usual())
+        .or_else(|| chooser.despite_pause())
 }
 
 struct Chooser<'m> {
@@ -101,7 +106,7 @@ impl<'m> Chooser<'m> {
     }
 
     fn is_too_early(&self, worker: &Worker, number: u64) -> bool {
-        worker.is_sick() && self.now < self.mailbox.next_last_attempt && self.mailbox.is_last_attempt(number)
+        self.now < self.mailbox.next_last_attempt && self.mailbox.is_rationed(worker, number)
     }
 
     /// Chooses a node on which to test a message that is suspected of killing nodes. The message runs alone there, so
@@ -126,7 +131,10 @@ impl<'m> Chooser<'m> {
         for run in mailbox.workers.values().filter_map(|worker| worker.run.as_ref()) {
             *held.entry(&run.node).or_default() += run.held.len();
         }
-        let able = self.free().filter(|(_, worker)| self.may_retry(worker, number));
+        let able = self
+            .free()
+            .chain(self.rested())
+            .filter(|(_, worker)| self.may_retry(worker, number));
         let places = able.filter_map(|(path, worker)| Some((path, &worker.run.as_ref()?.node)));
         let (worker, node) = places
             .filter(|(_, node)| !elsewhere.contains(*node))
@@ -138,7 +146,7 @@ impl<'m> Chooser<'m> {
         Some(Choice::one(number, worker.clone(), Company::NoneOnNode))
     }
 
-    /// Chooses a message for a sick worker, which is one that keeps failing. The message should succeed if the worker
+    /// Chooses a message for a sick worker that gets all messages slowly. The message should succeed if the worker
     /// has recovered, so it is the one with the fewest attempts. Among untried messages the newest is taken, because
     /// the oldest ones may be a series of bad messages that caused the failures.
     fn for_sick_worker(&self) -> Option<Choice> {
@@ -186,7 +194,9 @@ impl<'m> Chooser<'m> {
             .searcher
             .as_ref()
             .and_then(|path| mailbox.workers.get_key_value(path));
-        let known = known.filter(|(_, worker)| !worker.is_sick()).map(|(path, _)| path);
+        let known = known
+            .filter(|(_, worker)| worker.slowed() == Slowed::Nothing)
+            .map(|(path, _)| path);
         let path = known.or_else(|| self.free().find(|(_, worker)| !worker.is_sick()).map(|(path, _)| path))?;
         let worker = &mailbox.workers[path];
         let is_able =

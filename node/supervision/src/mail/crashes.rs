@@ -17,9 +17,11 @@ use pando_protocol::ids::Path;
 use pando_protocol::mail::AttemptEnd;
 
 use super::context::Mail;
+use super::sickness::Setback;
 use super::{Delivery, Mailbox, Message, Payer, Quiet, Suspicion, Worker};
 use crate::state::cluster::{Run, StopReason};
 use crate::state::run_end::RunEnd;
+use crate::versions::JUDGE_BY_NEW_MESSAGES;
 
 /// If a worker crashes before it starts any of its messages, its next run gets none for this long. If that run
 /// survives, the messages are blamed for the crash, and otherwise the worker.
@@ -123,6 +125,9 @@ impl Mail<'_> {
                 ..Blame::default()
             };
         }
+        if let Some(blame) = self.excuse_beside_cancelled(&suspects, run, cause) {
+            return blame;
+        }
         let mailbox = self.mailbox(at);
         if was_searching || mailbox.searcher.is_none() {
             // The messages of this crash must be retried on a worker that holds nothing else. Choose the crashed worker
@@ -222,7 +227,16 @@ impl Mail<'_> {
             let why = failure_record
                 .and_then(|failure_record| failure_record.attempts.last())
                 .map(|attempt| attempt.why.clone());
-            self.note_setback(at, worker, *oldest, AttemptEnd::Crashed, &why.unwrap_or_default());
+            self.note_setback(at, worker, *oldest, Setback::Crash, &why.unwrap_or_default());
+            let known = &self.mailbox(at).messages;
+            let is_explained = messages
+                .iter()
+                .filter_map(|number| known.get(*number))
+                .any(has_crashed_a_worker);
+            if !is_explained && self.cluster.follows(JUDGE_BY_NEW_MESSAGES) {
+                self.mailbox(at)
+                    .worker(worker, |worker| worker.doubts.has_crashed = true);
+            }
         }
         for number in messages {
             if self.settle_doubt(at, number, payer) {

@@ -17,6 +17,9 @@ impl Queues {
             State::Again => {
                 self.again.insert(number);
                 self.again_by_attempts.insert((message.charged(), number));
+                if message.is_prompt() {
+                    self.prompt.insert((message.crashes(), message.charged(), number));
+                }
             }
             State::Culprit => _ = self.culprits.insert((message.charged(), number)),
             State::Risky => _ = self.risky.insert(number),
@@ -36,6 +39,7 @@ impl Queues {
             State::Again => {
                 self.again.remove(number);
                 self.again_by_attempts.remove(&(message.charged(), number));
+                self.prompt.remove(&(message.crashes(), message.charged(), number));
             }
             State::Culprit => _ = self.culprits.remove(&(message.charged(), number)),
             State::Risky => _ = self.risky.remove(number),

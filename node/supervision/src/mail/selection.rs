@@ -50,12 +50,17 @@ impl Mail<'_> {
 impl Message {
     pub(super) fn matches(&self, filter: &MessageFilter) -> bool {
         let mentions = |text: &str| self.failure_record.as_ref().is_some_and(|record| record.mentions(text));
+        let is_last_error = |text: &str| {
+            let last = self.failure_record.as_ref().and_then(|record| record.last_error());
+            last.is_some_and(|error| error.contains(text))
+        };
         (!filter.awaits_retry || self.awaits_retry())
             && filter
                 .key
                 .as_deref()
                 .is_none_or(|key| self.content.label().key.as_deref() == Some(key))
             && filter.text.as_deref().is_none_or(mentions)
+            && filter.last_error.as_deref().is_none_or(is_last_error)
     }
 
     fn awaits_retry(&self) -> bool {

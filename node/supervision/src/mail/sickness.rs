@@ -1,32 +1,49 @@
 //! A worker is *sick* if it fails or crashes on one message after another. See `docs/failed-messages.md`.
 //!
 //! The messages of a sick worker are charged as usual. But the worker pauses between messages, so that it does not
-//! quickly use up the attempts of all of them.
+//! quickly use up the attempts of all of them. If a delayed retry can follow, a failure does a new message no harm. So
+//! reported failures then slow only the retries.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use pando_protocol::ids::Path;
-use pando_protocol::mail::{AttemptEnd, DeathKind};
+use pando_protocol::mail::DeathKind;
 
 use super::context::Mail;
 use super::results::{LONGEST_REST, rest_after};
-use super::{Mailbox, Setbacks};
+use super::{Mailbox, Series, Setbacks, Slowed, State, Worker};
 use crate::state::event_facts::{EventFacts, Recovery};
 use crate::state::subtree::entries_within;
 use crate::state::text::clipped;
+use crate::versions::SLOW_ONLY_RETRIES;
 
 /// A message on its last attempt becomes a dead letter if it fails again. The sick workers of a mailbox together get at
 /// most one such message per interval of this length. This limits how many dead letters an outage causes.
 const LAST_ATTEMPT_EVERY: Duration = Duration::from_secs(60);
+/// A mailbox has an outage once this many times `suspect_after` different messages have failed in a row. Its retries are
+/// then slowed even if no worker is sick, as after a new version. A few bad messages stay below that number.
+const OUTAGE_FACTOR: usize = 10;
+
+/// How a worker has failed on a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Setback {
+    Failure,
+    /// The handler has failed, and has chosen the delay before the retry.
+    RequestedDelay,
+    /// The handler made no progress, and the worker has cancelled it.
+    Hang,
+    Crash,
+}
 
 impl Mail<'_> {
     /// Records that a worker has failed or crashed on a message, and pauses the worker if it is sick. Call this before
-    /// the message becomes a dead letter.
-    pub(super) fn note_setback(&mut self, at: &Path, worker: &Path, number: u64, how: AttemptEnd, error: &str) {
+    /// the message becomes a dead letter, but after a reported failure is charged.
+    pub(super) fn note_setback(&mut self, at: &Path, worker: &Path, number: u64, how: Setback, error: &str) {
         let now = self.now();
         let since = self.wall;
+        let keeps_series = self.cluster.follows(SLOW_ONLY_RETRIES);
         let mailbox = self.mailbox(at);
         let first = || Setbacks {
             since,
@@ -38,12 +55,25 @@ impl Mail<'_> {
             .as_deref()
             .cloned()
             .unwrap_or_else(first);
-        setbacks.has_crashed |= how == AttemptEnd::Crashed;
-        if !setbacks.is_sick {
+        setbacks.has_crashed |= how == Setback::Crash;
+        let counts = !keeps_series || mailbox.counts_for_sickness(number, how);
+        if !setbacks.is_sick && counts {
             setbacks.messages.insert(number);
             setbacks.is_sick = setbacks.messages.len() >= mailbox.spec.suspect_after as usize;
         }
-        if setbacks.is_sick && mailbox.workers[worker].held() == 0 {
+        let slowed = if keeps_series {
+            mailbox.extend_series(&mut setbacks, number, how, now)
+        } else if setbacks.is_sick {
+            Slowed::Everything
+        } else {
+            Slowed::Nothing
+        };
+        let begins_pause = match slowed {
+            Slowed::Nothing => false,
+            Slowed::Retries => setbacks.paused_until.is_none() && !mailbox.workers[worker].holds_slow_retry(),
+            Slowed::Everything => mailbox.workers[worker].held() == 0,
+        };
+        if begins_pause {
             setbacks.pauses = setbacks.pauses.saturating_add(1);
             setbacks.paused_until = Some(now + rest_after(setbacks.pauses));
         }
@@ -127,13 +157,27 @@ impl Mail<'_> {
     }
 
     /// Call this before a delivery. If a sick worker gets a message that is on its last attempt, no sick worker of this
-    /// mailbox gets another such message for `LAST_ATTEMPT_EVERY`.
-    pub(super) fn note_last_attempt(&mut self, at: &Path, number: u64, worker: &Path) {
+    /// mailbox gets another such message for `LAST_ATTEMPT_EVERY`. A slowed retry also holds back the worker's next one.
+    pub(super) fn note_slow_delivery(&mut self, at: &Path, number: u64, worker: &Path) {
         let now = self.now();
         let mailbox = self.mailbox(at);
-        if mailbox.watched.contains(worker) && mailbox.is_last_attempt(number) {
+        if mailbox.watched.is_empty() && mailbox.worker_index.slowed.is_empty() && !mailbox.has_outage() {
+            return;
+        }
+        let known = &mailbox.workers[worker];
+        let is_rested = known.slowed() == Slowed::Retries && !known.is_paused() && !known.holds_slow_retry();
+        if mailbox.is_rationed(known, number) {
             mailbox.next_last_attempt = now + LAST_ATTEMPT_EVERY;
         }
+        if is_rested && mailbox.messages[number].state != State::Fresh {
+            mailbox.edit_series(worker, |series| series.retry = Some(number));
+        }
+    }
+
+    /// Counts a restart of a sick worker, so that the next one comes later.
+    pub fn count_sick_restart(&mut self, at: &Path, worker: &Path) {
+        self.mailbox(at)
+            .edit_series(worker, |series| series.restarts = series.restarts.saturating_add(1));
     }
 
     /// Sick workers get only one message per minute that a further failure would make a dead letter. This lets the
@@ -176,6 +220,87 @@ impl Mail<'_> {
 }
 
 impl Mailbox {
+    /// Whether the message has never been charged an attempt, and has never been a dead letter.
+    pub fn is_new(&self, number: u64) -> bool {
+        self.messages
+            .get(number)
+            .is_some_and(|message| message.charged() == 0 && message.life() == 1)
+    }
+
+    /// Whether so many messages have failed in a row that the retries of all workers are slowed.
+    pub fn has_outage(&self) -> bool {
+        self.failed_in_a_row.len() >= OUTAGE_FACTOR * self.spec.suspect_after.max(1) as usize && self.delays_retries()
+    }
+
+    /// Whether a delayed retry follows the first reported failure of a message.
+    fn delays_retries(&self) -> bool {
+        !self.spec.retry_delay.is_zero() && !self.spec.max_attempts.are_spent(1)
+    }
+
+    /// A message that fails again says nothing new about its worker.
+    fn counts_for_sickness(&self, number: u64, how: Setback) -> bool {
+        if !self.delays_retries() || self.is_like_crash(how) {
+            return true;
+        }
+        let message = self.messages.get(number);
+        how != Setback::RequestedDelay && message.is_some_and(|message| message.charged() == 1 && message.life() == 1)
+    }
+
+    /// A cancelled hang harms no other message. It is treated as a crash only if a single one makes a dead letter.
+    fn is_like_crash(&self, how: Setback) -> bool {
+        how == Setback::Crash || (how == Setback::Hang && self.spec.is_spent(1, 1))
+    }
+
+    /// Adds a failure or crash to the series of a worker and to that of the mailbox, and decides what is slowed.
+    fn extend_series(&mut self, setbacks: &mut Setbacks, number: u64, how: Setback, now: Duration) -> Slowed {
+        if self.delays_retries() && !self.has_outage() {
+            self.failed_in_a_row.insert(number);
+        }
+        let most = self.spec.suspect_after as usize;
+        let series = setbacks.series.get_or_insert_default();
+        series.last_at = now;
+        series.retry.take_if(|retry| *retry == number);
+        if self.is_like_crash(how) && series.crashed.len() < most {
+            series.crashed.insert(number);
+        }
+        if setbacks.is_sick {
+            series.sick_since.get_or_insert(now);
+        }
+        if setbacks.is_sick && (series.crashed.len() >= most || !self.delays_retries()) {
+            series.slowed = Slowed::Everything;
+        } else if setbacks.is_sick || self.has_outage() {
+            series.slowed = Slowed::Retries;
+        } else {
+            series.slowed = Slowed::Nothing;
+            setbacks.paused_until = None;
+        }
+        series.slowed
+    }
+
+    fn edit_series(&mut self, worker: &Path, edit: impl FnOnce(&mut Series)) {
+        self.worker(worker, |worker| {
+            if let Some(setbacks) = &mut worker.setbacks
+                && let Some(series) = &mut Arc::make_mut(setbacks).series
+            {
+                edit(series);
+            }
+        });
+    }
+
+    /// Whether this delivery would be one of the last attempts of which there is one per `LAST_ATTEMPT_EVERY`.
+    pub(super) fn is_rationed(&self, worker: &Worker, number: u64) -> bool {
+        if worker.slowed() == Slowed::Everything {
+            return self.is_last_attempt(number);
+        }
+        // Only a message that has crashed or hung is expected to do so again. With `max_crashes = 1`, every attempt
+        // would otherwise be a last one.
+        (worker.is_sick() || self.has_outage())
+            && self.messages.get(number).is_some_and(|message| {
+                let crashes = message.crashes() + u32::from(message.crashes() > 0);
+                message.charged() > 0 && self.spec.is_spent(message.charged() + 1, crashes)
+            })
+    }
+
     /// Whether one more charged attempt can make the message a dead letter.
     pub fn is_last_attempt(&self, number: u64) -> bool {
         self.messages
@@ -187,7 +312,8 @@ impl Mailbox {
     /// a sick worker may again get a message that is on its last attempt.
     pub(super) fn pause_ends(&self, now: Duration) -> impl Iterator<Item = Duration> {
         let own = self.worker_index.pause_ends.get_min().map(|(end, _)| *end).into_iter();
-        own.chain(Some(self.next_last_attempt).filter(|at| *at > now && !self.watched.is_empty()))
+        let is_awaited = !self.watched.is_empty() || self.has_outage();
+        own.chain(Some(self.next_last_attempt).filter(|at| *at > now && is_awaited))
     }
 
     /// The number of messages that have ever become dead letters by reaching `max_attempts`.

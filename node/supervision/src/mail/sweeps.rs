@@ -90,6 +90,7 @@ impl Mail<'_> {
                 );
             }
             Chore::DeleteStates => return false,
+            Chore::EndDelays => self.end_retry_delay(at, number),
             Chore::PurgeWaiting | Chore::SetAside | Chore::Review => return self.swept_waiting(at, chore, number),
         }
         true
@@ -125,7 +126,11 @@ impl Mail<'_> {
                 let why = self.why_spent(at, number).unwrap_or_default();
                 self.set_aside(at, number, DeathKind::Attempts, why);
             }
-            Chore::PurgeDead | Chore::CancelScheduled | Chore::SetAsideScheduled | Chore::DeleteStates => {}
+            Chore::PurgeDead
+            | Chore::CancelScheduled
+            | Chore::SetAsideScheduled
+            | Chore::DeleteStates
+            | Chore::EndDelays => {}
         }
         true
     }
@@ -135,6 +140,7 @@ impl Mail<'_> {
             return;
         }
         let (kind, text) = match chore {
+            Chore::EndDelays => return,
             Chore::DeleteStates => return self.report(at, EventFacts::StatesDeleted { count, first: None }),
             Chore::PurgeWaiting => (
                 EventKind::MailPurged,
@@ -213,7 +219,7 @@ impl Mailbox {
                 let numbers = self.scheduled.messages.range(after + 1..).map(|(number, _)| *number);
                 numbers.take_while(is_meant).take(most).collect()
             }
-            Chore::PurgeWaiting | Chore::Review | Chore::SetAside => self
+            Chore::PurgeWaiting | Chore::Review | Chore::SetAside | Chore::EndDelays => self
                 .messages
                 .range(after + 1..)
                 .map(|(number, _)| number)

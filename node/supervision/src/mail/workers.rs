@@ -8,7 +8,7 @@ use pando_protocol::mail::Readiness;
 
 use super::context::Mail;
 use super::crashes::QUIET_FOR;
-use super::{Mailbox, Pace, Worker, WorkerRun};
+use super::{Doubts, Mailbox, Pace, Slowed, Worker, WorkerRun};
 use crate::probes::count_visit;
 use crate::state::cluster::Run;
 use crate::state::event_facts::Recovery;
@@ -58,6 +58,9 @@ impl Mail<'_> {
                     .for_each(|quiet| Arc::make_mut(quiet).until = Some(pace.since + QUIET_FOR));
             }
         });
+        if !stopping {
+            self.end_delays_if_updated(&at);
+        }
         self.mail_changed(&at);
     }
 
@@ -89,6 +92,8 @@ impl Mail<'_> {
         let Some(at) = self.mailbox_with(worker) else { return };
         self.call_off_quiet(&at, worker);
         self.end_setbacks(&at, worker, Recovery::Replaced);
+        self.mailbox(&at)
+            .worker(worker, |worker| worker.doubts = Doubts::default());
         self.mail_changed(&at);
     }
 
@@ -197,6 +202,8 @@ impl WorkerLimits {
         match &worker.run {
             None => 0,
             Some(_) if worker.is_paused() => 0,
+            // `choice/slowed.rs` serves these workers.
+            Some(_) if worker.slowed() == Slowed::Retries => 0,
             Some(_) if worker.is_sick() => 1,
             Some(run) if run.readiness.starts => self.allowance(run) + self.ahead(worker, run),
             // This worker does not report which messages it has started. It gets one at a time, so that a crash can be

@@ -103,7 +103,7 @@ fn sickness(cluster: &Cluster, path: &Path) -> Option<String> {
         .map(|attempt| attempt.error_line())
         .or_else(|| of_events.next_back());
     Some(format!(
-        "; {} is sick, because it failed or crashed on {} in a row, and gets one at a time until it succeeds{}",
+        "; {} is sick, because it failed or crashed on {} in a row, and is slowed down until it succeeds{}",
         if at == path { "it" } else { at.as_str() },
         pando_protocol::human::count(worker.different() as u64, "message"),
         error.map(|error| format!("; the error: {error}")).unwrap_or_default()

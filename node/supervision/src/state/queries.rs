@@ -57,7 +57,8 @@ pub(crate) fn returns(stopping: Option<StopReason>) -> bool {
             | StopReason::Restart
             | StopReason::Update
             | StopReason::Disconnect
-            | StopReason::Handover,
+            | StopReason::Handover
+            | StopReason::Sick,
         ) => true,
         Some(
             StopReason::Operator

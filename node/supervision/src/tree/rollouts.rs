@@ -33,6 +33,7 @@ use crate::state::text::{human, quantity};
 use crate::state::transition::Transition;
 use crate::state::turns::{busy_workers, pool_of};
 use crate::tree::isolation::start_if_wanted;
+use crate::tree::new_workers::{doubts_in_words, is_doubtful_worker, only_rejects};
 use crate::tree::revert::{PoolSizes, revert};
 use crate::tree::rollout_plan::RolloutPlan;
 use crate::versions::{
@@ -476,6 +477,10 @@ fn judge(cluster: &Cluster, path: &Path, replacement: &mut Replacement, policy: 
                 .as_mut()
                 .filter(|(_, at)| *at <= now && is_doubtful_worker(cluster, path, may_wait))
             {
+                // Each further rejection would make a dead letter, so the update does not wait for its deadline.
+                if only_rejects(cluster, path) {
+                    return doubts_in_words(cluster, path);
+                }
                 *at = now + RECHECK;
             }
             if has_finished || passes.is_some_and(|(_, at)| at <= now) {
@@ -491,7 +496,10 @@ fn judge(cluster: &Cluster, path: &Path, replacement: &mut Replacement, policy: 
                 };
                 let healthy_for = human(policy.healthy_for);
                 let within = human(policy.within);
-                return Some(format!("was not healthy for {healthy_for} within {within}{advice}"));
+                let doubts = doubts_in_words(cluster, path).map_or(String::new(), |words| format!(": it {words}"));
+                return Some(format!(
+                    "was not healthy for {healthy_for} within {within}{advice}{doubts}"
+                ));
             }
         }
     }
@@ -519,23 +527,6 @@ fn time_to_fail_check(cluster: &Cluster, path: &Path) -> Duration {
     check.map_or(Duration::ZERO, |check| {
         (check.every + check.timeout) * check.failures + RECHECK
     })
-}
-
-/// Whether a rolling update must not accept a worker as healthy yet, because it fails or crashes on its messages. With
-/// `may_wait`, this is also true while the worker is still handling its first message.
-fn is_doubtful_worker(cluster: &Cluster, path: &Path, may_wait: bool) -> bool {
-    cluster
-        .mailbox_of(path)
-        .and_then(|at| cluster.mailbox(&at)?.workers.get(path))
-        .is_some_and(|worker| {
-            let is_on_first = worker
-                .run
-                .as_ref()
-                .is_some_and(|run| !run.succeeded && !run.held.is_empty());
-            let has_crashed =
-                worker.quiet.is_some() || worker.setbacks.as_ref().is_some_and(|setbacks| setbacks.has_crashed);
-            worker.is_sick() || has_crashed || !worker.streak.is_empty() || (may_wait && is_on_first)
-        })
 }
 
 /// Halts a rolling update that has failed, and reverts its tree if `update.otherwise` asks for that. With `may_revert`

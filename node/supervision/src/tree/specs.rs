@@ -460,7 +460,7 @@ impl Transition<'_> {
 
     /// Runs a process afresh with a new spec, unless an operator has stopped it.
     pub fn restart_for_update(&mut self, path: &Path, spec: &Arc<ProcessSpec>) {
-        self.mail().worker_replaced(path);
+        self.mail().worker_updated(path);
         self.cancel_downtimes(path);
         let drained_reservation = if has_drained_reservation(&self.cluster, path) {
             self.take_reservation(path)

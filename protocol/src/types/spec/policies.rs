@@ -224,14 +224,15 @@ impl TreePolicies {
         }
     }
 
-    /// Warns about each `recover` that has no effect, because its member and all below it escalate.
-    pub(super) fn idle_recoveries(&self) -> Vec<SpecMistake> {
+    /// Warns about each `recover` that has no effect, because its member and all below it escalate. It always has
+    /// one at or above the `workers`, which it restarts if they stay sick.
+    pub(super) fn idle_recoveries(&self, workers: &[Path]) -> Vec<SpecMistake> {
         let holders = self.when_spent.iter().filter(|(_, policy)| **policy == WhenSpent::Hold);
-        let above_holders: BTreeSet<Path> = holders.flat_map(|(at, _)| upwards(at)).collect();
+        let effective: BTreeSet<Path> = holders.map(|(at, _)| at).chain(workers).flat_map(upwards).collect();
         let mut warnings = Vec::new();
         for at in self.recover.keys() {
             let is_held = upwards(at).find_map(|above| self.when_spent.get(&above)) == Some(&WhenSpent::Hold);
-            if at.depth() > 1 && !is_held && !above_holders.contains(at) {
+            if at.depth() > 1 && !is_held && !effective.contains(at) {
                 warnings.push(SpecMistake {
                     at: at.clone(),
                     key: "recover".into(),

@@ -47,7 +47,13 @@ impl TreeSpec {
                 .filter(|(at, _)| self.policies.schedules.contains_key(at));
             warnings.extend(scheduled.filter_map(|(at, child)| default_timeout(at, &child.work)));
         }
-        warnings.extend(self.policies.idle_recoveries());
+        let workers = self.children().into_iter().filter(|(_, child)| match &child.work {
+            Work::Process(process) => process.mailbox.is_some(),
+            Work::Pool(pool) => pool.process.mailbox.is_some(),
+            Work::Supervisor(_) => false,
+        });
+        let workers: Vec<Path> = workers.map(|(at, _)| at).collect();
+        warnings.extend(self.policies.idle_recoveries(&workers));
         if !self.policies.update.is_empty() {
             let children = self.children().into_iter();
             warnings.extend(children.filter_map(|(at, child)| self.short_trial(at, &child.work)));

@@ -7,7 +7,7 @@ use pando_protocol::ids::{Incarnation, NodeName, Path, SessionId};
 use pando_protocol::mail::{AttemptEnd, DeathKind, Leftover};
 use pando_protocol::spec::MailboxSpec;
 use pando_supervision::cluster::{Cluster, Session};
-use pando_supervision::mail::{Chore, Mailbox, Payer, State, Suspicion};
+use pando_supervision::mail::{Chore, Mailbox, Payer, Slowed, State, Suspicion};
 use pando_supervision::{Applied, EventKind};
 
 use crate::rules::payers::Step;
@@ -31,6 +31,10 @@ struct Entry {
     /// It has been charged for a crash, in any life.
     has_crashed: bool,
     accused: bool,
+    /// Its handler chose the delay after its last charged attempt.
+    has_requested_delay: bool,
+    /// Its last delay is a `retry_delay`, which a new version ends.
+    has_retry_delay: bool,
     /// It waits to see whether its worker also dies without it.
     is_undecided: bool,
     suspicion: Suspicion,
@@ -57,6 +61,7 @@ enum Place {
 impl Entry {
     fn begin_life(&mut self) {
         self.life += 1;
+        self.has_retry_delay = false;
         (self.charged, self.crashes, self.losses, self.returns) = (0, 0, 0, 0);
         (self.suspicion, self.place, self.delay) = (Suspicion::None, Place::Waiting, None);
     }
@@ -75,9 +80,14 @@ struct Hand {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Standing {
-    /// The messages on which it has failed or crashed since its last success.
+    /// The messages that count towards its sickness.
     streak: BTreeSet<u64>,
     sick: bool,
+    /// It has failed or crashed since its last success.
+    in_doubt: bool,
+    /// The messages on which it has crashed since then.
+    crashed: BTreeSet<u64>,
+    slowed: Slowed,
     /// The messages that it had not started when it died, and since when its next run is ready.
     quiet: Option<(Vec<u64>, Option<Duration>)>,
 }
@@ -92,6 +102,8 @@ pub struct Books {
     workers: BTreeMap<Path, Standing>,
     /// When a sick worker last got a message for its last attempt.
     last_attempt: Option<Duration>,
+    /// The messages that have failed since the last success.
+    failed: BTreeSet<u64>,
     /// The runs that have reported a message as done or as failed.
     handled: BTreeSet<Incarnation>,
     /// The highest number that any mailbox at this path has used.
@@ -174,6 +186,20 @@ impl Books {
 
     fn is_sick(&self, worker: &Path) -> bool {
         self.workers.get(worker).is_some_and(|standing| standing.sick)
+    }
+
+    fn slowed(&self, worker: &Path) -> Slowed {
+        self.workers
+            .get(worker)
+            .map_or(Slowed::Nothing, |standing| standing.slowed)
+    }
+
+    fn delays_retries(&self) -> bool {
+        !self.spec.retry_delay.is_zero() && !self.spec.max_attempts.are_spent(1)
+    }
+
+    fn has_outage(&self) -> bool {
+        self.delays_retries() && self.failed.len() >= 10 * self.spec.suspect_after as usize
     }
 
     fn held_by(&self, worker: &Path) -> usize {

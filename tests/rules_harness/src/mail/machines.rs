@@ -258,6 +258,11 @@ impl Machine {
             },
             Kind::Returned if dice.once_in(2) => Word::Returned,
             Kind::Returned => Word::Done { reply: None },
+            Kind::Fails if dice.once_in(5) => Word::RetryAfter {
+                error: error(),
+                after: Duration::from_millis(50),
+            },
+            Kind::Fails if dice.once_in(8) => Word::Hung { error: error() },
             Kind::Fails => Word::Failed { error: error() },
             Kind::Rejected => Word::Rejected { error: error() },
             Kind::Poison | Kind::Unreadable => {

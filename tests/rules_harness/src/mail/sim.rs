@@ -96,6 +96,11 @@ pub fn at() -> Path {
 impl MailSim {
     /// Nodes that are up, and rules that know mailboxes.
     pub fn new(nodes: &[&str], wanted: Wanted, health: Health) -> Result<Self, String> {
+        Self::under(pando_supervision::RULES, nodes, wanted, health)
+    }
+
+    /// Like [`Self::new`], with this version of the rules. The books know only the newest one.
+    pub fn under(rules: u32, nodes: &[&str], wanted: Wanted, health: Health) -> Result<Self, String> {
         let machines = nodes
             .iter()
             .map(|name| (name.parse().expect("a name"), Machine::new(name)))
@@ -110,11 +115,11 @@ impl MailSim {
             health,
             wanted,
             told: Vec::new(),
-            checks: true,
+            checks: rules == pando_supervision::RULES,
             sequence: 0,
             nonce: 0,
         };
-        sim.step(Command::RaiseRules(pando_supervision::RULES))?;
+        sim.step(Command::RaiseRules(rules))?;
         for name in nodes {
             sim.join(&name.parse().expect("a name"))?;
         }

@@ -32,6 +32,11 @@ impl Story {
     pub fn with(nodes: &[&str], count: u32, mut wanted: Wanted, edit: impl FnOnce(&mut MailboxSpec)) -> Self {
         wanted.count = count;
         edit(&mut wanted.mailbox);
+        Self::under(pando_supervision::RULES, nodes, wanted)
+    }
+
+    /// A pool under this version of the rules.
+    pub fn under(rules: u32, nodes: &[&str], wanted: Wanted) -> Self {
         let health = Health {
             starts: true,
             at_once: 1,
@@ -39,7 +44,7 @@ impl Story {
             ..Health::default()
         };
         let mut story = Self {
-            sim: held(MailSim::new(nodes, wanted, health)),
+            sim: held(MailSim::under(rules, nodes, wanted, health)),
         };
         story.settle();
         story
@@ -180,6 +185,11 @@ impl Story {
 
     /// Like [`Self::crash`], with this exit code.
     pub fn exit(&mut self, index: u32, started: &[u64], code: u8) {
+        self.end(index, started, ExitHow::Code(code));
+    }
+
+    /// Like [`Self::crash`], with any kind of ending.
+    pub fn end(&mut self, index: u32, started: &[u64], how: ExitHow) {
         let node = self.node_of(index);
         let hands: Vec<u64> = started.iter().map(|number| self.hand(*number)).collect();
         let incarnation = self.sim.cluster.run(&self.worker(index)).expect("it runs").incarnation;
@@ -189,7 +199,7 @@ impl Story {
         for (hand, held) in &mut worker.holds {
             held.1 = hands.contains(hand);
         }
-        machine.end(incarnation, ExitHow::Code(code), now, copies);
+        machine.end(incarnation, how, now, copies);
         self.settle();
     }
 

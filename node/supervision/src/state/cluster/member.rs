@@ -304,6 +304,8 @@ pub enum StopReason {
     Skipped,
     /// The run's node is upgraded in place, and cannot hand this run over. Since version 8 of the rules.
     Handover,
+    /// The worker has stayed sick, and has the key `recover`. Since version 9 of the rules.
+    Sick,
 }
 
 /// Why a member is down.
@@ -656,6 +658,7 @@ impl StopReason {
             Self::Disconnect => "stopped because its node was cut off for longer than stop_after",
             Self::Timeout => "stopped by its timeout",
             Self::Handover => "stopped because its node is upgraded",
+            Self::Sick => "restarted because its messages keep failing",
             Self::Skipped => "stopped because its time is skipped",
             Self::Rebalance => "stopped to move to another node",
         }

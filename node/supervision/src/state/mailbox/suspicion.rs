@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use imbl::OrdSet;
+use pando_protocol::added;
 use serde::{Deserialize, Serialize};
 
 /// Whether a message is suspected of crashing a worker.
@@ -40,6 +41,49 @@ pub struct Setbacks {
     pub pauses: u32,
     /// The end of the current pause.
     pub paused_until: Option<Duration>,
+    /// What the rules record since version 9.
+    #[serde(default, with = "added::FailureSeries")]
+    pub series: Option<Series>,
+}
+
+/// The course of a worker's failures, which decides how it is slowed and when it is restarted.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Series {
+    /// Which messages wait for the worker's pauses.
+    pub slowed: Slowed,
+    /// The messages on which the worker has crashed, up to `suspect_after` of them.
+    pub crashed: OrdSet<u64>,
+    /// The cluster time of the last failure or crash.
+    pub last_at: Duration,
+    /// The message that the worker got to retry after its last pause.
+    pub retry: Option<u64>,
+    /// The cluster time at which the worker became sick.
+    pub sick_since: Option<Duration>,
+    /// How often the worker was restarted because of its sickness.
+    pub restarts: u32,
+}
+
+/// The messages that a failing worker gets only one at a time, with pauses between them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Slowed {
+    /// The worker runs at full speed.
+    #[default]
+    Nothing,
+    /// The retries without a requested delay. Other messages run beside them at full speed.
+    Retries,
+    /// All messages, because the worker keeps crashing or no delayed retry protects them.
+    Everything,
+}
+
+/// What has become of the new messages that a worker got since its last success or its last new version.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Doubts {
+    /// How many it has reported as failed.
+    pub failed: u32,
+    /// How many it has rejected.
+    pub rejected: u32,
+    /// Whether it has crashed on a message that had crashed no worker before.
+    pub has_crashed: bool,
 }
 
 /// A test of whether a crashed worker also crashes without any message. For this test, its next run gets no messages

@@ -6,16 +6,20 @@ use std::time::Duration;
 use imbl::OrdSet;
 use pando_protocol::ids::Path;
 
-use super::{Mailbox, Worker};
+use super::{Mailbox, Slowed, Worker};
 
 /// Lists the workers of a mailbox that need special treatment during delivery, such as sick or paused ones. It is
 /// derived from the workers, so snapshots do not store it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WorkerIndex {
-    /// The sick workers that can take a message now.
+    /// The workers with [`Slowed::Everything`] that can take a message now.
     pub(crate) sick_and_free: OrdSet<Path>,
+    /// The workers with [`Slowed::Retries`] that are below their own prefetch, by the number of messages that they hold.
+    pub(crate) slowed: OrdSet<(u64, Path)>,
+    /// Those of them that may get their next retry. Among equals, the one whose last failure is the oldest comes first.
+    pub(crate) rested: OrdSet<(u64, Duration, Path)>,
     /// The workers that are retrying messages in isolation, to see whether those cause a crash. They get no other
-    /// messages meanwhile. Sick workers are not listed.
+    /// messages meanwhile. Slowed workers are not listed.
     pub(crate) taken: OrdSet<Path>,
     /// The crashed workers that get no messages until their next run has lasted a second. This shows whether they also
     /// crash without messages.
@@ -40,9 +44,27 @@ impl WorkerIndex {
     pub(crate) fn set(&mut self, path: &Path, worker: &Worker, is_listed: bool) {
         let is_alone = worker.run.as_ref().is_some_and(|run| run.alone);
         let is_idle = worker.is_ready() && !is_alone && worker.held() == 0 && !worker.is_paused();
+        let has_slow_retries = worker.slowed() == Slowed::Retries;
+        if has_slow_retries && let Some((series, run)) = worker.series().zip(worker.run.as_ref()) {
+            let most = if run.readiness.starts {
+                run.readiness.prefetch.max(1)
+            } else {
+                1
+            };
+            let held = worker.held();
+            if worker.is_ready() && !is_alone && worker.quiet.is_none() && held < most.into() {
+                list(&mut self.slowed, (held, path.clone()), is_listed);
+                if !worker.is_paused() && !worker.holds_slow_retry() {
+                    list(&mut self.rested, (held, series.last_at, path.clone()), is_listed);
+                }
+            }
+        }
         for (set, belongs) in [
-            (&mut self.sick_and_free, worker.is_watched() && is_idle),
-            (&mut self.taken, is_alone && !worker.is_sick()),
+            (
+                &mut self.sick_and_free,
+                worker.is_watched() && is_idle && !has_slow_retries,
+            ),
+            (&mut self.taken, is_alone && worker.slowed() == Slowed::Nothing),
             (&mut self.quiet, worker.quiet.is_some()),
         ] {
             if belongs {

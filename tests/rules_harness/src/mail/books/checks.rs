@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pando_protocol::ids::Path;
 use pando_supervision::Command;
-use pando_supervision::mail::{Mailbox, Queues, State, Suspicion};
+use pando_supervision::mail::{Mailbox, Queues, Slowed, State, Suspicion};
 
 use super::{Books, Entry, Place, hands};
 use crate::rules::payers::Step;
@@ -51,7 +51,10 @@ impl Books {
                     "exactly the accused need a sign of life first: {number} is {entry:?}, in {hand:?}"
                 ));
             }
-            if self.is_sick(&hand.worker) && self.spec.is_spent(entry.charged + 1, entry.crashes + 1) {
+            let is_strict = self.slowed(&hand.worker) == Slowed::Everything;
+            let crashes = entry.crashes + u32::from(is_strict || entry.crashes > 0);
+            let is_last = (is_strict || entry.charged > 0) && self.spec.is_spent(entry.charged + 1, crashes);
+            if is_last && (self.is_sick(&hand.worker) || self.has_outage()) {
                 if let Some(last) = self
                     .last_attempt
                     .replace(now)
@@ -71,6 +74,14 @@ impl Books {
         let workers: BTreeSet<Path> = handed.iter().filter_map(|number| self.holder(*number)).collect();
         for worker in &workers {
             self.is_allowed(worker, mailbox, now)?;
+            let is_slow = |number: &u64| self.entries[number].charged > 0 && !self.entries[number].has_requested_delay;
+            let retries = self
+                .held(worker)
+                .filter(|number| handed.contains(number))
+                .filter(is_slow);
+            if self.slowed(worker) != Slowed::Nothing && retries.count() > 1 {
+                return Err(format!("{worker} is slowed, and gets several retries among {handed:?}"));
+            }
         }
         let before = self.at.as_ref().and_then(|at| step.before.mailbox(at));
         let well = well_all_the_time(before, mailbox);
@@ -96,7 +107,7 @@ impl Books {
         }
         let run = mailbox.workers.get(worker).and_then(|worker| worker.run.as_ref());
         let most = match run {
-            Some(run) if run.readiness.starts && !standing.sick => {
+            Some(run) if run.readiness.starts && standing.slowed != Slowed::Everything => {
                 let (settled, last) = self.settled.get(&run.incarnation).copied().unwrap_or_default();
                 if run.pace.ahead > settled {
                     return Err(format!(
@@ -104,7 +115,7 @@ impl Books {
                         run.pace.ahead
                     ));
                 }
-                let in_doubt = !standing.streak.is_empty();
+                let in_doubt = standing.in_doubt;
                 let is_stuck = now.saturating_sub(last) >= STUCK_AFTER;
                 let ahead = if in_doubt || is_stuck { 0 } else { run.pace.ahead };
                 run.readiness.prefetch.min(self.spec.prefetch).max(1) + ahead
@@ -134,12 +145,9 @@ impl Books {
         let Place::Held(hand) = &entry.place else { return Ok(()) };
         let was_accused = entry.accused || entry.life > 1;
         let has_fresh = self.entries.keys().any(|other| self.is_fresh(*other, mailbox));
-        let is_sick = self.is_sick(&hand.worker);
+        let is_sick = self.slowed(&hand.worker) != Slowed::Nothing;
         let is_in_round = matches!(entry.suspicion, Suspicion::Among(_)) && !is_sick && !entry.tried;
-        let in_doubt = self
-            .workers
-            .get(&hand.worker)
-            .is_some_and(|standing| !standing.streak.is_empty());
+        let in_doubt = self.workers.get(&hand.worker).is_some_and(|standing| standing.in_doubt);
         if was_accused && in_doubt && !is_in_round {
             let is_last = self.spec.is_spent(entry.charged + 1, entry.crashes + 1);
             if has_fresh || (is_last && !well.is_empty()) {
@@ -156,7 +164,7 @@ impl Books {
         if let Some(other) = mailbox
             .messages
             .keys()
-            .find(|other| is_sick && !entry.tried && has_fewer(other))
+            .find(|other| self.slowed(&hand.worker) == Slowed::Everything && !entry.tried && has_fewer(other))
         {
             return Err(format!(
                 "{} is sick and gets {number}, although {other} has fewer attempts",
@@ -257,7 +265,9 @@ impl Books {
         for (path, worker) in &mailbox.workers {
             let expected = self.workers.get(path).cloned().unwrap_or_default();
             let is = (worker.different(), worker.is_sick(), worker.quiet.is_some());
-            if is != (expected.streak.len(), expected.sick, expected.quiet.is_some()) {
+            if is != (expected.streak.len(), expected.sick, expected.quiet.is_some())
+                || worker.slowed() != expected.slowed
+            {
                 return Err(format!(
                     "{path} has {:?} and {:?}, by the books {expected:?}",
                     worker.setbacks, worker.quiet

@@ -7,7 +7,7 @@ use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::mail::{DeathKind, Leftover, Word};
 use pando_supervision::Command;
 use pando_supervision::cluster::Run;
-use pando_supervision::mail::{Mailbox, Suspicion};
+use pando_supervision::mail::{Mailbox, Slowed, Suspicion};
 
 use super::{Books, Entry, Place, hands};
 use crate::rules::payers::Step;
@@ -47,15 +47,26 @@ impl Books {
             Word::Done { .. } | Word::DoneWith(_) => {
                 self.end(number, Place::Done, now);
                 self.begin_afresh(&held.worker, "well again");
+                self.failed.clear();
             }
             Word::Failed { .. } | Word::RetryAfter { .. } | Word::Hung { .. } => {
                 (self.entry(number).returns, self.entry(number).suspicion) = (0, Suspicion::None);
                 if !is_asked {
-                    self.note_setback(&held.worker, number);
+                    let entry = self.entry(number);
+                    let is_first = entry.charged == 0 && entry.life == 1 && !matches!(word, Word::RetryAfter { .. });
+                    let is_fatal_hang = matches!(word, Word::Hung { .. }) && self.spec.is_spent(1, 1);
+                    self.note_setback(&held.worker, number, is_first, is_fatal_hang);
                 }
                 self.charge(number, matches!(word, Word::Hung { .. }), now);
                 if matches!(word, Word::Hung { .. }) {
                     self.entry(number).delay = Some((now + SECOND / 100, now + SECOND / 100));
+                }
+                if let Word::RetryAfter { after, .. } = word {
+                    let until = now + (*after).max(SECOND / 100);
+                    let entry = self.entry(number);
+                    entry.delay = Some((until, until));
+                    entry.has_requested_delay = true;
+                    entry.has_retry_delay = false;
                 }
                 self.reach("failed");
             }
@@ -98,22 +109,45 @@ impl Books {
         let charged = entry.charged;
         let is_delayed = !is_crash || self.spec.max_crashes.is_none();
         self.put_back(number, is_delayed.then_some(charged), now);
+        self.entry(number).has_requested_delay = false;
+        self.entry(number).has_retry_delay = true;
     }
 
-    fn note_setback(&mut self, worker: &Path, number: u64) {
+    fn note_setback(&mut self, worker: &Path, number: u64, is_first: bool, is_crash: bool) {
+        let delays = self.delays_retries();
+        if delays && !self.has_outage() {
+            self.failed.insert(number);
+        }
+        let has_outage = self.has_outage();
+        let most = self.spec.suspect_after as usize;
         let standing = self.workers.entry(worker.clone()).or_default();
-        if !standing.sick {
+        let was_sick = standing.sick;
+        standing.in_doubt = true;
+        if is_crash && standing.crashed.len() < most {
+            standing.crashed.insert(number);
+        }
+        if !was_sick && (is_first || is_crash || !delays) {
             standing.streak.insert(number);
-            standing.sick = standing.streak.len() >= self.spec.suspect_after as usize;
-            if standing.sick {
-                self.reach("sick");
-            }
+            standing.sick = standing.streak.len() >= most;
+        }
+        standing.slowed = if standing.sick && (!delays || standing.crashed.len() >= most) {
+            Slowed::Everything
+        } else if standing.sick || has_outage {
+            Slowed::Retries
+        } else {
+            Slowed::Nothing
+        };
+        if standing.sick && !was_sick {
+            self.reach("sick");
         }
     }
 
     fn begin_afresh(&mut self, worker: &Path, what: &'static str) {
         let standing = self.workers.entry(worker.clone()).or_default();
         standing.streak.clear();
+        standing.crashed.clear();
+        standing.in_doubt = false;
+        standing.slowed = Slowed::Nothing;
         if std::mem::take(&mut standing.sick) {
             self.last_attempt = None;
             self.reach(what);
@@ -195,7 +229,7 @@ impl Books {
 
     fn convict(&mut self, worker: &Path, suspects: &[u64], now: Duration) {
         let Some(oldest) = suspects.iter().min() else { return };
-        self.note_setback(worker, *oldest);
+        self.note_setback(worker, *oldest, false, true);
         for number in suspects {
             let entry = self.entry(*number);
             if !std::mem::take(&mut entry.is_undecided) {
@@ -359,6 +393,7 @@ impl Books {
         let is_spent = self.is_spent(number);
         let closed = self.closed;
         if let Some(entry) = self.entries.get_mut(&number) {
+            entry.has_retry_delay = false;
             (entry.place, entry.delay) = (Place::Waiting, delay.filter(|(least, _)| *least > now));
         }
         match closed {

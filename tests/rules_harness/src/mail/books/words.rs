@@ -81,6 +81,7 @@ impl Books {
             | Command::AdviseLease(_)
             | Command::NoteLate(_)
             | Command::NoteMailCapacity(_)
+            | Command::TrimResults(_)
             | Command::NoteCommitTime(_)
             | Command::RestartCountdowns
             | Command::NodeKnows { .. } => Ok(None),
@@ -216,6 +217,8 @@ impl Books {
                 has_crashed: false,
                 returns: 0,
                 accused: false,
+                has_requested_delay: false,
+                has_retry_delay: false,
                 is_undecided: false,
                 suspicion: Suspicion::None,
                 last: None,
@@ -300,7 +303,25 @@ impl Books {
             .mailbox(at)
             .is_some_and(|mailbox| mailbox.closed == Some(Leftover::Purge));
         let under_way = |cluster: &Cluster, chore| Some(*cluster.mailbox(at)?.sweeps.get(&chore)?);
-        for chore in [Chore::PurgeWaiting, Chore::Review, Chore::SetAside, Chore::PurgeDead] {
+        let awaits = |cluster: &Cluster| cluster.mailbox(at).map(|mailbox| mailbox.awaits_new_version);
+        if (awaits(step.before), awaits(step.after)) == (Some(true), Some(false)) {
+            self.last_attempt = None;
+            if step
+                .before
+                .mailbox(at)
+                .is_some_and(|mailbox| !mailbox.queues.delayed.is_empty())
+                && self.closed.is_none()
+            {
+                self.begun.insert(Chore::EndDelays, self.named);
+            }
+        }
+        for chore in [
+            Chore::PurgeWaiting,
+            Chore::Review,
+            Chore::SetAside,
+            Chore::PurgeDead,
+            Chore::EndDelays,
+        ] {
             let (before, after) = (under_way(step.before, chore), under_way(step.after, chore));
             let (from, upto) = match (self.begun.get(&chore), before) {
                 (Some(upto), _) => (0, *upto),
@@ -310,6 +331,7 @@ impl Books {
             // What closes a mailbox goes no further where it is open again, or closed in another way.
             let goes_on = match chore {
                 Chore::SetAside => self.closed.is_some_and(|leftover| leftover != Leftover::Purge),
+                Chore::EndDelays => self.closed.is_none(),
                 Chore::PurgeDead => self.closed == Some(Leftover::Purge),
                 Chore::PurgeWaiting => !was_purged || self.closed == Some(Leftover::Purge),
                 Chore::Review | Chore::CancelScheduled | Chore::SetAsideScheduled | Chore::DeleteStates => true,
@@ -354,6 +376,11 @@ impl Books {
             Chore::Review if self.is_spent(number) => {
                 self.die(number, DeathKind::Attempts);
                 self.reach("died of a lower limit");
+            }
+            Chore::EndDelays => {
+                if let Some(entry) = self.entries.get_mut(&number).filter(|entry| entry.has_retry_delay) {
+                    entry.delay = None;
+                }
             }
             Chore::SetAside => {
                 self.die(number, DeathKind::Closed);
