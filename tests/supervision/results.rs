@@ -160,11 +160,15 @@ impl Queue {
 
     /// The worker crashes after it has started these deliveries, and starts again.
     fn crash(&mut self, hands: Vec<u64>) {
+        self.end_worker(hands, ExitHow::Code(1));
+    }
+
+    fn end_worker(&mut self, hands: Vec<u64>, how: ExitHow) {
         let mut command = self.load.exit(JOBS);
         if let Command::Observe { observation, .. } = &mut command
             && let Observation::Exited { exit, started, .. } = observation
         {
-            exit.how = ExitHow::Code(1);
+            exit.how = how;
             exit.stderr = Some("a secret".into());
             *started = hands;
         }

@@ -47,6 +47,8 @@ fn types_that_are_sent_or_kept_have_no_attribute_that_the_codec_cannot_carry() {
             let text = text.replace("#[serde(skip)]\n    pub owed_notices: OrdSet<", "");
             let text = text.replace("#[serde(skip)]\n    pub ended_keys: OrdMap<", "");
             let text = text.replace("#[serde(skip)]\n    pub scheduled: ScheduledMail,", "");
+            // This field is needed only while a report of health is put together.
+            let text = text.replace("#[serde(skip)]\n    merged: BTreeSet<Path>,", "");
             // The codec knows added fields. Their `default` is for JSON.
             let text = text.replace("serde(default, with = \"added::", "serde(with = \"added::");
             assert_eq!(forbidden(&text), [""; 0], "{}", file.display());

@@ -122,8 +122,11 @@ fn headline(row: &TreeRow, health: Health<'_>, colour: bool) -> String {
     if row.kind == Kind::Supervisor {
         text.push_str(&format!(", {} of {} ready", row.alive, row.configured));
     }
-    text.push_str(&format!("; {}\n", style_of(health).paint(&health.word(), colour)));
-    text
+    let word = health.word();
+    if word != shown_state(row, health) {
+        text.push_str(&format!("; {}", style_of(health).paint(&word, colour)));
+    }
+    text + "\n"
 }
 
 fn last_ending(last: Option<&CauseChain>, colour: bool) -> String {

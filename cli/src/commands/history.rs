@@ -41,7 +41,7 @@ const STDERR_LINES: usize = 3;
 
 fn render(path: &Path, rows: &[HistoryRow], now: u64, colour: bool) -> String {
     if rows.is_empty() {
-        return format!("no run of {path} has ended yet\n");
+        return format!("no run of {path} has ended yet; if it has children, each has its own history\n");
     }
     let mut table = Table::new(["INCARNATION", "NODE", "ENDED", "COUNT", "CAUSE", "PAID BY", "DECISION"]);
     for row in rows {

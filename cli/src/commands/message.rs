@@ -57,7 +57,7 @@ struct NamedMessage {
     /// The worker or pool that has the mailbox
     #[arg(value_parser = values::path)]
     path: Path,
-    /// The id of the message; `7` also finds `#7`
+    /// The id of the message, or its number in quotes, such as '#7'
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     id: String,
 }

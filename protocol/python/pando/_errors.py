@@ -67,3 +67,9 @@ class Timeout(Error):
 
 class Unavailable(Error):
     """No leader answered in time. The message may or may not be stored."""
+
+
+def check_repeated_cancel(was: object) -> None:
+    """A mailbox may forget a cancelled message at once. So "unknown" proves nothing if an earlier try got no answer."""
+    if was == "unknown":
+        raise Unavailable("the mailbox does not know this id, but an earlier try got no answer and may have cancelled the message")

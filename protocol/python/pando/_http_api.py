@@ -10,7 +10,7 @@ import time
 from urllib.parse import quote, urlencode
 
 from ._content import Fields, Reply, get_bytes, give_ids
-from ._errors import DOUBTS, AttemptFailed, Error, Forbidden, MailboxFull, NoReply, Refused, Timeout, Unavailable
+from ._errors import DOUBTS, AttemptFailed, Error, Forbidden, MailboxFull, NoReply, Refused, Timeout, Unavailable, check_repeated_cancel
 from ._http_connections import Endpoint
 from ._json import to_json
 
@@ -101,7 +101,7 @@ class HttpApi:
             else:
                 whole_target, limit = target, min(left, PATIENCE)
             try:
-                return await self._try(self._endpoints[index], method, whole_target, headers, body, limit)
+                answer = await self._try(self._endpoints[index], method, whole_target, headers, body, limit)
             except Timeout as error:
                 if left <= WAIT:
                     raise Timeout(f"waited {timeout:g} s in all; in the last request there was {error}") from None
@@ -114,6 +114,10 @@ class HttpApi:
                 if time.monotonic() + pause >= deadline:
                     raise Unavailable(f"no node answered within {timeout:g} s, and {DOUBTS[operation]}: {error}") from None
                 await asyncio.sleep(pause)
+            else:
+                if failures and operation == "cancel":
+                    check_repeated_cancel(answer.get("was"))
+                return answer
 
     async def _try(self, endpoint: Endpoint, method: str, target: str, headers: dict[str, str], body: bytes, limit: float) -> Fields:
         """Raises Unavailable if another try may succeed."""

@@ -11,7 +11,7 @@ import threading
 import time
 
 from ._content import Fields, Reply, get_bytes, give_ids, to_line
-from ._errors import DOUBTS, AttemptFailed, Error, Forbidden, MailboxFull, NoReply, Refused, Timeout, Unavailable
+from ._errors import DOUBTS, AttemptFailed, Error, Forbidden, MailboxFull, NoReply, Refused, Timeout, Unavailable, check_repeated_cancel
 
 # The node reports a late reply itself, with the reason. It gets this many seconds more to do so.
 GRACE = 5.0
@@ -77,7 +77,7 @@ class NodeSocket:
             try:
                 if request["op"] == "ask":
                     return await self._try({**request, "timeout_ms": max(round(left * 1000), 1)}, left + GRACE)
-                return await self._try(request, left)
+                answer = await self._try(request, left)
             except Unavailable:
                 left, is_repeated = deadline - time.monotonic() - PAUSE, True
                 if left <= 0:
@@ -86,6 +86,10 @@ class NodeSocket:
                 if is_repeated and request["op"] in ("send", "ask"):
                     raise Unavailable(f"an earlier try may have stored the message, and the next was refused: {error}") from None
                 raise
+            else:
+                if is_repeated and request["op"] == "cancel":
+                    check_repeated_cancel(answer["cancel"].get("was"))
+                return answer
             await asyncio.sleep(PAUSE)
         raise Unavailable(f"the client was closed: {DOUBTS[request['op']]}")
 

@@ -82,6 +82,10 @@ class FromOutside(unittest.TestCase):
         self.assertEqual([(request["path"], request["query"]) for request in self.seen], wanted)
         self.assertRaises(ValueError, client.cancel_blocking, "t/m", "")
 
+    def test_a_repeated_cancel_does_not_claim_to_be_too_late(self) -> None:
+        client = self.client(problem(503, "no-leader"), response(cancelled=False, was="unknown"))
+        self.assertRaisesRegex(pando.Unavailable, "may have cancelled", client.cancel_blocking, "t/m", "a")
+
     def test_a_receipt_adds_up_the_known_ids_of_all_batches(self) -> None:
         client = self.client(response(known=2, known_as={"done": 1, "waiting": 1, "dead": 0}), response(known=1, known_as={"done": 1}))
         ids = [str(number) for number in range(1001)]

@@ -91,3 +91,17 @@ fn a_cancel_answers_an_ask_and_frees_the_id_while_the_worker_still_runs() {
     queue.settle(hand, done(""));
     assert_eq!(queue.stage("a1"), Some(MessageStage::Running));
 }
+
+#[test]
+fn a_worker_that_ignores_a_cancel_is_stopped_and_has_not_hung() {
+    let mut queue = Queue::new("");
+    queue.send(&["a1"]);
+    let hands = vec![queue.hand("a1")];
+    queue.cancel("a1");
+    queue.end_worker(hands, ExitHow::Hung(Duration::from_secs(30)));
+    let endings = &queue.load.cluster.member(&path(JOBS)).unwrap().endings;
+    assert!(endings.keys().all(|class| !class.is_failure()), "{endings:?}");
+    assert_eq!(queue.mailbox().counters.purged, 1);
+    queue.send(&["b1"]);
+    assert_eq!(queue.hands().len(), 1);
+}

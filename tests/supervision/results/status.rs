@@ -39,8 +39,8 @@ fn a_sender_follows_its_message_through_a_death_and_a_redrive_to_its_result() {
 fn without_the_key_only_a_remembered_id_shows_that_a_message_is_done() {
     let mut queue = Queue::new("");
     queue.change(Change::send(path(JOBS), vec![message("a1"), NewMessage::of("x")], None));
-    assert_eq!(queue.status("2").id, "#2");
-    assert_eq!(queue.stage("1"), None, "that message has its own id");
+    assert_eq!(queue.status("#2").id, "#2");
+    assert_eq!(queue.stage("2"), None, "that could be the id of a cancelled message");
     queue.say("a1", done("42"));
     queue.say("#2", done("42"));
     assert_eq!(
@@ -223,4 +223,13 @@ fn messages_and_dead_letters_are_counted_and_selected_by_their_last_error() {
         ..Letters::default()
     };
     assert_eq!(count(&queue, Purgeable::Dead(letters)).errors, [("KeyError".into(), 1)]);
+}
+
+#[test]
+fn crashes_are_counted_without_their_times() {
+    let mut queue = Queue::new("max_attempts = 1");
+    queue.send(&["a1"]);
+    queue.crash(vec![queue.hand("a1")]);
+    let dead = report::last_errors(&queue.load.cluster, &path(JOBS), &Purgeable::Dead(Letters::default()));
+    assert_eq!(dead.unwrap().errors, [("exit code 1".into(), 1)]);
 }

@@ -209,6 +209,19 @@ fn held_keys(row: &MailboxRow, mailbox: &Mailbox) -> Option<Problem> {
 
 fn dead_letters(row: &MailboxRow, mailbox: &Mailbox) -> Option<Problem> {
     let (_, newest) = mailbox.dead.get_max()?;
+    let mut cause = error_of(newest).to_owned();
+    // A worker may crash without a word, and its last line then belongs to another message.
+    if let Some(last) = newest.failure_record.attempts.last()
+        && last.how == AttemptEnd::Crashed
+        && last.stderr.contains(&cause)
+    {
+        cause += &format!(" (its worker's last output before {})", last.error_line());
+    }
+    let mut action = format!("redrive or purge them; `pando dead-letters ls {}` lists them", row.path);
+    if let Some(target) = mailbox.owes_notices_to() {
+        let notices = count(mailbox.owed_notices.len() as u64, "notice");
+        action = format!("{target} is full or missing, so first let it take {notices}, and only then {action}");
+    }
     Some(
         finding(
             row,
@@ -216,11 +229,8 @@ fn dead_letters(row: &MailboxRow, mailbox: &Mailbox) -> Option<Problem> {
             Warning,
             &format!("has {}", count(row.dead, "dead letter")),
         )
-        .because(error_of(newest))
-        .advising(format!(
-            "redrive or purge them; `pando dead-letters ls {}` lists them",
-            row.path
-        ))
+        .because(cause)
+        .advising(action)
         .began(mailbox.dead.get_min().map(|(_, oldest)| oldest.wall)),
     )
 }

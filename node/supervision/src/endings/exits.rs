@@ -69,6 +69,11 @@ impl Transition<'_> {
             RunEnd::Lost { .. } => *self.member(path).node_losses.entry(run.node.clone()).or_default() += 1,
         }
         let mut cause = cause_of(&self.cluster, path, &run, &over, &spec);
+        let has_ignored_cancel = cause.class == CauseClass::Unhealthy && self.mail().has_ignored_cancel(&run, &over);
+        if has_ignored_cancel {
+            cause.class = CauseClass::Stopped;
+            cause.message = "killed, because it did not end a cancelled message".into();
+        }
         job.iter().for_each(|job| job.add_duration(&mut cause));
         if cause.class == CauseClass::Normal && spec.parameters().is_some() && self.cluster.follows(REPORT_NORMAL_ENDS)
         {
@@ -126,6 +131,9 @@ impl Transition<'_> {
         }
         let is_restarted = self.member(path).restart == Restart::Permanent || rule == Some(ExitAction::Restart);
         match class {
+            CauseClass::Stopped if has_ignored_cancel && let Some(payer) = &blame.messages => {
+                self.restart_worker(path, &run, &cause, payer);
+            }
             CauseClass::Stopped => self.stopped(path, &run, &cause, start_delay),
             CauseClass::NodeLost => self.lost(path, &run, &cause, start_delay),
             CauseClass::Normal | CauseClass::Crash | CauseClass::Unhealthy | CauseClass::ReaperLost

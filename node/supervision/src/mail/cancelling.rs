@@ -3,7 +3,7 @@
 //! A message that a worker holds stays in flight until its delivery ends, so that the next message of its key does not
 //! run beside it. It is then purged, however the delivery has ended.
 
-use pando_protocol::cause::CauseChain;
+use pando_protocol::cause::{CauseChain, ExitHow};
 use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::mail::{Cancellation, MessageStage, Requester};
 use pando_protocol::rejection::Rejection;
@@ -14,6 +14,7 @@ use super::senders::find_visible;
 use super::{Delivery, Mailbox, Message, MessageEnd, MessageLabel, Payer, State, WorkerRun};
 use crate::state::cluster::{Cluster, Run};
 use crate::state::event_facts::EventFacts;
+use crate::state::run_end::RunEnd;
 
 /// What a sender learns if it waits for the reply.
 const CANCELLED: &str = "it was cancelled";
@@ -89,6 +90,18 @@ impl Mail<'_> {
     /// Whether this message was cancelled while a worker held it.
     pub fn is_cancelled(&self, at: &Path, number: u64) -> bool {
         is_cancelled(self.cluster, at, number)
+    }
+
+    /// Whether the node has killed a run as hung while it worked on a cancelled message. That is no failure of the worker.
+    pub fn has_ignored_cancel(&self, run: &Run, over: &RunEnd) -> bool {
+        let RunEnd::Exited { exit, started } = over else {
+            return false;
+        };
+        let Some(session) = self.cluster.session(&run.node, run.session) else {
+            return false;
+        };
+        let mut held = started.iter().filter_map(|number| session.deliveries.get(number));
+        matches!(exit.how, ExitHow::Hung(_)) && held.any(|held| self.is_cancelled(&held.mailbox, held.message))
     }
 
     /// If a run has ended while it worked on a cancelled message, this returns its other messages uncharged. The

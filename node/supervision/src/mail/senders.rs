@@ -34,8 +34,8 @@ fn of_child(cluster: &Cluster, child: &Path) -> SenderId {
     SenderId::of_tree(exec.map_or(child, |exec| &exec.child))
 }
 
-/// The number and the stage of the newest message with this id that `by` may see. `7` also stands for `#7`, if that
-/// message has no id of its own.
+/// The number and the stage of the newest message with this id that `by` may see. `7` never stands for `#7`, or a
+/// repeated cancel of the id `7` would hit another message.
 pub(super) fn find_visible(
     cluster: &Cluster,
     of: &Path,
@@ -57,15 +57,7 @@ pub(super) fn find_visible(
     };
     let own_id = id.into();
     let named = mailbox.results.with_id(&own_id).chain(mailbox.number_of(id));
-    if let Some(found) = named.filter_map(visible).last() {
-        return Ok(Some(found));
-    }
-    let is_unnamed = |number: &u64| {
-        let kept = || mailbox.results.all().get(number).map(|result| &result.content);
-        let content = mailbox.content_of(*number).or_else(kept);
-        content.is_some_and(|content| content.id().is_none())
-    };
-    Ok(id.parse().ok().filter(is_unnamed).and_then(visible))
+    Ok(named.filter_map(visible).last())
 }
 
 impl Mailbox {

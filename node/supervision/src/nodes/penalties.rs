@@ -1,4 +1,4 @@
-//! Counts the setbacks of nodes, for which placement avoids them. See `docs/supervision.md#nodes-that-are-avoided`.
+//! Counts the setbacks of nodes, for which placement avoids them. See `docs/supervision-details.md#avoidance`.
 
 use std::time::Duration;
 

@@ -22,12 +22,12 @@ pub fn last_errors(cluster: &Cluster, of: &Path, among: &Purgeable) -> Result<Er
         Purgeable::Waiting(filter) => {
             let messages = mailbox.messages.values();
             let chosen = messages.filter(|message| !matches!(message.state, State::Held(_)) && message.matches(filter));
-            count(chosen.map(|message| message.failure_record.as_ref()?.last_error()))
+            count(chosen.map(|message| message.failure_record.as_ref()?.counted_error()))
         }
         Purgeable::Dead(letters) => {
             let letters = &with_exact_ids(mailbox, letters);
             let chosen = select(mailbox, letters, 0, cluster.head.now);
-            count(chosen.map(|number| mailbox.dead[&number].failure_record.last_error()))
+            count(chosen.map(|number| mailbox.dead[&number].failure_record.counted_error()))
         }
     })
 }
@@ -54,6 +54,16 @@ fn count<'e>(errors: impl Iterator<Item = Option<&'e str>>) -> ErrorCounts {
 }
 
 impl FailureRecord {
+    /// The last error, without the time after which a worker has crashed. That time would set each crash apart.
+    fn counted_error(&self) -> Option<&str> {
+        let line = self.last_error()?;
+        let crash = self.last_failure().filter(|attempt| attempt.how == AttemptEnd::Crashed);
+        if crash.is_some_and(|crash| crash.error_line() == line) {
+            return line.split(" after ").next();
+        }
+        Some(line)
+    }
+
     /// One line of the last failure, crash or rejection since the message was sent or redriven.
     pub(crate) fn last_error(&self) -> Option<&str> {
         let last = self.attempts.last()?;
