@@ -32,7 +32,8 @@ const DESCRIPTORS_BESIDE: u64 = 320;
 
 /// Runs a command for each message of a mailbox; use it as the `command` of a child that has a mailbox
 ///
-/// The command gets the payload on standard input. Its standard output is the reply if a sender waits for one,
+/// The command gets the payload on standard input. Its standard output is the reply if a sender waits for one
+/// or the mailbox keeps results,
 /// and goes to the log otherwise. Its environment has PANDO_MESSAGE_ID,
 /// PANDO_ATTEMPT, PANDO_LIFE, and each header as PANDO_HEADER_NAME. Headers such as trace-id and
 /// trace_id share one variable; PANDO_HEADERS has all headers under their exact names, as a JSON object.

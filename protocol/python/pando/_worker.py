@@ -26,7 +26,7 @@ def serve(handler: Handler, *, concurrency: int = 1, cancels: bool = True) -> No
     `concurrency` is above 1. What the handler returns is the reply. An exception fails only its message.
 
     An async handler is cancelled if it hangs, or if somebody cancels its message. `cancels=False` treats it like a plain one:
-    a hang kills the worker, and a cancelled message runs to its end.
+    a hang kills the worker, and a cancelled message runs to its end, or until `handling_timeout`.
     """
     if is_async(handler):
         asyncio.run(serve_async(handler, concurrency=concurrency, cancels=cancels))
