@@ -43,7 +43,7 @@ pub fn compare(golden: &mut Golden) {
     );
     let part = |end| {
         let result = KeptResult {
-            content: Content::new("hello".into(), MessageLabel::default(), TIME, 2).sent_by(Some(SenderId::NOTICES)),
+            content: Content::new("hello".into(), MessageLabel::default(), TIME, 2),
             failure_record: Some(FailureRecord::default().into()),
             end,
             holder: Some((path(), 3)),
@@ -120,6 +120,7 @@ fn answers(golden: &mut Golden) {
     status.last_began = Some(5);
     status.ended = Some(6);
     status.attempts = 7;
+    status.failures = super::samples::mail::attempt_rows();
     status.worker = Some(path());
     status.last_error = Some("KeyError".into());
     status.cause = Some(DeathKind::Rejected);

@@ -8,7 +8,7 @@ mod elements;
 mod entries;
 mod files;
 pub mod keys;
-mod mail;
+pub mod mail;
 mod messages;
 mod rows;
 pub mod schedules;

@@ -297,7 +297,7 @@ fn message_row(state: MessageState) -> MessageRow {
     }
 }
 
-fn attempt_rows() -> Vec<AttemptRow> {
+pub fn attempt_rows() -> Vec<AttemptRow> {
     let ends = [
         AttemptEnd::Crashed,
         AttemptEnd::Failed,
