@@ -40,7 +40,7 @@ impl ExplainCommand {
         let colour = output::wants_colour();
         match reading.output {
             OutputFormat::Table => {
-                output::emit(&(render(&read.value, &health, colour) + &avoided_by_all(&avoided, colour)))?
+                output::emit(&(render(&read.value, &health, colour) + &avoided_by_all(&avoided, colour)))?;
             }
             OutputFormat::Json => output::emit_json(&health.explanation_json(&read.value))?,
         }
