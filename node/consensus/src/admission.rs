@@ -355,7 +355,7 @@ mod tests {
         let cancelled = |number: u64| {
             let cancel = Change::CancelMessage {
                 of: "/t/w".parse().unwrap(),
-                id: number.to_string(),
+                id: format!("#{number}"),
                 by: pando_protocol::mail::Requester::Operator,
             };
             [send(2 * number, None), write(2 * number + 1, cancel)]
