@@ -279,7 +279,7 @@ mod tests {
             avoided_nodes: Vec::new(),
         };
         let expected = "\
-/shop: supervisor, failed, 0 of 3 ready; failed
+/shop: supervisor, failed, 0 of 3 ready
   now       failed: its restart budget is spent, and all below it is stopped
   next      nothing: `pando restart shop` or a new spec clears it
 
