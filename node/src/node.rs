@@ -20,8 +20,8 @@ use pando_node_api::{Api, NodeSocket};
 use pando_node_consensus::control::Control;
 use pando_node_consensus::freshness::FreshnessTracker;
 use pando_node_consensus::sessions::{LeaseTask, LeaseTaskHandle, forward_beat};
-use pando_node_consensus::stalled_leader;
 use pando_node_consensus::storage::identity::DataFolder;
+use pando_node_consensus::{slow_leader, stalled_leader};
 use pando_node_frontends::http;
 use pando_node_frontends::services::{self, DnsSockets, ServiceHandover, ServiceSetup};
 use pando_node_frontends::web::Dashboard;
@@ -211,10 +211,10 @@ impl StartedNode {
                 &Pool::Read.handle(),
             );
         }
-        // Simulated children use no memory, CPU or folders, and a simulation needs no plots and no list of problems.
+        tasks.spawn_on(until_stopped(stop, api.clone().watch_problems()), &Pool::Work.handle());
+        // Simulated children use no memory, CPU or folders, and a simulation needs no plots.
         if pando_node_host::simulated::simulator().is_none() {
             tasks.spawn_on(until_stopped(stop, api.clone().keep_room()), &Pool::Work.handle());
-            tasks.spawn_on(until_stopped(stop, api.clone().watch_problems()), &Pool::Work.handle());
             let counts = resources.service_counts.clone();
             let connections = move || {
                 counts
@@ -278,6 +278,8 @@ fn serve_sessions(
         resources.troubles.clone(),
     );
     tasks.spawn(until_stopped(stop, hand_over));
+    let make_way = slow_leader::watch(control.clone(), resources.peers.clone(), resources.troubles.clone());
+    tasks.spawn(until_stopped(stop, make_way));
     tasks.spawn_on(
         until_stopped(stop, control.clone().signal_node_changes()),
         &Pool::Work.handle(),

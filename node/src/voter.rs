@@ -343,6 +343,7 @@ impl VoterTasks<'_> {
             published: published.clone(),
             leadership: control.leadership.clone(),
             write_gate: control.write_gate.clone(),
+            slow_entries: control.slow_entries.clone(),
             proposals: proposed,
             mail: mailed,
             wall,

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use pando_node_consensus::control::{Control, members_of};
 
 use crate::books::Books;
+use crate::chances;
 use crate::machine::Machine;
 use crate::surroundings::{scaled, shared, violate, with_lease};
 
@@ -22,8 +23,6 @@ const ELECTION_SYNCS: u64 = 4;
 const DETOUR_MS: u64 = 800;
 /// A majority with working disks must commit something within this time, while clients send.
 const PROGRESS_MS: u64 = 7_000;
-/// QUIC paces its packets, so a starved leader may send only ten each time that it runs. They carry this many bytes.
-const BURST_BYTES: u64 = 14_000;
 
 #[derive(Default)]
 pub struct Availability {
@@ -42,8 +41,8 @@ pub struct Availability {
     direct_at: Vec<u64>,
     /// The newest applied index, and since when a newer one is owed.
     progress: (u64, u64),
-    /// The further time that a starved leader needs to send a large entry.
-    sending_ms: u64,
+    /// Since when nothing has excused the majority.
+    owes_progress_since: u64,
 }
 
 impl Availability {
@@ -183,12 +182,22 @@ impl Availability {
                 violate("only faults interrupt a child", details);
             }
         }
-        let bursts = books.large_under_way.values().max().unwrap_or(&0) / BURST_BYTES;
-        self.sending_ms = self.sending_ms.max(bursts * machines[self.leader].condition.starved_ms);
-        let limit = scaled(PROGRESS_MS) + self.sending_ms;
-        if applied > self.progress.0 || !can_write || !is_sending || was_hit {
+        let limit = scaled(PROGRESS_MS);
+        if !can_write || !is_sending || was_hit {
+            self.owes_progress_since = now;
+        }
+        if machines.iter().any(|machine| machine.condition.has_fault) {
+            if self.owes_progress_since + limit < now {
+                chances::note("a majority makes progress");
+            }
+            if (0..machines.len())
+                .any(|index| !self.may_have_lost_lease(index) && machines[index].children().next().is_some())
+            {
+                chances::note("only faults interrupt a child");
+            }
+        }
+        if applied > self.progress.0 || self.owes_progress_since == now {
             self.progress = (applied, now);
-            self.sending_ms = 0;
         } else if now > self.progress.1 + limit {
             violate(
                 "a majority makes progress",

@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pando_protocol::ids::{Incarnation, SessionId};
 
+use crate::workload::Report;
+use crate::workload::data::StoredData;
+
 #[derive(Debug, Default)]
 pub struct Books {
     /// How many messages clients have tried to send.
     pub offered: u64,
-    /// The size in bytes of each large message that is neither acknowledged nor handled yet, by its name.
-    pub large_under_way: BTreeMap<String, u64>,
     /// The names of the messages that the cluster has acknowledged.
     pub acknowledged: BTreeSet<String>,
     /// The names of the messages that were sent with a key.
@@ -24,6 +25,12 @@ pub struct Books {
     pub crashes: u32,
     /// Whether the dependency of the program `needy` is away.
     pub is_dependency_away: bool,
+    /// Whether the database of the tasks and of the program `fragile` is away.
+    pub is_database_away: bool,
+    /// What the programs of the drawn workload have done in this millisecond.
+    pub reports: Vec<Report>,
+    /// What the child with `place.stay` has stored.
+    pub stored: StoredData,
     /// The crashes of this millisecond.
     pub new_crashes: Vec<Crash>,
     /// The children that have started in this millisecond.

@@ -51,6 +51,11 @@ impl Charges {
         }
     }
 
+    /// Whether a session is *stable*: it is current and was never emptied, so all its reports count.
+    pub fn is_stable(&self, session: SessionId, cluster: &Cluster) -> bool {
+        is_current(session, cluster) && !self.emptied.contains(&session)
+    }
+
     pub fn check(
         &mut self,
         Crash {
@@ -60,14 +65,13 @@ impl Charges {
         }: Crash,
         cluster: &Cluster,
     ) {
-        let is_current = |session| cluster.nodes.values().any(|node| node.current == Some(session));
-        if !is_current(session) {
+        if !is_current(session, cluster) {
             return;
         }
         let (charged, last) = self.accounts.entry(message.clone()).or_default();
         *charged += u32::from(
             last.replace(session)
-                .is_some_and(|last| is_current(last) && !self.emptied.contains(&last)),
+                .is_some_and(|last| is_current(last, cluster) && !self.emptied.contains(&last)),
         );
         if is_during_stop {
             *last = None;
@@ -88,6 +92,11 @@ impl Charges {
             _ => {}
         }
     }
+}
+
+/// Whether this is the current session of its node.
+pub fn is_current(session: SessionId, cluster: &Cluster) -> bool {
+    cluster.nodes.values().any(|node| node.current == Some(session))
 }
 
 /// The messages that were part of a crash for which the rules before version 7 have not chosen a payer yet.

@@ -2,10 +2,9 @@
 
 use std::collections::VecDeque;
 use std::ffi::OsStr;
-use std::io::{Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::net::UnixStream;
+use std::path::Path;
 use std::time::Duration;
 
 use pando_node_guard::messages::{EndedHow, RunEnding, StartOrder};
@@ -17,8 +16,12 @@ use serde_json::{Value, json};
 use crate::books::{Books, Crash};
 use crate::clients::{CRASHER, MAILBOX};
 use crate::keys::ECHO;
-use crate::parts::{JOB, KEPT, MEMBER, NEEDY, PATIENT, WEB};
+use crate::parts::{BYSTANDER, FRAGILE, JOB, KEPT, MEMBER, NEEDY, PATIENT, PINNED, SIBLING, STAYING, TASK_WORKER, WEB};
 use crate::surroundings::trace;
+use crate::triggers::{self, Trigger};
+use crate::worker_socket::WorkerSocket;
+use crate::workload::task_worker::TaskWorker;
+use crate::workload::{ProgramEvent, Report};
 
 /// How long a program takes to obey its stop signal.
 const STOP_MS: u64 = 30;
@@ -27,20 +30,22 @@ const STOP_MS: u64 = 30;
 pub struct Child {
     pub path: String,
     pub incarnation: Incarnation,
-    program: String,
+    pub program: String,
     session: SessionId,
     began: u64,
     ready_at: u64,
     /// When and how it will end, and whether that is by our SIGKILL.
     end: Option<(u64, EndedHow, bool)>,
     worker: Option<Worker>,
+    tasks: Option<TaskWorker>,
+    /// How the program `fragile` ends without its database.
+    failure: Option<EndedHow>,
     _output: Vec<OwnedFd>,
 }
 
 /// A worker that handles one message at a time.
 struct Worker {
-    socket: UnixStream,
-    unread: Vec<u8>,
+    socket: WorkerSocket,
     /// The line and the name of each message that it holds.
     waiting: VecDeque<(Value, String)>,
     /// When it will be done with the first of them.
@@ -50,7 +55,7 @@ struct Worker {
 }
 
 impl Child {
-    pub fn start(order: &StartOrder, output: Vec<OwnedFd>, now: u64) -> Self {
+    pub fn start(order: &StartOrder, output: Vec<OwnedFd>, now: u64, books: &mut Books) -> Self {
         let path = order
             .environment
             .iter()
@@ -58,11 +63,12 @@ impl Child {
         let path = String::from_utf8_lossy(path.expect("every child gets its path")).into_owned();
         let program = order.command[0].clone();
         // The argument is in milliseconds. After that time, `crasher` crashes, `job` succeeds and `web` becomes ready.
+        // For `fragile`, it chooses the ending instead.
         let after = order
             .command
             .get(1)
             .map_or(0, |word| word.parse::<u64>().expect("a number"));
-        Self {
+        let mut child = Self {
             path,
             incarnation: order.run.incarnation,
             session: order.session,
@@ -73,10 +79,42 @@ impl Child {
                 JOB => Some((now + after, EndedHow::Code(0), false)),
                 _ => None,
             },
+            failure: (program == FRAGILE).then(|| match after {
+                0 => EndedHow::Code(0),
+                1 => EndedHow::Code(1),
+                _ => EndedHow::Signal(Signal::KILL),
+            }),
             program,
-            worker: order.confinement.worker_socket.as_deref().and_then(Worker::connect),
+            worker: None,
+            tasks: None,
             _output: output,
+        };
+        let socket = order
+            .confinement
+            .worker_socket
+            .as_deref()
+            .and_then(WorkerSocket::connect);
+        match child.program.as_str() {
+            TASK_WORKER => child.tasks = socket.map(|socket| TaskWorker::start(socket, &order.command)),
+            FRAGILE => child.report(ProgramEvent::Started, books),
+            _ => child.worker = socket.map(Worker::start),
         }
+        if child.path == STAYING {
+            books
+                .stored
+                .open(Path::new(OsStr::from_bytes(&order.folder)), child.incarnation);
+        }
+        child
+    }
+
+    /// Whether its policy is drawn, so that `workload` decides whether it must run.
+    pub fn has_drawn_policy(&self) -> bool {
+        [TASK_WORKER, FRAGILE, BYSTANDER, SIBLING, PINNED].contains(&self.program.as_str())
+    }
+
+    /// Whether it is ready, even if it will end.
+    pub fn is_ready(&self, now: u64) -> bool {
+        now >= self.ready_at
     }
 
     /// Whether it has `on_disconnect = "continue"`, and so may run twice.
@@ -117,9 +155,10 @@ impl Child {
             .as_str()
     }
 
-    /// Whether the fault of another node may stop it, because it restarts with its group or its tree.
-    pub fn is_in_group(&self) -> bool {
-        self.program == MEMBER || self.program == NEEDY
+    /// Whether it may be ended on a healthy node, because it restarts with its group or its tree, or because it hangs.
+    pub fn may_be_interrupted(&self) -> bool {
+        [MEMBER, NEEDY, SIBLING].contains(&self.program.as_str())
+            || self.tasks.as_ref().is_some_and(TaskWorker::deserves_kill)
     }
 
     pub fn stop(&mut self, signal: Signal, grace: Option<Duration>, now: u64) {
@@ -139,6 +178,33 @@ impl Child {
         }
     }
 
+    fn report(&self, event: ProgramEvent, books: &mut Books) {
+        books.reports.push(Report {
+            session: self.session,
+            is_ending: !self.is_steady() || self.tasks.as_ref().is_some_and(|tasks| tasks.is_stopping),
+            event,
+        });
+    }
+
+    fn play_drawn_work(&mut self, now: u64, books: &mut Books) {
+        if books.is_database_away
+            && now >= self.began + STOP_MS
+            && let Some(how) = self.failure.take()
+        {
+            self.report(ProgramEvent::Crashed, books);
+            self.end_at(now, how, false);
+        }
+        let Some(tasks) = &mut self.tasks else { return };
+        tasks.work(now, books.is_database_away);
+        let has_crashed = tasks.has_crashed;
+        for (id, event) in std::mem::take(&mut tasks.events) {
+            self.report(ProgramEvent::Task(id, event), books);
+        }
+        if has_crashed {
+            self.end_at(now, EndedHow::Code(1), false);
+        }
+    }
+
     /// Lets it run for a millisecond. Returns its ending if it is over.
     pub fn step(&mut self, now: u64, books: &mut Books) -> Option<RunEnding> {
         if let Some(poison) = self.worker.as_mut().and_then(|worker| worker.work(now, books)) {
@@ -150,6 +216,7 @@ impl Child {
             });
             self.end_at(now, EndedHow::Code(1), false);
         }
+        self.play_drawn_work(now, books);
         if self.program == NEEDY && books.is_dependency_away {
             self.end_at(now + STOP_MS, EndedHow::Code(1), false);
         }
@@ -173,44 +240,37 @@ impl Child {
 }
 
 impl Worker {
-    /// The socket is gone if the node has died meanwhile.
-    fn connect(path: &[u8]) -> Option<Self> {
-        let socket = UnixStream::connect(OsStr::from_bytes(path)).ok()?;
-        socket.set_nonblocking(true).expect("a socket can be made non-blocking");
-        let mut worker = Self {
+    fn start(mut socket: WorkerSocket) -> Self {
+        socket.send(&json!({"type": "ready", "starts": true, "prefetch": 3}));
+        Self {
             socket,
-            unread: Vec::new(),
             waiting: VecDeque::new(),
             busy_until: None,
             is_stopping: false,
-        };
-        worker.send(&json!({"type": "ready", "starts": true, "prefetch": 3}));
-        Some(worker)
-    }
-
-    fn send(&mut self, line: &Value) {
-        // A node that is gone reads nothing.
-        _ = self.socket.write_all(format!("{line}\n").as_bytes());
+        }
     }
 
     /// Works for a millisecond. If a poison message ends the process, this returns its name.
     fn work(&mut self, now: u64, books: &mut Books) -> Option<String> {
         self.read();
+        if self.busy_until.is_some_and(|until| now < until) {
+            return None;
+        }
         let (line, name) = self.waiting.front().cloned()?;
         let id = &line["id"];
         match self.busy_until {
             None => {
-                self.send(&json!({"type": "started", "id": id}));
+                self.socket.send(&json!({"type": "started", "id": id}));
                 self.busy_until = Some(now + if name.starts_with("slow") { 1_200 } else { 15 });
             }
-            Some(until) if now < until => {}
             Some(_) if name.starts_with("poison") => {
                 trace(format!("{name} crashes its worker"));
                 *books.poisonings.entry(name.clone()).or_default() += 1;
                 return Some(name);
             }
             Some(_) => {
-                self.send(&done(&line, &name));
+                triggers::note(Trigger::Result);
+                self.socket.send(&done(&line, &name));
                 if name.starts_with("large") {
                     trace("a large message is handled");
                 }
@@ -222,20 +282,12 @@ impl Worker {
     }
 
     fn read(&mut self) {
-        let known = self.unread.len();
-        // The usual error says that nothing more has arrived.
-        _ = self.socket.read_to_end(&mut self.unread);
-        if !self.unread[known..].contains(&b'\n') {
-            return;
-        }
-        while let Some(length) = self.unread.iter().position(|byte| *byte == b'\n') {
-            let mut line: Value = serde_json::from_slice(&self.unread[..length]).expect("the node sends lines of JSON");
-            self.unread.drain(..=length);
-            assert_ne!(line["type"], "error", "the node refused a correct line: {line}");
+        for mut line in self.socket.receive() {
             self.is_stopping |= line["type"] == "stop";
             if let Some(name) = line["payload"].as_str().and_then(|payload| payload.split(' ').next()) {
                 let name = name.to_owned();
                 line["payload"].take();
+                triggers::note(Trigger::Delivery);
                 self.waiting.push_back((line, name));
             }
         }

@@ -42,8 +42,8 @@ pub const CRASHER: &str = "crasher";
 pub const SERVERS: &str = "/site/server";
 pub const MAILBOX: &str = "/mail/worker";
 
-const CALL_LIMIT: Duration = Duration::from_secs(5);
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+pub const CALL_LIMIT: Duration = Duration::from_secs(5);
+pub const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The crashing child spends its budget in about half of `seconds`.
 fn specs(seconds: u64, edition: u8) -> [String; 3] {
@@ -114,16 +114,21 @@ impl Clients {
         }
     }
 
+    /// Applies the basic trees.
     pub fn apply_specs(&mut self, setup: &Setup, seconds: u64) {
-        let optional = setup.parts.iter().filter_map(|part| part.spec(setup.web_start_ms));
-        for text in specs(seconds, if setup.has(Part::Edition2) { 2 } else { 1 })
-            .into_iter()
-            .chain(optional)
-        {
-            let spec = spec_file::parse("spec.toml", Format::Toml, &text).unwrap_or_else(|wrong| panic!("{wrong}"));
-            self.act(|client| insist(client, Change::Apply(spec)));
+        for text in specs(seconds, if setup.has(Part::Edition2) { 2 } else { 1 }) {
+            self.apply(&text);
         }
-        for path in SPAWNED.into_iter().filter(|_| setup.has(Part::Template)) {
+    }
+
+    pub fn apply(&mut self, text: &str) {
+        let spec = spec_file::parse("spec.toml", Format::Toml, text).unwrap_or_else(|wrong| panic!("{wrong}"));
+        self.act(|client| insist(client, Change::Apply(spec)));
+    }
+
+    /// Spawns the children of the template.
+    pub fn spawn_children(&mut self) {
+        for path in SPAWNED {
             let spawn = OnDemandChange::Spawn(path.parse().expect("a path"), BTreeMap::new());
             self.act(|client| insist(client, Change::OnDemand(spawn)));
         }
@@ -155,7 +160,12 @@ impl Clients {
         });
     }
 
-    fn act<F: Future<Output = ()> + Send + 'static>(&mut self, task: impl FnOnce(Arc<Client>) -> F) {
+    /// Starts a task for which the end of the run does not wait.
+    pub fn watch<F: Future<Output = ()> + Send + 'static>(&mut self, task: impl FnOnce(Arc<Client>) -> F) {
+        self.process.spawn(task(self.client.clone()));
+    }
+
+    pub fn act<F: Future<Output = ()> + Send + 'static>(&mut self, task: impl FnOnce(Arc<Client>) -> F) {
         self.tasks.push(self.process.spawn(task(self.client.clone())));
     }
 
@@ -167,18 +177,12 @@ impl Clients {
         self.process.run(1);
         self.tasks.retain(|task| !task.is_finished());
         books.acknowledged.extend(self.acknowledged.1.try_iter());
-        books
-            .large_under_way
-            .retain(|name, _| !books.acknowledged.contains(name) && !books.handled.contains(name));
     }
 
     /// Sends one message. Its name begins with `kind`, which tells the worker what to do.
     pub fn send(&mut self, kind: &str, bytes: usize, books: &mut Books) {
         books.offered += 1;
         let (name, acknowledged) = (format!("{kind}-{}", books.offered), self.acknowledged.0.clone());
-        if kind == "large" {
-            books.large_under_way.insert(name.clone(), bytes as u64);
-        }
         let mut message = NewMessage::of(format!("{name} {}", "x".repeat(bytes)).into_bytes());
         // Of every eight messages, three in a row get the same one of two keys.
         if books.has_keys && books.offered % 8 < 3 {

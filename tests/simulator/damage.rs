@@ -12,6 +12,7 @@ use pando_node_consensus::storage::aside;
 use pando_node_consensus::storage::format::StoredLogId;
 use pando_node_consensus::storage::last_entry::LastEntry;
 
+use crate::chances;
 use crate::machine::Machine;
 use crate::surroundings::{now, shared, trace, violate};
 
@@ -55,6 +56,7 @@ impl Damage {
     /// Cuts the power of a machine, and damages its files. If it lacks the file for this harm, `node.id` is hit.
     pub fn inflict(&mut self, index: usize, machine: &mut Machine, number: u64) {
         machine.lose_power();
+        machine.needs_repair = true;
         self.damaged.insert(index);
         for harm in [HARMS[number as usize - 1], Harm::BitInNodeId] {
             if harm.apply(machine.data()).is_ok() {
@@ -80,7 +82,11 @@ impl Damage {
                         format!("{} has not recorded entry {owed:?}", machine.name()),
                     );
                 }
-                _ => {}
+                Some(_) => chances::note("a voter knows how much it has stored"),
+                None => {}
+            }
+            if !self.damaged.contains(&index) && machine.boots > 0 {
+                chances::note("a crash damages no file");
             }
             // Otherwise the healing would hide a missing sync.
             if !self.damaged.contains(&index) && aside::last_damage(machine.data()).is_some() {

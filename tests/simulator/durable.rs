@@ -5,7 +5,7 @@
 //! undone.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Metadata};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::ops::Range;
@@ -14,6 +14,8 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::SystemTime;
+
+use crate::triggers::{self, Trigger};
 
 /// Of a larger file, a sync copies only the new end and the places that [`note_write`] has reported.
 const COPIED_WHOLE: usize = 4 << 10;
@@ -46,14 +48,14 @@ pub fn note_sync(descriptor: RawFd) {
 
 /// Notes a write that may replace synced bytes.
 pub fn note_write(descriptor: RawFd, place: Range<usize>) {
-    let metadata = fs::metadata(format!("/proc/self/fd/{descriptor}")).expect("a written file exists");
-    SYNCED
-        .lock()
-        .expect("a lock")
-        .written
-        .entry(id_of(&metadata))
-        .or_default()
-        .push(place);
+    let path = format!("/proc/self/fd/{descriptor}");
+    let id = id_of(&fs::metadata(&path).expect("a written file exists"));
+    let mut synced = SYNCED.lock().expect("a lock");
+    let is_log = |file: PathBuf| file.extension().is_some_and(|kind| kind == "wal");
+    if !synced.written.contains_key(&id) && fs::read_link(path).is_ok_and(is_log) {
+        triggers::note(Trigger::LogFile);
+    }
+    synced.written.entry(id).or_default().push(place);
 }
 
 impl Synced {
@@ -69,7 +71,8 @@ impl Synced {
             metadata.len() as usize
         });
         let mut file = File::open(path)?;
-        for place in self.written.remove(&id_of(&metadata)).unwrap_or_default() {
+        let written = self.written.get_mut(&id_of(&metadata)).map(std::mem::take);
+        for place in written.unwrap_or_default() {
             let end = place.end.min(content.len());
             if let Some(replaced) = content.get_mut(place.start..end) {
                 file.read_exact_at(replaced, place.start as u64)?;
@@ -87,6 +90,10 @@ impl Synced {
             if let Ok(metadata) = entry.metadata() {
                 names.insert(entry.file_name(), (id_of(&metadata), metadata.file_type()));
             }
+        }
+        let snapshot = OsStr::new("snapshot");
+        if names.get(snapshot) != self.names.get(&folder).and_then(|known| known.get(snapshot)) {
+            triggers::note(Trigger::Snapshot);
         }
         for (former, _) in self.names.remove(&folder).into_iter().flat_map(BTreeMap::into_values) {
             if !names.values().any(|(id, _)| *id == former) {

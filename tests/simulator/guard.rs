@@ -14,9 +14,11 @@ use pando_node_runner::children::Victims;
 use pando_protocol::ids::SessionId;
 
 use crate::books::Books;
+use crate::chances;
 use crate::children::Child;
 use crate::schedule::Hardware;
 use crate::surroundings::{now, trace, violate};
+use crate::triggers::{self, Trigger};
 
 /// A node must bear a shorter pause of its guard. Its own limit is a lease and 30 s.
 const LONG_PAUSE: Duration = Duration::from_millis(31_950);
@@ -126,6 +128,7 @@ impl Guard {
         for (run, ending) in Vec::from_iter(ended) {
             let child = self.children.remove(&run).expect("the child has just run");
             trace(format!("n{}: {} ends: {:?}", self.machine + 1, child.path, ending.how));
+            triggers::note(Trigger::Exit);
             self.unread.push(GuardInput::Reaper(run, FromReaper::Ended(ending)));
         }
         if self.is_killed {
@@ -188,8 +191,9 @@ impl Guard {
                     started.push(order.run);
                 }
                 GuardAction::Fork(order) => {
-                    let child = Child::start(&order, std::mem::take(&mut self.output), now());
+                    let child = Child::start(&order, std::mem::take(&mut self.output), now(), books);
                     trace(format!("n{}: {} starts as {}", self.machine + 1, child.path, order.run));
+                    triggers::note(Trigger::Start);
                     books.started.push((child.path.clone(), child.incarnation));
                     self.children.insert(order.run, child);
                     started.push(order.run);
@@ -201,6 +205,13 @@ impl Guard {
                             "a handover keeps the children",
                             format!("n{} is fenced during its handover", self.machine + 1),
                         );
+                    }
+                    if matches!(message, FromGuard::Fenced { .. }) && !self.children.is_empty() {
+                        chances::note("no child runs twice");
+                    }
+                    if matches!(message, FromGuard::Fenced { .. }) && self.children.values().any(Child::outlives_lease)
+                    {
+                        chances::note("on_disconnect holds");
                     }
                     if let FromGuard::Gone { session } = message {
                         trace(format!("n{}: nothing is left of session {session}", self.machine + 1));
@@ -236,7 +247,7 @@ impl Guard {
             return;
         };
         // `serving` checks the children that may run twice.
-        let is_checked = child.is_steady() && !child.continues() && !child.is_in_group();
+        let is_checked = child.is_steady() && !child.continues() && !child.may_be_interrupted();
         if is_checked && matches!(order, ToReaper::Stop { .. } | ToReaper::Kill) {
             books.interrupted.push((self.machine, child.path.clone()));
         }
@@ -247,6 +258,9 @@ impl Guard {
                 self.machine + 1
             );
             violate("on_disconnect holds", details);
+        }
+        if matches!(order, ToReaper::Stop { .. }) {
+            triggers::note(Trigger::Stop);
         }
         match order {
             ToReaper::Stop { signal, grace } => child.stop(*signal, *grace, now()),

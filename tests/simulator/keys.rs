@@ -9,8 +9,9 @@ use pando_supervision::Cluster;
 use pando_supervision::mail::Mailbox;
 
 use crate::books::Books;
+use crate::chances;
 use crate::machine::Machine;
-use crate::mail::name_in;
+use crate::mail::{basic_mailbox, name_in};
 use crate::surroundings::violate;
 
 /// The key of all follow-ups, and the beginning of their names.
@@ -29,6 +30,10 @@ pub fn check(mailbox: &Mailbox, numbers: &BTreeMap<String, u64>) {
             violate("keys keep their order", format!("the key {key} has handled {names:?}"));
         }
         if &**key == ECHO { &mut echoes } else { &mut parents }.extend(names);
+    }
+    if parents.len() > 1 {
+        chances::note("keys keep their order");
+        chances::note("a result takes effect exactly once");
     }
     let waiting = mailbox.messages.values().map(|message| &message.content);
     let others = waiting.chain(mailbox.dead.values().map(|letter| &letter.content));
@@ -51,7 +56,7 @@ pub fn check(mailbox: &Mailbox, numbers: &BTreeMap<String, u64>) {
 /// Checks a cluster whose mailbox is empty: each acknowledged message with a key is in a state, or is a dead letter.
 pub fn no_state_is_lost(cluster: &Cluster, books: &Books) {
     let mut known = BTreeSet::new();
-    for mailbox in cluster.mail.values() {
+    for mailbox in basic_mailbox(cluster) {
         known.extend(mailbox.keys.states().flat_map(|(_, state)| names_in(state.bytes())));
         known.extend(
             mailbox
@@ -86,7 +91,8 @@ pub fn no_key_runs_twice(machines: &[Machine]) {
     }
 }
 
-fn names_in(state: &[u8]) -> Vec<String> {
+/// The names of the messages that the state of a key records.
+pub fn names_in(state: &[u8]) -> Vec<String> {
     String::from_utf8_lossy(state)
         .split_whitespace()
         .map(Into::into)

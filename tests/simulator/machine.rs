@@ -15,6 +15,7 @@ use pando_node_consensus::sessions::LeaseGrowth;
 use pando_node_runner::HandoverControl;
 use pando_node_runner::children::Machine as _;
 use pando_protocol::ids::NodeName;
+use pando_supervision::{Cluster, cluster};
 use tokio::task::JoinHandle;
 
 use self::handover::PlayedHandover;
@@ -28,6 +29,7 @@ use crate::parts::Part;
 use crate::process::Process;
 use crate::schedule::{Hardware, Setup};
 use crate::surroundings::{now, shared, trace, violate};
+use crate::triggers::{self, Trigger};
 use crate::{c_library, obituaries};
 
 /// The wall clock at the start of a run: 2030-01-01.
@@ -41,6 +43,8 @@ const HUNG_GUARD_MS: u64 = 115;
 /// What the current faults do to a machine.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Condition {
+    /// Whether any fault harms the machine or one of its links.
+    pub has_fault: bool,
     pub is_kept_down: bool,
     pub is_paused: bool,
     pub is_guard_paused: bool,
@@ -55,8 +59,14 @@ pub struct Machine {
     name: NodeName,
     pub hardware: Hardware,
     pub condition: Condition,
+    pub has_had_fault: bool,
+    /// Whether its files were damaged, and its node has not started since.
+    pub needs_repair: bool,
+    /// The newest term that its voter has known.
+    term: u64,
     config: Config,
-    boots: u64,
+    /// How often it has lost power.
+    pub boots: u64,
     /// Its boot clock in milliseconds.
     clock: u64,
     node: Option<Node>,
@@ -125,6 +135,9 @@ impl Machine {
                 joins: index >= setup.voters,
                 ..config
             },
+            has_had_fault: false,
+            needs_repair: false,
+            term: 0,
             boots: 0,
             clock: 0,
             node: None,
@@ -170,6 +183,28 @@ impl Machine {
             .is_some_and(|control| control.votes() && control.published.borrow().applied.is_some())
     }
 
+    /// Whether its node has a vote, or was one of the first voters.
+    pub fn may_vote(&self) -> bool {
+        !self.config.joins || self.votes()
+    }
+
+    /// What the cluster knows of its node.
+    pub fn node_in<'c>(&self, cluster: &'c Cluster) -> Option<&'c cluster::Node> {
+        cluster.nodes.get(&self.name).map(AsRef::as_ref)
+    }
+
+    /// Whether it holds the session that the cluster takes for its current one.
+    pub fn is_up_in(&self, cluster: &Cluster) -> bool {
+        let held = self.guard.as_ref().and_then(Guard::session);
+        held.is_some() && self.node_in(cluster).is_some_and(|node| node.current == held)
+    }
+
+    /// Whether it takes work, and the cluster has never had a reason to avoid it.
+    pub fn is_spotless(&self, cluster: &Cluster) -> bool {
+        let takes_work = |node: &cluster::Node| node.current.is_some() && !node.drained && node.losses == 0;
+        !self.has_had_fault && self.node_in(cluster).is_some_and(takes_work)
+    }
+
     /// Whether its node runs at full speed, and has not been told to go.
     pub fn is_active(&self) -> bool {
         let runs = self.node.as_ref().is_some_and(|node| !node.may_end) && self.control().is_some();
@@ -187,6 +222,10 @@ impl Machine {
         let late = self.hardware.guard_late_ms + if self.woke_without_guard { by_node } else { 0 };
         self.last_slept
             .is_some_and(|at| now() <= at + late + self.hardware.kill_ms + 3)
+    }
+
+    pub fn has_ever_slept(&self) -> bool {
+        self.last_slept.is_some()
     }
 
     pub fn kill_node(&mut self) {
@@ -281,6 +320,12 @@ impl Machine {
         c_library::set_disk_full(is_disk_full);
         self.run_node(passed);
         c_library::set_disk_full(false);
+        self.needs_repair &= self.control().is_none();
+        let term = self.control().map_or(0, |control| control.leadership.borrow().term);
+        if term > self.term {
+            self.term = term;
+            triggers::note(Trigger::Term);
+        }
     }
 
     fn start_node(&mut self) {
@@ -352,10 +397,12 @@ impl Machine {
         self.kill_node();
     }
 
-    /// A node cannot start without a guard, and cannot make a new data folder on a full disk. Its service tries again.
+    /// A node cannot start without a guard, and cannot make or repair a data folder on a full disk. Its service tries again.
     fn may_refuse_to_start(&self, why: &str) -> bool {
-        let lacks_folder = shared().disks[self.index].is_full && !self.config.data.join("node.id").exists();
-        lacks_folder || (self.condition.is_guard_paused && why.starts_with("cannot start the guard"))
+        let must_write =
+            !self.config.data.join("node.id").exists() || (self.needs_repair && why.contains("the disk is full"));
+        let lacks_room = must_write && shared().disks[self.index].is_full;
+        lacks_room || (self.condition.is_guard_paused && why.starts_with("cannot start the guard"))
     }
 
     fn run_guard(&mut self, passed: u64, books: &mut Books) {

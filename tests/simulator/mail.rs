@@ -5,16 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use pando_protocol::ids::SessionId;
 use pando_protocol::mail::DeathKind;
 use pando_supervision::Cluster;
+use pando_supervision::mail::Mailbox;
 
 use crate::books::Books;
-use crate::clients::{MAX_ATTEMPTS, MAX_NODE_LOSSES};
+use crate::chances;
+use crate::clients::{MAILBOX, MAX_ATTEMPTS, MAX_NODE_LOSSES};
 use crate::keys;
 use crate::surroundings::violate;
 
 /// From this version of the rules on, an accused message goes only to a node that has answered a probe.
 const HAS_PROBES: u32 = 7;
 
-/// What the states of a run have shown about its only mailbox.
+/// What the states of a run have shown about the mailbox of the basic trees.
 #[derive(Default)]
 pub struct MailHistory {
     /// The number of each message, by its name.
@@ -28,7 +30,7 @@ pub struct MailHistory {
 impl MailHistory {
     /// Reads a state that is new.
     pub fn check(&mut self, cluster: &Cluster, books: &Books) {
-        for (number, message) in cluster.mail.values().flat_map(|mailbox| mailbox.messages.iter()) {
+        for (number, message) in basic_mailbox(cluster).flat_map(|mailbox| mailbox.messages.iter()) {
             let (name, number) = (name_in(message.content.payload.bytes()), number.to_owned());
             if self
                 .numbers
@@ -38,12 +40,13 @@ impl MailHistory {
                 violate("acknowledged writes stand", format!("{name} was enqueued twice"));
             }
         }
-        cluster
-            .mail
-            .values()
-            .for_each(|mailbox| keys::check(mailbox, &self.numbers));
+        basic_mailbox(cluster).for_each(|mailbox| keys::check(mailbox, &self.numbers));
         for (id, session) in cluster.nodes.values().flat_map(|node| &node.sessions) {
-            for delivery in session.deliveries.values() {
+            for delivery in session
+                .deliveries
+                .values()
+                .filter(|one| one.mailbox.as_str() == MAILBOX)
+            {
                 self.holders.entry(delivery.message).or_default().insert(*id);
             }
         }
@@ -64,6 +67,7 @@ impl MailHistory {
                 DeathKind::NodeLosses => losses >= MAX_NODE_LOSSES as usize,
                 _ => false,
             };
+            chances::note("messages die only by the rule");
             if !is_allowed {
                 let details = format!("{name} died of {kind:?} after {crashes} crashes and {losses} node losses");
                 violate("messages die only by the rule", details);
@@ -89,6 +93,9 @@ impl MailHistory {
 
 /// Checks a cluster whose mailbox is empty: each acknowledged message was handled, or is a dead letter.
 pub fn nothing_is_lost(cluster: &Cluster, books: &Books) {
+    if !books.acknowledged.is_empty() {
+        chances::note("acknowledged writes stand");
+    }
     let dead: BTreeSet<String> = dead_letters(cluster).map(|(name, _)| name).collect();
     if let Some(lost) = books
         .acknowledged
@@ -100,9 +107,14 @@ pub fn nothing_is_lost(cluster: &Cluster, books: &Books) {
     keys::no_state_is_lost(cluster, books);
 }
 
+/// The mailbox of the basic trees, once it exists.
+pub fn basic_mailbox(cluster: &Cluster) -> impl Iterator<Item = &Mailbox> {
+    cluster.mailbox(&MAILBOX.parse().expect("a path")).into_iter()
+}
+
 /// The name and the cause of each dead letter.
 fn dead_letters(cluster: &Cluster) -> impl Iterator<Item = (String, DeathKind)> {
-    let letters = cluster.mail.values().flat_map(|mailbox| mailbox.dead.values());
+    let letters = basic_mailbox(cluster).flat_map(|mailbox| mailbox.dead.values());
     letters.map(|letter| (name_in(letter.content.payload.bytes()), letter.kind))
 }
 

@@ -6,8 +6,10 @@
 //! ```
 
 mod availability;
+mod avoidance;
 mod books;
 mod c_library;
+mod chances;
 mod charges;
 mod children;
 mod clients;
@@ -18,6 +20,7 @@ mod host;
 mod keys;
 mod machine;
 mod mail;
+mod majority;
 mod network;
 mod obituaries;
 mod order;
@@ -32,7 +35,11 @@ mod search;
 mod serving;
 mod sightings;
 mod starts;
+mod starved_leader;
 mod surroundings;
+mod triggers;
+mod worker_socket;
+mod workload;
 mod world;
 
 use std::fmt;

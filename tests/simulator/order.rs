@@ -6,6 +6,7 @@ use pando_protocol::ids::Incarnation;
 use pando_supervision::Cluster;
 
 use crate::books::Books;
+use crate::chances;
 use crate::machine::Machine;
 use crate::parts::{CRON_JOB, DEPENDENCY, DEPENDENT, FIRST_MEMBER, NODE_CRON, SECOND_MEMBER, STAYING};
 use crate::surroundings::violate;
@@ -23,6 +24,9 @@ pub struct StartOrder {
 impl StartOrder {
     pub fn check(&mut self, machines: &[Machine], cluster: &Cluster, books: &mut Books) {
         for (path, incarnation) in books.started.drain(..) {
+            if path == DEPENDENT {
+                chances::note("a child waits for its dependency");
+            }
             match path.as_str() {
                 STAYING => self.check_home(machines),
                 FIRST_MEMBER => self.check_first_member(machines),
@@ -40,6 +44,9 @@ impl StartOrder {
     }
 
     fn check_home(&mut self, machines: &[Machine]) {
+        if self.home.is_some() {
+            chances::note("a child stays with its data");
+        }
         let here = machines
             .iter()
             .position(|machine| machine.children().any(|child| child.path == STAYING));
@@ -52,6 +59,9 @@ impl StartOrder {
     }
 
     fn check_first_member(&mut self, machines: &[Machine]) {
+        if machines.iter().any(|machine| machine.has_had_fault) {
+            chances::note("a group restarts as one");
+        }
         self.has_first_started = true;
         let awake = machines.iter().filter(|machine| !machine.has_just_slept());
         if awake
@@ -81,6 +91,9 @@ impl StartOrder {
             .process(&path)
             .filter(|_| is_current)
             .and_then(|process| process.occasion()?.time);
+        if time.is_some() {
+            chances::note("a scheduled time runs once");
+        }
         if time.is_some_and(|time| !self.cron_times.insert((job.into(), time))) {
             violate(
                 "a scheduled time runs once",

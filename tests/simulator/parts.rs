@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use clap::ValueEnum;
 
+use crate::clients::CRASHER;
 use crate::random::Random;
 use crate::surroundings::scaled;
 
@@ -21,6 +22,17 @@ pub const MEMBER: &str = "member";
 pub const JOB: &str = "job";
 /// The program that exits while a dependency outside the cluster is away.
 pub const NEEDY: &str = "needy";
+/// The program of the failing tree that ends while its database is away.
+pub const FRAGILE: &str = "fragile";
+/// The other program of that tree, if the failure must not stop it.
+pub const BYSTANDER: &str = "bystander";
+/// The same if the tree fails as a whole.
+pub const SIBLING: &str = "sibling";
+/// The program that only one node may run.
+pub const PINNED: &str = "pinned";
+/// The program and the mailbox of the tasks.
+pub const TASK_WORKER: &str = "task-worker";
+pub const TASKS: &str = "/tasks/worker";
 pub const FIRST_MEMBER: &str = "/group/a";
 pub const SECOND_MEMBER: &str = "/group/b";
 /// The job that must succeed before [`DEPENDENT`] starts.
@@ -70,6 +82,20 @@ pub enum Part {
     Ports,
     /// A tree that gets two new specs and a revert at each update of the servers.
     Reverts,
+    /// A mailbox with a drawn policy. Its tasks succeed, fail, are rejected, hang, crash and are cancelled.
+    Tasks,
+    /// A tree with a drawn policy, whose child crashes while its database is away.
+    Failing,
+    /// A child that only one node may run.
+    Pinned,
+    /// The optional trees without an edition get edition 2 or 3.
+    Editions,
+    /// Most optional trees are applied during the faults.
+    Late,
+    /// A client reads the list of problems each second.
+    Problems,
+    /// With `problems`, the run goes on for minutes, until the problems that outlast their cause have ended too.
+    Calm,
     /// The nodes run with `--network wan`.
     Wan,
     /// The lease doubles while all nodes are up, and shrinks soon after one is lost.
@@ -98,7 +124,24 @@ pub fn draw(seed: u64) -> BTreeSet<Part> {
     parts.extend(random.percent(30).then_some(Edition3));
     parts.extend(random.percent(30).then_some(Escalating));
     parts.extend([Ports, Reverts].into_iter().filter(|_| random.percent(25)));
+    let mut random = Random::new(seed, 42);
+    for (part, chance) in [
+        (Tasks, 60),
+        (Failing, 50),
+        (Pinned, 40),
+        (Editions, 50),
+        (Late, 40),
+        (Problems, 80),
+    ] {
+        parts.extend(random.percent(chance).then_some(part));
+    }
+    parts.extend((random.percent(8) && parts.contains(&Problems)).then_some(Calm));
     parts
+}
+
+/// Whether a program may rightly stay down although a healthy node is free.
+pub fn may_stay_down(program: &str) -> bool {
+    [CRASHER, NEEDY, FRAGILE, SIBLING, PINNED].contains(&program)
 }
 
 /// Draws the milliseconds in which the outside dependency is away. The faults of the run last until `end`.
@@ -114,7 +157,7 @@ impl Part {
         self.to_possible_value().expect("no part is hidden").get_name().into()
     }
 
-    /// The spec of its tree, if it is one.
+    /// The spec of its tree, if it is one whose policy is not drawn.
     pub fn spec(self, web_start_ms: u64) -> Option<String> {
         let child = |id: &str, command: &str, keys: &str| {
             format!("[[children]]\nid = '{id}'\ncommand = [{command}]\nmax_node_losses = 'unlimited'\n{keys}\n")
@@ -173,12 +216,12 @@ impl Part {
                 300,
                 "count = 'every_node'\ncron = '*/3 * * * * *'\nmissed = 'skip'\nmissed_after = '1s'",
             ),
-            Self::Edition2 | Self::Wan | Self::Growth | Self::Restore | Self::Rollback | Self::Twin => return None,
+            _ => return None,
         };
         Some(format!("name = '{}'\n{text}", self.name()))
     }
 
-    /// How many of its children run for good in a cluster of this size.
+    /// How many of its children run for good in a cluster of this size. `workload` counts those with a drawn policy.
     pub fn steady_children(self, nodes: usize) -> usize {
         match self {
             Self::Web => WEB_WORKERS,
@@ -187,14 +230,7 @@ impl Part {
             Self::Group => 2,
             Self::Template => SPAWNED.len(),
             Self::EveryNode => nodes,
-            Self::Cron
-            | Self::NodeCron
-            | Self::Edition2
-            | Self::Wan
-            | Self::Growth
-            | Self::Restore
-            | Self::Rollback
-            | Self::Twin => 0,
+            _ => 0,
         }
     }
 }

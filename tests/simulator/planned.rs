@@ -5,6 +5,7 @@ use pando_protocol::ids::{NodeName, Path};
 use pando_supervision::cluster::{Run, StopReason};
 use pando_supervision::{Cluster, EventKind};
 
+use crate::chances;
 use crate::clients::SERVERS;
 use crate::surroundings::violate;
 
@@ -17,6 +18,9 @@ pub fn takes_turns(before: &Cluster, after: &Cluster) {
         serves(before, path) && reason.is_some_and(|reason| reason == StopReason::Drain || is_deploy(reason))
     };
     let taken = Vec::from_iter(servers(after).filter(has_turn));
+    if !taken.is_empty() {
+        chances::note("planned work takes turns");
+    }
     let is_regular = |path: &&Path| after.process(path).is_some_and(|process| !process.is_spare);
     let mut others = servers(after)
         .filter(is_regular)

@@ -1,30 +1,30 @@
 //! Checks that a healthy node answers quickly, whatever is wrong with a minority of the other nodes.
 //!
-//! A node is *healthy* if it has a session and is served, and its link neither loses packets nor is thin. Its own disk
-//! does not matter. The leader and a majority of the voters must have such links, and working disks too.
+//! A node is *healthy* if it has a session and is served, and its link loses no packets and is not full. Its own disk does
+//! not matter. The leader must have a [majority](crate::majority). Each excuse ends [`SETTLE_MS`] after its reason.
 
 use pando_supervision::Cluster;
 
 use crate::availability::Availability;
 use crate::books::Books;
+use crate::chances;
 use crate::clients::Clients;
-use crate::guard::Guard;
 use crate::machine::Machine;
-use crate::schedule::SLOWEST_HEALTHY_SYNC_MS;
+use crate::majority::{Majority, SETTLE_MS};
 use crate::surroundings::{now, shared, violate, with_lease};
 
+pub const PROMISE: &str = "a healthy node answers";
 /// A client sends a message through the next node this often.
 const SEND_EVERY_MS: u64 = 300;
 /// A healthy node must answer within this time.
 const ANSWER_MS: u64 = 500;
-/// The promise holds once no fault has begun or ended for this long, and the node has been healthy for as long.
-const SETTLE_MS: u64 = 3_000;
+/// It also gets this many delays of a commit. The request waits for the entry before, and each may wait for another sync.
+const DELAYS: u64 = 4;
 
 #[derive(Default)]
 pub struct Requests {
-    /// Since when each machine has been healthy under the same faults and the same leader.
+    /// Since when each machine has been healthy.
     healthy_since: Vec<u64>,
-    term: u64,
     sent: usize,
     waiting: Vec<Request>,
 }
@@ -33,6 +33,7 @@ struct Request {
     message: String,
     machine: usize,
     began: u64,
+    limit: u64,
 }
 
 impl Requests {
@@ -43,16 +44,11 @@ impl Requests {
         }
     }
 
-    /// Notes that a fault has begun or ended.
-    pub fn note_change(&mut self) {
-        self.healthy_since.fill(now());
-    }
-
-    /// Notes that the link of a voter has flapped. That excuses only the nodes whose requests may pass through it.
-    pub fn note_flap_of_voter(&mut self, machines: &[Machine], leader: usize) {
+    /// Notes that a fault of a machine has begun, ended or flapped. That excuses the requests that may pass through it.
+    pub fn note_change(&mut self, changed: usize, machines: &[Machine], leader: usize) {
         for (index, since) in self.healthy_since.iter_mut().enumerate() {
-            let is_direct = machines[index].votes() && shared().network.connects(index, leader);
-            if !is_direct {
+            let has_detour = !shared().network.connects(index, leader);
+            if changed == index || changed == leader || (has_detour && machines[changed].may_vote()) {
                 *since = now();
             }
         }
@@ -67,58 +63,61 @@ impl Requests {
                 message: clients.send_through(machine, books),
                 machine,
                 began: now(),
+                limit: ANSWER_MS,
             });
         }
     }
 
-    pub fn check(&mut self, machines: &[Machine], availability: &Availability, cluster: &Cluster, books: &Books) {
+    pub fn check(
+        &mut self,
+        machines: &[Machine],
+        availability: &Availability,
+        majority: &Majority,
+        cluster: &Cluster,
+        books: &Books,
+    ) {
         let now = now();
-        if std::mem::replace(&mut self.term, availability.term) != availability.term {
-            self.note_change();
-        }
-        let can_commit = commits_quickly(machines, availability);
         for (index, since) in self.healthy_since.iter_mut().enumerate() {
             // A wiped node waits until its old session has ended. Meanwhile no beat tells it who leads.
-            let held = machines[index].guard.as_ref().and_then(Guard::session);
-            let is_up = held.is_some()
-                && cluster
-                    .nodes
-                    .get(machines[index].name())
-                    .is_some_and(|node| node.current == held);
-            if !(can_commit && is_up && availability.is_served(index, now) && has_good_link(index)) {
+            let is_up = machines[index].is_up_in(cluster) && availability.is_served(index, now);
+            if !is_up || !has_good_way(index, machines, availability.leader, majority) {
                 *since = now;
             }
         }
-        self.waiting.retain(|request| {
-            let is_promised = self.healthy_since[request.machine] + with_lease(SETTLE_MS) <= request.began;
-            is_promised && !books.acknowledged.contains(&request.message)
-        });
-        if let Some(Request { message, machine, .. }) = self.waiting.iter().find(|one| one.began + ANSWER_MS < now) {
-            violate(
-                "a healthy node answers",
-                format!("n{} has not taken {message} in {ANSWER_MS} ms", machine + 1),
-            );
+        let Some(working) = majority.working else {
+            return self.waiting.clear();
+        };
+        let settle = with_lease(SETTLE_MS);
+        self.waiting
+            .retain(|request| self.healthy_since[request.machine].max(working.since) + settle <= request.began);
+        for request in &mut self.waiting {
+            request.limit = request.limit.max(ANSWER_MS + DELAYS * working.delay_ms);
+        }
+        for Request {
+            message,
+            machine,
+            limit,
+            ..
+        } in self.waiting.extract_if(.., |one| one.began + one.limit < now)
+        {
+            if machines.iter().any(|machine| machine.condition.has_fault) {
+                chances::note(PROMISE);
+            }
+            if !books.acknowledged.contains(&message) {
+                violate(
+                    PROMISE,
+                    format!("n{} has not taken {message} in {limit} ms", machine + 1),
+                );
+            }
         }
     }
 }
 
-/// Whether the leader and a majority of the voters have working links and disks.
-pub fn commits_quickly(machines: &[Machine], availability: &Availability) -> bool {
-    let leader = availability.leader;
-    let is_quick = |index: &usize| {
-        let disk = shared().disks[*index];
-        let is_connected = shared().network.connects(*index, leader);
-        let has_good_disk = disk.takes_writes() && disk.sync_ms <= SLOWEST_HEALTHY_SYNC_MS;
-        machines[*index].votes()
-            && machines[*index].is_active()
-            && is_connected
-            && has_good_disk
-            && has_good_link(*index)
-    };
-    is_quick(&leader) && (0..machines.len()).filter(is_quick).count() * 2 > availability.votes
-}
-
-fn has_good_link(machine: usize) -> bool {
-    let port = shared().network.ports[machine];
-    port.loss_percent == 0 && port.megabits.is_none()
+/// Whether the link of this machine is good, and that of each voter through which its detour may lead.
+fn has_good_way(machine: usize, machines: &[Machine], leader: usize, majority: &Majority) -> bool {
+    let shared = shared();
+    let is_good =
+        |index: usize| shared.network.ports[index].loss_percent == 0 && !majority.is_link_full(index, &shared);
+    let mut relays = (0..machines.len()).filter(|index| *index != leader && machines[*index].votes());
+    is_good(machine) && (shared.network.connects(machine, leader) || relays.all(is_good))
 }

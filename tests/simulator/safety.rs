@@ -9,6 +9,7 @@ use pando_rules_harness::invariants;
 use pando_supervision::Cluster;
 
 use crate::books::Books;
+use crate::chances;
 use crate::charges::Charges;
 use crate::guard::Guard;
 use crate::machine::Machine;
@@ -21,7 +22,7 @@ pub struct Safety {
     states: BTreeMap<u64, (LogId, Cluster)>,
     /// The entry that each machine had applied at the last check.
     applied: BTreeMap<usize, LogId>,
-    charges: Charges,
+    pub charges: Charges,
     mail: MailHistory,
     /// Whether a disaster has broken the history, so that states are no longer compared.
     has_broken_history: bool,
@@ -44,7 +45,10 @@ impl Safety {
     }
 
     pub fn check(&mut self, machines: &[Machine], books: &mut Books) {
-        no_child_runs_twice(machines);
+        // Only a start or the end of a sleep can add a copy.
+        if !books.started.is_empty() || machines.iter().any(Machine::has_ever_slept) {
+            no_child_runs_twice(machines);
+        }
         crate::keys::no_key_runs_twice(machines);
         for (index, machine) in machines.iter().enumerate() {
             let Some(published) = machine.control().map(|control| control.published.borrow()) else {
@@ -133,6 +137,9 @@ fn the_log_covers_the_lease(machine: &Machine, cluster: &Cluster) {
     };
     let configured = machine.configured_lease_ms();
     let lease = configured.max(session.lease.as_millis() as u64);
+    if lease > configured {
+        chances::note("the log covers each lease");
+    }
     if left.as_millis() as u64 > lease {
         violate(
             "the log covers each lease",

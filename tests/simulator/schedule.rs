@@ -1,12 +1,17 @@
 //! What a seed decides before a run: the shape of the cluster and the list of faults.
 
+mod aimed;
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
+use clap::ValueEnum;
+
 use crate::damage::HARMS;
 use crate::parts::{self, Part};
 use crate::random::Random;
+use crate::triggers::Trigger;
 
 /// The latest end of a written fault, in milliseconds.
 const LATEST_END_MS: u64 = 600_000;
@@ -19,6 +24,9 @@ pub const SLOWEST_HEALTHY_SYNC_MS: u64 = 8;
 
 /// With `--network wan`, leases and elections take this many times as long.
 pub const WAN_SCALE: u64 = 10;
+
+/// A log of this size makes voters take and send snapshots.
+const SMALL_LOG_BYTES: u64 = 2 << 10;
 
 /// The rules of the last three releases.
 const RELEASED_RULES: [u32; 3] = [7, 8, 6];
@@ -58,7 +66,7 @@ impl Setup {
         let voters = random.pick(&[3, 3, 3, 5]);
         let machines = (0..=voters).map(|_| Hardware::draw(&mut random)).collect();
         let begins_older = random.percent(20);
-        let log_bytes = random.pick(&[2 << 10, 64 << 20]);
+        let log_bytes = random.pick(&[SMALL_LOG_BYTES, 64 << 20]);
         let first_rules = if begins_older {
             random.pick(&RELEASED_RULES)
         } else {
@@ -94,6 +102,11 @@ impl Setup {
 
     pub fn has(&self, part: Part) -> bool {
         self.parts.contains(&part)
+    }
+
+    /// How many times as long leases and elections take as with `--network lan`.
+    pub fn scale(&self) -> u64 {
+        if self.has(Part::Wan) { WAN_SCALE } else { 1 }
     }
 
     fn has_disaster(&self) -> bool {
@@ -213,25 +226,45 @@ pub enum Target {
     /// The machine that leads when the fault begins, or that led last.
     Leader,
     All,
+    /// The machine of the event at which the fault begins.
+    There,
 }
 
 /// One fault, written as `AT+LASTS:KIND:TARGET:VALUE`. Times are milliseconds after the cluster first became ready.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fault {
     pub at: u64,
+    /// The event for which it waits from `at` on, and the delay after that. It is written as `AT@EVENT,DELAY`.
+    pub after: Option<(Trigger, u64)>,
     pub lasts: u64,
     pub kind: FaultKind,
     pub target: Target,
     pub value: u64,
 }
 
-/// Draws the faults of a seed. All but one end within `seconds`. If `only` is empty, the seed chooses the kinds.
+/// Draws the faults of a seed. If `only` is empty, the seed chooses the kinds.
 pub fn draw(seed: u64, setup: &Setup, seconds: u64, only: &[FaultKind]) -> Vec<Fault> {
+    if !setup.is_varied || !only.is_empty() {
+        return draw_timed(seed, setup, seconds, only);
+    }
+    let end = seconds * 1_000;
+    let mut faults = aimed::draw_long(seed, setup, end).unwrap_or_else(|| {
+        let mut faults = draw_timed(seed, setup, seconds, only);
+        faults.extend(aimed::draw_triggered(seed, setup, end, &faults));
+        faults.extend(aimed::draw_last(seed, setup, end));
+        faults
+    });
+    faults.sort_by_key(|fault| fault.at);
+    faults
+}
+
+/// Draws faults at random times. All but one end within `seconds`.
+fn draw_timed(seed: u64, setup: &Setup, seconds: u64, only: &[FaultKind]) -> Vec<Fault> {
     use FaultKind::*;
     let mut random = Random::new(seed, 3);
     let machines = setup.machines.len() as u64;
     let end = seconds * 1_000;
-    let scale = if setup.has(Part::Wan) { WAN_SCALE } else { 1 };
+    let scale = setup.scale();
     // Each seed uses only some kinds, so that rare combinations come up often.
     let known = KINDS
         .iter()
@@ -280,6 +313,7 @@ pub fn draw(seed: u64, setup: &Setup, seconds: u64, only: &[FaultKind]) -> Vec<F
         let value = kind.draw_value(&mut random, machines);
         faults.push(Fault {
             at,
+            after: None,
             lasts,
             kind,
             target,
@@ -288,6 +322,7 @@ pub fn draw(seed: u64, setup: &Setup, seconds: u64, only: &[FaultKind]) -> Vec<F
         if kind == Thin {
             faults.push(Fault {
                 at: at + lasts / 8,
+                after: None,
                 lasts: 1,
                 kind: Large,
                 target,
@@ -310,6 +345,7 @@ pub fn draw(seed: u64, setup: &Setup, seconds: u64, only: &[FaultKind]) -> Vec<F
         let value = kind.draw_value(&mut random, machines);
         faults.push(Fault {
             at,
+            after: None,
             lasts: FOREVER,
             kind,
             target,
@@ -323,6 +359,7 @@ pub fn draw(seed: u64, setup: &Setup, seconds: u64, only: &[FaultKind]) -> Vec<F
         let at = random.within(0..end * 3 / 4);
         faults.push(Fault {
             at,
+            after: None,
             lasts: random.within(1..end - at),
             kind: FullDisk,
             target,
@@ -342,6 +379,7 @@ pub fn draw(seed: u64, setup: &Setup, seconds: u64, only: &[FaultKind]) -> Vec<F
             .saturating_sub(random.within(0..1_200) * scale);
         faults.push(Fault {
             at,
+            after: None,
             lasts: 1,
             kind: Handover,
             target,
@@ -365,6 +403,7 @@ fn draw_damage(random: &mut Random, voters: usize, end: u64) -> Vec<Fault> {
     let at = random.within(end / 4..end * 3 / 4).max(1);
     let fault = |at: u64, lasts: u64, kind: FaultKind, place: usize, value: u64| Fault {
         at,
+        after: None,
         lasts,
         kind,
         target: Target::Machine((damaged + place) % voters),
@@ -395,13 +434,18 @@ impl fmt::Display for Fault {
             Target::Machine(index) => format!("n{}", index + 1),
             Target::Leader => "leader".into(),
             Target::All => "all".into(),
+            Target::There => "there".into(),
         };
         let lasts = if self.heals() {
             self.lasts.to_string()
         } else {
             "forever".into()
         };
-        write!(f, "{}+{lasts}:{kind}:{target}", self.at)?;
+        write!(f, "{}", self.at)?;
+        if let Some((trigger, delay)) = self.after {
+            write!(f, "@{},{delay}", trigger.name())?;
+        }
+        write!(f, "+{lasts}:{kind}:{target}")?;
         if self.value > 0 {
             write!(f, ":{}", self.value)
         } else {
@@ -417,9 +461,14 @@ impl FromStr for Fault {
         let parse = || {
             let mut parts = text.split(':');
             let ((at, lasts), kind) = (parts.next()?.split_once('+')?, parts.next()?.parse().ok()?);
+            let (at, after) = match at.split_once('@') {
+                Some((at, event)) => (at, Some(parse_event(event)?)),
+                None => (at, None),
+            };
             let target = match parts.next()? {
                 "leader" => Target::Leader,
                 "all" => Target::All,
+                "there" => Target::There,
                 machine => Target::Machine(machine.strip_prefix('n')?.parse::<usize>().ok()?.checked_sub(1)?),
             };
             let value = parts.next().map_or(Some(0), |value| value.parse().ok())?;
@@ -430,6 +479,7 @@ impl FromStr for Fault {
             };
             let fault = Self {
                 at: at.parse().ok()?,
+                after,
                 lasts,
                 kind,
                 target,
@@ -437,8 +487,17 @@ impl FromStr for Fault {
             };
             parts.next().is_none().then_some(fault)
         };
-        let fault = parse().ok_or_else(|| format!("write a fault like 500+3000:slow-disk:n2:120; {}", all_kinds()))?;
+        let fault = parse().ok_or_else(|| {
+            let events = Vec::from_iter(Trigger::value_variants().iter().map(|trigger| trigger.name())).join(", ");
+            format!(
+                "write a fault like 500+3000:slow-disk:n2:120 or 0@start,2+500:kill:there; {}; the events are {events}",
+                all_kinds()
+            )
+        })?;
         match fault.kind.largest_value() {
+            _ if fault.target == Target::There && fault.after.is_none() => {
+                Err("the target `there` needs an event, as in 0@start+500:kill:there".into())
+            }
             _ if fault.lasts == 0 || fault.last_change() > LATEST_END_MS => Err(format!(
                 "a fault must last at least 1 ms, and end within {LATEST_END_MS} ms"
             )),
@@ -451,7 +510,19 @@ impl FromStr for Fault {
     }
 }
 
+/// Reads `EVENT` or `EVENT,DELAY`.
+fn parse_event(text: &str) -> Option<(Trigger, u64)> {
+    let (name, delay) = text.split_once(',').unwrap_or((text, "0"));
+    let delay = delay.parse().ok().filter(|delay| *delay <= LATEST_END_MS)?;
+    Some((Trigger::from_str(name, false).ok()?, delay))
+}
+
 impl Fault {
+    /// The machine at the other end of the link that it breaks.
+    pub fn other_end(&self) -> Option<usize> {
+        matches!(self.kind, FaultKind::Cut | FaultKind::OneWay).then(|| self.value as usize - 1)
+    }
+
     /// Whether the fault ever ends.
     pub fn heals(&self) -> bool {
         self.lasts != FOREVER
@@ -468,11 +539,7 @@ impl Fault {
 
     /// How many machines a cluster needs for this fault.
     pub fn needed_machines(&self) -> usize {
-        let other = if matches!(self.kind, FaultKind::Cut | FaultKind::OneWay) {
-            self.value as usize
-        } else {
-            0
-        };
+        let other = self.other_end().map_or(0, |index| index + 1);
         other.max(if let Target::Machine(index) = self.target {
             index + 1
         } else {
@@ -482,6 +549,12 @@ impl Fault {
 }
 
 impl FaultKind {
+    /// Whether it harms its machine. The others are requests of clients and operators.
+    pub fn is_harmful(self) -> bool {
+        use FaultKind::*;
+        !matches!(self, Large | Transfer | Drain | Promote | Update | Restart | Move)
+    }
+
     fn draw_value(self, random: &mut Random, machines: u64) -> u64 {
         match self {
             Self::Cut | Self::OneWay => random.within(1..machines + 1),

@@ -8,6 +8,7 @@ use std::time::Instant;
 use serde::{Deserialize, Serialize};
 
 use crate::Arguments;
+use crate::chances::{self, FREQUENT, PROMISES};
 use crate::schedule::{self, Fault};
 use crate::sightings::{self, SITUATIONS};
 
@@ -17,6 +18,8 @@ const PROCESSOR_LIMIT: u64 = 300;
 const CHECKED_SEEDS: usize = 1_000;
 /// A search with this many random schedules must reach every situation.
 const BROAD_SEARCH: u64 = 200;
+/// With faults of this many seconds, it must also put each promise to the test. Shorter ones end before the limits do.
+const FULL_SECONDS: u64 = 30;
 
 /// The last line that a run prints.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -24,6 +27,8 @@ struct Outcome {
     milliseconds: u64,
     digest: u64,
     situations: BTreeSet<String>,
+    /// The promises that the run could have broken.
+    chances: BTreeSet<String>,
     /// The broken promise and the details.
     violation: Option<(String, String)>,
 }
@@ -36,6 +41,7 @@ pub fn print_outcome(milliseconds: u64, digest: u64, violation: Option<&(&str, S
             milliseconds,
             digest,
             situations: sightings::seen(),
+            chances: chances::noted(),
             violation
         })
     );
@@ -48,6 +54,8 @@ struct Totals {
     failures: u64,
     /// How many schedules have reached each situation.
     situations: BTreeMap<String, u64>,
+    /// How many schedules could have broken each promise.
+    chances: BTreeMap<String, u64>,
     digest: u64,
 }
 
@@ -81,6 +89,9 @@ pub fn run(arguments: &Arguments) -> ExitCode {
                     totals.milliseconds += outcome.milliseconds;
                     totals.failures += u64::from(outcome.violation.is_some());
                     totals.digest ^= outcome.digest;
+                    for promise in outcome.chances {
+                        *totals.chances.entry(promise).or_default() += 1;
+                    }
                     for name in outcome.situations {
                         *totals.situations.entry(name).or_default() += 1;
                     }
@@ -93,11 +104,14 @@ pub fn run(arguments: &Arguments) -> ExitCode {
         milliseconds,
         failures,
         situations,
+        chances,
         digest,
     } = totals.into_inner().expect("a lock");
     let reached = SITUATIONS.map(|(name, _)| format!("{name} {}", situations.get(name).unwrap_or(&0)));
     println!("schedules that reached a situation: {}", reached.join(", "));
     let is_broad = schedules >= BROAD_SEARCH && arguments.faults.is_none() && arguments.kinds.is_empty();
+    let is_full = is_broad && arguments.seconds >= FULL_SECONDS && arguments.setup_flags().is_empty();
+    let has_weak_check = report_chances(&chances, schedules, is_full);
     let has_gap = is_broad && situations.len() < SITUATIONS.len();
     if has_gap {
         println!(
@@ -110,11 +124,33 @@ pub fn run(arguments: &Arguments) -> ExitCode {
         "{schedules} schedules, {failures} failed, digest {digest:016x}, {simulated:.0} simulated seconds, {speed:.1} per \
          second and job"
     );
-    if failures == 0 && !has_gap {
+    if failures == 0 && !has_gap && !has_weak_check {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
     }
+}
+
+/// Prints how many schedules could have broken each promise. Returns whether that is too few for a full search.
+fn report_chances(chances: &BTreeMap<String, u64>, schedules: u64, is_full: bool) -> bool {
+    let count = |promise: &str| chances.get(promise).copied().unwrap_or(0);
+    let counts = Vec::from_iter(PROMISES.iter().map(|promise| format!("{promise} {}", count(promise))));
+    println!("schedules in which a promise could have failed: {}", counts.join(", "));
+    let mut is_too_few = false;
+    for promise in PROMISES {
+        let needed = if FREQUENT.contains(promise) {
+            schedules.div_ceil(2)
+        } else {
+            1
+        };
+        if is_full && count(promise) < needed {
+            println!(
+                "the search fails because \"{promise}\" applied in fewer than {needed} schedules: narrow its excuses"
+            );
+            is_too_few = true;
+        }
+    }
+    is_too_few
 }
 
 fn try_seed(arguments: &Arguments, seed: u64) -> Outcome {
@@ -143,7 +179,7 @@ fn try_seed(arguments: &Arguments, seed: u64) -> Outcome {
     let setup: String = arguments.setup_flags().iter().map(|flag| format!(" {flag}")).collect();
     println!(
         "seed {seed} breaks \"{promise}\": {details}\n  \
-         cargo run --profile optimized -p pando-tests --bin simulate -- --seeds {seed} --seconds {seconds}{setup} --trace --faults{faults}"
+         cargo run --profile search -p pando-tests --bin simulate -- --seeds {seed} --seconds {seconds}{setup} --trace --faults{faults}"
     );
     outcome
 }

@@ -10,6 +10,7 @@ use pando_supervision::Cluster;
 use pando_supervision::cluster::Stage;
 
 use crate::availability::Availability;
+use crate::chances;
 use crate::children::Child;
 use crate::machine::Machine;
 use crate::surroundings::{now, violate};
@@ -38,6 +39,9 @@ impl Serving {
                 process.has_served |= process.serves;
                 process.was_reported = process.was_reported || is_reported(child, cluster);
                 process.may_be_cut_off |= availability.may_have_lost_lease(index);
+                if process.serves && process.may_be_cut_off {
+                    chances::note("the copy that serves stays");
+                }
                 let is_stopped = served && !process.serves && machine.is_active();
                 if is_stopped && !self.is_replaced(child, machines) && !is_planned(child, machine, cluster) {
                     let details = format!(

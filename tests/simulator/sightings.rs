@@ -11,6 +11,8 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::Context;
 use tracing_subscriber::registry::LookupSpan;
 
+use crate::triggers;
+
 /// The name of each situation, and the beginning of the log line that shows it.
 pub const SITUATIONS: [(&str, &str); 14] = [
     ("handover", "the handover has ended"),
@@ -48,6 +50,11 @@ impl<S: Subscriber> Layer<S> for Sightings {
         event.record(&mut |field: &Field, value: &dyn fmt::Debug| {
             if field.name() == "message" {
                 let line = format!("{value:?}");
+                for (trigger, beginning) in triggers::LOGGED {
+                    if line.starts_with(beginning) {
+                        triggers::note(trigger);
+                    }
+                }
                 let shown = SITUATIONS.iter().filter(|(_, beginning)| line.starts_with(beginning));
                 SEEN.lock()
                     .expect("a lock")

@@ -1,9 +1,12 @@
 //! One run: starts a cluster, applies the faults of a schedule, and waits until all is well again.
 
+mod aftermath;
 mod disasters;
 mod recovery;
+mod timeline;
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
@@ -11,44 +14,53 @@ use pando_protocol::client::certs::Authority;
 use pando_protocol::client::identity::Role;
 
 use self::recovery::Phase;
+use self::timeline::Timeline;
 use crate::availability::Availability;
+use crate::avoidance::Avoidance;
 use crate::books::Books;
 use crate::clients::{Clients, MAILBOX};
 use crate::damage::Damage;
 use crate::host::is_container;
 use crate::machine::{Condition, FIRST_WALL_MS, Machine, identity_folder};
+use crate::majority::Majority;
 use crate::network::{NetworkPort, tcp, udp};
 use crate::order::StartOrder;
-use crate::parts::{Part, draw_outage};
+use crate::parts::{Part, TASKS, draw_outage};
 use crate::random::Random;
 use crate::requests::Requests;
 use crate::safety::Safety;
-use crate::schedule::{Fault, FaultKind, Setup, Target, WAN_SCALE};
+use crate::schedule::{Fault, FaultKind, Setup, Target};
 use crate::serving::Serving;
 use crate::starts::Starts;
+use crate::starved_leader::StarvedLeader;
 use crate::surroundings::{Played, PlayedDisk, now, shared, trace};
+use crate::workload::Workload;
 use crate::{c_library, planned};
 
 /// A client sends a message this often while the faults last.
 const SEND_EVERY_MS: u64 = 150;
 
-/// The starts of children are checked this often.
-const STARTS_EVERY_MS: u64 = 10;
+/// The limits that last for seconds are checked this often.
+const LIMITS_EVERY_MS: u64 = 20;
 
 struct World {
     setup: Setup,
     machines: Vec<Machine>,
     clients: Clients,
     books: Books,
+    workload: Workload,
     safety: Safety,
     availability: Availability,
     requests: Requests,
     serving: Serving,
     starts: Starts,
+    majority: Majority,
+    avoidance: Avoidance,
+    starved_leader: StarvedLeader,
     order: StartOrder,
     damage: Damage,
-    /// Whether a machine has lost the proof that its children have ended, which `"keep"` needs.
-    may_lose_kept_child: bool,
+    /// The machines that have lost the proof that their children have ended, which `"keep"` needs.
+    without_proof: BTreeSet<usize>,
     has_disaster: bool,
     /// How long the outside dependency is away.
     outage_ms: u64,
@@ -60,24 +72,29 @@ struct World {
 
 /// Runs one schedule in an empty folder. A process can do this only once. The result is in [`shared`].
 pub fn run(seed: u64, setup: Setup, seconds: u64, faults: &[Fault], folder: &Path) {
-    let mut world = World::new(seed, setup, folder);
+    let mut world = World::new(seed, setup, seconds, folder);
     world.run_until_well(Phase::Joining);
     world.clients.apply_specs(&world.setup, seconds);
+    world.workload.apply_trees(None, &mut world.clients);
     world.run_until_well(Phase::Starting);
     world.availability.forget_the_past();
     let copies = Vec::from_iter(world.machines.iter().map(Machine::image));
     let (began, mut random) = (now(), Random::new(seed, 5));
-    let end = faults.iter().map(Fault::last_change).fold(seconds * 1_000, u64::max);
+    let mut timeline = Timeline::new(faults, seconds);
+    let end = timeline.end;
     let outage = draw_outage(seed, end);
     world.outage_ms = outage.end - outage.start;
-    for time in (0..=end).take_while(|_| shared().violation.is_none()) {
+    for time in 0.. {
+        if time > timeline.end || shared().violation.is_some() {
+            break;
+        }
         world.books.is_dependency_away = outage.contains(&time);
-        faults
-            .iter()
-            .filter(|fault| fault.at == time)
-            .for_each(|fault| world.begin(*fault));
-        if world.active.extract_if(.., |(end, ..)| *end <= began + time).count() > 0 {
-            world.apply_conditions();
+        world.workload.act(time, &mut world.clients, &mut world.books);
+        for fault in timeline.take_due(time, world.machines.len()) {
+            world.begin(fault);
+        }
+        for (_, fault, index) in Vec::from_iter(world.active.extract_if(.., |(end, ..)| *end <= began + time)) {
+            world.note_change(fault, index);
         }
         if world.setup.is_varied {
             world.requests.send(&mut world.clients, &mut world.books);
@@ -98,6 +115,10 @@ pub fn run(seed: u64, setup: Setup, seconds: u64, faults: &[Fault], folder: &Pat
         "only faults that never heal are left"
     });
     world.run_until_well(Phase::Recovering);
+    world.finish_workload();
+    if world.active.is_empty() {
+        world.wait_for_end_of_problems();
+    }
     if shared().violation.is_none() && world.active.is_empty() {
         world.play_disaster(&copies);
     }
@@ -106,12 +127,12 @@ pub fn run(seed: u64, setup: Setup, seconds: u64, faults: &[Fault], folder: &Pat
 }
 
 impl World {
-    fn new(seed: u64, setup: Setup, folder: &Path) -> Self {
+    fn new(seed: u64, setup: Setup, seconds: u64, folder: &Path) -> Self {
         c_library::seed(seed);
         c_library::set_wall_clock(FIRST_WALL_MS);
         pando_node_host::simulated::install(&Played);
         shared().random = Random::new(seed, 4);
-        shared().scale = if setup.has(Part::Wan) { WAN_SCALE } else { 1 };
+        shared().scale = setup.scale();
         let nodes = setup.machines.len();
         trace(format!("{setup:?}"));
         let authority = Authority::create_or_load(&folder.join("ca"), "simulated").expect("a CA");
@@ -126,21 +147,25 @@ impl World {
             machines: (0..nodes).map(|index| Machine::new(index, &setup, folder)).collect(),
             clients: Clients::start(nodes, folder),
             books: Books::default(),
+            workload: Workload::draw(seed, &setup, seconds),
             safety: Safety::default(),
             availability: Availability::new(nodes),
             requests: Requests::new(nodes),
             serving: Serving::default(),
             starts: Starts::default(),
+            majority: Majority::new(nodes),
+            avoidance: Avoidance::default(),
+            starved_leader: StarvedLeader::default(),
             order: StartOrder::default(),
             damage: Damage::default(),
-            may_lose_kept_child: false,
+            without_proof: BTreeSet::new(),
             has_disaster: false,
             outage_ms: 0,
             longest_pause: Cell::default(),
             active: Vec::new(),
             setup,
         };
-        world.apply_conditions();
+        world.derive_conditions();
         world
     }
 
@@ -148,13 +173,8 @@ impl World {
         let flaps = |(end, fault, _): &(u64, Fault, usize)| {
             fault.kind == FaultKind::Flap && (now() + fault.lasts - end).is_multiple_of(fault.value)
         };
-        let flapping = Vec::from_iter(self.active.iter().filter(|one| flaps(one)).map(|(_, _, index)| *index));
-        if !flapping.is_empty() {
-            self.derive_conditions();
-        }
-        if flapping.iter().any(|index| self.machines[*index].votes()) {
-            self.requests
-                .note_flap_of_voter(&self.machines, self.availability.leader);
+        for (_, fault, index) in Vec::from_iter(self.active.iter().copied().filter(flaps)) {
+            self.note_change(fault, index);
         }
         {
             let mut shared = shared();
@@ -173,11 +193,13 @@ impl World {
             return;
         };
         for (name, _) in cluster.nodes.iter().filter(|(_, node)| node.drained) {
-            self.availability
-                .excuse(name.as_str()[1..].parse::<usize>().expect("a number") - 1, now());
+            let index = name.as_str()[1..].parse::<usize>().expect("a number") - 1;
+            self.availability.excuse(index, now());
+            self.avoidance.note_drain(index, now());
         }
         self.books.interrupted.retain(|(machine, path)| {
-            let stops_for_handover = self.machines[*machine].is_handing_over() && path.starts_with(MAILBOX);
+            let stops_for_handover =
+                self.machines[*machine].is_handing_over() && (path.starts_with(MAILBOX) || path.starts_with(TASKS));
             !stops_for_handover
                 && !planned::was_just_drained(cluster, self.machines[*machine].name())
                 && !planned::is_stopped_for_it(cluster, path)
@@ -186,14 +208,25 @@ impl World {
         self.availability
             .check(&self.machines, applied, is_sending, &mut self.books);
         self.damage.check(&self.machines);
+        self.workload
+            .check(applied, cluster, &self.safety.charges, &mut self.books);
+        if let Some(problems) = &mut self.workload.problems {
+            problems.check(&self.machines, self.availability.term, cluster, &mut self.clients);
+        }
         self.order.check(&self.machines, cluster, &mut self.books);
         if self.setup.is_varied {
+            self.majority.follow(&self.machines, &self.availability);
             self.requests
-                .check(&self.machines, &self.availability, cluster, &self.books);
+                .check(&self.machines, &self.availability, &self.majority, cluster, &self.books);
             self.serving.check(&self.machines, &self.availability, cluster);
-            if is_sending && now().is_multiple_of(STARTS_EVERY_MS) {
+            if now().is_multiple_of(LIMITS_EVERY_MS) {
+                if is_sending {
+                    self.starved_leader.check(&self.machines, &self.availability);
+                }
+                self.avoidance
+                    .check(&self.machines, &self.availability, &self.majority, cluster);
                 self.starts
-                    .check(&self.setup, &self.machines, &self.availability, cluster);
+                    .check(&self.setup, &self.machines, &self.availability, &self.majority, cluster);
             }
         }
     }
@@ -206,18 +239,34 @@ impl World {
             Target::Machine(index) => index..index + 1,
             Target::Leader => self.availability.leader..self.availability.leader + 1,
             Target::All => 0..nodes,
+            Target::There => unreachable!("the timeline names the machine of the event"),
         };
         for index in targets {
             trace(format!("FAULT {fault} hits n{}", index + 1));
-            self.starts.note_fault(index, fault.kind);
-            self.may_lose_kept_child |= fault.kind == FaultKind::Wipe
-                || (matches!(fault.kind, FaultKind::Power | FaultKind::Damage) && is_container(index));
+            if fault.kind.is_harmful() || fault.kind == FaultKind::Drain {
+                self.starts.note_fault(index, fault);
+                self.machines[index].has_had_fault = true;
+            }
+            if let Some(other) = fault.other_end() {
+                self.starts.note_fault(other, fault);
+            }
+            if fault.kind == FaultKind::Large {
+                self.majority.note_large_message();
+            }
+            if fault.kind == FaultKind::Wipe
+                || (matches!(fault.kind, FaultKind::Power | FaultKind::Damage) && is_container(index))
+            {
+                self.without_proof.insert(index);
+            }
             let machine = &mut self.machines[index];
             match fault.kind {
                 FaultKind::Kill => machine.kill_node(),
                 FaultKind::KillGuard => machine.kill_guard(),
                 FaultKind::Power => machine.lose_power(),
-                FaultKind::Wipe => machine.wipe(),
+                FaultKind::Wipe => {
+                    self.books.stored.note_wipe(machine.data());
+                    machine.wipe();
+                }
                 FaultKind::Damage => self.damage.inflict(index, machine, fault.value),
                 FaultKind::Handover => machine.begin_handover(fault.value),
                 FaultKind::Shutdown => machine.shut_down(),
@@ -225,7 +274,7 @@ impl World {
                     .clients
                     .send("large", fault.value as usize * 1_000, &mut self.books),
                 FaultKind::Drain => {
-                    self.starts.excuse(index);
+                    self.avoidance.note_drain(index, now() + fault.lasts);
                     self.clients.drain(index, lasts);
                 }
                 FaultKind::Promote => self.clients.promote(index, lasts),
@@ -247,14 +296,23 @@ impl World {
                 _ => {}
             }
             self.active.push((now() + fault.lasts, fault, index));
+            self.note_change(fault, index);
         }
-        self.apply_conditions();
     }
 
-    /// Puts the start or the end of a fault into effect.
-    fn apply_conditions(&mut self) {
-        self.requests.note_change();
+    /// Puts the start, the end or a flap of a fault into effect.
+    fn note_change(&mut self, fault: Fault, index: usize) {
         self.derive_conditions();
+        let leader = self.availability.leader;
+        let changed = match (fault.kind, fault.other_end()) {
+            // The leader pauses its writes for these.
+            (FaultKind::Transfer | FaultKind::Promote, _) => vec![leader],
+            (_, Some(other)) => [index, other].into_iter().filter(|end| *end != leader).collect(),
+            (kind, None) => Vec::from_iter(kind.is_harmful().then_some(index)),
+        };
+        for machine in changed {
+            self.requests.note_change(machine, &self.machines, leader);
+        }
     }
 
     /// Derives the state of machines, disks and links from the faults in effect.
@@ -274,6 +332,8 @@ impl World {
             .for_each(|machine| machine.condition = Condition::default());
         for (end, Fault { kind, value, lasts, .. }, index) in self.active.iter().copied() {
             let (condition, other) = (&mut self.machines[index].condition, (value as usize).saturating_sub(1));
+            // These two are over at once, whatever their duration says.
+            condition.has_fault |= kind.is_harmful() && !matches!(kind, FaultKind::KillGuard | FaultKind::Handover);
             match kind {
                 FaultKind::Kill | FaultKind::Shutdown => condition.is_kept_down = true,
                 FaultKind::Power | FaultKind::Wipe | FaultKind::Damage => {

@@ -12,6 +12,7 @@ mod crashes;
 mod downtimes;
 mod facts;
 mod jobs;
+mod kind;
 pub mod letter_errors;
 pub(crate) mod mail_troubles;
 mod mailboxes;
@@ -40,6 +41,7 @@ use pando_protocol::trouble::Trouble;
 
 use self::facts::Facts;
 pub use self::facts::Observations;
+pub use self::kind::ProblemKind;
 pub use self::mailboxes::blockage;
 pub use self::memory::{ProblemList, ProblemMemory};
 use crate::Api;

@@ -4,6 +4,7 @@
 
 mod node_changes;
 mod published;
+mod slow_entries;
 mod twins;
 mod write_gate;
 
@@ -27,6 +28,8 @@ use tokio::time::Instant;
 
 pub use self::node_changes::NodeChanges;
 pub use self::published::{EVENT_BACKLOG, EventFeed, Published};
+pub(crate) use self::slow_entries::EntryCost;
+pub use self::slow_entries::SlowEntries;
 pub use self::twins::RefusedTwins;
 pub use self::write_gate::WriteGate;
 use crate::instruments::Instruments;
@@ -63,6 +66,8 @@ pub struct Control {
     changes: mpsc::Sender<ChangeRequest>,
     /// Pauses new log entries during a transfer of leadership.
     pub write_gate: WriteGate,
+    /// The entries for which this leader has needed long.
+    pub slow_entries: SlowEntries,
     /// The replicated state. It is updated after each log entry, before the entry's commands are answered. A task that
     /// gets an answer therefore finds its change here.
     pub published: watch::Receiver<Published>,
@@ -316,6 +321,8 @@ pub enum Urgency {
     Leaving,
     /// The leader hands over at once, because it cannot replicate its log.
     Stalled,
+    /// The same, and the other voters are a faster majority. The leader lets them elect one of themselves.
+    Outpaced,
 }
 
 impl Urgency {
@@ -492,6 +499,7 @@ impl Control {
             leadership: ends.leadership.subscribe(),
             node_changes: NodeChanges::default(),
             write_gate: WriteGate::default(),
+            slow_entries: SlowEntries::default(),
             events,
             instruments,
             on_disk: ends.on_disk.subscribe(),

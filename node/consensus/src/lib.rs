@@ -27,6 +27,7 @@ pub mod instruments;
 pub mod raft;
 pub mod schedules;
 pub mod sessions;
+pub mod slow_leader;
 pub mod stalled_leader;
 pub mod storage;
 pub mod survivor;

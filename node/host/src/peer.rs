@@ -99,6 +99,21 @@ pub enum PeerCall {
     Handover(pando_protocol::handover::HandoverStep),
     /// Asks about the volumes of a child on the receiver. The answer is a [`PeerAnswer::Led`].
     UnusedVolumes(Box<pando_protocol::left_data::VolumeQuestion>),
+    /// Asks a voter how fast it would replicate the log if it led.
+    Trial(Trial),
+    /// The bytes of a trial, which the receiver drops. The answer is [`PeerAnswer::Noted`].
+    Padding(Bytes),
+}
+
+/// A measurement of how fast a voter sends to a majority.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Trial {
+    /// The name and the address of each other voter.
+    pub others: Vec<(NodeName, String)>,
+    /// How many bytes each of them gets.
+    pub bytes: u32,
+    /// The trial fails if a majority does not have them within this time.
+    pub limit: Duration,
 }
 
 /// A message whose sender waits for its reply.
@@ -150,6 +165,8 @@ pub enum PeerAnswer {
     Trends(TrendRecord),
     /// The answer to [`PeerCall::CanWrite`].
     CanWrite(bool),
+    /// The time of a trial, or `None` if it has failed.
+    Trial(Option<Duration>),
 }
 
 /// A request about files from one node to another.
@@ -225,9 +242,10 @@ impl Peers {
         );
         let lane = match call {
             _ if is_routine => Lane::Session,
-            PeerCall::Task(_) | PeerCall::Trends | PeerCall::Files(PeerFileCall::Put(_) | PeerFileCall::Get(_)) => {
-                Lane::Bulk
-            }
+            PeerCall::Task(_)
+            | PeerCall::Trends
+            | PeerCall::Padding(_)
+            | PeerCall::Files(PeerFileCall::Put(_) | PeerFileCall::Get(_)) => Lane::Bulk,
             _ => Lane::Call,
         };
         self.call(lane, Channel::Peer, name, address, call, limit).await

@@ -6,8 +6,12 @@ use pando_node::handover::{Handover, Inheritance};
 use pando_node_host::handover::InheritedDescriptors;
 use pando_node_runner::HandoverControl;
 use pando_protocol::handover::{HANDOVER_LEASE, HandoverStage};
+use pando_supervision::Cluster;
 
 use super::Machine;
+use crate::chances;
+use crate::guard::Guard;
+use crate::host::is_container;
 use crate::surroundings::{now, trace};
 
 /// The guard must not fence for this long after the runner has frozen.
@@ -58,6 +62,21 @@ impl Machine {
         )
     }
 
+    /// Whether the cluster waits for the lease of its handover. That holds for a restarted container too, because it cannot
+    /// prove that its old session has ended.
+    pub fn is_awaited(&self, cluster: &Cluster, is_served: bool) -> bool {
+        let Some(node) = self.node_in(cluster) else {
+            return false;
+        };
+        let held = self.guard.as_ref().and_then(Guard::lease_left).map(|(id, _)| id);
+        let is_in_use = |id| {
+            is_served && !self.is_handing_over() && node.current == id && (held == id || !is_container(self.index))
+        };
+        node.sessions
+            .iter()
+            .any(|(id, session)| session.lease >= HANDOVER_LEASE && !is_in_use(Some(*id)))
+    }
+
     /// Until when the cluster may wait for this machine because of a handover. A new leader gives the whole lease again,
     /// so the time counts from the end of the faults at the earliest.
     pub fn end_of_long_lease(&self, faults_ended: u64) -> u64 {
@@ -85,6 +104,7 @@ impl Machine {
         let is_frozen = self.is_between_programs();
         if !std::mem::replace(&mut self.handover.was_frozen, is_frozen) && is_frozen && !self.has_just_slept() {
             self.handover.keeps_lease_until = now() + PROMISED_MS;
+            chances::note("a handover keeps the children");
         }
         if self.is_handing_over() && !self.condition.is_paused {
             self.handover.last_busy = Some(now());

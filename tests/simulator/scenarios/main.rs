@@ -7,6 +7,7 @@ mod handover;
 mod planned_work;
 mod recovery;
 mod running;
+mod slow_leader;
 
 use std::process::Command;
 
@@ -91,9 +92,19 @@ fn neither_the_start_nor_a_long_election_excuses_a_killed_child() {
             .args(arguments)
             .output()
             .unwrap();
-        let is_reported = String::from_utf8_lossy(&output.stdout).contains("only faults interrupt a child");
+        let is_reported = String::from_utf8_lossy(&output.stdout).contains("breaks \"only faults interrupt a child");
         assert!(!output.status.success() && is_reported, "{output:?}");
     }
+}
+
+#[test]
+fn a_fault_begins_at_its_event_and_on_the_node_of_that_event() {
+    let trace = simulate("--seeds 2 --seconds 1 --faults 0+1:transfer:n3 0@elected,5+100:kill:there");
+    let time_of = |text: &str| -> u64 {
+        let line = trace.lines().find(|line| line.contains(text) && line.contains("n3"));
+        line.expect(&trace).split_whitespace().next().unwrap().parse().unwrap()
+    };
+    assert_eq!(time_of("kill:n3 hits"), time_of("this node leads") + 5, "{trace}");
 }
 
 #[test]
@@ -102,6 +113,8 @@ fn a_fault_that_cannot_be_played_is_refused() {
         ("0+1:kill:n9", "use n1 to n4"),
         ("0+1:cut:n1:5", "use n1 to n4"),
         ("0+1:slow-disk:n1", "needs a number"),
+        ("0+1:kill:there", "needs an event"),
+        ("0@noon+1:kill:there", "the events are start"),
         ("0+1:kill:n1:5", "takes no number"),
         ("18446744073709551615+5:kill:n1", "end within"),
     ] {

@@ -7,6 +7,7 @@ use pando_supervision::{Cluster, backup};
 
 use super::World;
 use super::recovery::Phase;
+use crate::chances;
 use crate::durable::Image;
 use crate::machine::{FIRST_WALL_MS, Machine};
 use crate::parts::Part;
@@ -39,6 +40,7 @@ impl World {
         self.clients.restore(&saved);
         self.run_until_well(Phase::Starting);
         self.check_incarnations(before);
+        chances::note("a backup holds the whole state");
         let letters =
             |cluster: &Cluster| BTreeSet::from_iter(cluster.mail.values().flat_map(|one| one.dead.keys().copied()));
         if self
@@ -55,13 +57,14 @@ impl World {
 
     fn roll_back(&mut self, before: &Cluster, copies: &[Image]) {
         trace("DISASTER: all data folders are restored from an old copy");
+        self.books.stored.roll_back();
         self.machines.iter_mut().for_each(Machine::lose_power);
         self.machines
             .iter_mut()
             .zip(copies)
             .for_each(|(machine, copy)| machine.restore_folder(copy));
         self.forget_history();
-        self.may_lose_kept_child = true;
+        self.without_proof.extend(0..self.machines.len());
         self.run_until_well(Phase::Starting);
         self.check_incarnations(before);
     }
@@ -72,6 +75,7 @@ impl World {
     }
 
     fn check_incarnations(&self, before: &Cluster) {
+        chances::note("incarnations only grow");
         let children = self.machines.iter().flat_map(Machine::children);
         for child in children.filter(|child| child.incarnation < Incarnation(before.head.next_incarnation)) {
             violate(
@@ -92,7 +96,7 @@ impl World {
         ));
         twin.become_twin_of(&others[original]);
         self.forget_history();
-        self.may_lose_kept_child = true;
+        chances::note("a twin stops voting");
         let deadline = now() + with_lease(TWIN_MS);
         while shared().violation.is_none() && self.machines.last().is_some_and(|twin| !twin.has_given_up) {
             if now() >= deadline {

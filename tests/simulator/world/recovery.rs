@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use pando_node_consensus::control::Control;
+use pando_protocol::ids::NodeName;
 use pando_protocol::spec::{RecoverPace, UpdatePolicy};
-use pando_supervision::cluster::SupervisorPhase;
+use pando_supervision::cluster::{ProcessPhase, SupervisorPhase};
 use pando_supervision::{Cluster, report};
 
 use super::World;
@@ -14,16 +15,13 @@ use crate::clients::{MAX_RESTARTS, STEADY_CHILDREN};
 use crate::machine::Machine;
 use crate::parts::{EVERY_NODE, KEPT, MIGRATION, PATIENCE_MS, Part, STAYING, WEB_WORKERS};
 use crate::surroundings::{now, scaled, shared, trace, violate, with_lease};
-use crate::{mail, planned};
+use crate::{chances, mail, planned};
 
 /// After its start, and after the last fault has ended, a cluster must be well within this many milliseconds.
-const RECOVERY_MS: u64 = 15_000;
+pub(super) const RECOVERY_MS: u64 = 15_000;
 
 /// A handover that fails at each of its limits, and its lease, must end within this time.
 const LONGEST_HANDOVER_MS: u64 = 250_000;
-
-/// The messages of a key need one commit each. For that, a starved leader must get a processor up to this many times.
-const TURNS_PER_MESSAGE: u64 = 3;
 
 /// What a run waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,6 +50,9 @@ impl World {
         let mut deadline = now() + with_lease(RECOVERY_MS) + crashing.max(starts + patience);
         deadline += self.time_to_recover();
         let began = now();
+        if phase == Phase::Recovering && self.machines.iter().any(|machine| machine.has_had_fault) {
+            chances::note("the cluster recovers");
+        }
         while shared().violation.is_none() {
             let Some(missing) = self.what_is_missing(phase) else {
                 trace("all is well");
@@ -61,23 +62,29 @@ impl World {
                     .for_each(|(_, state)| mail::nothing_is_lost(state, &self.books));
             };
             deadline = deadline.max(self.end_of_pauses().map_or(0, |end| end + with_lease(RECOVERY_MS)));
-            let long_leases = self
-                .machines
-                .iter()
-                .map(|machine| machine.end_of_long_lease(began))
-                .max()
-                .unwrap_or(0);
-            deadline =
-                deadline.max(long_leases.min(began + LONGEST_HANDOVER_MS) + scaled(RECOVERY_MS) + starts + patience);
+            if self.waits_for_handover(began) {
+                deadline = deadline
+                    .max(now() + with_lease(RECOVERY_MS) + crashing.max(starts + patience) + self.time_to_recover());
+            }
             if now() >= deadline {
                 violate("the cluster recovers", missing);
             }
-            let handled = self.books.handled.len();
             (0..20).for_each(|_| self.step(false));
-            // A starved leader works off a backlog slowly. Only handled messages earn time, so a stall is still found.
-            let leader = &self.machines[self.availability.leader];
-            deadline += (self.books.handled.len() - handled) as u64 * TURNS_PER_MESSAGE * leader.condition.starved_ms;
         }
+    }
+
+    /// Whether a machine is in a handover, or was lost with its lease. Meanwhile `starts` checks the children of the others.
+    pub(super) fn waits_for_handover(&self, faults_ended: u64) -> bool {
+        let Some((_, cluster)) = self.safety.newest() else {
+            return false;
+        };
+        self.machines.iter().enumerate().any(|(index, machine)| {
+            let is_served = self.availability.is_served(index, now()) && !machine.condition.has_fault;
+            let end = machine
+                .end_of_long_lease(faults_ended)
+                .min(faults_ended + LONGEST_HANDOVER_MS);
+            now() < end && (machine.is_handing_over() || machine.is_awaited(cluster, is_served))
+        })
     }
 
     /// How long the trees of edition 3 may pause after their outage. The pauses double, so the last one is at most as
@@ -110,7 +117,7 @@ impl World {
     /// When the last message that was lost in a trial may be tried again, if any waits for that.
     fn end_of_pauses(&self) -> Option<u64> {
         let (_, cluster) = self.safety.newest()?;
-        let pauses = cluster.mail.values().flat_map(|mailbox| {
+        let pauses = mail::basic_mailbox(cluster).flat_map(|mailbox| {
             let was_tried = |number: &u64| {
                 let record = mailbox
                     .messages
@@ -166,7 +173,7 @@ impl World {
                 .network
                 .cuts
                 .iter()
-                .any(|(from, to)| *to == voter && *from < self.setup.voters)
+                .any(|cut| *cut == (self.availability.leader, voter))
         };
         let wanted = (0..self.setup.voters)
             .filter(|voter| !self.is_broken(*voter) && !lacks_link(*voter))
@@ -182,13 +189,13 @@ impl World {
             let counts = |child: &&Child| child.is_current_in(cluster) && !child.path.starts_with(EVERY_NODE);
             steady.extend(self.machines[machine].children().filter(counts));
         }
-        steady.retain(|child| child.serves(now()));
-        let is_kept_lost = (self.may_lose_kept_child || !self.active.is_empty())
-            && steady.iter().all(|child| child.path != KEPT)
+        steady.retain(|child| child.serves(now()) && !child.has_drawn_policy());
+        let is_kept_lost = steady.iter().all(|child| child.path != KEPT)
             && cluster
                 .run(&KEPT.parse().expect("a path"))
-                .is_some_and(|run| cluster.is_unreachable(run));
-        let optional: usize = self.setup.parts.iter().map(|part| part.steady_children(machines)).sum();
+                .is_some_and(|run| cluster.is_unreachable(run) && self.lacks_proof(&run.node));
+        let applied = self.setup.parts.iter().filter(|part| !self.workload.is_pending(**part));
+        let optional: usize = applied.map(|part| part.steady_children(machines)).sum();
         let is_home_broken = steady.iter().all(|child| child.path != STAYING) && self.has_lost_home(cluster);
         let wanted = STEADY_CHILDREN + optional - usize::from(is_kept_lost) - usize::from(is_home_broken);
         let paths = BTreeSet::from_iter(steady.iter().map(|child| child.path.as_str()));
@@ -200,18 +207,24 @@ impl World {
         let Some(process) = cluster.process(&STAYING.parse().expect("a path")) else {
             return false;
         };
-        (process.wrong_folder().is_some() && (self.may_lose_kept_child || self.has_disaster))
+        // In edition 3, it also waits for the proof that its last run has ended.
+        let lacks_proof = matches!(&process.phase, ProcessPhase::Assigned(run) if cluster.is_unreachable(run));
+        ((process.wrong_folder().is_some() || lacks_proof)
+            && (self.has_disaster || process.only_node().is_some_and(|home| self.lacks_proof(home))))
             || process
                 .only_node()
                 .is_some_and(|home| self.unbroken_machines().all(|machine| machine.name() != home))
     }
 
     fn unfinished_work(&self, cluster: &Cluster, phase: Phase) -> Option<String> {
-        let waiting: usize = cluster.mail.values().map(|mailbox| mailbox.messages.len()).sum();
+        let waiting: usize = mail::basic_mailbox(cluster).map(|mailbox| mailbox.messages.len()).sum();
         let crashes = self.books.crashes;
         let migration = cluster
             .process(&MIGRATION.parse().expect("a path"))
             .and_then(|one| one.job.as_ref());
+        if migration.is_some() && phase == Phase::Recovering {
+            chances::note("a recovery repeats no job");
+        }
         if migration.is_some_and(|job| job.succeeded > 1) {
             violate("a recovery repeats no job", format!("{MIGRATION} has succeeded again"));
         }
@@ -244,7 +257,13 @@ impl World {
         }
     }
 
-    fn is_broken(&self, machine: usize) -> bool {
+    /// Whether this node cannot tell the cluster what has become of its children.
+    fn lacks_proof(&self, node: &NodeName) -> bool {
+        let index = self.machines.iter().position(|machine| machine.name() == node);
+        index.is_some_and(|index| self.without_proof.contains(&index) || self.is_broken(index))
+    }
+
+    pub(super) fn is_broken(&self, machine: usize) -> bool {
         self.active.iter().any(|(_, _, index)| *index == machine)
     }
 

@@ -14,6 +14,7 @@ use pando_supervision::cluster::{DownReason, Member, ProcessPhase, Run, Stage};
 use pando_supervision::mail::main_line;
 use pando_supervision::{EventKind, report};
 
+use super::ProblemKind;
 use super::crashes::CrashTimes;
 use super::facts::Facts;
 use super::{jobs, repairs};
@@ -63,14 +64,14 @@ struct Child<'a, 'f> {
 }
 
 impl Child<'_, '_> {
-    fn problem(&self, kind: &str, severity: Severity, phrase: &str) -> Problem {
+    fn problem(&self, kind: ProblemKind, severity: Severity, phrase: &str) -> Problem {
         let path = self.path;
-        Problem::new(kind, path, severity, format!("{path} {phrase}"))
+        kind.at(path, severity, format!("{path} {phrase}"))
             .advising(format!("`pando explain {path}` tells more"))
     }
 
     /// A problem whose cause is what `pando explain` says about the present.
-    fn explained(&self, kind: &str, severity: Severity, phrase: &str) -> Option<Problem> {
+    fn explained(&self, kind: ProblemKind, severity: Severity, phrase: &str) -> Option<Problem> {
         let now = report::explain(self.facts.cluster, self.path)?.now;
         Some(self.problem(kind, severity, phrase).because(format!("it {now}")))
     }
@@ -88,7 +89,7 @@ impl Child<'_, '_> {
         } else {
             Warning
         };
-        let problem = self.explained("quarantined", severity, "is quarantined")?;
+        let problem = self.explained(ProblemKind::Quarantined, severity, "is quarantined")?;
         Some(
             problem
                 .advising(format!("fix it, and run `pando restart {}`", self.path))
@@ -102,7 +103,7 @@ impl Child<'_, '_> {
         }
         let node = self.row.node.as_ref()?;
         let problem = self
-            .problem("unreachable", Critical, "is unreachable")
+            .problem(ProblemKind::Unreachable, Critical, "is unreachable")
             .began(self.began(EventKind::ChildUnreachable));
         let run = self.member.run();
         Some(
@@ -121,10 +122,10 @@ impl Child<'_, '_> {
             .is_some_and(|process| process.phase == ProcessPhase::Down(DownReason::Rule));
         let problem = match self.row.state {
             State::Failed if self.member.downtime.is_none() => self
-                .problem("failed", Critical, "has failed")
+                .problem(ProblemKind::Failed, Critical, "has failed")
                 .advising(self.advice_after_failure()),
             _ if is_stopped_by_rule => self
-                .problem("stopped_by_rule", Warning, "was stopped by an on_exit rule")
+                .problem(ProblemKind::StoppedByRule, Warning, "was stopped by an on_exit rule")
                 .advising(format!(
                     "run `pando start {path}`, or confirm the stop with `pando stop {path}`"
                 )),
@@ -160,7 +161,7 @@ impl Child<'_, '_> {
         }
         let progress = report::recovery::progress(self.facts.cluster, path)?;
         let problem = self
-            .problem("failed", Critical, "has failed")
+            .problem(ProblemKind::Failed, Critical, "has failed")
             .advising(format!(
                 "it recovers by itself once the cause is gone; `pando explain {path}` tells more"
             ))
@@ -175,7 +176,11 @@ impl Child<'_, '_> {
             .fatal_runs
             .as_ref()
             .and_then(|_| self.facts.cluster.suspicion(self.path))?;
-        self.explained("takes_nodes_down", Critical, "is suspected of taking its nodes down")
+        self.explained(
+            ProblemKind::TakesNodesDown,
+            Critical,
+            "is suspected of taking its nodes down",
+        )
     }
 
     fn lacks_data(&self) -> Option<Problem> {
@@ -197,16 +202,20 @@ impl Child<'_, '_> {
             None => return None,
         };
         Some(
-            self.problem("data_missing", Critical, &format!("waits for its data on {node}"))
-                .because(cause)
-                .advising(action),
+            self.problem(
+                ProblemKind::DataMissing,
+                Critical,
+                &format!("waits for its data on {node}"),
+            )
+            .because(cause)
+            .advising(action),
         )
     }
 
     fn lacks_node(&self) -> Option<Problem> {
         let stored = self.facts.cluster.pending_at(self.path)?.waits_for.as_ref()?;
         let problem = self
-            .problem("waiting", Warning, "cannot start yet")
+            .problem(ProblemKind::Waiting, Warning, "cannot start yet")
             .because(self.row.waiting.as_ref().unwrap_or(stored));
         Some(problem.advising("add or repair a node that can take it, or change its spec"))
     }
@@ -214,7 +223,7 @@ impl Child<'_, '_> {
     fn unhealthy(&self) -> Option<Problem> {
         self.member.run().filter(|run| run.fails_a_check())?;
         Some(
-            self.explained("unhealthy", Critical, "fails its health check")?
+            self.explained(ProblemKind::Unhealthy, Critical, "fails its health check")?
                 .began(self.began(EventKind::ChildUnhealthy)),
         )
     }
@@ -222,8 +231,8 @@ impl Child<'_, '_> {
     fn crashing(&self, crashes: &mut CrashTimes) -> Option<Problem> {
         let series = crashes.series(self.facts, self.row, self.member)?;
         let problem = match series.is_loop {
-            true => self.problem("crashing", Critical, "keeps failing"),
-            false => self.problem("restarted", Warning, "was restarted"),
+            true => self.problem(ProblemKind::Crashing, Critical, "keeps failing"),
+            false => self.problem(ProblemKind::Restarted, Warning, "was restarted"),
         };
         let problem = problem.advising(format!("read `pando history {0}` and `pando logs {0}`", self.path));
         Some(with_ending(problem, series.cause).began(Some(series.since)))
@@ -249,7 +258,10 @@ impl Child<'_, '_> {
         };
         let age = Some(self.facts.age(since)).filter(|age| *age >= limit)?;
         let cause = format!("its run on {node} {state} for {}", human::duration(age));
-        Some(self.problem("slow_start", Warning, "hangs in its start").because(cause))
+        Some(
+            self.problem(ProblemKind::SlowStart, Warning, "hangs in its start")
+                .because(cause),
+        )
     }
 
     fn slow_stop(&self, run: &Run) -> Option<Problem> {
@@ -263,7 +275,10 @@ impl Child<'_, '_> {
         };
         let age = self.facts.age(*self.facts.stopping_since.get(&run.incarnation)?);
         let cause = format!("its run on {} has not ended for {}", run.node, human::duration(age));
-        (age > grace + STOP_MARGIN).then(|| self.problem("slow_stop", Warning, "hangs in its stop").because(cause))
+        (age > grace + STOP_MARGIN).then(|| {
+            self.problem(ProblemKind::SlowStop, Warning, "hangs in its stop")
+                .because(cause)
+        })
     }
 
     fn lacks_dependency(&self, run: &Run) -> Option<Problem> {
@@ -279,7 +294,7 @@ impl Child<'_, '_> {
             return None;
         }
         let problem = self
-            .problem("waiting", Warning, "cannot start yet")
+            .problem(ProblemKind::Waiting, Warning, "cannot start yet")
             .because(self.row.waiting.as_ref()?);
         Some(problem.began(Some(self.facts.wall_of(run.since))))
     }

@@ -6,16 +6,18 @@ use pando_protocol::ids::Path;
 use pando_protocol::problem::Problem;
 use pando_supervision::{Cluster, EventKind};
 
+use super::ProblemKind;
+
 /// The kinds of problems that a member gets while a supervisor above it or a dependency pauses and is tried again.
-const CONSEQUENCES: [&str; 8] = [
-    "crashing",
-    "restarted",
-    "unhealthy",
-    "waiting",
-    "job_missed",
-    "job_overdue",
-    "backlog",
-    "messages_failing",
+const CONSEQUENCES: [ProblemKind; 8] = [
+    ProblemKind::Crashing,
+    ProblemKind::Restarted,
+    ProblemKind::Unhealthy,
+    ProblemKind::Waiting,
+    ProblemKind::JobMissed,
+    ProblemKind::JobOverdue,
+    ProblemKind::Backlog,
+    ProblemKind::MessagesFailing,
 ];
 
 /// The present and the recent downtimes of a state.
@@ -60,9 +62,9 @@ impl<'a> Downtimes<'a> {
     /// The supervisor or dependency whose downtime causes this problem of a member or mailbox.
     pub fn cause_of(&self, path: &Path, problem: &Problem) -> Option<Path> {
         let cluster = self.cluster;
-        let is_consequence = match problem.kind.as_str() {
-            "failed" => cluster.downtime(path).is_some() && cluster.process(path).is_some(),
-            "job_failed" => cluster.is_cron_job(path),
+        let is_consequence = match ProblemKind::of(problem)? {
+            ProblemKind::Failed => cluster.downtime(path).is_some() && cluster.process(path).is_some(),
+            ProblemKind::JobFailed => cluster.is_cron_job(path),
             kind => CONSEQUENCES.contains(&kind),
         };
         if !is_consequence {
@@ -73,7 +75,7 @@ impl<'a> Downtimes<'a> {
         {
             return Some(above);
         }
-        if problem.kind == "failed" {
+        if ProblemKind::Failed.is_kind_of(problem) {
             return None;
         }
         cluster

@@ -7,6 +7,7 @@ use pando_protocol::view::{TreeRow, Verdict};
 use pando_supervision::cluster::{JobState, Member};
 use pando_supervision::{EventKind, report};
 
+use super::ProblemKind;
 use super::children::with_ending;
 use super::facts::Facts;
 
@@ -33,7 +34,8 @@ fn failed(facts: &Facts<'_>, path: &Path, member: &Member) -> Problem {
     let why = report::jobs(facts.cluster, Some(path))
         .pop()
         .and_then(|job| job.problem);
-    let problem = Problem::new("job_failed", path, Critical, format!("{path} has failed"))
+    let problem = ProblemKind::JobFailed
+        .at(path, Critical, format!("{path} has failed"))
         .advising(format!(
             "read `pando logs {path}`; `pando job run {path}` runs it again"
         ))
@@ -53,7 +55,8 @@ fn failed(facts: &Facts<'_>, path: &Path, member: &Member) -> Problem {
 fn overdue(facts: &Facts<'_>, path: &Path, job: &JobState) -> Option<Problem> {
     let cause = report::overdue(facts.cluster, path, facts.seen.wall)?;
     Some(
-        Problem::new("job_overdue", path, Critical, format!("{path} is overdue"))
+        ProblemKind::JobOverdue
+            .at(path, Critical, format!("{path} is overdue"))
             .because(cause)
             .advising(format!(
                 "`pando explain {path}` says what it does; the key `timeout` ends a run that hangs"
@@ -69,7 +72,8 @@ fn missed(facts: &Facts<'_>, path: &Path, job: &JobState) -> Option<Problem> {
         .last_success
         .max(facts.time_of(EventKind::TreeDeleted, &Path::root(&path.tree())));
     (Some(event.wall) > settled).then(|| {
-        Problem::new("job_missed", path, Warning, format!("{path} has missed a run"))
+        ProblemKind::JobMissed
+            .at(path, Warning, format!("{path} has missed a run"))
             .because(event.sentence())
             .advising(format!("`pando job run {path}` runs it now"))
             .began(Some(event.wall))

@@ -5,6 +5,8 @@ use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::trouble::Trouble;
 use pando_supervision::Cluster;
 
+use super::ProblemKind;
+
 /// The status names this many mailboxes of each kind, so that it stays short. The metrics have all of them.
 const NAMED: usize = 20;
 
@@ -22,7 +24,7 @@ pub fn find(cluster: &Cluster, own: &NodeName) -> Vec<Trouble> {
         );
         let advice =
             "it resumes once there is room; if nothing drains there, raise the limits, purge messages or delete state";
-        Trouble::new("target_overfull", own.clone(), message, advice)
+        Trouble::new(ProblemKind::TargetOverfull.as_str(), own.clone(), message, advice)
     });
     let held = cluster
         .mail
@@ -31,7 +33,7 @@ pub fn find(cluster: &Cluster, own: &NodeName) -> Vec<Trouble> {
     let held = held.filter(|(_, count)| *count > 0).take(NAMED).map(|(path, count)| {
         let message = format!("dead letters hold {} of {path}", human::count(count, "key"));
         let advice = format!("redrive or purge those dead letters; `pando state ls {path}` names them");
-        Trouble::new("keys_held", own.clone(), message, &advice)
+        Trouble::new(ProblemKind::KeysHeld.as_str(), own.clone(), message, &advice)
     });
     paused.chain(held).collect()
 }

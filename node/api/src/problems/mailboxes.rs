@@ -9,6 +9,7 @@ use pando_supervision::EventKind;
 use pando_supervision::check::is_held_or_removed;
 use pando_supervision::mail::{FailureRecord, Mailbox};
 
+use super::ProblemKind;
 use super::backlog;
 use super::facts::Facts;
 use super::letter_errors::{error_of, error_of_attempt};
@@ -47,7 +48,8 @@ pub(super) fn of_all(facts: &Facts<'_>) -> Option<Problem> {
     let capacity = facts.cluster.mail_capacity();
     let title = "All mailboxes together are running out of room".into();
     Some(
-        Problem::new("mailbox_full", "cluster", severity_at(bytes * 100 / capacity)?, title)
+        ProblemKind::MailboxFull
+            .at("cluster", severity_at(bytes * 100 / capacity)?, title)
             .because(format!(
                 "they hold {} of {}",
                 human::bytes(bytes),
@@ -66,8 +68,8 @@ fn severity_at(percent: u64) -> Option<Severity> {
     }
 }
 
-fn finding(row: &MailboxRow, kind: &str, severity: Severity, phrase: &str) -> Problem {
-    Problem::new(kind, &row.path, severity, format!("{} {phrase}", row.path))
+fn finding(row: &MailboxRow, kind: ProblemKind, severity: Severity, phrase: &str) -> Problem {
+    kind.at(&row.path, severity, format!("{} {phrase}", row.path))
 }
 
 fn failing(facts: &Facts<'_>, row: &MailboxRow, mailbox: &Mailbox) -> Option<Problem> {
@@ -102,13 +104,13 @@ fn failing(facts: &Facts<'_>, row: &MailboxRow, mailbox: &Mailbox) -> Option<Pro
     let mut problem = match sick {
         Some(_) => finding(
             row,
-            "messages_failing",
+            ProblemKind::MessagesFailing,
             Critical,
             "fails on one message after the other",
         ),
         None => finding(
             row,
-            "messages_failing",
+            ProblemKind::MessagesFailing,
             Warning,
             &format!("fails again and again on {}", count(repeated as u64, "message")),
         ),
@@ -150,12 +152,17 @@ fn full(row: &MailboxRow, mailbox: &Mailbox) -> Option<Problem> {
     let bytes = human::bytes(row.bytes);
     let max_bytes = human::bytes(row.max_bytes);
     Some(
-        finding(row, "mailbox_full", severity, "is running out of room for messages")
-            .because(format!(
-                "it holds {stored} of {} messages and {bytes} of {max_bytes}{most}",
-                row.max_messages
-            ))
-            .advising(format!("{action}, or raise the limits in the spec")),
+        finding(
+            row,
+            ProblemKind::MailboxFull,
+            severity,
+            "is running out of room for messages",
+        )
+        .because(format!(
+            "it holds {stored} of {} messages and {bytes} of {max_bytes}{most}",
+            row.max_messages
+        ))
+        .advising(format!("{action}, or raise the limits in the spec")),
     )
 }
 
@@ -168,7 +175,7 @@ fn stuck(facts: &Facts<'_>, row: &MailboxRow, mailbox: &Mailbox) -> Option<Probl
         let targets = Vec::from_iter(mailbox.overfull_targets.iter().map(Path::as_str)).join(", ");
         let problem = finding(
             row,
-            "target_overfull",
+            ProblemKind::TargetOverfull,
             Warning,
             &format!("is paused, because its results have overfilled {targets}"),
         );
@@ -178,7 +185,7 @@ fn stuck(facts: &Facts<'_>, row: &MailboxRow, mailbox: &Mailbox) -> Option<Probl
         row.oldest_ms.filter(|age| *age >= HARMLESS_BLOCK_MS)?;
         let problem = finding(
             row,
-            "backlog",
+            ProblemKind::Backlog,
             Warning,
             &format!("cannot deliver {}", count(row.waiting, "waiting message")),
         );
@@ -186,7 +193,7 @@ fn stuck(facts: &Facts<'_>, row: &MailboxRow, mailbox: &Mailbox) -> Option<Probl
         return Some(problem.because(why).advising(action));
     }
     let backlog = backlog::find(facts.cluster, row)?;
-    let problem = finding(row, "backlog", Warning, "has a backlog").began(Some(backlog.since));
+    let problem = finding(row, ProblemKind::Backlog, Warning, "has a backlog").began(Some(backlog.since));
     let cause = format!("{} {}", backlog.size, backlog.outlook.trim_end_matches('.'));
     Some(
         problem
@@ -198,12 +205,17 @@ fn stuck(facts: &Facts<'_>, row: &MailboxRow, mailbox: &Mailbox) -> Option<Probl
 fn held_keys(row: &MailboxRow, mailbox: &Mailbox) -> Option<Problem> {
     let held = Some(mailbox.key_summary().held).filter(|held| *held > 0)?;
     Some(
-        finding(row, "keys_held", Warning, &format!("has {}", count(held, "held key")))
-            .because(format!("dead letters hold {} of {}", count(held, "key"), row.path))
-            .advising(format!(
-                "redrive or purge those dead letters; `pando state ls {}` names them",
-                row.path
-            )),
+        finding(
+            row,
+            ProblemKind::KeysHeld,
+            Warning,
+            &format!("has {}", count(held, "held key")),
+        )
+        .because(format!("dead letters hold {} of {}", count(held, "key"), row.path))
+        .advising(format!(
+            "redrive or purge those dead letters; `pando state ls {}` names them",
+            row.path
+        )),
     )
 }
 
@@ -225,7 +237,7 @@ fn dead_letters(row: &MailboxRow, mailbox: &Mailbox) -> Option<Problem> {
     Some(
         finding(
             row,
-            "dead_letters",
+            ProblemKind::DeadLetters,
             Warning,
             &format!("has {}", count(row.dead, "dead letter")),
         )

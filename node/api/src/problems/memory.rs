@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use pando_node_consensus::troubles::TroubleKind;
 use pando_protocol::health::{HealthCoverage, HealthReport};
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::problem::{NO_LEADER, Problem};
 use pando_supervision::check::is_held_or_removed;
 use tokio::time::Instant;
 
+use super::ProblemKind;
 use super::crashes::CrashTimes;
 use super::facts::{Facts, Observations};
 use super::pools::SharedPools;
@@ -17,21 +19,21 @@ use super::repairs::last_repair_of_workers;
 
 /// The signs of these problems may pause, although the cause lasts. If one returns within [`RELAPSE_WITHIN`], it is the
 /// same problem, and ends only after that time without a sign.
-const WAVERING: [&str; 14] = [
-    "lease_late",
-    "slow_disk",
-    "disk_full",
-    "log_stalled",
-    "voter_behind",
-    "broken_link",
-    "tcp_blocked",
-    "service_full",
-    "service_unreachable",
-    "child_disk_full",
-    "unhealthy",
-    "messages_failing",
-    "mailbox_full",
-    "backlog",
+const WAVERING: [ProblemKind; 14] = [
+    ProblemKind::Trouble(TroubleKind::LeaseLate),
+    ProblemKind::Trouble(TroubleKind::SlowDisk),
+    ProblemKind::Trouble(TroubleKind::DiskFull),
+    ProblemKind::Trouble(TroubleKind::LogStalled),
+    ProblemKind::Trouble(TroubleKind::VoterBehind),
+    ProblemKind::Trouble(TroubleKind::BrokenLink),
+    ProblemKind::Trouble(TroubleKind::TcpBlocked),
+    ProblemKind::Trouble(TroubleKind::ServiceFull),
+    ProblemKind::Trouble(TroubleKind::ServiceUnreachable),
+    ProblemKind::Trouble(TroubleKind::ChildDiskFull),
+    ProblemKind::Unhealthy,
+    ProblemKind::MessagesFailing,
+    ProblemKind::MailboxFull,
+    ProblemKind::Backlog,
 ];
 const RELAPSE_WITHIN: Duration = Duration::from_secs(60);
 /// With more members than this, a list serves further callers for [`SHARED_FACTOR`] times as long as it took to make.
@@ -174,7 +176,7 @@ impl Past {
             self.problems.insert(problem.id.clone(), sighting);
         }
         for (id, known) in before {
-            if WAVERING.contains(&known.problem.kind.as_str())
+            if WAVERING.iter().any(|kind| kind.is_kind_of(&known.problem))
                 && !known.is_ended_by_operator(facts)
                 && facts.age(known.at) < RELAPSE_WITHIN
             {

@@ -13,6 +13,7 @@ use pando_protocol::view::{NodeRow, NodeState};
 use pando_supervision::cluster::Stage;
 use pando_supervision::{Event, EventKind, report};
 
+use super::ProblemKind;
 use super::facts::Facts;
 use crate::problems::token_troubles;
 
@@ -141,14 +142,12 @@ fn elections(facts: &Facts<'_>, recent: &[&Event]) -> Option<Problem> {
     };
     let count = recent.iter().filter(counts).count();
     (count > USUAL_ELECTIONS).then(|| {
-        Problem::new(
-            "elections",
-            "cluster",
-            Warning,
-            "The leader changes again and again".into(),
-        )
-        .because(format!("there were {count} elections in ten minutes"))
-        .advising("check the load, the disks and the network of the voters; if they are far apart, use `--network wan`")
+        ProblemKind::Elections
+            .at("cluster", Warning, "The leader changes again and again".into())
+            .because(format!("there were {count} elections in ten minutes"))
+            .advising(
+                "check the load, the disks and the network of the voters; if they are far apart, use `--network wan`",
+            )
     })
 }
 
@@ -161,7 +160,7 @@ fn panic(facts: &Facts<'_>, recent: &[&Event]) -> Option<Problem> {
         "the log of each voter names the command that was skipped".into(),
         |event| event.sentence(),
     );
-    let problem = Problem::new("rule_panic", "cluster", Critical, "A rule of Pando has panicked".into());
+    let problem = ProblemKind::RulePanic.at("cluster", Critical, "A rule of Pando has panicked".into());
     Some(
         problem
             .because(cause)
@@ -246,7 +245,9 @@ fn down(facts: &Facts<'_>, name: &NodeName, state: NodeState, stranded: &[Path])
     } else {
         Warning
     };
-    let problem = Problem::new("node_down", name, severity, format!("Node {name} is {word}")).in_family("node");
+    let problem = ProblemKind::NodeDown
+        .at(name, severity, format!("Node {name} is {word}"))
+        .in_family("node");
     problem
         .because(cause)
         .advising(action)
@@ -269,7 +270,7 @@ fn lost_lately(facts: &Facts<'_>, name: &NodeName) -> Option<Problem> {
     );
     let left = human::duration(penalty.setbacks.penalty_left(now));
     Some(
-        Problem::new("node_lost", name, Warning, title)
+        ProblemKind::NodeLost.at(name, Warning, title)
             .in_family("node")
             .because(event.map_or(penalty.setbacks.why.as_str().into(), Event::sentence))
             .advising(format!(
@@ -293,14 +294,10 @@ fn failed_start(facts: &Facts<'_>, row: &NodeRow) -> Option<Problem> {
         .iter()
         .find(|failure| runs_elsewhere(&failure.path))?;
     Some(
-        Problem::new(
-            "start_failed",
-            name,
-            Warning,
-            format!("Node {name} could not start {}", failure.path),
-        )
-        .because(&failure.why)
-        .advising("give that node what the child needs, or keep the child away with `place.require`")
-        .began(Some(facts.seen.wall.saturating_sub(failure.since_ms))),
+        ProblemKind::StartFailed
+            .at(name, Warning, format!("Node {name} could not start {}", failure.path))
+            .because(&failure.why)
+            .advising("give that node what the child needs, or keep the child away with `place.require`")
+            .began(Some(facts.seen.wall.saturating_sub(failure.since_ms))),
     )
 }

@@ -6,14 +6,23 @@ use pando_protocol::ids::Path;
 use pando_protocol::problem::Problem;
 use pando_supervision::Cluster;
 
+use super::ProblemKind;
+
 /// The kinds that one cause gives to many workers. The others need an action for each worker.
-const SHARED_KINDS: [&str; 6] = ["failed", "crashing", "restarted", "unhealthy", "waiting", "slow_start"];
+const SHARED_KINDS: [ProblemKind; 6] = [
+    ProblemKind::Failed,
+    ProblemKind::Crashing,
+    ProblemKind::Restarted,
+    ProblemKind::Unhealthy,
+    ProblemKind::Waiting,
+    ProblemKind::SlowStart,
+];
 
 /// The pool whose problem includes this problem of a member, if there is one.
 pub(super) fn pool_for(cluster: &Cluster, member: &Path, problem: &Problem) -> Option<Path> {
     let pool = member.parent()?;
     let is_worker = cluster.supervisor(&pool)?.is_pool || cluster.is_on_every_node(member);
-    (is_worker && SHARED_KINDS.contains(&problem.kind.as_str())).then_some(pool)
+    (is_worker && SHARED_KINDS.iter().any(|kind| kind.is_kind_of(problem))).then_some(pool)
 }
 
 /// The workers of one pool or mailbox that have a problem.
@@ -28,7 +37,7 @@ pub(super) struct TroubledWorkers {
 impl TroubledWorkers {
     pub fn add(&mut self, problem: Problem) {
         // A failure comes first, so that the kind stays the same until all workers have recovered.
-        let rank = |problem: &Problem| (problem.severity, problem.kind != "failed");
+        let rank = |problem: &Problem| (problem.severity, !ProblemKind::Failed.is_kind_of(problem));
         self.count += 1;
         if self.worst.as_ref().is_none_or(|worst| rank(&problem) < rank(worst)) {
             self.worst = Some(problem);
@@ -51,7 +60,7 @@ impl TroubledWorkers {
         }
         if let Some(pool) = self.dead_pool
             && self.count > 1
-            && SHARED_KINDS.contains(&worst.kind.as_str())
+            && SHARED_KINDS.iter().any(|kind| kind.is_kind_of(&worst))
         {
             worst.title = format!("{pool} is down: {}", worst.title);
         }

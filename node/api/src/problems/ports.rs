@@ -3,6 +3,7 @@
 use pando_protocol::problem::{Problem, Severity};
 use pando_supervision::report::{self, SharedPort};
 
+use super::ProblemKind;
 use super::facts::Facts;
 
 /// One problem for each shared port of each node.
@@ -26,11 +27,13 @@ fn of_port(shared: &SharedPort) -> Problem {
     }
     let risk = "one may fail to listen, and the other may then answer its checks and its clients";
     let mut problem = if *is_intended {
-        Problem::new("port_shared", latest, Severity::Warning, title)
+        ProblemKind::PortShared
+            .at(latest, Severity::Warning, title)
             .because(format!("their specs keep them on one node; {risk}"))
             .advising("give one another port; if they share it on purpose, declare it for only one of them")
     } else {
-        Problem::new("port_shared", latest, Severity::Critical, title)
+        ProblemKind::PortShared
+            .at(latest, Severity::Critical, title)
             .because(risk)
             .advising("give one another port, or add or undrain a node and then restart one that may move there")
     };

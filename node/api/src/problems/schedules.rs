@@ -8,6 +8,7 @@ use pando_protocol::timestamp;
 use pando_supervision::check::is_held_or_removed;
 use pando_supervision::state::schedules::ScheduleId;
 
+use super::ProblemKind;
 use super::facts::Facts;
 
 /// A schedule that is less than this ahead is no problem. It loses at most one time, and clocks always differ a little.
@@ -30,7 +31,8 @@ pub(super) fn ahead_of_the_clock(facts: &Facts<'_>) -> Option<Problem> {
         timestamp::to_second(*handled)
     );
     Some(
-        Problem::new("schedules_ahead", "cluster", Warning, title.into())
+        ProblemKind::SchedulesAhead
+            .at("cluster", Warning, title.into())
             .because(cause)
             .advising("they resume after that time; until then, use `pando job run` or `pando send`"),
     )

@@ -9,6 +9,7 @@ use pando_node_host::peer::PeerCall;
 use pando_protocol::ids::NodeName;
 use pando_protocol::trouble::Trouble;
 
+use super::ProblemKind;
 use crate::Api;
 
 /// A voter has this long to answer. The client waits meanwhile.
@@ -42,7 +43,7 @@ impl Api {
         // Any other error is a reaction of the voter, such as that of an old build which does not know the call.
         matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::ConnectionRefused).then(|| {
             let message = format!("the voter {name} at {address} does not answer {}", self.own);
-            Trouble::new("voter_silent", name.clone(), message, ADVICE)
+            Trouble::new(ProblemKind::VoterSilent.as_str(), name.clone(), message, ADVICE)
         })
     }
 }

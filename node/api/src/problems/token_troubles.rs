@@ -6,6 +6,8 @@ use pando_protocol::token::TokenRow;
 use pando_protocol::trouble::Trouble;
 use pando_supervision::Cluster;
 
+use super::ProblemKind;
+
 /// The warning begins this long before the end, or in the last quarter of a shorter life.
 const WARNED_BEFORE_MS: u64 = 7 * 86_400_000;
 /// This many tokens are named, so that the status stays short.
@@ -27,7 +29,7 @@ pub fn by_token<'c>(cluster: &'c Cluster, own: &NodeName, now: u64) -> Vec<(&'c 
         let message = format!("token {name} expires at {}", timestamp::to_second(*expires));
         let advice =
             format!("give its holder a new one from `pando token create`, then run `pando token revoke {name}`");
-        Trouble::new("token_expires", own.clone(), message, &advice)
+        Trouble::new(ProblemKind::TokenExpires.as_str(), own.clone(), message, &advice)
     };
     ending
         .into_iter()

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pando_protocol::health::{HealthCoverage, HealthReport};
 use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::problem::Problem;
 use pando_protocol::problem::Severity::{Critical, Warning};
-use pando_protocol::problem::{Problem, TOO_MANY};
 use pando_protocol::view::{Kind, State, TreeRow};
 use pando_supervision::{EventKind, mail, report};
 
+use super::ProblemKind;
 use super::children;
 use super::crashes::CrashTimes;
 use super::facts::Facts;
@@ -90,7 +91,7 @@ pub(super) fn find(
     for row in mail::report::mailboxes(cluster, None).unwrap_or_default() {
         if let Some(problem) = mailboxes::of_mailbox(facts, &row, workers.remove(&row.path).unwrap_or_default()) {
             found.health.add(&problem);
-            if problem.kind == "messages_failing" {
+            if ProblemKind::MessagesFailing.is_kind_of(&problem) {
                 for worker in row.workers.iter().filter(|worker| worker.sick) {
                     found
                         .health
@@ -127,8 +128,7 @@ impl TreeProblems {
             } else {
                 Warning
             };
-            let problem = Problem::new(
-                TOO_MANY,
+            let problem = ProblemKind::TooManyProblems.at(
                 "cluster",
                 severity,
                 format!("The list leaves out {rest} of the problems"),
@@ -165,30 +165,26 @@ fn of_updates(facts: &Facts<'_>) -> Vec<Problem> {
     for (path, rollout) in facts.cluster.rollouts.scopes() {
         let Some(why) = &rollout.halted else { continue };
         found.push(
-            Problem::new(
-                "update_halted",
-                path,
-                Critical,
-                format!("The update of {path} has halted"),
-            )
-            .because(why)
-            .advising(format!("run `pando revert {}`, or apply a corrected spec", path.tree()))
-            .began(facts.time_of(EventKind::UpdateHalted, path)),
+            ProblemKind::UpdateHalted
+                .at(path, Critical, format!("The update of {path} has halted"))
+                .because(why)
+                .advising(format!("run `pando revert {}`, or apply a corrected spec", path.tree()))
+                .began(facts.time_of(EventKind::UpdateHalted, path)),
         );
     }
     for kept in facts.cluster.spec_history.values().flatten() {
         let Some(why) = &kept.restored_because else { continue };
         let root = Path::root(&kept.spec.name);
         found.push(
-            Problem::new(
-                "update_reverted",
-                &root,
-                Warning,
-                format!("The update of {root} has failed, and was reverted"),
-            )
-            .because(why)
-            .advising("apply a corrected spec, or the previous one")
-            .began(facts.time_of(EventKind::TreeReverted, &root)),
+            ProblemKind::UpdateReverted
+                .at(
+                    &root,
+                    Warning,
+                    format!("The update of {root} has failed, and was reverted"),
+                )
+                .because(why)
+                .advising("apply a corrected spec, or the previous one")
+                .began(facts.time_of(EventKind::TreeReverted, &root)),
         );
     }
     found

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use pando_node_consensus::admission::weight;
+use pando_node_consensus::slow_leader;
 use pando_node_host::memory::{Capacity, Reserved};
 use pando_node_host::peer::{PeerAnswer, PeerCall};
 use pando_node_host::threads::Pool;
@@ -152,6 +153,10 @@ impl Api {
                 PeerAnswer::Trends(Pool::Read.blocking(move || trends.read().clone()).await)
             }
             PeerCall::CanWrite => PeerAnswer::CanWrite(self.children.disk().can_write().await),
+            PeerCall::Trial(trial) => {
+                PeerAnswer::Trial(slow_leader::answer(&trial, &self.peers, self.children.disk()).await)
+            }
+            PeerCall::Padding(_) => PeerAnswer::Noted,
             PeerCall::Handover(step) => PeerAnswer::Led(Box::pin(self.handover_here(step)).await),
             PeerCall::Disk(remove) => PeerAnswer::Led(Box::pin(self.own_disk_usage(remove)).await),
             PeerCall::UnusedVolumes(question) => PeerAnswer::Led(self.own_unused_volumes(question).await),

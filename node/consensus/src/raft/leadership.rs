@@ -72,7 +72,10 @@ pub async fn follow(
         debug_assert!(now.term >= before.term, "the term went back");
         if now != before {
             report(&before, &now);
-            raft.runtime_config().elect(now.votes);
+            // Any other change must not end the abstention of a leader that hands over.
+            if now.votes != before.votes {
+                raft.runtime_config().elect(now.votes);
+            }
             leadership.send_replace(now);
         }
         let is_unnamed = leadership.borrow().leader.is_none();

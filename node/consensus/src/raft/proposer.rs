@@ -26,7 +26,7 @@ use super::sealed::Sealed;
 use super::types::{CommittedLeaderId, Outcomes, Types};
 use super::{Raft, effort};
 use crate::admission::{Admission, Capacities, capacity_command, is_memory_short, trim_command};
-use crate::control::{Leadership, NotProposed, Proposal, Published, WriteGate};
+use crate::control::{Leadership, NotProposed, Proposal, Published, SlowEntries, WriteGate};
 use crate::instruments::Durations;
 use crate::schedules::{self, JobHold};
 use crate::troubles::WallClock;
@@ -67,6 +67,8 @@ pub struct Proposer {
     pub job_hold_time: Duration,
     /// Records how long each entry takes until it is applied.
     pub took: Durations,
+    /// Remembers the entries that take long.
+    pub slow_entries: SlowEntries,
     /// The memory that each voter has for the state.
     pub capacities: Capacities,
     /// Ends the task.
@@ -117,6 +119,7 @@ impl Proposer {
                 let id = leader.to_committed_leader_id();
                 drop(leader);
                 self.lead(id, led.epoch).await;
+                self.slow_entries.clear();
                 if self.leadership.borrow().epoch != led.epoch {
                     continue;
                 }
@@ -302,6 +305,7 @@ impl Proposer {
                 return answer_all(replies, None);
             }
         };
+        self.slow_entries.begin(sealed.bytes().len());
         let write = self.raft.write(sealed).with_leader(*id).responder(responder).await;
         let outcomes = match write {
             Err(fatal) => {
@@ -330,6 +334,7 @@ impl Proposer {
                 Err(_) => None,
             },
         };
+        self.slow_entries.end();
         answer_all(replies, outcomes);
     }
 }

@@ -119,6 +119,10 @@ pub(super) async fn transfer(
                 return Err("another election has begun: check with `pando cluster status` who leads".into());
             }
             Ok(target) if urgency == Urgency::Stalled => break target,
+            Ok(target) if urgency == Urgency::Outpaced => {
+                abstain(raft, own);
+                break target;
+            }
             Ok(target) if pause.is_some() && has_caught_up(&target, &voters) => break target,
             Ok(target) if is_late && urgency == Urgency::Leaving => break target,
             Ok(target) if is_late => {
@@ -175,6 +179,18 @@ pub(super) async fn transfer(
             target.name
         )),
     }
+}
+
+/// Keeps this voter from campaigning until the others have had the time for two elections. It has the longest log, so it
+/// would win, and then renew no lease until it has sent that log.
+fn abstain(raft: &Raft, own: RaftId) {
+    raft.runtime_config().elect(false);
+    let raft = raft.clone();
+    drop(tokio::spawn(async move {
+        tokio::time::sleep(Duration::from_millis(raft.config().election_timeout_max) * 4).await;
+        raft.runtime_config()
+            .elect(voters(&raft).iter().any(|voter| voter.raft_id == own));
+    }));
 }
 
 /// Whether the successor and a majority of the voters have the leader's whole log.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use maud::{Markup, html};
-use pando_node_api::problems;
+use pando_node_api::problems::{self, ProblemKind};
 use pando_protocol::ids::Path;
 use pando_protocol::job::JobAction;
 use pando_protocol::mail::MailboxRow;
@@ -113,22 +113,26 @@ fn card(cluster: &Cluster, problem: &Problem) -> ProblemCard {
         facts: vec![("Why", cause.clone()), ("To do", action.clone())],
         since: Some(problem.since),
         stderr: problem.stderr.clone(),
-        action: problem.path().and_then(|path| button(cluster, kind, path)),
+        action: problem
+            .path()
+            .and_then(|path| button(cluster, ProblemKind::of(problem)?, path)),
     }
 }
 
-fn button(cluster: &Cluster, kind: &str, path: Path) -> Option<PageAction> {
+fn button(cluster: &Cluster, kind: ProblemKind, path: Path) -> Option<PageAction> {
     let is_pool = cluster
         .supervisor(&path)
         .is_some_and(|pool| pool.is_pool && pool.is_up());
     Some(match kind {
-        "failed" if is_pool => PageAction::Start(path),
-        "failed" | "crashing" => PageAction::Restart(path),
-        "stopped_by_rule" => PageAction::Start(path),
-        "job_failed" | "job_missed" if cluster.run(&path).is_none() => PageAction::Job(path, JobAction::Run),
-        "update_halted" => PageAction::Revert(Path::root(&path.tree())),
-        "dead_letters" if cluster.mailbox(&path)?.closed.is_some() => PageAction::PurgeDead(path),
-        "dead_letters" | "keys_held" => PageAction::Redrive(path),
+        ProblemKind::Failed if is_pool => PageAction::Start(path),
+        ProblemKind::Failed | ProblemKind::Crashing => PageAction::Restart(path),
+        ProblemKind::StoppedByRule => PageAction::Start(path),
+        ProblemKind::JobFailed | ProblemKind::JobMissed if cluster.run(&path).is_none() => {
+            PageAction::Job(path, JobAction::Run)
+        }
+        ProblemKind::UpdateHalted => PageAction::Revert(Path::root(&path.tree())),
+        ProblemKind::DeadLetters if cluster.mailbox(&path)?.closed.is_some() => PageAction::PurgeDead(path),
+        ProblemKind::DeadLetters | ProblemKind::KeysHeld => PageAction::Redrive(path),
         _ => return None,
     })
 }

@@ -1,0 +1,164 @@
+//! Hands over leadership if this leader's log keeps stalling, and another voter proves to be much faster.
+//!
+//! The cause does not matter. It may be a lack of processor time, or a thin link. In a *trial*, a voter sends some bytes
+//! to the others, and measures the time until a majority has them. A successor must beat two times of the leader:
+//!
+//! - Its real entries. The leader's trial alone would be unfair, because it shares the link with those entries.
+//! - Its own trial. The entries alone would be unfair, because they include disks and rules, which no election speeds up.
+
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use pando_node_host::disk::Disk;
+use pando_node_host::peer::{PeerAnswer, PeerCall, Trial};
+use pando_node_host::transport::Peers;
+use pando_protocol::ids::NodeName;
+use pando_protocol::view::{MemberRole, MemberRow};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::control::{Control, EntryCost, Urgency};
+use crate::troubles::Troubles;
+
+const CHECK_EVERY: Duration = Duration::from_millis(250);
+/// A successor must be this many times as fast.
+const ADVANTAGE: u32 = 3;
+/// A trial sends at most this much to each voter, so that it does not fill a thin link.
+const MOST_BYTES: usize = 64 << 10;
+/// A voter that needs longer for its trial is no successor.
+const LONGEST_TRIAL: Duration = Duration::from_secs(1);
+/// A leader that needs no longer for its trial stays, however fast another voter is.
+const FAST_ENOUGH: Duration = Duration::from_millis(50);
+/// The leader must lose this many attempts in a row, because any busy machine loses one now and then.
+const OWN_ATTEMPTS: usize = 3;
+/// The time for a connection, and for the answer of a disk.
+const ANSWER_LIMIT: Duration = Duration::from_secs(1);
+/// The work of leading may slow down whoever leads. So after each handover, a node waits four times as long before its next.
+const FIRST_REST: Duration = Duration::from_secs(5);
+/// After twice this time without a handover, the rests begin again with the first.
+const LONGEST_REST: Duration = Duration::from_secs(3_600);
+
+/// Runs on each voter, and never returns.
+pub async fn watch(control: Control, peers: Peers, troubles: Troubles) {
+    let mut rest = FIRST_REST;
+    let mut last_handover = Instant::now();
+    loop {
+        sleep(CHECK_EVERY).await;
+        let epoch = control.leader_epoch();
+        if epoch.is_none() || control.has_missed_election(&troubles.detours) {
+            continue;
+        }
+        let Some(cost) = control.slow_entries.take_stall() else {
+            continue;
+        };
+        let successor = Box::pin(faster_voter(&control, &peers, cost)).await;
+        let Some(successor) = successor.filter(|_| control.leader_epoch() == epoch) else {
+            continue;
+        };
+        tracing::warn!(
+            %successor,
+            "this node hands over leadership, because its log keeps stalling and another voter is faster: check its CPU time and its link"
+        );
+        // A slow node may learn the result late. If it still leads after its rest, it tries again.
+        if !control.slow_entries.is_stuck() {
+            _ = control.transfer(Some(successor.clone()), Urgency::Normal).await;
+        }
+        if control.slow_entries.is_stuck() && control.leader_epoch() == epoch {
+            _ = control.transfer(Some(successor), Urgency::Outpaced).await;
+        }
+        if last_handover.elapsed() > LONGEST_REST * 2 {
+            rest = FIRST_REST;
+        }
+        last_handover = Instant::now();
+        sleep(rest).await;
+        rest = LONGEST_REST.min(rest * 4);
+    }
+}
+
+/// Runs the trial for which the leader has asked this voter. Returns its time if it has passed, and can write.
+pub fn answer<'a>(trial: &'a Trial, peers: &'a Peers, disk: &'a Disk) -> BoxFuture<'a, Option<Duration>> {
+    Box::pin(async move {
+        let (took, can_write) = tokio::join!(run(trial, peers, 1), disk.can_write());
+        took.filter(|_| can_write)
+    })
+}
+
+async fn faster_voter(control: &Control, peers: &Peers, cost: EntryCost) -> Option<NodeName> {
+    let mut voters = control.members().await;
+    voters.retain(|member| member.role == MemberRole::Voter);
+    let half = voters.len() / 2;
+    // A successor must not need this node, which votes for nobody who lacks its stalled entry.
+    voters.retain(|voter| voter.name != control.own);
+    if voters.iter().filter(|voter| voter.answers == Some(true)).count() <= half {
+        return None;
+    }
+    voters.sort_by_key(|voter| voter.lag);
+    let bytes = cost.bytes.min(MOST_BYTES);
+    let trial_of = |sender: &NodeName, limit: Duration| Trial {
+        others: voters
+            .iter()
+            .filter(|voter| voter.name != *sender)
+            .map(|voter| (voter.name.clone(), voter.address.clone()))
+            .collect(),
+        bytes: bytes as u32,
+        limit,
+    };
+    let share = bytes as f64 / cost.bytes.max(1) as f64;
+    let limit = LONGEST_TRIAL.min(cost.took.mul_f64(share) / ADVANTAGE);
+    for MemberRow {
+        name,
+        address,
+        lag,
+        answers,
+        ..
+    } in &voters
+    {
+        // A voter that lacks more than the entry under way and its predecessor would lose the election.
+        if *answers != Some(true) || lag.is_none_or(|lag| lag > 2) {
+            continue;
+        }
+        let call = PeerCall::Trial(trial_of(name, limit));
+        // A voter of release 0.8 or earlier does not answer.
+        if let Ok(PeerAnswer::Trial(Some(took))) = peers.ask(name, address, &call, limit + ANSWER_LIMIT * 2).await {
+            let own = trial_of(&control.own, FAST_ENOUGH.max(took.min(limit) * ADVANTAGE));
+            if run(&own, peers, OWN_ATTEMPTS).await.is_none() {
+                return Some(name.clone());
+            }
+        }
+    }
+    None
+}
+
+/// The time in which this node sends the bytes to a majority that can write, if that is within the limit.
+async fn run(trial: &Trial, peers: &Peers, attempts: usize) -> Option<Duration> {
+    let mut sending = FuturesUnordered::new();
+    for (name, address) in &trial.others {
+        sending.push(send(trial, peers, name, address, attempts));
+    }
+    let mut times = Vec::new();
+    while times.len() < trial.others.len().div_ceil(2) {
+        times.extend(sending.next().await?);
+    }
+    times.into_iter().max()
+}
+
+/// The same for one voter.
+async fn send(trial: &Trial, peers: &Peers, name: &NodeName, address: &str, attempts: usize) -> Option<Duration> {
+    let padding = |bytes: usize| PeerCall::Padding(vec![0; bytes.min(MOST_BYTES)].into());
+    // The time for the connection does not count.
+    peers.ask(name, address, &padding(0), ANSWER_LIMIT).await.ok()?;
+    let call = padding(trial.bytes as usize);
+    let limit = trial.limit.min(LONGEST_TRIAL * ADVANTAGE);
+    for _ in 0..attempts {
+        let began = Instant::now();
+        let answer = timeout(limit, peers.ask(name, address, &call, limit)).await;
+        let took = began.elapsed();
+        // A starved node may find the answer before it notices the timeout.
+        if matches!(answer, Ok(Ok(PeerAnswer::Noted))) && took <= limit {
+            let disk = peers.ask(name, address, &PeerCall::CanWrite, ANSWER_LIMIT).await;
+            return matches!(disk, Ok(PeerAnswer::CanWrite(true))).then_some(took);
+        }
+    }
+    None
+}

@@ -1,0 +1,205 @@
+//! Draws the policies of a mailbox and of a failing tree. Half of them are the defaults of an edition.
+//!
+//! The defaults stand here as the manual states them, so a wrong default in Pando fails a check.
+
+use crate::parts::{BYSTANDER, FRAGILE, SIBLING, TASK_WORKER, TASKS};
+use crate::random::Random;
+
+/// The mailbox of the tasks, and the abilities of its workers.
+#[derive(Debug, Clone)]
+pub struct MailPolicy {
+    edition: u8,
+    /// The keys of the mailbox that the spec states.
+    keys: Vec<String>,
+    pub max_attempts: u32,
+    pub max_crashes: u32,
+    pub max_node_losses: u32,
+    pub retry_delay_ms: u64,
+    pub timeout_ms: u64,
+    pub workers: usize,
+    /// How many messages a worker handles at once. With 0, it handles one and sends no `started` line.
+    concurrency: u32,
+    pub cancels: bool,
+    pub keeps_results: bool,
+    pub gives_notices: bool,
+    needs_database: bool,
+}
+
+impl MailPolicy {
+    pub fn draw(random: &mut Random) -> Self {
+        let edition = random.pick(&[1, 2, 3, 3]);
+        let is_first = edition == 1;
+        let mut policy = Self {
+            edition,
+            keys: Vec::new(),
+            max_attempts: if is_first { 3 } else { 100 },
+            max_crashes: if is_first { u32::MAX } else { 3 },
+            max_node_losses: if is_first { 2 } else { 5 },
+            retry_delay_ms: if is_first { 0 } else { 1_000 },
+            timeout_ms: 30_000,
+            workers: random.pick(&[1, 2, 2, 3]),
+            concurrency: random.pick(&[0, 1, 1, 4]),
+            cancels: random.percent(60),
+            keeps_results: random.percent(40),
+            gives_notices: random.percent(40),
+            needs_database: random.percent(50),
+        };
+        if random.percent(50) {
+            policy.draw_limits(random);
+        }
+        // The default leaves time for only one hang.
+        if random.percent(if policy.keys.is_empty() { 40 } else { 100 }) {
+            policy.timeout_ms = 1_500;
+            policy
+                .keys
+                .push(format!("handling_timeout = '{}ms'", policy.timeout_ms));
+        }
+        if policy.keeps_results {
+            policy.keys.push("keep_results = '1h'".into());
+        }
+        if policy.gives_notices {
+            policy.keys.push(format!("on_dead_letter = '{TASKS}'"));
+        }
+        policy
+    }
+
+    fn draw_limits(&mut self, random: &mut Random) {
+        self.max_attempts = random.pick(&[1, 2, 3, 4]);
+        self.max_crashes = random.pick(&[1, 2, 2, 3]).min(self.max_attempts);
+        self.max_node_losses = random.pick(&[2, 3]);
+        self.retry_delay_ms = random.pick(&[0, 50, 400]);
+        // Sick workers get one last attempt per minute, which would only make the run long.
+        self.needs_database &= self.max_crashes > 1;
+        self.keys = vec![
+            format!("max_attempts = {}", self.max_attempts),
+            format!("max_crashes = {}", self.max_crashes),
+            format!("max_node_losses = {}", self.max_node_losses),
+            format!("retry_delay = '{}ms'", self.retry_delay_ms),
+            format!("prefetch = {}", random.pick(&[1, 4, 16])),
+        ];
+    }
+
+    /// The shortest wait after the reported failure of this attempt.
+    pub fn delay_after(&self, attempt: u32) -> u64 {
+        self.retry_delay_ms << (attempt - 1).min(6)
+    }
+
+    pub fn spec(&self) -> String {
+        format!(
+            "edition = {}\nname = 'tasks'\n[[children]]\nid = 'worker'\n\
+             command = ['{TASK_WORKER}', '{}', '{}', '{}', '{}']\ncount = {}\nmax_node_losses = 'unlimited'\n\
+             mailbox = {{ {} }}",
+            self.edition,
+            self.timeout_ms,
+            self.concurrency,
+            u8::from(self.cancels),
+            u8::from(self.needs_database),
+            self.workers,
+            self.keys.join(", ")
+        )
+    }
+}
+
+/// A tree with one child that ends while the database is away, and one that does not.
+#[derive(Debug, Clone)]
+pub struct BudgetPolicy {
+    edition: u8,
+    /// The number of the way in which the child ends.
+    ending: u8,
+    /// Whether the child has a supervisor of its own below the root.
+    pub is_nested: bool,
+    /// The written `max_restarts` of each supervisor.
+    max_restarts: Option<usize>,
+    when_spent: Option<&'static str>,
+    /// The written `recover.base`.
+    pause_ms: Option<u64>,
+}
+
+impl BudgetPolicy {
+    pub const ROOT: &str = "/failing";
+    const BRANCH: &str = "/failing/branch";
+
+    pub fn draw(random: &mut Random) -> Self {
+        let mut policy = Self {
+            edition: random.pick(&[1, 2, 3, 3]),
+            ending: random.pick(&[0, 1, 1, 2]),
+            is_nested: random.percent(40),
+            max_restarts: None,
+            when_spent: None,
+            pause_ms: None,
+        };
+        if random.percent(50) {
+            policy.max_restarts = random.pick(&[None, Some(0), Some(1), Some(3)]);
+            policy.when_spent = random.pick(&[None, Some("hold"), Some("escalate")]);
+            policy.pause_ms = random.pick(&[None, Some(1_000)]);
+        }
+        policy
+    }
+
+    /// How many restarts each budget allows.
+    pub fn restarts(&self) -> usize {
+        self.max_restarts.unwrap_or(5)
+    }
+
+    /// For how long a crash counts.
+    pub fn within_ms(&self) -> u64 {
+        if self.max_restarts.is_some() { 3_600_000 } else { 10_000 }
+    }
+
+    /// The first pause of a failed member, if it recovers.
+    pub fn first_pause_ms(&self) -> Option<u64> {
+        self.pause_ms.or((self.edition == 3).then_some(5_000))
+    }
+
+    pub fn child(&self) -> &'static str {
+        if self.is_nested {
+            "/failing/branch/app"
+        } else {
+            "/failing/app"
+        }
+    }
+
+    pub fn parent(&self) -> &'static str {
+        if self.is_nested { Self::BRANCH } else { Self::ROOT }
+    }
+
+    /// The member that fails once the budgets are spent.
+    pub fn victim(&self) -> &'static str {
+        match self.when_spent {
+            Some("hold") => self.child(),
+            None if self.edition == 3 && self.is_nested => Self::BRANCH,
+            None if self.edition == 3 => self.child(),
+            _ => Self::ROOT,
+        }
+    }
+
+    /// The program of the other child. Only a sibling may be stopped for the failure.
+    pub fn other_program(&self) -> &'static str {
+        if self.victim() == Self::ROOT {
+            SIBLING
+        } else {
+            BYSTANDER
+        }
+    }
+
+    pub fn spec(&self) -> String {
+        let intensity = self
+            .max_restarts
+            .map(|most| format!("intensity = {{ max_restarts = {most}, within = '1h' }}\n"))
+            .unwrap_or_default();
+        let mut text = format!("edition = {}\nname = 'failing'\n{intensity}", self.edition);
+        if let Some(value) = self.when_spent {
+            text += &format!("when_spent = '{value}'\n");
+        }
+        if let Some(pause) = self.pause_ms {
+            text += &format!("recover.base = '{pause}ms'\n");
+        }
+        let losses = "max_node_losses = 'unlimited'";
+        let other = self.other_program();
+        text += &format!("[[children]]\nid = 'other'\ncommand = ['{other}']\n{losses}\n[[children]]\n");
+        if self.is_nested {
+            text += &format!("id = 'branch'\n{intensity}[[children.children]]\n");
+        }
+        text + &format!("id = 'app'\ncommand = ['{FRAGILE}', '{}']\n{losses}", self.ending)
+    }
+}
