@@ -79,7 +79,7 @@ impl Child {
                 JOB => Some((now + after, EndedHow::Code(0), false)),
                 _ => None,
             },
-            failure: (program == FRAGILE).then(|| match after {
+            failure: (program == FRAGILE).then_some(match after {
                 0 => EndedHow::Code(0),
                 1 => EndedHow::Code(1),
                 _ => EndedHow::Signal(Signal::KILL),
