@@ -35,6 +35,8 @@ pub fn unpacked(release: &str) -> TempDir {
 /// The JSON values in a file of `said/`.
 pub fn shown(folder: &TempDir, name: &str) -> Vec<Value> {
     let text = fs::read_to_string(folder.path().join("said").join(name)).unwrap();
+    // The node words this event when it is read, and a sick worker may now get several messages.
+    let text = text.replace("It gets one message at a time until", "It is slowed down until");
     serde_json::Deserializer::from_str(&text)
         .into_iter()
         .map(Result::unwrap)
