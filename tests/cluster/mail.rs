@@ -272,7 +272,12 @@ async fn dead_letters_are_found_by_their_cause_worker_text_and_age() {
         (&["--cause", "attempts"], &["fail 2", "abort 3", "fail 5", "abort 6"]),
         (&["--cause", "closed"], &[]),
         (&["--worker", "/t/p/0"], &["reject 1", "fail 2", "abort 3"]),
-        (&["--text", "does not work out"], &["fail 2", "fail 5"]),
+        // The worker logs its failures, so the output of its later crash has this text too.
+        (
+            &["--text", "does not work out", "--worker", "/t/p/0"],
+            &["fail 2", "abort 3"],
+        ),
+        (&["--last-error", "does not work out"], &["fail 2", "fail 5"]),
         (&["--text", "SIGABRT", "--worker", "/t/p/1"], &["abort 6"]),
         (&["--older-than", "1h"], &[]),
     ] {
