@@ -16,7 +16,7 @@ from ._content import Fields, to_line
 from ._errors import Error, Reject, Retry
 from ._log import MAX_ERROR, error_text, log, summary, traceback_of, warn_once
 from ._message import Message
-from ._signals import StopSignals
+from ._signals import CHECK_INTERVAL, StopSignals
 
 # The node skips a longer line.
 MAX_LINE = 12 * (1 << 20) + (64 << 10)
@@ -88,7 +88,10 @@ class Link:
                 if not wait:
                     return None
                 self.flush()
-                line = self._inbox.get()
+                try:
+                    line = self._inbox.get(timeout=CHECK_INTERVAL)
+                except queue.Empty:
+                    continue
             if line is None:
                 break
             if self.is_stopping:

@@ -11,6 +11,9 @@ from types import FrameType
 from typing import Any
 
 DEFAULTS: dict[int, Any] = {signal.SIGTERM: signal.SIG_DFL, signal.SIGINT: signal.default_int_handler}
+# Only the main thread runs signal handlers. A signal does not wake it if another thread takes that signal, or if it comes just
+# before a wait begins. So an idle worker wakes up after this many seconds.
+CHECK_INTERVAL = 0.5
 
 
 class StopSignals:

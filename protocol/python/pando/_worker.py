@@ -14,6 +14,7 @@ from typing import Any
 from . import _forks
 from ._link import Link
 from ._message import Message, current
+from ._signals import CHECK_INTERVAL
 
 Handler = Callable[[Message], Any]
 AsyncHandler = Callable[[Message], Awaitable[Any]]
@@ -71,8 +72,13 @@ async def serve_async(handler: AsyncHandler, *, concurrency: int = 1, cancels: b
         del tasks[message]
         changed.set()
 
+    def check_signals() -> None:
+        nonlocal next_check
+        next_check = loop.call_later(CHECK_INTERVAL, check_signals)
+
     _forks.watch()
     link = Link(concurrency, wake, cancel_soon if cancels else None)
+    next_check = loop.call_later(CHECK_INTERVAL, check_signals)
     try:
         while tasks or not link.is_stopping:
             changed.clear()
@@ -83,6 +89,7 @@ async def serve_async(handler: AsyncHandler, *, concurrency: int = 1, cancels: b
             link.flush()
             await changed.wait()
     finally:
+        next_check.cancel()
         # If the caller cancels this function, the started messages still finish.
         was_stopped = link.is_stopping
         link.stop()

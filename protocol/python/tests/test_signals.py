@@ -35,6 +35,22 @@ class Signals(unittest.TestCase):
             worker = Worker(self, program)
             self.assertEqual((worker.handle(), worker.process.wait(SOON)), ({"type": "done"}, 5))
 
+    def test_a_signal_that_another_thread_takes_stops_an_idle_worker(self) -> None:
+        for kind in "def", "async def":
+            program = f"""
+                def take_signal():
+                    input()
+                    signal.pthread_kill(threading.get_ident(), signal.SIGTERM)
+                threading.Thread(target=take_signal, daemon=True).start()
+                {kind} handler(message):
+                    pass
+                pando.serve(handler)
+            """
+            worker = Worker(self, program)
+            self.assertEqual(worker.handle(), {"type": "done"})
+            worker.release()
+            self.assertEqual((worker.process.wait(SOON), worker.output()), (0, ""))
+
     def test_a_cancelled_worker_gives_the_signals_back_and_spares_a_newer_handler(self) -> None:
         program = """
             async def main():
