@@ -111,6 +111,13 @@ async fn a_procfile_becomes_a_service_without_private_files_that_survives_a_brok
     // It listens before it fails, and fails too slowly to spend its budget, as gunicorn does.
     let broken = "import time; time.sleep(2.1); import no_such_module #";
     project.write("app.py", &SERVER.replace('#', broken));
+    fs::rename(project.path("env/settings.txt"), project.path("env/\u{1b}.txt")).unwrap();
+    let diff = cluster.cli_command(&["diff"]).current_dir(project.path("")).output();
+    let shown = Ran::of(&diff.unwrap()).with_code(0).stdout;
+    for line in ["app.py: changed", "env/settings.txt: removed", ".txt: added"] {
+        assert!(shown.contains(line), "{shown}");
+    }
+    assert!(!shown.contains("Procfile") && !shown.contains('\u{1b}'), "{shown}");
     let ran = project.apply(&cluster).with_code(1);
     assert!(ran.stderr.contains("No module named 'no_such_module'"), "{ran:?}");
     cluster.done(&["revert", "my-shop", "--wait"]);

@@ -1,6 +1,9 @@
 //! `pando diff`: what applying a spec file would change.
 
+mod packed_files;
+
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use clap::Args;
 use pando_protocol::ids::Path;
@@ -16,6 +19,9 @@ use crate::exit::{Code, Failure};
 use crate::output::OutputFormat;
 use crate::spec_input::{PullFlag, SpecInput, explain_old_nodes, fit_to_rules, keep_sizes, warn_about_labels};
 use crate::{differences, left_data, output};
+
+/// If the cluster needs longer to send the old files, the changed ones are not named.
+const FILES_LIMIT: Duration = Duration::from_secs(20);
 
 /// Shows what applying a spec file would change, with the old and the new values
 #[derive(Debug, Args)]
@@ -82,7 +88,7 @@ pub async fn show_differences(
         OutputFormat::Table => {
             let has_values = differs && !reading.stale;
             let mut values = if has_values {
-                changed(connection, spec.clone(), shows_secrets).await
+                changed(connection, spec.clone(), sources, shows_secrets).await
             } else {
                 BTreeMap::new()
             };
@@ -120,7 +126,12 @@ pub async fn show_differences(
 /// The lines about the changed values of each member.
 ///
 /// There are no values to show for a new tree, or if the cluster is too old to show its spec.
-async fn changed(connection: &Connection, mut new: TreeSpec, shows_secrets: bool) -> BTreeMap<Path, String> {
+async fn changed(
+    connection: &Connection,
+    mut new: TreeSpec,
+    sources: &SpecSources,
+    shows_secrets: bool,
+) -> BTreeMap<Path, String> {
     let Ok(mut old) = connection
         .spec(new.name.clone(), None, true, Freshness::Linearizable)
         .await
@@ -128,6 +139,8 @@ async fn changed(connection: &Connection, mut new: TreeSpec, shows_secrets: bool
     else {
         return BTreeMap::new();
     };
+    let comparison = Box::pin(packed_files::changed(connection, &old, sources));
+    let mut files = tokio::time::timeout(FILES_LIMIT, comparison).await.unwrap_or_default();
     // No valid spec has a hidden value.
     if old.check().is_err() {
         new.hide_secrets();
@@ -147,12 +160,19 @@ async fn changed(connection: &Connection, mut new: TreeSpec, shows_secrets: bool
                 .flatten()
                 .map(|value| (&value.key, value)),
         );
+        let mut of_files = files.remove(&path).unwrap_or_default();
+        let last_of_files = values
+            .iter()
+            .rposition(|value| value.key.split('.').next() == Some("files"));
         let text = lines.entry(path).or_default();
-        for value in &values {
+        for (index, value) in values.iter().enumerate() {
             if visible.get(&value.key) == Some(&value) {
                 text.push_str(&line(value));
             } else {
                 text.push_str(&secret_line(value));
+            }
+            if Some(index) == last_of_files {
+                text.push_str(&std::mem::take(&mut of_files));
             }
         }
     }
