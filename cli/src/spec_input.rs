@@ -58,6 +58,14 @@ impl SpecInput {
                 "there is no {DEFAULT_FILE} in this folder: write one with `pando init`, or name a spec file"
             )));
         }
+        if let Some(tree) = tree_of_this_folder()
+            && file == FilePath::new(tree.as_str())
+            && !file.is_file()
+        {
+            return Err(Failure::usage(anyhow!(
+                "{tree} is a tree, not a spec file: leave out that word, and the command reads {DEFAULT_FILE}"
+            )));
+        }
         if file.ends_with("Procfile") {
             return Err(Failure::usage(anyhow!(
                 "a Procfile is no spec: run `pando init` in its folder, and then `pando apply`"

@@ -17,6 +17,8 @@ async fn habits_from_other_tools_work_or_lead_to_the_right_command() {
         ("dev stop", "Ctrl-C"),
         ("apply --env-file .env", "env_file"),
         ("validate", "`pando check"),
+        ("-v", "`pando version`"),
+        ("scale web=3", "`pando scale shop/web 3`"),
     ] {
         let said = run(line, 2).stderr;
         assert!(said.contains(pointer) && !said.contains("similar"), "{said}");
@@ -31,6 +33,7 @@ async fn habits_from_other_tools_work_or_lead_to_the_right_command() {
     run("check .", 0);
     for (line, code, hint) in [
         ("logs", 2, "is /t"),
+        ("apply t", 2, "leave out that word"),
         ("explain stay", 4, "try /t/stay"),
         ("scale t 2", 4, "/t/stay"),
     ] {

@@ -144,10 +144,10 @@ fn a_json_mistake_is_placed_in_characters_at_its_word() {
     let error = spec_file::parse("-", Format::Json, text).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "-:2:35: unknown key \"restrat\"; did you mean \"restart\"? expected one of id, command, restart, backoff, intensity, \
-         shutdown, stop_signal, stop_group, significant, normal_exit, on_disconnect, env, env_file, cwd, files, image, network, mounts, args, expand_env, max_node_losses, slots, ready, \
-         alive, port, ports, same_port, service, reload_signal, memory, cpu, processes, open_files, user, group, umask, place, on_exit, max_children, parameters, count, mailbox, sends_to, redirect_stderr, log_size, reads_problems, job, cron, zone, missed, missed_after, timeout, retries, update, after, when_spent, recover\n\
+        "-:2:35: unknown key \"restrat\"; did you mean \"restart\"?\n\
          \u{20}   2 |   {\"id\": \"web\", \"command\": [\"ä\"], \"restrat\": \"permanent\"}]}\n\
          \u{20}     |                                   ^^^^^^^^^"
     );
+    let error = spec_file::parse("-", Format::Json, &text.replace("restrat", "zzzzzzz")).unwrap_err();
+    assert!(error.to_string().contains("; expected one of id, command,"), "{error}");
 }

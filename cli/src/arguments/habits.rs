@@ -51,6 +51,7 @@ const POINTERS: [(&[&str], &str); 15] = [
     ),
 ];
 const ENVIRONMENT: &str = "write the key env or env_file into the spec, and run `pando apply`";
+const SCALE: &str = "the number follows the path, as in `pando scale shop/web 3`";
 
 /// Words that a command does not take, and what to do instead.
 const WRONG_WORDS: [(&str, &[&str], &str); 6] = [
@@ -70,11 +71,7 @@ const WRONG_WORDS: [(&str, &[&str], &str); 6] = [
         &["stop", "down", "-d", "--detach"],
         "`pando dev` runs in its terminal, and Ctrl-C stops it there",
     ),
-    (
-        "scale",
-        &["--replicas", "--count"],
-        "the number follows the path, as in `pando scale shop/web 3`",
-    ),
+    ("scale", &["--replicas", "--count"], SCALE),
     ("delete", &["-f", "--file"], "name the tree, as in `pando delete shop`"),
 ];
 
@@ -104,6 +101,13 @@ pub fn point_to_command(mut error: Error, definition: Command) -> Error {
         .get(ContextKind::InvalidArg)
         .map(ToString::to_string)
         .unwrap_or_default();
+    if error.kind() == ErrorKind::ValueValidation
+        && missing == "<POOL>"
+        && let Some(value) = error.get(ContextKind::InvalidValue)
+        && value.to_string().contains('=')
+    {
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![SCALE.into()]));
+    }
     if error.kind() == ErrorKind::MissingRequiredArgument
         && (missing.contains("<PATH>") || missing.contains("<TREE>"))
         && let Some(tree) = spec_input::tree_of_this_folder()
@@ -118,14 +122,17 @@ fn pointer_for(error: &Error, definition: Command) -> Option<&'static str> {
     if !matches!(error.kind(), ErrorKind::InvalidSubcommand | ErrorKind::UnknownArgument) {
         return None;
     }
-    // Only the word at the top level counts: `pando node rm` is not about trees.
-    let lenient = definition.allow_external_subcommands(true).ignore_errors(true);
-    let matches = lenient.try_get_matches().ok()?;
-    let word = matches.subcommand_name()?;
     let wrong = error
         .get(ContextKind::InvalidArg)
         .or(error.get(ContextKind::InvalidSubcommand))?
         .to_string();
+    if matches!(wrong.as_str(), "-v" | "--verbose") {
+        return Some("`pando version` prints the version, and `pando explain PATH` tells more about a member");
+    }
+    // Only the word at the top level counts: `pando node rm` is not about trees.
+    let lenient = definition.allow_external_subcommands(true).ignore_errors(true);
+    let matches = lenient.try_get_matches().ok()?;
+    let word = matches.subcommand_name()?;
     for (command, words, pointer) in WRONG_WORDS {
         if command == word && words.contains(&wrong.as_str()) {
             return Some(pointer);

@@ -11,6 +11,9 @@ use crate::output::{self, OutputFormat, Table};
 use crate::{human, values};
 
 /// Shows how the runs of a supervisor or child ended, the oldest first; equal endings share one line with a count
+///
+/// CHARGED TO names the restart budget or the message that an ending counts against. An obituary is the report of a
+/// node's guard that the node and its children are dead.
 #[derive(Debug, Args)]
 pub struct HistoryCommand {
     /// Tree, supervisor or child
@@ -38,12 +41,27 @@ impl HistoryCommand {
 
 /// The number of last lines of standard error that are shown here. `explain` and JSON show all stored lines.
 const STDERR_LINES: usize = 3;
+/// Only this many of the newest endings show their standard error, so that a crash loop fits on the screen.
+const QUOTED_ENDINGS: usize = 3;
 
 fn render(path: &Path, rows: &[HistoryRow], now: u64, colour: bool) -> String {
     if rows.is_empty() {
         return format!("no run of {path} has ended yet; if it has children, each has its own history\n");
     }
-    let mut table = Table::new(["INCARNATION", "NODE", "ENDED", "COUNT", "CAUSE", "PAID BY", "DECISION"]);
+    let mut table = Table::new([
+        "INCARNATION",
+        "NODE",
+        "ENDED",
+        "COUNT",
+        "CAUSE",
+        "CHARGED TO",
+        "DECISION",
+    ]);
+    let with_output = rows
+        .iter()
+        .filter(|row| last_lines(&row.cause, &row.chain).next().is_some());
+    let unquoted = with_output.count().saturating_sub(QUOTED_ENDINGS);
+    let mut skipped = 0;
     for row in rows {
         let HistoryRow {
             incarnation,
@@ -79,8 +97,13 @@ fn render(path: &Path, rows: &[HistoryRow], now: u64, colour: bool) -> String {
                 level.class
             ));
         }
-        for line in last_lines(cause, chain) {
-            table.note(format!("  │ {line}"));
+        let mut lines = last_lines(cause, chain).peekable();
+        if skipped < unquoted && lines.peek().is_some() {
+            skipped += 1;
+        } else {
+            for line in lines {
+                table.note(format!("  │ {line}"));
+            }
         }
         if !earlier.is_empty() {
             let before: Vec<_> = earlier
@@ -90,7 +113,11 @@ fn render(path: &Path, rows: &[HistoryRow], now: u64, colour: bool) -> String {
             table.note(format!("  after {}", before.join("; ")));
         }
     }
-    table.render(colour)
+    let mut text = table.render(colour);
+    if unquoted > 0 {
+        text += "--output json also shows the standard error of the earlier endings\n";
+    }
+    text
 }
 
 fn times(row: &HistoryRow, count: u64, now: u64) -> String {
@@ -165,15 +192,29 @@ mod tests {
             earlier: Vec::new(),
         };
         let expected = "\
-INCARNATION  NODE  ENDED      COUNT              CAUSE                            PAID BY  DECISION
-9            n2    4.0 s ago  5, first 12 s ago  exit code 1 after 12 ms [crash]  budget   restart
+INCARNATION  NODE  ENDED      COUNT              CAUSE                            CHARGED TO  DECISION
+9            n2    4.0 s ago  5, first 12 s ago  exit code 1 after 12 ms [crash]  budget      restart
   │ b
   │ c
   │ KeyError
-11           n3    2.0 s ago  1                  n3 was lost [node_lost]          nobody   start elsewhere
+11           n3    2.0 s ago  1                  n3 was lost [node_lost]          nobody      start elsewhere
 ";
         let path = "/shop/feed".parse().unwrap();
         assert_eq!(render(&path, &[crashes(), lost], 62_000, false), expected);
+    }
+
+    #[test]
+    fn only_the_newest_endings_show_their_output() {
+        let rows = Vec::from_iter((1..=5).map(|number| {
+            let mut row = crashes();
+            row.cause.stderr = format!("error {number}");
+            row
+        }));
+        let text = render(&"/shop/feed".parse().unwrap(), &rows, 62_000, false);
+        let quoted = Vec::from_iter(text.lines().filter_map(|line| line.strip_prefix("  │ ")));
+        assert_eq!(quoted, ["error 3", "error 4", "error 5"]);
+        assert_eq!(text.matches("[crash]").count(), 5);
+        assert!(text.ends_with("of the earlier endings\n"), "{text}");
     }
 
     #[test]
@@ -195,8 +236,8 @@ INCARNATION  NODE  ENDED      COUNT              CAUSE                          
         row.payer = "nobody".into();
         row.decision = "the tree has failed".into();
         let expected = "\
-ENDED      COUNT  CAUSE                              PAID BY  DECISION
-4.0 s ago  1      6 crashes within 10 s [escalated]  nobody   the tree has failed
+ENDED      COUNT  CAUSE                              CHARGED TO  DECISION
+4.0 s ago  1      6 crashes within 10 s [escalated]  nobody      the tree has failed
   because /shop/ingest: 3 crashes within 5 s [escalated]
     because /shop/ingest/feed: exit code 1 after 12 ms [crash]
   │ KeyError

@@ -7,7 +7,7 @@ use super::invisible::{escaped, is_invisible};
 
 /// A mistake in a spec file, with its position.
 ///
-/// It displays as `12:1: unknown key "comand"; did you mean "command"? expected one of ...`, then the line of the file and
+/// It displays as `12:1: unknown key "comand"; did you mean "command"?`, then the line of the file and
 /// a caret under the word.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mistake {
@@ -143,6 +143,9 @@ impl Excerpt {
     }
 }
 
+/// A longer list of the valid words is left out beside the nearest word, which it would only hide.
+const LONGEST_BESIDE_GUESS: usize = 120;
+
 impl fmt::Display for Mistake {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
@@ -158,7 +161,9 @@ impl fmt::Display for Mistake {
         if let Some(nearest) = nearest {
             write!(f, "; did you mean {nearest:?}?")?;
         }
-        if let Some(expected) = expected {
+        if let Some(expected) = expected
+            && (nearest.is_none() || expected.len() <= LONGEST_BESIDE_GUESS)
+        {
             write!(f, "{} expected {expected}", if nearest.is_some() { "" } else { ";" })?;
         }
         let Excerpt {
