@@ -79,7 +79,9 @@ pub async fn watch(control: Control, peers: Peers, troubles: Troubles) {
 /// Runs the trial for which the leader has asked this voter. Returns its time if it has passed, and can write.
 pub fn answer<'a>(trial: &'a Trial, peers: &'a Peers, disk: &'a Disk) -> BoxFuture<'a, Option<Duration>> {
     Box::pin(async move {
-        let (took, can_write) = tokio::join!(run(trial, peers, 1), disk.can_write());
+        // The voters are those of the trial, this one and the leader, whose vote must not be needed.
+        let voters = trial.others.len() + 2;
+        let (took, can_write) = tokio::join!(run(trial, voters, peers, 1), disk.can_write());
         took.filter(|_| can_write)
     })
 }
@@ -122,7 +124,7 @@ async fn faster_voter(control: &Control, peers: &Peers, cost: EntryCost) -> Opti
         // A voter of release 0.8 or earlier does not answer.
         if let Ok(PeerAnswer::Trial(Some(took))) = peers.ask(name, address, &call, limit + ANSWER_LIMIT * 2).await {
             let own = trial_of(&control.own, FAST_ENOUGH.max(took.min(limit) * ADVANTAGE));
-            if run(&own, peers, OWN_ATTEMPTS).await.is_none() {
+            if run(&own, voters.len() + 1, peers, OWN_ATTEMPTS).await.is_none() {
                 return Some(name.clone());
             }
         }
@@ -130,14 +132,14 @@ async fn faster_voter(control: &Control, peers: &Peers, cost: EntryCost) -> Opti
     None
 }
 
-/// The time in which this node sends the bytes to a majority that can write, if that is within the limit.
-async fn run(trial: &Trial, peers: &Peers, attempts: usize) -> Option<Duration> {
+/// The time in which this node sends the bytes to a majority of the `voters` that can write, if that is within the limit.
+async fn run(trial: &Trial, voters: usize, peers: &Peers, attempts: usize) -> Option<Duration> {
     let mut sending = FuturesUnordered::new();
     for (name, address) in &trial.others {
         sending.push(send(trial, peers, name, address, attempts));
     }
     let mut times = Vec::new();
-    while times.len() < trial.others.len().div_ceil(2) {
+    while times.len() < voters / 2 {
         times.extend(sending.next().await?);
     }
     times.into_iter().max()

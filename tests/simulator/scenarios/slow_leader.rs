@@ -29,3 +29,11 @@ fn a_leader_stays_if_the_other_voters_are_as_slow_or_too_few() {
         assert!(!trace.contains(HANDS_OVER), "{trace}");
     }
 }
+
+#[test]
+fn a_leader_stays_if_only_two_of_four_voters_could_elect_another() {
+    let faults = "0+14000:promote:n4 4000+8000:freeze:n4 4000+8000:starve:leader:100";
+    let trace = simulate(&format!("--seeds 2 --seconds 1 --faults {faults}"));
+    assert_in_order(&trace, &["this node is a voter", "freeze:n4 hits"]);
+    assert!(!trace.contains(HANDS_OVER), "{trace}");
+}
