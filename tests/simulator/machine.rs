@@ -207,8 +207,13 @@ impl Machine {
 
     /// Whether its node runs at full speed, and has not been told to go.
     pub fn is_active(&self) -> bool {
+        self.gets_turns() && self.condition.starved_ms == 0
+    }
+
+    /// Whether its node is active, or only starved.
+    pub fn gets_turns(&self) -> bool {
         let runs = self.node.as_ref().is_some_and(|node| !node.may_end) && self.control().is_some();
-        runs && !self.is_held_up() && !self.condition.is_suspended
+        runs && !self.condition.is_paused && !self.is_between_programs() && !self.condition.is_suspended
     }
 
     fn is_held_up(&self) -> bool {

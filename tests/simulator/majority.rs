@@ -1,17 +1,20 @@
 //! Follows since when the leader has had a majority that works, and how much its faults may delay a commit.
 //!
-//! Every start and every request needs that majority, so only its loss excuses all nodes. A slow disk or a weak link does
-//! not end it, but lengthens the limits.
+//! Every start and every request needs that majority, so only its loss excuses all nodes. A slow disk, a weak link or mild
+//! starvation does not end it, but lengthens the limits. A leader that starves more must [hand over](crate::starved_leader).
 
 use crate::availability::Availability;
 use crate::machine::Machine;
 use crate::schedule::SLOWEST_HEALTHY_SYNC_MS;
+use crate::starved_leader::STARVED_MS;
 use crate::surroundings::{Shared, now, shared, with_lease};
 
 /// A node needs this long to make its connections and to catch up after a change.
 pub const SETTLE_MS: u64 = 3_000;
 /// Each percent of lost packets may delay a commit by this much.
 const LOSS_MS: u64 = 30;
+/// A commit needs up to this many turns of a starved voter.
+const TURNS: u64 = 6;
 /// A large message may fill a thin or lossy link for this long.
 const LARGE_MS: u64 = 10_000;
 
@@ -64,14 +67,19 @@ impl Majority {
         }
         for (index, machine) in machines.iter().enumerate() {
             let disk = shared.disks[index];
+            let starved_ms = machine.condition.starved_ms;
+            // A large message needs hundreds of turns.
+            let keeps_up = starved_ms == 0 || (starved_ms < STARVED_MS && shared.now >= self.large_until);
             let works = leads
                 && machine.votes()
-                && machine.is_active()
+                && machine.gets_turns()
+                && keeps_up
                 && disk.takes_writes()
                 && shared.network.connects(index, leader)
                 && !self.is_link_full(index, &shared);
             let delay_ms = disk.sync_ms.saturating_sub(SLOWEST_HEALTHY_SYNC_MS)
-                + shared.network.ports[index].loss_percent * LOSS_MS;
+                + shared.network.ports[index].loss_percent * LOSS_MS
+                + starved_ms * TURNS;
             let since = match self.voters[index] {
                 Some(before) if before.delay_ms == delay_ms => before.since,
                 _ => shared.now,

@@ -1,6 +1,6 @@
 //! Checks that a starved leader makes way for voters without a fault.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use crate::availability::Availability;
 use crate::chances;
@@ -9,34 +9,42 @@ use crate::surroundings::{shared, violate};
 
 const PROMISE: &str = "a starved leader hands over";
 /// A leader that runs more often than this still commits quickly enough.
-const STARVED_MS: u64 = 100;
+pub const STARVED_MS: u64 = 100;
 /// Another voter must lead within this time, while clients send.
 const HAND_OVER_MS: u64 = 10_000;
+/// A machine rests this long after its first handover, and four times as long after each further one.
+const FIRST_REST_MS: u64 = 5_000;
 
 #[derive(Default)]
 pub struct StarvedLeader {
     /// The leader that must hand over, and since when.
     owed: Option<(usize, u64)>,
-    /// The machines that have handed over. Each rests before it does so again.
-    resting: BTreeSet<usize>,
+    /// The last rest of each machine that has handed over.
+    rests: BTreeMap<usize, Rest>,
+}
+
+struct Rest {
+    length_ms: u64,
+    until: u64,
 }
 
 impl StarvedLeader {
     pub fn check(&mut self, machines: &[Machine], availability: &Availability) {
         let leader = availability.leader;
+        let now = shared().now;
         if let Some((former, _)) = self.owed.take_if(|(former, _)| *former != leader) {
             chances::note(PROMISE);
-            self.resting.insert(former);
+            let length_ms = self.rests.get(&former).map_or(FIRST_REST_MS, |rest| rest.length_ms * 4);
+            let until = now + length_ms;
+            self.rests.insert(former, Rest { length_ms, until });
         }
-        self.resting.retain(|index| machines[*index].condition.starved_ms > 0);
         if machines[leader].condition.starved_ms < STARVED_MS
-            || self.resting.contains(&leader)
+            || self.rests.get(&leader).is_some_and(|rest| now < rest.until)
             || !has_better_majority(machines, availability)
         {
             self.owed = None;
             return;
         }
-        let now = shared().now;
         if self.owed.get_or_insert((leader, now)).1 + HAND_OVER_MS < now {
             violate(PROMISE, format!("n{} still leads after {HAND_OVER_MS} ms", leader + 1));
         }

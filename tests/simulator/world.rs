@@ -211,7 +211,13 @@ impl World {
         self.workload
             .check(applied, cluster, &self.safety.charges, &mut self.books);
         if let Some(problems) = &mut self.workload.problems {
-            problems.check(&self.machines, self.availability.term, cluster, &mut self.clients);
+            problems.check(
+                &self.machines,
+                self.availability.term,
+                applied,
+                cluster,
+                &mut self.clients,
+            );
         }
         self.order.check(&self.machines, cluster, &mut self.books);
         if self.setup.is_varied {

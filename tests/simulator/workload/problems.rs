@@ -28,6 +28,8 @@ const ASK_EVERY_MS: u64 = 1_000;
 const UNCOVERED_MS: u64 = 6_000;
 /// A problem may be listed for this long after its end. Reports of nodes are kept for 6 s, and some checks run every 5 s.
 const OVER_MS: u64 = 15_000;
+/// The problem `log_stalled` stays for a minute, but explains a missing child only if nothing was committed for this long.
+const STALL_MS: u64 = 1_000;
 const MINUTE_MS: u64 = 60_000;
 
 pub struct Problems {
@@ -39,6 +41,10 @@ pub struct Problems {
     pub listed: (u64, Vec<Problem>),
     uncovered: BTreeMap<Path, Absence>,
     term: u64,
+    /// The newest applied entry, and when it was first seen.
+    applied: (u64, u64),
+    /// When the log last stood still.
+    stalled_at: u64,
 }
 
 /// A child that is down, and that no problem covers.
@@ -57,13 +63,20 @@ impl Problems {
             listed: (0, Vec::new()),
             uncovered: BTreeMap::new(),
             term: 0,
+            applied: (0, 0),
+            stalled_at: 0,
         }
     }
 
-    pub fn check(&mut self, machines: &[Machine], term: u64, cluster: &Cluster, clients: &mut Clients) {
+    pub fn check(&mut self, machines: &[Machine], term: u64, applied: u64, cluster: &Cluster, clients: &mut Clients) {
         let now = now();
         if !now.is_multiple_of(LOOK_EVERY_MS) {
             return;
+        }
+        if applied != self.applied.0 {
+            self.applied = (applied, now);
+        } else if now >= self.applied.1 + STALL_MS {
+            self.stalled_at = now;
         }
         // A new leader gives each node a whole lease.
         if std::mem::replace(&mut self.term, term) != term {
@@ -114,13 +127,14 @@ impl Problems {
     fn check_cover(&mut self, ready: &BTreeSet<&str>, machines: &[Machine], cluster: &Cluster) {
         let mut before = std::mem::take(&mut self.uncovered);
         let (asked, listed) = &self.listed;
+        let is_stalled = self.stalled_at + ASK_EVERY_MS >= *asked;
         for (path, member) in &cluster.members {
             let Some(process) = member.process() else { continue };
             let should_run = process.spec.job.is_none() && !process.is_spare && !member.removed;
             if !should_run || ready.contains(path.as_str()) {
                 continue;
             }
-            if listed.iter().any(|one| covers(one, path, cluster)) {
+            if listed.iter().any(|one| covers(one, path, is_stalled, cluster)) {
                 // The crashing child of the basic trees ends in the same way in each run.
                 if process.spec.command.program != CRASHER {
                     chances::note("a problem covers each missing child");
@@ -176,7 +190,7 @@ fn longest_lease(path: &Path, cluster: &Cluster) -> u64 {
 }
 
 /// Whether a problem tells an operator that this child is down, or why.
-fn covers(problem: &Problem, path: &Path, cluster: &Cluster) -> bool {
+fn covers(problem: &Problem, path: &Path, is_stalled: bool, cluster: &Cluster) -> bool {
     use ProblemKind::*;
     let awaited = with_awaited(path, cluster);
     let is_subject = |node: &NodeName| node.as_str() == problem.subject;
@@ -184,7 +198,8 @@ fn covers(problem: &Problem, path: &Path, cluster: &Cluster) -> bool {
         .iter()
         .any(|path| cluster.run(path).is_some_and(|run| is_subject(&run.node)));
     match ProblemKind::of(problem) {
-        Some(NoLeader | Trouble(TroubleKind::LogStalled)) => true,
+        Some(NoLeader) => true,
+        Some(Trouble(TroubleKind::LogStalled)) => is_stalled,
         Some(Trouble(_)) => is_its_node,
         // A lost node names up to five of the children that run nowhere else.
         Some(NodeDown) => {
