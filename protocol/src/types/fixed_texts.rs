@@ -77,6 +77,14 @@ impl Cause {
     }
 }
 
+/// A part of a cause's message if the run had a process. The time for which that ran follows.
+pub const AFTER_RUN_TIME: &str = " after ";
+
+/// A cause's message up to the time for which the process ran, such as "exit code 1".
+pub fn without_run_time(message: &str) -> &str {
+    message.split_once(AFTER_RUN_TIME).map_or(message, |(how, _)| how)
+}
+
 /// The text of [`HandoverStage::Busy`] if the runner has frozen.
 pub const FROZEN: &str = "it starts its new program";
 

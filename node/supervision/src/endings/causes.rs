@@ -3,7 +3,7 @@
 use pando_protocol::cause::{
     Cause, CauseClass, Exit, ExitHow, MAX_STDERR, MAX_STDERR_LINES, OutOfMemory, ReachedLimit,
 };
-use pando_protocol::fixed_texts::{KILLED_OTHERS, OVER_MEMORY, UNSTARTED};
+use pando_protocol::fixed_texts::{AFTER_RUN_TIME, KILLED_OTHERS, OVER_MEMORY, UNSTARTED};
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::live::MemorySize;
 use pando_protocol::spec::{ExitAction, ExitMatch, ProcessSpec, Restart, Signal};
@@ -205,7 +205,7 @@ fn classify(run: &Run, stopped: Option<&str>, over: &RunEnd, spec: &ProcessSpec)
         ExitHow::Signal(signal) if rule == Some(ExitAction::Ignore) => {
             (CauseClass::Normal, format!("{signal} after {after}"))
         }
-        ExitHow::Code(_) | ExitHow::Signal(_) => (CauseClass::Crash, format!("{} after {after}", how(exit))),
+        ExitHow::Code(_) | ExitHow::Signal(_) => (CauseClass::Crash, format!("{}{AFTER_RUN_TIME}{after}", how(exit))),
         ExitHow::StartFailed(why) => (
             CauseClass::StartFailed,
             format!("could not be started: {}", clipped(why, MAX_WHY)),

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use pando_protocol::fixed_texts::without_run_time;
 use pando_protocol::ids::Path;
 use pando_protocol::mail::{AttemptEnd, ErrorCounts, Purgeable};
 use pando_protocol::rejection::Rejection;
@@ -59,7 +60,7 @@ impl FailureRecord {
         let line = self.last_error()?;
         let crash = self.last_failure().filter(|attempt| attempt.how == AttemptEnd::Crashed);
         if crash.is_some_and(|crash| crash.error_line() == line) {
-            return line.split(" after ").next();
+            return Some(without_run_time(line));
         }
         Some(line)
     }
