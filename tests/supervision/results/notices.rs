@@ -1,6 +1,6 @@
 //! Each dead letter gives one notice.
 
-use pando_protocol::mail::{Leftover, MAX_PAYLOAD};
+use pando_protocol::mail::{Leftover, MAX_MAIL_BYTES, MAX_PAYLOAD};
 use pando_protocol::schedule::SendTime;
 
 use super::*;
@@ -83,6 +83,25 @@ fn a_notice_waits_with_its_letter_for_a_missing_or_full_target() {
         letters: Letters::default(),
     });
     queue.add_target(10);
+    assert_eq!(queue.notices().len(), 1);
+}
+
+#[test]
+fn a_notice_waits_while_the_cluster_is_overfull() {
+    let mut queue = Queue::new(TELLS);
+    queue.add_target(10);
+    queue.change(Change::Pause(path(JOBS)));
+    queue.change(Change::send(
+        path(JOBS),
+        vec![message("a1").expiring_after(SECOND)],
+        None,
+    ));
+    let of_other_mailboxes = 2 * MAX_MAIL_BYTES;
+    queue.load.cluster.head.mail_bytes += of_other_mailboxes;
+    queue.load.advance(5 * SECOND);
+    assert_eq!((queue.mailbox().dead.len(), queue.notices().len()), (1, 0));
+    queue.load.cluster.head.mail_bytes -= of_other_mailboxes;
+    queue.load.advance(SECOND);
     assert_eq!(queue.notices().len(), 1);
 }
 

@@ -125,6 +125,19 @@ fn an_id_that_is_used_again_never_shows_the_earlier_result() {
 }
 
 #[test]
+fn a_send_that_is_dropped_for_the_id_of_another_sender_shows_no_earlier_result() {
+    let mut queue = Queue::new(KEEPS);
+    queue.send(&["a1"]);
+    queue.say("a1", done("old"));
+    queue.send(&["a1"]);
+    assert_eq!(queue.stage("a1"), Some(MessageStage::Done), "it is only a repeat");
+    queue.advance(700 * SECOND);
+    queue.step(queue.load.write(Change::send(path(JOBS), vec![message("a1")], None)));
+    queue.send(&["a1"]);
+    assert_eq!(queue.stage("a1"), None);
+}
+
+#[test]
 fn the_oldest_results_give_way_and_never_cause_a_refusal() {
     let mut queue = Queue::new(&format!("{KEEPS}, max_messages = 1, max_bytes = '4KiB'"));
     let kept = |queue: &Queue| Vec::from_iter(queue.mailbox().results.all().keys().copied());

@@ -126,11 +126,12 @@ impl Mailbox {
     }
 
     /// Forgets a result whose sender uses its id again. It could otherwise pass for the result of the new message.
-    pub(super) fn forget_result_of(&mut self, id: &Arc<str>, sender: Option<SenderId>) {
+    /// `number` is the message that the id names now.
+    pub(super) fn forget_result_of(&mut self, id: &Arc<str>, sender: Option<SenderId>, number: u64) {
         if self.results.bytes() == 0 {
             return;
         }
-        let is_own = |number: &u64| self.results.all()[number].content.sender == sender;
+        let is_own = |other: &u64| *other != number && self.results.all()[other].content.sender == sender;
         let earlier = self.results.with_id(id).find(is_own);
         if let Some(number) = earlier {
             self.results.remove(number);

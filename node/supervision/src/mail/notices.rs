@@ -2,6 +2,7 @@
 //!
 //! A new dead letter *owes* its notice. The target takes the notices that it is owed whenever it changes and has room.
 //! That is usually in the same command. So a full or missing target needs no timer, and holds up nothing.
+//! Only if the whole cluster is overfull does the target look again after a time.
 
 use pando_protocol::ids::Path;
 use pando_protocol::mail::{Payload, Shown};
@@ -20,7 +21,7 @@ impl Mail<'_> {
     /// command may do only a limited amount of work.
     pub(super) fn take_notices(&mut self, target: &Path) -> bool {
         while let Some(source) = self.cluster.index.mailboxes.first_source(target).cloned() {
-            if !self.cluster.mail[target].takes_notices() {
+            if !self.cluster.mail[target].takes_notices() || self.cluster.is_overfull() {
                 return false;
             }
             if self.is_step_over() {
@@ -33,6 +34,13 @@ impl Mail<'_> {
             self.index_mailbox(&source);
         }
         false
+    }
+
+    /// Whether notices wait for `target` only because the cluster is overfull.
+    pub(super) fn do_notices_lack_memory(&self, target: &Path) -> bool {
+        self.cluster.is_overfull()
+            && self.cluster.index.mailboxes.first_source(target).is_some()
+            && self.cluster.mail[target].takes_notices()
     }
 
     fn send_first_notice(&mut self, source: &Path, target: &Path) {

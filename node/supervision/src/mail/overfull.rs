@@ -59,12 +59,19 @@ impl Excess {
         Self {
             messages: mailbox.count() > 2 * u64::from(mailbox.spec.max_messages),
             bytes: mailbox.bytes > 2 * mailbox.spec.max_bytes,
-            cluster_bytes: cluster.head.mail_bytes > cluster.mail_capacity() + MAX_MAIL_BYTES,
+            cluster_bytes: cluster.is_overfull(),
         }
     }
 
     fn any(&self) -> bool {
         self.messages || self.bytes || self.cluster_bytes
+    }
+}
+
+impl Cluster {
+    /// Whether all mailboxes together are so far above the cluster's limit that even follow-ups and notices must wait.
+    pub fn is_overfull(&self) -> bool {
+        self.head.mail_bytes > self.mail_capacity() + MAX_MAIL_BYTES
     }
 }
 

@@ -136,7 +136,10 @@ impl Mail<'_> {
         let mut number = first - 1;
         let mut is_known = known.iter().peekable();
         for (index, message) in messages.into_iter().enumerate() {
-            if is_known.next_if(|known| known.index as usize == index).is_some() {
+            if let Some(known) = is_known.next_if(|known| known.index as usize == index) {
+                if let Some(id) = &message.message.id {
+                    mailbox.forget_result_of(id, sender, known.number);
+                }
                 continue;
             }
             let Accepted {
@@ -147,7 +150,7 @@ impl Mail<'_> {
             number += 1;
             if let Some(id) = &id {
                 mailbox.ids.insert(id.clone(), number);
-                mailbox.forget_result_of(id, sender);
+                mailbox.forget_result_of(id, sender, number);
             }
             let content = Content::new(
                 payload,

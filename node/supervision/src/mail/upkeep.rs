@@ -101,9 +101,10 @@ impl Mail<'_> {
     /// Sets the timer of a mailbox, or removes the mailbox if it is closed and empty.
     fn reschedule(&mut self, path: &Path, is_unfinished: bool) {
         let now = self.now();
+        let lacks_memory = self.do_notices_lack_memory(path);
         let mailbox = self.mailbox(path);
         let was = mailbox.wake;
-        let wake = mailbox.due(now, is_unfinished);
+        let wake = mailbox.due(now, is_unfinished, lacks_memory);
         mailbox.wake = wake;
         let is_over = mailbox.is_over();
         if was != wake || is_over {
@@ -132,8 +133,8 @@ impl Mailbox {
     }
 
     /// The time at which the mailbox's timer must fire next. `is_unfinished` is set if messages are left to deliver or
-    /// expire.
-    fn due(&self, now: Duration, is_unfinished: bool) -> Option<Duration> {
+    /// expire, and `lacks_memory` if notices wait until the cluster has room.
+    fn due(&self, now: Duration, is_unfinished: bool, lacks_memory: bool) -> Option<Duration> {
         let soon = now + NEXT_STEP;
         // If the timer is already set to an earlier time, keep that time. Otherwise frequent log entries would postpone
         // the timer again and again, and it would never fire.
@@ -173,7 +174,7 @@ impl Mailbox {
             .filter(|wake| *wake > now)
             .unwrap_or(Duration::MAX)
             .min(now + CHECK_TARGETS_EVERY);
-        let overfull_check = (!self.overfull_targets.is_empty()).then_some(overfull_check);
+        let overfull_check = (lacks_memory || !self.overfull_targets.is_empty()).then_some(overfull_check);
         pauses
             .chain(expiry)
             .chain(overfull_check)
