@@ -18,7 +18,7 @@ from django.tasks.signals import task_enqueued
 from django.utils.json import normalize_json
 
 from .._client import Client
-from .._errors import Reject
+from .._errors import Refused, Reject
 from .._status import Status
 from ._calls import Call, child_id, find_task, in_django, read_call, write_call
 from ._results import new_result, result_from
@@ -72,10 +72,12 @@ class Backend(BaseTaskBackend):
         return result
 
     def get_result(self, result_id: str) -> TaskResult:
+        _refuse_number(result_id)
         return self._read_result(result_id, self._timeout)
 
     def cancel(self, result_id: str) -> bool:
         """Cancels a task, or returns False if it is too late. A running task is not interrupted, but its result is dropped."""
+        _refuse_number(result_id)
         queue, status = self._status(result_id, self._timeout)
         return bool(self._client.cancel_blocking(self._mailbox(queue), status.id, timeout=self._timeout))
 
@@ -85,7 +87,8 @@ class Backend(BaseTaskBackend):
 
     def _read_result(self, result_id: str, timeout: float) -> TaskResult:
         queue, status = self._status(result_id, timeout)
-        if status.payload is None or (status.state == "done" and status.reply is None):
+        # A task always replies at least `null`.
+        if status.payload is None or (status.state == "done" and (status.reply is None or not status.reply.payload)):
             raise TaskResultDoesNotExist(
                 f"{result_id!r} is {status.state}, but {self._mailbox(queue)} has not kept its result: raise keep_results or max_bytes"
             )
@@ -99,8 +102,10 @@ class Backend(BaseTaskBackend):
         if not found or (self.queues and found[1] not in self.queues):
             raise TaskResultDoesNotExist(f"{result_id!r} is not the id of a result in the queues of TASKS[{self.alias!r}]")
         queue, id = found.groups()
-        status = self._client.status_blocking(self._mailbox(queue), id, timeout=timeout)
-        # A mailbox also finds a message by its number, which a visitor could guess.
+        try:
+            status = self._client.status_blocking(self._mailbox(queue), id, timeout=timeout)
+        except Refused as error:
+            raise TaskResultDoesNotExist(f"{result_id!r} is not the id of a result: {error}") from error
         if status.state == "unknown" or status.id != id:
             raise TaskResultDoesNotExist(f"{self._mailbox(queue)} does not know {id!r} from this sender, or keep_results has ended")
         return queue, status
@@ -113,3 +118,9 @@ class Backend(BaseTaskBackend):
                 f"run it with `pando exec`, or give TASKS[{self.alias!r}] the option PATH, such as '/shop'"
             )
         return f"/{parent.strip('/')}/{child_id(queue)}"
+
+
+def _refuse_number(result_id: str) -> None:
+    """A mailbox also finds a message by its number, such as `#7`, which a visitor could guess."""
+    if "#" in str(result_id):
+        raise TaskResultDoesNotExist(f"{result_id!r} is the number of a message: read it with `pando message status`")

@@ -120,6 +120,17 @@ class Tasks(unittest.TestCase):
         self.assertRaises(TaskResultDoesNotExist, self.result_with, state="done", id="found by its number")
         self.assertRaisesRegex(TaskResultDoesNotExist, "keep_results", self.result_with, state="done", payload=None, reply_lost=True)
 
+    def test_a_message_without_an_id_cannot_be_found_by_counting(self) -> None:
+        status = read_status({"id": "#1", "state": "waiting", "payload": '{"task": "shop.tasks.echo"}'})
+        with mock.patch.object(pando.Client, "status_blocking", return_value=status):
+            self.assertRaises(TaskResultDoesNotExist, default_task_backend.get_result, "default:#1")
+            self.assertRaises(TaskResultDoesNotExist, default_task_backend.cancel, "default:#1")
+
+    def test_a_missing_mailbox_or_reply_is_no_result(self) -> None:
+        self.assertRaisesRegex(TaskResultDoesNotExist, "keep_results", self.result_with, state="done", reply="")
+        with mock.patch.object(pando.Client, "status_blocking", side_effect=pando.Refused("no such mailbox")):
+            self.assertRaises(TaskResultDoesNotExist, default_task_backend.get_result, "default:a")
+
     def test_mistakes_are_refused_before_anything_is_sent(self) -> None:
         self.assertRaises(InvalidTask, tasks.echo.using, priority=1)
         self.assertRaises(InvalidTask, tasks.echo.using, queue_name="other")
