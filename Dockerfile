@@ -12,6 +12,7 @@ ARG CARGO_PROFILE_RELEASE_CODEGEN_UNITS
 # The dependencies in a layer of their own: built from the manifests alone, with empty sources, and so only built again
 # when a manifest or the lock file changes.
 COPY Cargo.toml Cargo.lock ./
+COPY .cargo/config.toml .cargo/
 COPY protocol/Cargo.toml protocol/
 COPY node/supervision/Cargo.toml node/supervision/
 COPY node/guard/Cargo.toml node/guard/
