@@ -1,5 +1,6 @@
 //! Names the files that differ between two versions of a packed folder. The spec itself has only their checksums.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 
@@ -41,9 +42,9 @@ pub async fn changed(connection: &Connection, old: &TreeSpec, sources: &SpecSour
                 continue;
             }
             let pair = (&old.pieces, &new.pieces);
-            if !compared.contains_key(&pair) {
+            if let Entry::Vacant(place) = compared.entry(pair) {
                 let text = compare(connection, old, new, sources).await;
-                compared.insert(pair, text.unwrap_or_default());
+                place.insert(text.unwrap_or_default());
             }
             lines.entry(path.clone()).or_default().push_str(&compared[&pair]);
         }
