@@ -72,13 +72,15 @@ async def serve_async(handler: AsyncHandler, *, concurrency: int = 1, cancels: b
         del tasks[message]
         changed.set()
 
+    _forks.watch()
+    link = Link(concurrency, wake, cancel_soon if cancels else None)
+    next_check: asyncio.TimerHandle
+
     def check_signals() -> None:
         nonlocal next_check
         next_check = loop.call_later(CHECK_INTERVAL, check_signals)
 
-    _forks.watch()
-    link = Link(concurrency, wake, cancel_soon if cancels else None)
-    next_check = loop.call_later(CHECK_INTERVAL, check_signals)
+    check_signals()
     try:
         while tasks or not link.is_stopping:
             changed.clear()
