@@ -55,3 +55,14 @@ fn a_container_that_restarts_during_its_handover_must_wait_for_the_long_lease() 
         &["n4: the node replaces", "silent beyond its lease", "all is well"],
     );
 }
+
+#[test]
+fn a_node_that_was_cut_off_while_it_extended_its_lease_does_not_wait_for_that_lease() {
+    // A worker of the web pool survives on n1, so its old session is not over.
+    let trace =
+        simulate("--seeds 1 --parts web --seconds 1 --faults 0+1:handover:n1:1000 0@lease,10+2500:isolate:there");
+    assert_in_order(
+        &trace,
+        &["the handover is cancelled", "a session is granted", "all is well"],
+    );
+}

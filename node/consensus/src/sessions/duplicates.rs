@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use pando_protocol::handover::HANDOVER_LEASE;
 use pando_protocol::session::SessionRequest;
 use pando_supervision::cluster::Session;
 use tokio::time::Instant;
@@ -57,7 +58,12 @@ pub async fn of(
         .into_iter()
         .filter_map(|id| Some((*ages.get(&(request.node.clone(), id))?, id)))
         .min();
-    let lease_of = |id| lease_task.lease.max(node.sessions[&id].lease);
+    // A node that was cut off while it extended its lease for a handover has not got that lease, and need not wait for it.
+    let is_same_process = request.address == node.address && request.pid == node.pid;
+    let lease_of = |id| match node.sessions[&id].lease {
+        HANDOVER_LEASE if is_same_process => lease_task.lease,
+        stored => lease_task.lease.max(stored),
+    };
     let Some((_, id)) = renewed.filter(|(age, id)| *age < alive_within(lease_of(*id))) else {
         return if lists_other {
             Duplicate::Perhaps
