@@ -50,6 +50,9 @@ pub struct Damage {
     damaged: BTreeSet<usize>,
     /// For each machine, a time and the index that it must have recorded by then.
     owed: BTreeMap<usize, (u64, Option<u64>)>,
+    /// For each machine, the index that its node had applied when it started. That may come from a snapshot which is
+    /// ahead of the commit index in the log. The record describes only the log, so it need not name that index.
+    started_with: BTreeMap<usize, Option<u64>>,
 }
 
 impl Damage {
@@ -68,6 +71,13 @@ impl Damage {
 
     pub fn check(&mut self, machines: &[Machine]) {
         for (index, machine) in machines.iter().enumerate() {
+            match machine.control() {
+                Some(control) => {
+                    let applied = control.published.borrow().applied.map(|id| id.index);
+                    self.started_with.entry(index).or_insert(applied);
+                }
+                None => _ = self.started_with.remove(&index),
+            }
             let disk = shared().disks[index];
             let works = machine.is_active() && disk.takes_writes() && disk.sync_ms <= SLOWEST_SYNC_MS;
             let Some(control) = machine.control().filter(|_| works) else {
@@ -96,7 +106,8 @@ impl Damage {
                 );
             }
             let applied = control.published.borrow().applied.map(|id| id.index);
-            self.owed.insert(index, (now() + RECORDED_WITHIN_MS, applied));
+            let owed = applied.filter(|_| applied > self.started_with[&index]);
+            self.owed.insert(index, (now() + RECORDED_WITHIN_MS, owed));
         }
     }
 }
