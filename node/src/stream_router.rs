@@ -76,6 +76,10 @@ impl StreamHandlers {
             }
             Channel::Session | Channel::Lease | Channel::Mail => {
                 if let Some((control, keeper)) = self.sessions.clone() {
+                    // This is the first stream that a node opens after its start.
+                    if stream.channel == Channel::Lease {
+                        self.api.peers.note_contact(&stream.peer.name);
+                    }
                     Box::pin(sessions::serve(stream, control, keeper, self.stop.clone())).await;
                 }
             }

@@ -440,6 +440,7 @@ impl VoterLink {
         let mut failing_since = None;
         let mut warned = false;
         let mut failures = 0u32;
+        let mut contacts = self.peers.contacts(&self.name);
         while !queued.session.is_closed() {
             let begun = tokio::time::Instant::now();
             let mut opened = self
@@ -478,7 +479,8 @@ impl VoterLink {
             }
             let stood = begun.elapsed() > self.stretched(self.dial) * 2;
             pause = if stood { REDIAL } else { (pause * 2).min(LONGEST_REDIAL) };
-            tokio::time::sleep(self.stretched(pause / 2 + at_random(pause / 2))).await;
+            // A voter that makes contact is up, so the pause ends.
+            _ = tokio::time::timeout(self.stretched(pause / 2 + at_random(pause / 2)), contacts.next()).await;
             queued.forget();
         }
     }

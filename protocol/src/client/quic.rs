@@ -429,10 +429,10 @@ const INITIAL_WINDOW: u64 = 10 * LARGEST_PACKET as u64;
 /// The requested size of each socket buffer. The kernel's usual 208 KiB overflow during bursts of Raft appends.
 pub const BUFFER_ASKED: usize = 4 << 20;
 
-/// The shortest time between two stateless resets, which tell a peer that its connection no longer exists. It is short
-/// because a peer needs one reset for each of its connections. Frequent resets cannot amplify an attack, since each is
-/// smaller than the packet that it answers.
-const SHORTEST_BETWEEN_RESETS: Duration = Duration::from_millis(1);
+/// The shortest time between two stateless resets, which tell a peer that its connection no longer exists. It is zero
+/// because a peer tests all its connections at once, and needs one reset for each. Frequent resets cannot amplify an
+/// attack, since each is smaller than the packet that it answers.
+const SHORTEST_BETWEEN_RESETS: Duration = Duration::ZERO;
 /// The most streams that one peer may have open at once. The peer has to wait before it can open more.
 const MAX_STREAMS: u32 = 1024;
 /// The most incoming connections that may wait to be accepted. The node limits concurrent handshakes separately.

@@ -12,6 +12,8 @@
 //! A node may have moved. So a dial also tries the address that the node last advertised, and the one in `--voters`.
 //! Each dial ends with `id_exchange`, which refuses a node of another cluster.
 
+mod contacts;
+
 use std::collections::HashMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -32,6 +34,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::{debug, warn};
 
+use self::contacts::ContactSignals;
+pub use self::contacts::Contacts;
 use super::cluster_id_check::ConnectionEnds;
 use super::id_exchange::{self, Updates};
 use super::node_port::local_address;
@@ -59,6 +63,16 @@ pub enum Lane {
 }
 
 impl Lane {
+    const ALL: [Self; 7] = [
+        Self::Raft,
+        Self::Heartbeat,
+        Self::Session,
+        Self::Call,
+        Self::Bulk,
+        Self::Probe,
+        Self::Forwarded,
+    ];
+
     fn purpose(self) -> Purpose {
         match self {
             Self::Raft | Self::Forwarded => Purpose::Cluster,
@@ -84,6 +98,7 @@ struct ConnectionPool {
     /// The factor on the timeouts of new connections of [`Lane::Session`].
     stretch: watch::Sender<u32>,
     slots: Mutex<HashMap<(Lane, NodeName), Slot>>,
+    contacts: ContactSignals,
 }
 
 #[derive(Debug)]
@@ -129,6 +144,7 @@ impl Peers {
             tuning: tuning.clone(),
             stretch: watch::Sender::new(1),
             slots: Mutex::default(),
+            contacts: ContactSignals::default(),
         }))
     }
 
@@ -327,7 +343,18 @@ impl Peers {
 
     async fn dial(self, lane: Lane, name: NodeName, address: String, sender: watch::Sender<Option<Dialled>>) {
         let pool = &self.0;
-        let (dialled, id_updates) = match self.reach(lane, &name, &address).await {
+        let mut contacts = self.contacts(&name);
+        // QUIC repeats a first packet ever more rarely, so a second dial is quicker if the node has just started.
+        let after_contact = async {
+            contacts.next().await;
+            Box::pin(self.reach(lane, &name, &address)).await
+        };
+        let reached = tokio::select! {
+            biased;
+            reached = self.reach(lane, &name, &address) => reached,
+            Ok(reached) = after_contact => Ok(reached),
+        };
+        let (dialled, id_updates) = match reached {
             Ok((connection, id_updates)) => (Ok(connection), id_updates),
             Err(why) => (Err(why), None),
         };
