@@ -23,7 +23,7 @@ const PANELS: [(Row, &str); 10] = [
 const MARGIN: usize = 20;
 const PANEL_WIDTH: usize = 430;
 const LINE: usize = 22;
-const LABEL_WIDTH: f64 = 84.0;
+const LABEL_WIDTH: f64 = 96.0;
 const LONGEST_BAR: f64 = 230.0;
 const STYLE: &str = "text{font:13px system-ui,sans-serif;fill:#1f2328}.title{font-weight:600}.note{fill:#59636e}\
                      .pando{fill:#2da44e}.peer{fill:#afb8c1}path{stroke:#1f2328}";

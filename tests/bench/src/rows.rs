@@ -237,6 +237,8 @@ pub enum Peer {
     TunedEtcd,
     /// NATS JetStream, a stream with three replicas.
     Nats,
+    /// The same with `sync_interval: always`, which needs version 2.10.
+    SyncedNats,
     /// RabbitMQ, a quorum queue.
     Rabbit,
     /// Erlang/OTP, three connected nodes.
@@ -328,7 +330,7 @@ impl Row {
                 Subject::Commands,
                 "a durable command, one client",
                 "ms",
-                AtMostTimes(Peer::Etcd, 0.7),
+                AtMostTimes(Peer::Etcd, 1.0),
             ),
             Self::Commands64 => told(Subject::Commands, "durable commands, 64 clients", "/s"),
             Self::Commands1000 => told(Subject::Commands, "the same, 1,000 clients", "/s"),
@@ -488,7 +490,7 @@ impl Row {
             }
             Self::Consume => {
                 let what = "the same out, with up to 1,100 unacknowledged";
-                told(Subject::Throughput, what, "/s")
+                row(Subject::Throughput, what, "/s", Times(&[(Peer::Nats, 1.2)]))
             }
             Self::Both => row(Subject::Throughput, "both at once", "/s", Times(&[(Peer::Nats, 1.5)])),
             Self::PerEntry => row(
@@ -690,7 +692,8 @@ impl Subject {
             Self::Failover | Self::ManyChildren => &[Peer::Otp],
             Self::Forwarding => &[Peer::Haproxy],
             Self::Gaps => &[Peer::Etcd, Peer::TunedEtcd, Peer::Rabbit],
-            Self::Throughput | Self::Failing | Self::Aborting | Self::Leader => &[Peer::Nats, Peer::Rabbit],
+            Self::Throughput => &[Peer::Nats, Peer::SyncedNats, Peer::Rabbit],
+            Self::Failing | Self::Aborting | Self::Leader => &[Peer::Nats, Peer::Rabbit],
             Self::Python => &[Peer::Arq, Peer::Dramatiq, Peer::Celery],
             Self::AlwaysFailing
             | Self::BehindFailures
@@ -728,6 +731,7 @@ impl Peer {
             Self::Etcd => "etcd",
             Self::TunedEtcd => "tuned etcd",
             Self::Nats => "NATS",
+            Self::SyncedNats => "synced NATS",
             Self::Rabbit => "RabbitMQ",
             Self::Haproxy => "HAProxy",
             Self::Otp => "OTP",

@@ -33,7 +33,7 @@ impl Daemons {
     pub fn start(peer: Peer) -> Result<Self, String> {
         let (daemon, packages, client) = match peer {
             Peer::Etcd | Peer::TunedEtcd => ("etcd", "etcd-server", "etcd"),
-            Peer::Nats => ("nats-server", "nats-server", "nats"),
+            Peer::Nats | Peer::SyncedNats => ("nats-server", "nats-server", "nats"),
             Peer::Rabbit => ("rabbitmq-server", "rabbitmq-server", "rabbit"),
             Peer::Floor
             | Peer::Runsv
@@ -52,6 +52,7 @@ impl Daemons {
         let home = Home::new()?;
         let members = match peer {
             Peer::Nats => members::nats(&home, &program),
+            Peer::SyncedNats => members::synced_nats(&home, &program)?,
             Peer::Rabbit => members::rabbit(&home, &program),
             Peer::TunedEtcd => members::etcd(&home, &program, &members::SHORTEST_ELECTION),
             _ => members::etcd(&home, &program, &[]),

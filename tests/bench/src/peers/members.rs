@@ -80,6 +80,23 @@ pub fn nats(home: &Home, program: &Path) -> [Member; 3] {
     })
 }
 
+/// NATS JetStream with a sync after each write.
+///
+/// # Errors
+/// The installed version cannot do that.
+pub fn synced_nats(home: &Home, program: &Path) -> Result<[Member; 3], String> {
+    const FILE: &str = "synced.conf";
+    fs::write(home.path().join(FILE), "jetstream { sync_interval: always }\n")
+        .map_err(|error| format!("cannot write {FILE}: {error}"))?;
+    home.output(home.command(program).args(["-t", "--config", FILE]))
+        .map_err(|why| format!("it needs nats-server 2.10 or newer: {why}"))?;
+    let mut members = nats(home, program);
+    for member in &mut members {
+        member.command.args(["--config", FILE]);
+    }
+    Ok(members)
+}
+
 /// RabbitMQ.
 pub fn rabbit(home: &Home, program: &Path) -> [Member; 3] {
     // Beside the script that Debian puts before it, which would change the user.
