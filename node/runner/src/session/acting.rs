@@ -80,19 +80,7 @@ impl<P: Processes> Runner<P> {
         let asked_for: BTreeSet<Incarnation> = desired.end.iter().map(|ending| ending.incarnation).collect();
         for action in actions {
             match action {
-                Action::Start(wanted) => {
-                    // A run that can outlive the lease may start only once the cluster knows that the node uses this
-                    // session. Otherwise the cluster could assume that it never started, and start a second copy. Any
-                    // report under the session tells the cluster, so send an empty one if there was none yet.
-                    if wanted.spec.on_disconnect.delays_replacement() && !session.outbox.has_observed() {
-                        let begun = Observation::Kept {
-                            sessions: Vec::new(),
-                            runs: Vec::new(),
-                        };
-                        session.observe(&self.voters, now, begun);
-                    }
-                    session.runs.schedule_start(wanted, Instant::now());
-                }
+                Action::Start(wanted) => session.runs.schedule_start(wanted, Instant::now()),
                 Action::Stop(ending) => {
                     if let Some(spec) = session.runs.spec_for_stop(&ending) {
                         self.processes.order(ChildOrder::Adapt(ending.incarnation, spec));
@@ -138,6 +126,17 @@ impl<P: Processes> Runner<P> {
         // nothing before the session is recorded on disk.
         if session.leaving.is_some() || !self.record.is_saved() {
             return;
+        }
+        // A run that can outlive the lease may start only once the cluster knows that the node uses this session.
+        // Otherwise the cluster could assume that it never started, and start a second copy. Any report under the
+        // session tells the cluster, so send an empty one if there was none yet. The record comes first, because a node
+        // can prove the end only of a session that it finds there.
+        if !session.outbox.has_observed() && session.runs.any_needs_known_session() {
+            let begun = Observation::Kept {
+                sessions: Vec::new(),
+                runs: Vec::new(),
+            };
+            session.observe(&self.voters, self.processes.now(), begun);
         }
         for Wanted {
             path,

@@ -31,7 +31,8 @@ impl<P: Processes> Runner<P> {
                 session.lease.advise(advised);
             }
             session.lease.set_alone(self.voters.is_this_node_alone());
-            let may_report = self.rules >= STORED_LEASES.since && session.leaving.is_none();
+            // After its first report, the session ends only on proof. A restarted node takes that from the record.
+            let may_report = self.rules >= STORED_LEASES.since && self.record.is_saved() && session.leaving.is_none();
             if let Some(lease) = session.lease.due_report()
                 && may_report
             {

@@ -232,6 +232,14 @@ impl SessionRuns {
         changed
     }
 
+    /// Whether a waiting run may start only once the Raft log shows that this node uses its session.
+    pub fn any_needs_known_session(&self) -> bool {
+        self.delayed
+            .iter()
+            .filter_map(|number| self.runs.get(number))
+            .any(|held| held.start.is_some() && held.needs_known_session())
+    }
+
     /// When the next start is due. `is_session_known` says whether the Raft log shows that this node uses its session.
     /// Until it does, runs with `on_disconnect = "keep"` or `stop_after` may not start, and are left out.
     pub fn next_start(&self, is_session_known: bool) -> Option<Instant> {

@@ -148,7 +148,7 @@ struct World {
     running: Option<tokio::task::JoinHandle<Result<(), RunnerError>>>,
     /// Whether beats are answered.
     answers: bool,
-    _folder: TempDir,
+    folder: TempDir,
 }
 
 fn simulate(guard: Guard, test: impl AsyncFnOnce(&mut World)) {
@@ -209,7 +209,7 @@ fn simulate_with_beat(beat: Duration, guard: Guard, test: impl AsyncFnOnce(&mut 
             stop,
             running,
             answers,
-            _folder: folder,
+            folder,
         })
         .await;
     });

@@ -58,11 +58,12 @@ impl Transition<'_> {
     }
 }
 
-/// The expired sessions that a node has reported as unproven.
+/// The sessions of a node that have expired, but have not ended. The node need not have reported them, because its
+/// disk may have hung while they lasted.
 pub(super) fn unproven_sessions(node: &Node) -> Vec<SessionId> {
     node.sessions
         .iter()
-        .filter(|(_, session)| session.silent && session.surroundings.is_some())
+        .filter(|(_, session)| session.silent)
         .map(|(id, _)| *id)
         .collect()
 }

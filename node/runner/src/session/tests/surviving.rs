@@ -29,6 +29,18 @@ impl World {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "a test reads the record")]
+fn a_session_is_on_disk_before_the_cluster_learns_that_it_was_begun() {
+    simulate(Guard::Works, async |world| {
+        world.grant(FIRST).await;
+        world.desire(FIRST, 5, vec![surviving(1)], vec![]).await;
+        world.observed().await;
+        let record = std::fs::read_to_string(world.folder.path().join("sessions")).unwrap();
+        assert!(record.starts_with("1 "), "{record}");
+    });
+}
+
+#[test]
 fn the_next_session_adopts_a_surviving_run_once_the_other_runs_are_gone() {
     simulate(Guard::Works, async |world| {
         world.survive_one_session().await;
