@@ -33,7 +33,7 @@ impl Installation {
         .await
     }
 
-    async fn with_options(options: Options) -> (Self, Cluster) {
+    pub async fn with_options(options: Options) -> (Self, Cluster) {
         let installation = Self(tempfile::tempdir().unwrap());
         let first = options
             .program

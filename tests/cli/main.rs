@@ -38,6 +38,7 @@ mod results;
 mod roles;
 mod service_clients;
 mod setup;
+mod site_upgrade;
 mod task_streams;
 mod teams;
 mod top;

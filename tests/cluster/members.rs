@@ -314,17 +314,20 @@ async fn a_voter_that_lost_its_data_is_replaced_also_where_it_kept_a_child_and_t
     let words = done(&cluster, "explain /t/a");
     let expected = format!("{lost} is back but cannot prove its end, and nothing is started in its place");
     assert!(words.contains(&expected), "{words}");
-    let advice = format!("are gone, run `pando node remove {lost} --dead`");
+    let advice = format!("stop {lost}, run `pando node remove {lost} --dead`, and start {lost} again");
     assert!(words.contains(&advice), "{words}");
-
-    done(&cluster, &format!("node remove {lost} --dead"));
-    let after = cluster.runs_anew("/t/a", &before).await;
-    assert_eq!(after.restarts, 0, "nobody pays for it");
     refused(
         &cluster,
         &format!("node remove {lost} --dead"),
         "stop its process first",
     );
+
+    cluster.node(&lost).terminate();
+    cluster.node(&lost).wait_for_end();
+    done(&cluster, &format!("node remove {lost} --dead"));
+    let after = cluster.runs_anew("/t/a", &before).await;
+    assert_eq!(after.restarts, 0, "nobody pays for it");
+    cluster.node(&lost).start();
     cluster.all_up().await;
     assert_eq!(cluster.row("/t/a").await.incarnation, after.incarnation);
 }

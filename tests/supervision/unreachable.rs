@@ -138,14 +138,9 @@ fn what_a_node_kept_that_lost_its_data_waits_for_an_operator_and_holds_no_lease(
     assert!(explained.now.ends_with(expected), "{}", explained.now);
     let waiting = world.row("/t/a").waiting.expect("it waits");
     assert!(
-        waiting.contains("are gone, run `pando node remove n1 --dead`"),
+        waiting.contains("stop n1, run `pando node remove n1 --dead`, and start n1 again"),
         "{waiting}"
     );
-    let write = world.sim.write(1_000, Change::RemoveDeadNode(node("n1")));
-    world.sim.remove_dead(&node("n1"), write).unwrap().outcome.unwrap();
-    world.settle();
-    assert!(world.run("/t/a").expect("it runs").incarnation > before.incarnation);
-    assert_eq!(state_of(&world, "n1"), NodeState::Up);
 }
 
 #[test]

@@ -449,10 +449,6 @@ pub const FULL_MAILBOX_EXCEPTIONS: RuleChange = RuleChange(RULES_8);
 /// Before, it stayed unreachable unless the node could prove that all its processes were gone.
 pub const RESTART_IN_SAME_FOLDER: RuleChange = RuleChange(RULES_9);
 
-/// `node remove --dead` ends the expired sessions of a node that is up, and keeps the node.
-/// Before, it was refused until the node had stopped, which the only voter cannot do.
-pub const END_RUNS_OF_RETURNED_NODE: RuleChange = RuleChange(RULES_9);
-
 /// A child with `place.stay` that returns to its path returns to its folder, and a change names the data that it leaves.
 /// Before, the record of the folder ended with the child.
 pub const REMEMBER_FOLDERS: RuleChange = RuleChange(RULES_9);

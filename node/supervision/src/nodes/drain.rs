@@ -16,7 +16,7 @@ use crate::state::cluster::{Cluster, Node, Process, ProcessPhase, Run, RunPlan, 
 use crate::state::queries::{is_held_or_removed, is_startable, is_to_run, runs_on};
 use crate::state::text::quantity;
 use crate::state::transition::Transition;
-use crate::versions::{END_RUNS_OF_RETURNED_NODE, PINNED_CHILDREN_STAY};
+use crate::versions::PINNED_CHILDREN_STAY;
 
 impl Transition<'_> {
     /// Marks a node as drained, so that it gets no more work and its children move away. Returns the children whose
@@ -156,7 +156,7 @@ impl Transition<'_> {
     pub fn remove_dead_node(&mut self, name: &NodeName) -> Result<Vec<Difference>, Rejection> {
         let known = known_node(&self.cluster, name)?;
         let unproven = unproven_sessions(known);
-        if self.cluster.follows(END_RUNS_OF_RETURNED_NODE) && known.current.is_some() && !unproven.is_empty() {
+        if known.current.is_some() && !unproven.is_empty() {
             return Ok(self.end_unproven(name, &unproven));
         }
         if known.leases() > 0 {

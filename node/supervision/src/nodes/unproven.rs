@@ -58,12 +58,11 @@ impl Transition<'_> {
     }
 }
 
-/// The sessions of a node that have expired, but have not ended. The node need not have reported them, because its
-/// disk may have hung while they lasted.
+/// The expired sessions that a node has reported as unproven.
 pub(super) fn unproven_sessions(node: &Node) -> Vec<SessionId> {
     node.sessions
         .iter()
-        .filter(|(_, session)| session.silent)
+        .filter(|(_, session)| session.silent && session.surroundings.is_some())
         .map(|(id, _)| *id)
         .collect()
 }

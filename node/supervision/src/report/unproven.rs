@@ -3,7 +3,6 @@
 use pando_protocol::session::Surroundings;
 
 use crate::state::cluster::{Cluster, Run};
-use crate::versions::END_RUNS_OF_RETURNED_NODE;
 
 /// Why a node that is back cannot prove the end of a run, and what an operator can do.
 #[derive(Debug)]
@@ -21,25 +20,23 @@ pub fn missing_proof(cluster: &Cluster, run: &Run) -> Option<MissingProof> {
         return None;
     }
     let command = format!("`pando node remove {node} --dead`");
-    let how = match cluster.session(node, run.session)?.surroundings {
-        None => "without a record of this run",
-        Some(Surroundings::SameFolder) => {
+    let Some(surroundings) = cluster.session(node, run.session)?.surroundings else {
+        return Some(MissingProof {
+            cause: format!("{node} came back without a record of this run"),
+            advice: format!("if you know that the process is gone, stop {node}, run {command}, and start {node} again"),
+        });
+    };
+    let how = match surroundings {
+        Surroundings::SameFolder => {
             "in a new container or without a machine id, which frees only a child with place.stay"
         }
-        Some(Surroundings::OtherLock) => {
-            "with a copy of its data folder or a new guard.lock, so the original may still run"
-        }
-        Some(Surroundings::OtherMachine) => "with another /etc/machine-id, so the original machine may still run",
-        Some(Surroundings::OtherUser) => "as another user, so it may not see its earlier processes",
-        Some(_) => "without proof that its earlier processes are gone",
-    };
-    let advice = if cluster.follows(END_RUNS_OF_RETURNED_NODE) {
-        format!("if you know that the earlier processes of {node} are gone, run {command}")
-    } else {
-        format!("if you know that the process is gone, stop {node}, run {command}, and start {node} again")
+        Surroundings::OtherLock => "with a copy of its data folder or a new guard.lock, so the original may still run",
+        Surroundings::OtherMachine => "with another /etc/machine-id, so the original machine may still run",
+        Surroundings::OtherUser => "as another user, so it may not see its earlier processes",
+        _ => "without proof that its earlier processes are gone",
     };
     Some(MissingProof {
         cause: format!("{node} came back {how}"),
-        advice,
+        advice: format!("if you know that the earlier processes of {node} are gone, run {command}"),
     })
 }

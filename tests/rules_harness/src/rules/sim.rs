@@ -280,21 +280,8 @@ impl Sim {
                 .into_iter()
                 .for_each(|runner| runner.die(&mut self.copies));
             self.end_ghost_processes(node);
-        } else if self.is_back_with_expired_session(node) {
-            if let Some(runner) = self.runners.get_mut(node).filter(|runner| !runner.former.is_empty()) {
-                runner.die(&mut self.copies);
-            }
-            self.end_ghost_processes(node);
         }
         self.step(Command::Write(write))
-    }
-
-    fn is_back_with_expired_session(&self, node: &NodeName) -> bool {
-        let Some(known) = self.cluster.nodes.get(node) else {
-            return false;
-        };
-        let has_expired = known.sessions.values().any(|session| session.silent);
-        self.cluster.head.rules >= 9 && known.current.is_some() && has_expired
     }
 
     /// The machines on which older processes of a node ran are gone.
