@@ -2,7 +2,7 @@
 
 use pando_protocol::ids::{NodeName, SessionId};
 use pando_protocol::message::Change;
-use pando_protocol::session::{Observation, Surroundings};
+use pando_protocol::session::{NodeRole, Observation, Surroundings};
 use pando_protocol::spec::OnDisconnect;
 use pando_rules_harness::invariants;
 use pando_rules_harness::rules::load::Load;
@@ -54,9 +54,14 @@ impl Restarted {
     }
 
     fn join(&mut self) {
-        let Command::GrantSession(request) = self.load.join("n1", 10) else {
+        self.join_as("n1", NodeRole::Agent);
+    }
+
+    fn join_as(&mut self, name: &str, role: NodeRole) {
+        let Command::GrantSession(mut request) = self.load.join(name, 10) else {
             unreachable!()
         };
+        request.role = role;
         self.step(Command::GrantKnownSession {
             request,
             rules: RULES,
@@ -119,6 +124,22 @@ fn neither_the_same_folder_nor_an_operator_ends_a_run_before_its_lease() {
     assert_eq!(node.replaced(), [false, false]);
     node.expire();
     assert_eq!(node.replaced(), [true, false]);
+}
+
+#[test]
+fn only_the_only_voter_need_not_stop_to_end_runs_of_which_it_has_no_record() {
+    for has_second_voter in [false, true] {
+        let mut node = Restarted::new();
+        node.join_as("n1", NodeRole::Voter);
+        if has_second_voter {
+            node.join_as("n2", NodeRole::Voter);
+        }
+        node.expire();
+        let missing = report::missing_proof(&node.load.cluster, node.load.run("/t/db")).unwrap();
+        assert_eq!(missing.advice.contains("stop n1"), has_second_voter, "{missing:?}");
+        assert_eq!(node.load.attempt(node.removal()).is_err(), has_second_voter);
+        assert_eq!(node.replaced(), [!has_second_voter; 2]);
+    }
 }
 
 #[test]

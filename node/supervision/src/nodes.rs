@@ -16,5 +16,5 @@ pub mod sessions;
 mod shutdown;
 mod stop_after;
 mod suspects;
-mod unproven;
+pub(crate) mod unproven;
 pub(crate) mod unreachable;

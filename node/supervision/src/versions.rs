@@ -449,6 +449,10 @@ pub const FULL_MAILBOX_EXCEPTIONS: RuleChange = RuleChange(RULES_8);
 /// Before, it stayed unreachable unless the node could prove that all its processes were gone.
 pub const RESTART_IN_SAME_FOLDER: RuleChange = RuleChange(RULES_9);
 
+/// `node remove --dead` ends the expired sessions of the only voter while it is up, even if it has no record of them.
+/// Before, it was refused until the node had stopped, and nobody could answer then.
+pub const END_RUNS_OF_ONLY_VOTER: RuleChange = RuleChange(RULES_9);
+
 /// A child with `place.stay` that returns to its path returns to its folder, and a change names the data that it leaves.
 /// Before, the record of the folder ended with the child.
 pub const REMEMBER_FOLDERS: RuleChange = RuleChange(RULES_9);

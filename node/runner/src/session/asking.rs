@@ -300,6 +300,7 @@ impl<P: Processes> Runner<P> {
             source,
         })?;
         self.report_adoption();
+        self.adapt_lease();
         Ok(())
     }
 

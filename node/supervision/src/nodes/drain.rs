@@ -155,7 +155,7 @@ impl Transition<'_> {
     /// nobody could remove while it is stopped. The result lists the children only in this case.
     pub fn remove_dead_node(&mut self, name: &NodeName) -> Result<Vec<Difference>, Rejection> {
         let known = known_node(&self.cluster, name)?;
-        let unproven = unproven_sessions(known);
+        let unproven = unproven_sessions(&self.cluster, name, known);
         if known.current.is_some() && !unproven.is_empty() {
             return Ok(self.end_unproven(name, &unproven));
         }

@@ -7,13 +7,13 @@
 
 use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::message::{Difference, DifferenceKind};
-use pando_protocol::session::Surroundings;
+use pando_protocol::session::{NodeRole, Surroundings};
 
 use crate::placement::start_rate_limit::{StartPace, start_delays};
 use crate::state::cluster::{Cluster, Node};
 use crate::state::run_end::RunEnd;
 use crate::state::transition::Transition;
-use crate::versions::RESTART_IN_SAME_FOLDER;
+use crate::versions::{END_RUNS_OF_ONLY_VOTER, RESTART_IN_SAME_FOLDER};
 
 impl Transition<'_> {
     /// Records what a node reports under the session `id` about its earlier sessions.
@@ -58,13 +58,22 @@ impl Transition<'_> {
     }
 }
 
-/// The expired sessions that a node has reported as unproven.
-pub(super) fn unproven_sessions(node: &Node) -> Vec<SessionId> {
+/// The expired sessions that an operator may end while their node is up. The node must have reported them as unproven,
+/// because its present process may otherwise still have their runs.
+pub(super) fn unproven_sessions(cluster: &Cluster, name: &NodeName, node: &Node) -> Vec<SessionId> {
+    let needs_no_report = may_end_unreported_runs(cluster, name);
     node.sessions
         .iter()
-        .filter(|(_, session)| session.silent && session.surroundings.is_some())
+        .filter(|(_, session)| session.silent && (needs_no_report || session.surroundings.is_some()))
         .map(|(id, _)| *id)
         .collect()
+}
+
+/// Whether an operator may end runs of which this node has no record, while it is up. That holds only for the only
+/// voter, because any other node can be stopped for it.
+pub(crate) fn may_end_unreported_runs(cluster: &Cluster, name: &NodeName) -> bool {
+    let voters = cluster.nodes.iter().filter(|(_, node)| node.role == NodeRole::Voter);
+    cluster.follows(END_RUNS_OF_ONLY_VOTER) && voters.map(|(voter, _)| voter).eq([name])
 }
 
 /// Whether a kept run stays with a folder that a newer process of its node has locked.

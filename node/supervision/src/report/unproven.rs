@@ -2,6 +2,7 @@
 
 use pando_protocol::session::Surroundings;
 
+use crate::nodes::unproven::may_end_unreported_runs;
 use crate::state::cluster::{Cluster, Run};
 
 /// Why a node that is back cannot prove the end of a run, and what an operator can do.
@@ -21,9 +22,14 @@ pub fn missing_proof(cluster: &Cluster, run: &Run) -> Option<MissingProof> {
     }
     let command = format!("`pando node remove {node} --dead`");
     let Some(surroundings) = cluster.session(node, run.session)?.surroundings else {
+        let steps = if may_end_unreported_runs(cluster, node) {
+            format!("run {command}")
+        } else {
+            format!("stop {node}, run {command}, and start {node} again")
+        };
         return Some(MissingProof {
             cause: format!("{node} came back without a record of this run"),
-            advice: format!("if you know that the process is gone, stop {node}, run {command}, and start {node} again"),
+            advice: format!("if you know that the process is gone, {steps}"),
         });
     };
     let how = match surroundings {
