@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use pando_node_host::disk::Disk;
 use pando_node_host::peer::{PeerAnswer, PeerCall, Trial};
@@ -24,20 +24,30 @@ use crate::troubles::Troubles;
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// A successor must be this many times as fast.
 const ADVANTAGE: u32 = 3;
-/// A trial sends at most this much to each voter, so that it does not fill a thin link.
+/// One message of a trial has at most this size, so that it does not fill a thin link.
 const MOST_BYTES: usize = 64 << 10;
 /// A voter that needs longer for its trial is no successor.
 const LONGEST_TRIAL: Duration = Duration::from_secs(1);
 /// A leader that needs no longer for its trial stays, however fast another voter is.
 const FAST_ENOUGH: Duration = Duration::from_millis(50);
-/// The leader must lose this many attempts in a row, because any busy machine loses one now and then.
-const OWN_ATTEMPTS: usize = 3;
+/// The leader must lose several attempts in a row, because any busy machine loses one now and then.
+const OF_LEADER: Effort = Effort { attempts: 3, copies: 1 };
+/// A successor sends more, because its idle link would otherwise beat a busy link of the same speed. A shaped link lets
+/// its first bytes through at once, and a leader has one more voter to serve.
+const OF_SUCCESSOR: Effort = Effort { attempts: 1, copies: 4 };
 /// The time for a connection, and for the answer of a disk.
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 /// The work of leading may slow down whoever leads. So after each handover, a node waits four times as long before its next.
 const FIRST_REST: Duration = Duration::from_secs(5);
 /// After twice this time without a handover, the rests begin again with the first.
 const LONGEST_REST: Duration = Duration::from_secs(3_600);
+
+/// How often a voter may try its trial, and how many messages it sends to each other voter in one attempt.
+#[derive(Clone, Copy)]
+struct Effort {
+    attempts: usize,
+    copies: usize,
+}
 
 /// Runs on each voter, and never returns.
 pub async fn watch(control: Control, peers: Peers, troubles: Troubles) {
@@ -81,7 +91,7 @@ pub fn answer<'a>(trial: &'a Trial, peers: &'a Peers, disk: &'a Disk) -> BoxFutu
     Box::pin(async move {
         // The voters are those of the trial, this one and the leader, whose vote must not be needed.
         let voters = trial.others.len() + 2;
-        let (took, can_write) = tokio::join!(run(trial, voters, peers, 1), disk.can_write());
+        let (took, can_write) = tokio::join!(run(trial, voters, peers, OF_SUCCESSOR), disk.can_write());
         took.filter(|_| can_write)
     })
 }
@@ -124,7 +134,7 @@ async fn faster_voter(control: &Control, peers: &Peers, cost: EntryCost) -> Opti
         // A voter of release 0.8 or earlier does not answer.
         if let Ok(PeerAnswer::Trial(Some(took))) = peers.ask(name, address, &call, limit + ANSWER_LIMIT * 2).await {
             let own = trial_of(&control.own, FAST_ENOUGH.max(took.min(limit) * ADVANTAGE));
-            if run(&own, voters.len() + 1, peers, OWN_ATTEMPTS).await.is_none() {
+            if run(&own, voters.len() + 1, peers, OF_LEADER).await.is_none() {
                 return Some(name.clone());
             }
         }
@@ -133,10 +143,10 @@ async fn faster_voter(control: &Control, peers: &Peers, cost: EntryCost) -> Opti
 }
 
 /// The time in which this node sends the bytes to a majority of the `voters` that can write, if that is within the limit.
-async fn run(trial: &Trial, voters: usize, peers: &Peers, attempts: usize) -> Option<Duration> {
+async fn run(trial: &Trial, voters: usize, peers: &Peers, effort: Effort) -> Option<Duration> {
     let mut sending = FuturesUnordered::new();
     for (name, address) in &trial.others {
-        sending.push(send(trial, peers, name, address, attempts));
+        sending.push(send(trial, peers, name, address, effort));
     }
     let mut times = Vec::new();
     while times.len() < voters / 2 {
@@ -146,18 +156,20 @@ async fn run(trial: &Trial, voters: usize, peers: &Peers, attempts: usize) -> Op
 }
 
 /// The same for one voter.
-async fn send(trial: &Trial, peers: &Peers, name: &NodeName, address: &str, attempts: usize) -> Option<Duration> {
+async fn send(trial: &Trial, peers: &Peers, name: &NodeName, address: &str, effort: Effort) -> Option<Duration> {
     let padding = |bytes: usize| PeerCall::Padding(vec![0; bytes.min(MOST_BYTES)].into());
     // The time for the connection does not count.
     peers.ask(name, address, &padding(0), ANSWER_LIMIT).await.ok()?;
     let call = padding(trial.bytes as usize);
     let limit = trial.limit.min(LONGEST_TRIAL * ADVANTAGE);
-    for _ in 0..attempts {
+    for _ in 0..effort.attempts {
         let began = Instant::now();
-        let answer = timeout(limit, peers.ask(name, address, &call, limit)).await;
+        let copies = (0..effort.copies).map(|_| peers.ask(name, address, &call, limit));
+        let answers = timeout(limit, join_all(copies)).await;
         let took = began.elapsed();
-        // A starved node may find the answer before it notices the timeout.
-        if matches!(answer, Ok(Ok(PeerAnswer::Noted))) && took <= limit {
+        let have_arrived = answers.is_ok_and(|all| all.iter().all(|answer| matches!(answer, Ok(PeerAnswer::Noted))));
+        // A starved node may find the answers before it notices the timeout.
+        if have_arrived && took <= limit {
             let disk = peers.ask(name, address, &PeerCall::CanWrite, ANSWER_LIMIT).await;
             return matches!(disk, Ok(PeerAnswer::CanWrite(true))).then_some(took);
         }
