@@ -177,6 +177,14 @@ impl Machine {
         self.node.as_ref()?.control.get()
     }
 
+    /// Whether its voter reports that it has refused a second process of some node.
+    pub fn reports_twin(&self) -> bool {
+        let Some((node, control)) = self.node.as_ref().zip(self.control()) else {
+            return false;
+        };
+        node.process.on_its_clock(|| !control.twins.recent().is_empty())
+    }
+
     /// Whether its node has a vote. A wiped machine has lost it, even if no leader has noticed that yet.
     pub fn votes(&self) -> bool {
         self.control()

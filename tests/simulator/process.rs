@@ -14,6 +14,12 @@ pub struct Process {
 }
 
 impl Process {
+    /// Runs code that reads the clock of this process. Anywhere else, it would get the real time.
+    pub fn on_its_clock<T>(&self, look: impl FnOnce() -> T) -> T {
+        let _entered = self.runtime.enter();
+        look()
+    }
+
     pub fn new() -> Self {
         let runtime = Builder::new_current_thread()
             .enable_all()

@@ -107,12 +107,7 @@ impl World {
             }
             self.step(false);
         }
-        let is_shown = self
-            .machines
-            .iter()
-            .filter_map(Machine::control)
-            .any(|voter| !voter.twins.recent().is_empty());
-        if !is_shown {
+        if !self.machines.iter().any(Machine::reports_twin) {
             violate("a twin stops voting", "no voter reports the twin".into());
         }
     }
