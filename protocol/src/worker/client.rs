@@ -37,8 +37,6 @@ pub const SOCKET_VARIABLE: &str = "PANDO_SOCKET";
 const READ_BYTES: usize = 64 << 10;
 /// Outgoing lines are buffered until a flush, or until they have this many bytes.
 const WRITE_BYTES: usize = 64 << 10;
-/// The most bytes in one read between two messages. Such a read usually finds nothing, so its buffer is small.
-const CATCH_UP_BYTES: usize = 8 << 10;
 /// The error of a handler that was dropped.
 const HUNG: &str = "it made no progress within the handling_timeout, and was cancelled: raise mailbox.handling_timeout, \
                     or call progress() more often";
@@ -107,6 +105,8 @@ pub struct Worker {
     stream: UnixStream,
     /// The same socket, for reads that bypass the runtime. The runtime notices no new lines while handlers compute.
     direct: std::os::unix::net::UnixStream,
+    /// The buffer of all reads from the socket.
+    input: Box<[u8]>,
     lines: Lines,
     waiting: VecDeque<Delivery>,
     /// The messages that are started but not finished, by id. The node accepts progress reports only for these.
@@ -164,6 +164,7 @@ impl Worker {
         Ok(Self {
             stream,
             direct,
+            input: vec![0; READ_BYTES].into(),
             lines: Lines::of(MAX_LINE_TO_WORKER),
             waiting: VecDeque::new(),
             in_progress: HashMap::new(),
@@ -324,7 +325,7 @@ impl Worker {
                 }
                 Some(id) = self.progress.1.recv() => self.send_progress(id),
                 () = received(&mut terminated), if !self.is_over => self.stop_and_return_waiting(),
-                read = read(&self.stream, &mut self.lines), if !self.is_closed => self.handle_read(read)?,
+                read = read(&self.stream, &mut self.input), if !self.is_closed => self.handle_read(read)?,
             }
         }
     }
@@ -342,7 +343,7 @@ impl Worker {
             if self.is_over {
                 return Ok(None);
             }
-            let read = read(&self.stream, &mut self.lines).await;
+            let read = read(&self.stream, &mut self.input).await;
             self.handle_read(read)?;
         }
     }
@@ -547,14 +548,10 @@ impl Worker {
     /// Handles the lines that have arrived, without waiting. One of them may withdraw the next message.
     fn catch_up(&mut self) -> Result<(), WorkerError> {
         while !self.waiting.is_empty() {
-            let mut bytes = [0; CATCH_UP_BYTES];
-            let read = self.direct.read(&mut bytes);
-            match &read {
-                Ok(count) => self.lines.push(&bytes[..*count]),
+            match self.direct.read(&mut self.input) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                Err(_) => {}
+                read => self.handle_read(read)?,
             }
-            self.handle_read(read)?;
         }
         Ok(())
     }
@@ -573,7 +570,7 @@ impl Worker {
                 self.waiting.clear();
                 return Ok(());
             }
-            Ok(_) => {}
+            Ok(count) => self.lines.push(&self.input[..count]),
         }
         while let Some(line) = self.lines.next_line() {
             let Line::Whole(line) = line else {
@@ -627,17 +624,12 @@ where
 }
 
 /// Reads once, and returns 0 at the end of the stream. This is cancel-safe.
-async fn read(stream: &UnixStream, lines: &mut Lines) -> io::Result<usize> {
+async fn read(stream: &UnixStream, bytes: &mut [u8]) -> io::Result<usize> {
     loop {
         stream.readable().await?;
-        let mut bytes = [0; READ_BYTES];
-        match stream.try_read(&mut bytes) {
-            Ok(count) => {
-                lines.push(&bytes[..count]);
-                return Ok(count);
-            }
+        match stream.try_read(bytes) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            Err(error) => return Err(error),
+            read => return read,
         }
     }
 }

@@ -63,7 +63,7 @@ impl Lines {
     /// The next line that is not blank. Returns `None` if more input is needed.
     pub fn next_line(&mut self) -> Option<Line<'_>> {
         loop {
-            let Some(length) = self.bytes[self.scanned..].iter().position(|byte| *byte == b'\n') else {
+            let Some(length) = memchr::memchr(b'\n', &self.bytes[self.scanned..]) else {
                 return self.unfinished().then_some(Line::TooLong);
             };
             let from = self.from;

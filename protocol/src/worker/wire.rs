@@ -260,9 +260,9 @@ impl ToWorker {
         match kind.as_deref() {
             Some("message") => {
                 let payload = bytes("payload", payload, payload_base64, MAX_LINE_TO_WORKER)?;
-                let attempt = attempt.ok_or(missing("attempt"))?;
-                let life = life.ok_or(missing("life"))?;
-                let id = id.ok_or(missing("id"))?;
+                let attempt = attempt.ok_or_else(|| missing("attempt"))?;
+                let life = life.ok_or_else(|| missing("life"))?;
+                let id = id.ok_or_else(|| missing("id"))?;
                 let payload = payload.unwrap_or_default();
                 let headers = headers.unwrap_or_default();
                 Ok(Self::Message(Message {
@@ -274,10 +274,10 @@ impl ToWorker {
                 }))
             }
             Some("cancel") => Ok(Self::Cancel {
-                id: id.ok_or(missing("id"))?,
+                id: id.ok_or_else(|| missing("id"))?,
             }),
             Some("withdraw") => Ok(Self::Withdraw {
-                id: id.ok_or(missing("id"))?,
+                id: id.ok_or_else(|| missing("id"))?,
             }),
             Some("stop") => Ok(Self::Stop),
             Some("error") => Ok(Self::Error {
@@ -360,10 +360,10 @@ impl FromWorker {
                 concurrency,
             }),
             Some("started") => Ok(Self::Started {
-                id: id.ok_or(missing("id"))?,
+                id: id.ok_or_else(|| missing("id"))?,
             }),
             Some("progress") => Ok(Self::Progress {
-                id: id.ok_or(missing("id"))?,
+                id: id.ok_or_else(|| missing("id"))?,
             }),
             Some("done") => {
                 let mut ids = some(id, ids)?;
@@ -392,7 +392,7 @@ impl FromWorker {
                 )
             }
             Some("failed") => {
-                let id = id.ok_or(missing("id"))?;
+                let id = id.ok_or_else(|| missing("id"))?;
                 let error = error_text(error);
                 Ok(match effects::field("retry", retry) {
                     Ok(Some(false)) => Self::Failed {
