@@ -69,9 +69,6 @@ const REDIAL: Duration = Duration::from_millis(100);
 /// value, which is less than half of the default lease.
 const LONGEST_REDIAL: Duration = Duration::from_millis(800);
 
-/// If a voter cannot be reached directly, the node looks for a route through another voter after one in this many
-/// failed attempts. It does not look every time, because an unreachable voter is usually dead.
-const DETOUR_EVERY: u32 = 4;
 /// All nodes learn of a new lease at once, so each replaces its connections at a random moment within this time. It
 /// grows with the lease, so a voter gets about 100 handshakes per second.
 const RETIRE_WITHIN: Duration = Duration::from_secs(2);
@@ -443,20 +440,7 @@ impl VoterLink {
         let mut contacts = self.peers.contacts(&self.name);
         while !queued.session.is_closed() {
             let begun = tokio::time::Instant::now();
-            let mut opened = self
-                .open(&Route::Direct, Channel::Lease)
-                .await
-                .map(|lease| (Route::Direct, lease));
-            if let Err(error) = opened {
-                let detour = if failures.is_multiple_of(DETOUR_EVERY) {
-                    self.find_detour().await
-                } else {
-                    None
-                };
-                opened = detour.ok_or(error);
-            }
-            failures = if opened.is_ok() { 0 } else { failures.wrapping_add(1) };
-            match opened {
+            match self.first_route(&mut failures).await {
                 Ok((route, lease)) => {
                     if warned {
                         tracing::info!(voter = %self.name, address = self.address, "reached the voter");

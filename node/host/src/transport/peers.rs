@@ -193,6 +193,14 @@ impl Peers {
         }
     }
 
+    /// Whether a connection to the node `name` is open. This begins no dial.
+    pub fn is_connected(&self, lane: Lane, name: &NodeName) -> bool {
+        match self.slots().get(&(lane, name.clone())).map(|slot| &slot.state) {
+            Some(DialState::Up(connection)) => connection.close_reason().is_none(),
+            Some(DialState::Dialling(_) | DialState::BackingOff { .. }) | None => false,
+        }
+    }
+
     /// Opens a stream for `channel` to a node.
     ///
     /// This fails like [`Self::connection`], and with [`io::ErrorKind::ConnectionReset`] if the connection is lost

@@ -1,5 +1,6 @@
 //! Chooses the route to a voter: the direct link if it works, and otherwise a detour through another voter.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::Ordering;
 
@@ -15,6 +16,10 @@ use tokio::time::{Instant, sleep};
 
 use super::{REDIAL, Stream, VoterLink};
 
+/// If a voter cannot be reached directly, the node looks for a route through another voter after one in this many
+/// failed attempts. It does not look every time, because an unreachable voter is usually dead.
+const DETOUR_EVERY: u32 = 4;
+
 /// How the streams of a session reach a voter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Route {
@@ -24,6 +29,47 @@ pub(super) enum Route {
 }
 
 impl VoterLink {
+    /// Opens the stream for lease renewals on the direct link, or else on a detour. `failures` counts the dials in a row
+    /// that have failed although another voter was connected.
+    ///
+    /// Only such a dial points to a broken link. After an outage of all links, every node would otherwise take a detour
+    /// through the first voter that it reaches, and that load would delay the new sessions.
+    pub(super) async fn first_route(&self, failures: &mut u32) -> io::Result<(Route, Stream)> {
+        let had_other_voter = self.has_other_voter();
+        let found = match self.open(&Route::Direct, Channel::Lease).await {
+            Ok(lease) => (Route::Direct, lease),
+            Err(error) if had_other_voter && self.has_other_voter() => {
+                let is_due = failures.is_multiple_of(DETOUR_EVERY);
+                *failures = failures.wrapping_add(1);
+                if !is_due {
+                    return Err(error);
+                }
+                self.find_detour().await.ok_or(error)?
+            }
+            Err(error) => {
+                *failures = 0;
+                return Err(error);
+            }
+        };
+        *failures = 0;
+        Ok(found)
+    }
+
+    /// The voters that could carry a detour, with their addresses.
+    fn other_voters(&self) -> BTreeMap<NodeName, String> {
+        let identity = self.peers.identity();
+        let mut others = self.directory.voters();
+        others.retain(|name, _| *name != self.name && name != identity.name());
+        others
+    }
+
+    /// Whether this node is connected to a voter that could carry a detour.
+    fn has_other_voter(&self) -> bool {
+        self.other_voters()
+            .keys()
+            .any(|name| self.peers.is_connected(Lane::Session, name))
+    }
+
     pub(super) async fn open(&self, route: &Route, channel: Channel) -> io::Result<Stream> {
         let (mut writer, reader) = match route {
             Route::Direct => {
@@ -67,10 +113,8 @@ impl VoterLink {
 
     /// Opens the stream for lease renewals to this voter by a detour, which means that another voter relays it. All
     /// other voters are tried at once, and the first that succeeds is used.
-    pub(super) async fn find_detour(&self) -> Option<(Route, Stream)> {
-        let identity = self.peers.identity();
-        let mut others = self.directory.voters();
-        others.retain(|name, _| *name != self.name && name != identity.name());
+    async fn find_detour(&self) -> Option<(Route, Stream)> {
+        let others = self.other_voters();
         if others.is_empty() || self.own.is_some() {
             return None;
         }

@@ -1,7 +1,8 @@
 //! Tests of the streams to a simulated voter, over real QUIC.
 
 use pando_node_host::transport::IncomingStream;
-use pando_node_host::transport::fixture::{Cluster, LIMIT};
+use pando_node_host::transport::fixture::{Cluster, LIMIT, reusable_address};
+use pando_protocol::client::quic::Tuning;
 use pando_protocol::ids::SessionId;
 use pando_protocol::mail::{Settlement, Word};
 use pando_protocol::session::Observation;
@@ -200,5 +201,41 @@ async fn a_stream_that_ends_alone_is_made_again_and_the_one_of_beats_stays() {
             holds
         );
     }
+    stop.cancel();
+}
+
+#[tokio::test]
+async fn a_node_takes_no_detour_after_an_outage_of_all_voters_but_after_the_loss_of_one() {
+    let cluster = Cluster::new("grove");
+    let near = cluster.node("n1");
+    let addresses = ["n2", "n3"].map(|name| (name, reusable_address().to_string()));
+    let named = addresses
+        .clone()
+        .map(|(name, address)| (name.parse().unwrap(), address));
+    let stop = CancellationToken::new();
+    let _links = connect(
+        None,
+        &pando_node_host::builds::own(1),
+        &near.peers,
+        &Directory::new(named.into()),
+        &Detours::default(),
+        LIMIT,
+        &stop,
+    );
+    // The outage outlasts the first dials.
+    tokio::time::sleep(Tuning::lan().dial + REDIAL).await;
+    let mut voters = addresses.map(|(name, address)| cluster.node_at(name, &address));
+    let mut streams = Vec::new();
+    for voter in &mut voters {
+        for _ in 0..3 {
+            let stream = timeout(LIMIT, voter.streams.recv()).await.unwrap().unwrap();
+            assert_ne!(stream.channel, Channel::Forward);
+            streams.push(stream);
+        }
+    }
+
+    voters[0].stop.cancel();
+    let detour = timeout(LIMIT, voters[1].streams.recv()).await.unwrap().unwrap();
+    assert_eq!(detour.channel, Channel::Forward);
     stop.cancel();
 }
