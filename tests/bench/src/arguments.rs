@@ -12,7 +12,7 @@ use super::rows::Row;
 pub struct Arguments {
     /// What to measure; all where nothing is named. Rows that are measured together take as long as one of them.
     #[arg(value_enum, value_name = "ROW")]
-    pub rows: Vec<Row>,
+    rows: Vec<Row>,
     /// How often.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     pub runs: u32,
@@ -34,4 +34,11 @@ pub struct Arguments {
     /// Also draws Pando beside its peers into this SVG file.
     #[arg(long, value_name = "FILE")]
     pub chart: Option<PathBuf>,
+}
+
+impl Arguments {
+    /// The rows to measure.
+    pub fn rows(&self) -> &[Row] {
+        if self.rows.is_empty() { Row::all() } else { &self.rows }
+    }
 }

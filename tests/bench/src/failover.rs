@@ -16,15 +16,24 @@ use pando_tests::programs;
 use pando_tests::wait::wait_until;
 
 const CHILD: &str = "/t/a";
-/// Nodes that die in a run, of each kind.
-const DEATHS: usize = 3;
+/// Nodes that die in a run, of each kind that waits for the end of a lease.
+const SLOW_DEATHS: usize = 3;
+/// The same for the other kinds. Their slowest failover is rare, so they need more.
+const QUICK_DEATHS: usize = 10;
 
-/// Each kind of death with a cluster of its own.
-pub async fn run() -> Measured {
+/// Measures each kind of death among the `wanted` rows, with a cluster of its own.
+pub async fn run(wanted: &[Row]) -> Measured {
     let mut measured = Measured::default();
     for row in [Row::NodeKilled, Row::LeadingNodeKilled, Row::NodeGone, Row::NodeHung] {
+        if !wanted.contains(&row) {
+            continue;
+        }
         let mut scene = Scene::start().await;
-        for _ in 0..DEATHS {
+        let deaths = match row {
+            Row::NodeKilled | Row::LeadingNodeKilled => QUICK_DEATHS,
+            _ => SLOW_DEATHS,
+        };
+        for _ in 0..deaths {
             measured.put(row, scene.death(row).await);
         }
         measured

@@ -70,7 +70,7 @@ use tokio::runtime::Runtime;
 
 use self::arguments::Arguments;
 use self::measured::{Measured, Results};
-use self::rows::{Peer, Row, Subject};
+use self::rows::{Peer, Subject};
 use pando_tests::cluster::{Cluster, Options, SHIPPED_LOGS};
 use pando_tests::programs;
 
@@ -121,12 +121,7 @@ fn main() -> ExitCode {
 fn measure(arguments: &Arguments) -> anyhow::Result<Results> {
     load::check_disk()?;
     let runtime = Runtime::new().context("no runtime")?;
-    let rows = if arguments.rows.is_empty() {
-        Row::all().to_vec()
-    } else {
-        arguments.rows.clone()
-    };
-    let mut results = Results::new(rows, arguments.runs);
+    let mut results = Results::new(arguments.rows().to_vec(), arguments.runs);
     write_files(arguments, &results)?;
     for subject in Subject::ALL {
         if !results.rows().iter().any(|row| row.subject() == subject) {
@@ -177,7 +172,7 @@ async fn measure_once(subject: Subject, arguments: &Arguments) -> Measured {
         Subject::Commands => commands::run().await,
         Subject::Flushes => flushes::run().await,
         Subject::Restart => restart::run().await,
-        Subject::Failover => failover::run().await,
+        Subject::Failover => failover::run(arguments.rows()).await,
         Subject::Forwarding => addresses::throughput().await,
         Subject::ServiceWaits => addresses::waits().await,
         Subject::Gaps => gaps::run().await,
