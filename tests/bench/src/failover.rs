@@ -54,6 +54,8 @@ impl Scene {
         let beats = cluster.folder().join("beats");
         let witness = programs::own("witness");
         let mut spec = String::from("name = \"t\"\n[[children]]\nid = \"a\"\n");
+        // Pando would otherwise take this child for the cause of the deaths.
+        spec += "max_node_losses = \"unlimited\"\n";
         _ = writeln!(
             spec,
             "command = [{:?}, {:?}]",
