@@ -16,6 +16,7 @@ mod marker;
 mod notify;
 mod packing;
 mod procfs;
+mod salvage;
 mod samples;
 mod scratch;
 mod setup;
@@ -31,7 +32,7 @@ use pando_protocol::codec::{FRAME_LIMIT, MEMORY_FACTOR};
 
 use super::{peak_while, peer, raft, runner, storage as files};
 
-pub const TARGETS: [Target; 19] = [
+pub const TARGETS: [Target; 20] = [
     Target {
         name: "codec",
         parsers: codec::PARSERS,
@@ -55,6 +56,11 @@ pub const TARGETS: [Target; 19] = [
     Target {
         name: "storage",
         parsers: storage::PARSERS,
+        most_bytes: MOST_BYTES,
+    },
+    Target {
+        name: "salvage",
+        parsers: salvage::PARSERS,
         most_bytes: MOST_BYTES,
     },
     Target {

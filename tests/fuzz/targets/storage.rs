@@ -86,13 +86,7 @@ fn log(files: &[Vec<u8>]) -> bool {
 
 /// Opens a log with these files. If it is refused, they stay as they are.
 fn open_log(files: &[Vec<u8>]) -> Option<(TempDir, LogStore)> {
-    let (folder, mut offset) = (tempfile::tempdir().unwrap(), 0);
-    for file in files {
-        // A file is named after the number of bytes before it.
-        let name = format!("r-00_000_000_000_000_{:03}_{:03}.wal", offset / 1000, offset % 1000);
-        fs::write(folder.path().join(name), file).unwrap();
-        offset += file.len();
-    }
+    let folder = folder_with(files);
     match LogStore::open(folder.path(), &LogOptions::default()).map_err(|error| error.to_string()) {
         Ok(log) => Some((folder, log)),
         Err(why) => {
@@ -102,7 +96,19 @@ fn open_log(files: &[Vec<u8>]) -> Option<(TempDir, LogStore)> {
     }
 }
 
-fn files_in(folder: &Path) -> Vec<Vec<u8>> {
+/// A new folder with these files of a log.
+pub fn folder_with(files: &[Vec<u8>]) -> TempDir {
+    let (folder, mut offset) = (tempfile::tempdir().unwrap(), 0);
+    for file in files {
+        // A file is named after the number of bytes before it.
+        let name = format!("r-00_000_000_000_000_{:03}_{:03}.wal", offset / 1000, offset % 1000);
+        fs::write(folder.path().join(name), file).unwrap();
+        offset += file.len();
+    }
+    folder
+}
+
+pub fn files_in(folder: &Path) -> Vec<Vec<u8>> {
     paths(folder, "wal")
         .iter()
         .map(|file| fs::read(file).unwrap())
@@ -147,7 +153,7 @@ const VOTE: usize = 18;
 const LOG_ID: usize = 25;
 
 /// Cuts records into files. Whatever follows the last whole record stays as it is.
-fn log_files(bytes: &[u8], repairs: bool) -> Vec<Vec<u8>> {
+pub fn log_files(bytes: &[u8], repairs: bool) -> Vec<Vec<u8>> {
     let (mut files, mut rest) = (vec![Vec::new()], bytes);
     while let Some((kind, repaired)) = RecordRepair::first_in(rest) {
         if kind == STATE && rest.len() < bytes.len() {
@@ -227,7 +233,7 @@ impl<'b> RecordRepair<'b> {
 }
 
 /// The golden log, and the same with a second file.
-fn raft_logs(project: &Path, _: &str) -> Vec<Vec<u8>> {
+pub fn raft_logs(project: &Path, _: &str) -> Vec<Vec<u8>> {
     let log = golden(project, "log").remove(0);
     let id = |index: u64| {
         [
