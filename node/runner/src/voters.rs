@@ -47,7 +47,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use self::assignments::{Assignments, share_specs};
-use self::routes::Route;
+use self::routes::{Route, RouteSearch};
 
 /// The most reports and session requests that may be queued for one voter.
 const MESSAGES_WAITING: usize = 4_096;
@@ -436,20 +436,21 @@ impl VoterLink {
         let mut pause = REDIAL;
         let mut failing_since = None;
         let mut warned = false;
-        let mut failures = 0u32;
+        let mut search = RouteSearch::default();
         let mut contacts = self.peers.contacts(&self.name);
         while !queued.session.is_closed() {
             let begun = tokio::time::Instant::now();
-            match self.first_route(&mut failures).await {
-                Ok((route, lease)) => {
+            match self.first_route(&mut search).await {
+                Ok((mut route, lease)) => {
                     if warned {
                         tracing::info!(voter = %self.name, address = self.address, "reached the voter");
                     }
                     failing_since = None;
                     warned = false;
-                    if let Err(error) = self.on_best_route(route, lease, &mut queued).await {
+                    if let Err(error) = self.on_best_route(&mut route, lease, &mut queued).await {
                         tracing::debug!(voter = %self.name, %error, "no session streams");
                     }
+                    search = RouteSearch::after(&route);
                 }
                 Err(error) if !warned && failing_since.get_or_insert(begun).elapsed() >= WARN_AFTER => {
                     warned = true;
@@ -488,13 +489,13 @@ impl VoterLink {
 
     /// Runs the streams to this voter. They move to an indirect route through another voter if the direct link fails,
     /// and back when it works again.
-    async fn on_best_route(&self, mut route: Route, mut lease: Stream, queued: &mut VoterQueues) -> io::Result<()> {
+    async fn on_best_route(&self, route: &mut Route, mut lease: Stream, queued: &mut VoterQueues) -> io::Result<()> {
         loop {
-            (route, lease) = tokio::select! {
+            (*route, lease) = tokio::select! {
                 biased;
-                ended = self.streams(&route, lease, queued) => return ended,
-                better = self.better_route(&route) => better,
-                lease = self.with_new_timeouts(), if route == Route::Direct => (Route::Direct, lease),
+                ended = self.streams(route, lease, queued) => return ended,
+                better = self.better_route(route) => better,
+                lease = self.with_new_timeouts(), if *route == Route::Direct => (Route::Direct, lease),
             };
             tracing::debug!(voter = %self.name, ?route, "the session takes another route");
         }

@@ -28,31 +28,47 @@ pub(super) enum Route {
     Via(NodeName, String),
 }
 
+/// What the attempts to reach a voter have shown since its streams have ended.
+#[derive(Default)]
+pub(super) struct RouteSearch {
+    /// Whether those streams had used the direct link.
+    was_direct: bool,
+    /// The dials in a row that have failed and point to a broken link.
+    failures: u32,
+}
+
+impl RouteSearch {
+    /// Begins the search that follows the end of the streams on `route`.
+    pub(super) fn after(route: &Route) -> Self {
+        Self {
+            was_direct: *route == Route::Direct,
+            failures: 0,
+        }
+    }
+}
+
 impl VoterLink {
-    /// Opens the stream for lease renewals on the direct link, or else on a detour. `failures` counts the dials in a row
-    /// that have failed although another voter was connected.
+    /// Opens the stream for lease renewals on the direct link, or else on a detour.
     ///
-    /// Only such a dial points to a broken link. After an outage of all links, every node would otherwise take a detour
-    /// through the first voter that it reaches, and that load would delay the new sessions.
-    pub(super) async fn first_route(&self, failures: &mut u32) -> io::Result<(Route, Stream)> {
+    /// If the link has worked so far, it counts as broken only if another voter is connected before and after the failed
+    /// dial. At the end of an outage, every node would otherwise take a detour through the first voter that it reaches,
+    /// and that load would delay the new sessions.
+    pub(super) async fn first_route(&self, search: &mut RouteSearch) -> io::Result<(Route, Stream)> {
         let had_other_voter = self.has_other_voter();
-        let found = match self.open(&Route::Direct, Channel::Lease).await {
-            Ok(lease) => (Route::Direct, lease),
-            Err(error) if had_other_voter && self.has_other_voter() => {
-                let is_due = failures.is_multiple_of(DETOUR_EVERY);
-                *failures = failures.wrapping_add(1);
-                if !is_due {
-                    return Err(error);
-                }
-                self.find_detour().await.ok_or(error)?
-            }
-            Err(error) => {
-                *failures = 0;
-                return Err(error);
-            }
+        let error = match self.open(&Route::Direct, Channel::Lease).await {
+            Ok(lease) => return Ok((Route::Direct, lease)),
+            Err(error) => error,
         };
-        *failures = 0;
-        Ok(found)
+        if search.was_direct && !(had_other_voter && self.has_other_voter()) {
+            search.failures = 0;
+            return Err(error);
+        }
+        let is_due = search.failures.is_multiple_of(DETOUR_EVERY);
+        search.failures = search.failures.wrapping_add(1);
+        if !is_due {
+            return Err(error);
+        }
+        self.find_detour().await.ok_or(error)
     }
 
     /// The voters that could carry a detour, with their addresses.

@@ -1,7 +1,9 @@
 //! Tests of the streams to a simulated voter, over real QUIC.
 
+use std::net::UdpSocket;
+
 use pando_node_host::transport::IncomingStream;
-use pando_node_host::transport::fixture::{Cluster, LIMIT, reusable_address};
+use pando_node_host::transport::fixture::{Cluster, LIMIT, Node, reusable_address};
 use pando_protocol::client::quic::Tuning;
 use pando_protocol::ids::SessionId;
 use pando_protocol::mail::{Settlement, Word};
@@ -222,9 +224,30 @@ async fn a_node_takes_no_detour_after_an_outage_of_all_voters_but_after_the_loss
         LIMIT,
         &stop,
     );
+    let (voters, streams) = reached_directly(&cluster, &addresses).await;
+    for voter in &voters {
+        voter.stop.cancel();
+    }
+    drop((voters, streams));
     // The outage outlasts the first dials.
-    tokio::time::sleep(Tuning::lan().dial + REDIAL).await;
-    let mut voters = addresses.map(|(name, address)| cluster.node_at(name, &address));
+    tokio::time::sleep(Tuning::lan().dial + REDIAL * 3).await;
+    let (mut voters, _streams) = reached_directly(&cluster, &addresses).await;
+
+    voters[0].stop.cancel();
+    let detour = timeout(LIMIT, voters[1].streams.recv()).await.unwrap().unwrap();
+    assert_eq!(detour.channel, Channel::Forward);
+    stop.cancel();
+}
+
+/// Starts these voters, and expects the three streams of a runner at each.
+async fn reached_directly(cluster: &Cluster, addresses: &[(&str, String)]) -> (Vec<Node>, Vec<IncomingStream>) {
+    let until_free = async {
+        while addresses.iter().any(|(_, address)| UdpSocket::bind(address).is_err()) {
+            tokio::time::sleep(REDIAL).await;
+        }
+    };
+    timeout(LIMIT, until_free).await.expect("free ports");
+    let mut voters = Vec::from_iter(addresses.iter().map(|(name, address)| cluster.node_at(name, address)));
     let mut streams = Vec::new();
     for voter in &mut voters {
         for _ in 0..3 {
@@ -233,9 +256,5 @@ async fn a_node_takes_no_detour_after_an_outage_of_all_voters_but_after_the_loss
             streams.push(stream);
         }
     }
-
-    voters[0].stop.cancel();
-    let detour = timeout(LIMIT, voters[1].streams.recv()).await.unwrap().unwrap();
-    assert_eq!(detour.channel, Channel::Forward);
-    stop.cancel();
+    (voters, streams)
 }
