@@ -10,7 +10,7 @@ use std::io::Read;
 use std::os::fd::AsFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::{env, io};
+use std::{env, fmt, io};
 
 use futures_util::FutureExt;
 use futures_util::future::{AbortHandle, AbortRegistration, Abortable};
@@ -105,8 +105,7 @@ pub struct Worker {
     stream: UnixStream,
     /// The same socket, for reads that bypass the runtime. The runtime notices no new lines while handlers compute.
     direct: std::os::unix::net::UnixStream,
-    /// The buffer of all reads from the socket.
-    input: Box<[u8]>,
+    input: ReadBuffer,
     lines: Lines,
     waiting: VecDeque<Delivery>,
     /// The messages that are started but not finished, by id. The node accepts progress reports only for these.
@@ -133,6 +132,15 @@ pub struct Worker {
     pub(super) format: Format,
     /// The path of this worker in its tree.
     pub(super) own_path: Option<ids::Path>,
+}
+
+/// The buffer of all reads from the socket. Its bytes are stale after each read, so the debug output omits them.
+struct ReadBuffer(Box<[u8]>);
+
+impl fmt::Debug for ReadBuffer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("ReadBuffer").finish_non_exhaustive()
+    }
 }
 
 /// A message that is started but not finished.
@@ -164,7 +172,7 @@ impl Worker {
         Ok(Self {
             stream,
             direct,
-            input: vec![0; READ_BYTES].into(),
+            input: ReadBuffer(vec![0; READ_BYTES].into()),
             lines: Lines::of(MAX_LINE_TO_WORKER),
             waiting: VecDeque::new(),
             in_progress: HashMap::new(),
@@ -325,7 +333,7 @@ impl Worker {
                 }
                 Some(id) = self.progress.1.recv() => self.send_progress(id),
                 () = received(&mut terminated), if !self.is_over => self.stop_and_return_waiting(),
-                read = read(&self.stream, &mut self.input), if !self.is_closed => self.handle_read(read)?,
+                read = read(&self.stream, &mut self.input.0), if !self.is_closed => self.handle_read(read)?,
             }
         }
     }
@@ -343,7 +351,7 @@ impl Worker {
             if self.is_over {
                 return Ok(None);
             }
-            let read = read(&self.stream, &mut self.input).await;
+            let read = read(&self.stream, &mut self.input.0).await;
             self.handle_read(read)?;
         }
     }
@@ -548,7 +556,7 @@ impl Worker {
     /// Handles the lines that have arrived, without waiting. One of them may withdraw the next message.
     fn catch_up(&mut self) -> Result<(), WorkerError> {
         while !self.waiting.is_empty() {
-            match self.direct.read(&mut self.input) {
+            match self.direct.read(&mut self.input.0) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 read => self.handle_read(read)?,
             }
@@ -570,7 +578,7 @@ impl Worker {
                 self.waiting.clear();
                 return Ok(());
             }
-            Ok(count) => self.lines.push(&self.input[..count]),
+            Ok(count) => self.lines.push(&self.input.0[..count]),
         }
         while let Some(line) = self.lines.next_line() {
             let Line::Whole(line) = line else {
