@@ -7,7 +7,7 @@ use pando_protocol::spec::OnDisconnect;
 use pando_rules_harness::invariants;
 use pando_rules_harness::rules::load::Load;
 use pando_rules_harness::rules::specs::{process, tree};
-use pando_supervision::{Command, EndProof, RULES, Stamp, report};
+use pando_supervision::{Command, EndProof, RULES, ReportedLeadership, Stamp, report};
 
 /// The node n1 has restarted. It ran two kept children, of which only `/t/db` has `place.stay`.
 struct Restarted {
@@ -128,12 +128,15 @@ fn neither_the_same_folder_nor_an_operator_ends_a_run_before_its_lease() {
 
 #[test]
 fn only_the_only_voter_need_not_stop_to_end_runs_of_which_it_has_no_record() {
-    for has_second_voter in [false, true] {
+    // The only voter may have joined, and the founder of a cluster may have got company.
+    for (role, has_second_voter) in [(NodeRole::Agent, false), (NodeRole::Voter, true)] {
         let mut node = Restarted::new();
-        node.join_as("n1", NodeRole::Voter);
-        if has_second_voter {
-            node.join_as("n2", NodeRole::Voter);
-        }
+        node.join_as("n1", role);
+        node.join_as("n2", NodeRole::Agent);
+        node.step(Command::Stand(ReportedLeadership {
+            leader: Some(n1()),
+            members: [(n1(), true), ("n2".parse().unwrap(), has_second_voter)].into(),
+        }));
         node.expire();
         let missing = report::missing_proof(&node.load.cluster, node.load.run("/t/db")).unwrap();
         assert_eq!(missing.advice.contains("stop n1"), has_second_voter, "{missing:?}");

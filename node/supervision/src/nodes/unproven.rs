@@ -7,7 +7,7 @@
 
 use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::message::{Difference, DifferenceKind};
-use pando_protocol::session::{NodeRole, Surroundings};
+use pando_protocol::session::Surroundings;
 
 use crate::placement::start_rate_limit::{StartPace, start_delays};
 use crate::state::cluster::{Cluster, Node};
@@ -72,7 +72,8 @@ pub(super) fn unproven_sessions(cluster: &Cluster, name: &NodeName, node: &Node)
 /// Whether an operator may end runs of which this node has no record, while it is up. That holds only for the only
 /// voter, because any other node can be stopped for it.
 pub(crate) fn may_end_unreported_runs(cluster: &Cluster, name: &NodeName) -> bool {
-    let voters = cluster.nodes.iter().filter(|(_, node)| node.role == NodeRole::Voter);
+    // A node's role says only how it was started, so this asks the members of the Raft group.
+    let voters = cluster.head.leadership.members.iter().filter(|(_, votes)| **votes);
     cluster.follows(END_RUNS_OF_ONLY_VOTER) && voters.map(|(voter, _)| voter).eq([name])
 }
 

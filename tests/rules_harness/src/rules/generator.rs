@@ -366,6 +366,11 @@ impl Generator {
             super::recovery::draw_keys(&mut self.dice, spec);
         }
         let client = 1 + self.dice.below(3) as u128;
+        if let Change::RemoveDeadNode(node) = &change
+            && self.sim.would_trust_a_false_removal(node)
+        {
+            return Ok(());
+        }
         let write = self.sim.write(client, change);
         self.writes.push(write.clone());
         match write.change.clone() {

@@ -269,6 +269,20 @@ impl Sim {
         self.step(Command::EndSessions(ends)).map(drop)
     }
 
+    /// Whether this is the only voter, and is up while processes of its expired sessions still run. The cluster would
+    /// believe an operator who says that they are gone.
+    pub fn would_trust_a_false_removal(&self, node: &NodeName) -> bool {
+        let members = &self.cluster.head.leadership.members;
+        let voters = members.iter().filter(|(_, votes)| **votes).map(|(name, _)| name);
+        let is_up = self
+            .cluster
+            .nodes
+            .get(node)
+            .is_some_and(|known| known.current.is_some());
+        let mut processes = self.runners.values().chain(&self.ghosts);
+        voters.eq([node]) && is_up && processes.any(|runner| runner.name == *node && !runner.former.is_empty())
+    }
+
     /// An operator says of a node that its machine is gone. It is, where that is accepted.
     pub fn remove_dead(&mut self, node: &NodeName, write: Write) -> Result<Applied, String> {
         let sessions = |known: &std::sync::Arc<pando_supervision::cluster::Node>| {
