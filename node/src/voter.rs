@@ -229,20 +229,10 @@ impl ControlPlane {
         }
     }
 
-    /// Ends Raft, and waits for its tasks. `stop` must be cancelled before.
-    pub async fn end(mut self) {
-        // With fewer than three voters, no leader could replace this one.
-        let voters = self
-            .control
-            .published
-            .borrow()
-            .membership
-            .membership()
-            .voter_ids()
-            .count();
-        if matches!(voters, 1 | 2) {
-            _ = self.file_watch.ensure_intact(LAST_CHECK_LIMIT).await;
-        }
+    /// Ends Raft, and waits for its tasks. `stop` must be cancelled before. This fails if the voter leaves damaged files
+    /// that no leader could replace.
+    pub async fn end(mut self) -> Result<()> {
+        let checked = self.file_watch.ensure_restartable(LAST_CHECK_LIMIT).await;
         _ = tokio::time::timeout(END_LIMIT, async {
             _ = self.raft.shutdown().await;
             _ = self.log.sync().await;
@@ -250,6 +240,7 @@ impl ControlPlane {
             while self.tasks.join_next().await.is_some() {}
         })
         .await;
+        checked
     }
 }
 

@@ -87,6 +87,44 @@ fn the_only_voter_loses_nothing_if_its_log_is_deleted_on_a_full_disk() {
     });
 }
 
+#[test]
+fn the_only_voter_that_stops_saves_its_state_in_the_space_of_its_deleted_log() {
+    in_namespace(async {
+        for has_waiting_write in [false, true] {
+            stop_after_deleted_log(has_waiting_write).await;
+        }
+    });
+}
+
+#[test]
+fn the_only_voter_that_stops_may_fill_the_disk_with_its_state() {
+    in_namespace(async {
+        let (mut cluster, written) = only_voter_without_room().await;
+        let data = cluster.node("n1").data();
+        fs::rename(data.join("log"), data.join("moved")).unwrap();
+        // The state fits, but leaves less than the 160 KiB that a snapshot usually leaves on this disk.
+        cluster.disk("n1").fill_but(36 * PAGE);
+        stop_and_expect(cluster, &written).await;
+    });
+}
+
+#[test]
+fn the_only_voter_that_stops_with_a_failed_repair_does_not_exit_with_0() {
+    in_namespace(async {
+        let (mut cluster, _) = only_voter_without_room().await;
+        let data = cluster.node("n1").data();
+        // A log that is only moved frees no space.
+        fs::rename(data.join("log"), data.join("moved")).unwrap();
+        cluster.node("n1").terminate();
+        assert_eq!(cluster.node("n1").ended(SOON).code(), Some(70));
+        let said = cluster.node("n1").log_tail(50);
+        assert!(
+            said.contains("has stopped with damaged files") && said.contains("No space left"),
+            "{said}"
+        );
+    });
+}
+
 /// Runs the calling test again in a namespace of mounts, and there what it does.
 pub fn in_namespace(test: impl Future<Output = ()>) {
     if !namespace::is_inside() {
@@ -162,22 +200,68 @@ async fn full_disk(of_the_leader: bool) {
     written.are_confirmed(&cluster).await;
 }
 
-async fn deleted_log(has_reserve: bool) {
+/// A cluster of one voter, whose log has made its reserve.
+async fn only_voter(flags: &[&str]) -> Cluster {
     let mut cluster = Cluster::with(Options {
         voters: 1,
+        flags: flags.iter().map(ToString::to_string).collect(),
         disk: |_| Some(DISK),
         ..Options::default()
     })
     .await;
+    let last_piece = cluster.node("n1").data().join("reserve/log-7");
+    wait_until_blocking("the reserve", SOON, || last_piece.exists(), |exists| *exists);
+    cluster
+}
+
+/// The only voter has a full disk and no reserve. Its log has allocated 2 MiB, which is far more than its state.
+async fn only_voter_without_room() -> (Cluster, Written) {
+    let mut cluster = only_voter(&["--log-size", "64"]).await;
+    let mut written = Written::default();
+    written.take(&cluster, 3).await;
+    let data = cluster.node("n1").data();
+    cluster.disk("n1").fill();
+    fs::rename(data.join("reserve"), data.join("other")).unwrap();
+    (cluster, written)
+}
+
+async fn stop_after_deleted_log(has_waiting_write: bool) {
+    let (mut cluster, written) = only_voter_without_room().await;
+    if has_waiting_write {
+        // The same spec makes the log grow, but not the state.
+        let spec = spec("large", 5, HEAVY, "");
+        let mut is_refused = false;
+        for _ in 0..12 {
+            is_refused = apply(cluster.client(), &spec, PATIENCE).await.is_err();
+            if is_refused {
+                break;
+            }
+        }
+        assert!(is_refused);
+    }
+    fs::remove_dir_all(cluster.node("n1").data().join("log")).unwrap();
+    if !has_waiting_write {
+        cluster.has_problem("voter_damaged", "cannot repair").await;
+    }
+    stop_and_expect(cluster, &written).await;
+}
+
+/// Stops the only voter, and starts it again on a disk with room.
+async fn stop_and_expect(mut cluster: Cluster, written: &Written) {
+    cluster.node("n1").terminate();
+    let status = cluster.node("n1").ended(SOON);
+    assert!(status.success(), "{status}: {}", cluster.node("n1").log_tail(50));
+    cluster.disk("n1").free();
+    cluster.node("n1").start();
+    cluster.all_up().await;
+    written.are_confirmed(&cluster).await;
+}
+
+async fn deleted_log(has_reserve: bool) {
+    let mut cluster = only_voter(&[]).await;
     let data = cluster.node("n1").data();
     let mut written = Written::default();
     written.take(&cluster, 3).await;
-    wait_until_blocking(
-        "the reserve",
-        SOON,
-        || data.join("reserve/log-7").exists(),
-        |exists| *exists,
-    );
     cluster.disk("n1").fill();
     if !has_reserve {
         fs::rename(data.join("reserve"), data.join("other")).unwrap();

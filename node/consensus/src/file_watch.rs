@@ -7,6 +7,7 @@
 //! ```
 #![expect(clippy::disallowed_methods, reason = "on the disk threads")]
 
+mod last_check;
 mod report;
 
 use std::sync::Arc;

@@ -230,6 +230,13 @@ impl Troubles {
         self.found.borrow().keys().any(|(found, _)| *found == kind)
     }
 
+    /// The message of the first trouble of this kind that this node itself sees.
+    pub fn message_of(&self, kind: TroubleKind) -> Option<String> {
+        let found = self.found.borrow();
+        let (_, trouble) = found.iter().find(|((found, _), _)| *found == kind)?;
+        Some(trouble.message.clone())
+    }
+
     /// Stores the report of another node, which replaces that node's previous report.
     pub fn take_report(&self, from: NodeName, troubles: Vec<Trouble>) {
         self.reports().insert(from, (Instant::now(), troubles));

@@ -109,8 +109,12 @@ impl StartedNode {
         stop.cancel();
         drop(links);
         peers.close();
-        if let Some(voter) = voter {
-            voter.end().await;
+        if let Some(voter) = voter
+            && let Err(error) = voter.end().await
+        {
+            // A handover or an earlier error hides this outcome.
+            tracing::error!("{error}");
+            outcome = outcome.and(Err(error));
         }
         _ = tokio::time::timeout(GUARD_LIMIT, async { while tasks.join_next().await.is_some() {} }).await;
         Pool::Work.blocking(move || traces.close()).await;

@@ -363,6 +363,13 @@ impl LogStore {
         done.await.map_err(io::Error::other)?
     }
 
+    /// Closes the log for good if it has lost files that the `snapshot` does not cover, and describes that loss. Deleted
+    /// files free their space only then. This also works while writes wait for room, and it blocks on the disk.
+    pub fn close_if_lost(&self, snapshot: Option<LogId>) -> Option<String> {
+        let snapshot = snapshot.as_ref().map(StoredLogId::from);
+        self.shared.thread.log().close_if_lost(snapshot)
+    }
+
     /// Waits until all changes and the commit index are on disk.
     pub async fn sync(&self) -> io::Result<()> {
         let (answer, synced) = oneshot::channel();

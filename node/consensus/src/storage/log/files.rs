@@ -83,11 +83,7 @@ impl LogFiles {
             if segment.is_abandoned {
                 abandoned = abandoned.max(segment.last);
             } else {
-                files.push(LogFile {
-                    path: segment.path.clone(),
-                    inode: segment.inode,
-                    used: segment.used,
-                });
+                files.push(LogFile::of(segment));
             }
         }
         Inventory {

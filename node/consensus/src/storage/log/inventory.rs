@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use raft_log::codeq::Decode;
 use rustix::fs::{Advice, fadvise};
 
+use super::segment::Segment;
 use crate::storage::error::StorageError;
 use crate::storage::format::StoredLogId;
 use crate::storage::last_entry::LastEntry;
@@ -36,6 +37,14 @@ pub struct LogFile {
 }
 
 impl LogFile {
+    pub(super) fn of(segment: &Segment) -> Self {
+        Self {
+            path: segment.path.clone(),
+            inode: segment.inode,
+            used: segment.used,
+        }
+    }
+
     /// Checks that the file is in its place, and is not too short. This blocks on the disk.
     pub fn check_presence(&self) -> Result<(), StorageError> {
         self.open().map(drop)

@@ -112,6 +112,17 @@ impl OpenLog {
         files.delete_purged()
     }
 
+    /// See [`super::LogStore::close_if_lost`].
+    pub fn close_if_lost(&mut self, snapshot: Option<StoredLogId>) -> Option<String> {
+        let damage = match &self.loss {
+            Some(_) => StorageError::replaced(&self.folder).to_string(),
+            None => self.files.as_ref()?.loss_beyond(snapshot)?,
+        };
+        self.files = None;
+        self.fatal.get_or_insert_with(|| io::Error::other(damage.clone()));
+        Some(damage)
+    }
+
     /// Adds a write for the next [`Self::flush`].
     pub fn add(&mut self, write: LogWrite) {
         self.unsynced.push(write);

@@ -90,7 +90,7 @@ impl StorageThread {
         })
     }
 
-    /// Direct access to the files, for the start of a node. This blocks while the thread works on them.
+    /// Direct access to the files, for the start and the end of a node. This blocks while the thread works on them.
     pub(super) fn log(&self) -> MutexGuard<'_, OpenLog> {
         lock(&self.log)
     }

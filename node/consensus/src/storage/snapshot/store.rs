@@ -4,7 +4,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use pando_node_host::disk::{folder, room};
@@ -41,6 +41,7 @@ struct Shared {
     /// Held while a snapshot becomes the current one.
     adopting: Mutex<()>,
     made: AtomicU64,
+    may_fill_disk: AtomicBool,
 }
 
 impl SnapshotStore {
@@ -63,6 +64,7 @@ impl SnapshotStore {
                 current,
                 adopting: Mutex::new(()),
                 made: AtomicU64::new(0),
+                may_fill_disk: AtomicBool::new(false),
             }),
         })
     }
@@ -112,6 +114,11 @@ impl SnapshotStore {
         snapshot.verify()?;
         self.adopt(&snapshot)?;
         Ok(snapshot)
+    }
+
+    /// Lets later snapshots take the space that they otherwise leave for the children. It is for a node that ends.
+    pub fn allow_to_fill_disk(&self) {
+        self.shared.may_fill_disk.store(true, Ordering::Relaxed);
     }
 
     /// Begins to receive a snapshot from another node.
@@ -170,6 +177,7 @@ impl SnapshotStore {
             path,
             is_handed_over: false,
             unsynced: 0,
+            may_fill_disk: self.shared.may_fill_disk.load(Ordering::Relaxed),
         })
     }
 
@@ -245,6 +253,7 @@ struct Unfinished {
     is_handed_over: bool,
     /// The bytes that were written since the last sync.
     unsynced: usize,
+    may_fill_disk: bool,
 }
 
 impl Unfinished {
@@ -276,7 +285,9 @@ impl Unfinished {
 
 impl Write for Unfinished {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        room::ensure_for_snapshot(&self.file, bytes.len() as u64)?;
+        if !self.may_fill_disk {
+            room::ensure_for_snapshot(&self.file, bytes.len() as u64)?;
+        }
         let written = self.file.write(bytes)?;
         self.unsynced += written;
         if self.unsynced >= SYNC_EVERY {

@@ -19,7 +19,7 @@ use crate::storage::folder;
 use crate::storage::format::{StoredLogId, StoredVote};
 use crate::storage::log::positions::LogPositions;
 use crate::storage::log::segment::{self, Segment};
-use crate::storage::log::{Expectation, LogOptions, rewind};
+use crate::storage::log::{Expectation, LogFile, LogOptions, rewind};
 use crate::storage::wal::{CHECKPOINT_TYPE, Record};
 
 /// The place of a checkpoint.
@@ -145,6 +145,18 @@ impl LogFiles {
             file.is_abandoned = true;
         }
         Ok(())
+    }
+
+    /// Describes a missing or abandoned file that a restart would need beside the `snapshot`. This reads no records.
+    pub fn loss_beyond(&self, snapshot: Option<StoredLogId>) -> Option<String> {
+        let (newest, older) = self.segments.split_last()?;
+        let mut needed = older.iter().filter(|file| file.last > snapshot).chain([newest]);
+        needed.find_map(|file| {
+            if file.is_abandoned {
+                return Some(format!("{} is damaged or missing", file.path.display()));
+            }
+            LogFile::of(file).check_presence().err()?.damage()
+        })
     }
 
     /// This does not create the data folder. If that is gone, a new one might be on the wrong disk.
