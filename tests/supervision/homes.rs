@@ -316,3 +316,38 @@ fn a_new_place_ends_the_wait_for_an_upgrade() {
     world.apply(&spec("on_disconnect = 'keep'\nplace.node = 'n2'"));
     assert_eq!(node_of(&mut world, DB), "n2");
 }
+
+#[test]
+fn a_worker_that_waits_for_its_update_to_the_key_can_be_released_and_stays_on_its_next_node() {
+    const LAST: &str = "/t/db/2";
+    let pool = "count = 3\nupdate = { healthy_for = '1h', within = '2h' }";
+    let mut world = with(&spec(pool));
+    assert_eq!(node_of(&mut world, LAST), "n3");
+    world.apply(&spec(&format!("{pool}\n{STAY}")));
+    world.lose("n3");
+    assert_eq!(node_of(&mut world, LAST), "");
+    assert!(!world.sim.cluster.process(&path(LAST)).unwrap().spec.place.stay);
+
+    let release = PlannedChange::Rehome(path(LAST), NewHome::Any);
+    change(&mut world, Change::Planned(release)).unwrap();
+    let next = node_of(&mut world, LAST);
+    assert_ne!(next, "");
+    world.lose(&next);
+    assert_eq!(node_of(&mut world, LAST), "");
+    world.rejoin(&next);
+    assert_eq!(node_of(&mut world, LAST), next);
+}
+
+#[test]
+fn a_worker_that_waits_for_its_update_is_not_tied_to_a_node_that_its_new_place_excludes() {
+    const LAST: &str = "/t/db/2";
+    let pool = "count = 3\nupdate = { healthy_for = '1h', within = '2h' }";
+    let mut world = World::default();
+    world.sim.announces_versions = true;
+    world.join("n1", 1, &["disk=ssd"]);
+    world.apply(&spec(pool));
+    world.apply(&spec(&format!("{pool}\n{STAY}\nplace.require = ['disk=ssd']")));
+    world.join("n2", 1, &[]);
+    assert_eq!(node_of(&mut world, LAST), "n2");
+    assert!(world.sim.cluster.process(&path(LAST)).unwrap().home_folder().is_none());
+}

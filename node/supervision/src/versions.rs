@@ -497,6 +497,10 @@ pub const HANG_NAMES_REMEDY: RuleChange = RuleChange(RULES_9);
 /// Before, it stored only who waits for its reply.
 pub const REMEMBER_SENDERS: RuleChange = RuleChange(RULES_9);
 
+/// A child that waits for its update to a spec with `place.stay` can be rehomed, and a new run ties it to its node.
+/// Before, the spec tied it to its last node, and an operator could not change that until the update.
+pub const STAY_BEFORE_UPDATE: RuleChange = RuleChange(RULES_9);
+
 impl RuleChange {
     /// The first version of the rules that has this change.
     pub fn version(self) -> u32 {

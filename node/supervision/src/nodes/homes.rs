@@ -37,7 +37,7 @@ impl Transition<'_> {
             return self.rehome_gone(path, left.clone(), to);
         }
         known(&self.cluster, path)?;
-        let Some(process) = self.cluster.process(path).filter(|process| process.spec.place.stay) else {
+        let Some((process, place)) = self.cluster.process(path).zip(self.cluster.staying_place(path)) else {
             return refusal("is no single process with place.stay: name one, or one worker of a pool".into());
         };
         if let Some(run) = self
@@ -57,7 +57,6 @@ impl Transition<'_> {
             NewHome::Any => None,
         };
         if let Some(name) = &node {
-            let place = &process.spec.place;
             let known = self
                 .cluster
                 .nodes

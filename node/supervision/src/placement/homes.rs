@@ -17,6 +17,7 @@ use crate::state::intensity::pseudo_random;
 use crate::state::run_end::RunEnd;
 use crate::state::subtree::{entries_within, name_below};
 use crate::state::transition::Transition;
+use crate::versions::STAY_BEFORE_UPDATE;
 
 impl Transition<'_> {
     /// Ties a child to whatever its folder on this node holds.
@@ -59,11 +60,14 @@ impl Transition<'_> {
 
     /// Call this when a child gets a new run.
     pub(super) fn home_assigned(&mut self, path: &Path, node: &NodeName, session: SessionId) {
+        // A child that waits for its update is placed by its old spec, and must not stay on a node that the new one excludes.
+        let fits = |place: &Place| self.cluster.place_allows(place, node);
+        let stays_after_update = self.cluster.staying_place(path).is_some_and(fits);
         let process = self.process(path);
         process
             .home
             .take_if(|home| matches!(home.tie, Tie::Upgrade(old) if old != session));
-        if process.spec.place.stay && process.home_folder().is_none() {
+        if (process.spec.place.stay || stays_after_update) && process.home_folder().is_none() {
             self.set_home(path, node.clone(), true);
         }
     }
@@ -247,6 +251,20 @@ impl Cluster {
             .into_iter()
             .chain(self.wanted_spec(path))
             .any(|spec| spec.place.stay)
+    }
+
+    /// The `place` that makes a process stay. If the process waits for its update, that may be the one of its new spec.
+    pub(crate) fn staying_place(&self, path: &Path) -> Option<&Place> {
+        let process = self.process(path)?;
+        if process.spec.place.stay {
+            return Some(&process.spec.place);
+        }
+        if !self.follows(STAY_BEFORE_UPDATE) {
+            return None;
+        }
+        self.wanted_spec(path)
+            .map(|spec| &spec.place)
+            .filter(|place| place.stay)
     }
 
     /// Whether `place` allows a node. An unknown node may have any labels.
