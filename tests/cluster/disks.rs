@@ -97,6 +97,16 @@ fn the_only_voter_that_stops_saves_its_state_in_the_space_of_its_deleted_log() {
 }
 
 #[test]
+fn the_only_voter_that_stops_puts_back_its_deleted_snapshot_while_a_write_waits_for_room() {
+    in_namespace(stop_after_deleted_snapshot());
+}
+
+#[test]
+fn one_of_two_voters_that_stops_reports_its_deleted_log_while_a_write_waits_for_room() {
+    in_namespace(stop_one_of_two_after_deleted_log());
+}
+
+#[test]
 fn the_only_voter_that_stops_may_fill_the_disk_with_its_state() {
     in_namespace(async {
         let (mut cluster, written) = only_voter_without_room().await;
@@ -225,19 +235,63 @@ async fn only_voter_without_room() -> (Cluster, Written) {
     (cluster, written)
 }
 
+/// Leaves a write that waits for room. The same spec makes the log grow, but not the state.
+async fn write_until_refused(cluster: &Cluster) {
+    let spec = spec("large", 5, HEAVY, "");
+    for _ in 0..24 {
+        if apply(cluster.client(), &spec, PATIENCE).await.is_err() {
+            return;
+        }
+    }
+    panic!("the log still has room");
+}
+
+async fn stop_after_deleted_snapshot() {
+    let mut cluster = only_voter(&["--log-size", "1"]).await;
+    let data = cluster.node("n1").data();
+    let mut written = Written::default();
+    written.take(&cluster, 3).await;
+    let first_files = names(&data.join("log"));
+    let large = spec("large", 5, HEAVY, "");
+    let has_purged = async || {
+        apply(cluster.client(), &large, SOON).await.unwrap();
+        !first_files.iter().all(|name| data.join("log").join(name).exists())
+    };
+    wait_until("a purge of the log", SOON, has_purged, |has| *has).await;
+    // The state outgrows the snapshot, so only the old snapshot fits into the space of the deleted one.
+    written.apply(&cluster, "more", 1, HEAVY, "").await;
+    // A node that starts opens its snapshot only for reading.
+    cluster.node("n1").terminate();
+    cluster.node("n1").wait_for_end();
+    cluster.node("n1").start();
+    cluster.all_up().await;
+    cluster.disk("n1").fill();
+    fs::rename(data.join("reserve"), data.join("other")).unwrap();
+    write_until_refused(&cluster).await;
+    fs::remove_file(data.join("snapshot")).unwrap();
+    stop_and_expect(cluster, &written).await;
+}
+
+async fn stop_one_of_two_after_deleted_log() {
+    let mut cluster = three_disks(&[]).await;
+    cluster.done(&["cluster", "members", "remove", "n3"]);
+    let data = cluster.node("n1").data();
+    let has_reserve = || data.join("reserve/log-7").exists();
+    wait_until_blocking("the reserve", SOON, has_reserve, |exists| *exists);
+    cluster.disk("n1").fill();
+    fs::rename(data.join("reserve"), data.join("other")).unwrap();
+    write_until_refused(&cluster).await;
+    fs::remove_dir_all(data.join("log")).unwrap();
+    cluster.node("n1").terminate();
+    assert_eq!(cluster.node("n1").ended(SOON).code(), Some(70));
+    let said = cluster.node("n1").log_tail(50);
+    assert!(said.contains("has stopped with damaged files"), "{said}");
+}
+
 async fn stop_after_deleted_log(has_waiting_write: bool) {
     let (mut cluster, written) = only_voter_without_room().await;
     if has_waiting_write {
-        // The same spec makes the log grow, but not the state.
-        let spec = spec("large", 5, HEAVY, "");
-        let mut is_refused = false;
-        for _ in 0..12 {
-            is_refused = apply(cluster.client(), &spec, PATIENCE).await.is_err();
-            if is_refused {
-                break;
-            }
-        }
-        assert!(is_refused);
+        write_until_refused(&cluster).await;
     }
     fs::remove_dir_all(cluster.node("n1").data().join("log")).unwrap();
     if !has_waiting_write {

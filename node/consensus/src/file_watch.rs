@@ -101,8 +101,7 @@ impl FileWatch {
     /// Reads all files, and repairs them. This fails if it leaves known damage after `limit`. The check goes on then.
     pub fn ensure_intact(&self, limit: Duration) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move {
-            let watch = self.clone();
-            let check = tokio::spawn(async move { watch.check(watch.log.inventory().await.ok(), true).await });
+            let check = tokio::spawn(self.clone().check_now());
             _ = timeout(limit, check).await;
             if self.troubles.has_found(TroubleKind::VoterDamaged) {
                 return Err(
@@ -169,6 +168,33 @@ impl FileWatch {
         }
     }
 
+    /// Reads and repairs all files, without waiting for writes that lack room.
+    async fn check_now(self) {
+        // The reading may outlast the caller's limit, so the quick look for missing files comes first.
+        for reads_content in [false, true] {
+            match self.inventory_now().await {
+                Ok(inventory) => _ = self.check(Some(inventory), reads_content).await,
+                Err(error) => {
+                    match error.damage() {
+                        Some(damage) => self.report.lock().await.note_damage(&damage),
+                        None => _ = self.check(None, true).await,
+                    }
+                    return;
+                }
+            }
+        }
+    }
+
+    /// The log's queue stands still on a full disk, and its lock is hard to get under steady writes. So this tries both.
+    async fn inventory_now(&self) -> Result<Inventory, StorageError> {
+        let log = self.log.clone();
+        tokio::select! {
+            biased;
+            locked = DiskThreads::Read.run(move || log.inventory_now()) => locked,
+            Ok(queued) = self.log.inventory() => Ok(queued),
+        }
+    }
+
     /// Checks and repairs. Returns whether there was nothing to repair. There is no `inventory` if the log has failed.
     async fn check(&self, inventory: Option<Inventory>, reads_content: bool) -> bool {
         let mut report = self.report.lock().await;
@@ -186,6 +212,9 @@ impl FileWatch {
         let mut outcome = self.repair(&found).await;
         while outcome.as_ref().is_err_and(lacks_room) && self.release_reserve().await {
             outcome = self.repair(&found).await;
+        }
+        if outcome.is_err() && !report.is_damaged() {
+            report.note_damage("the log cannot be written");
         }
         report.note_repair(outcome);
         false
@@ -211,7 +240,7 @@ impl FileWatch {
         let mut found = DiskThreads::Read.run(look).await;
         // The file may have been purged or given up meanwhile.
         if let Some((bad, _)) = &found.log
-            && let Ok(now) = self.log.inventory().await
+            && let Ok(now) = self.inventory_now().await
             && now.files.iter().all(|file| file.path != bad.path)
         {
             found.log = None;
@@ -234,8 +263,9 @@ impl FileWatch {
         if let Some((file, _)) = &found.log {
             self.log.abandon(file).await?;
         }
-        let needed = match self.log.inventory().await {
+        let needed = match self.inventory_now().await {
             Ok(inventory) => inventory.abandoned.map(LogId::from),
+            Err(error) if error.damage().is_some() => return Err(error.into()),
             Err(_) => return self.save_without_log().await,
         };
         let current = self.snapshots.current();
@@ -257,14 +287,14 @@ impl FileWatch {
             applied, membership, ..
         } = snapshot.header();
         // Other voters may have committed an entry that this one has not synced.
-        if membership.membership().voter_ids().count() == 1 {
-            self.store_record(LastEntry {
-                entry: applied.as_ref().map(Into::into),
-                vote: None,
-            })
-            .await?;
+        if membership.membership().voter_ids().count() != 1 {
+            return Err(anyhow!("its log has failed, and only a leader can replace it"));
         }
-        Ok(())
+        let record = LastEntry {
+            entry: applied.as_ref().map(Into::into),
+            vote: None,
+        };
+        Ok(self.store_record(record).await?)
     }
 
     /// Writes a snapshot that covers at least the entry `needed`. This works without Raft, which may have ended.

@@ -35,10 +35,22 @@ impl FileWatch {
                          the node then refuses to start, save what is left with `pando-node backup`"
                     );
                 }
+                _ = timeout_at(deadline, self.put_back_snapshot()).await;
                 sleep(room::RETRY_EVERY).await;
             }
             Ok(())
         })
+    }
+
+    /// A deleted snapshot fits into its own space, also if the state has grown since. No other write may take that space.
+    async fn put_back_snapshot(&self) {
+        let _no_repair = self.report.lock().await;
+        let log = self.log.clone();
+        let snapshots = self.snapshots.clone();
+        let put_back = move || log.while_paused(|| snapshots.put_back_if_deleted());
+        if let Err(error) = DiskThreads::Bulk.run(put_back).await {
+            tracing::warn!(%error, "the deleted snapshot cannot be put back");
+        }
     }
 
     /// The only voter can start from a snapshot alone. On a full disk, that snapshot needs the space of the deleted files.
@@ -49,7 +61,8 @@ impl FileWatch {
             let mut published = self.published.clone();
             _ = timeout(COMMIT_LIMIT, published.wait_for(|now| now.applied >= committed)).await;
         }
-        let covered = self.snapshots.current().and_then(|snapshot| snapshot.header().applied);
+        let intact = self.snapshots.current().filter(|snapshot| !snapshot.is_damaged());
+        let covered = intact.and_then(|snapshot| snapshot.header().applied);
         if let Some(damage) = DiskThreads::Small.run(move || log.close_if_lost(covered)).await {
             self.report.lock().await.note_damage(&damage);
         }

@@ -354,6 +354,26 @@ impl LogStore {
         asked.await.map_err(|error| self.unreadable(error))
     }
 
+    /// What the log has synced so far. Unlike [`Self::inventory`], this also works while writes wait for room. It blocks
+    /// on the disk.
+    pub fn inventory_now(&self) -> Result<Inventory, StorageError> {
+        let log = self.shared.thread.log();
+        if log.is_lost() {
+            return Err(StorageError::replaced(&self.shared.folder));
+        }
+        let files = log.files().map_err(|error| self.unreadable(error))?;
+        let LogPositions {
+            vote,
+            committed,
+            purged,
+            ..
+        } = files.positions();
+        Ok(files.inventory(LastEntry {
+            entry: committed.max(purged),
+            vote,
+        }))
+    }
+
     /// Gives up a damaged file and all older ones. If it is the newest, later writes go into a new file. A restart needs
     /// none of them once a snapshot covers [`Inventory::abandoned`].
     pub async fn abandon(&self, file: &LogFile) -> io::Result<()> {
@@ -368,6 +388,12 @@ impl LogStore {
     pub fn close_if_lost(&self, snapshot: Option<LogId>) -> Option<String> {
         let snapshot = snapshot.as_ref().map(StoredLogId::from);
         self.shared.thread.log().close_if_lost(snapshot)
+    }
+
+    /// Runs `step` while the log writes nothing. This blocks on the disk.
+    pub fn while_paused<T>(&self, step: impl FnOnce() -> T) -> T {
+        let _paused = self.shared.thread.log();
+        step()
     }
 
     /// Waits until all changes and the commit index are on disk.

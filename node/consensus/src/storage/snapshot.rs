@@ -18,6 +18,7 @@ mod store;
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -134,6 +135,22 @@ impl Snapshot {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(StorageError::io("read", path)(error)),
             _ => Err(StorageError::replaced(path)),
         }
+    }
+
+    /// Moves the bytes of a deleted file into memory. An open file frees its space only if it is emptied.
+    fn take_if_deleted(&self) -> io::Result<Option<Vec<u8>>> {
+        let file = &self.content.file;
+        let found = file.metadata()?;
+        if found.nlink() > 0 || found.len() != self.size() {
+            return Ok(None);
+        }
+        let mut bytes = Vec::new();
+        bytes.try_reserve_exact(usize::try_from(self.size()).unwrap_or(usize::MAX))?;
+        self.reader().read_to_end(&mut bytes)?;
+        // The file may be open only for reading.
+        let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+        File::options().write(true).open(path)?.set_len(0)?;
+        Ok(Some(bytes))
     }
 
     fn check_content(&self) -> Result<(), StorageError> {

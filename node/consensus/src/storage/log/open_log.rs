@@ -102,6 +102,11 @@ impl OpenLog {
         self.files.as_ref().ok_or_else(|| self.refusal())
     }
 
+    /// Whether the files could not be opened again, and the log waits for room before it fails.
+    pub fn is_lost(&self) -> bool {
+        self.loss.is_some() && self.fatal.is_none()
+    }
+
     /// See [`super::LogStore::abandon`]. All writes must be synced.
     pub fn abandon(&mut self, damaged: &Path) -> io::Result<()> {
         let (Some(files), None) = (&mut self.files, &self.fatal) else {

@@ -121,6 +121,21 @@ impl SnapshotStore {
         self.shared.may_fill_disk.store(true, Ordering::Relaxed);
     }
 
+    /// Writes the current snapshot again if its file was deleted. This needs no free space, but holds the whole file in
+    /// memory. [`Self::check`] must have found the damage.
+    pub fn put_back_if_deleted(&self) -> Result<(), StorageError> {
+        let Some(deleted) = self.current().filter(Snapshot::is_damaged) else {
+            return Ok(());
+        };
+        let mut receiver = self.receive()?;
+        let taken = deleted.take_if_deleted();
+        let Some(bytes) = taken.map_err(StorageError::io("move the deleted", &deleted.path()))? else {
+            return Ok(());
+        };
+        receiver.push(&bytes)?;
+        self.adopt(&receiver.finish()?)
+    }
+
     /// Begins to receive a snapshot from another node.
     pub fn receive(&self) -> Result<SnapshotReceiver, StorageError> {
         Ok(SnapshotReceiver {
