@@ -18,6 +18,8 @@ use crate::handlers::versions;
 pub(crate) const WRITE_LIMIT: Duration = Duration::from_secs(4);
 /// The longest time for a change on slow disks or thin links. The leader gives up much sooner if the log stalls.
 pub(crate) const LONGEST_CHANGE: Duration = Duration::from_secs(600);
+/// The further time for a read on a leader that has proved its leadership. It may wait for other reads.
+const LONGEST_READ: Duration = Duration::from_secs(60);
 /// The pause between two tries if there is no event to wait for.
 const PAUSE: Duration = Duration::from_millis(10);
 /// The time for a transfer of leadership or a change of members, including any change of leader. `pando` waits 10 s for
@@ -175,6 +177,12 @@ impl Api {
         if !control.prove(proof_kind(call)).await {
             return AttemptOutcome::NotDone("no majority of the voters confirms this node as leader".into());
         }
+        // A read needs no other voter after the proof. If it is slow, the leader is busy, and not missing.
+        let end = if matches!(call, Call::Read { .. }) {
+            end + LONGEST_READ
+        } else {
+            end
+        };
         match tokio::time::timeout_at(end, self.act(control, call.clone())).await {
             Ok(LeaderOutcome::Answered(answer)) => AttemptOutcome::Answered(answer),
             Ok(LeaderOutcome::NotLeader) => AttemptOutcome::NotDone("leadership has just moved".into()),
