@@ -5,6 +5,8 @@
 //!
 //! - Its real entries. The leader's trial alone would be unfair, because it shares the link with those entries.
 //! - Its own trial. The entries alone would be unfair, because they include disks and rules, which no election speeds up.
+//!
+//! The leader's trial runs on the thread of Raft. A wait behind clients must not count, because they follow the leader.
 
 use std::time::Duration;
 
@@ -13,8 +15,9 @@ use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use pando_node_host::disk::Disk;
 use pando_node_host::peer::{PeerAnswer, PeerCall, Trial};
-use pando_node_host::transport::Peers;
+use pando_node_host::transport::{Lane, Peers};
 use pando_protocol::ids::NodeName;
+use pando_protocol::message::Channel;
 use pando_protocol::view::{MemberRole, MemberRow};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -170,7 +173,10 @@ async fn send(trial: &Trial, peers: &Peers, name: &NodeName, address: &str, effo
         let have_arrived = answers.is_ok_and(|all| all.iter().all(|answer| matches!(answer, Ok(PeerAnswer::Noted))));
         // A starved node may find the answers before it notices the timeout.
         if have_arrived && took <= limit {
-            let disk = peers.ask(name, address, &PeerCall::CanWrite, ANSWER_LIMIT).await;
+            let question = PeerCall::CanWrite;
+            let disk = peers
+                .call(Lane::Trial, Channel::Peer, name, address, &question, ANSWER_LIMIT)
+                .await;
             return matches!(disk, Ok(PeerAnswer::CanWrite(true))).then_some(took);
         }
     }

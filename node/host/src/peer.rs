@@ -242,10 +242,10 @@ impl Peers {
         );
         let lane = match call {
             _ if is_routine => Lane::Session,
-            PeerCall::Task(_)
-            | PeerCall::Trends
-            | PeerCall::Padding(_)
-            | PeerCall::Files(PeerFileCall::Put(_) | PeerFileCall::Get(_)) => Lane::Bulk,
+            PeerCall::Padding(_) => Lane::Trial,
+            PeerCall::Task(_) | PeerCall::Trends | PeerCall::Files(PeerFileCall::Put(_) | PeerFileCall::Get(_)) => {
+                Lane::Bulk
+            }
             _ => Lane::Call,
         };
         self.call(lane, Channel::Peer, name, address, call, limit).await

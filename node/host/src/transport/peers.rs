@@ -60,10 +60,12 @@ pub enum Lane {
     Probe,
     /// The streams that this voter passes on for other nodes, except their beats.
     Forwarded,
+    /// The trials of a slow leader. They get the priority of Raft, so that they do not wait behind clients.
+    Trial,
 }
 
 impl Lane {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::Raft,
         Self::Heartbeat,
         Self::Session,
@@ -71,16 +73,22 @@ impl Lane {
         Self::Bulk,
         Self::Probe,
         Self::Forwarded,
+        Self::Trial,
     ];
 
     fn purpose(self) -> Purpose {
         match self {
-            Self::Raft | Self::Forwarded => Purpose::Cluster,
+            Self::Raft | Self::Forwarded | Self::Trial => Purpose::Cluster,
             Self::Session => Purpose::Session,
             Self::Heartbeat => Purpose::Heartbeats,
             Self::Call | Self::Probe => Purpose::Requests,
             Self::Bulk => Purpose::Bulk,
         }
+    }
+
+    /// Whether a connection stays open while it is not used.
+    fn is_kept_open(self) -> bool {
+        self.purpose().is_urgent() && self != Self::Trial
     }
 }
 
@@ -380,7 +388,7 @@ impl Peers {
         let id = dialled.as_ref().map(Connection::stable_id).ok();
         sender.send_replace(Some(dialled));
         if let Some(id) = id
-            && !lane.purpose().is_urgent()
+            && !lane.is_kept_open()
         {
             tokio::spawn(forget_unused(
                 Arc::downgrade(pool),
