@@ -8,6 +8,7 @@ use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::message::{Change, DifferenceKind};
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{ProcessSpec, Restart};
+use pando_supervision::check::colocated_by;
 use pando_supervision::cluster::{
     Cluster, DownReason, Group, JobStart, Member, Node, Pending, ProcessPhase, Run, Stage, StopReason, SupervisorPhase,
 };
@@ -276,7 +277,8 @@ fn has_no_better_value(step: Step<'_>, path: &Path, siblings: &[&Path]) -> Resul
         .after
         .run(path)
         .is_some_and(|run| run.stopping == Some(StopReason::Rebalance));
-    if is_sent_there || process.spec.on_every_node || was_tied_to(step, path, chosen) {
+    let is_colocated = colocated_by(step.after, path).is_some();
+    if is_sent_there || is_colocated || process.spec.on_every_node || was_tied_to(step, path, chosen) {
         return Ok(()); // The rules had no choice.
     }
     let value = |node: &NodeName| {
