@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use crate::types::ids::{BadName, Path};
 use crate::types::signal::Signal;
+#[cfg(feature = "spec-files")]
 pub use crate::types::spelling::nearest;
 
 /// Checks the `host:port` at which a node is reached, without resolving the host. The error says what to write instead.
