@@ -3,6 +3,8 @@
 use pando_tests::commands::{Ran, TREE, apply_with_mailboxes, one_node, pando, spec_file};
 
 mod addresses;
+#[path = "../outside/auto_traits.rs"]
+mod auto_traits;
 mod backups;
 mod bank;
 mod containers;

@@ -8,7 +8,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::io::Read;
 use std::os::fd::AsFd;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::{AssertUnwindSafe, RefUnwindSafe, UnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::{env, fmt, io};
 
@@ -151,6 +151,11 @@ struct Running {
     /// Whether the message was cancelled by its id.
     is_withdrawn: bool,
 }
+
+// A released `Worker` may be used in `catch_unwind`. The handle only sets a flag and wakes a task, so a panic cannot
+// leave it half changed.
+impl UnwindSafe for Running {}
+impl RefUnwindSafe for Running {}
 
 impl Worker {
     /// Connects to the node that runs this process. Fails if the process is not a worker.
