@@ -351,3 +351,25 @@ fn a_worker_that_waits_for_its_update_is_not_tied_to_a_node_that_its_new_place_e
     assert_eq!(node_of(&mut world, LAST), "n2");
     assert!(world.sim.cluster.process(&path(LAST)).unwrap().home_folder().is_none());
 }
+
+#[test]
+fn a_later_spec_does_not_tie_a_released_worker_that_waits_for_its_update() {
+    const LAST: &str = "/t/db/2";
+    let pool = "count = 3\nupdate = { healthy_for = '1h', within = '2h' }";
+    let mut world = World::default();
+    world.sim.announces_versions = true;
+    for node in ["n1", "n2", "n3"] {
+        world.join(node, 1, &[]);
+    }
+    world.apply(&spec(pool));
+    let home = node_of(&mut world, LAST);
+    world.apply(&spec(&format!("{pool}\n{STAY}")));
+    world.lose(&home);
+    let release = PlannedChange::Rehome(path(LAST), NewHome::Any);
+    change(&mut world, Change::Planned(release)).unwrap();
+    assert_eq!(node_of(&mut world, LAST), "");
+
+    world.apply(&spec(&format!("{pool}\n{STAY}\nenv.A = 'b'")));
+    world.join("n4", 1, &[]);
+    assert_eq!(node_of(&mut world, LAST), "n4");
+}

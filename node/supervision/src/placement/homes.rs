@@ -131,6 +131,7 @@ impl Transition<'_> {
             let is_new = |process: &Process| !process.spec.place.stay && process.home_folder().is_none();
             if self.cluster.process(&path).is_some_and(is_new)
                 && let Some(node) = last_node(&self.cluster, &path)
+                && !is_released_from(&self.cluster, &path, node)
             {
                 tied.insert(path.clone(), node.clone());
                 self.set_home(&path, node.clone(), false);
@@ -150,6 +151,13 @@ impl Transition<'_> {
             }
         }
     }
+}
+
+/// Whether the present spec would tie this child to `node`. If the child has no home, an operator has then released it.
+fn is_released_from(cluster: &Cluster, path: &Path, node: &NodeName) -> bool {
+    cluster
+        .staying_place(path)
+        .is_some_and(|place| cluster.place_allows(place, node))
 }
 
 /// Refuses a spec that keeps `place.stay`, but would part a child from its folder.
