@@ -9,6 +9,7 @@
 //! machine is touched and everything is gone when it ends. They need `unshare` and `mount`.
 
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::path::Path as FilePath;
 use std::time::Duration;
 
@@ -98,7 +99,28 @@ fn the_only_voter_that_stops_saves_its_state_in_the_space_of_its_deleted_log() {
 
 #[test]
 fn the_only_voter_that_stops_puts_back_its_deleted_snapshot_while_a_write_waits_for_room() {
-    in_namespace(stop_after_deleted_snapshot());
+    in_namespace(async {
+        let (mut cluster, written) = only_voter_with_snapshot_and_waiting_write().await;
+        fs::remove_file(cluster.node("n1").data().join("snapshot")).unwrap();
+        stop_and_expect(cluster, &written).await;
+    });
+}
+
+#[test]
+fn the_only_voter_that_stops_puts_back_its_deleted_snapshot_although_its_log_is_damaged() {
+    in_namespace(async {
+        let (mut cluster, _) = only_voter_with_snapshot_and_waiting_write().await;
+        let data = cluster.node("n1").data();
+        let snapshot = fs::read(data.join("snapshot")).unwrap();
+        fs::remove_file(data.join("snapshot")).unwrap();
+        let files = names(&data.join("log"));
+        let oldest = files.iter().find(|name| name.ends_with(".wal")).unwrap();
+        let file = fs::File::options().write(true).open(data.join("log").join(oldest));
+        file.unwrap().write_all_at(b"damage", 1_000).unwrap();
+        cluster.node("n1").terminate();
+        assert_eq!(cluster.node("n1").ended(SOON).code(), Some(70));
+        assert!(fs::read(data.join("snapshot")).unwrap() == snapshot);
+    });
 }
 
 #[test]
@@ -246,7 +268,7 @@ async fn write_until_refused(cluster: &Cluster) {
     panic!("the log still has room");
 }
 
-async fn stop_after_deleted_snapshot() {
+async fn only_voter_with_snapshot_and_waiting_write() -> (Cluster, Written) {
     let mut cluster = only_voter(&["--log-size", "1"]).await;
     let data = cluster.node("n1").data();
     let mut written = Written::default();
@@ -268,8 +290,7 @@ async fn stop_after_deleted_snapshot() {
     cluster.disk("n1").fill();
     fs::rename(data.join("reserve"), data.join("other")).unwrap();
     write_until_refused(&cluster).await;
-    fs::remove_file(data.join("snapshot")).unwrap();
-    stop_and_expect(cluster, &written).await;
+    (cluster, written)
 }
 
 async fn stop_one_of_two_after_deleted_log() {

@@ -261,7 +261,11 @@ impl FileWatch {
             DiskThreads::Small.run(move || folder.repair()).await?;
         }
         if let Some((file, _)) = &found.log {
-            self.log.abandon(file).await?;
+            // The log's queue stands still on a full disk, and a stop needs its time for the other files.
+            let Ok(abandoned) = timeout(COMMIT_LIMIT, self.log.abandon(file)).await else {
+                return Err(anyhow!("earlier writes to its log still wait for the disk"));
+            };
+            abandoned?;
         }
         let needed = match self.inventory_now().await {
             Ok(inventory) => inventory.abandoned.map(LogId::from),

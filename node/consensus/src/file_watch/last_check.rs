@@ -35,7 +35,7 @@ impl FileWatch {
                          the node then refuses to start, save what is left with `pando-node backup`"
                     );
                 }
-                _ = timeout_at(deadline, self.put_back_snapshot()).await;
+                _ = timeout_at(deadline, self.put_back_snapshot(deadline)).await;
                 sleep(room::RETRY_EVERY).await;
             }
             Ok(())
@@ -43,11 +43,12 @@ impl FileWatch {
     }
 
     /// A deleted snapshot fits into its own space, also if the state has grown since. No other write may take that space.
-    async fn put_back_snapshot(&self) {
+    async fn put_back_snapshot(&self, deadline: Instant) {
         let _no_repair = self.report.lock().await;
         let log = self.log.clone();
         let snapshots = self.snapshots.clone();
-        let put_back = move || log.while_paused(|| snapshots.put_back_if_deleted());
+        let patience = deadline - Instant::now();
+        let put_back = move || log.while_paused(|| snapshots.put_back_if_deleted(patience));
         if let Err(error) = DiskThreads::Bulk.run(put_back).await {
             tracing::warn!(%error, "the deleted snapshot cannot be put back");
         }

@@ -6,6 +6,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use pando_node_host::disk::{folder, room};
 use pando_node_host::threads::DropOnDiskThread;
@@ -122,8 +123,9 @@ impl SnapshotStore {
     }
 
     /// Writes the current snapshot again if its file was deleted. This needs no free space, but holds the whole file in
-    /// memory. [`Self::check`] must have found the damage.
-    pub fn put_back_if_deleted(&self) -> Result<(), StorageError> {
+    /// memory. [`Self::check`] must have found the damage. If the freed space is missing, this waits for it until
+    /// `patience` is used up.
+    pub fn put_back_if_deleted(&self, patience: Duration) -> Result<(), StorageError> {
         let Some(deleted) = self.current().filter(Snapshot::is_damaged) else {
             return Ok(());
         };
@@ -132,7 +134,8 @@ impl SnapshotStore {
         let Some(bytes) = taken.map_err(StorageError::io("move the deleted", &deleted.path()))? else {
             return Ok(());
         };
-        receiver.push(&bytes)?;
+        write_with_patience(&mut *receiver.unfinished, &bytes, patience)
+            .map_err(StorageError::io("write", &receiver.unfinished.path))?;
         self.adopt(&receiver.finish()?)
     }
 
@@ -324,6 +327,23 @@ impl Drop for Unfinished {
             let _ = fs::remove_file(&self.path);
         }
     }
+}
+
+/// Writes all bytes. It pauses and goes on if the disk lacks room, until the pauses add up to `patience`.
+pub(super) fn write_with_patience(file: &mut impl Write, mut bytes: &[u8], mut patience: Duration) -> io::Result<()> {
+    while !bytes.is_empty() {
+        match file.write(bytes) {
+            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+            Ok(written) => bytes = &bytes[written..],
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) if room::is_lacking(&error) && patience >= room::RETRY_EVERY => {
+                std::thread::sleep(room::RETRY_EVERY);
+                patience -= room::RETRY_EVERY;
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }
 
 fn remove_unfinished(folder: &Path) -> Result<(), StorageError> {
