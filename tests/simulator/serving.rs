@@ -1,7 +1,8 @@
 //! Checks that Pando does not stop the only serving copy of a child with `on_disconnect = "continue"`.
 //!
-//! A copy may be stopped if a replacement has been ready, or if its node is drained or shuts down. The cluster remembers
-//! only one copy of a child. So a copy that it never saw ready may also be stopped if a replacement is cut off too.
+//! A copy may be stopped if a replacement has been ready, if the rules have asked it to stop, or if its node is drained
+//! or shuts down. The cluster remembers only one copy of a child. So a copy that it never saw ready may also be stopped
+//! if a replacement is cut off too.
 
 use std::collections::BTreeMap;
 
@@ -27,6 +28,8 @@ struct Process {
     was_reported: bool,
     /// Whether its node may have lost a lease while it ran.
     may_be_cut_off: bool,
+    /// Whether the rules have asked it to stop. A node that is cut off obeys only when it returns.
+    was_asked_to_stop: bool,
 }
 
 impl Serving {
@@ -39,11 +42,13 @@ impl Serving {
                 process.has_served |= process.serves;
                 process.was_reported = process.was_reported || is_reported(child, cluster);
                 process.may_be_cut_off |= availability.may_have_lost_lease(index);
+                process.was_asked_to_stop = process.was_asked_to_stop || is_asked_to_stop(child, cluster);
                 if process.serves && process.may_be_cut_off {
                     chances::note("the copy that serves stays");
                 }
                 let is_stopped = served && !process.serves && machine.is_active();
-                if is_stopped && !self.is_replaced(child, machines) && !is_planned(child, machine, cluster) {
+                let is_planned = process.was_asked_to_stop || is_drained(machine, cluster);
+                if is_stopped && !is_planned && !self.is_replaced(child, machines) {
                     let details = format!(
                         "{} is stopped on n{} before a replacement is ready",
                         child.path,
@@ -74,9 +79,11 @@ fn is_reported(child: &Child, cluster: &Cluster) -> bool {
     run.is_some_and(|run| run.incarnation == child.incarnation && matches!(run.stage, Stage::Ready { .. }))
 }
 
-/// Whether the child's node is drained, or the rules have asked this incarnation to stop.
-fn is_planned(child: &Child, machine: &Machine, cluster: &Cluster) -> bool {
+fn is_asked_to_stop(child: &Child, cluster: &Cluster) -> bool {
     let run = cluster.run(&child.path.parse().expect("a path"));
+    run.is_some_and(|run| run.incarnation == child.incarnation && run.stopping.is_some())
+}
+
+fn is_drained(machine: &Machine, cluster: &Cluster) -> bool {
     cluster.nodes.get(machine.name()).is_some_and(|node| node.drained)
-        || run.is_some_and(|run| run.incarnation == child.incarnation && run.stopping.is_some())
 }
