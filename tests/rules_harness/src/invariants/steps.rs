@@ -423,7 +423,7 @@ fn only_what_came_to_its_own_end_ends_its_supervisor(before: &Cluster, after: &C
     Ok(())
 }
 
-/// Whether a member that has finished in this step did so by itself; `None` where its group may have taken it down in the same step.
+/// Whether a member that has finished in this step did so by itself; `None` if its group or a recovery may have ended it.
 fn came_to_its_own_end(before: &Cluster, after: &Cluster, path: &Path) -> Option<bool> {
     if let Some(run) = before.run(path) {
         let is_lost = after
@@ -444,6 +444,12 @@ fn came_to_its_own_end(before: &Cluster, after: &Cluster, path: &Path) -> Option
         .is_some_and(|above| above.taken_down().contains(path.name()))
     {
         return Some(false);
+    }
+    // A recovery marks a temporary supervisor as finished if the escalation has stopped it.
+    let is_temporary = before.member(path)?.restart == Restart::Temporary;
+    let was_stopped = matches!(supervisor.phase, SupervisorPhase::Down(DownReason::Supervisor));
+    if is_temporary && was_stopped && before.supervisor(&parent).is_some_and(|above| !above.is_up()) {
+        return None;
     }
     let is_group = after.supervisor(&parent).is_some_and(|above| above.strategy.is_group());
     let restarts = |cluster: &Cluster| {
