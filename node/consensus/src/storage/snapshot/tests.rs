@@ -243,22 +243,22 @@ fn a_patient_write_goes_on_when_the_disk_has_room_again() {
         bytes: Vec<u8>,
         was_full: bool,
     }
-    impl std::io::Write for Disk {
-        fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+    impl io::Write for Disk {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             if self.bytes.len() == 1 && !self.was_full {
                 self.was_full = true;
-                return Err(std::io::ErrorKind::StorageFull.into());
+                return Err(io::ErrorKind::StorageFull.into());
             }
             self.bytes.push(bytes[0]);
             Ok(1)
         }
-        fn flush(&mut self) -> std::io::Result<()> {
+        fn flush(&mut self) -> io::Result<()> {
             Ok(())
         }
     }
     let mut disk = Disk::default();
-    super::store::write_with_patience(&mut disk, b"state", Duration::from_secs(1)).unwrap();
+    store::write_with_patience(&mut disk, b"state", Duration::from_secs(1)).unwrap();
     assert_eq!(disk.bytes, b"state");
-    let refused = super::store::write_with_patience(&mut Disk::default(), b"state", Duration::ZERO);
-    assert_eq!(refused.unwrap_err().kind(), std::io::ErrorKind::StorageFull);
+    let refused = store::write_with_patience(&mut Disk::default(), b"state", Duration::ZERO);
+    assert_eq!(refused.unwrap_err().kind(), io::ErrorKind::StorageFull);
 }
