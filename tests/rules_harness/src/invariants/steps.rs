@@ -487,11 +487,23 @@ fn members_of_a_group_start_in_turn(before: &Cluster, after: &Cluster) -> Result
             !is_settled_but_for_spares(after, child)
                 && !is_settled(&drains::as_it_was(before, after), child)
                 && !after.walk(child).iter().any(|path| has_its_turn(before, after, path))
+                && !after
+                    .walk(child)
+                    .iter()
+                    .any(|path| moves_after_its_start(before, after, path))
         }) {
             return Err(format!("{path} starts before {unsettled} is ready"));
         }
     }
     Ok(())
+}
+
+/// Whether a group has finished its start in this step, and then has begun to restart for a move that waited for that.
+fn moves_after_its_start(before: &Cluster, after: &Cluster, group: &Path) -> bool {
+    let phase = after.supervisor(group).and_then(Supervisor::group);
+    let mut events = after.events.since(before.head.next_event);
+    matches!(phase, Some(Group::TakingDown { charged: false, .. }))
+        && events.any(|event| event.kind == EventKind::GroupStarted && event.path.as_ref() == Some(group))
 }
 
 /// A pool may get spare workers in the same command in which its group has moved on.
