@@ -28,8 +28,8 @@ pub const WAN_SCALE: u64 = 10;
 /// A log of this size makes voters take and send snapshots.
 const SMALL_LOG_BYTES: u64 = 2 << 10;
 
-/// The rules of the last three releases.
-const RELEASED_RULES: [u32; 3] = [7, 8, 6];
+/// The rules of the last four releases.
+const RELEASED_RULES: [u32; 4] = [7, 8, 6, 9];
 
 /// The shape of a cluster. The voters come first, and then the agents. The last agent may be made a voter.
 #[derive(Debug, Clone)]

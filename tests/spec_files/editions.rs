@@ -124,12 +124,22 @@ fn a_wrong_or_useless_recover_is_reported() {
 }
 
 #[test]
+fn edition_4_keeps_the_defaults_of_edition_3() {
+    let spec = |edition: u8| {
+        let text = format!("edition = {edition}\n{CHILD}count = 2\nmailbox = {{}}");
+        toml(&text).unwrap()
+    };
+    assert_eq!(spec(4), spec(3));
+    assert_ne!(spec(4), spec(2));
+}
+
+#[test]
 fn an_unknown_or_misplaced_edition_is_refused() {
-    for value in ["0", "4", "2024", "'two'", "true"] {
+    for value in ["0", "5", "2024", "'two'", "true"] {
         assert!(
             only_mistake(&format!("edition = {value}\n{CHILD}"))
                 .what
-                .contains("1, 2 or 3")
+                .contains("1, 2, 3 or 4")
         );
     }
     assert_eq!(only_mistake(&format!("{CHILD}edition = 2")).word, "edition");

@@ -12,9 +12,9 @@ use pando_protocol::spec::ProcessSpec;
 use crate::command::{Command, EndProof};
 use crate::state::cluster::{Cluster, Node};
 
-/// The newest version of the state machine's behavior that this build supports. Raise it with the first change of that
-/// behavior after a release.
-pub const RULES: u32 = RULES_9;
+/// The newest version of the state machine's behavior that this build supports. Raise it right after a release,
+/// together with the version in `Cargo.toml`.
+pub const RULES: u32 = RULES_10;
 
 /// The version of release 0.2. A new cluster begins at version 1, and is raised from there.
 const RULES_2: u32 = 2;
@@ -30,8 +30,10 @@ const RULES_6: u32 = 6;
 const RULES_7: u32 = 7;
 /// The version of release 0.8.
 const RULES_8: u32 = 8;
-/// The version of release 0.9. It is the only one that may still change.
+/// The version of release 0.9.
 const RULES_9: u32 = 9;
+/// The version of release 0.10. It is the only one that may still change.
+const RULES_10: u32 = 10;
 
 /// One change of behavior, with the first version of the rules that has it.
 #[derive(Debug, Clone, Copy)]

@@ -25,7 +25,8 @@ impl SpecReader<'_> {
             Some(1) => self.edition = Some(1),
             Some(2) => self.edition = Some(2),
             Some(3) => self.edition = Some(3),
-            _ => self.wrong(element, "1, 2 or 3, the editions that this version of Pando knows"),
+            Some(4) => self.edition = Some(4),
+            _ => self.wrong(element, "1, 2, 3 or 4, the editions that this version of Pando knows"),
         }
     }
 
