@@ -26,7 +26,7 @@ const BODIES: usize = 10_000;
 /// Honest bodies that are kept for wounding.
 const KEPT: usize = 200;
 
-fn dice(name: &str) -> StdRng {
+fn rng(name: &str) -> StdRng {
     let seed = std::env::var("PANDO_SEED")
         .ok()
         .and_then(|seed| seed.parse().ok())
@@ -36,13 +36,13 @@ fn dice(name: &str) -> StdRng {
 }
 
 /// Bytes as often small as not: variants, lengths and flags are small numbers.
-fn random(dice: &mut StdRng) -> Vec<u8> {
+fn random(rng: &mut StdRng) -> Vec<u8> {
     let mut body = vec![VERSION];
-    for _ in 0..dice.random_range(0..40) {
-        match dice.random_range(0..10) {
-            0..6 => body.push(dice.random_range(0..4)),
-            6 => body.push(dice.random()),
-            // Names and paths, which no dice would make.
+    for _ in 0..rng.random_range(0..40) {
+        match rng.random_range(0..10) {
+            0..6 => body.push(rng.random_range(0..4)),
+            6 => body.push(rng.random()),
+            // Names and paths, which random bytes would not form.
             7..9 => body.extend(*b"\x02n1"),
             _ => body.extend(*b"\x02/t"),
         }
@@ -50,12 +50,12 @@ fn random(dice: &mut StdRng) -> Vec<u8> {
     body
 }
 
-fn wound(body: &mut Vec<u8>, dice: &mut StdRng) {
-    let at = dice.random_range(0..body.len());
-    match dice.random_range(0..5) {
-        0 => body[at] ^= 1 << dice.random_range(0..8),
-        1 => body[at] = dice.random(),
-        2 => body.insert(at, dice.random_range(0..8)),
+fn wound(body: &mut Vec<u8>, rng: &mut StdRng) {
+    let at = rng.random_range(0..body.len());
+    match rng.random_range(0..5) {
+        0 => body[at] ^= 1 << rng.random_range(0..8),
+        1 => body[at] = rng.random(),
+        2 => body.insert(at, rng.random_range(0..8)),
         // A number of eight bytes where none was, often taken for a length.
         3 => _ = body.splice(at..at + 1, [253, 255, 255, 255, 255, 255, 255, 255, 255]),
         _ => body.truncate(at.max(1)),
@@ -63,15 +63,15 @@ fn wound(body: &mut Vec<u8>, dice: &mut StdRng) {
 }
 
 fn no_bytes_make_it_panic<T: Serialize + DeserializeOwned + Debug>(name: &str) {
-    let mut dice = dice(name);
+    let mut rng = rng(name);
     let mut honest: Vec<Vec<u8>> = Vec::new();
     let mut read = 0u32;
     let mut refused = 0u32;
     for _ in 0..BODIES {
-        let mut body = random(&mut dice);
-        if !honest.is_empty() && dice.random_bool(0.7) {
-            body = honest[dice.random_range(0..honest.len())].clone();
-            (0..dice.random_range(1..4)).for_each(|_| wound(&mut body, &mut dice));
+        let mut body = random(&mut rng);
+        if !honest.is_empty() && rng.random_bool(0.7) {
+            body = honest[rng.random_range(0..honest.len())].clone();
+            (0..rng.random_range(1..4)).for_each(|_| wound(&mut body, &mut rng));
         }
         let Ok(value) = decode::<T, FRAME_LIMIT>(&body) else {
             refused += 1;
@@ -85,7 +85,7 @@ fn no_bytes_make_it_panic<T: Serialize + DeserializeOwned + Debug>(name: &str) {
         if honest.len() < KEPT {
             honest.push(again);
         } else {
-            let at = dice.random_range(0..KEPT);
+            let at = rng.random_range(0..KEPT);
             honest[at] = again;
         }
     }
@@ -127,7 +127,7 @@ fn what_node_guard_and_reapers_say_is_a_value_or_an_error() {
 
 #[test]
 fn a_stream_of_wounded_frames_gives_bodies_or_an_error_and_keeps_no_more_than_came() {
-    let mut dice = dice("stream");
+    let mut rng = rng("stream");
     let honest = [
         frame(&"one").unwrap(),
         frame(&vec![7u8; 3_000]).unwrap(),
@@ -139,16 +139,16 @@ fn a_stream_of_wounded_frames_gives_bodies_or_an_error_and_keeps_no_more_than_ca
     let mut waiting = 0;
     for _ in 0..BODIES {
         let mut stream = honest.clone();
-        if dice.random_bool(0.5) {
+        if rng.random_bool(0.5) {
             // Into a length: of the first frame, or of the second.
-            let at = if dice.random_bool(0.5) {
+            let at = if rng.random_bool(0.5) {
                 0
             } else {
                 frame(&"one").unwrap().len()
             };
-            stream[at + dice.random_range(0..LENGTH_BYTES)] = dice.random();
+            stream[at + rng.random_range(0..LENGTH_BYTES)] = rng.random();
         }
-        (0..dice.random_range(0..3)).for_each(|_| wound(&mut stream, &mut dice));
+        (0..rng.random_range(0..3)).for_each(|_| wound(&mut stream, &mut rng));
         let mut buffer = FrameBuffer::default();
         let mut given = 0;
         let mut pieces = stream.as_slice();
@@ -160,7 +160,7 @@ fn a_stream_of_wounded_frames_gives_bodies_or_an_error_and_keeps_no_more_than_ca
                 }
                 Ok(None) if pieces.is_empty() => break Ok(buffer.is_empty()),
                 Ok(None) => {
-                    let (piece, rest) = pieces.split_at(dice.random_range(1..=pieces.len().min(1_000)));
+                    let (piece, rest) = pieces.split_at(rng.random_range(1..=pieces.len().min(1_000)));
                     buffer.push(piece);
                     pieces = rest;
                 }

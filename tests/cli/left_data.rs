@@ -5,8 +5,8 @@ use std::fs;
 
 use pando_supervision::RULES;
 use pando_tests::cluster::{Cluster, Options, SOON};
-use pando_tests::rules::dice::Dice;
 use pando_tests::rules::is_long_run;
+use pando_tests::rules::rng::SeededRng;
 use pando_tests::wait::wait_until;
 
 use super::health_checks::shows;
@@ -78,7 +78,7 @@ async fn check_rows(cluster: &mut Cluster, written: &mut BTreeMap<String, BTreeS
 async fn every_worker_keeps_its_rows_through_a_random_series_of_changes() {
     let seed = std::env::var("PANDO_SEED").map_or(1, |seed| seed.parse().unwrap());
     println!("repeat with: PANDO_SEED={seed} cargo test --workspace --test cli random_series");
-    let mut dice = Dice::new(seed);
+    let mut rng = SeededRng::new(seed);
     let mut cluster = start(2).await;
     let mut written = BTreeMap::new();
     let mut drained = None;
@@ -90,10 +90,10 @@ async fn every_worker_keeps_its_rows_through_a_random_series_of_changes() {
         if round.is_empty() {
             round = vec!["apply", "rename", "revert", "scale", "delete", "restart", "drain"];
         }
-        let count = 1 + dice.below(4);
-        let node = format!("n{}", 1 + dice.below(3));
+        let count = 1 + rng.below(4);
+        let node = format!("n{}", 1 + rng.below(3));
         let keys = format!("{WRITER}\ncount = {count}\nenv.STEP = {step}\nplace.prefer = ['host={node}']");
-        match round.swap_remove(dice.below(round.len())) {
+        match round.swap_remove(rng.below(round.len())) {
             "scale" => _ = done(&cluster, &format!("scale {pool} {count}")),
             "restart" => _ = done(&cluster, "restart t"),
             "revert" if can_revert => {

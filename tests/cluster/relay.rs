@@ -31,9 +31,9 @@ impl Mood {
     /// For how long the next datagram is held back; `None`: it is lost.
     fn of_next(&self) -> Option<Duration> {
         let count = self.count.fetch_add(1, Ordering::SeqCst);
-        // Spread like dice, and the same in every run.
-        let dice = (count.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40) % 1_000;
-        let is_lost = self.swallows.load(Ordering::SeqCst) || dice < self.loss.load(Ordering::SeqCst);
+        // Spread as if at random, and the same in every run.
+        let rng = (count.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40) % 1_000;
+        let is_lost = self.swallows.load(Ordering::SeqCst) || rng < self.loss.load(Ordering::SeqCst);
         (!is_lost).then(|| Duration::from_millis(self.delay.load(Ordering::SeqCst)))
     }
 }

@@ -125,7 +125,7 @@ fn no_damage_to_a_file_makes_its_reader_panic() {
         .and_then(|seed| seed.parse().ok())
         .unwrap_or(0x0070_616e_646f);
     println!("PANDO_SEED={seed}");
-    let mut dice = StdRng::seed_from_u64(seed);
+    let mut rng = StdRng::seed_from_u64(seed);
     let pieces = [
         "\"", "'", "[", "]", "{", "}", ",", "=", ":", ".", "\n", "\\", "\\u12", "#", "//", "é", "\u{feff}", "-", "9",
         "e",
@@ -137,10 +137,10 @@ fn no_damage_to_a_file_makes_its_reader_panic() {
         let text = fs::read_to_string(fixture(name)).unwrap();
         for _ in 0..5_000 {
             let mut damaged: Vec<char> = text.chars().collect();
-            for _ in 0..dice.random_range(1..4) {
-                let at = dice.random_range(0..damaged.len());
-                let end = (at + dice.random_range(0..12)).min(damaged.len());
-                let piece = pieces[dice.random_range(0..pieces.len())];
+            for _ in 0..rng.random_range(1..4) {
+                let at = rng.random_range(0..damaged.len());
+                let end = (at + rng.random_range(0..12)).min(damaged.len());
+                let piece = pieces[rng.random_range(0..pieces.len())];
                 damaged.splice(at..end, piece.chars());
             }
             let damaged: String = damaged.into_iter().collect();

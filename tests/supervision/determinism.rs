@@ -4,8 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use pando_rules_harness::rules::dice::Dice;
 use pando_rules_harness::rules::is_long_run;
+use pando_rules_harness::rules::rng::SeededRng;
 use pando_rules_harness::rules::{generator, replay::replay};
 
 /// Commands of each sequence, before its healing.
@@ -58,7 +58,7 @@ fn two_processes_agree_to_the_byte_also_across_a_snapshot() {
         debug.to_owned()
     };
     for seed in SEEDS {
-        let restored = Dice::new(seed).below(STEPS) as u64;
+        let restored = SeededRng::new(seed).below(STEPS) as u64;
         let expected = hashes(debug, &[seed, STEPS as u64]);
         let found = hashes(&twin, &[seed, STEPS as u64, restored]);
         assert!(

@@ -10,7 +10,7 @@ use pando_protocol::spec::{
     ChildSpec, Enforcement, ExitAction, ExitMatch, ExitRule, Intensity, LivenessCheck, LivenessSpec, NodeAbilities,
     Pool, ResourceLimits, Restart, TreeSpec, Work,
 };
-use pando_rules_harness::rules::dice::Dice;
+use pando_rules_harness::rules::rng::SeededRng;
 use pando_rules_harness::rules::specs::{budget, ms, path, process, tree};
 use pando_rules_harness::rules::world::World;
 use pando_supervision::cluster::Run;
@@ -190,19 +190,19 @@ fn a_worker_that_is_stopped_or_removed_passes_its_turn_on() {
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn whatever_happens_at_most_one_worker_is_stopped_as_unhealthy_and_the_pool_heals() {
     for seed in 1..=20 {
-        let (mut world, mut dice) = (running(&pool(3, Intensity::Unlimited)), Dice::new(seed));
+        let (mut world, mut rng) = (running(&pool(3, Intensity::Unlimited)), SeededRng::new(seed));
         for _ in 0..80 {
-            let worker = WORKERS[dice.below(3)];
-            match dice.below(14) {
+            let worker = WORKERS[rng.below(3)];
+            match rng.below(14) {
                 0..=4 => check(&mut world, worker, FAILED),
                 5 => check(&mut world, worker, None),
-                6 => _ = world.change(Change::Restart(path(["/t/p", worker][dice.below(2)]))),
+                6 => _ = world.change(Change::Restart(path(["/t/p", worker][rng.below(2)]))),
                 7 => _ = world.change(Change::Stop(path(worker))),
                 8 => _ = world.change(Change::Start(path(worker))),
                 9 => {
                     _ = world.change(Change::Scale {
                         pool: path("/t/p"),
-                        count: [2, 3][dice.below(2)],
+                        count: [2, 3][rng.below(2)],
                     });
                 }
                 10 => {

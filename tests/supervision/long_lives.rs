@@ -7,7 +7,7 @@ use pando_protocol::message::Change;
 use pando_protocol::spec::{Attempts, Intensity};
 use pando_rules_harness::mail::machines::{Health, Kind};
 use pando_rules_harness::mail::sim::{MailSim, Wanted, at};
-use pando_rules_harness::rules::dice::Dice;
+use pando_rules_harness::rules::rng::SeededRng;
 use pando_rules_harness::rules::runner::Runner;
 use pando_rules_harness::rules::sim::Sim;
 use pando_rules_harness::rules::specs::{path, permanent, tree};
@@ -32,13 +32,13 @@ fn long_life_of_a_mailbox() -> Result<(), String> {
         ..Health::default()
     };
     let mut sim = MailSim::new(&["n1"], wanted, health)?;
-    let mut dice = Dice::new(1);
+    let mut rng = SeededRng::new(1);
     let mut go_on = |sim: &mut MailSim, rounds: usize| {
         let nodes: Vec<_> = sim.machines.keys().cloned().collect();
         for _ in 0..rounds {
             for node in &nodes {
                 sim.poll(node, true)?;
-                sim.work(node, &mut dice)?;
+                sim.work(node, &mut rng)?;
                 while sim.deliver(node)? {}
             }
             sim.advance(Duration::from_millis(200))?;

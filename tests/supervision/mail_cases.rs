@@ -10,7 +10,7 @@ use pando_rules_harness::invariants;
 use pando_rules_harness::mail::machines::{Health, Kind};
 use pando_rules_harness::mail::sim::{MailSim, Wanted, at};
 use pando_rules_harness::mail::story::Story;
-use pando_rules_harness::rules::dice::Dice;
+use pando_rules_harness::rules::rng::SeededRng;
 use pando_rules_harness::rules::specs::ms;
 use pando_supervision::mail::report;
 
@@ -44,12 +44,12 @@ fn wide_poison_run(max_attempts: u32) -> MailSim {
     let kinds: Vec<_> = (0..MESSAGES).map(|number| (kind(number), None)).collect();
     sim.send(&kinds, false).expect("it holds").expect("they are taken in");
     let nodes: Vec<_> = sim.machines.keys().cloned().collect();
-    let mut dice = Dice::new(12);
+    let mut rng = SeededRng::new(12);
     for round in 0..20_000 {
         for node in &nodes {
             sim.poll(node, true).expect("it holds");
             for _ in 0..16 {
-                sim.work(node, &mut dice).expect("it holds");
+                sim.work(node, &mut rng).expect("it holds");
             }
             while sim.deliver(node).expect("it holds") {}
         }
@@ -210,11 +210,11 @@ fn what_is_set_aside_is_kept_and_looking_changes_nothing() {
         .collect();
     story.sim.send(&kinds, false).expect("it holds");
     let nodes: Vec<_> = story.sim.machines.keys().cloned().collect();
-    let mut dice = Dice::new(19);
+    let mut rng = SeededRng::new(19);
     for round in 0..2_000 {
         for node in &nodes {
             story.sim.poll(node, true).expect("it holds");
-            story.sim.work(node, &mut dice).expect("it holds");
+            story.sim.work(node, &mut rng).expect("it holds");
             while story.sim.deliver(node).expect("it holds") {}
         }
         if round % 20 == 0 {

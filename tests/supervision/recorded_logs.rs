@@ -18,8 +18,8 @@ use pando_protocol::message::Change;
 use pando_protocol::spec::{AutoShutdown, ChildSpec, Intensity, OnDisconnect, Restart, Strategy};
 use pando_rules_harness::mail::machines::{Health, Kind};
 use pando_rules_harness::mail::sim::{MailSim, Wanted, at};
-use pando_rules_harness::rules::dice::Dice;
 use pando_rules_harness::rules::replay::replay;
+use pando_rules_harness::rules::rng::SeededRng;
 use pando_rules_harness::rules::specs::{budget, nested, permanent, process, tree, with_restart, written};
 use pando_rules_harness::rules::world::World;
 use pando_supervision::{Batch, Cluster, Command, EndProof, RULES, Stamp, apply};
@@ -328,13 +328,13 @@ fn mail() -> Log {
         ..Health::default()
     };
     let mut sim = MailSim::new(&["n1", "n2", "n3", "n4", "n5"], Wanted::default(), health).expect("it begins");
-    let mut dice = Dice::new(1);
+    let mut rng = SeededRng::new(1);
     let nodes: Vec<_> = sim.machines.keys().cloned().collect();
     let mut go_on = |sim: &mut MailSim| {
         for _ in 0..12 {
             for node in &nodes {
                 sim.poll(node, true).expect("it holds");
-                sim.work(node, &mut dice).expect("it holds");
+                sim.work(node, &mut rng).expect("it holds");
                 while sim.deliver(node).expect("it holds") {}
             }
             sim.advance(Duration::from_millis(200)).expect("it holds");

@@ -6,11 +6,10 @@
 //!   Generator (seeds) ───┘
 //! ```
 //!
-//! Nothing here uses a clock or the system's dice: a seed tells the whole run.
+//! Nothing here uses a clock or the system's randomness: a seed decides the whole run.
 
 pub mod copies;
 pub mod coverage;
-pub mod dice;
 pub mod drains;
 pub mod fleet;
 pub mod generator;
@@ -32,6 +31,7 @@ pub mod ports;
 pub mod recovery;
 pub mod replay;
 pub mod returns;
+pub mod rng;
 pub mod runner;
 pub mod sim;
 pub mod sizes;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pando_rules_harness::rules::dice::Dice;
+use pando_rules_harness::rules::rng::SeededRng;
 
 use super::*;
 
@@ -32,11 +32,11 @@ struct Promises {
 }
 
 fn sequence(seed: u64) -> Queue {
-    let mut dice = Dice::new(seed);
-    let mut queue = Queue::new(&keys(&mut dice));
+    let mut rng = SeededRng::new(seed);
+    let mut queue = Queue::new(&keys(&mut rng));
     let mut promises = Promises::default();
     for _ in 0..200 {
-        act(&mut queue, &mut promises, &mut dice);
+        act(&mut queue, &mut promises, &mut rng);
         for id in &promises.sent {
             let stage = queue.status(id).stage;
             let end = matches!(stage, MessageStage::Done | MessageStage::Cancelled).then_some(&stage);
@@ -54,31 +54,31 @@ fn sequence(seed: u64) -> Queue {
     queue
 }
 
-fn keys(dice: &mut Dice) -> String {
+fn keys(rng: &mut SeededRng) -> String {
     format!(
         "keep_results = '100h', {TELLS}, max_attempts = {}, retry_delay = '{}s', prefetch = {}, hold_failed_keys = {}",
-        1 + dice.below(3),
-        dice.below(2),
-        1 + dice.below(4),
-        dice.once_in(4)
+        1 + rng.below(3),
+        rng.below(2),
+        1 + rng.below(4),
+        rng.once_in(4)
     )
 }
 
-fn act(queue: &mut Queue, promises: &mut Promises, dice: &mut Dice) {
+fn act(queue: &mut Queue, promises: &mut Promises, rng: &mut SeededRng) {
     let hands = queue.hands();
-    match dice.below(100) {
+    match rng.below(100) {
         0..25 => {
-            let id = format!("{}{}", ["a", "b", "c", "d", "e"][dice.below(5)], promises.sent.len());
-            let message = message(&id).expiring_after(SECOND * (1 + dice.below(60) as u32));
+            let id = format!("{}{}", ["a", "b", "c", "d", "e"][rng.below(5)], promises.sent.len());
+            let message = message(&id).expiring_after(SECOND * (1 + rng.below(60) as u32));
             queue.change(Change::ask(path(JOBS), message, name("ann")));
             promises.sent.push(id);
         }
-        25..60 if let Some(hand) = dice.pick(&hands) => {
+        25..60 if let Some(hand) = rng.pick(&hands) => {
             let mut effects = Effects::default();
             effects.state = StateChange::Replace(hand.id.as_str().into());
             // A cancelled delivery has lost its id. Its worker may still report anything.
             let is_cancelled = hand.id.starts_with('#');
-            let word = match dice.below(8) {
+            let word = match rng.below(8) {
                 _ if hand.is_probe() && !is_cancelled => Word::Untouched,
                 0 => Word::Untouched,
                 1 => rejected(),
@@ -92,15 +92,15 @@ fn act(queue: &mut Queue, promises: &mut Promises, dice: &mut Dice) {
             }
             queue.settle(hand.number, word);
         }
-        60..74 if let Some(id) = promises.sent.iter().rev().nth(dice.below(6)) => {
+        60..74 if let Some(id) = promises.sent.iter().rev().nth(rng.below(6)) => {
             if !queue.cancel(id).unwrap().has_ended() {
                 promises.ended.insert(id.clone(), MessageStage::Cancelled);
             }
         }
-        74..79 => queue.crash(hands.iter().map(|hand| hand.number).take(dice.below(4)).collect()),
+        74..79 => queue.crash(hands.iter().map(|hand| hand.number).take(rng.below(4)).collect()),
         79..82 => queue.lose_node(),
-        82..84 => queue.set(&keys(dice)),
-        84..86 => queue.add_target(1 + dice.below(4)),
+        82..84 => queue.set(&keys(rng)),
+        84..86 => queue.add_target(1 + rng.below(4)),
         86..90 if !queue.notices().is_empty() => {
             promises.notices.extend(queue.notices());
             queue.change(Change::PurgeWaiting(path(TOLD)));

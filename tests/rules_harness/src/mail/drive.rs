@@ -15,7 +15,7 @@ use pando_supervision::probes::with_sweeps_of;
 use super::books::Books;
 use super::machines::{Health, Kind};
 use super::sim::{MailSim, Wanted, at};
-use crate::rules::dice::Dice;
+use crate::rules::rng::SeededRng;
 use crate::rules::specs::ms;
 
 /// Rounds within which all is done or dead once everything is well.
@@ -59,8 +59,8 @@ fn drive(seed: u64, actions: usize) -> Result<Books, String> {
 /// # Errors
 /// A check has failed.
 pub fn play(seed: u64, actions: usize) -> Result<MailSim, String> {
-    let mut dice = Dice::new(seed);
-    let trouble = *dice
+    let mut rng = SeededRng::new(seed);
+    let trouble = *rng
         .pick(&[
             Trouble::Messages,
             Trouble::Messages,
@@ -69,9 +69,9 @@ pub fn play(seed: u64, actions: usize) -> Result<MailSim, String> {
             Trouble::Deploys,
         ])
         .unwrap_or(&Trouble::Messages);
-    let starts = !dice.once_in(4);
-    let at_once = if starts { 1 + dice.below(3) } else { 1 };
-    let prefetch = 1 + dice.below(6) as u32;
+    let starts = !rng.once_in(4);
+    let at_once = if starts { 1 + rng.below(3) } else { 1 };
+    let prefetch = 1 + rng.below(6) as u32;
     let health = Health {
         starts,
         at_once,
@@ -79,8 +79,8 @@ pub fn play(seed: u64, actions: usize) -> Result<MailSim, String> {
         ..Health::default()
     };
     let wanted = Wanted {
-        count: 1 + dice.below(4) as u32,
-        mailbox: mailbox(&mut dice),
+        count: 1 + rng.below(4) as u32,
+        mailbox: mailbox(&mut rng),
         ..Wanted::default()
     };
     let mut wanted = wanted;
@@ -101,15 +101,15 @@ pub fn play(seed: u64, actions: usize) -> Result<MailSim, String> {
             .extend(at().to_string().parse::<Path>().ok().map(|pool| worker(&pool, 0)));
     }
     for _ in 0..actions {
-        act(&mut sim, &nodes, trouble, &mut dice)?;
+        act(&mut sim, &nodes, trouble, &mut rng)?;
         if trouble == Trouble::Messages
             && let Some(mailbox) = sim.mailbox()
         {
             Books::innocents_are_not_charged(mailbox, is_innocent)?;
         }
     }
-    heal(&mut sim, &nodes, &mut dice)?;
-    sim.replay(dice.below(sim.log.len()))?;
+    heal(&mut sim, &nodes, &mut rng)?;
+    sim.replay(rng.below(sim.log.len()))?;
     Ok(sim)
 }
 
@@ -117,24 +117,24 @@ pub fn play(seed: u64, actions: usize) -> Result<MailSim, String> {
 /// they are done as quickly as any others.
 fn nodes_are_lost_in_turn(seed: u64) -> Result<Books, String> {
     const MESSAGES: usize = 150;
-    let mut dice = Dice::new(seed);
+    let mut rng = SeededRng::new(seed);
     let health = Health {
         starts: true,
-        at_once: 1 + dice.below(3),
+        at_once: 1 + rng.below(3),
         prefetch: 100,
         ..Health::default()
     };
     let mut wanted = Wanted {
-        count: 1 + dice.below(5) as u32,
+        count: 1 + rng.below(5) as u32,
         ..Wanted::default()
     };
-    wanted.mailbox.prefetch = 1 + dice.below(40) as u32;
+    wanted.mailbox.prefetch = 1 + rng.below(40) as u32;
     let mut sim = MailSim::new(&["n1", "n2", "n3", "n4"], wanted, health)?;
     let nodes: Vec<NodeName> = sim.machines.keys().cloned().collect();
     sim.send(&vec![(Kind::Good, None); MESSAGES], false)?;
     for node in nodes.iter().cycle().take(12) {
-        for _ in 0..dice.below(12) {
-            work_on(&mut sim, &nodes, 1, &mut dice)?;
+        for _ in 0..rng.below(12) {
+            work_on(&mut sim, &nodes, 1, &mut rng)?;
         }
         // One that hits the very trial of a message cannot be told from what that message does.
         if sim
@@ -142,12 +142,12 @@ fn nodes_are_lost_in_turn(seed: u64) -> Result<Books, String> {
             .is_some_and(|mailbox| !mailbox.risky.values().any(|tried| tried == node))
         {
             sim.lose(node, Some(EndProof::Obituary("it died".into())))?;
-            work_on(&mut sim, &nodes, 1, &mut dice)?;
+            work_on(&mut sim, &nodes, 1, &mut rng)?;
             sim.join(node)?;
         }
     }
     for _ in 0..8 * MESSAGES {
-        work_on(&mut sim, &nodes, 4, &mut dice)?;
+        work_on(&mut sim, &nodes, 4, &mut rng)?;
         let Some(mailbox) = sim.mailbox().filter(|mailbox| mailbox.messages.is_empty()) else {
             continue;
         };
@@ -166,35 +166,35 @@ fn nodes_are_lost_in_turn(seed: u64) -> Result<Books, String> {
 
 /// All nodes die within a second, and the cluster learns of them one by one. That accuses each message once.
 fn one_outage_counts_once(seed: u64) -> Result<Books, String> {
-    let mut dice = Dice::new(seed);
+    let mut rng = SeededRng::new(seed);
     let health = Health {
         starts: true,
-        at_once: 1 + dice.below(3),
+        at_once: 1 + rng.below(3),
         prefetch: 100,
         ..Health::default()
     };
     let mut sim = MailSim::new(
         &["n1", "n2", "n3"],
         Wanted {
-            mailbox: mailbox(&mut dice),
+            mailbox: mailbox(&mut rng),
             ..Wanted::default()
         },
         health,
     )?;
     let nodes: Vec<NodeName> = sim.machines.keys().cloned().collect();
-    work_on(&mut sim, &nodes, 0, &mut dice)?;
-    sim.send(&vec![(Kind::Good, None); 1 + dice.below(4)], false)?;
+    work_on(&mut sim, &nodes, 0, &mut rng)?;
+    sim.send(&vec![(Kind::Good, None); 1 + rng.below(4)], false)?;
     for node in &nodes {
-        let proof = dice.once_in(2).then(|| EndProof::Obituary("it died".into()));
+        let proof = rng.once_in(2).then(|| EndProof::Obituary("it died".into()));
         sim.lose(node, proof)?;
-        for _ in 0..dice.below(15) {
-            work_on(&mut sim, &nodes, 0, &mut dice)?;
+        for _ in 0..rng.below(15) {
+            work_on(&mut sim, &nodes, 0, &mut rng)?;
         }
     }
     for node in &nodes {
         sim.join(node)?;
-        for _ in 0..dice.below(100) {
-            work_on(&mut sim, &nodes, 0, &mut dice)?;
+        for _ in 0..rng.below(100) {
+            work_on(&mut sim, &nodes, 0, &mut rng)?;
         }
     }
     let mailbox = sim.mailbox().ok_or("the mailbox is gone")?;
@@ -210,7 +210,7 @@ fn one_outage_counts_once(seed: u64) -> Result<Books, String> {
             mailbox.dead, mailbox.messages
         ));
     }
-    heal(&mut sim, &nodes, &mut dice)?;
+    heal(&mut sim, &nodes, &mut rng)?;
     Ok(sim.books)
 }
 
@@ -218,18 +218,18 @@ fn one_outage_counts_once(seed: u64) -> Result<Books, String> {
 /// that costs what they held and one dead letter a minute. A fix lets all other messages flow.
 fn an_outage_costs_one_message_a_minute(seed: u64, only_one: bool) -> Result<Books, String> {
     const MINUTES: usize = 2;
-    let mut dice = Dice::new(seed);
+    let mut rng = SeededRng::new(seed);
     let health = Health {
         starts: true,
-        at_once: 1 + dice.below(2),
+        at_once: 1 + rng.below(2),
         prefetch: 100,
         ..Health::default()
     };
-    let count = 1 + u32::from(only_one) + dice.below(3) as u32;
-    let attempts = 1 + dice.below(3) as u32;
+    let count = 1 + u32::from(only_one) + rng.below(3) as u32;
+    let attempts = 1 + rng.below(3) as u32;
     let mut wanted = Wanted {
         count,
-        mailbox: mailbox(&mut dice),
+        mailbox: mailbox(&mut rng),
         ..Wanted::default()
     };
     (wanted.mailbox.max_attempts, wanted.mailbox.max_messages) = (Attempts::Limited(attempts), 100_000);
@@ -237,7 +237,7 @@ fn an_outage_costs_one_message_a_minute(seed: u64, only_one: bool) -> Result<Boo
     let mut sim = MailSim::new(&["n1", "n2"], wanted, health)?;
     let nodes: Vec<NodeName> = sim.machines.keys().cloned().collect();
     while sim.mailbox().is_none_or(|mailbox| mailbox.well < u64::from(count)) {
-        work_on(&mut sim, &nodes, 1, &mut dice)?;
+        work_on(&mut sim, &nodes, 1, &mut rng)?;
     }
     if only_one {
         sim.health.broken.insert(worker(&at(), 0));
@@ -245,7 +245,7 @@ fn an_outage_costs_one_message_a_minute(seed: u64, only_one: bool) -> Result<Boo
         (sim.wanted.version, sim.health.bad_deploy) = (2, true);
         sim.apply_wanted()?;
     }
-    let pace = 1 + dice.below(20);
+    let pace = 1 + rng.below(20);
     let dead = |sim: &MailSim| sim.mailbox().map_or(0, |mailbox| mailbox.dead.len());
     let is_sick = |sim: &MailSim, index: u32| {
         let known = sim
@@ -258,10 +258,10 @@ fn an_outage_costs_one_message_a_minute(seed: u64, only_one: bool) -> Result<Boo
         rounds
             .next()
             .ok_or("a worker that crashes on everything never becomes sick")?;
-        if dice.once_in(pace) {
-            sim.send(&vec![(Kind::Good, None); 1 + dice.below(3)], false)?;
+        if rng.once_in(pace) {
+            sim.send(&vec![(Kind::Good, None); 1 + rng.below(3)], false)?;
         }
-        work_on(&mut sim, &nodes, 1, &mut dice)?;
+        work_on(&mut sim, &nodes, 1, &mut rng)?;
     }
     let held = sim.mailbox().map_or(0, Mailbox::in_flight) as usize;
     let most = if only_one && attempts > 1 {
@@ -270,10 +270,10 @@ fn an_outage_costs_one_message_a_minute(seed: u64, only_one: bool) -> Result<Boo
         dead(&sim) + held + 1 + MINUTES
     };
     for _ in 0..MINUTES * 20 {
-        if dice.once_in(4) {
+        if rng.once_in(4) {
             sim.send(&[(Kind::Good, None)], false)?;
         }
-        work_on(&mut sim, &nodes, 2, &mut dice)?;
+        work_on(&mut sim, &nodes, 2, &mut rng)?;
         sim.advance(ms(2_980))?;
     }
     let cost = dead(&sim);
@@ -281,13 +281,13 @@ fn an_outage_costs_one_message_a_minute(seed: u64, only_one: bool) -> Result<Boo
         return Err(format!("the outage made {cost} dead letters, and {most} are allowed"));
     }
     for _ in 0..3 {
-        work_on(&mut sim, &nodes, 0, &mut dice)?;
+        work_on(&mut sim, &nodes, 0, &mut rng)?;
     }
     let cost = dead(&sim) + sim.mailbox().map_or(0, |mailbox| mailbox.queues.undecided.len());
-    if dice.once_in(2) {
+    if rng.once_in(2) {
         sim.wanted.version = 3; // Otherwise what the workers need is there again.
     }
-    heal(&mut sim, &nodes, &mut dice)?;
+    heal(&mut sim, &nodes, &mut rng)?;
     if dead(&sim) > cost {
         Err(format!("{} messages died after the fix", dead(&sim) - cost))
     } else {
@@ -296,12 +296,12 @@ fn an_outage_costs_one_message_a_minute(seed: u64, only_one: bool) -> Result<Boo
 }
 
 /// Everybody goes on, and works on so many steps.
-fn work_on(sim: &mut MailSim, nodes: &[NodeName], steps: usize, dice: &mut Dice) -> Result<(), String> {
+fn work_on(sim: &mut MailSim, nodes: &[NodeName], steps: usize, rng: &mut SeededRng) -> Result<(), String> {
     for node in nodes {
         sim.poll(node, true)?;
         while sim.deliver(node)? {}
         for _ in 0..steps {
-            sim.work(node, dice)?;
+            sim.work(node, rng)?;
         }
         while sim.deliver(node)? {}
     }
@@ -318,46 +318,46 @@ fn is_innocent(payload: &[u8]) -> bool {
         .any(|kind| kind.payload().bytes() == payload)
 }
 
-fn mailbox(dice: &mut Dice) -> MailboxSpec {
-    let retry_delay = *dice.pick(&[ms(0), ms(0), ms(10), ms(100)]).unwrap_or(&Duration::ZERO);
-    let limited = Attempts::Limited(1 + dice.below(4) as u32);
+fn mailbox(rng: &mut SeededRng) -> MailboxSpec {
+    let retry_delay = *rng.pick(&[ms(0), ms(0), ms(10), ms(100)]).unwrap_or(&Duration::ZERO);
+    let limited = Attempts::Limited(1 + rng.below(4) as u32);
     MailboxSpec {
-        max_attempts: if retry_delay > Duration::ZERO && dice.once_in(6) {
+        max_attempts: if retry_delay > Duration::ZERO && rng.once_in(6) {
             Attempts::Unlimited
         } else {
             limited
         },
         retry_delay,
         keep_results: retry_delay * 100,
-        prefetch: 1 + dice.below(6) as u32,
-        suspect_after: 2 + dice.below(3) as u32,
-        max_node_losses: 1 + dice.below(3) as u32,
-        max_crashes: dice.once_in(2).then(|| 1 + dice.below(3) as u32),
-        max_messages: if dice.once_in(8) { 20 } else { 100_000 },
+        prefetch: 1 + rng.below(6) as u32,
+        suspect_after: 2 + rng.below(3) as u32,
+        max_node_losses: 1 + rng.below(3) as u32,
+        max_crashes: rng.once_in(2).then(|| 1 + rng.below(3) as u32),
+        max_messages: if rng.once_in(8) { 20 } else { 100_000 },
         ..MailboxSpec::default()
     }
 }
 
-fn act(sim: &mut MailSim, nodes: &[NodeName], trouble: Trouble, dice: &mut Dice) -> Result<(), String> {
-    let node = dice.pick(nodes).cloned().unwrap_or_else(|| nodes[0].clone());
-    match dice.below(100) {
+fn act(sim: &mut MailSim, nodes: &[NodeName], trouble: Trouble, rng: &mut SeededRng) -> Result<(), String> {
+    let node = rng.pick(nodes).cloned().unwrap_or_else(|| nodes[0].clone());
+    match rng.below(100) {
         0..30 => {
-            sim.poll(&node, !dice.once_in(3))?;
-            for _ in 0..=dice.below(4) {
+            sim.poll(&node, !rng.once_in(3))?;
+            for _ in 0..=rng.below(4) {
                 sim.deliver(&node)?;
             }
         }
         30..62 => {
-            sim.work(&node, dice)?;
-            if dice.once_in(2) {
+            sim.work(&node, rng)?;
+            if rng.once_in(2) {
                 sim.deliver(&node)?;
             }
         }
-        62..71 => sim.advance(ms(1 + dice.below(120) as u64))?,
+        62..71 => sim.advance(ms(1 + rng.below(120) as u64))?,
         71 => sim.advance(Duration::from_secs(1))?,
-        72..82 => send(sim, trouble, dice)?,
+        72..82 => send(sim, trouble, rng)?,
         82..84 => {
-            let proof = *dice.pick(&[Some(true), Some(false), None]).unwrap_or(&None);
+            let proof = *rng.pick(&[Some(true), Some(false), None]).unwrap_or(&None);
             let proof = proof.map(|obituary| {
                 if obituary {
                     EndProof::Obituary("it died".into())
@@ -384,12 +384,12 @@ fn act(sim: &mut MailSim, nodes: &[NodeName], trouble: Trouble, dice: &mut Dice)
         88 => {
             let machine = sim.machines.get_mut(&node).filter(|machine| machine.runner.leaving);
             match machine {
-                Some(machine) if dice.once_in(2) => machine.runner.stop_alone(),
+                Some(machine) if rng.once_in(2) => machine.runner.stop_alone(),
                 _ => sim.finish_leaving(&node),
             }
         }
         89 => {
-            let change = if dice.once_in(2) {
+            let change = if rng.once_in(2) {
                 Change::Drain(node)
             } else {
                 Change::Undrain(node)
@@ -397,20 +397,20 @@ fn act(sim: &mut MailSim, nodes: &[NodeName], trouble: Trouble, dice: &mut Dice)
             sim.change(change)?.ok();
         }
         90 => {
-            let change = if dice.once_in(3) {
+            let change = if rng.once_in(3) {
                 Change::Pause(at())
             } else {
                 Change::Resume(at())
             };
             sim.change(change)?.ok();
         }
-        91..93 => redrive(sim, dice)?,
+        91..93 => redrive(sim, rng)?,
         93 => {
-            let change = match dice.below(12) {
+            let change = match rng.below(12) {
                 0 => Change::PurgeWaiting(at()),
                 1..4 => Change::PurgeDead {
                     from: at(),
-                    letters: some_letter(sim, dice),
+                    letters: some_letter(sim, rng),
                 },
                 4..7 => {
                     let numbers: Vec<u64> = sim
@@ -420,13 +420,13 @@ fn act(sim: &mut MailSim, nodes: &[NodeName], trouble: Trouble, dice: &mut Dice)
                         .collect();
                     Change::PurgeMessages {
                         from: at(),
-                        ids: dice.pick(&numbers).iter().map(|number| format!("#{number}")).collect(),
+                        ids: rng.pick(&numbers).iter().map(|number| format!("#{number}")).collect(),
                     }
                 }
                 7..11 => {
                     let all = sim.mailbox().into_iter().flat_map(|mailbox| mailbox.messages.keys());
-                    let numbers = all.filter(|_| dice.once_in(2)).take(1).collect();
-                    let treatment = if dice.once_in(4) {
+                    let numbers = all.filter(|_| rng.once_in(2)).take(1).collect();
+                    let treatment = if rng.once_in(4) {
                         Treatment::Purge
                     } else {
                         Treatment::Retry
@@ -442,27 +442,27 @@ fn act(sim: &mut MailSim, nodes: &[NodeName], trouble: Trouble, dice: &mut Dice)
             sim.change(change)?.ok();
         }
         94 => {
-            sim.wanted.count = 1 + dice.below(4) as u32;
+            sim.wanted.count = 1 + rng.below(4) as u32;
             let count = sim.wanted.count;
             sim.change(Change::Scale { pool: at(), count })?.ok();
         }
         95 => {
-            sim.wanted.mailbox = mailbox(dice);
+            sim.wanted.mailbox = mailbox(rng);
             sim.apply_wanted()?;
         }
-        96 if trouble == Trouble::Deploys || dice.once_in(6) => {
+        96 if trouble == Trouble::Deploys || rng.once_in(6) => {
             sim.wanted.version += 1;
-            sim.health.bad_deploy = trouble == Trouble::Deploys && dice.once_in(2);
+            sim.health.bad_deploy = trouble == Trouble::Deploys && rng.once_in(2);
             sim.apply_wanted()?;
         }
-        97 if trouble != Trouble::Messages => kill(sim, &node, dice),
+        97 if trouble != Trouble::Messages => kill(sim, &node, rng),
         98 => {
-            if let Some(command) = dice.pick(&sim.told).cloned() {
+            if let Some(command) = rng.pick(&sim.told).cloned() {
                 sim.again(command)?;
             }
         }
-        99 if dice.once_in(4) => {
-            let leftover = *dice
+        99 if rng.once_in(4) => {
+            let leftover = *rng
                 .pick(&[Leftover::Refuse, Leftover::DeadLetter, Leftover::Purge])
                 .unwrap_or(&Leftover::Refuse);
             sim.change(Change::DeleteLeaving("w".parse().expect("a name"), leftover))?
@@ -482,33 +482,33 @@ fn stopped_by_a_rule(sim: &MailSim) -> Vec<Path> {
     sim.cluster.members.keys().filter(is_one).cloned().collect()
 }
 
-fn kill(sim: &mut MailSim, node: &NodeName, dice: &mut Dice) {
+fn kill(sim: &mut MailSim, node: &NodeName, rng: &mut SeededRng) {
     let (now, copies) = (sim.now, &mut sim.copies);
     let Some(machine) = sim.machines.get_mut(node) else {
         return;
     };
     let running = machine.runner.in_state(pando_supervision::desired::Local::Running);
-    if let Some(incarnation) = dice.pick(&running).copied() {
+    if let Some(incarnation) = rng.pick(&running).copied() {
         let signal = pando_protocol::spec::Signal(9);
         machine.end(incarnation, pando_protocol::cause::ExitHow::Signal(signal), now, copies);
     }
 }
 
-fn send(sim: &mut MailSim, trouble: Trouble, dice: &mut Dice) -> Result<(), String> {
-    let harmful = dice.once_in(2);
-    let is_bad_batch = dice.once_in(6);
-    let asks = dice.once_in(5);
-    let count = if asks { 1 } else { 1 + dice.below(6) };
+fn send(sim: &mut MailSim, trouble: Trouble, rng: &mut SeededRng) -> Result<(), String> {
+    let harmful = rng.once_in(2);
+    let is_bad_batch = rng.once_in(6);
+    let asks = rng.once_in(5);
+    let count = if asks { 1 } else { 1 + rng.below(6) };
     let mut kinds = Vec::new();
     for _ in 0..count {
-        let kind = match dice.below(12) {
-            1 if harmful && dice.once_in(2) => Kind::Unreadable,
+        let kind = match rng.below(12) {
+            1 if harmful && rng.once_in(2) => Kind::Unreadable,
             0 | 1 if harmful => Kind::Poison,
             2 if harmful => Kind::Hang,
             3 if harmful => Kind::KillsNode,
             4 => Kind::Fails,
             7.. if is_bad_batch => Kind::Fails,
-            5 if dice.once_in(2) => Kind::Rejected,
+            5 if rng.once_in(2) => Kind::Rejected,
             6 => Kind::Returned,
             _ => Kind::Good,
         };
@@ -517,13 +517,13 @@ fn send(sim: &mut MailSim, trouble: Trouble, dice: &mut Dice) -> Result<(), Stri
         } else {
             kind
         };
-        let id = dice.once_in(3).then(|| format!("m{}", dice.below(30)));
+        let id = rng.once_in(3).then(|| format!("m{}", rng.below(30)));
         kinds.push((kind, id));
     }
     sim.send(&kinds, asks).map(|_| ())
 }
 
-fn some_letter(sim: &MailSim, dice: &mut Dice) -> Letters {
+fn some_letter(sim: &MailSim, rng: &mut SeededRng) -> Letters {
     let dead: Vec<String> = sim.mailbox().map_or_else(Vec::new, |mailbox| {
         mailbox
             .dead
@@ -531,10 +531,10 @@ fn some_letter(sim: &MailSim, dice: &mut Dice) -> Letters {
             .map(|(number, letter)| letter.content.shown_id(*number))
             .collect()
     });
-    let ids = if dice.once_in(3) {
+    let ids = if rng.once_in(3) {
         Vec::new()
     } else {
-        dice.pick(&dead).cloned().into_iter().collect()
+        rng.pick(&dead).cloned().into_iter().collect()
     };
     Letters {
         ids,
@@ -542,29 +542,29 @@ fn some_letter(sim: &MailSim, dice: &mut Dice) -> Letters {
     }
 }
 
-fn redrive(sim: &mut MailSim, dice: &mut Dice) -> Result<(), String> {
-    let letters = some_letter(sim, dice);
-    let rate = dice.once_in(2).then(|| 1 + dice.below(20) as u32);
+fn redrive(sim: &mut MailSim, rng: &mut SeededRng) -> Result<(), String> {
+    let letters = some_letter(sim, rng);
+    let rate = rng.once_in(2).then(|| 1 + rng.below(20) as u32);
     let change = Change::Redrive {
         from: at(),
         letters,
         rate,
     };
     sim.change(change.clone())?.ok();
-    if dice.once_in(3) {
+    if rng.once_in(3) {
         sim.change(change)?.ok();
     }
     Ok(())
 }
 
 /// Everything is well from here on: every message is done or dead within a bounded time.
-fn heal(sim: &mut MailSim, nodes: &[NodeName], dice: &mut Dice) -> Result<(), String> {
+fn heal(sim: &mut MailSim, nodes: &[NodeName], rng: &mut SeededRng) -> Result<(), String> {
     sim.health.broken.clear();
     sim.health.bad_deploy = false;
     sim.wanted.mailbox.max_messages = 100_000;
     sim.apply_wanted()?;
     // Without a limit, what always fails is never done.
-    sim.health.fixed = sim.wanted.mailbox.max_attempts == Attempts::Unlimited || dice.once_in(4);
+    sim.health.fixed = sim.wanted.mailbox.max_attempts == Attempts::Unlimited || rng.once_in(4);
     for node in nodes {
         if sim.machines[node].runner.session.is_none() || sim.machines[node].runner.leaving {
             sim.lose(node, Some(EndProof::Obituary("healed".into())))?;
@@ -579,7 +579,7 @@ fn heal(sim: &mut MailSim, nodes: &[NodeName], dice: &mut Dice) -> Result<(), St
                 sim.join(node)?;
             }
         }
-        work_on(sim, nodes, 4, dice)?;
+        work_on(sim, nodes, 4, rng)?;
         let is_there = sim.mailbox().is_some_and(|mailbox| mailbox.closed.is_none());
         if !is_there && round % 10 == 0 {
             sim.apply_wanted()?;

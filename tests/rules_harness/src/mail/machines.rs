@@ -11,7 +11,7 @@ use pando_protocol::spec::Signal;
 use pando_supervision::desired::Local;
 
 use crate::rules::copies::Copies;
-use crate::rules::dice::Dice;
+use crate::rules::rng::SeededRng;
 use crate::rules::runner::Runner;
 
 /// What becomes of the worker that works on a message; stands in its payload.
@@ -195,7 +195,7 @@ impl Machine {
         &mut self,
         incarnation: Incarnation,
         health: &Health,
-        dice: &mut Dice,
+        rng: &mut SeededRng,
         now: Duration,
         copies: &mut Copies,
     ) -> Worked {
@@ -209,7 +209,7 @@ impl Machine {
             .skip(health.prefetch as usize)
             .filter(|(_, held)| !started(held));
         let ahead: Vec<u64> = ahead.map(|(hand, _)| *hand).collect();
-        if !ahead.is_empty() && dice.once_in(8) {
+        if !ahead.is_empty() && rng.once_in(8) {
             worker.holds.retain(|hand, _| !ahead.contains(hand));
             let untouched = ahead
                 .into_iter()
@@ -227,13 +227,13 @@ impl Machine {
             .iter()
             .find(|(_, held)| !started(held))
             .map(|(hand, _)| *hand);
-        if let Some(hand) = next.filter(|_| count < health.at_once && (count == 0 || dice.once_in(2))) {
+        if let Some(hand) = next.filter(|_| count < health.at_once && (count == 0 || rng.once_in(2))) {
             if worker.holds[&hand].0 == Kind::Unreadable && !health.fixed {
                 self.end(incarnation, ExitHow::Code(1), now, copies);
                 return Worked::Here;
             }
             worker.holds.entry(hand).and_modify(|held| held.1 = true);
-            if dice.once_in(2) {
+            if rng.once_in(2) {
                 return Worked::Here;
             }
         }
@@ -243,7 +243,7 @@ impl Machine {
             .filter(|(_, held)| started(held))
             .map(|(hand, (kind, _))| (*hand, *kind))
             .collect();
-        let Some((hand, kind)) = dice.pick(&begun).copied() else {
+        let Some((hand, kind)) = rng.pick(&begun).copied() else {
             return Worked::Here;
         };
         if health.broken.contains(&worker.path) || health.bad_deploy {
@@ -254,22 +254,22 @@ impl Machine {
         let error = || "it went wrong".to_owned();
         let word = match kind {
             Kind::Good => Word::Done {
-                reply: dice.once_in(2).then(|| Payload::from("reply")),
+                reply: rng.once_in(2).then(|| Payload::from("reply")),
             },
-            Kind::Returned if dice.once_in(2) => Word::Returned,
+            Kind::Returned if rng.once_in(2) => Word::Returned,
             Kind::Returned => Word::Done { reply: None },
-            Kind::Fails if dice.once_in(5) => Word::RetryAfter {
+            Kind::Fails if rng.once_in(5) => Word::RetryAfter {
                 error: error(),
                 after: Duration::from_millis(50),
             },
-            Kind::Fails if dice.once_in(8) => Word::Hung { error: error() },
+            Kind::Fails if rng.once_in(8) => Word::Hung { error: error() },
             Kind::Fails => Word::Failed { error: error() },
             Kind::Rejected => Word::Rejected { error: error() },
             Kind::Poison | Kind::Unreadable => {
-                let how = if dice.once_in(2) {
+                let how = if rng.once_in(2) {
                     ExitHow::Signal(Signal(9))
                 } else {
-                    ExitHow::Code(dice.below(3) as u8)
+                    ExitHow::Code(rng.below(3) as u8)
                 };
                 self.end(incarnation, how, now, copies);
                 return Worked::Here;

@@ -21,8 +21,8 @@ use pando_supervision::{Applied, Cluster, Command, Done, EndProof, EventKind, St
 use super::books::Books;
 use super::machines::{Health, Kind, Machine, Worked};
 use crate::rules::copies::Copies;
-use crate::rules::dice::Dice;
 use crate::rules::payers::Step;
+use crate::rules::rng::SeededRng;
 use crate::rules::specs::{path, tree};
 use crate::{follow_ups, invariants};
 
@@ -366,7 +366,7 @@ impl MailSim {
     }
 
     /// A worker on a machine goes a step on. Whether one could.
-    pub fn work(&mut self, node: &NodeName, dice: &mut Dice) -> Result<bool, String> {
+    pub fn work(&mut self, node: &NodeName, rng: &mut SeededRng) -> Result<bool, String> {
         let Some(machine) = self.machines.get_mut(node) else {
             return Ok(false);
         };
@@ -376,10 +376,10 @@ impl MailSim {
             .filter(|(_, one)| !one.holds.is_empty())
             .map(|(run, _)| *run)
             .collect();
-        let Some(incarnation) = dice.pick(&busy).copied() else {
+        let Some(incarnation) = rng.pick(&busy).copied() else {
             return Ok(false);
         };
-        match machine.work(incarnation, &self.health, dice, self.now, &mut self.copies) {
+        match machine.work(incarnation, &self.health, rng, self.now, &mut self.copies) {
             Worked::Here => {}
             Worked::NodeDies => {
                 let before = self.innocents_dead_of_losses();

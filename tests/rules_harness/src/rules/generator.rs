@@ -14,8 +14,8 @@ use pando_supervision::cluster::Tail;
 use pando_supervision::desired::{Local, desired};
 use pando_supervision::{Cluster, Command, EndProof, ReportedLeadership, next_deadline};
 
-use super::dice::Dice;
 use super::healing::heal;
+use super::rng::SeededRng;
 use super::runner::Runner;
 use super::sim::Sim;
 use super::specs::{ms, path};
@@ -27,8 +27,8 @@ pub struct Generator {
     /// The cluster and its machines.
     pub sim: Sim,
     /// Replaces each change that an operator is about to ask for.
-    pub rewrite: fn(&mut Dice, &Cluster, Change) -> Change,
-    dice: Dice,
+    pub rewrite: fn(&mut SeededRng, &Cluster, Change) -> Change,
+    rng: SeededRng,
     is_wide: bool,
     /// Whether the specs get the key `recover`.
     recovers: bool,
@@ -91,18 +91,18 @@ pub(super) fn story(sim: &Sim) -> String {
 impl Generator {
     /// The beginning of the sequence of this seed.
     pub fn new(seed: u64) -> Self {
-        let mut dice = Dice::new(seed);
-        let is_wide = dice.once_in(25);
-        let reapers_die = dice.once_in(25);
+        let mut rng = SeededRng::new(seed);
+        let is_wide = rng.once_in(25);
+        let reapers_die = rng.once_in(25);
         let is_tight = seed % 5 == 4; // No die is thrown for it, so that other seeds tell what they told before.
         let mut sim = Sim::default();
-        for n in 1..=2 + dice.below(4) {
+        for n in 1..=2 + rng.below(4) {
             let slots = if is_wide {
                 200
             } else {
-                2 + u32::try_from(dice.below(if is_tight { 3 } else { 6 })).unwrap_or(0)
+                2 + u32::try_from(rng.below(if is_tight { 3 } else { 6 })).unwrap_or(0)
             };
-            let labels: Vec<&str> = LABELS.into_iter().filter(|_| dice.once_in(2)).collect();
+            let labels: Vec<&str> = LABELS.into_iter().filter(|_| rng.once_in(2)).collect();
             let runner = Runner::new(&format!("n{n}"), slots, &labels);
             sim.runners.insert(runner.name.clone(), runner);
         }
@@ -111,7 +111,7 @@ impl Generator {
             sim,
             rewrite: |_, _, change| change,
             recovers: seed & super::recovery::SEED_BIT != 0,
-            dice,
+            rng,
             is_wide,
             reapers_die,
             is_tight,
@@ -128,12 +128,12 @@ impl Generator {
         if self.sim.log.is_empty() {
             return self.join_or_renew();
         }
-        match self.dice.below(100) {
+        match self.rng.below(100) {
             0..12 => self.look(),
             12..34 => self.tell(),
             34..52 => self.start_one(),
             52..60 => self.ready_one(),
-            60..68 if self.is_tight && self.dice.once_in(3) => self.drain_one(),
+            60..68 if self.is_tight && self.rng.once_in(3) => self.drain_one(),
             60..68 => self.end_one(),
             68..74 => self.stop_one(),
             74..83 => self.pass_time(),
@@ -147,7 +147,7 @@ impl Generator {
 
     fn node(&mut self) -> NodeName {
         let nodes: Vec<NodeName> = self.sim.runners.keys().cloned().collect();
-        self.dice.pick(&nodes).cloned().expect("there are nodes")
+        self.rng.pick(&nodes).cloned().expect("there are nodes")
     }
 
     /// A runner of a live session with a run in this state; any of them.
@@ -162,7 +162,7 @@ impl Generator {
             .iter()
             .flat_map(|runner| runner.in_state(state).into_iter().map(|run| (runner.name.clone(), run)))
             .collect();
-        self.dice.pick(&runs).cloned()
+        self.rng.pick(&runs).cloned()
     }
 
     /// A runner hears what should run, and acts on it, or on what it heard before when that is all it knows.
@@ -191,7 +191,7 @@ impl Generator {
                     .map_or(Ok(()), |runner| runner.act(&known, now))
             }
             (None, Some(newest)) => {
-                if self.dice.once_in(4) {
+                if self.rng.once_in(4) {
                     self.heard.insert(node.clone(), (newest, is_adopting));
                     return Ok(());
                 }
@@ -218,7 +218,7 @@ impl Generator {
             return self.look();
         };
         let now = self.sim.now;
-        let fails = self.dice.once_in(8);
+        let fails = self.rng.once_in(8);
         let Some(runner) = self.sim.runners.get_mut(&node) else {
             return Ok(());
         };
@@ -230,7 +230,7 @@ impl Generator {
             return Ok(());
         }
         if fails {
-            let why = ["no such program", "permission denied"][self.dice.below(2)].to_owned();
+            let why = ["no such program", "permission denied"][self.rng.below(2)].to_owned();
             runner.exit(
                 incarnation,
                 ExitHow::StartFailed(why),
@@ -257,7 +257,7 @@ impl Generator {
     }
 
     fn end_one(&mut self) -> Result<(), String> {
-        let beside = match self.dice.below(3) {
+        let beside = match self.rng.below(3) {
             0 => self.run_beside_a_restart(),
             1 if self.is_tight => self.run_on_a_drained_node(),
             _ => None,
@@ -265,7 +265,7 @@ impl Generator {
         let Some((node, incarnation)) = beside.or_else(|| self.run_in(Local::Running)) else {
             return self.look();
         };
-        let how = match self.dice.below(12) {
+        let how = match self.rng.below(12) {
             _ if self.reapers_die => ExitHow::ReaperLost,
             0 | 1 => ExitHow::Code(0),
             2 => ExitHow::Code(3),
@@ -313,19 +313,19 @@ impl Generator {
             runner.is_some_and(|runner| runner.in_state(Local::Running).contains(incarnation))
         };
         let runs: Vec<_> = runs.into_iter().filter(is_running).collect();
-        self.dice.pick(&runs).cloned()
+        self.rng.pick(&runs).cloned()
     }
 
     fn stop_one(&mut self) -> Result<(), String> {
         let Some((node, incarnation)) = self.run_in(Local::Stopping) else {
             return self.look();
         };
-        let how = [ExitHow::Signal(Signal::TERM), ExitHow::Code(0), ExitHow::Code(1)][self.dice.below(3)].clone();
+        let how = [ExitHow::Signal(Signal::TERM), ExitHow::Code(0), ExitHow::Code(1)][self.rng.below(3)].clone();
         self.exit(&node, incarnation, how)
     }
 
     fn exit(&mut self, node: &NodeName, incarnation: Incarnation, how: ExitHow) -> Result<(), String> {
-        let stderr = [None, Some(""), Some("it went wrong\n")][self.dice.below(3)];
+        let stderr = [None, Some(""), Some("it went wrong\n")][self.rng.below(3)];
         let now = self.sim.now;
         if let Some(runner) = self.sim.runners.get_mut(node) {
             runner.exit(incarnation, how, stderr, now, &mut self.sim.copies);
@@ -337,21 +337,21 @@ impl Generator {
     fn pass_time(&mut self) -> Result<(), String> {
         let now = self.sim.now;
         let edges = self.sim.ledger.edges(&self.sim.cluster);
-        let next = match self.dice.below(6) {
+        let next = match self.rng.below(6) {
             0 | 1 => next_deadline(&self.sim.cluster),
             2 => self.sim.next_time(),
-            3 => self.dice.pick(&edges).copied(),
+            3 => self.rng.pick(&edges).copied(),
             _ => None,
         };
-        let next = next.unwrap_or_else(|| now + ms([1, 20, 100, 500, 1_500, 6_000][self.dice.below(6)]));
+        let next = next.unwrap_or_else(|| now + ms([1, 20, 100, 500, 1_500, 6_000][self.rng.below(6)]));
         let hair = Duration::from_nanos(1);
-        let next = match self.dice.below(4) {
+        let next = match self.rng.below(4) {
             0 => next.saturating_sub(hair),
             1 => next + hair,
             _ => next,
         };
         self.sim.now = next.max(now);
-        if self.dice.once_in(2) {
+        if self.rng.once_in(2) {
             self.sim.step(Command::Tick)?;
         }
         Ok(())
@@ -359,13 +359,13 @@ impl Generator {
 
     fn write(&mut self) -> Result<(), String> {
         let change = self.change();
-        let mut change = (self.rewrite)(&mut self.dice, &self.sim.cluster, change);
+        let mut change = (self.rewrite)(&mut self.rng, &self.sim.cluster, change);
         if self.recovers
             && let Change::Apply(spec) = &mut change
         {
-            super::recovery::draw_keys(&mut self.dice, spec);
+            super::recovery::draw_keys(&mut self.rng, spec);
         }
-        let client = 1 + self.dice.below(3) as u128;
+        let client = 1 + self.rng.below(3) as u128;
         if let Change::RemoveDeadNode(node) = &change
             && self.sim.would_trust_a_false_removal(node)
         {
@@ -382,7 +382,7 @@ impl Generator {
 
     /// One or two nodes are drained at once, or one of them is given work again.
     fn drain_one(&mut self) -> Result<(), String> {
-        for _ in 0..1 + self.dice.below(2) {
+        for _ in 0..1 + self.rng.below(2) {
             let node = self.node();
             let is_drained = self.sim.cluster.nodes.get(&node).is_some_and(|node| node.drained);
             let change = if is_drained {
@@ -398,24 +398,24 @@ impl Generator {
     }
 
     fn change(&mut self) -> Change {
-        let name = ["t", "u"][self.dice.below(2)];
+        let name = ["t", "u"][self.rng.below(2)];
         let known = self.specs.contains_key(name);
-        match self.dice.below(20) {
+        match self.rng.below(20) {
             0..6 if known => {
-                let spec = vary(&mut self.dice, &self.specs[name]);
+                let spec = vary(&mut self.rng, &self.specs[name]);
                 self.specs.insert(name, spec.clone());
                 Change::Apply(spec)
             }
-            6 if known && self.dice.once_in(2) => {
+            6 if known && self.rng.once_in(2) => {
                 self.specs.remove(name);
                 Change::Delete(name.parse().expect("a name"))
             }
             0..7 => {
                 let wide = self.is_wide && name == "t";
                 let spec = if wide {
-                    draw_wide(&mut self.dice, name)
+                    draw_wide(&mut self.rng, name)
                 } else {
-                    draw(&mut self.dice, name)
+                    draw(&mut self.rng, name)
                 };
                 self.specs.insert(name, spec.clone());
                 Change::Apply(spec)
@@ -425,7 +425,7 @@ impl Generator {
             13..16 => Change::Restart(self.any_path()),
             16 => Change::Drain(self.node()),
             17 => Change::Undrain(self.node()),
-            18 if self.dice.once_in(2) => Change::RemoveDeadNode(self.node()),
+            18 if self.rng.once_in(2) => Change::RemoveDeadNode(self.node()),
             18 => Change::RemoveNode(self.node()),
             _ => Change::Quarantine(self.any_path()),
         }
@@ -442,24 +442,24 @@ impl Generator {
             .map(|(path, _)| path.clone())
             .collect();
         let all: Vec<Path> = self.sim.cluster.members.keys().cloned().collect();
-        let from = if self.dice.once_in(3) { &held } else { &all };
-        self.dice.pick(from).cloned().unwrap_or_else(|| path("/t/nobody"))
+        let from = if self.rng.once_in(3) { &held } else { &all };
+        self.rng.pick(from).cloned().unwrap_or_else(|| path("/t/nobody"))
     }
 
     /// Something that was said before is said again: by a client, a runner, a guard.
     fn repeat(&mut self) -> Result<(), String> {
-        let again = match self.dice.below(8) {
-            0 => self.dice.pick(&self.writes).cloned().map(Command::Write),
+        let again = match self.rng.below(8) {
+            0 => self.rng.pick(&self.writes).cloned().map(Command::Write),
             1 => self.writes.last().cloned().map(Command::Write),
-            2 => self.dice.pick(&self.requests).cloned().map(Command::GrantSession),
-            3 => self.dice.pick(&self.ends).cloned(),
-            4 => match u32::try_from(self.dice.below(3)).unwrap_or(0) {
+            2 => self.rng.pick(&self.requests).cloned().map(Command::GrantSession),
+            3 => self.rng.pick(&self.ends).cloned(),
+            4 => match u32::try_from(self.rng.below(3)).unwrap_or(0) {
                 2 => Some(Command::Stand(self.standing())),
                 version => Some(Command::RaiseRules(1 + version)),
             },
             _ => {
                 let node = self.node();
-                let told = self.dice.pick(&self.sim.runners[&node].told).cloned();
+                let told = self.rng.pick(&self.sim.runners[&node].told).cloned();
                 told.map(|(session, number, observation)| Command::Observe {
                     node,
                     session,
@@ -493,20 +493,20 @@ impl Generator {
     fn join_or_renew(&mut self) -> Result<(), String> {
         let silent = |runner: &&Runner| runner.session.is_none() && !runner.former.is_empty();
         let keeping = self.sim.runners.values().find(silent).map(|runner| runner.name.clone());
-        let node = match keeping.filter(|_| self.dice.once_in(2)) {
+        let node = match keeping.filter(|_| self.rng.once_in(2)) {
             Some(keeping) => keeping,
             None => self.node(),
         };
         let Some(session) = self.sim.runners[&node].session else {
             // One that is silent may die with what it keeps.
-            if self.dice.once_in(4) {
+            if self.rng.once_in(4) {
                 self.sim.lose(&node, EndProof::Obituary("process died".into()))?;
             }
             self.sim.join(&node, Vec::new())?;
             self.requests.push(self.sim.runners[&node].request(Vec::new()));
             return Ok(());
         };
-        match self.dice.below(7) {
+        match self.rng.below(7) {
             6 => self.sim.bury_ghosts(&node),
             0 => self.sim.leave(&node),
             1 if session.0 % 2 == 0 => self.sim.come_back_after_a_stop(&node, session),
@@ -525,7 +525,7 @@ impl Generator {
 
     fn lose_one(&mut self) -> Result<(), String> {
         let node = self.node();
-        let proof = match self.dice.once_in(2) {
+        let proof = match self.rng.once_in(2) {
             true => EndProof::Lease,
             false => EndProof::Obituary("process died".into()),
         };
@@ -546,13 +546,13 @@ impl Generator {
             return Ok(());
         };
         let path = self.any_path();
-        let incarnation = Incarnation(self.dice.below(30) as u64);
+        let incarnation = Incarnation(self.rng.below(30) as u64);
         let is_true = self
             .sim
             .cluster
             .run(&path)
             .is_some_and(|run| run.incarnation == incarnation);
-        let word = match self.dice.below(4) {
+        let word = match self.rng.below(4) {
             0 => Observation::Started {
                 path,
                 incarnation,
@@ -582,7 +582,7 @@ impl Generator {
                 }
             }
         };
-        match self.dice.below(3) {
+        match self.rng.below(3) {
             0 if !is_true => self.sim.runners.get_mut(&node).map_or(Ok(()), |runner| {
                 runner.say(word);
                 Ok(())
@@ -604,7 +604,7 @@ impl Generator {
                     .map(|_| ())
             }
             _ => {
-                let session = SessionId(900 + self.dice.below(9) as u64);
+                let session = SessionId(900 + self.rng.below(9) as u64);
                 self.sim
                     .step(Command::Observe {
                         node,

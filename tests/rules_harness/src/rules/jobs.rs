@@ -10,10 +10,10 @@ use pando_protocol::spec::{Missed, Restart, ScheduleSpec, Strategy, SupervisorSp
 use pando_supervision::state::schedules::{NextTime, SchedulePosition, ScheduleStep, StepReason};
 use pando_supervision::{Cluster, Command, RULES};
 
-use super::dice::Dice;
 use super::generator::{Generator, story};
 use super::policies::{finish, with_policies};
 use super::replay::restore;
+use super::rng::SeededRng;
 use super::sim::Sim;
 use super::specs::ms;
 
@@ -25,13 +25,13 @@ pub fn run(seed: u64, commands: usize) -> Result<Sim, String> {
     let mut generator = Generator::new(seed);
     generator.sim.announces_versions = true;
     generator.rewrite = match seed % 2 {
-        0 => |dice, cluster, change| {
-            let change = with_policies(dice, cluster, change);
-            with_jobs(dice, cluster, change)
+        0 => |rng, cluster, change| {
+            let change = with_policies(rng, cluster, change);
+            with_jobs(rng, cluster, change)
         },
         _ => with_jobs,
     };
-    match play(&mut generator, Dice::new(!seed), commands).and_then(|()| finish(&mut generator.sim)) {
+    match play(&mut generator, SeededRng::new(!seed), commands).and_then(|()| finish(&mut generator.sim)) {
         Ok(()) => Ok(generator.sim),
         Err(broken) => Err(format!("{broken}\n\n{}", story(&generator.sim))),
     }
@@ -71,7 +71,7 @@ pub fn due_command(sim: &Sim) -> Option<Command> {
     })
 }
 
-fn play(generator: &mut Generator, mut dice: Dice, commands: usize) -> Result<(), String> {
+fn play(generator: &mut Generator, mut rng: SeededRng, commands: usize) -> Result<(), String> {
     generator.sim.step(Command::RaiseRules(RULES))?;
     for node in generator.sim.runners.clone().keys() {
         generator.sim.join(node, Vec::new())?;
@@ -80,14 +80,14 @@ fn play(generator: &mut Generator, mut dice: Dice, commands: usize) -> Result<()
     while generator.sim.log.len() < commands {
         generator.act()?;
         let sim = &mut generator.sim;
-        let command = match dice.below(40) {
+        let command = match rng.below(40) {
             0..3 => {
                 sim.advance_to(sim.now + ms(300))?;
                 None
             }
             3 if restore(&sim.cluster)? != sim.cluster => return Err("a snapshot changes the state".into()),
             4..12 => due_command(sim).inspect(|command| proposed.push(command.clone())),
-            12..14 => dice.pick(&proposed).cloned(),
+            12..14 => rng.pick(&proposed).cloned(),
             _ => None,
         };
         command.map(|command| sim.step(command)).transpose()?;
@@ -95,18 +95,18 @@ fn play(generator: &mut Generator, mut dice: Dice, commands: usize) -> Result<()
     Ok(())
 }
 
-fn with_jobs(dice: &mut Dice, cluster: &Cluster, mut change: Change) -> Change {
+fn with_jobs(rng: &mut SeededRng, cluster: &Cluster, mut change: Change) -> Change {
     let jobs: Vec<&Path> = cluster.members.keys().filter(|path| cluster.is_job(path)).collect();
-    if let Some(job) = dice.pick(&jobs).filter(|_| dice.once_in(4)) {
+    if let Some(job) = rng.pick(&jobs).filter(|_| rng.once_in(4)) {
         let actions = [JobAction::Run, JobAction::Run, JobAction::Pause, JobAction::Resume];
-        return Change::Job((*job).clone(), actions[dice.below(4)]);
+        return Change::Job((*job).clone(), actions[rng.below(4)]);
     }
     if let Change::Apply(spec) = &mut change {
-        if !dice.once_in(8) {
+        if !rng.once_in(8) {
             spec.root.strategy = Strategy::OneForOne;
         }
         // Most new specs keep the kinds of the children, so that other keys change below running jobs.
-        let shift = usize::from(dice.once_in(5));
+        let shift = usize::from(rng.once_in(5));
         turn_processes_into_jobs(&mut spec.root, shift, false);
     }
     change

@@ -8,8 +8,8 @@ use pando_protocol::on_demand::{OnDemand, OnDemandChange};
 use pando_protocol::spec::{SupervisorSpec, Work};
 use pando_supervision::Cluster;
 
-use super::dice::Dice;
 use super::policies::{run_with, with_policies};
+use super::rng::SeededRng;
 use super::sim::Sim;
 use super::specs::path;
 
@@ -32,22 +32,22 @@ pub fn despawn(child: &str) -> Change {
     Change::OnDemand(OnDemandChange::Despawn(path(child)))
 }
 
-fn with_templates(dice: &mut Dice, cluster: &Cluster, change: Change) -> Change {
+fn with_templates(rng: &mut SeededRng, cluster: &Cluster, change: Change) -> Change {
     let templates: Vec<&Path> = cluster
         .members
         .iter()
         .filter(|(_, member)| member.is_template())
         .map(|(at, _)| at)
         .collect();
-    if let Some(template) = dice.pick(&templates) {
-        let child = format!("{template}/{}", ["a", "b", "c", "7"][dice.below(4)]);
-        match dice.below(8) {
+    if let Some(template) = rng.pick(&templates) {
+        let child = format!("{template}/{}", ["a", "b", "c", "7"][rng.below(4)]);
+        match rng.below(8) {
             0..3 => return spawn(&child, &[("user", "alice")]),
             3 => return despawn(&child),
             _ => {}
         }
     }
-    let mut change = with_policies(dice, cluster, change);
+    let mut change = with_policies(rng, cluster, change);
     if let Change::Apply(spec) = &mut change {
         turn_pools_into_templates(&mut spec.root);
     }

@@ -7,10 +7,10 @@ use pando_protocol::message::Change;
 use pando_protocol::spec::{OnDisconnect, Pool, SupervisorSpec, Work};
 use pando_supervision::{Cluster, Command, EndProof, RULES};
 
-use super::dice::Dice;
 use super::generator::{Generator, story};
 use super::policies::{finish, with_policies};
 use super::replay::restore;
+use super::rng::SeededRng;
 use super::sim::Sim;
 use super::specs::ms;
 
@@ -19,27 +19,27 @@ pub fn run(seed: u64, commands: usize) -> Result<Sim, String> {
     let mut generator = Generator::new(seed);
     generator.sim.announces_versions = true;
     generator.rewrite = match seed % 3 {
-        0 => |dice, cluster, change| {
-            let change = with_choices(dice, cluster, change);
-            with_policies(dice, cluster, change)
+        0 => |rng, cluster, change| {
+            let change = with_choices(rng, cluster, change);
+            with_policies(rng, cluster, change)
         },
         _ => with_choices,
     };
-    match play(&mut generator, Dice::new(!seed), commands).and_then(|()| finish(&mut generator.sim)) {
+    match play(&mut generator, SeededRng::new(!seed), commands).and_then(|()| finish(&mut generator.sim)) {
         Ok(()) => Ok(generator.sim),
         Err(broken) => Err(format!("{broken}\n\n{}", story(&generator.sim))),
     }
 }
 
-fn play(generator: &mut Generator, mut dice: Dice, commands: usize) -> Result<(), String> {
+fn play(generator: &mut Generator, mut rng: SeededRng, commands: usize) -> Result<(), String> {
     generator.sim.step(Command::RaiseRules(RULES))?;
     let nodes: Vec<NodeName> = generator.sim.runners.keys().cloned().collect();
     while generator.sim.log.len() < commands {
         generator.sim.run_guards();
         generator.act()?;
-        let (sim, node) = (&mut generator.sim, dice.pick(&nodes).expect("there are nodes"));
+        let (sim, node) = (&mut generator.sim, rng.pick(&nodes).expect("there are nodes"));
         sim.run_guards();
-        match dice.below(60) {
+        match rng.below(60) {
             0..3 => sim.advance_to(sim.now + ms(300))?,
             3..5 => sim.lose(node, EndProof::Lease)?,
             5 => nodes.iter().try_for_each(|node| sim.lose(node, EndProof::Lease))?,
@@ -50,11 +50,11 @@ fn play(generator: &mut Generator, mut dice: Dice, commands: usize) -> Result<()
                 .into_iter()
                 .for_each(|runner| runner.fall_silent(&mut sim.copies)),
             8..24 if sim.runners[node].session.is_none() => sim.join(node, Vec::new())?,
-            25 => sim.lose_together(&nodes[dice.below(2)..])?,
+            25 => sim.lose_together(&nodes[rng.below(2)..])?,
             26..28 if let Some(session) = sim.runners[node].session => {
-                sim.step(Command::NoteLate(vec![(node.clone(), session, dice.once_in(2))]))?;
+                sim.step(Command::NoteLate(vec![(node.clone(), session, rng.once_in(2))]))?;
             }
-            28 => _ = sim.step(Command::AdviseLease(ms(if dice.once_in(2) { 0 } else { 10_000 })))?,
+            28 => _ = sim.step(Command::AdviseLease(ms(if rng.once_in(2) { 0 } else { 10_000 })))?,
             24 if restore(&sim.cluster)? != sim.cluster => return Err("a snapshot changes the state".into()),
             _ => {}
         }
@@ -62,25 +62,25 @@ fn play(generator: &mut Generator, mut dice: Dice, commands: usize) -> Result<()
     Ok(())
 }
 
-fn with_choices(dice: &mut Dice, _: &Cluster, mut change: Change) -> Change {
+fn with_choices(rng: &mut SeededRng, _: &Cluster, mut change: Change) -> Change {
     if let Change::Apply(spec) = &mut change {
         // Most new specs keep the choices, so that other keys change below running children.
-        let mut choices = Dice::new(u64::from(dice.once_in(6)));
+        let mut choices = SeededRng::new(u64::from(rng.once_in(6)));
         choose(&mut choices, &mut spec.root);
     }
     change
 }
 
-fn choose(dice: &mut Dice, supervisor: &mut SupervisorSpec) {
+fn choose(rng: &mut SeededRng, supervisor: &mut SupervisorSpec) {
     if supervisor.colocate || supervisor.strategy.is_group() {
         return;
     }
     for child in &mut supervisor.children {
         match &mut child.work {
-            Work::Supervisor(below) => choose(dice, below),
+            Work::Supervisor(below) => choose(rng, below),
             Work::Process(process) | Work::Pool(Pool { process, .. }) => {
                 let choice = &mut Arc::make_mut(process).on_disconnect;
-                *choice = match dice.below(5) {
+                *choice = match rng.below(5) {
                     0 | 1 => OnDisconnect::Continue,
                     2 | 3 => OnDisconnect::StopAfter(ms(1_000)),
                     _ => *choice,

@@ -11,8 +11,8 @@ use pando_protocol::spec::{Pool, SupervisorSpec, Work};
 use pando_supervision::Cluster;
 use pando_supervision::placement::balance;
 
-use super::dice::Dice;
 use super::policies::{run_with, with_policies};
+use super::rng::SeededRng;
 use super::sim::Sim;
 
 /// Runs one sequence of at least `commands` commands, and then heals the cluster.
@@ -31,7 +31,7 @@ pub fn run_with_homes(seed: u64, commands: usize) -> Result<Sim, String> {
     })
 }
 
-fn with_homes(dice: &mut Dice, cluster: &Cluster, change: Change) -> Change {
+fn with_homes(rng: &mut SeededRng, cluster: &Cluster, change: Change) -> Change {
     let tied = Vec::from_iter(
         cluster
             .members
@@ -40,14 +40,14 @@ fn with_homes(dice: &mut Dice, cluster: &Cluster, change: Change) -> Change {
     );
     let nodes = Vec::from_iter(cluster.nodes.keys().cloned());
     let rehome = |path: &Path, home| Change::Planned(PlannedChange::Rehome(path.clone(), home));
-    match (dice.below(16), dice.pick(&tied), dice.pick(&nodes).cloned()) {
+    match (rng.below(16), rng.pick(&tied), rng.pick(&nodes).cloned()) {
         (0, Some(path), _) => return rehome(path, NewHome::Any),
         (1, Some(path), Some(node)) => return rehome(path, NewHome::Node(node)),
         (2, _, Some(node)) => return Change::Planned(PlannedChange::ExpectReturn(node)),
         _ => {}
     }
-    match with_planned_work(dice, cluster, change) {
-        Change::Apply(mut spec) if !dice.once_in(5) => {
+    match with_planned_work(rng, cluster, change) {
+        Change::Apply(mut spec) if !rng.once_in(5) => {
             let valid = spec.clone();
             spec.policies.update.values_mut().for_each(|policy| policy.extra = 0);
             let_first_children_stay(&mut spec.root);
@@ -68,29 +68,29 @@ fn let_first_children_stay(spec: &mut SupervisorSpec) {
     }
 }
 
-pub(super) fn with_planned_work(dice: &mut Dice, cluster: &Cluster, change: Change) -> Change {
+pub(super) fn with_planned_work(rng: &mut SeededRng, cluster: &Cluster, change: Change) -> Change {
     let is_pool = |path: &&Path| cluster.supervisor(path).is_some_and(|supervisor| supervisor.is_pool);
     let pools: Vec<&Path> = cluster.members.keys().filter(is_pool).collect();
     let nodes: Vec<_> = cluster.nodes.keys().collect();
     let moves = |goal| Change::Planned(PlannedChange::Move(balance::moves(cluster, &goal)));
-    match (dice.below(12), dice.pick(&pools), dice.pick(&nodes)) {
+    match (rng.below(12), rng.pick(&pools), rng.pick(&nodes)) {
         (0 | 1, Some(pool), _) => return Change::Restart((*pool).clone()),
         (2, Some(_), _) => return moves(MoveGoal::Rebalance(None)),
         (3, Some(_), Some(node)) => return moves(MoveGoal::Leave((*node).clone())),
         (4, Some(_), Some(node)) => return Change::Drain((*node).clone()),
         _ => {}
     }
-    match with_policies(dice, cluster, change) {
+    match with_policies(rng, cluster, change) {
         Change::Apply(mut spec) => {
             let valid = spec.clone();
             spec.policies
                 .update
                 .values_mut()
-                .for_each(|policy| policy.extra = [0, 1, 1, 2][dice.below(4)]);
-            put_pools_on_every_node(dice, &mut spec.root);
+                .for_each(|policy| policy.extra = [0, 1, 1, 2][rng.below(4)]);
+            put_pools_on_every_node(rng, &mut spec.root);
             Change::Apply(if spec.check().is_ok() { spec } else { valid })
         }
-        Change::Revert { tree, to, .. } if dice.once_in(2) => Change::Planned(PlannedChange::RevertKeepingSizes {
+        Change::Revert { tree, to, .. } if rng.once_in(2) => Change::Planned(PlannedChange::RevertKeepingSizes {
             tree,
             to,
             leftover: Leftover::Refuse,
@@ -99,11 +99,11 @@ pub(super) fn with_planned_work(dice: &mut Dice, cluster: &Cluster, change: Chan
     }
 }
 
-fn put_pools_on_every_node(dice: &mut Dice, spec: &mut SupervisorSpec) {
+fn put_pools_on_every_node(rng: &mut SeededRng, spec: &mut SupervisorSpec) {
     for child in &mut spec.children {
         match &mut child.work {
-            Work::Supervisor(below) => put_pools_on_every_node(dice, below),
-            Work::Pool(Pool { process, count, .. }) if dice.once_in(5) => {
+            Work::Supervisor(below) => put_pools_on_every_node(rng, below),
+            Work::Pool(Pool { process, count, .. }) if rng.once_in(5) => {
                 *count = 10;
                 let process = Arc::make_mut(process);
                 process.on_demand = Some(Box::new(OnDemand::Template(Parameters::default())));

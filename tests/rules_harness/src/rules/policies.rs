@@ -8,10 +8,10 @@ use pando_protocol::message::Change;
 use pando_protocol::spec::{Otherwise, Pool, SupervisorSpec, TreePolicies, TreeSpec, UpdatePolicy, WhenSpent, Work};
 use pando_supervision::{Cluster, Command, RULES};
 
-use super::dice::Dice;
 use super::generator::{Generator, story};
 use super::healing::heal;
 use super::replay::restore;
+use super::rng::SeededRng;
 use super::sim::Sim;
 use super::specs::{budget, ms};
 use super::trees::vary;
@@ -24,13 +24,13 @@ pub fn run(seed: u64, commands: usize) -> Result<Sim, String> {
 pub(super) fn run_with(seed: u64, commands: usize, prepare: fn(&mut Generator)) -> Result<Sim, String> {
     let mut generator = Generator::new(seed);
     prepare(&mut generator);
-    match play(&mut generator, Dice::new(!seed), commands).and_then(|()| finish(&mut generator.sim)) {
+    match play(&mut generator, SeededRng::new(!seed), commands).and_then(|()| finish(&mut generator.sim)) {
         Ok(()) => Ok(generator.sim),
         Err(broken) => Err(format!("{broken}\n\n{}", story(&generator.sim))),
     }
 }
 
-fn play(generator: &mut Generator, mut dice: Dice, commands: usize) -> Result<(), String> {
+fn play(generator: &mut Generator, mut rng: SeededRng, commands: usize) -> Result<(), String> {
     generator.sim.step(Command::RaiseRules(RULES))?;
     for node in generator.sim.runners.clone().keys() {
         generator.sim.join(node, Vec::new())?;
@@ -38,7 +38,7 @@ fn play(generator: &mut Generator, mut dice: Dice, commands: usize) -> Result<()
     while generator.sim.log.len() < commands {
         generator.act()?;
         let sim = &mut generator.sim;
-        match dice.below(40) {
+        match rng.below(40) {
             // Without calm moments, hardly any update would get past its first process.
             0..3 => sim.advance_to(sim.now + ms(300))?,
             3 => {
@@ -85,54 +85,54 @@ pub(super) fn finish(sim: &mut Sim) -> Result<(), String> {
     ))
 }
 
-pub(super) fn with_policies(dice: &mut Dice, cluster: &Cluster, change: Change) -> Change {
+pub(super) fn with_policies(rng: &mut SeededRng, cluster: &Cluster, change: Change) -> Change {
     let trees: Vec<&Arc<TreeSpec>> = cluster.trees.values().collect();
     let is_pool = |path: &&Path| cluster.supervisor(path).is_some_and(|supervisor| supervisor.is_pool);
     let pools: Vec<&Path> = cluster.members.keys().filter(is_pool).collect();
-    let mut spec = match (dice.below(12), dice.pick(&trees), change) {
+    let mut spec = match (rng.below(12), rng.pick(&trees), change) {
         (0, Some(tree), _) => {
-            let to = dice.once_in(3).then(|| dice.below(6) as u64);
+            let to = rng.once_in(3).then(|| rng.below(6) as u64);
             return Change::Revert {
                 tree: tree.name.clone(),
                 to,
                 leftover: Leftover::Refuse,
             };
         }
-        (1, ..) if let Some(pool) = dice.pick(&pools) => {
+        (1, ..) if let Some(pool) = rng.pick(&pools) => {
             return Change::Scale {
                 pool: (*pool).clone(),
-                count: [1, 2, 4][dice.below(3)],
+                count: [1, 2, 4][rng.below(3)],
             };
         }
         (2, Some(tree), _) => return Change::Apply(tree.as_ref().clone()),
         (3..6, Some(tree), _) => {
             let mut spec = tree.as_ref().clone();
-            new_version(dice, &mut spec.root, false);
+            new_version(rng, &mut spec.root, false);
             return Change::Apply(spec);
         }
         (_, _, Change::Apply(mut spec)) => match cluster.trees.get(&spec.name) {
-            Some(current) => vary(dice, &TreeSpec::new(spec.name, current.root.clone())),
+            Some(current) => vary(rng, &TreeSpec::new(spec.name, current.root.clone())),
             None => {
                 spec.root.children.truncate(6);
-                new_version(dice, &mut spec.root, true);
+                new_version(rng, &mut spec.root, true);
                 spec
             }
         },
         (_, _, other) => return other,
     };
-    draw_policies(dice, cluster, &mut spec);
+    draw_policies(rng, cluster, &mut spec);
     Change::Apply(spec)
 }
 
 /// Changes the commands of most processes. With `makes_pools`, some of them become pools.
-fn new_version(dice: &mut Dice, spec: &mut SupervisorSpec, makes_pools: bool) {
+fn new_version(rng: &mut SeededRng, spec: &mut SupervisorSpec, makes_pools: bool) {
     for child in &mut spec.children {
         match &mut child.work {
             Work::Supervisor(below) => {
                 below.children.truncate(6);
-                new_version(dice, below, makes_pools);
+                new_version(rng, below, makes_pools);
             }
-            Work::Process(process) if makes_pools && !child.significant && dice.once_in(3) => {
+            Work::Process(process) if makes_pools && !child.significant && rng.once_in(3) => {
                 child.work = Work::Pool(Pool {
                     count: 3,
                     intensity: budget(1, 10),
@@ -140,13 +140,13 @@ fn new_version(dice: &mut Dice, spec: &mut SupervisorSpec, makes_pools: bool) {
                 });
             }
             Work::Process(process) | Work::Pool(Pool { process, .. }) => {
-                Arc::make_mut(process).command.program = format!("v{}", dice.below(3));
+                Arc::make_mut(process).command.program = format!("v{}", rng.below(3));
             }
         }
     }
 }
 
-fn draw_policies(dice: &mut Dice, cluster: &Cluster, spec: &mut TreeSpec) {
+fn draw_policies(rng: &mut SeededRng, cluster: &Cluster, spec: &mut TreeSpec) {
     let own: Vec<Path> = spec
         .children()
         .into_iter()
@@ -163,24 +163,24 @@ fn draw_policies(dice: &mut Dice, cluster: &Cluster, spec: &mut TreeSpec) {
             ..
         } = &mut spec.policies;
         match key {
-            0 if dice.once_in(5) != (path.depth() == 1) => {
+            0 if rng.once_in(5) != (path.depth() == 1) => {
                 let policy = UpdatePolicy {
-                    at_once: [1, 1, 2][dice.below(3)],
-                    healthy_for: ms([0, 50, 200][dice.below(3)]),
-                    within: ms([1_000, 5_000][dice.below(2)]),
-                    otherwise: [Otherwise::Halt, Otherwise::Revert][dice.below(2)],
+                    at_once: [1, 1, 2][rng.below(3)],
+                    healthy_for: ms([0, 50, 200][rng.below(3)]),
+                    within: ms([1_000, 5_000][rng.below(2)]),
+                    otherwise: [Otherwise::Halt, Otherwise::Revert][rng.below(2)],
                     extra: 0,
                 };
                 update.insert(path.clone(), policy);
             }
-            1 if dice.once_in(3) => {
-                let needs = (0..=dice.below(2)).filter_map(|_| dice.pick(&all).copied().cloned());
+            1 if rng.once_in(3) => {
+                let needs = (0..=rng.below(2)).filter_map(|_| rng.pick(&all).copied().cloned());
                 after.insert(path.clone(), needs.collect());
             }
-            2 if dice.once_in(3) => {
+            2 if rng.once_in(3) => {
                 when_spent.insert(
                     path.clone(),
-                    if dice.once_in(4) {
+                    if rng.once_in(4) {
                         WhenSpent::Escalate
                     } else {
                         WhenSpent::Hold

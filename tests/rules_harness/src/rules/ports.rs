@@ -6,9 +6,9 @@ use pando_protocol::message::Change;
 use pando_protocol::spec::{Pool, SupervisorSpec, Work};
 use pando_supervision::Cluster;
 
-use super::dice::Dice;
 use super::planned::with_planned_work;
 use super::policies::run_with;
+use super::rng::SeededRng;
 use super::sim::Sim;
 
 /// Runs one sequence of at least `commands` commands, and then heals the cluster.
@@ -19,24 +19,24 @@ pub fn run(seed: u64, commands: usize) -> Result<Sim, String> {
     })
 }
 
-fn with_ports(dice: &mut Dice, cluster: &Cluster, change: Change) -> Change {
-    match with_planned_work(dice, cluster, change) {
+fn with_ports(rng: &mut SeededRng, cluster: &Cluster, change: Change) -> Change {
+    match with_planned_work(rng, cluster, change) {
         Change::Apply(mut spec) => {
             let valid = spec.clone();
-            draw_ports(dice, &mut spec.root);
+            draw_ports(rng, &mut spec.root);
             Change::Apply(if spec.check().is_ok() { spec } else { valid })
         }
         other => other,
     }
 }
 
-fn draw_ports(dice: &mut Dice, spec: &mut SupervisorSpec) {
+fn draw_ports(rng: &mut SeededRng, spec: &mut SupervisorSpec) {
     for child in &mut spec.children {
         match &mut child.work {
-            Work::Supervisor(below) => draw_ports(dice, below),
+            Work::Supervisor(below) => draw_ports(rng, below),
             Work::Process(process) | Work::Pool(Pool { process, .. }) => {
-                if dice.once_in(if process.port.is_some() { 8 } else { 2 }) {
-                    Arc::make_mut(process).port = Some([80, 80, 81][dice.below(3)]);
+                if rng.once_in(if process.port.is_some() { 8 } else { 2 }) {
+                    Arc::make_mut(process).port = Some([80, 80, 81][rng.below(3)]);
                 }
             }
         }

@@ -4,8 +4,8 @@ use pando_protocol::ids::Path;
 use pando_protocol::spec::{Recover, RecoverPace, TreeSpec};
 use pando_supervision::cluster::Supervisor;
 
-use super::dice::Dice;
 use super::picture::picture;
+use super::rng::SeededRng;
 use super::sim::Sim;
 use super::specs::ms;
 use super::{jobs, on_demand, outages, planned, policies};
@@ -45,22 +45,22 @@ pub fn run(seed: u64, commands: usize) -> Result<Sim, String> {
     Ok(sim)
 }
 
-pub(super) fn draw_keys(dice: &mut Dice, spec: &mut TreeSpec) {
+pub(super) fn draw_keys(rng: &mut SeededRng, spec: &mut TreeSpec) {
     if !spec.policies.recover.is_empty() {
         return;
     }
     let mut paths = Vec::from_iter(spec.children().into_iter().map(|(path, _)| path));
-    paths.retain(|_| dice.once_in(6));
+    paths.retain(|_| rng.once_in(6));
     paths.push(Path::root(&spec.name));
     for path in paths {
         let mut pace = RecoverPace::default();
-        pace.base = ms([10, 200][dice.below(2)]);
+        pace.base = ms([10, 200][rng.below(2)]);
         pace.cap = ms(1_000);
-        pace.healthy_for = ms([100, 3_000][dice.below(2)]);
-        if !spec.policies.update.contains_key(&path) && dice.once_in(2) {
+        pace.healthy_for = ms([100, 3_000][rng.below(2)]);
+        if !spec.policies.update.contains_key(&path) && rng.once_in(2) {
             spec.policies.no_update.insert(path.clone());
         }
-        let policy = if dice.once_in(6) {
+        let policy = if rng.once_in(6) {
             Recover::Never
         } else {
             Recover::After(pace)

@@ -7,8 +7,8 @@ use pando_protocol::message::Change;
 use pando_protocol::spec::TreeSpec;
 use pando_supervision::Cluster;
 
-use super::dice::Dice;
 use super::policies::run_with;
+use super::rng::SeededRng;
 use super::sim::Sim;
 use super::specs::written;
 use super::trees::LABELS;
@@ -21,11 +21,11 @@ pub fn run(seed: u64, commands: usize) -> Result<Sim, String> {
     })
 }
 
-fn with_returns(dice: &mut Dice, cluster: &Cluster, change: Change) -> Change {
+fn with_returns(rng: &mut SeededRng, cluster: &Cluster, change: Change) -> Change {
     let tree: TreeName = "kept".parse().expect("a name");
     let records = cluster.left_folders.all().iter();
     let gone = Vec::from_iter(records.filter(|(path, _)| cluster.member(path).is_none()));
-    match (dice.below(12), dice.pick(&gone), change) {
+    match (rng.below(12), rng.pick(&gone), change) {
         (0, Some((path, left)), _) => {
             Change::Planned(PlannedChange::FoldersPruned(left.node.clone(), vec![(*path).clone()]))
         }
@@ -34,28 +34,28 @@ fn with_returns(dice: &mut Dice, cluster: &Cluster, change: Change) -> Change {
             to: None,
             leftover: Leftover::Refuse,
         },
-        (2..5, ..) | (_, _, Change::Apply(_)) => Change::Apply(spec(dice, &tree)),
+        (2..5, ..) | (_, _, Change::Apply(_)) => Change::Apply(spec(rng, &tree)),
         (_, _, other) => other,
     }
 }
 
-fn spec(dice: &mut Dice, tree: &TreeName) -> TreeSpec {
-    let root = ["", "", "", "colocate = true", "strategy = 'one_for_all'"][dice.below(5)];
-    let mut db = format!("place.stay = {}", !dice.once_in(8));
-    if dice.once_in(4) {
-        db += &format!("\nplace.require = ['{}']", LABELS[dice.below(LABELS.len())]);
+fn spec(rng: &mut SeededRng, tree: &TreeName) -> TreeSpec {
+    let root = ["", "", "", "colocate = true", "strategy = 'one_for_all'"][rng.below(5)];
+    let mut db = format!("place.stay = {}", !rng.once_in(8));
+    if rng.once_in(4) {
+        db += &format!("\nplace.require = ['{}']", LABELS[rng.below(LABELS.len())]);
     }
-    let update = if root.is_empty() && dice.once_in(2) {
+    let update = if root.is_empty() && rng.once_in(2) {
         "update = { healthy_for = '100ms', within = '2s' }"
     } else {
         ""
     };
     let pool = format!(
         "place.stay = true\ncount = {}\nenv.V = {}\n{update}",
-        1 + dice.below(3),
-        dice.below(2)
+        1 + rng.below(3),
+        rng.below(2)
     );
     let mut children = vec![("app", ""), ("db", &db), ("pool", &pool)];
-    children.remove(dice.below(3));
+    children.remove(rng.below(3));
     written(&format!("name = '{tree}'\nintensity = 'unlimited'\n{root}"), &children)
 }

@@ -8,7 +8,7 @@ use pando_protocol::spec::{
     Restart, Shutdown, Signal, Strategy, SupervisorSpec, TreeSpec, Work,
 };
 
-use super::dice::Dice;
+use super::rng::SeededRng;
 use super::specs::{budget, nested, permanent, process, tree};
 
 /// The labels that nodes may have and children may ask for.
@@ -17,11 +17,11 @@ pub const LABELS: [&str; 4] = ["zone=a", "zone=b", "zone=c", "disk=ssd"];
 pub const LONGEST_DELAY: Duration = Duration::from_secs(2);
 
 /// A tree that passes every check.
-pub fn draw(dice: &mut Dice, name: &str) -> TreeSpec {
+pub fn draw(rng: &mut SeededRng, name: &str) -> TreeSpec {
     for _ in 0..20 {
-        let depth = 1 + dice.below(4);
-        let children = draw_children(dice, depth, 4, "c");
-        let spec = tree(name, |root| edit_supervisor(dice, root), children);
+        let depth = 1 + rng.below(4);
+        let children = draw_children(rng, depth, 4, "c");
+        let spec = tree(name, |root| edit_supervisor(rng, root), children);
         if let Some(spec) = checked(spec) {
             return spec;
         }
@@ -30,8 +30,8 @@ pub fn draw(dice: &mut Dice, name: &str) -> TreeSpec {
 }
 
 /// A tree with more children on one level than may start at once after a loss: below its root, or in a pool beside another child.
-pub fn draw_wide(dice: &mut Dice, name: &str) -> TreeSpec {
-    let count = 55 + dice.below(20);
+pub fn draw_wide(rng: &mut SeededRng, name: &str) -> TreeSpec {
+    let count = 55 + rng.below(20);
     let strategy = |roll: usize| match roll % 4 {
         0 => Strategy::OneForAll,
         1 => Strategy::RestForOne,
@@ -51,9 +51,9 @@ pub fn draw_wide(dice: &mut Dice, name: &str) -> TreeSpec {
 }
 
 /// A tree like this one with one thing changed; the same where the change would not pass.
-pub fn vary(dice: &mut Dice, spec: &TreeSpec) -> TreeSpec {
+pub fn vary(rng: &mut SeededRng, spec: &TreeSpec) -> TreeSpec {
     let mut changed = spec.clone();
-    vary_supervisor(dice, &mut changed.root, 3);
+    vary_supervisor(rng, &mut changed.root, 3);
     checked(changed).unwrap_or_else(|| spec.clone())
 }
 
@@ -99,52 +99,52 @@ fn match_keep(supervisor: &mut SupervisorSpec, together: bool) {
     }
 }
 
-fn draw_children(dice: &mut Dice, depth: usize, most: usize, prefix: &str) -> Vec<ChildSpec> {
-    (0..1 + dice.below(most))
-        .map(|n| draw_child(dice, depth, &format!("{prefix}{n}")))
+fn draw_children(rng: &mut SeededRng, depth: usize, most: usize, prefix: &str) -> Vec<ChildSpec> {
+    (0..1 + rng.below(most))
+        .map(|n| draw_child(rng, depth, &format!("{prefix}{n}")))
         .collect()
 }
 
-fn draw_child(dice: &mut Dice, depth: usize, id: &str) -> ChildSpec {
-    let mut child = if depth > 1 && dice.once_in(2) {
-        let below = draw_children(dice, depth - 1, 3, "d");
-        nested(id, |_, spec| edit_supervisor(dice, spec), below)
+fn draw_child(rng: &mut SeededRng, depth: usize, id: &str) -> ChildSpec {
+    let mut child = if depth > 1 && rng.once_in(2) {
+        let below = draw_children(rng, depth - 1, 3, "d");
+        nested(id, |_, spec| edit_supervisor(rng, spec), below)
     } else {
-        process(id, |_, spec| edit_process(dice, spec))
+        process(id, |_, spec| edit_process(rng, spec))
     };
-    edit_child(dice, &mut child);
+    edit_child(rng, &mut child);
     child
 }
 
-fn edit_child(dice: &mut Dice, child: &mut ChildSpec) {
-    child.restart = match dice.below(6) {
+fn edit_child(rng: &mut SeededRng, child: &mut ChildSpec) {
+    child.restart = match rng.below(6) {
         0 => Restart::Temporary,
         1 | 2 => Restart::Transient,
         _ => Restart::Permanent,
     };
-    child.significant = dice.once_in(2);
-    child.backoff.base = Duration::from_millis([10, 50, 200][dice.below(3)]);
-    child.backoff.cap = [Duration::from_millis(400), Duration::from_secs(1), LONGEST_DELAY][dice.below(3)];
-    child.backoff.reset_after = Duration::from_secs(1 + dice.below(5) as u64);
+    child.significant = rng.once_in(2);
+    child.backoff.base = Duration::from_millis([10, 50, 200][rng.below(3)]);
+    child.backoff.cap = [Duration::from_millis(400), Duration::from_secs(1), LONGEST_DELAY][rng.below(3)];
+    child.backoff.reset_after = Duration::from_secs(1 + rng.below(5) as u64);
 }
 
-fn edit_supervisor(dice: &mut Dice, spec: &mut SupervisorSpec) {
-    spec.intensity = draw_intensity(dice);
-    spec.auto_shutdown = match dice.below(6) {
+fn edit_supervisor(rng: &mut SeededRng, spec: &mut SupervisorSpec) {
+    spec.intensity = draw_intensity(rng);
+    spec.auto_shutdown = match rng.below(6) {
         0 => AutoShutdown::AnySignificant,
         1 => AutoShutdown::AllSignificant,
         _ => AutoShutdown::Never,
     };
-    spec.strategy = match dice.below(5) {
+    spec.strategy = match rng.below(5) {
         0 | 1 => Strategy::OneForAll,
         2 => Strategy::RestForOne,
         _ => Strategy::OneForOne,
     };
-    spec.colocate = dice.once_in(if spec.strategy.is_group() { 2 } else { 8 });
+    spec.colocate = rng.once_in(if spec.strategy.is_group() { 2 } else { 8 });
 }
 
-fn draw_intensity(dice: &mut Dice) -> Intensity {
-    match dice.below(5) {
+fn draw_intensity(rng: &mut SeededRng) -> Intensity {
+    match rng.below(5) {
         0 => Intensity::Unlimited,
         1 => budget(0, 1),
         2 => budget(1, 5),
@@ -153,33 +153,33 @@ fn draw_intensity(dice: &mut Dice) -> Intensity {
     }
 }
 
-fn edit_process(dice: &mut Dice, spec: &mut ProcessSpec) {
-    if dice.once_in(4) {
-        spec.intensity = Some(draw_intensity(dice));
+fn edit_process(rng: &mut SeededRng, spec: &mut ProcessSpec) {
+    if rng.once_in(4) {
+        spec.intensity = Some(draw_intensity(rng));
     }
-    spec.slots = 1 + u32::from(dice.once_in(4));
-    if dice.once_in(4) {
-        spec.on_exit = vec![draw_rule(dice)];
+    spec.slots = 1 + u32::from(rng.once_in(4));
+    if rng.once_in(4) {
+        spec.on_exit = vec![draw_rule(rng)];
     }
-    if dice.once_in(4) {
+    if rng.once_in(4) {
         spec.normal_exit = [3].into();
     }
-    if dice.once_in(5) {
-        spec.place.require.insert(draw_label(dice));
+    if rng.once_in(5) {
+        spec.place.require.insert(draw_label(rng));
     }
-    if dice.once_in(4) {
-        spec.place.prefer.insert(draw_label(dice));
+    if rng.once_in(4) {
+        spec.place.prefer.insert(draw_label(rng));
     }
-    if dice.once_in(2) {
+    if rng.once_in(2) {
         spec.place.spread = Some("zone".into());
     }
-    if dice.once_in(3) {
+    if rng.once_in(3) {
         spec.on_disconnect = OnDisconnect::Keep;
     }
 }
 
-fn draw_rule(dice: &mut Dice) -> ExitRule {
-    let when = match dice.below(3) {
+fn draw_rule(rng: &mut SeededRng) -> ExitRule {
+    let when = match rng.below(3) {
         0 => ExitMatch::Code(7),
         1 => ExitMatch::Code(1),
         _ => ExitMatch::Signal(Signal::KILL),
@@ -192,29 +192,29 @@ fn draw_rule(dice: &mut Dice) -> ExitRule {
     ];
     ExitRule {
         when,
-        action: actions[dice.below(4)],
+        action: actions[rng.below(4)],
     }
 }
 
-fn draw_label(dice: &mut Dice) -> Label {
-    LABELS[dice.below(LABELS.len())].parse().expect("a label")
+fn draw_label(rng: &mut SeededRng) -> Label {
+    LABELS[rng.below(LABELS.len())].parse().expect("a label")
 }
 
-fn vary_supervisor(dice: &mut Dice, spec: &mut SupervisorSpec, depth: usize) {
-    let at = dice.below(spec.children.len());
-    match dice.below(11) {
-        0 => spec.intensity = draw_intensity(dice),
+fn vary_supervisor(rng: &mut SeededRng, spec: &mut SupervisorSpec, depth: usize) {
+    let at = rng.below(spec.children.len());
+    match rng.below(11) {
+        0 => spec.intensity = draw_intensity(rng),
         1 if spec.children.len() > 1 => _ = spec.children.remove(at),
         2 => {
-            let id = format!("e{}", dice.below(3));
+            let id = format!("e{}", rng.below(3));
             if spec.children.iter().all(|child| child.id.as_str() != id) {
-                spec.children.insert(at, draw_child(dice, depth, &id));
+                spec.children.insert(at, draw_child(rng, depth, &id));
             }
         }
-        3 => edit_child(dice, &mut spec.children[at]),
+        3 => edit_child(rng, &mut spec.children[at]),
         4 => spec.children.rotate_left(1),
-        5 => edit_supervisor(dice, spec),
-        6 => spec.children[at].id = format!("e{}", dice.below(3)).parse().expect("a name"),
+        5 => edit_supervisor(rng, spec),
+        6 => spec.children[at].id = format!("e{}", rng.below(3)).parse().expect("a name"),
         7 => {
             spec.children[at].work = match spec.children[at].work.clone() {
                 Work::Process(process) => {
@@ -224,7 +224,7 @@ fn vary_supervisor(dice: &mut Dice, spec: &mut SupervisorSpec, depth: usize) {
                     });
                     Work::Pool(Pool {
                         count: 2,
-                        intensity: draw_intensity(dice),
+                        intensity: draw_intensity(rng),
                         process,
                     })
                 }
@@ -233,14 +233,14 @@ fn vary_supervisor(dice: &mut Dice, spec: &mut SupervisorSpec, depth: usize) {
             }
         }
         _ => match &mut spec.children[at].work {
-            Work::Supervisor(below) => vary_supervisor(dice, below, depth.saturating_sub(1)),
+            Work::Supervisor(below) => vary_supervisor(rng, below, depth.saturating_sub(1)),
             Work::Process(process) | Work::Pool(Pool { process, .. }) => {
                 let process = Arc::make_mut(process);
-                if dice.once_in(2) {
+                if rng.once_in(2) {
                     process.command.args.push("new".into());
                 }
-                edit_process(dice, process);
-                process.shutdown = Shutdown::Grace(Duration::from_secs(1 + dice.below(5) as u64));
+                edit_process(rng, process);
+                process.shutdown = Shutdown::Grace(Duration::from_secs(1 + rng.below(5) as u64));
             }
         },
     }

@@ -1,10 +1,10 @@
-//! Dice that a seed decides: SplitMix64, so that a run is the same on every machine and in every build.
+//! A seeded random number generator (SplitMix64), so that a run is the same on every machine and in every build.
 
 /// A sequence of numbers that look random.
 #[derive(Debug, Clone)]
-pub struct Dice(u64);
+pub struct SeededRng(u64);
 
-impl Dice {
+impl SeededRng {
     /// The sequence of this seed.
     pub fn new(seed: u64) -> Self {
         Self(seed)
