@@ -7,8 +7,8 @@ use std::collections::VecDeque;
 
 use pando_node_consensus::control::{Control, members_of};
 
-use crate::books::Books;
 use crate::chances;
+use crate::ground_truth::GroundTruth;
 use crate::machine::Machine;
 use crate::surroundings::{scaled, shared, violate, with_lease};
 
@@ -94,7 +94,7 @@ impl Availability {
             .max(shared.now + ELECTION_MS * shared.scale + ELECTION_SYNCS * slowest);
     }
 
-    pub fn check(&mut self, machines: &[Machine], applied: u64, is_sending: bool, books: &mut Books) {
+    pub fn check(&mut self, machines: &[Machine], applied: u64, is_sending: bool, truth: &mut GroundTruth) {
         self.follow_leader(machines);
         let (now, can_write, is_leader_well, leads, served) = {
             let shared = shared();
@@ -172,7 +172,7 @@ impl Availability {
         for unserved in &mut self.unserved {
             while unserved.pop_front_if(|at| *at + window < now).is_some() {}
         }
-        for (machine, path) in books.interrupted.drain(..) {
+        for (machine, path) in truth.interrupted.drain(..) {
             let unserved = self.unserved[machine].len();
             if unserved < bearable() && machines[machine].is_active() {
                 let details = format!(

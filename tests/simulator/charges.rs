@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use pando_protocol::ids::SessionId;
 use pando_supervision::Cluster;
 
-use crate::books::Crash;
 use crate::clients::{MAX_ATTEMPTS, MAX_RESTARTS};
+use crate::ground_truth::Crash;
 use crate::mail::name_in;
 use crate::surroundings::violate;
 

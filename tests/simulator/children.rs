@@ -13,8 +13,8 @@ use pando_protocol::spec::Signal;
 use pando_supervision::Cluster;
 use serde_json::{Value, json};
 
-use crate::books::{Books, Crash};
 use crate::clients::{CRASHER, MAILBOX};
+use crate::ground_truth::{Crash, GroundTruth};
 use crate::keys::ECHO;
 use crate::parts::{BYSTANDER, FRAGILE, JOB, KEPT, MEMBER, NEEDY, PATIENT, PINNED, SIBLING, STAYING, TASK_WORKER, WEB};
 use crate::surroundings::trace;
@@ -55,7 +55,7 @@ struct Worker {
 }
 
 impl Child {
-    pub fn start(order: &StartOrder, output: Vec<OwnedFd>, now: u64, books: &mut Books) -> Self {
+    pub fn start(order: &StartOrder, output: Vec<OwnedFd>, now: u64, truth: &mut GroundTruth) -> Self {
         let path = order
             .environment
             .iter()
@@ -96,11 +96,11 @@ impl Child {
             .and_then(WorkerSocket::connect);
         match child.program.as_str() {
             TASK_WORKER => child.tasks = socket.map(|socket| TaskWorker::start(socket, &order.command)),
-            FRAGILE => child.report(ProgramEvent::Started, books),
+            FRAGILE => child.report(ProgramEvent::Started, truth),
             _ => child.worker = socket.map(Worker::start),
         }
         if child.path == STAYING {
-            books
+            truth
                 .stored
                 .open(Path::new(OsStr::from_bytes(&order.folder)), child.incarnation);
         }
@@ -178,27 +178,27 @@ impl Child {
         }
     }
 
-    fn report(&self, event: ProgramEvent, books: &mut Books) {
-        books.reports.push(Report {
+    fn report(&self, event: ProgramEvent, truth: &mut GroundTruth) {
+        truth.reports.push(Report {
             session: self.session,
             is_ending: !self.is_steady() || self.tasks.as_ref().is_some_and(|tasks| tasks.is_stopping),
             event,
         });
     }
 
-    fn play_drawn_work(&mut self, now: u64, books: &mut Books) {
-        if books.is_database_away
+    fn play_drawn_work(&mut self, now: u64, truth: &mut GroundTruth) {
+        if truth.is_database_away
             && now >= self.began + STOP_MS
             && let Some(how) = self.failure.take()
         {
-            self.report(ProgramEvent::Crashed, books);
+            self.report(ProgramEvent::Crashed, truth);
             self.end_at(now, how, false);
         }
         let Some(tasks) = &mut self.tasks else { return };
-        tasks.work(now, books.is_database_away);
+        tasks.work(now, truth.is_database_away);
         let has_crashed = tasks.has_crashed;
         for (id, event) in std::mem::take(&mut tasks.events) {
-            self.report(ProgramEvent::Task(id, event), books);
+            self.report(ProgramEvent::Task(id, event), truth);
         }
         if has_crashed {
             self.end_at(now, EndedHow::Code(1), false);
@@ -206,31 +206,31 @@ impl Child {
     }
 
     /// Lets it run for a millisecond. Returns its ending if it is over.
-    pub fn step(&mut self, now: u64, books: &mut Books) -> Option<RunEnding> {
-        if let Some(poison) = self.worker.as_mut().and_then(|worker| worker.work(now, books)) {
+    pub fn step(&mut self, now: u64, truth: &mut GroundTruth) -> Option<RunEnding> {
+        if let Some(poison) = self.worker.as_mut().and_then(|worker| worker.work(now, truth)) {
             let is_during_stop = !self.is_steady() || self.worker.as_ref().is_some_and(|worker| worker.is_stopping);
-            books.new_crashes.push(Crash {
+            truth.new_crashes.push(Crash {
                 message: Some(poison),
                 session: self.session,
                 is_during_stop,
             });
             self.end_at(now, EndedHow::Code(1), false);
         }
-        self.play_drawn_work(now, books);
-        if self.program == NEEDY && books.is_dependency_away {
+        self.play_drawn_work(now, truth);
+        if self.program == NEEDY && truth.is_dependency_away {
             self.end_at(now + STOP_MS, EndedHow::Code(1), false);
         }
         let (_, how, is_killed) = self.end.take_if(|(at, ..)| *at <= now)?;
         if self.program == CRASHER && how == EndedHow::Code(1) {
-            books.crashes += 1;
-            books.new_crashes.push(Crash {
+            truth.crashes += 1;
+            truth.new_crashes.push(Crash {
                 message: None,
                 session: self.session,
                 is_during_stop: false,
             });
         }
         if how == EndedHow::Code(0) {
-            books.succeeded.insert(self.path.clone());
+            truth.succeeded.insert(self.path.clone());
         }
         Some(RunEnding {
             ran: Duration::from_millis(now - self.began),
@@ -251,7 +251,7 @@ impl Worker {
     }
 
     /// Works for a millisecond. If a poison message ends the process, this returns its name.
-    fn work(&mut self, now: u64, books: &mut Books) -> Option<String> {
+    fn work(&mut self, now: u64, truth: &mut GroundTruth) -> Option<String> {
         self.read();
         if self.busy_until.is_some_and(|until| now < until) {
             return None;
@@ -265,7 +265,7 @@ impl Worker {
             }
             Some(_) if name.starts_with("poison") => {
                 trace(format!("{name} crashes its worker"));
-                *books.poisonings.entry(name.clone()).or_default() += 1;
+                *truth.poisonings.entry(name.clone()).or_default() += 1;
                 return Some(name);
             }
             Some(_) => {
@@ -274,7 +274,7 @@ impl Worker {
                 if name.starts_with("large") {
                     trace("a large message is handled");
                 }
-                books.handled.insert(name);
+                truth.handled.insert(name);
                 (self.busy_until, _) = (None, self.waiting.pop_front());
             }
         }

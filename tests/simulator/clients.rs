@@ -22,7 +22,7 @@ use quinn::Endpoint;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use crate::books::Books;
+use crate::ground_truth::GroundTruth;
 use crate::machine::identity_folder;
 use crate::network::{address, udp};
 use crate::parts::{Part, SPAWNED};
@@ -173,21 +173,21 @@ impl Clients {
         self.tasks.is_empty()
     }
 
-    pub fn step(&mut self, books: &mut Books) {
+    pub fn step(&mut self, truth: &mut GroundTruth) {
         self.process.run(1);
         self.tasks.retain(|task| !task.is_finished());
-        books.acknowledged.extend(self.acknowledged.1.try_iter());
+        truth.acknowledged.extend(self.acknowledged.1.try_iter());
     }
 
     /// Sends one message. Its name begins with `kind`, which tells the worker what to do.
-    pub fn send(&mut self, kind: &str, bytes: usize, books: &mut Books) {
-        books.offered += 1;
-        let (name, acknowledged) = (format!("{kind}-{}", books.offered), self.acknowledged.0.clone());
+    pub fn send(&mut self, kind: &str, bytes: usize, truth: &mut GroundTruth) {
+        truth.offered += 1;
+        let (name, acknowledged) = (format!("{kind}-{}", truth.offered), self.acknowledged.0.clone());
         let mut message = NewMessage::of(format!("{name} {}", "x".repeat(bytes)).into_bytes());
         // Of every eight messages, three in a row get the same one of two keys.
-        if books.has_keys && books.offered % 8 < 3 {
-            message = message.with_key(format!("key-{}", books.offered / 8 % 2));
-            books.keyed.insert(name.clone());
+        if truth.has_keys && truth.offered % 8 < 3 {
+            message = message.with_key(format!("key-{}", truth.offered / 8 % 2));
+            truth.keyed.insert(name.clone());
         }
         let change = Change::send(MAILBOX.parse().expect("a path"), vec![message], None);
         self.act(async move |client| {
@@ -198,9 +198,9 @@ impl Clients {
     }
 
     /// Sends one message with a new client that knows only this node. Returns the name of the message.
-    pub fn send_through(&mut self, node: usize, books: &mut Books) -> String {
-        books.offered += 1;
-        let name = format!("quick-{}", books.offered);
+    pub fn send_through(&mut self, node: usize, truth: &mut GroundTruth) -> String {
+        truth.offered += 1;
+        let name = format!("quick-{}", truth.offered);
         let message = NewMessage::of(name.clone().into_bytes());
         let change = Change::send(MAILBOX.parse().expect("a path"), vec![message], None);
         let identity = self.identity.clone();

@@ -13,9 +13,9 @@ use pando_node_guard::{BootTime, GuardAction, GuardInput, GuardRules};
 use pando_node_runner::children::Victims;
 use pando_protocol::ids::SessionId;
 
-use crate::books::Books;
 use crate::chances;
 use crate::children::Child;
+use crate::ground_truth::GroundTruth;
 use crate::schedule::Hardware;
 use crate::surroundings::{now, trace, violate};
 use crate::triggers::{self, Trigger};
@@ -119,12 +119,12 @@ impl Guard {
     }
 
     /// Lets the guard and its children run for a millisecond.
-    pub fn step(&mut self, clock: BootTime, books: &mut Books) {
+    pub fn step(&mut self, clock: BootTime, truth: &mut GroundTruth) {
         let now = now();
         let ended = self
             .children
             .iter_mut()
-            .filter_map(|(run, child)| Some((*run, child.step(now, books)?)));
+            .filter_map(|(run, child)| Some((*run, child.step(now, truth)?)));
         for (run, ending) in Vec::from_iter(ended) {
             let child = self.children.remove(&run).expect("the child has just run");
             trace(format!("n{}: {} ends: {:?}", self.machine + 1, child.path, ending.how));
@@ -141,13 +141,13 @@ impl Guard {
         }
         self.last_ran = clock;
         for input in std::mem::take(&mut self.unread) {
-            self.decide(clock, input, books);
+            self.decide(clock, input, truth);
         }
         while let Some(input) = self.receive() {
             if let GuardInput::Node(ToGuard::Renew { session, renewal }) = input {
                 self.renewal = Some((session, renewal));
             }
-            self.decide(clock, input, books);
+            self.decide(clock, input, truth);
         }
         let late = Duration::from_millis(self.hardware.guard_late_ms);
         if self
@@ -155,7 +155,7 @@ impl Guard {
             .next_deadline()
             .is_some_and(|deadline| deadline.plus(late) <= clock)
         {
-            self.decide(clock, GuardInput::Tick, books);
+            self.decide(clock, GuardInput::Tick, truth);
         }
         while let (Some(node), Some(parcel)) = (&self.node, self.outgoing.front())
             && socket::send(node, parcel).is_ok()
@@ -182,7 +182,7 @@ impl Guard {
         }
     }
 
-    fn decide(&mut self, clock: BootTime, input: GuardInput, books: &mut Books) {
+    fn decide(&mut self, clock: BootTime, input: GuardInput, truth: &mut GroundTruth) {
         let mut started = Vec::new();
         for action in self.rules.step(clock, input) {
             match action {
@@ -191,10 +191,10 @@ impl Guard {
                     started.push(order.run);
                 }
                 GuardAction::Fork(order) => {
-                    let child = Child::start(&order, std::mem::take(&mut self.output), now(), books);
+                    let child = Child::start(&order, std::mem::take(&mut self.output), now(), truth);
                     trace(format!("n{}: {} starts as {}", self.machine + 1, child.path, order.run));
                     triggers::note(Trigger::Start);
-                    books.started.push((child.path.clone(), child.incarnation));
+                    truth.started.push((child.path.clone(), child.incarnation));
                     self.children.insert(order.run, child);
                     started.push(order.run);
                 }
@@ -219,7 +219,7 @@ impl Guard {
                     self.outgoing
                         .push_back(Parcel::new(&message).expect("the guard's messages are small"));
                 }
-                GuardAction::Order(run, order) => self.order(run, &order, books),
+                GuardAction::Order(run, order) => self.order(run, &order, truth),
                 // A played reaper never hangs, so its report is about to come.
                 GuardAction::KillReaper(_) | GuardAction::EndOrphans => {}
                 GuardAction::End(sessions) => self.ended = Some(sessions),
@@ -227,7 +227,7 @@ impl Guard {
         }
         for run in started {
             let pid = 1_000 + run.incarnation.0 as u32;
-            self.decide(clock, GuardInput::Reaper(run, FromReaper::Started { pid }), books);
+            self.decide(clock, GuardInput::Reaper(run, FromReaper::Started { pid }), truth);
         }
     }
 
@@ -242,14 +242,14 @@ impl Guard {
         self.unread.push(GuardInput::Reaper(check, FromReaper::Ended(ending)));
     }
 
-    fn order(&mut self, run: RunId, order: &ToReaper, books: &mut Books) {
+    fn order(&mut self, run: RunId, order: &ToReaper, truth: &mut GroundTruth) {
         let Some(child) = self.children.get_mut(&run) else {
             return;
         };
         // `serving` checks the children that may run twice.
         let is_checked = child.is_steady() && !child.continues() && !child.may_be_interrupted();
         if is_checked && matches!(order, ToReaper::Stop { .. } | ToReaper::Kill) {
-            books.interrupted.push((self.machine, child.path.clone()));
+            truth.interrupted.push((self.machine, child.path.clone()));
         }
         if *order == ToReaper::Kill && child.outlives_lease() && child.is_steady() && self.node.is_some() {
             let details = format!(

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use pando_supervision::Cluster;
 use pando_supervision::mail::Mailbox;
 
-use crate::books::Books;
 use crate::chances;
+use crate::ground_truth::GroundTruth;
 use crate::machine::Machine;
 use crate::mail::{basic_mailbox, name_in};
 use crate::surroundings::violate;
@@ -54,7 +54,7 @@ pub fn check(mailbox: &Mailbox, numbers: &BTreeMap<String, u64>) {
 }
 
 /// Checks a cluster whose mailbox is empty: each acknowledged message with a key is in a state, or is a dead letter.
-pub fn no_state_is_lost(cluster: &Cluster, books: &Books) {
+pub fn no_state_is_lost(cluster: &Cluster, truth: &GroundTruth) {
     let mut known = BTreeSet::new();
     for mailbox in basic_mailbox(cluster) {
         known.extend(mailbox.keys.states().flat_map(|(_, state)| names_in(state.bytes())));
@@ -65,9 +65,9 @@ pub fn no_state_is_lost(cluster: &Cluster, books: &Books) {
                 .map(|letter| name_in(letter.content.payload.bytes())),
         );
     }
-    if let Some(lost) = books
+    if let Some(lost) = truth
         .acknowledged
-        .intersection(&books.keyed)
+        .intersection(&truth.keyed)
         .find(|name| !known.contains(*name))
     {
         violate("a result takes effect exactly once", format!("no state has {lost}"));

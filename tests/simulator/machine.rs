@@ -19,9 +19,9 @@ use pando_supervision::{Cluster, cluster};
 use tokio::task::JoinHandle;
 
 use self::handover::PlayedHandover;
-use crate::books::Books;
 use crate::children::Child;
 use crate::durable::Image;
+use crate::ground_truth::GroundTruth;
 use crate::guard::Guard;
 use crate::host::{PlayedHost, ProcessLink};
 use crate::network::{self, address};
@@ -310,7 +310,7 @@ impl Machine {
     }
 
     /// Lets the machine run for a millisecond of global time.
-    pub fn step(&mut self, books: &mut Books) {
+    pub fn step(&mut self, truth: &mut GroundTruth) {
         let now = now();
         let clock = now.saturating_add_signed(now as i64 * self.hardware.drift / 1_000_000);
         let passed = clock - std::mem::replace(&mut self.clock, clock);
@@ -328,7 +328,7 @@ impl Machine {
         }
         self.start_next_program();
         self.link.clock.store(clock, Ordering::Relaxed);
-        self.run_guard(passed, books);
+        self.run_guard(passed, truth);
         let is_disk_full = shared().disks[self.index].is_full;
         c_library::set_disk_full(is_disk_full);
         self.run_node(passed);
@@ -418,7 +418,7 @@ impl Machine {
         lacks_room || (self.condition.is_guard_paused && why.starts_with("cannot start the guard"))
     }
 
-    fn run_guard(&mut self, passed: u64, books: &mut Books) {
+    fn run_guard(&mut self, passed: u64, truth: &mut GroundTruth) {
         if let Some(socket) = self.link.guard_socket.lock().expect("a lock").take() {
             self.guard = Some(Guard::new(self.index, self.hardware, socket));
         }
@@ -439,7 +439,7 @@ impl Machine {
             }
             guard.is_paused = self.condition.is_guard_paused && is_node_well;
             guard.keeps_lease_until = self.handover.keeps_lease_until;
-            guard.step(clock, books);
+            guard.step(clock, truth);
         }
         if let Some(guard) = self.guard.take_if(|guard| guard.ended.is_some()) {
             self.link.guard_ended.cancel();

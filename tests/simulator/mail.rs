@@ -7,9 +7,9 @@ use pando_protocol::mail::DeathKind;
 use pando_supervision::Cluster;
 use pando_supervision::mail::Mailbox;
 
-use crate::books::Books;
 use crate::chances;
 use crate::clients::{MAILBOX, MAX_ATTEMPTS, MAX_NODE_LOSSES};
+use crate::ground_truth::GroundTruth;
 use crate::keys;
 use crate::surroundings::violate;
 
@@ -29,7 +29,7 @@ pub struct MailHistory {
 
 impl MailHistory {
     /// Reads a state that is new.
-    pub fn check(&mut self, cluster: &Cluster, books: &Books) {
+    pub fn check(&mut self, cluster: &Cluster, truth: &GroundTruth) {
         for (number, message) in basic_mailbox(cluster).flat_map(|mailbox| mailbox.messages.iter()) {
             let (name, number) = (name_in(message.content.payload.bytes()), number.to_owned());
             if self
@@ -52,7 +52,7 @@ impl MailHistory {
         }
         self.note_unseen_holders(cluster);
         for (name, kind) in dead_letters(cluster) {
-            let crashes = books.poisonings.get(&name).copied().unwrap_or(0);
+            let crashes = truth.poisonings.get(&name).copied().unwrap_or(0);
             let holders = self
                 .numbers
                 .get(&name)
@@ -92,19 +92,19 @@ impl MailHistory {
 }
 
 /// Checks a cluster whose mailbox is empty: each acknowledged message was handled, or is a dead letter.
-pub fn nothing_is_lost(cluster: &Cluster, books: &Books) {
-    if !books.acknowledged.is_empty() {
+pub fn nothing_is_lost(cluster: &Cluster, truth: &GroundTruth) {
+    if !truth.acknowledged.is_empty() {
         chances::note("acknowledged writes stand");
     }
     let dead: BTreeSet<String> = dead_letters(cluster).map(|(name, _)| name).collect();
-    if let Some(lost) = books
+    if let Some(lost) = truth
         .acknowledged
         .iter()
-        .find(|name| !books.handled.contains(*name) && !dead.contains(*name))
+        .find(|name| !truth.handled.contains(*name) && !dead.contains(*name))
     {
         violate("acknowledged writes stand", format!("the message {lost} is gone"));
     }
-    keys::no_state_is_lost(cluster, books);
+    keys::no_state_is_lost(cluster, truth);
 }
 
 /// The mailbox of the basic trees, once it exists.

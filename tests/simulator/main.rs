@@ -7,7 +7,6 @@
 
 mod availability;
 mod avoidance;
-mod books;
 mod c_library;
 mod chances;
 mod charges;
@@ -15,6 +14,7 @@ mod children;
 mod clients;
 mod damage;
 mod durable;
+mod ground_truth;
 mod guard;
 mod host;
 mod keys;

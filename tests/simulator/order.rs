@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use pando_protocol::ids::Incarnation;
 use pando_supervision::Cluster;
 
-use crate::books::Books;
 use crate::chances;
+use crate::ground_truth::GroundTruth;
 use crate::machine::Machine;
 use crate::parts::{CRON_JOB, DEPENDENCY, DEPENDENT, FIRST_MEMBER, NODE_CRON, SECOND_MEMBER, STAYING};
 use crate::surroundings::violate;
@@ -22,8 +22,8 @@ pub struct StartOrder {
 }
 
 impl StartOrder {
-    pub fn check(&mut self, machines: &[Machine], cluster: &Cluster, books: &mut Books) {
-        for (path, incarnation) in books.started.drain(..) {
+    pub fn check(&mut self, machines: &[Machine], cluster: &Cluster, truth: &mut GroundTruth) {
+        for (path, incarnation) in truth.started.drain(..) {
             if path == DEPENDENT {
                 chances::note("a child waits for its dependency");
             }
@@ -31,7 +31,7 @@ impl StartOrder {
                 STAYING => self.check_home(machines),
                 FIRST_MEMBER => self.check_first_member(machines),
                 SECOND_MEMBER => self.check_second_member(),
-                DEPENDENT if !books.succeeded.contains(DEPENDENCY) => {
+                DEPENDENT if !truth.succeeded.contains(DEPENDENCY) => {
                     violate(
                         "a child waits for its dependency",
                         format!("{path} starts before its job has succeeded"),

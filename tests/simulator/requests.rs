@@ -6,9 +6,9 @@
 use pando_supervision::Cluster;
 
 use crate::availability::Availability;
-use crate::books::Books;
 use crate::chances;
 use crate::clients::Clients;
+use crate::ground_truth::GroundTruth;
 use crate::machine::Machine;
 use crate::majority::{Majority, SETTLE_MS};
 use crate::surroundings::{now, shared, violate, with_lease};
@@ -55,12 +55,12 @@ impl Requests {
     }
 
     /// Sends the next request, if it is due.
-    pub fn send(&mut self, clients: &mut Clients, books: &mut Books) {
+    pub fn send(&mut self, clients: &mut Clients, truth: &mut GroundTruth) {
         if now().is_multiple_of(SEND_EVERY_MS) {
             self.sent += 1;
             let machine = self.sent % self.healthy_since.len();
             self.waiting.push(Request {
-                message: clients.send_through(machine, books),
+                message: clients.send_through(machine, truth),
                 machine,
                 began: now(),
                 limit: ANSWER_MS,
@@ -74,7 +74,7 @@ impl Requests {
         availability: &Availability,
         majority: &Majority,
         cluster: &Cluster,
-        books: &Books,
+        truth: &GroundTruth,
     ) {
         let now = now();
         for (index, since) in self.healthy_since.iter_mut().enumerate() {
@@ -103,7 +103,7 @@ impl Requests {
             if machines.iter().any(|machine| machine.condition.has_fault) {
                 chances::note(PROMISE);
             }
-            if !books.acknowledged.contains(&message) {
+            if !truth.acknowledged.contains(&message) {
                 violate(
                     PROMISE,
                     format!("n{} has not taken {message} in {limit} ms", machine + 1),

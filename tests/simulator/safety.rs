@@ -8,9 +8,9 @@ use pando_protocol::handover::HANDOVER_LEASE;
 use pando_rules_harness::invariants;
 use pando_supervision::Cluster;
 
-use crate::books::Books;
 use crate::chances;
 use crate::charges::Charges;
+use crate::ground_truth::GroundTruth;
 use crate::guard::Guard;
 use crate::machine::Machine;
 use crate::mail::MailHistory;
@@ -44,9 +44,9 @@ impl Safety {
         };
     }
 
-    pub fn check(&mut self, machines: &[Machine], books: &mut Books) {
+    pub fn check(&mut self, machines: &[Machine], truth: &mut GroundTruth) {
         // Only a start or the end of a sleep can add a copy.
-        if !books.started.is_empty() || machines.iter().any(Machine::has_ever_slept) {
+        if !truth.started.is_empty() || machines.iter().any(Machine::has_ever_slept) {
             no_child_runs_twice(machines);
         }
         crate::keys::no_key_runs_twice(machines);
@@ -64,23 +64,23 @@ impl Safety {
             if self.has_broken_history {
                 self.states.insert(applied.index, (applied, published.cluster.clone()));
             } else {
-                self.compare(index, applied, &published.cluster, books);
+                self.compare(index, applied, &published.cluster, truth);
             }
         }
         if let Some((_, newest)) = self.states.values().next_back().filter(|_| !self.has_broken_history) {
             machines
                 .iter()
                 .for_each(|machine| the_log_covers_the_lease(machine, newest));
-            books.has_keys =
+            truth.has_keys =
                 newest.head.rules >= KEYS.since && newest.nodes.values().all(|node| node.rules >= KEYS.since);
-            books
+            truth
                 .new_crashes
                 .drain(..)
                 .for_each(|crash| self.charges.check(crash, newest));
         }
     }
 
-    fn compare(&mut self, machine: usize, applied: LogId, cluster: &Cluster, books: &Books) {
+    fn compare(&mut self, machine: usize, applied: LogId, cluster: &Cluster, truth: &GroundTruth) {
         let before = self.states.range(..applied.index).next_back().map(|(_, (id, _))| *id);
         let after = self.states.range(applied.index + 1..).next().map(|(_, (id, _))| *id);
         let is_in_order = before < Some(applied) && after.is_none_or(|after| applied < after);
@@ -101,7 +101,7 @@ impl Safety {
             if let Some((_, (_, earlier))) = self.states.range(..applied.index).next_back() {
                 crate::planned::takes_turns(earlier, cluster);
             }
-            self.mail.check(cluster, books);
+            self.mail.check(cluster, truth);
             self.charges.note(cluster);
             self.states.insert(applied.index, (applied, cluster.clone()));
         }

@@ -22,9 +22,9 @@ use self::policies::{BudgetPolicy, MailPolicy};
 use self::problems::Problems;
 use self::task_worker::TaskEvent;
 use self::tasks::Tasks;
-use crate::books::Books;
 use crate::charges::Charges;
 use crate::clients::Clients;
+use crate::ground_truth::GroundTruth;
 use crate::machine::Machine;
 use crate::parts::{PINNED, Part};
 use crate::random::Random;
@@ -124,17 +124,17 @@ impl Workload {
     }
 
     /// Does what is due in this millisecond of the faults.
-    pub fn act(&mut self, time: u64, clients: &mut Clients, books: &mut Books) {
-        books.is_database_away = self.outage.contains(&time);
+    pub fn act(&mut self, time: u64, clients: &mut Clients, truth: &mut GroundTruth) {
+        truth.is_database_away = self.outage.contains(&time);
         self.apply_trees(Some(time), clients);
         if let Some(tasks) = &mut self.tasks {
             tasks.send(time, clients);
         }
     }
 
-    pub fn check(&mut self, applied: u64, cluster: &Cluster, charges: &Charges, books: &mut Books) {
+    pub fn check(&mut self, applied: u64, cluster: &Cluster, charges: &Charges, truth: &mut GroundTruth) {
         if std::mem::replace(&mut self.checked, applied) != applied {
-            books.stored.note(cluster);
+            truth.stored.note(cluster);
             if let Some(tasks) = &mut self.tasks {
                 tasks.check_state(cluster);
             }
@@ -143,7 +143,7 @@ impl Workload {
             }
         }
         let is_stable = |session| charges.is_stable(session, cluster);
-        for report in books.reports.drain(..) {
+        for report in truth.reports.drain(..) {
             if let Some(tasks) = &mut self.tasks {
                 tasks.check_report(&report, cluster, &is_stable);
             }

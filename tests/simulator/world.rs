@@ -17,9 +17,9 @@ use self::recovery::Phase;
 use self::timeline::Timeline;
 use crate::availability::Availability;
 use crate::avoidance::Avoidance;
-use crate::books::Books;
 use crate::clients::{Clients, MAILBOX};
 use crate::damage::Damage;
+use crate::ground_truth::GroundTruth;
 use crate::host::is_container;
 use crate::machine::{Condition, FIRST_WALL_MS, Machine, identity_folder};
 use crate::majority::Majority;
@@ -47,7 +47,7 @@ struct World {
     setup: Setup,
     machines: Vec<Machine>,
     clients: Clients,
-    books: Books,
+    truth: GroundTruth,
     workload: Workload,
     safety: Safety,
     availability: Availability,
@@ -88,8 +88,8 @@ pub fn run(seed: u64, setup: Setup, seconds: u64, faults: &[Fault], folder: &Pat
         if time > timeline.end || shared().violation.is_some() {
             break;
         }
-        world.books.is_dependency_away = outage.contains(&time);
-        world.workload.act(time, &mut world.clients, &mut world.books);
+        world.truth.is_dependency_away = outage.contains(&time);
+        world.workload.act(time, &mut world.clients, &mut world.truth);
         for fault in timeline.take_due(time, world.machines.len()) {
             world.begin(fault);
         }
@@ -97,7 +97,7 @@ pub fn run(seed: u64, setup: Setup, seconds: u64, faults: &[Fault], folder: &Pat
             world.note_change(fault, index);
         }
         if world.setup.is_varied {
-            world.requests.send(&mut world.clients, &mut world.books);
+            world.requests.send(&mut world.clients, &mut world.truth);
         }
         if time % SEND_EVERY_MS == 0 {
             let kind = match random.within(0..50) {
@@ -105,7 +105,7 @@ pub fn run(seed: u64, setup: Setup, seconds: u64, faults: &[Fault], folder: &Pat
                 1 => "slow",
                 _ => "quick",
             };
-            world.clients.send(kind, 20, &mut world.books);
+            world.clients.send(kind, 20, &mut world.truth);
         }
         world.step(true);
     }
@@ -146,7 +146,7 @@ impl World {
         let mut world = Self {
             machines: (0..nodes).map(|index| Machine::new(index, &setup, folder)).collect(),
             clients: Clients::start(nodes, folder),
-            books: Books::default(),
+            truth: GroundTruth::default(),
             workload: Workload::draw(seed, &setup, seconds),
             safety: Safety::default(),
             availability: Availability::new(nodes),
@@ -183,12 +183,12 @@ impl World {
             tcp::deliver(&mut shared);
         }
         for machine in &mut self.machines {
-            machine.step(&mut self.books);
+            machine.step(&mut self.truth);
         }
         shared().current = self.machines.len();
         c_library::set_wall_clock(FIRST_WALL_MS + now());
-        self.clients.step(&mut self.books);
-        self.safety.check(&self.machines, &mut self.books);
+        self.clients.step(&mut self.truth);
+        self.safety.check(&self.machines, &mut self.truth);
         let Some((applied, cluster)) = self.safety.newest().filter(|_| !self.has_disaster) else {
             return;
         };
@@ -197,7 +197,7 @@ impl World {
             self.availability.excuse(index, now());
             self.avoidance.note_drain(index, now());
         }
-        self.books.interrupted.retain(|(machine, path)| {
+        self.truth.interrupted.retain(|(machine, path)| {
             let stops_for_handover =
                 self.machines[*machine].is_handing_over() && (path.starts_with(MAILBOX) || path.starts_with(TASKS));
             !stops_for_handover
@@ -206,10 +206,10 @@ impl World {
                 && !planned::is_stopped_for_drain(cluster, path)
         });
         self.availability
-            .check(&self.machines, applied, is_sending, &mut self.books);
+            .check(&self.machines, applied, is_sending, &mut self.truth);
         self.damage.check(&self.machines);
         self.workload
-            .check(applied, cluster, &self.safety.charges, &mut self.books);
+            .check(applied, cluster, &self.safety.charges, &mut self.truth);
         if let Some(problems) = &mut self.workload.problems {
             problems.check(
                 &self.machines,
@@ -219,11 +219,11 @@ impl World {
                 &mut self.clients,
             );
         }
-        self.order.check(&self.machines, cluster, &mut self.books);
+        self.order.check(&self.machines, cluster, &mut self.truth);
         if self.setup.is_varied {
             self.majority.follow(&self.machines, &self.availability);
             self.requests
-                .check(&self.machines, &self.availability, &self.majority, cluster, &self.books);
+                .check(&self.machines, &self.availability, &self.majority, cluster, &self.truth);
             self.serving.check(&self.machines, &self.availability, cluster);
             if now().is_multiple_of(LIMITS_EVERY_MS) {
                 if is_sending {
@@ -270,7 +270,7 @@ impl World {
                 FaultKind::KillGuard => machine.kill_guard(),
                 FaultKind::Power => machine.lose_power(),
                 FaultKind::Wipe => {
-                    self.books.stored.note_wipe(machine.data());
+                    self.truth.stored.note_wipe(machine.data());
                     machine.wipe();
                 }
                 FaultKind::Damage => self.damage.inflict(index, machine, fault.value),
@@ -278,7 +278,7 @@ impl World {
                 FaultKind::Shutdown => machine.shut_down(),
                 FaultKind::Large => self
                     .clients
-                    .send("large", fault.value as usize * 1_000, &mut self.books),
+                    .send("large", fault.value as usize * 1_000, &mut self.truth),
                 FaultKind::Drain => {
                     self.avoidance.note_drain(index, now() + fault.lasts);
                     self.clients.drain(index, lasts);
@@ -291,7 +291,7 @@ impl World {
                     }
                 }
                 // Older rules would restart all servers at once.
-                FaultKind::Restart if self.books.has_keys => self.clients.deploy(None, 0),
+                FaultKind::Restart if self.truth.has_keys => self.clients.deploy(None, 0),
                 FaultKind::Move => self.clients.move_servers_off(index),
                 FaultKind::Transfer => {
                     self.clients.transfer(index);

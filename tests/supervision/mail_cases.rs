@@ -86,7 +86,7 @@ fn is_a_full_account(sim: &MailSim, max_attempts: u32) {
             .count();
         assert_eq!(crashed, max_attempts as usize, "{:?}", letter.failure_record.attempts);
     }
-    assert_eq!(sim.books.open(), 0);
+    assert_eq!(sim.model.open(), 0);
 }
 
 #[test]

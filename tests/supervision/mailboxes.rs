@@ -485,7 +485,7 @@ fn a_tree_that_is_being_deleted_can_still_be_told_to_purge_what_is_left() {
     assert!(story.sim.mailbox().is_none(), "nothing is left");
 }
 
-/// The steps in which what was said of all messages is done, each with its books; how many messages are left after each.
+/// Runs the steps of an operation on all messages, each checked by the model. Returns how many messages are left after each.
 fn left_by_step(story: &mut Story) -> Vec<usize> {
     let mut left = vec![story.mailbox().messages.len()];
     while story.sim.mailbox().is_some_and(|mailbox| !mailbox.sweeps.is_empty()) {

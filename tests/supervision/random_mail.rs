@@ -1,4 +1,4 @@
-//! The simulation of mailboxes: thousands of seeds, each step checked by the invariants and by the books.
+//! The simulation of mailboxes: thousands of seeds, each step checked by the invariants and by the model.
 //!
 //! `PANDO_SEED` sets the first seed, `PANDO_SEQUENCES` how many follow; a failing seed prints the line that repeats it.
 
@@ -16,19 +16,19 @@ const SEEDS: Amount = Amount {
     usual: 150,
     full: 2_000,
 };
-/// How often each thing that the books tell apart must be reached in the full run of the first seeds.
+/// How often each thing that the model tells apart must be reached in the full run of the first seeds.
 const LEAST: u64 = 3;
 
 fn run(seed: u64) -> Result<BTreeMap<&'static str, u64>, String> {
     let result = catch_unwind(AssertUnwindSafe(|| drive::run(seed, ACTIONS)));
     let result = result.unwrap_or_else(|_| Err("the rules panicked (see above)".into()));
-    result.map(|books| books.reached).map_err(|broken| {
+    result.map(|model| model.reached).map_err(|broken| {
         format!("{broken}\n\nrepeat with: PANDO_SEED={seed} PANDO_SEQUENCES=1 cargo test --workspace --test supervision random_mail")
     })
 }
 
 #[test]
-fn mailboxes_keep_their_books_whatever_happens_and_drain_once_all_is_well() {
+fn mailboxes_match_the_model_under_faults_and_drain_after_them() {
     let (first, count) = SEEDS.seeds();
     println!("seeds {first} to {}, {ACTIONS} actions each", first + count - 1);
     let half = |parity: u64| {
@@ -61,7 +61,7 @@ fn mailboxes_keep_their_books_whatever_happens_and_drain_once_all_is_well() {
     }
 }
 
-/// What the books tell apart.
+/// What the model tells apart.
 const REACHED: [&str; 29] = [
     "a last attempt at a sick worker",
     "a message killed its node",

@@ -3,13 +3,13 @@
 //! ```text
 //!   sim ── commands ──► apply ──► invariants
 //!    ▲  machines: runners, workers and what messages do to them
-//!    └── books: who should pay, by docs/failed-messages.md, kept from what was said and compared with the state after each step
+//!    └── model: predicts the charges by docs/failed-messages.md, and is compared with the state after each step
 //! ```
 //!
-//! Only the choice of who gets what comes from the state; the books check that it was allowed.
+//! Only the choice of who gets what comes from the state; the model checks that it was allowed.
 
-pub mod books;
 pub mod drive;
 pub mod machines;
+pub mod model;
 pub mod sim;
 pub mod story;

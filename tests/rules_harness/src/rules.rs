@@ -1,4 +1,4 @@
-//! Fixtures for the tests of the rules: runners that are not there, time that stands still, and books kept by others.
+//! Fixtures for the tests of the rules: fake runners, virtual time, and reference models that check each step.
 //!
 //! ```text
 //!   World (stories) ─────┐

@@ -57,7 +57,7 @@ impl World {
 
     fn roll_back(&mut self, before: &Cluster, copies: &[Image]) {
         trace("DISASTER: all data folders are restored from an old copy");
-        self.books.stored.roll_back();
+        self.truth.stored.roll_back();
         self.machines.iter_mut().for_each(Machine::lose_power);
         self.machines
             .iter_mut()

@@ -59,7 +59,7 @@ impl World {
                 let state = self.safety.newest().filter(|_| !self.has_disaster);
                 return state
                     .into_iter()
-                    .for_each(|(_, state)| mail::nothing_is_lost(state, &self.books));
+                    .for_each(|(_, state)| mail::nothing_is_lost(state, &self.truth));
             };
             deadline = deadline.max(self.end_of_pauses().map_or(0, |end| end + with_lease(RECOVERY_MS)));
             if self.waits_for_handover(began) {
@@ -218,7 +218,7 @@ impl World {
 
     fn unfinished_work(&self, cluster: &Cluster, phase: Phase) -> Option<String> {
         let waiting: usize = mail::basic_mailbox(cluster).map(|mailbox| mailbox.messages.len()).sum();
-        let crashes = self.books.crashes;
+        let crashes = self.truth.crashes;
         let migration = cluster
             .process(&MIGRATION.parse().expect("a path"))
             .and_then(|one| one.job.as_ref());

@@ -12,8 +12,8 @@ use pando_supervision::cluster::{DownReason, ProcessPhase};
 use pando_supervision::mail::{Mailbox, Message};
 use pando_supervision::probes::with_sweeps_of;
 
-use super::books::Books;
 use super::machines::{Health, Kind};
+use super::model::MailboxModel;
 use super::sim::{MailSim, Wanted, at};
 use crate::rules::rng::SeededRng;
 use crate::rules::specs::ms;
@@ -35,7 +35,7 @@ enum Trouble {
 }
 
 /// Runs a seed; what it reached.
-pub fn run(seed: u64, actions: usize) -> Result<Books, String> {
+pub fn run(seed: u64, actions: usize) -> Result<MailboxModel, String> {
     match seed % 8 {
         5 if seed % 16 == 5 => return one_outage_counts_once(seed),
         5 => return nodes_are_lost_in_turn(seed),
@@ -50,8 +50,8 @@ pub fn run(seed: u64, actions: usize) -> Result<Books, String> {
     }
 }
 
-fn drive(seed: u64, actions: usize) -> Result<Books, String> {
-    play(seed, actions).map(|sim| sim.books)
+fn drive(seed: u64, actions: usize) -> Result<MailboxModel, String> {
+    play(seed, actions).map(|sim| sim.model)
 }
 
 /// Takes random actions, and then heals everything. The result has the whole log.
@@ -105,7 +105,7 @@ pub fn play(seed: u64, actions: usize) -> Result<MailSim, String> {
         if trouble == Trouble::Messages
             && let Some(mailbox) = sim.mailbox()
         {
-            Books::innocents_are_not_charged(mailbox, is_innocent)?;
+            MailboxModel::innocents_are_not_charged(mailbox, is_innocent)?;
         }
     }
     heal(&mut sim, &nodes, &mut rng)?;
@@ -115,7 +115,7 @@ pub fn play(seed: u64, actions: usize) -> Result<MailSim, String> {
 
 /// Nodes are lost one at a time, each back before the next, and no message does harm: so none is set aside, and once all is well
 /// they are done as quickly as any others.
-fn nodes_are_lost_in_turn(seed: u64) -> Result<Books, String> {
+fn nodes_are_lost_in_turn(seed: u64) -> Result<MailboxModel, String> {
     const MESSAGES: usize = 150;
     let mut rng = SeededRng::new(seed);
     let health = Health {
@@ -153,7 +153,7 @@ fn nodes_are_lost_in_turn(seed: u64) -> Result<Books, String> {
         };
         let dead = mailbox.dead.len();
         return if dead == 0 {
-            Ok(sim.books)
+            Ok(sim.model)
         } else {
             Err(format!("{dead} messages died of nodes lost in turn"))
         };
@@ -165,7 +165,7 @@ fn nodes_are_lost_in_turn(seed: u64) -> Result<Books, String> {
 }
 
 /// All nodes die within a second, and the cluster learns of them one by one. That accuses each message once.
-fn one_outage_counts_once(seed: u64) -> Result<Books, String> {
+fn one_outage_counts_once(seed: u64) -> Result<MailboxModel, String> {
     let mut rng = SeededRng::new(seed);
     let health = Health {
         starts: true,
@@ -211,12 +211,12 @@ fn one_outage_counts_once(seed: u64) -> Result<Books, String> {
         ));
     }
     heal(&mut sim, &nodes, &mut rng)?;
-    Ok(sim.books)
+    Ok(sim.model)
 }
 
 /// Workers crash on everything: all of them after a bad deploy, or one among peers that are well. Once they are sick,
 /// that costs what they held and one dead letter a minute. A fix lets all other messages flow.
-fn an_outage_costs_one_message_a_minute(seed: u64, only_one: bool) -> Result<Books, String> {
+fn an_outage_costs_one_message_a_minute(seed: u64, only_one: bool) -> Result<MailboxModel, String> {
     const MINUTES: usize = 2;
     let mut rng = SeededRng::new(seed);
     let health = Health {
@@ -291,7 +291,7 @@ fn an_outage_costs_one_message_a_minute(seed: u64, only_one: bool) -> Result<Boo
     if dead(&sim) > cost {
         Err(format!("{} messages died after the fix", dead(&sim) - cost))
     } else {
-        Ok(sim.books)
+        Ok(sim.model)
     }
 }
 
@@ -604,7 +604,7 @@ fn heal(sim: &mut MailSim, nodes: &[NodeName], rng: &mut SeededRng) -> Result<()
         let no_trouble = sim
             .mailbox()
             .is_none_or(|mailbox| mailbox.messages.is_empty() && is_well(mailbox));
-        if no_trouble && is_there && sim.books.open() == 0 {
+        if no_trouble && is_there && sim.model.open() == 0 {
             return Ok(());
         }
     }

@@ -1,4 +1,4 @@
-//! One cluster with a pool of fake workers; every step is checked by the invariants and by the books.
+//! One cluster with a pool of fake workers; every step is checked by the invariants and by the model.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,8 +18,8 @@ use pando_supervision::mail::{DeadLetter, Mailbox, deliveries};
 use pando_supervision::parts::{from_parts, parts};
 use pando_supervision::{Applied, Cluster, Command, Done, EndProof, EventKind, Stamp, apply, next_deadline};
 
-use super::books::Books;
 use super::machines::{Health, Kind, Machine, Worked};
+use super::model::MailboxModel;
 use crate::rules::copies::Copies;
 use crate::rules::payers::Step;
 use crate::rules::rng::SeededRng;
@@ -67,8 +67,8 @@ pub struct MailSim {
     pub machines: BTreeMap<NodeName, Machine>,
     /// What runs on them.
     pub copies: Copies,
-    /// The books.
-    pub books: Books,
+    /// The reference model.
+    pub model: MailboxModel,
     /// Every command so far.
     pub log: Vec<(Stamp, Command)>,
     /// How workers are.
@@ -99,7 +99,7 @@ impl MailSim {
         Self::under(pando_supervision::RULES, nodes, wanted, health)
     }
 
-    /// Like [`Self::new`], with this version of the rules. The books know only the newest one.
+    /// Like [`Self::new`], with this version of the rules. The model knows only the newest one.
     pub fn under(rules: u32, nodes: &[&str], wanted: Wanted, health: Health) -> Result<Self, String> {
         let machines = nodes
             .iter()
@@ -110,7 +110,7 @@ impl MailSim {
             now: Duration::ZERO,
             machines,
             copies: Copies::default(),
-            books: Books::new(at()),
+            model: MailboxModel::new(at()),
             log: Vec::new(),
             health,
             wanted,
@@ -161,7 +161,7 @@ impl MailSim {
                 command: &command,
                 after: &self.cluster,
             };
-            self.books.note(step, &applied).map_err(told)?;
+            self.model.note(step, &applied).map_err(told)?;
         }
         Ok(applied)
     }
@@ -387,7 +387,7 @@ impl MailSim {
                 if self.innocents_dead_of_losses() > before {
                     return Err(format!("a message ended {node}, and another one died of that"));
                 }
-                self.books
+                self.model
                     .reached
                     .entry("a message killed its node")
                     .and_modify(|count| *count += 1)

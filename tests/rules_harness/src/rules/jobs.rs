@@ -112,7 +112,7 @@ fn with_jobs(rng: &mut SeededRng, cluster: &Cluster, mut change: Change) -> Chan
     change
 }
 
-/// The retries of a child depend only on its name, so that the books know how often it may run for one time.
+/// The retries of a child depend only on its name, so that the checks know how often it may run for one time.
 fn turn_processes_into_jobs(supervisor: &mut SupervisorSpec, shift: usize, is_grouped: bool) {
     let is_grouped = is_grouped || supervisor.strategy.is_group();
     for (position, child) in supervisor.children.iter_mut().enumerate() {

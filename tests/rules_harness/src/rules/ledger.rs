@@ -1,4 +1,4 @@
-//! The books of budgets and delays, kept a second time from what happened, and compared with the state after each step.
+//! A ledger of budgets and delays, kept a second time from what happened, and compared with the state after each step.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -27,10 +27,10 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// Takes a step into the books, and compares.
+    /// Takes a step into the ledger, and compares.
     ///
     /// # Errors
-    /// What the books and the state do not agree on.
+    /// A difference between the ledger and the state.
     pub fn check(&mut self, step: Step<'_>, applied: &Applied) -> Result<(), String> {
         self.note_forgiven(step, applied);
         let expected = self.payers.expected(step);
@@ -198,7 +198,7 @@ impl Ledger {
         if escalated != escalates {
             let now = step.now();
             return Err(format!(
-                "budgets are exact: by the books {escalates:?} escalate at {now:?}, and {escalated:?} did: {:?}",
+                "budgets are exact: by the ledger {escalates:?} escalate at {now:?}, and {escalated:?} did: {:?}",
                 self.accounts
             ));
         }

@@ -166,7 +166,7 @@ impl Payers {
         member.parent().is_some_and(|group| self.paid.contains(&group))
     }
 
-    /// Takes what was charged into the books of the groups that restart for it. A restart is over once its next generation begins.
+    /// Takes what was charged into the records of the groups that restart for it. A restart is over once its next generation begins.
     pub fn note_charged(&mut self, step: Step<'_>, applied: &Applied, charged: &[Path], expected: Option<&Expected>) {
         let begins = |event: &&Event| event.kind == EventKind::SupervisorStarted;
         for path in applied

@@ -44,7 +44,7 @@ pub struct Sim {
     pub events: Vec<Event>,
     /// The newest sequence of each client.
     pub sequences: BTreeMap<u128, u64>,
-    /// The books.
+    /// The reference model of budgets and delays.
     pub ledger: Ledger,
     /// Runners that neither hear nor say anything, while what they run goes on.
     pub silent: BTreeSet<NodeName>,
@@ -56,7 +56,7 @@ pub struct Sim {
     pub jobs_succeed: bool,
     handovers: Handovers,
     next_nonce: u64,
-    /// Whether a tree has had a policy or a job. The books know only plain budgets, so the invariants of policies replace them.
+    /// Whether a tree has had a policy or a job. The ledger knows only plain budgets, so the invariants of policies replace them.
     has_policies: bool,
 }
 

@@ -1,4 +1,4 @@
-//! What the books hold against the state: who got what, who has paid, and what is left.
+//! Compares the model with the state: the deliveries, the charges and the remaining messages.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,13 +7,13 @@ use pando_protocol::ids::Path;
 use pando_supervision::Command;
 use pando_supervision::mail::{Mailbox, Queues, Slowed, State, Suspicion};
 
-use super::{Books, Entry, Place, hands};
+use super::{Entry, MailboxModel, Place, hands};
 use crate::rules::payers::Step;
 
 /// A worker that settled nothing for so long gets nothing ahead.
 const STUCK_AFTER: Duration = Duration::from_millis(100);
 
-impl Books {
+impl MailboxModel {
     /// Takes over what was handed out, where that was allowed.
     pub(super) fn hand_out(&mut self, step: Step<'_>, mailbox: &Mailbox) -> Result<(), String> {
         let (after, now) = (step.after, step.now());
@@ -228,7 +228,7 @@ impl Books {
             let expected = (entry.life, entry.charged, entry.losses, entry.accused, entry.suspicion);
             if there && is != expected {
                 return Err(format!(
-                    "who pays: {number} is {is:?}, by the books {expected:?}: {trouble:?}"
+                    "who pays: {number} is {is:?}, by the model {expected:?}: {trouble:?}"
                 ));
             }
             let is_undecided = message
@@ -236,7 +236,7 @@ impl Books {
                 .map_or(0, |one| one.undecided);
             if is_undecided != undecided {
                 return Err(format!(
-                    "{number} has {is_undecided} undecided, by the books {undecided}"
+                    "{number} has {is_undecided} undecided, by the model {undecided}"
                 ));
             }
             let state = message.map(|one| one.state);
@@ -249,14 +249,14 @@ impl Books {
             if !agrees {
                 let died = letter.map(|letter| &letter.why);
                 return Err(format!(
-                    "{number} is {state:?}, dead {died:?}, by the books {entry:?}; {trouble:?}"
+                    "{number} is {state:?}, dead {died:?}, by the model {entry:?}; {trouble:?}"
                 ));
             }
             if let Some(State::Delayed(until)) = state {
                 let is_right = entry.delay.is_some_and(|(least, most)| (least..=most).contains(&until));
                 if !is_right || (until <= now && is_looked_at) {
                     return Err(format!(
-                        "{number} waits until {until:?} at {now:?}, by the books {:?}",
+                        "{number} waits until {until:?} at {now:?}, by the model {:?}",
                         entry.delay
                     ));
                 }
@@ -269,7 +269,7 @@ impl Books {
                 || worker.slowed() != expected.slowed
             {
                 return Err(format!(
-                    "{path} has {:?} and {:?}, by the books {expected:?}",
+                    "{path} has {:?} and {:?}, by the model {expected:?}",
                     worker.setbacks, worker.quiet
                 ));
             }
@@ -282,7 +282,7 @@ impl Books {
         let ledger = &mailbox.counters;
         if (ledger.enqueued, ledger.done, ledger.purged) != (self.entries.len() as u64, done, purged) {
             return Err(format!(
-                "{ledger:?}, by the books {} in all, {done} done, {purged} purged",
+                "{ledger:?}, by the model {} in all, {done} done, {purged} purged",
                 self.entries.len()
             ));
         }
@@ -309,7 +309,7 @@ impl Books {
             if charged != expected {
                 let last = member.history.last();
                 return Err(format!(
-                    "the budget of {path} pays {charged} times, by the books {expected}: {last:?}"
+                    "the budget of {path} pays {charged} times, by the model {expected}: {last:?}"
                 ));
             }
         }

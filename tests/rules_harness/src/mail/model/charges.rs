@@ -9,16 +9,16 @@ use pando_supervision::Command;
 use pando_supervision::cluster::Run;
 use pando_supervision::mail::{Mailbox, Slowed, Suspicion};
 
-use super::{Books, Entry, Place, hands};
+use super::{Entry, MailboxModel, Place, hands};
 use crate::rules::payers::Step;
 
 /// The growth of retry delays ends at this many times the first.
 const GROWTH: u32 = 64;
 const SECOND: Duration = Duration::from_secs(1);
 
-impl Books {
+impl MailboxModel {
     fn entry(&mut self, number: u64) -> &mut Entry {
-        self.entries.get_mut(&number).expect("the books know the message")
+        self.entries.get_mut(&number).expect("the model knows the message")
     }
 
     pub(super) fn settle(&mut self, node: &NodeName, session: SessionId, hand: u64, word: &Word, step: Step<'_>) {

@@ -1,4 +1,4 @@
-//! What was said, by senders, operators and runners, as the books take it in.
+//! Applies the commands of senders, operators and runners to the model.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use pando_supervision::cluster::Cluster;
 use pando_supervision::mail::{Chore, Suspicion};
 use pando_supervision::{Applied, Command, Done};
 
-use super::{Books, Entry, Place, is_dead};
+use super::{Entry, MailboxModel, Place, is_dead};
 use crate::rules::payers::{self, Step};
 
-impl Books {
+impl MailboxModel {
     /// What was said. The worker that a budget pays for, where an ending was told.
     pub(super) fn say(&mut self, step: Step<'_>, applied: &Applied) -> Result<Option<Path>, String> {
         match step.command {

@@ -8,7 +8,7 @@ use crate::workload::Report;
 use crate::workload::data::StoredData;
 
 #[derive(Debug, Default)]
-pub struct Books {
+pub struct GroundTruth {
     /// How many messages clients have tried to send.
     pub offered: u64,
     /// The names of the messages that the cluster has acknowledged.

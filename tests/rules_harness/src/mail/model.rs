@@ -1,4 +1,4 @@
-//! The books of one mailbox: who should pay, written down a second time from `docs/failed-messages.md`, naively, from what was said.
+//! A simple reference model of one mailbox. It follows `docs/failed-messages.md`, and predicts who is charged for each failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,14 +12,14 @@ use pando_supervision::{Applied, EventKind};
 
 use crate::rules::payers::Step;
 
+mod charges;
 mod checks;
-mod paying;
-mod words;
+mod commands;
 
 /// How long ids are known after their messages are gone.
 const KNOWN_FOR: Duration = Duration::from_secs(600);
 
-/// What the books say of a message.
+/// The model's record of a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Entry {
     life: u32,
@@ -92,9 +92,9 @@ struct Standing {
     quiet: Option<(Vec<u64>, Option<Duration>)>,
 }
 
-/// The books.
+/// The reference model.
 #[derive(Debug, Clone, Default)]
-pub struct Books {
+pub struct MailboxModel {
     at: Option<Path>,
     spec: MailboxSpec,
     closed: Option<Leftover>,
@@ -122,8 +122,8 @@ pub struct Books {
     pub reached: BTreeMap<&'static str, u64>,
 }
 
-impl Books {
-    /// Books of the mailbox at `at`.
+impl MailboxModel {
+    /// The model of the mailbox at `at`.
     pub fn new(at: Path) -> Self {
         Self {
             at: Some(at),
@@ -131,10 +131,10 @@ impl Books {
         }
     }
 
-    /// Takes a step into the books, and compares.
+    /// Takes a step into the model, and compares.
     ///
     /// # Errors
-    /// What the books and the state do not agree on.
+    /// A difference between the model and the state.
     pub fn note(&mut self, step: Step<'_>, applied: &Applied) -> Result<(), String> {
         let now = step.now();
         self.ended.clear();
