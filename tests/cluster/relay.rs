@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 /// What a relay does to the datagrams of one way now.
 #[derive(Debug, Default)]
-struct Mood {
+struct OneWayFaults {
     swallows: AtomicBool,
     /// Of 1,000 datagrams, how many are lost.
     loss: AtomicU64,
@@ -27,7 +27,7 @@ struct Mood {
     count: AtomicU64,
 }
 
-impl Mood {
+impl OneWayFaults {
     /// For how long the next datagram is held back; `None`: it is lost.
     fn of_next(&self) -> Option<Duration> {
         let count = self.count.fetch_add(1, Ordering::SeqCst);
@@ -40,12 +40,12 @@ impl Mood {
 
 /// Both ways of a relay.
 #[derive(Debug, Default)]
-struct Moods {
-    requests: Mood,
-    replies: Mood,
+struct LinkFaults {
+    requests: OneWayFaults,
+    replies: OneWayFaults,
 }
 
-impl Mood {
+impl OneWayFaults {
     /// By how much what comes now is held back.
     fn delay(&self) -> Duration {
         Duration::from_millis(self.delay.load(Ordering::SeqCst))
@@ -56,7 +56,7 @@ impl Mood {
 #[derive(Debug)]
 pub struct Relay {
     address: SocketAddr,
-    moods: Arc<Moods>,
+    faults: Arc<LinkFaults>,
     _task: JoinSet<()>,
 }
 
@@ -67,13 +67,13 @@ impl Relay {
         let address: SocketAddr = free_address("127.0.0.1").parse().expect("an address");
         let front = UdpSocket::bind(address).await.expect("a socket");
         let streams = TcpListener::bind(address).await.expect("a socket");
-        let moods = Arc::new(Moods::default());
+        let faults = Arc::new(LinkFaults::default());
         let mut task = JoinSet::new();
-        task.spawn(relay(Arc::new(front), target, moods.clone()));
-        task.spawn(relay_streams(streams, target, moods.clone()));
+        task.spawn(relay(Arc::new(front), target, faults.clone()));
+        task.spawn(relay_streams(streams, target, faults.clone()));
         Self {
             address,
-            moods,
+            faults,
             _task: task,
         }
     }
@@ -85,26 +85,26 @@ impl Relay {
 
     /// From now on requests pass and replies do not, or everything again.
     pub fn swallow_replies(&self, are_cut: bool) {
-        self.moods.replies.swallows.store(are_cut, Ordering::SeqCst);
+        self.faults.replies.swallows.store(are_cut, Ordering::SeqCst);
     }
 
     /// From now on nothing passes, or everything again.
     pub fn cut(&self, is_cut: bool) {
-        self.moods.requests.swallows.store(is_cut, Ordering::SeqCst);
+        self.faults.requests.swallows.store(is_cut, Ordering::SeqCst);
         self.swallow_replies(is_cut);
     }
 
     /// From now on, so many of 1,000 datagrams are lost each way, and each is held back.
     pub fn trouble(&self, loss: u64, delay: Duration) {
-        for mood in [&self.moods.requests, &self.moods.replies] {
-            mood.loss.store(loss, Ordering::SeqCst);
-            mood.delay
+        for way in [&self.faults.requests, &self.faults.replies] {
+            way.loss.store(loss, Ordering::SeqCst);
+            way.delay
                 .store(u64::try_from(delay.as_millis()).unwrap_or(u64::MAX), Ordering::SeqCst);
         }
     }
 }
 
-async fn relay(front: Arc<UdpSocket>, target: SocketAddr, moods: Arc<Moods>) {
+async fn relay(front: Arc<UdpSocket>, target: SocketAddr, faults: Arc<LinkFaults>) {
     let mut ways: BTreeMap<SocketAddr, Arc<UdpSocket>> = BTreeMap::new();
     let mut tasks = JoinSet::new();
     let mut buffer = vec![0; 65_536];
@@ -112,10 +112,10 @@ async fn relay(front: Arc<UdpSocket>, target: SocketAddr, moods: Arc<Moods>) {
         if let Entry::Vacant(unknown) = ways.entry(from) {
             let way = Arc::new(UdpSocket::bind("127.0.0.1:0").await.expect("a socket"));
             way.connect(target).await.expect("a way to the node");
-            tasks.spawn(replies(way.clone(), front.clone(), from, moods.clone()));
+            tasks.spawn(replies(way.clone(), front.clone(), from, faults.clone()));
             unknown.insert(way);
         }
-        let Some(delay) = moods.requests.of_next() else {
+        let Some(delay) = faults.requests.of_next() else {
             continue;
         };
         let (way, datagram) = (ways[&from].clone(), buffer[..bytes].to_vec());
@@ -127,7 +127,7 @@ async fn relay(front: Arc<UdpSocket>, target: SocketAddr, moods: Arc<Moods>) {
     }
 }
 
-async fn replies(way: Arc<UdpSocket>, front: Arc<UdpSocket>, to: SocketAddr, moods: Arc<Moods>) {
+async fn replies(way: Arc<UdpSocket>, front: Arc<UdpSocket>, to: SocketAddr, faults: Arc<LinkFaults>) {
     let mut tasks = JoinSet::new();
     let mut buffer = vec![0; 65_536];
     loop {
@@ -135,7 +135,9 @@ async fn replies(way: Arc<UdpSocket>, front: Arc<UdpSocket>, to: SocketAddr, moo
         let Ok(bytes) = way.recv(&mut buffer).await else {
             continue;
         };
-        let Some(delay) = moods.replies.of_next() else { continue };
+        let Some(delay) = faults.replies.of_next() else {
+            continue;
+        };
         let (front, datagram) = (front.clone(), buffer[..bytes].to_vec());
         tasks.spawn(async move {
             tokio::time::sleep(delay).await;
@@ -145,25 +147,30 @@ async fn replies(way: Arc<UdpSocket>, front: Arc<UdpSocket>, to: SocketAddr, moo
     }
 }
 
-async fn relay_streams(listener: TcpListener, target: SocketAddr, moods: Arc<Moods>) {
+async fn relay_streams(listener: TcpListener, target: SocketAddr, faults: Arc<LinkFaults>) {
     let mut tasks = JoinSet::new();
     while let Ok((here, _)) = listener.accept().await {
         let Ok(there) = TcpStream::connect(target).await else {
             continue;
         };
         let ((from_here, to_here), (from_there, to_there)) = (here.into_split(), there.into_split());
-        tasks.spawn(pass_on(from_here, to_there, moods.clone(), |moods| &moods.requests));
-        tasks.spawn(pass_on(from_there, to_here, moods.clone(), |moods| &moods.replies));
+        tasks.spawn(pass_on(from_here, to_there, faults.clone(), |faults| &faults.requests));
+        tasks.spawn(pass_on(from_there, to_here, faults.clone(), |faults| &faults.replies));
     }
 }
 
 /// Passes on what comes, each piece so much later; its end too.
-async fn pass_on(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, moods: Arc<Moods>, way: fn(&Moods) -> &Mood) {
+async fn pass_on(
+    mut from: OwnedReadHalf,
+    mut to: OwnedWriteHalf,
+    faults: Arc<LinkFaults>,
+    way: fn(&LinkFaults) -> &OneWayFaults,
+) {
     let (pieces, mut held) = mpsc::unbounded_channel::<(Instant, Vec<u8>)>();
     let read = async move {
         let mut buffer = vec![0; 65_536];
         while let Ok(bytes @ 1..) = from.read(&mut buffer).await {
-            _ = pieces.send((Instant::now() + way(&moods).delay(), buffer[..bytes].to_vec()));
+            _ = pieces.send((Instant::now() + way(&faults).delay(), buffer[..bytes].to_vec()));
         }
     };
     let write = async move {

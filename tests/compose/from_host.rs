@@ -6,61 +6,63 @@ use anyhow::{Context, Result, ensure};
 use pando_tests::cluster::repository;
 use serde_json::Value;
 
-use crate::grove::{Grove, NODES};
+use crate::project::{ComposeProject, NODES};
 use crate::{SOON, process};
 
-pub fn the_pages_and_a_poison_message_outlast_the_loss_of_each_node(grove: &Grove) -> Result<()> {
-    let link = grove.exec("relay", &["examples/dashboard-link.sh"])?;
+pub fn the_pages_and_a_poison_message_outlast_the_loss_of_each_node(project: &ComposeProject) -> Result<()> {
+    let link = project.exec("relay", &["examples/dashboard-link.sh"])?;
     let link = link.trim();
-    let dashboard = format!("http://127.0.0.1:{}", grove.dashboard_port);
+    let dashboard = format!("http://127.0.0.1:{}", project.dashboard_port);
     ensure!(link.starts_with(&dashboard), "the link is {link}");
     for (path, status) in [("/ui/", "401"), ("/v1/trees", "404")] {
         let answer = get(&format!("{dashboard}{path}"))?;
         ensure!(answer.ends_with(status), "{path} without a login: {answer}");
     }
-    for port in [grove.dashboard_port, grove.service_port] {
+    for port in [project.dashboard_port, project.service_port] {
         ensure!(
             get(&format!("http://127.0.0.2:{port}/")).is_err(),
             "{port} is open beyond 127.0.0.1"
         );
     }
-    grove.pando("relay", &["apply", "examples/poison/poison.toml", "--wait"])?;
-    grove.pando("relay", &["send", "poison/endless", "poison", "--id", "pill"])?;
-    grove.until("the message has failed twice", SOON, |grove| {
-        ensure!(attempts(grove)? >= 2, "it has not");
+    project.pando("relay", &["apply", "examples/poison/poison.toml", "--wait"])?;
+    project.pando("relay", &["send", "poison/endless", "poison", "--id", "pill"])?;
+    project.until("the message has failed twice", SOON, |project| {
+        ensure!(attempts(project)? >= 2, "it has not");
         Ok(())
     })?;
     for node in NODES {
-        let before = attempts(grove)?;
-        grove.kill_container(node)?;
-        let shop = get(&format!("http://127.0.0.1:{}/", grove.service_port))?;
+        let before = attempts(project)?;
+        project.kill_container(node)?;
+        let shop = get(&format!("http://127.0.0.1:{}/", project.service_port))?;
         ensure!(shop.contains("hello from the shop"), "without {node}: {shop}");
         let page = get(link)?;
         ensure!(page.contains("shop") && page.ends_with("200"), "without {node}: {page}");
-        let after = grove.until("a leader answers", SOON, attempts)?;
+        let after = project.until("a leader answers", SOON, attempts)?;
         ensure!(after >= before, "without {node}, {before} attempts became {after}");
-        grove.start_container(node)?;
-        grove.until("the node is back", SOON, |grove| grove.is_whole("relay", NODES.len()))?;
+        project.start_container(node)?;
+        project.until("the node is back", SOON, |project| {
+            project.is_whole("relay", NODES.len())
+        })?;
     }
-    grove
+    project
         .pando("relay", &["delete", "poison", "--purge", "--wait"])
         .map(drop)
 }
 
-pub fn a_spec_is_applied_with_its_files(grove: &Grove) -> Result<()> {
+pub fn a_spec_is_applied_with_its_files(project: &ComposeProject) -> Result<()> {
     let volume = format!("{}:/app:ro", repository().display());
-    let mut compose = grove.compose();
+    let mut compose = project.compose();
     compose.args(["run", "-T", "--rm", "--no-deps", "-v", &volume, "-w", "/app", "relay"]);
     compose.args(["pando", "apply", "examples/bank/bank.toml", "--wait"]);
     process::run(&mut compose, SOON)?;
-    let reply = grove.pando("relay", &["ask", "bank/accounts", "--key", "a", r#"{"amount": 70}"#])?;
+    let reply = project.pando("relay", &["ask", "bank/accounts", "--key", "a", r#"{"amount": 70}"#])?;
     ensure!(reply.contains("70"), "the bank says {reply}");
     Ok(())
 }
 
-fn attempts(grove: &Grove) -> Result<u64> {
+fn attempts(project: &ComposeProject) -> Result<u64> {
     let words = ["mailbox", "show-message", "poison/endless", "pill", "--output", "json"];
-    let message: Value = serde_json::from_str(&grove.pando("relay", &words)?)?;
+    let message: Value = serde_json::from_str(&project.pando("relay", &words)?)?;
     message["charged"]
         .as_u64()
         .with_context(|| format!("no attempts in {message}"))

@@ -1,4 +1,4 @@
-//! The real compose file with real containers: a grove survives its node processes, its containers and its leader.
+//! The real compose file with real containers: a cluster survives its node processes, its containers and its leader.
 //!
 //! ```text
 //!   certs ─► n1..n5 ─► apply examples/shop.toml ─► kill a node process ─► kill web's container ─► kill the leader's
@@ -13,17 +13,17 @@
 //! `cargo test --workspace --test compose -- --ignored --nocapture built_programs`.
 
 mod from_host;
-mod grove;
 mod image;
 mod process;
+mod project;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use grove::{Gap, Grove, NODES, Row};
 use image::Image;
+use project::{ComposeProject, Gap, NODES, Row};
 
 /// For anything that the cluster does by itself once it can: far more than it takes, so that a slow machine passes.
 const SOON: Duration = Duration::from_secs(120);
@@ -32,45 +32,45 @@ const MEASUREMENTS: usize = 5;
 
 #[test]
 #[ignore = "needs a Docker engine, and programs that run on Debian 12; `.ci/run` runs it"]
-fn a_grove_with_the_built_programs_survives_its_node_processes_its_containers_and_its_leader() -> Result<()> {
+fn a_cluster_with_the_built_programs_survives_its_node_processes_its_containers_and_its_leader() -> Result<()> {
     survive_all_faults(Image::OfBuiltPrograms)
 }
 
 #[test]
 #[ignore = "needs a Docker engine and compiles Pando in it; `.ci/long image` runs it, and `.ci/run` if the Dockerfile has changed"]
-fn a_grove_from_the_dockerfile_survives_its_node_processes_its_containers_and_its_leader() -> Result<()> {
+fn a_cluster_from_the_dockerfile_survives_its_node_processes_its_containers_and_its_leader() -> Result<()> {
     survive_all_faults(Image::Default)
 }
 
 fn survive_all_faults(image: Image) -> Result<()> {
     let _alone = alone();
-    let mut grove = shop_in_containers(image)?;
-    a_killed_node_process_is_failed_over_by_its_guards_word(&grove).context("killing a node process")?;
-    a_killed_container_is_failed_over_by_the_end_of_its_lease(&grove).context("killing web's container")?;
-    a_killed_leader_is_replaced_and_restarts_nothing_elsewhere(&grove).context("killing the leader's container")?;
-    a_stopped_container_leaves_by_word_and_its_children_are_not_lost(&grove).context("stopping web's container")?;
-    a_grove_that_was_taken_down_comes_back_with_its_history(&grove).context("down and up again")?;
-    grove
+    let mut project = shop_in_containers(image)?;
+    a_killed_node_process_is_failed_over_by_its_guards_word(&project).context("killing a node process")?;
+    a_killed_container_is_failed_over_by_the_end_of_its_lease(&project).context("killing web's container")?;
+    a_killed_leader_is_replaced_and_restarts_nothing_elsewhere(&project).context("killing the leader's container")?;
+    a_stopped_container_leaves_by_word_and_its_children_are_not_lost(&project).context("stopping web's container")?;
+    a_cluster_that_was_taken_down_comes_back_with_its_history(&project).context("down and up again")?;
+    project
         .pando("n4", &["apply", "examples/workers.toml", "--wait"])
         .context("sending files through an agent")?;
-    grove.pando("n4", &["ask", "workers/shell", "order"])?;
-    from_host::the_pages_and_a_poison_message_outlast_the_loss_of_each_node(&grove).context("killing each node")?;
-    from_host::a_spec_is_applied_with_its_files(&grove).context("applying a spec from the host")?;
+    project.pando("n4", &["ask", "workers/shell", "order"])?;
+    from_host::the_pages_and_a_poison_message_outlast_the_loss_of_each_node(&project).context("killing each node")?;
+    from_host::a_spec_is_applied_with_its_files(&project).context("applying a spec from the host")?;
     for node in NODES {
-        grove.until("nothing dead is left in a container", SOON, |grove| {
-            grove.has_no_zombies(node)
+        project.until("nothing dead is left in a container", SOON, |project| {
+            project.has_no_zombies(node)
         })?;
     }
-    grove.remove()
+    project.remove()
 }
 
 #[test]
 #[ignore = "needs a Docker engine and a quiet machine; prints a table"]
 fn failover_in_containers_is_measured() -> Result<()> {
     let _alone = alone();
-    let mut grove = shop_in_containers(Image::Optimized)?;
-    let process = measure(&grove, a_killed_node_process_is_failed_over_by_its_guards_word)?;
-    let container = measure(&grove, a_killed_container_is_failed_over_by_the_end_of_its_lease)?;
+    let mut project = shop_in_containers(Image::Optimized)?;
+    let process = measure(&project, a_killed_node_process_is_failed_over_by_its_guards_word)?;
+    let container = measure(&project, a_killed_container_is_failed_over_by_the_end_of_its_lease)?;
     println!("\nfailover of /shop/web to another container, while its node does not lead");
     println!("between the last answer of one run and the first of the next, in ms, asked every 20 ms");
     println!("{:<24} {:>6} {:>6} {:>6}  all", "killed", "min", "median", "max");
@@ -87,59 +87,59 @@ fn failover_in_containers_is_measured() -> Result<()> {
             gaps[gaps.len() - 1]
         );
     }
-    grove.remove()
+    project.remove()
 }
 
-/// One grove at a time: two would measure each other, and build one image twice.
+/// One cluster at a time: two would measure each other, and build one image twice.
 fn alone() -> MutexGuard<'static, ()> {
     static ALONE: Mutex<()> = Mutex::new(());
     ALONE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn shop_in_containers(image: Image) -> Result<Grove> {
-    let grove = Grove::start(image)?;
-    grove.until("n1 knows a confirmed leader", SOON, |grove| {
-        grove.pando("n1", &["cluster", "status"]).map(drop)
+fn shop_in_containers(image: Image) -> Result<ComposeProject> {
+    let project = ComposeProject::start(image)?;
+    project.until("n1 knows a confirmed leader", SOON, |project| {
+        project.pando("n1", &["cluster", "status"]).map(drop)
     })?;
-    grove.until("every container is healthy", SOON, Grove::all_are_healthy)?;
-    grove.pando("n1", &["apply", "examples/shop.toml", "--wait"])?;
-    grove.until("the shop is whole", SOON, |grove| grove.is_whole("n1", NODES.len()))?;
-    Ok(grove)
+    project.until("every container is healthy", SOON, ComposeProject::all_are_healthy)?;
+    project.pando("n1", &["apply", "examples/shop.toml", "--wait"])?;
+    project.until("the shop is whole", SOON, |project| project.is_whole("n1", NODES.len()))?;
+    Ok(project)
 }
 
 /// The gaps of some failovers, in milliseconds, in the order of the runs.
-fn measure(grove: &Grove, fail_over: impl Fn(&Grove) -> Result<Gap>) -> Result<Vec<u128>> {
+fn measure(project: &ComposeProject, fail_over: impl Fn(&ComposeProject) -> Result<Gap>) -> Result<Vec<u128>> {
     let one = |_| {
-        let host = node_of(&grove.member("n1", "/shop/web")?)?.to_owned();
-        if grove.leader("n1")? == host {
-            grove.pando("n1", &["cluster", "transfer"])?;
-            grove.until("another node leads", SOON, |grove| {
-                let leader = grove.leader("n1")?;
+        let host = node_of(&project.member("n1", "/shop/web")?)?.to_owned();
+        if project.leader("n1")? == host {
+            project.pando("n1", &["cluster", "transfer"])?;
+            project.until("another node leads", SOON, |project| {
+                let leader = project.leader("n1")?;
                 ensure!(leader != host, "{leader} still leads");
                 Ok(())
             })?;
         }
-        Ok(fail_over(grove)?.lasted.as_millis())
+        Ok(fail_over(project)?.lasted.as_millis())
     };
     (0..MEASUREMENTS).map(one).collect()
 }
 
 /// The guard outlives the node process and reports that everything is gone, so nobody waits for a lease.
-fn a_killed_node_process_is_failed_over_by_its_guards_word(grove: &Grove) -> Result<Gap> {
-    let web = grove.member("n1", "/shop/web")?;
+fn a_killed_node_process_is_failed_over_by_its_guards_word(project: &ComposeProject) -> Result<Gap> {
+    let web = project.member("n1", "/shop/web")?;
     let victim = node_of(&web)?;
-    let watcher = grove::other_than(&[victim]);
-    let restarts = grove.restarts_of_container(victim)?;
-    let watch = grove.watch_web(watcher, SOON)?;
-    grove.exec(victim, &["examples/kill-node.sh"])?;
+    let watcher = project::other_than(&[victim]);
+    let restarts = project.restarts_of_container(victim)?;
+    let watch = project.watch_web(watcher, SOON)?;
+    project.exec(victim, &["examples/kill-node.sh"])?;
     let gap = watch.gap(SOON)?;
     println!("node process of {victim} killed: {gap}");
     check_move(&web, &gap)?;
-    check_loss(grove, watcher, &web, "its process died (obituary)")?;
-    grove.until("the grove is whole, with the killed node back", SOON, |grove| {
-        grove.is_whole(watcher, NODES.len())
+    check_loss(project, watcher, &web, "its process died (obituary)")?;
+    project.until("the cluster is whole, with the killed node back", SOON, |project| {
+        project.is_whole(watcher, NODES.len())
     })?;
-    let now = grove.restarts_of_container(victim)?;
+    let now = project.restarts_of_container(victim)?;
     ensure!(
         now == restarts + 1,
         "the restart policy starts a dead node once: {restarts} starts became {now}"
@@ -148,38 +148,38 @@ fn a_killed_node_process_is_failed_over_by_its_guards_word(grove: &Grove) -> Res
 }
 
 /// Nobody is left to report, and only the end of the lease proves that the children are gone.
-fn a_killed_container_is_failed_over_by_the_end_of_its_lease(grove: &Grove) -> Result<Gap> {
-    let web = grove.member("n1", "/shop/web")?;
+fn a_killed_container_is_failed_over_by_the_end_of_its_lease(project: &ComposeProject) -> Result<Gap> {
+    let web = project.member("n1", "/shop/web")?;
     let victim = node_of(&web)?;
-    let watcher = grove::other_than(&[victim]);
-    let watch = grove.watch_web(watcher, SOON)?;
-    grove.kill_container(victim)?;
+    let watcher = project::other_than(&[victim]);
+    let watch = project.watch_web(watcher, SOON)?;
+    project.kill_container(victim)?;
     let gap = watch.gap(SOON)?;
     println!("container of {victim} killed: {gap}");
     check_move(&web, &gap)?;
-    check_loss(grove, watcher, &web, "silent beyond its lease")?;
-    grove.start_container(victim)?;
-    let whole = |grove: &Grove| grove.is_whole(watcher, NODES.len());
-    grove.until("the grove is whole, with the killed container back", SOON, whole)?;
+    check_loss(project, watcher, &web, "silent beyond its lease")?;
+    project.start_container(victim)?;
+    let whole = |project: &ComposeProject| project.is_whole(watcher, NODES.len());
+    project.until("the cluster is whole, with the killed container back", SOON, whole)?;
     Ok(gap)
 }
 
 /// An election alone restarts nothing: only what ran in the leader's own container moves.
-fn a_killed_leader_is_replaced_and_restarts_nothing_elsewhere(grove: &Grove) -> Result<()> {
-    let leader = grove.leader("n4")?;
-    let before = grove.tree("n4")?;
-    grove.kill_container(&leader)?;
-    let witness = grove::other_than(&[&leader]);
-    let next = grove.until("another node leads", SOON, |grove| {
-        let next = grove.leader(witness)?;
+fn a_killed_leader_is_replaced_and_restarts_nothing_elsewhere(project: &ComposeProject) -> Result<()> {
+    let leader = project.leader("n4")?;
+    let before = project.tree("n4")?;
+    project.kill_container(&leader)?;
+    let witness = project::other_than(&[&leader]);
+    let next = project.until("another node leads", SOON, |project| {
+        let next = project.leader(witness)?;
         ensure!(next != leader, "{next} still counts as the leader");
         Ok(next)
     })?;
     println!("container of the leader {leader} killed: {next} leads");
-    grove.until("the shop is whole without the killed leader", SOON, |grove| {
-        grove.is_whole(witness, 4)
+    project.until("the shop is whole without the killed leader", SOON, |project| {
+        project.is_whole(witness, 4)
     })?;
-    let after = grove.tree(witness)?;
+    let after = project.tree(witness)?;
     for row in before
         .iter()
         .filter(|row| row.node.as_ref().is_some_and(|node| *node != leader))
@@ -193,20 +193,20 @@ fn a_killed_leader_is_replaced_and_restarts_nothing_elsewhere(grove: &Grove) -> 
             "restarted by an election: {row:?}, now {now:?}"
         );
     }
-    grove.start_container(&leader)?;
-    grove.until("the grove is whole, with the killed leader back", SOON, |grove| {
-        grove.is_whole(witness, 5)
+    project.start_container(&leader)?;
+    project.until("the cluster is whole, with the killed leader back", SOON, |project| {
+        project.is_whole(witness, 5)
     })
 }
 
 /// A node that is told to go stops its children with their grace and ends its session itself: nothing of it is lost.
-fn a_stopped_container_leaves_by_word_and_its_children_are_not_lost(grove: &Grove) -> Result<()> {
-    let web = grove.member("n1", "/shop/web")?;
+fn a_stopped_container_leaves_by_word_and_its_children_are_not_lost(project: &ComposeProject) -> Result<()> {
+    let web = project.member("n1", "/shop/web")?;
     let victim = node_of(&web)?;
-    let watcher = grove::other_than(&[victim]);
-    let before = grove.node(watcher, victim)?;
-    let watch = grove.watch_web(watcher, SOON)?;
-    let code = grove.stop_container(victim)?;
+    let watcher = project::other_than(&[victim]);
+    let before = project.node(watcher, victim)?;
+    let watch = project.watch_web(watcher, SOON)?;
+    let code = project.stop_container(victim)?;
     let gap = watch.gap(SOON)?;
     println!("container of {victim} stopped: {gap}");
     check_move(&web, &gap)?;
@@ -214,31 +214,31 @@ fn a_stopped_container_leaves_by_word_and_its_children_are_not_lost(grove: &Grov
         code == 0,
         "a node that leaves in order ends with 0, and its container ended with {code}"
     );
-    let ending = ending_of(grove, watcher, &web)?;
+    let ending = ending_of(project, watcher, &web)?;
     ensure!(
         ending.cause.class == "stopped",
         "nobody lost a child that was stopped: {ending:?}"
     );
-    let now = grove.node(watcher, victim)?;
+    let now = project.node(watcher, victim)?;
     ensure!(
         now.state == "down" && now.losses == before.losses,
         "{victim} left, and was not lost: {before:?}, now {now:?}"
     );
-    grove.start_container(victim)?;
-    let whole = |grove: &Grove| grove.is_whole(watcher, NODES.len());
-    grove.until("the grove is whole, with the stopped container back", SOON, whole)
+    project.start_container(victim)?;
+    let whole = |project: &ComposeProject| project.is_whole(watcher, NODES.len());
+    project.until("the cluster is whole, with the stopped container back", SOON, whole)
 }
 
 /// The volumes hold all that the cluster knows, also when no node runs for a while.
-fn a_grove_that_was_taken_down_comes_back_with_its_history(grove: &Grove) -> Result<()> {
-    let web = grove.member("n1", "/shop/web")?;
-    let before = grove.history("n1", "/shop/web")?;
-    grove.down()?;
-    grove.up()?;
-    grove.until("the shop is whole again", SOON, |grove| {
-        grove.is_whole("n1", NODES.len())
+fn a_cluster_that_was_taken_down_comes_back_with_its_history(project: &ComposeProject) -> Result<()> {
+    let web = project.member("n1", "/shop/web")?;
+    let before = project.history("n1", "/shop/web")?;
+    project.down()?;
+    project.up()?;
+    project.until("the shop is whole again", SOON, |project| {
+        project.is_whole("n1", NODES.len())
     })?;
-    let after = grove.history("n1", "/shop/web")?;
+    let after = project.history("n1", "/shop/web")?;
     // The last line may have grown: equal endings in a row share one.
     let settled = &before[..before.len().saturating_sub(1)];
     let is_kept = !settled.is_empty() && after.starts_with(settled) && after.len() >= before.len();
@@ -246,14 +246,14 @@ fn a_grove_that_was_taken_down_comes_back_with_its_history(grove: &Grove) -> Res
         is_kept,
         "the history begins as it did: {before:#?}\nand now: {after:#?}"
     );
-    let now = grove.member("n1", "/shop/web")?;
+    let now = project.member("n1", "/shop/web")?;
     ensure!(
         now.incarnation > web.incarnation,
         "it runs as a later incarnation: {web:?}, now {now:?}"
     );
     ensure!(
         now.restarts == web.restarts,
-        "taking a grove down is free, but a restart was charged: {web:?}, now {now:?}"
+        "taking a cluster down is free, but a restart was charged: {web:?}, now {now:?}"
     );
     Ok(())
 }
@@ -271,8 +271,8 @@ fn check_move(before: &Row, gap: &Gap) -> Result<()> {
 }
 
 /// The run of web ended with its node, for this reason, at nobody's charge.
-fn check_loss(grove: &Grove, watcher: &str, web: &Row, how: &str) -> Result<()> {
-    let ending = ending_of(grove, watcher, web)?;
+fn check_loss(project: &ComposeProject, watcher: &str, web: &Row, how: &str) -> Result<()> {
+    let ending = ending_of(project, watcher, web)?;
     let is_loss = ending.cause.class == "node_lost" && ending.cause.message.ends_with(how) && !ending.charged;
     ensure!(
         is_loss,
@@ -282,10 +282,10 @@ fn check_loss(grove: &Grove, watcher: &str, web: &Row, how: &str) -> Result<()> 
     Ok(())
 }
 
-fn ending_of(grove: &Grove, watcher: &str, web: &Row) -> Result<grove::Ending> {
+fn ending_of(project: &ComposeProject, watcher: &str, web: &Row) -> Result<project::Ending> {
     let incarnation = web.incarnation.context("web had no incarnation")?;
-    let ended = |grove: &Grove| grove.ending(watcher, &web.path, incarnation);
-    grove.until("the ending stands in the history", SOON, ended)
+    let ended = |project: &ComposeProject| project.ending(watcher, &web.path, incarnation);
+    project.until("the ending stands in the history", SOON, ended)
 }
 
 fn node_of(row: &Row) -> Result<&str> {

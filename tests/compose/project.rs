@@ -79,7 +79,7 @@ struct Status {
 }
 
 /// The running containers. They are removed with all their data in the end, whatever the end is.
-pub struct Grove {
+pub struct ComposeProject {
     program: Vec<&'static str>,
     file: PathBuf,
     project: String,
@@ -91,7 +91,7 @@ pub struct Grove {
     is_up: bool,
 }
 
-impl Grove {
+impl ComposeProject {
     /// Builds the image, and starts the containers.
     pub fn start(image: Image) -> Result<Self> {
         let root = Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -99,7 +99,7 @@ impl Grove {
             .context("the tests lie in the project's folder")?;
         let file = root.join("docker-compose.yml");
         let project = format!("pando-test-{}", std::process::id());
-        let grove = Self {
+        let project = Self {
             program: compose_program()?,
             file,
             project,
@@ -107,12 +107,12 @@ impl Grove {
             service_port: free_socket().port(),
             is_up: true,
         };
-        image.build(root, grove.compose())?;
-        grove.up()?;
-        Ok(grove)
+        image.build(root, project.compose())?;
+        project.up()?;
+        Ok(project)
     }
 
-    /// Makes and starts what of the grove is not there, or does not run.
+    /// Makes and starts what of the cluster is not there, or does not run.
     pub fn up(&self) -> Result<()> {
         process::run(self.compose().args(["up", "-d"]), COMMAND * 5).map(drop)
     }
@@ -321,7 +321,7 @@ impl Grove {
     }
 }
 
-impl Drop for Grove {
+impl Drop for ComposeProject {
     fn drop(&mut self) {
         if !self.is_up {
             return;
