@@ -9,7 +9,7 @@ use pando_protocol::page::PageRequest;
 use pando_protocol::schedule::SCHEDULED_FOR;
 use pando_protocol::{human, timestamp};
 use pando_tests::cluster::{Cluster, Options, SOON, Timers, get, path, said, sleepers};
-use pando_tests::network::{block, heal, in_own_network, lay};
+use pando_tests::network::{block, create_namespaces, heal, in_own_network};
 use pando_tests::wait::wait_until;
 use pando_tests::{clock, needs, programs, slow_disk};
 
@@ -235,7 +235,7 @@ async fn separate_nodes(agents: usize, timers: Timers) -> Cluster {
     let mut cluster = Cluster::prepare(&Options {
         timers,
         own_flags,
-        ..lay(3, agents)
+        ..create_namespaces(3, agents)
     });
     for node in cluster.nodes() {
         node.kill();

@@ -8,7 +8,7 @@ use std::time::Duration;
 use pando_protocol::cause::CauseClass;
 use pando_protocol::ids::SessionId;
 use pando_protocol::view::{NodeRow, TreeRow};
-use pando_tests::beats::{lives, out_of_turn, outlived_a_generation, overlap};
+use pando_tests::beats::{lives, out_of_start_order, outlived_a_generation, overlap};
 use pando_tests::cluster::{Cluster, Options, SOON, Timers, marked_processes, send};
 use pando_tests::rules::is_long_run;
 use pando_tests::wait::wait_until;
@@ -236,7 +236,7 @@ async fn many_kills_leave_no_overlap_no_orphan_and_exact_counts() {
         let lives = MEMBERS.map(|id| lives(&beats(&cluster, &format!("/{tree}/{id}"))));
         for (earlier, later) in [(0, 1), (0, 2), (1, 2)] {
             assert_eq!(
-                out_of_turn(&lives[earlier], &lives[later]),
+                out_of_start_order(&lives[earlier], &lives[later]),
                 None,
                 "/{tree}: {earlier} and {later}"
             );

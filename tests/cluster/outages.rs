@@ -16,7 +16,7 @@ use pando_protocol::cause::CauseClass;
 use pando_protocol::human::now;
 use pando_protocol::message::Change;
 use pando_protocol::view::{State, TreeRow};
-use pando_tests::beats::{Life, lives, overlap, told};
+use pando_tests::beats::{Life, lives, overlap, stop_times};
 use pando_tests::cluster::{Cluster, Options, SHORT_LEASE, SOON, Timers, path, send, state_of};
 use pando_tests::network::{self, cut_off, heal};
 use pando_tests::rules::is_long_run;
@@ -305,7 +305,7 @@ impl Witness {
     }
 
     fn told(&self) -> Option<u64> {
-        told(&self.beats).get(&self.first.incarnation?.0).copied()
+        stop_times(&self.beats).get(&self.first.incarnation?.0).copied()
     }
 
     async fn life_of(&self, row: &TreeRow) -> Life {
@@ -433,7 +433,7 @@ fn on_three_machines(test: impl AsyncFnOnce(Cluster)) {
         let options = Options {
             timers: Timers::SHORT,
             own_flags,
-            ..network::lay(3, 0)
+            ..network::create_namespaces(3, 0)
         };
         test(Cluster::with(options).await).await;
     });

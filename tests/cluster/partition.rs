@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use pando_protocol::view::{NodeState, State, TreeRow, Verdict};
 use pando_tests::beats::{lives, overlap};
 use pando_tests::cluster::{Cluster, Options, SOON, Timers, send};
-use pando_tests::network::{cut_off, heal, in_own_network, lay};
+use pando_tests::network::{create_namespaces, cut_off, heal, in_own_network};
 use pando_tests::wait::{wait_until, wait_until_blocking};
 use rustix::process::Signal;
 
@@ -40,7 +40,7 @@ fn what_is_kept_runs_on_through_a_partition_and_is_the_same_incarnation_after_it
 async fn separate_nodes() -> Cluster {
     Cluster::with(Options {
         timers: Timers::Lease(LEASE),
-        ..lay(3, 0)
+        ..create_namespaces(3, 0)
     })
     .await
 }

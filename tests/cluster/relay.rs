@@ -32,8 +32,8 @@ impl OneWayFaults {
     fn of_next(&self) -> Option<Duration> {
         let count = self.count.fetch_add(1, Ordering::SeqCst);
         // Spread as if at random, and the same in every run.
-        let rng = (count.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40) % 1_000;
-        let is_lost = self.swallows.load(Ordering::SeqCst) || rng < self.loss.load(Ordering::SeqCst);
+        let draw = (count.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40) % 1_000;
+        let is_lost = self.swallows.load(Ordering::SeqCst) || draw < self.loss.load(Ordering::SeqCst);
         (!is_lost).then(|| Duration::from_millis(self.delay.load(Ordering::SeqCst)))
     }
 }

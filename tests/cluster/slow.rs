@@ -196,7 +196,7 @@ fn a_package_crosses_thin_links_and_costs_no_child() {
     network::in_own_network(async {
         let cluster = with_children(Options {
             timers: Timers::Shipped,
-            ..network::lay(3, 1)
+            ..network::create_namespaces(3, 1)
         })
         .await;
         let nodes = cluster.others("");
@@ -245,7 +245,7 @@ fn a_file_of_lines_reaches_five_voters_over_thin_links_that_lose_packets() {
 fn shipped_nodes(voters: usize) -> Options {
     Options {
         timers: Timers::Shipped,
-        ..network::lay(voters, 0)
+        ..network::create_namespaces(voters, 0)
     }
 }
 

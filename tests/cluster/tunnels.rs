@@ -48,7 +48,7 @@ fn a_silent_machine_loses_its_connections_but_a_client_that_does_not_read_keeps_
         return;
     }
     network::in_own_network(async {
-        let cluster = Cluster::with(network::lay(1, 2)).await;
+        let cluster = Cluster::with(network::create_namespaces(1, 2)).await;
         let folder = tempfile::tempdir().unwrap();
         let service = "port = 9001\nservice = { port = 9000, address = '0.0.0.0', wait = '60s' }";
         for (node, role, keys) in [("n1", "server", service), ("n2", "client", ""), ("n3", "client", "")] {

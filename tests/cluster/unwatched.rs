@@ -12,7 +12,7 @@ use pando_tests::clock::FakeClock;
 use pando_tests::cluster::{Cluster, Options, SOON, free_socket, get, sleepers};
 use pando_tests::commands::{apply_with_mailboxes, one_node, pando, spec_file};
 use pando_tests::disk::SmallDisk;
-use pando_tests::network::{block, heal, in_own_network, lay};
+use pando_tests::network::{block, create_namespaces, heal, in_own_network};
 use pando_tests::wait::wait_until;
 use pando_tests::{namespace, programs};
 
@@ -67,7 +67,7 @@ async fn the_end_of_the_ca_is_a_problem() {
 #[test]
 fn services_survive_an_outage_of_dns_and_a_restart_within_it() {
     in_own_network(async {
-        let mut options = lay(1, 2);
+        let mut options = create_namespaces(1, 2);
         let etc = tempfile::tempdir().unwrap();
         for (file, text) in [
             ("hosts", "10.78.0.1 h1.test\n10.78.0.2 h2.test\n10.78.0.3 h3.test\n"),
@@ -110,7 +110,7 @@ fn services_survive_an_outage_of_dns_and_a_restart_within_it() {
 #[test]
 fn one_client_shows_that_a_service_is_unreachable_and_the_problem_ends_without_another() {
     in_own_network(async {
-        let cluster = web_on("n1", lay(1, 1)).await;
+        let cluster = web_on("n1", create_namespaces(1, 1)).await;
         answers().await;
         block("n1", "tcp dport 7400");
         assert!(get(ENTRY, "/").await.is_err());

@@ -99,7 +99,7 @@ impl ComposeProject {
             .context("the tests lie in the project's folder")?;
         let file = root.join("docker-compose.yml");
         let project = format!("pando-test-{}", std::process::id());
-        let project = Self {
+        let containers = Self {
             program: compose_program()?,
             file,
             project,
@@ -107,9 +107,9 @@ impl ComposeProject {
             service_port: free_socket().port(),
             is_up: true,
         };
-        image.build(root, project.compose())?;
-        project.up()?;
-        Ok(project)
+        image.build(root, containers.compose())?;
+        containers.up()?;
+        Ok(containers)
     }
 
     /// Makes and starts what of the cluster is not there, or does not run.

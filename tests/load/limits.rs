@@ -7,7 +7,7 @@ use pando_tests::limits;
 #[ignore = "needs the whole machine; `.ci/long load` runs it"]
 async fn each_command_works_at_its_limit_and_is_refused_above_it() {
     let _alone = crate::MACHINE.lock().await;
-    limits::try_all(
+    limits::check_boundaries(
         &Cluster::with(Options {
             voters: 1,
             ..Options::default()

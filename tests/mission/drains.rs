@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use pando_protocol::view::{NodeState, State, TreeRow};
-use pando_tests::beats::{lives, overlap, told};
+use pando_tests::beats::{lives, overlap, stop_times};
 use pando_tests::cluster::{Cluster, Options, SOON, said, send};
 use pando_tests::wait::{pass, wait_until};
 use rustix::process::Signal;
@@ -96,7 +96,7 @@ async fn stop_drain_update_and_shutdown_of_a_node_are_no_crashes() {
         "{metrics}"
     );
     assert_eq!(value("pando_tree_failed{tree=\"t\"}"), Some("0"), "no alert: {metrics}");
-    let (lives, told) = (lives(&beats(&cluster, "a")), told(&beats(&cluster, "a")));
+    let (lives, told) = (lives(&beats(&cluster, "a")), stop_times(&beats(&cluster, "a")));
     assert_eq!((overlap(&lives), lives.len(), told.len()), (None, 5, 4), "{lives:#?}");
 }
 
@@ -146,7 +146,7 @@ async fn a_drain_returns_when_all_have_stopped_and_their_replacements_are_ready(
         )
         .await;
         assert_eq!(overlap(&seen), None, "{id}: {seen:#?}");
-        assert_eq!(told(&file).len(), 1, "{id} was asked to stop");
+        assert_eq!(stop_times(&file).len(), 1, "{id} was asked to stop");
         assert_eq!(cluster.row(&format!("/t/{id}")).await.restarts, 0);
     }
     let row = cluster
@@ -368,7 +368,7 @@ async fn a_drain_that_is_cancelled_leaves_exactly_three_copies() {
     wait_until(
         "the slow one to be told",
         SOON,
-        async || told(&slow),
+        async || stop_times(&slow),
         |told| !told.is_empty(),
     )
     .await;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use pando_protocol::cause::CauseClass;
 use pando_protocol::view::TreeRow;
-use pando_tests::beats::{Life, lives, out_of_turn, outlived_a_generation, overlap, told};
+use pando_tests::beats::{Life, lives, out_of_start_order, outlived_a_generation, overlap, stop_times};
 use pando_tests::cluster::{Cluster, Options, SOON, send, started_at};
 use pando_tests::wait::wait_until;
 use rustix::process::Signal;
@@ -52,7 +52,7 @@ type Story = (BTreeMap<u64, Life>, BTreeMap<u64, u64>);
 /// What a member's processes wrote down.
 fn story(cluster: &Cluster, member: &str) -> Story {
     let file = beats(cluster, member);
-    (lives(&file), told(&file))
+    (lives(&file), stop_times(&file))
 }
 
 /// The last life that had begun before this time, and the one after it.
@@ -112,7 +112,7 @@ fn assert_in_order(cluster: &Cluster) {
         assert_eq!(overlap(&lives_of(later)), None, "{later}");
         for (earlier, _) in &MEMBERS[..at] {
             assert_eq!(
-                out_of_turn(&lives_of(earlier), &lives_of(later)),
+                out_of_start_order(&lives_of(earlier), &lives_of(later)),
                 None,
                 "{earlier}, {later}"
             );

@@ -47,7 +47,7 @@ impl Avoidance {
     pub fn check(&mut self, machines: &[Machine], availability: &Availability, majority: &Majority, cluster: &Cluster) {
         let nodes = Vec::from_iter(machines.iter().map(|machine| machine.node_in(cluster)));
         let spotless = (0..machines.len())
-            .find(|index| availability.is_served(*index, now()) && machines[*index].is_spotless(cluster));
+            .find(|index| availability.is_served(*index, now()) && machines[*index].was_never_avoided(cluster));
         self.check_cron_run(machines, &nodes, cluster, spotless);
         let takes_work = |node: &Node| node.current.is_some() && !node.is_avoided(cluster.head.now);
         for (index, machine) in machines.iter().enumerate() {

@@ -22,7 +22,7 @@ const RECORDED_WITHIN_MS: u64 = 3_000;
 const SLOWEST_SYNC_MS: u64 = 250;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Harm {
+pub enum DamageKind {
     DeletedLog,
     EmptiedFile,
     CutEnd,
@@ -34,15 +34,15 @@ pub enum Harm {
 }
 
 /// The harms by their numbers, which begin with 1.
-pub const HARMS: [Harm; 8] = [
-    Harm::DeletedLog,
-    Harm::EmptiedFile,
-    Harm::CutEnd,
-    Harm::ZeroedEnd,
-    Harm::BitInLastEntry,
-    Harm::BitInOldestFile,
-    Harm::BitInSnapshot,
-    Harm::BitInNodeId,
+pub const HARMS: [DamageKind; 8] = [
+    DamageKind::DeletedLog,
+    DamageKind::EmptiedFile,
+    DamageKind::CutEnd,
+    DamageKind::ZeroedEnd,
+    DamageKind::BitInLastEntry,
+    DamageKind::BitInOldestFile,
+    DamageKind::BitInSnapshot,
+    DamageKind::BitInNodeId,
 ];
 
 #[derive(Default)]
@@ -61,7 +61,7 @@ impl Damage {
         machine.lose_power();
         machine.needs_repair = true;
         self.damaged.insert(index);
-        for harm in [HARMS[number as usize - 1], Harm::BitInNodeId] {
+        for harm in [HARMS[number as usize - 1], DamageKind::BitInNodeId] {
             if harm.apply(machine.data()).is_ok() {
                 trace(format!("{}: its files get the harm {harm:?}", machine.name()));
                 return;
@@ -112,7 +112,7 @@ impl Damage {
     }
 }
 
-impl Harm {
+impl DamageKind {
     fn apply(self, data: &Path) -> io::Result<()> {
         let log = data.join("log");
         match self {

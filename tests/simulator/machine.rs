@@ -208,18 +208,18 @@ impl Machine {
     }
 
     /// Whether it takes work, and the cluster has never had a reason to avoid it.
-    pub fn is_spotless(&self, cluster: &Cluster) -> bool {
+    pub fn was_never_avoided(&self, cluster: &Cluster) -> bool {
         let takes_work = |node: &cluster::Node| node.current.is_some() && !node.drained && node.losses == 0;
         !self.has_had_fault && self.node_in(cluster).is_some_and(takes_work)
     }
 
     /// Whether its node runs at full speed, and has not been told to go.
     pub fn is_active(&self) -> bool {
-        self.gets_turns() && self.condition.starved_ms == 0
+        self.gets_processor_time() && self.condition.starved_ms == 0
     }
 
     /// Whether its node is active, or only starved.
-    pub fn gets_turns(&self) -> bool {
+    pub fn gets_processor_time(&self) -> bool {
         let runs = self.node.as_ref().is_some_and(|node| !node.may_end) && self.control().is_some();
         runs && !self.condition.is_paused && !self.is_between_programs() && !self.condition.is_suspended
     }

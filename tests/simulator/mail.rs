@@ -92,7 +92,7 @@ impl MailHistory {
 }
 
 /// Checks a cluster whose mailbox is empty: each acknowledged message was handled, or is a dead letter.
-pub fn nothing_is_lost(cluster: &Cluster, truth: &GroundTruth) {
+pub fn no_message_is_lost(cluster: &Cluster, truth: &GroundTruth) {
     if !truth.acknowledged.is_empty() {
         chances::note("acknowledged writes stand");
     }

@@ -72,7 +72,7 @@ impl Majority {
             let keeps_up = starved_ms == 0 || (starved_ms < STARVED_MS && shared.now >= self.large_until);
             let works = leads
                 && machine.votes()
-                && machine.gets_turns()
+                && machine.gets_processor_time()
                 && keeps_up
                 && disk.takes_writes()
                 && shared.network.connects(index, leader)

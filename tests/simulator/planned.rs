@@ -35,7 +35,7 @@ pub fn takes_turns(before: &Cluster, after: &Cluster) {
 }
 
 /// Whether an update, a restart or a move has asked this server to stop.
-pub fn is_stopped_for_it(cluster: &Cluster, path: &str) -> bool {
+pub fn is_stopped_for_planned_work(cluster: &Cluster, path: &str) -> bool {
     let run = servers(cluster)
         .find(|server| server.as_str() == path)
         .and_then(|server| cluster.run(server));

@@ -103,7 +103,7 @@ impl Starts {
             awaited: (0..machines.len())
                 .map(|index| machines[index].is_awaited(cluster, is_served(index)))
                 .collect(),
-            has_spotless_machine: healthy.iter().any(|index| machines[*index].is_spotless(cluster)),
+            has_spotless_machine: healthy.iter().any(|index| machines[*index].was_never_avoided(cluster)),
         };
         let mut ready = ready_children(machines, availability, cluster);
         ready.extend((now < self.cron_waits_until).then_some(CRON_JOB));

@@ -202,7 +202,7 @@ impl World {
                 self.machines[*machine].is_handing_over() && (path.starts_with(MAILBOX) || path.starts_with(TASKS));
             !stops_for_handover
                 && !planned::was_just_drained(cluster, self.machines[*machine].name())
-                && !planned::is_stopped_for_it(cluster, path)
+                && !planned::is_stopped_for_planned_work(cluster, path)
                 && !planned::is_stopped_for_drain(cluster, path)
         });
         self.availability

@@ -54,7 +54,7 @@ pub fn overlap(lives: &BTreeMap<u64, Life>) -> Option<String> {
 
 /// Two members of a group in their start order, of which the later one lived on while the earlier one began, where that is so:
 /// whatever makes an earlier member start makes all later ones start after it.
-pub fn out_of_turn(earlier: &BTreeMap<u64, Life>, later: &BTreeMap<u64, Life>) -> Option<String> {
+pub fn out_of_start_order(earlier: &BTreeMap<u64, Life>, later: &BTreeMap<u64, Life>) -> Option<String> {
     let spans = |start: u64| {
         later
             .iter()
@@ -80,7 +80,7 @@ pub fn outlived_a_generation(one: &BTreeMap<u64, Life>, another: &BTreeMap<u64, 
 }
 
 /// When each incarnation was told to stop, in milliseconds since the Unix epoch: of witnesses that take time for it.
-pub fn told(file: &Path) -> BTreeMap<u64, u64> {
+pub fn stop_times(file: &Path) -> BTreeMap<u64, u64> {
     let text = fs::read_to_string(file).unwrap_or_default();
     let told = text
         .lines()
@@ -109,10 +109,10 @@ mod tests {
     fn a_later_member_that_lives_on_while_an_earlier_one_begins_is_out_of_turn() {
         let earlier = BTreeMap::from([(1, life(0, 10)), (5, life(20, 30))]);
         assert_eq!(
-            out_of_turn(&earlier, &BTreeMap::from([(2, life(1, 9)), (6, life(21, 30))])),
+            out_of_start_order(&earlier, &BTreeMap::from([(2, life(1, 9)), (6, life(21, 30))])),
             None
         );
-        assert!(out_of_turn(&earlier, &BTreeMap::from([(2, life(1, 20))])).is_some());
+        assert!(out_of_start_order(&earlier, &BTreeMap::from([(2, life(1, 20))])).is_some());
     }
 
     #[test]

@@ -84,7 +84,7 @@ const DIFF: &str = "diff input.toml";
 ///
 /// # Panics
 /// If a command fails at its limit, or is not refused with a reason above it.
-pub async fn try_all(cluster: &Cluster) -> Vec<Duration> {
+pub async fn check_boundaries(cluster: &Cluster) -> Vec<Duration> {
     let child = |id, keys| format!("{{ id = '{id}', command = ['x'], place.require = ['no=where'], {keys} }}");
     let template = child("template", "max_children = 2, parameters = ['p']");
     let children = [child("a", "mailbox = {}"), child("b", "mailbox = {}"), template].join(", ");

@@ -29,7 +29,7 @@ pub fn in_own_network(body: impl Future<Output = ()>) {
 ///
 /// # Panics
 /// Outside [`in_own_network`].
-pub fn lay(voters: usize, agents: usize) -> Options {
+pub fn create_namespaces(voters: usize, agents: usize) -> Options {
     run("mount --make-rprivate /");
     run("mount -t tmpfs tmpfs /run");
     namespace::raise_loopback();

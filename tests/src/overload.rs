@@ -59,7 +59,7 @@ pub struct Timed {
 
 impl Timed {
     /// The time without the waits for a core. It is a lower bound, because the cluster may have worked during these waits.
-    pub fn net(&self) -> Duration {
+    pub fn without_cpu_waits(&self) -> Duration {
         self.took.saturating_sub(self.starved)
     }
 }

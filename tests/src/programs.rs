@@ -39,7 +39,7 @@ static OTHER: Mutex<Option<PathBuf>> = Mutex::new(None);
 ///
 /// # Panics
 /// Where it cannot be built.
-pub fn own(name: &str) -> PathBuf {
+pub fn helper(name: &str) -> PathBuf {
     static BUILT: OnceLock<()> = OnceLock::new();
     BUILT.get_or_init(|| cargo_build(&["--workspace", "--bin", "stamp", "--bin", "witness"]));
     profile_folder().join(name)

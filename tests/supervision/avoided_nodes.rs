@@ -51,7 +51,7 @@ fn give_back(world: &mut World, text: &str) -> String {
 
 /// The story for the recorded logs.
 pub fn story() -> Vec<(pando_supervision::Stamp, Command)> {
-    let mut world = World::unraised();
+    let mut world = World::at_first_version();
     world.command(Command::RaiseRules(RULES));
     ["n1", "n2", "n3", "n4"]
         .iter()
@@ -233,7 +233,7 @@ fn await_next_run(world: &mut World, text: &str) {
         if !world.sim.deliver_one(&node).unwrap() {
             world.sim.act(&node).unwrap();
             world.sim.start_due(&node).unwrap();
-            world.sim.behave(&node);
+            world.sim.finish_starts_and_stops(&node);
             assert!(!world.sim.runners[&node].outbox.is_empty(), "{text} gets no new run");
         }
     }

@@ -25,7 +25,7 @@ fn empty() -> World {
 }
 
 fn empty_with_rules(version: u32) -> World {
-    let mut world = World::unraised();
+    let mut world = World::at_first_version();
     world.command(Command::RaiseRules(version));
     world.sim.announces_versions = true;
     world.join("n1", 100, &[]);

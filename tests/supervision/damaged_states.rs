@@ -76,7 +76,7 @@ const DAMAGES: &[Damage] = &[
     ("a notice waits only for room", |cluster| {
         mailbox(cluster).owed_notices.insert(999);
     }),
-    ("a spec is judged as a wait would", |cluster| {
+    ("the rules and apply wait agree on a good spec", |cluster| {
         let kept = &mut cluster.spec_history[&path("/t").tree()][0];
         kept.trial.get_or_insert_default().whole_since = Some(cluster.head.now);
     }),
@@ -97,7 +97,7 @@ const DAMAGES: &[Damage] = &[
         node(cluster).drained = true;
         member(cluster, "/t/p/1").restart = Restart::Temporary;
     }),
-    ("what waits stands in the queue", |cluster| {
+    ("a pending member is queued", |cluster| {
         cluster.placement = Default::default();
     }),
     ("queue and timers name only what waits", |cluster| {
@@ -114,20 +114,22 @@ const DAMAGES: &[Damage] = &[
     ("updates and gates lose nothing", |cluster| {
         run(cluster).dependency_stage = DependencyStage::Waiting;
     }),
-    ("what an operator stopped does not run", |cluster| {
+    ("a member that an operator stopped does not run", |cluster| {
         member(cluster, "/t/p/0").hold = Hold::Quarantined;
     }),
-    ("nothing waits for its turn", |cluster| {
+    ("only members of a starting group wait", |cluster| {
         process(cluster, "/t/p/2").phase = ProcessPhase::Down(DownReason::Supervisor);
     }),
-    ("what is kept is bounded", |cluster| cluster.head.reply_bytes += 1),
+    ("stored records are bounded", |cluster| cluster.head.reply_bytes += 1),
     ("messages are conserved", |cluster| {
         mailbox(cluster).counters.purged += 1;
     }),
-    ("each message stands where its state says", |cluster| {
+    ("each message is in the list that its state names", |cluster| {
         mailbox(cluster).queues = Default::default();
     }),
-    ("a mailbox knows what it weighs", |cluster| mailbox(cluster).bytes += 1),
+    ("the byte count of a mailbox is exact", |cluster| {
+        mailbox(cluster).bytes += 1
+    }),
 ];
 
 #[test]

@@ -483,7 +483,7 @@ fn a_cron_job_holds_up_only_the_children_that_name_it() {
 
 #[test]
 fn older_rules_refuse_jobs() {
-    let mut sim = World::unraised().sim;
+    let mut sim = World::at_first_version().sim;
     for change in [Change::Apply(cron("")), Change::Job(path(JOB), JobAction::Run)] {
         let refusal = Command::Write(sim.write(1, change)).readable_under(6).unwrap_err();
         assert!(matches!(refusal, Rejection::RulesTooOld { needed: 7, .. }), "{refusal}");

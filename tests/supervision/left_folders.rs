@@ -43,7 +43,7 @@ fn returns_to_n3() -> LeftKind {
 
 /// The child has run on n3, which placement would choose last.
 fn on_n3(rules: u32) -> World {
-    let mut world = World::unraised();
+    let mut world = World::at_first_version();
     world.command(Command::RaiseRules(rules));
     world.sim.announces_versions = true;
     for node in ["n1", "n2", "n3"] {

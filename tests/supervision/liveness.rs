@@ -43,7 +43,7 @@ fn announce(world: &mut World, name: &str, memory: bool) {
 }
 
 fn running(spec: &TreeSpec) -> World {
-    let mut world = World::unraised();
+    let mut world = World::at_first_version();
     world.command(Command::RaiseRules(RULES));
     for name in ["n1", "n2"] {
         world.join(name, 10, &[]);

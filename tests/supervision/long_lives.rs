@@ -6,7 +6,7 @@ use pando_protocol::cause::ExitHow;
 use pando_protocol::message::Change;
 use pando_protocol::spec::{Attempts, Intensity};
 use pando_rules_harness::mail::machines::{Health, Kind};
-use pando_rules_harness::mail::sim::{MailSim, Wanted, at};
+use pando_rules_harness::mail::sim::{MailSim, PoolSettings, at};
 use pando_rules_harness::rules::rng::SeededRng;
 use pando_rules_harness::rules::runner::Runner;
 use pando_rules_harness::rules::sim::Sim;
@@ -18,9 +18,9 @@ use pando_supervision::{Command, report};
 /// An id that is sent again after ten minutes, a message that fails dozens of times, and more messages than a mailbox holds or than
 /// one entry of the log purges, each step checked like any other.
 fn long_life_of_a_mailbox() -> Result<(), String> {
-    let mut wanted = Wanted {
+    let mut wanted = PoolSettings {
         count: 1,
-        ..Wanted::default()
+        ..PoolSettings::default()
     };
     wanted.mailbox.max_attempts = Attempts::Unlimited;
     wanted.mailbox.retry_delay = Duration::from_millis(1);

@@ -7,7 +7,7 @@ use pando_protocol::message::Change;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{Attempts, ExitAction, ExitMatch, ExitRule, Intensity};
 use pando_protocol::view::Verdict;
-use pando_rules_harness::mail::sim::{Wanted, at};
+use pando_rules_harness::mail::sim::{PoolSettings, at};
 use pando_rules_harness::mail::story::Story;
 use pando_rules_harness::rules::specs::{budget, ms, path};
 use pando_supervision::mail::{Payer, deliveries};
@@ -67,9 +67,9 @@ fn where_a_rule_of_on_exit_says_what_follows_no_message_pays() {
         let mut story = Story::with(
             &["n1"],
             1,
-            Wanted {
+            PoolSettings {
                 on_exit,
-                ..Wanted::default()
+                ..PoolSettings::default()
             },
             |_| {},
         );
@@ -333,12 +333,12 @@ fn failed_charges_and_leaves_the_worker_running_and_rejected_sets_aside_at_once(
 
 #[test]
 fn a_crash_charged_to_a_message_leaves_the_budget_of_the_pool_whole() {
-    let wanted = Wanted {
+    let wanted = PoolSettings {
         intensity: Intensity::Limited {
             max_restarts: 1,
             within: Duration::from_secs(600),
         },
-        ..Wanted::default()
+        ..PoolSettings::default()
     };
     let mut story = Story::with(&["n1"], 1, wanted, |mailbox| {
         mailbox.max_attempts = Attempts::Limited(9);
@@ -504,9 +504,9 @@ fn a_message_that_kills_its_worker_before_it_is_started_becomes_a_dead_letter() 
     let mut story = Story::with(
         &["n1"],
         1,
-        Wanted {
+        PoolSettings {
             intensity: budget(0, 60),
-            ..Wanted::default()
+            ..PoolSettings::default()
         },
         |_| {},
     );

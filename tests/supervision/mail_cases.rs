@@ -8,7 +8,7 @@ use pando_protocol::message::{Change, MailChanged};
 use pando_protocol::spec::Attempts;
 use pando_rules_harness::invariants;
 use pando_rules_harness::mail::machines::{Health, Kind};
-use pando_rules_harness::mail::sim::{MailSim, Wanted, at};
+use pando_rules_harness::mail::sim::{MailSim, PoolSettings, at};
 use pando_rules_harness::mail::story::Story;
 use pando_rules_harness::rules::rng::SeededRng;
 use pando_rules_harness::rules::specs::ms;
@@ -24,7 +24,7 @@ const PAGE: report::Page = report::Page {
 /// 10,000 messages, ten of them kill whoever works on them, three workers.
 fn wide_poison_run(max_attempts: u32) -> MailSim {
     const MESSAGES: usize = 10_000;
-    let mut wanted = Wanted::default();
+    let mut wanted = PoolSettings::default();
     wanted.mailbox.max_attempts = Attempts::Limited(max_attempts);
     let health = Health {
         starts: true,

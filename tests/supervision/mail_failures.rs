@@ -7,7 +7,7 @@ use pando_protocol::message::Change;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::Attempts;
 use pando_protocol::view::Verdict;
-use pando_rules_harness::mail::sim::{Wanted, at};
+use pando_rules_harness::mail::sim::{PoolSettings, at};
 use pando_rules_harness::mail::story::Story;
 use pando_rules_harness::rules::specs::{budget, ms};
 use pando_supervision::{EventKind, report};
@@ -125,9 +125,9 @@ fn five_poison_messages_on_a_quiet_day_stay_dead_and_cost_no_budget() {
     let mut story = Story::with(
         &["n1"],
         1,
-        Wanted {
+        PoolSettings {
             intensity: budget(0, 60),
-            ..Wanted::default()
+            ..PoolSettings::default()
         },
         |_| {},
     );
@@ -146,9 +146,9 @@ fn a_worker_that_crashes_on_every_new_message_escalates_and_its_fix_handles_the_
     let mut story = Story::with(
         &["n1"],
         1,
-        Wanted {
+        PoolSettings {
             intensity: budget(5, 60),
-            ..Wanted::default()
+            ..PoolSettings::default()
         },
         |_| {},
     );

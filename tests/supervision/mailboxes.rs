@@ -433,7 +433,7 @@ fn late_words_of_a_former_run_are_refused_and_a_snapshot_is_the_state() {
         .into_iter()
         .filter(|command| matches!(command, Command::Observe { .. }))
     {
-        story.sim.again(command).expect("it changes nothing");
+        story.sim.repeat_command(command).expect("it changes nothing");
     }
     story.sim.advance(ms(1)).expect("it holds");
     story.sim.replay(story.sim.log.len() - 1).expect("it is the state");

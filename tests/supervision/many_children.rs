@@ -142,7 +142,7 @@ fn the_loss_of_a_large_node_is_stored_in_a_form_that_the_version_in_use_can_read
         (RULES, TeardownKind::Obituary("killed".into())),
     ];
     for (version, kind) in kinds {
-        let mut world = World::unraised();
+        let mut world = World::at_first_version();
         world.command(Command::RaiseRules(version));
         world.join("n1", 2_100, &[]);
         write(&mut world, 1, PLAIN.tree(2_100));

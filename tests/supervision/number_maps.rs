@@ -11,8 +11,8 @@ fn steps(seed: u64) -> impl Iterator<Item = (u64, u64)> {
         state = state
             .wrapping_mul(6_364_136_223_846_793_005)
             .wrapping_add(1_442_695_040_888_963_407);
-        let rng = state >> 33;
-        (step / 20 + rng % 60, rng / 64 % 5)
+        let draw = state >> 33;
+        (step / 20 + draw % 60, draw / 64 % 5)
     })
 }
 

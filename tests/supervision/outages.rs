@@ -70,7 +70,7 @@ fn crash_on_n1(world: &mut World, code: u8) {
 
 /// What is recorded for later builds: a restart, returns, replacements and both ends of `stop_after`.
 pub fn story() -> Vec<(pando_supervision::Stamp, Command)> {
-    let mut world = World::unraised();
+    let mut world = World::at_first_version();
     world.sim.announces_versions = true;
     world.command(Command::RaiseRules(pando_supervision::RULES));
     world.join("n1", 4, &[]);

@@ -116,7 +116,7 @@ fn random_sequences_break_no_rule_and_heal() {
     println!("{coverage}");
     if count >= SEQUENCES.full {
         assert_eq!(
-            coverage.short_of(LEAST),
+            coverage.rarely_reached(LEAST),
             Vec::<String>::new(),
             "not reached often enough"
         );

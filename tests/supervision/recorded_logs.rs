@@ -17,7 +17,7 @@ use pando_protocol::mail::Letters;
 use pando_protocol::message::Change;
 use pando_protocol::spec::{AutoShutdown, ChildSpec, Intensity, OnDisconnect, Restart, Strategy};
 use pando_rules_harness::mail::machines::{Health, Kind};
-use pando_rules_harness::mail::sim::{MailSim, Wanted, at};
+use pando_rules_harness::mail::sim::{MailSim, PoolSettings, at};
 use pando_rules_harness::rules::replay::replay;
 use pando_rules_harness::rules::rng::SeededRng;
 use pando_rules_harness::rules::specs::{budget, nested, permanent, process, tree, with_restart, written};
@@ -157,7 +157,7 @@ fn state_of(log: &Log) -> String {
 }
 
 fn world(nodes: &[(&str, u32)]) -> World {
-    let mut world = World::unraised();
+    let mut world = World::at_first_version();
     world.command(Command::RaiseRules(RULES));
     for (name, slots) in nodes {
         world.join(name, *slots, &[&format!("at={name}")]);
@@ -327,7 +327,7 @@ fn mail() -> Log {
         prefetch: 4,
         ..Health::default()
     };
-    let mut sim = MailSim::new(&["n1", "n2", "n3", "n4", "n5"], Wanted::default(), health).expect("it begins");
+    let mut sim = MailSim::new(&["n1", "n2", "n3", "n4", "n5"], PoolSettings::default(), health).expect("it begins");
     let mut rng = SeededRng::new(1);
     let nodes: Vec<_> = sim.machines.keys().cloned().collect();
     let mut go_on = |sim: &mut MailSim| {

@@ -21,7 +21,7 @@ fn spec(root: &str, children: &[(&str, &str)]) -> TreeSpec {
 }
 
 fn running(spec: &TreeSpec) -> World {
-    let mut world = World::unraised();
+    let mut world = World::at_first_version();
     world.command(Command::RaiseRules(RULES));
     world.sim.announces_versions = true;
     world.join("n1", 100, &[]);

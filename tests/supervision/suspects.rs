@@ -12,7 +12,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const A: &str = "/t/a";
 
 fn world(nodes: usize, child: ChildSpec, bystanders: usize) -> World {
-    let mut world = World::unraised();
+    let mut world = World::at_first_version();
     world.command(Command::RaiseRules(RULES));
     (1..=nodes).for_each(|number| world.join(&format!("n{number}"), 100, &[]));
     announce_versions(&mut world);

@@ -420,7 +420,10 @@ fn an_older_process_of_a_node_that_goes_costs_nobody_the_way_back_to_the_newer_o
     let node: NodeName = "n1".parse().expect("a name");
     world.apply(&tree("t", |_| {}, vec![permanent("a")]));
     let older = world.run("/t/a").expect("it runs").session;
-    world.sim.come_back_beside_a_ghost(&node).expect("every rule holds");
+    world
+        .sim
+        .come_back_beside_old_processes(&node)
+        .expect("every rule holds");
     world.apply(&tree(
         "u",
         |root| root.strategy = Strategy::OneForAll,

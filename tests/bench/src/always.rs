@@ -51,7 +51,7 @@ pub async fn run() -> Measured {
 }
 
 fn always_fails(round: usize, file: &Path) -> String {
-    let stamp = programs::own("stamp").display().to_string();
+    let stamp = programs::helper("stamp").display().to_string();
     format!(
         "name = \"t{round}\"\n[[children]]\nid = \"always\"\ncommand = [{stamp:?}, {:?}, \"{LIVES}\"]\n\
          backoff = {{ base = \"50ms\", cap = \"1s\" }}\nintensity = \"unlimited\"\n",

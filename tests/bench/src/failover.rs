@@ -52,7 +52,7 @@ impl Scene {
     async fn start() -> Self {
         let cluster = super::cluster().await;
         let beats = cluster.folder().join("beats");
-        let witness = programs::own("witness");
+        let witness = programs::helper("witness");
         let mut spec = String::from("name = \"t\"\n[[children]]\nid = \"a\"\n");
         // Pando would otherwise take this child for the cause of the deaths.
         spec += "max_node_losses = \"unlimited\"\n";

@@ -71,6 +71,6 @@ fn describe(command: &Timed, first: Instant) -> String {
             "refused"
         },
         command.took.as_millis(),
-        command.net().as_millis()
+        command.without_cpu_waits().as_millis()
     )
 }

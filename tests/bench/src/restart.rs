@@ -64,7 +64,7 @@ pub async fn run() -> Measured {
     let spec = format!(
         "name = \"t\"\n[[children]]\nid = \"a\"\ncommand = [{:?}, {:?}, \"{LIVES}\"]\nintensity = \"unlimited\"\n\
          backoff = {{ base = \"{BACKOFF:?}\", cap = \"{BACKOFF:?}\", jitter = 0 }}\n",
-        programs::own("stamp").display().to_string(),
+        programs::helper("stamp").display().to_string(),
         file.display().to_string()
     );
     cluster.apply(&spec).await;
@@ -84,7 +84,7 @@ pub fn floor() -> Result<Measured, String> {
     let folder = tempfile::tempdir().map_err(|error| format!("no temporary folder: {error}"))?;
     let file = folder.path().join("stamps");
     for _ in 0..=RESTARTS {
-        let mut command = Command::new(programs::own("stamp"));
+        let mut command = Command::new(programs::helper("stamp"));
         command
             .arg(&file)
             .arg(LIVES.to_string())
@@ -108,7 +108,7 @@ pub fn runsv() -> Result<Measured, String> {
     let folder = tempfile::tempdir().map_err(said)?;
     let (file, service) = (folder.path().join("stamps"), folder.path().join("service"));
     fs::create_dir(&service).map_err(said)?;
-    let stamp = programs::own("stamp");
+    let stamp = programs::helper("stamp");
     let script = format!(
         "#!/bin/sh\nexec {} {} {LIVES_FOR_RUNSV}\n",
         stamp.display(),

@@ -24,7 +24,7 @@ pub async fn run() -> Measured {
         measured.put(Row::CliCall, timed(&cluster, &["explain", "/t/a"]).as_secs_f64() * 1e3);
     }
     drop(cluster);
-    for took in limits::try_all(&super::cluster().await).await {
+    for took in limits::check_boundaries(&super::cluster().await).await {
         measured.put(Row::Refusal, took.as_secs_f64() * 1e3);
     }
 

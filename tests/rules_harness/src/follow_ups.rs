@@ -17,7 +17,7 @@ const FIRST_CHECKED_RULES: u32 = 8;
 const STEPS_PER_SNAPSHOT: usize = 25;
 
 /// Checks that the rules have left no work undone. The error shows the first part of the state that a review changes.
-pub fn nothing_is_forgotten(cluster: &Cluster) -> Result<(), String> {
+pub fn no_follow_up_is_forgotten(cluster: &Cluster) -> Result<(), String> {
     if cluster.head.rules < FIRST_CHECKED_RULES || !is_at_rest(cluster) {
         return Ok(());
     }
@@ -60,11 +60,11 @@ pub fn nothing_is_forgotten(cluster: &Cluster) -> Result<(), String> {
 
 /// Checks the state after step number `step` of a sequence. For some steps, it also checks a copy that went through a snapshot.
 pub fn check_step(cluster: &Cluster, step: usize) -> Result<(), String> {
-    nothing_is_forgotten(cluster)?;
+    no_follow_up_is_forgotten(cluster)?;
     if !step.is_multiple_of(STEPS_PER_SNAPSHOT) {
         return Ok(());
     }
-    nothing_is_forgotten(&restore(cluster)?).map_err(|why| format!("after a snapshot: {why}"))
+    no_follow_up_is_forgotten(&restore(cluster)?).map_err(|why| format!("after a snapshot: {why}"))
 }
 
 /// Whether no step of earlier work is left, no timer is due, and no blocked update is about to try again.

@@ -27,7 +27,7 @@ pub(crate) mod ports;
 mod results;
 mod steps;
 
-pub(crate) use policies::has_its_turn;
+pub(crate) use policies::was_reached_by_update;
 pub use steps::check_step;
 
 /// A rule that does not hold, with the evidence.
@@ -51,8 +51,8 @@ type Invariant = fn(&Cluster) -> Result<(), Broken>;
 /// Every invariant of one state, by its name.
 const ALL: [(&str, Invariant); 50] = [
     (
-        "a spec is judged as a wait would",
-        good_specs::a_spec_is_judged_as_a_wait_would,
+        "the rules and apply wait agree on a good spec",
+        good_specs::the_rules_and_apply_wait_agree_on_a_good_spec,
     ),
     ("a revert prefers a good spec", good_specs::a_revert_prefers_a_good_spec),
     (
@@ -97,16 +97,16 @@ const ALL: [(&str, Invariant); 50] = [
         drains::no_temporary_child_is_left_alone_on_a_drained_node,
     ),
     (
-        "nothing waits for what would have room if all moved",
-        groups::nothing_waits_for_what_would_have_room_if_all_moved,
+        "no colocated member waits while another node fits them all",
+        groups::no_colocated_member_waits_while_another_node_fits_them_all,
     ),
     (
-        "what is apart and could be together is on its way",
-        groups::what_is_apart_and_could_be_together_is_on_its_way,
+        "separated colocated members move if one node fits them all",
+        groups::separated_colocated_members_move_if_one_node_fits_them_all,
     ),
     (
-        "what waits stands in the queue or has a timer",
-        what_waits_stands_in_the_queue_or_has_a_timer,
+        "a pending member is queued or has a timer",
+        a_pending_member_is_queued_or_has_a_timer,
     ),
     (
         "queue and timers name only what waits",
@@ -126,8 +126,8 @@ const ALL: [(&str, Invariant); 50] = [
         a_supervisor_that_stops_has_nothing_that_waits,
     ),
     (
-        "what an operator stopped does not run",
-        what_an_operator_stopped_does_not_run,
+        "a member that an operator stopped does not run",
+        a_member_that_an_operator_stopped_does_not_run,
     ),
     (
         "everything unfinished names what it waits for",
@@ -137,14 +137,14 @@ const ALL: [(&str, Invariant); 50] = [
         "an escalation holds its causes down to a process",
         an_escalation_holds_its_causes_down_to_a_process,
     ),
-    ("what is kept is bounded", what_is_kept_is_bounded),
+    ("stored records are bounded", stored_records_are_bounded),
     (
-        "places are kept only for who is about to start",
-        groups::places_are_kept_only_for_who_is_about_to_start,
+        "slots are reserved only for children about to start",
+        groups::slots_are_reserved_only_for_children_about_to_start,
     ),
     (
-        "nothing waits for its turn where no group starts",
-        groups::nothing_waits_for_its_turn_where_no_group_starts,
+        "only members of a starting group wait for earlier members",
+        groups::only_members_of_a_starting_group_wait_for_earlier_members,
     ),
     (
         "a group that is not settled waits for a member",
@@ -172,31 +172,37 @@ const ALL: [(&str, Invariant); 50] = [
     ),
     ("messages are conserved", mail::messages_are_conserved),
     (
-        "each message stands where its state says",
-        mail::each_message_stands_where_its_state_says,
+        "each message is in the list that its state names",
+        mail::each_message_is_in_the_list_that_its_state_names,
     ),
     (
         "no message is held by a run that is over",
         mail::no_message_is_held_by_a_run_that_is_over,
     ),
-    ("a mailbox knows what it weighs", mail::a_mailbox_knows_what_it_weighs),
-    ("the lists of workers are true", mail::the_lists_of_workers_are_true),
     (
-        "what is tried alone on a node is",
-        mail::what_is_tried_alone_on_a_node_is,
+        "the byte count of a mailbox is exact",
+        mail::the_byte_count_of_a_mailbox_is_exact,
+    ),
+    (
+        "the lists of workers match the state",
+        mail::the_lists_of_workers_match_the_state,
+    ),
+    (
+        "a message on trial is alone on its node",
+        mail::a_message_on_trial_is_alone_on_its_node,
     ),
     ("suspects are kept apart", mail::suspects_are_kept_apart),
     (
-        "nothing waits that a free worker could take",
-        mail::nothing_waits_that_a_free_worker_could_take,
+        "no message waits that a free worker could take",
+        mail::no_message_waits_that_a_free_worker_could_take,
     ),
     (
         "each undecided message waits for a worker under test",
         mail::each_undecided_message_waits_for_a_worker_under_test,
     ),
     (
-        "nothing is left of the older rule",
-        mail::nothing_is_left_of_the_older_rule,
+        "no state of the legacy rules remains",
+        mail::no_state_of_the_legacy_rules_remains,
     ),
     (
         "messages that had all their attempts are dead",
@@ -207,7 +213,10 @@ const ALL: [(&str, Invariant); 50] = [
         keys::each_key_has_exactly_one_first_message,
     ),
     ("each charge has its evidence", mail::each_charge_has_its_evidence),
-    ("what a mailbox keeps is bounded", mail::what_a_mailbox_keeps_is_bounded),
+    (
+        "the records of a mailbox are bounded",
+        mail::the_records_of_a_mailbox_are_bounded,
+    ),
     ("results use only free room", results::results_use_only_free_room),
     (
         "a cancelled message never waits or dies",
@@ -423,7 +432,7 @@ fn nothing_stays_on_a_drained_node_that_could_leave(cluster: &Cluster) -> Result
     ))
 }
 
-fn what_waits_stands_in_the_queue_or_has_a_timer(cluster: &Cluster) -> Result<(), Broken> {
+fn a_pending_member_is_queued_or_has_a_timer(cluster: &Cluster) -> Result<(), Broken> {
     for (path, member) in &cluster.members {
         if let Some(pending) = cluster.pending_at(path) {
             if !cluster.placement.waiting().contains(&(pending.order, path.clone())) {
@@ -575,7 +584,7 @@ fn a_supervisor_that_stops_has_nothing_that_waits(cluster: &Cluster) -> Result<(
     Ok(())
 }
 
-fn what_an_operator_stopped_does_not_run(cluster: &Cluster) -> Result<(), Broken> {
+fn a_member_that_an_operator_stopped_does_not_run(cluster: &Cluster) -> Result<(), Broken> {
     for (path, member) in cluster.members.iter().filter(|(_, member)| member.is_held()) {
         let is_ending = match &member.body {
             Body::Process(Process {
@@ -606,7 +615,7 @@ fn everything_unfinished_names_what_it_waits_for(cluster: &Cluster) -> Result<()
                 Some(Group::Starting | Group::Settled) => false, // Its members are looked at one by one.
                 None => !supervisor.is_down(),
             },
-        } || groups::waits_for_its_turn(cluster, path);
+        } || groups::waits_for_earlier_members(cluster, path);
         if is_unfinished && reason(path, member).is_none() {
             return Err(format!("{path} is unfinished and waits for nothing"));
         }
@@ -635,7 +644,7 @@ fn an_escalation_holds_its_causes_down_to_a_process(cluster: &Cluster) -> Result
     Ok(())
 }
 
-fn what_is_kept_is_bounded(cluster: &Cluster) -> Result<(), Broken> {
+fn stored_records_are_bounded(cluster: &Cluster) -> Result<(), Broken> {
     if let Some(first) = cluster
         .events
         .first_number()

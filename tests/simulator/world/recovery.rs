@@ -59,7 +59,7 @@ impl World {
                 let state = self.safety.newest().filter(|_| !self.has_disaster);
                 return state
                     .into_iter()
-                    .for_each(|(_, state)| mail::nothing_is_lost(state, &self.truth));
+                    .for_each(|(_, state)| mail::no_message_is_lost(state, &self.truth));
             };
             deadline = deadline.max(self.end_of_pauses().map_or(0, |end| end + with_lease(RECOVERY_MS)));
             if self.waits_for_handover(began) {

@@ -60,10 +60,10 @@ pub struct Pool {
 impl Pool {
     /// Rules before version 9 lack the key `recover`.
     pub fn new(rules: u32, edit: impl FnOnce(&mut MailboxSpec)) -> Self {
-        let mut wanted = Wanted {
+        let mut wanted = PoolSettings {
             count: 2,
             mailbox: MailboxSpec::of_edition_2(),
-            ..Wanted::default()
+            ..PoolSettings::default()
         };
         edit(&mut wanted.mailbox);
         let mut story = Story::under(rules, &["n1"], wanted);

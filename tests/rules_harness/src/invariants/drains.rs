@@ -87,7 +87,7 @@ pub(super) fn a_temporary_child_ends_with_the_last_of_its_group(
 
 /// The state after a step, but with those ready that it asked to leave a drained node, as soon as what starts after one has found
 /// another; and with what it asked to move, so that what starts after it has room.
-pub(super) fn as_it_was(before: &Cluster, after: &Cluster) -> Cluster {
+pub(super) fn before_drain_stops(before: &Cluster, after: &Cluster) -> Cluster {
     let mut was = after.clone();
     let leaves = |path: &Path, run: &&Run| {
         // All of its group is asked to end with it, the last one first. On a node that shuts down, the reason is the shutdown.

@@ -7,7 +7,7 @@ use pando_supervision::{Cluster, report};
 use super::Broken;
 
 /// The rules judge a spec by their indexes, and `apply --wait` by a report.
-pub(super) fn a_spec_is_judged_as_a_wait_would(cluster: &Cluster) -> Result<(), Broken> {
+pub(super) fn the_rules_and_apply_wait_agree_on_a_good_spec(cluster: &Cluster) -> Result<(), Broken> {
     for (tree, all) in &cluster.spec_history {
         for kept in all.iter().filter(|kept| !cluster.is_good(kept)) {
             let Some(trial) = kept.trial else { continue };

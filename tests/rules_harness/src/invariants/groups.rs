@@ -14,12 +14,12 @@ use pando_supervision::cluster::{
 use super::{Broken, processes};
 
 /// Whether a member is down only until its turn.
-pub(super) fn waits_for_its_turn(cluster: &Cluster, path: &Path) -> bool {
+pub(super) fn waits_for_earlier_members(cluster: &Cluster, path: &Path) -> bool {
     let above = path.parent().and_then(|parent| cluster.supervisor(&parent));
     is_startable(cluster, path) && above.is_some_and(Supervisor::is_up)
 }
 
-pub(super) fn places_are_kept_only_for_who_is_about_to_start(cluster: &Cluster) -> Result<(), Broken> {
+pub(super) fn slots_are_reserved_only_for_children_about_to_start(cluster: &Cluster) -> Result<(), Broken> {
     for (path, member, process) in processes(cluster).filter(|(_, _, process)| process.reservation.is_some()) {
         let mut above = path.parent();
         let (mut in_a_group, mut starts_again) = (false, false);
@@ -48,8 +48,12 @@ pub(super) fn places_are_kept_only_for_who_is_about_to_start(cluster: &Cluster) 
     Ok(())
 }
 
-pub(super) fn nothing_waits_for_its_turn_where_no_group_starts(cluster: &Cluster) -> Result<(), Broken> {
-    for path in cluster.members.keys().filter(|path| waits_for_its_turn(cluster, path)) {
+pub(super) fn only_members_of_a_starting_group_wait_for_earlier_members(cluster: &Cluster) -> Result<(), Broken> {
+    for path in cluster
+        .members
+        .keys()
+        .filter(|path| waits_for_earlier_members(cluster, path))
+    {
         let above = path.parent().and_then(|parent| cluster.supervisor(&parent));
         if above.and_then(Supervisor::group) == Some(&Group::Settled) && cluster.awaited_removal(path).is_none() {
             return Err(format!("{path} waits for its turn, and its supervisor starts nothing"));
@@ -92,7 +96,7 @@ pub(super) fn a_group_that_is_not_settled_waits_for_a_member(cluster: &Cluster) 
 }
 
 /// A member of what stays together has no room beside the others, and another node could take all of them.
-pub(super) fn nothing_waits_for_what_would_have_room_if_all_moved(cluster: &Cluster) -> Result<(), Broken> {
+pub(super) fn no_colocated_member_waits_while_another_node_fits_them_all(cluster: &Cluster) -> Result<(), Broken> {
     for (_, path) in cluster.placement.waiting() {
         let is_due = cluster
             .pending_at(path)
@@ -107,7 +111,7 @@ pub(super) fn nothing_waits_for_what_would_have_room_if_all_moved(cluster: &Clus
     Ok(())
 }
 
-pub(super) fn what_is_apart_and_could_be_together_is_on_its_way(cluster: &Cluster) -> Result<(), Broken> {
+pub(super) fn separated_colocated_members_move_if_one_node_fits_them_all(cluster: &Cluster) -> Result<(), Broken> {
     match cluster
         .placement
         .apart()

@@ -47,7 +47,7 @@ pub(super) fn messages_are_conserved(cluster: &Cluster) -> Result<(), Broken> {
     })
 }
 
-pub(super) fn each_message_stands_where_its_state_says(cluster: &Cluster) -> Result<(), Broken> {
+pub(super) fn each_message_is_in_the_list_that_its_state_names(cluster: &Cluster) -> Result<(), Broken> {
     each(cluster, |_, mailbox| {
         let mut expected = Queues::default();
         for (number, message) in mailbox.messages.iter() {
@@ -157,7 +157,7 @@ pub(super) fn no_message_is_held_by_a_run_that_is_over(cluster: &Cluster) -> Res
     })
 }
 
-pub(super) fn a_mailbox_knows_what_it_weighs(cluster: &Cluster) -> Result<(), Broken> {
+pub(super) fn the_byte_count_of_a_mailbox_is_exact(cluster: &Cluster) -> Result<(), Broken> {
     each(cluster, |_, mailbox| {
         let messages: u64 = mailbox.messages.values().map(Message::weight).sum();
         let messages = messages
@@ -221,7 +221,7 @@ fn is_free(mailbox: &Mailbox, worker: &Worker) -> bool {
     worker.run.as_ref().is_some_and(|run| !run.stopping && !run.alone) && worker.held() < credit(mailbox, worker)
 }
 
-pub(super) fn the_lists_of_workers_are_true(cluster: &Cluster) -> Result<(), Broken> {
+pub(super) fn the_lists_of_workers_match_the_state(cluster: &Cluster) -> Result<(), Broken> {
     each(cluster, |_, mailbox| {
         let free = mailbox.workers.iter().filter(|(_, worker)| is_free(mailbox, worker));
         let free: OrdSet<(u64, Path)> = free.map(|(path, worker)| (worker.held(), path.clone())).collect();
@@ -282,7 +282,7 @@ fn held_by_node(mailbox: &Mailbox) -> BTreeMap<&NodeName, u64> {
 }
 
 /// Its mailbox has nothing else there, and no other mailbox tries one there.
-pub(super) fn what_is_tried_alone_on_a_node_is(cluster: &Cluster) -> Result<(), Broken> {
+pub(super) fn a_message_on_trial_is_alone_on_its_node(cluster: &Cluster) -> Result<(), Broken> {
     let mut nodes = BTreeSet::new();
     each(cluster, |_, mailbox| {
         let held = held_by_node(mailbox);
@@ -341,7 +341,7 @@ pub(super) fn suspects_are_kept_apart(cluster: &Cluster) -> Result<(), Broken> {
 }
 
 /// Only one node may run dry for a trial, and only one worker for suspects. All others keep their full speed.
-pub(super) fn nothing_waits_that_a_free_worker_could_take(cluster: &Cluster) -> Result<(), Broken> {
+pub(super) fn no_message_waits_that_a_free_worker_could_take(cluster: &Cluster) -> Result<(), Broken> {
     each_today(cluster, |_, mailbox| {
         if mailbox.paused
             || mailbox.closed.is_some()
@@ -428,7 +428,7 @@ pub(super) fn each_undecided_message_waits_for_a_worker_under_test(cluster: &Clu
     })
 }
 
-pub(super) fn nothing_is_left_of_the_older_rule(cluster: &Cluster) -> Result<(), Broken> {
+pub(super) fn no_state_of_the_legacy_rules_remains(cluster: &Cluster) -> Result<(), Broken> {
     each_today(cluster, |_, mailbox| {
         let has_record = |worker: &Arc<Worker>| worker.sick || !worker.streak.is_empty() || worker.failures.is_some();
         match mailbox.accusations.is_empty() && !mailbox.workers.values().any(has_record) {
@@ -511,7 +511,7 @@ pub(super) fn each_charge_has_its_evidence(cluster: &Cluster) -> Result<(), Brok
     })
 }
 
-pub(super) fn what_a_mailbox_keeps_is_bounded(cluster: &Cluster) -> Result<(), Broken> {
+pub(super) fn the_records_of_a_mailbox_are_bounded(cluster: &Cluster) -> Result<(), Broken> {
     each(cluster, |path, mailbox| {
         if mailbox.replies.len() > MAIL_REPLIES_KEPT {
             return Err(format!("{} replies", mailbox.replies.len()));
@@ -587,7 +587,7 @@ fn went_through(mailbox: &Mailbox, number: u64) -> Option<(u32, u32)> {
     })
 }
 
-pub(super) fn charged_never_falls_within_a_life(before: &Cluster, after: &Cluster) -> Result<(), Broken> {
+pub(super) fn charged_attempts_never_fall_before_a_redrive(before: &Cluster, after: &Cluster) -> Result<(), Broken> {
     for (path, old) in &before.mail {
         let Some(new) = after.mailbox(path).filter(|new| !std::ptr::eq(*new, old.as_ref())) else {
             continue;
@@ -724,7 +724,10 @@ pub(super) fn a_message_dies_only_when_the_rule_says(before: &Cluster, after: &C
 
 /// No entry of the log ends the waiting of more messages than it may: those that are purged or set aside, and the letters of a
 /// mailbox that it closes.
-pub(super) fn an_entry_sweeps_so_many_and_no_more(before: &Cluster, after: &Cluster) -> Result<(), Broken> {
+pub(super) fn one_log_entry_sweeps_a_bounded_number_of_messages(
+    before: &Cluster,
+    after: &Cluster,
+) -> Result<(), Broken> {
     for (path, old) in &before.mail {
         let Some(new) = after.mailbox(path) else { continue };
         // What a verdict decides on dies of an attempt more than it had.

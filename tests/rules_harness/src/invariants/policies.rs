@@ -165,7 +165,7 @@ pub(super) fn is_new_spare(before: &Cluster, after: &Cluster, path: &Path) -> bo
 
 /// Whether a rolling update has given a process its new spec in this step, or has added it as a spare worker. That follows
 /// all else that the step does.
-pub(crate) fn has_its_turn(before: &Cluster, after: &Cluster, path: &Path) -> bool {
+pub(crate) fn was_reached_by_update(before: &Cluster, after: &Cluster, path: &Path) -> bool {
     is_new_spare(before, after, path)
         || (is_outdated(before, path) && after.rollouts.stage(path).is_some() && !is_outdated(after, path))
 }

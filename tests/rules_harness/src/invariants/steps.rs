@@ -18,7 +18,7 @@ use pando_supervision::cluster::{
 };
 use pando_supervision::state::clients::REPLY_BYTES_KEPT;
 
-use super::policies::{has_its_turn, is_new_spare};
+use super::policies::{is_new_spare, was_reached_by_update};
 use super::{Broken, drains, good_specs, jobs, mail, policies, ports, processes};
 
 /// Checks what must hold between a state and the one after it.
@@ -117,8 +117,8 @@ const ALL: [(&str, StepInvariant); 29] = [
         policies::a_run_starts_only_while_its_dependencies_are_ready,
     ),
     (
-        "charged never falls within a life",
-        mail::charged_never_falls_within_a_life,
+        "charged attempts never fall before a redrive",
+        mail::charged_attempts_never_fall_before_a_redrive,
     ),
     ("counts of a mailbox only grow", mail::counts_of_a_mailbox_only_grow),
     (
@@ -130,8 +130,8 @@ const ALL: [(&str, StepInvariant); 29] = [
         mail::a_message_dies_only_when_the_rule_says,
     ),
     (
-        "an entry sweeps so many and no more",
-        mail::an_entry_sweeps_so_many_and_no_more,
+        "one log entry sweeps a bounded number of messages",
+        mail::one_log_entry_sweeps_a_bounded_number_of_messages,
     ),
 ];
 
@@ -311,7 +311,7 @@ fn a_crash_restart_waits_at_least_its_shortest_delay(before: &Cluster, after: &C
             }
         };
         // A new spec ends the backoff.
-        if wait < old.backoff.shortest(0) && !has_its_turn(before, after, path) {
+        if wait < old.backoff.shortest(0) && !was_reached_by_update(before, after, path) {
             return Err(format!("{path} restarts after {wait:?}"));
         }
     }
@@ -406,7 +406,7 @@ fn only_what_came_to_its_own_end_ends_its_supervisor(before: &Cluster, after: &C
             let is_updated = before.member(child).is_some_and(|child| child.significant)
                 && before.run(child).is_some()
                 && after.run(child).is_none()
-                && has_its_turn(before, after, child);
+                && was_reached_by_update(before, after, child);
             (is_over(after) || is_reverted || is_updated)
                 && !is_over(before)
                 && came_to_its_own_end(before, after, child) != Some(false)
@@ -485,8 +485,11 @@ fn members_of_a_group_start_in_turn(before: &Cluster, after: &Cluster) -> Result
         // A rolling update replaces its next process after the group has moved on.
         if let Some(unsettled) = earlier.find(|child| {
             !is_settled_but_for_spares(after, child)
-                && !is_settled(&drains::as_it_was(before, after), child)
-                && !after.walk(child).iter().any(|path| has_its_turn(before, after, path))
+                && !is_settled(&drains::before_drain_stops(before, after), child)
+                && !after
+                    .walk(child)
+                    .iter()
+                    .any(|path| was_reached_by_update(before, after, path))
                 && !after
                     .walk(child)
                     .iter()
@@ -774,7 +777,7 @@ fn what_ends_on_a_drained_node_can_go_back(before: &Cluster, after: &Cluster) ->
         // A child that one spec has removed and a later one has added is new, and a drained node gets no new children.
         let is_added_again = member.is_postponed() && before.run(path).is_some();
         let is_given_up = has_failed
-            || (has_finished && has_its_turn(before, after, path))
+            || (has_finished && was_reached_by_update(before, after, path))
             || is_new_spare(before, after, path)
             || is_added_again
             || member.restart == Restart::Temporary
@@ -808,7 +811,7 @@ fn a_move_has_its_place_before_it_begins(before: &Cluster, after: &Cluster) -> R
         .rollouts
         .processes()
         .keys()
-        .any(|path| has_its_turn(before, after, path) || has_new_spec(path))
+        .any(|path| was_reached_by_update(before, after, path) || has_new_spec(path))
     {
         return Ok(());
     }

@@ -14,7 +14,7 @@ use pando_supervision::probes::with_sweeps_of;
 
 use super::machines::{Health, Kind};
 use super::model::MailboxModel;
-use super::sim::{MailSim, Wanted, at};
+use super::sim::{MailSim, PoolSettings, at};
 use crate::rules::rng::SeededRng;
 use crate::rules::specs::ms;
 
@@ -78,10 +78,10 @@ pub fn play(seed: u64, actions: usize) -> Result<MailSim, String> {
         prefetch,
         ..Health::default()
     };
-    let wanted = Wanted {
+    let wanted = PoolSettings {
         count: 1 + rng.below(4) as u32,
         mailbox: mailbox(&mut rng),
-        ..Wanted::default()
+        ..PoolSettings::default()
     };
     let mut wanted = wanted;
     if seed % 16 == 1 {
@@ -124,9 +124,9 @@ fn nodes_are_lost_in_turn(seed: u64) -> Result<MailboxModel, String> {
         prefetch: 100,
         ..Health::default()
     };
-    let mut wanted = Wanted {
+    let mut wanted = PoolSettings {
         count: 1 + rng.below(5) as u32,
-        ..Wanted::default()
+        ..PoolSettings::default()
     };
     wanted.mailbox.prefetch = 1 + rng.below(40) as u32;
     let mut sim = MailSim::new(&["n1", "n2", "n3", "n4"], wanted, health)?;
@@ -175,9 +175,9 @@ fn one_outage_counts_once(seed: u64) -> Result<MailboxModel, String> {
     };
     let mut sim = MailSim::new(
         &["n1", "n2", "n3"],
-        Wanted {
+        PoolSettings {
             mailbox: mailbox(&mut rng),
-            ..Wanted::default()
+            ..PoolSettings::default()
         },
         health,
     )?;
@@ -227,10 +227,10 @@ fn an_outage_costs_one_message_a_minute(seed: u64, only_one: bool) -> Result<Mai
     };
     let count = 1 + u32::from(only_one) + rng.below(3) as u32;
     let attempts = 1 + rng.below(3) as u32;
-    let mut wanted = Wanted {
+    let mut wanted = PoolSettings {
         count,
         mailbox: mailbox(&mut rng),
-        ..Wanted::default()
+        ..PoolSettings::default()
     };
     (wanted.mailbox.max_attempts, wanted.mailbox.max_messages) = (Attempts::Limited(attempts), 100_000);
     wanted.mailbox.max_crashes = None;
@@ -458,7 +458,7 @@ fn act(sim: &mut MailSim, nodes: &[NodeName], trouble: Trouble, rng: &mut Seeded
         97 if trouble != Trouble::Messages => kill(sim, &node, rng),
         98 => {
             if let Some(command) = rng.pick(&sim.told).cloned() {
-                sim.again(command)?;
+                sim.repeat_command(command)?;
             }
         }
         99 if rng.once_in(4) => {

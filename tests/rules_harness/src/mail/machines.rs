@@ -102,7 +102,7 @@ pub struct Worker {
 
 /// What working led to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Worked {
+pub enum WorkOutcome {
     /// Nothing that anybody else sees, or a word of the runner.
     Here,
     /// The whole node is to die.
@@ -123,7 +123,13 @@ impl Machine {
     ///
     /// # Errors
     /// Two copies of one child.
-    pub fn go_on(&mut self, health: &Health, stop: bool, now: Duration, copies: &mut Copies) -> Result<(), String> {
+    pub fn start_and_stop_runs(
+        &mut self,
+        health: &Health,
+        stop: bool,
+        now: Duration,
+        copies: &mut Copies,
+    ) -> Result<(), String> {
         for incarnation in self.runner.in_state(Local::Waiting) {
             if self.runner.runs[&incarnation].due <= now {
                 self.runner.start(incarnation, now, copies)?;
@@ -198,9 +204,9 @@ impl Machine {
         rng: &mut SeededRng,
         now: Duration,
         copies: &mut Copies,
-    ) -> Worked {
+    ) -> WorkOutcome {
         let Some(worker) = self.workers.get_mut(&incarnation) else {
-            return Worked::Here;
+            return WorkOutcome::Here;
         };
         let started = |(_, started): &(Kind, bool)| *started;
         let ahead = worker
@@ -219,7 +225,7 @@ impl Machine {
                 })
                 .collect();
             self.runner.say(Observation::Settled(untouched));
-            return Worked::Here;
+            return WorkOutcome::Here;
         }
         let count = worker.holds.values().filter(|held| started(held)).count();
         let next = worker
@@ -230,11 +236,11 @@ impl Machine {
         if let Some(hand) = next.filter(|_| count < health.at_once && (count == 0 || rng.once_in(2))) {
             if worker.holds[&hand].0 == Kind::Unreadable && !health.fixed {
                 self.end(incarnation, ExitHow::Code(1), now, copies);
-                return Worked::Here;
+                return WorkOutcome::Here;
             }
             worker.holds.entry(hand).and_modify(|held| held.1 = true);
             if rng.once_in(2) {
-                return Worked::Here;
+                return WorkOutcome::Here;
             }
         }
         let begun: Vec<(u64, Kind)> = worker
@@ -244,11 +250,11 @@ impl Machine {
             .map(|(hand, (kind, _))| (*hand, *kind))
             .collect();
         let Some((hand, kind)) = rng.pick(&begun).copied() else {
-            return Worked::Here;
+            return WorkOutcome::Here;
         };
         if health.broken.contains(&worker.path) || health.bad_deploy {
             self.end(incarnation, ExitHow::Code(1), now, copies);
-            return Worked::Here;
+            return WorkOutcome::Here;
         }
         let kind = if health.fixed { Kind::Good } else { kind };
         let error = || "it went wrong".to_owned();
@@ -272,17 +278,17 @@ impl Machine {
                     ExitHow::Code(rng.below(3) as u8)
                 };
                 self.end(incarnation, how, now, copies);
-                return Worked::Here;
+                return WorkOutcome::Here;
             }
             Kind::Hang => {
                 self.end(incarnation, ExitHow::Hung(Duration::from_secs(30)), now, copies);
-                return Worked::Here;
+                return WorkOutcome::Here;
             }
-            Kind::KillsNode => return Worked::NodeDies,
+            Kind::KillsNode => return WorkOutcome::NodeDies,
         };
         worker.holds.remove(&hand);
         self.runner.say(Observation::Settled(vec![Settlement { hand, word }]));
-        Worked::Here
+        WorkOutcome::Here
     }
 
     /// Everything here is gone.

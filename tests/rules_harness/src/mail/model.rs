@@ -143,7 +143,7 @@ impl MailboxModel {
             .retain(|_, (_, ended)| ended.is_none_or(|at| now - at < KNOWN_FOR));
         self.give_verdict(step)?;
         self.end_quiet_seconds(step);
-        let paid = self.say(step, applied)?;
+        let paid = self.apply_command(step, applied)?;
         let Some(at) = self.at.clone() else { return Ok(()) };
         self.sweep(step, &at);
         self.workers_gone(step.after);

@@ -18,7 +18,7 @@ use pando_supervision::mail::{DeadLetter, Mailbox, deliveries};
 use pando_supervision::parts::{from_parts, parts};
 use pando_supervision::{Applied, Cluster, Command, Done, EndProof, EventKind, Stamp, apply, next_deadline};
 
-use super::machines::{Health, Kind, Machine, Worked};
+use super::machines::{Health, Kind, Machine, WorkOutcome};
 use super::model::MailboxModel;
 use crate::rules::copies::Copies;
 use crate::rules::payers::Step;
@@ -31,7 +31,7 @@ const WALL: u64 = 1_700_000_000_000;
 
 /// What the pool is to be.
 #[derive(Debug, Clone)]
-pub struct Wanted {
+pub struct PoolSettings {
     /// How many workers.
     pub count: u32,
     /// Their mailbox.
@@ -44,7 +44,7 @@ pub struct Wanted {
     pub on_exit: Vec<ExitRule>,
 }
 
-impl Default for Wanted {
+impl Default for PoolSettings {
     fn default() -> Self {
         Self {
             count: 3,
@@ -74,7 +74,7 @@ pub struct MailSim {
     /// How workers are.
     pub health: Health,
     /// What the pool is to be.
-    pub wanted: Wanted,
+    pub wanted: PoolSettings,
     /// Words told before: what a bad network may tell again.
     pub told: Vec<Command>,
     /// Whether every step is checked; a story of very many steps checks now and then.
@@ -95,12 +95,12 @@ pub fn at() -> Path {
 
 impl MailSim {
     /// Nodes that are up, and rules that know mailboxes.
-    pub fn new(nodes: &[&str], wanted: Wanted, health: Health) -> Result<Self, String> {
+    pub fn new(nodes: &[&str], wanted: PoolSettings, health: Health) -> Result<Self, String> {
         Self::under(pando_supervision::RULES, nodes, wanted, health)
     }
 
     /// Like [`Self::new`], with this version of the rules. The model knows only the newest one.
-    pub fn under(rules: u32, nodes: &[&str], wanted: Wanted, health: Health) -> Result<Self, String> {
+    pub fn under(rules: u32, nodes: &[&str], wanted: PoolSettings, health: Health) -> Result<Self, String> {
         let machines = nodes
             .iter()
             .map(|name| (name.parse().expect("a name"), Machine::new(name)))
@@ -167,7 +167,7 @@ impl MailSim {
     }
 
     /// A command that came before comes again: it changes nothing.
-    pub fn again(&mut self, command: Command) -> Result<(), String> {
+    pub fn repeat_command(&mut self, command: Command) -> Result<(), String> {
         let before = self.cluster.clone();
         let stamp = Stamp {
             at: self.cluster.head.now,
@@ -201,7 +201,7 @@ impl MailSim {
 
     /// The tree that is wanted.
     pub fn spec(&self) -> TreeSpec {
-        let Wanted {
+        let PoolSettings {
             count,
             mailbox,
             version,
@@ -333,7 +333,7 @@ impl MailSim {
             deliveries(&self.cluster, node, session, machine.seen, 1 << 20),
             self.health.starts,
         );
-        machine.go_on(&self.health, stop, self.now, &mut self.copies)
+        machine.start_and_stop_runs(&self.health, stop, self.now, &mut self.copies)
     }
 
     /// A machine's oldest word reaches the cluster. Whether there was one.
@@ -347,7 +347,7 @@ impl MailSim {
         let Some((number, observation)) = machine.runner.outbox.pop_front() else {
             return Ok(false);
         };
-        machine.runner.was_told(&observation);
+        machine.runner.note_reported(&observation);
         let has_left = observation == Observation::Left;
         let word = Command::Observe {
             node: node.clone(),
@@ -380,8 +380,8 @@ impl MailSim {
             return Ok(false);
         };
         match machine.work(incarnation, &self.health, rng, self.now, &mut self.copies) {
-            Worked::Here => {}
-            Worked::NodeDies => {
+            WorkOutcome::Here => {}
+            WorkOutcome::NodeDies => {
                 let before = self.innocents_dead_of_losses();
                 self.lose(node, Some(EndProof::Obituary("it died".into())))?;
                 if self.innocents_dead_of_losses() > before {

@@ -13,7 +13,7 @@ use pando_supervision::EndProof;
 use pando_supervision::mail::{Attempt, Mailbox, Message, State, report};
 
 use super::machines::{Health, Kind};
-use super::sim::{MailSim, Wanted, at};
+use super::sim::{MailSim, PoolSettings, at};
 
 /// A pool of workers at `/w/p`. Every method panics with the evidence when something does not hold.
 #[derive(Debug, Clone)]
@@ -25,18 +25,18 @@ pub struct Story {
 impl Story {
     /// A pool of so many workers that say what they start, on these nodes, with this mailbox.
     pub fn new(nodes: &[&str], count: u32, edit: impl FnOnce(&mut MailboxSpec)) -> Self {
-        Self::with(nodes, count, Wanted::default(), edit)
+        Self::with(nodes, count, PoolSettings::default(), edit)
     }
 
     /// As [`Self::new`], beginning with what is wanted otherwise.
-    pub fn with(nodes: &[&str], count: u32, mut wanted: Wanted, edit: impl FnOnce(&mut MailboxSpec)) -> Self {
+    pub fn with(nodes: &[&str], count: u32, mut wanted: PoolSettings, edit: impl FnOnce(&mut MailboxSpec)) -> Self {
         wanted.count = count;
         edit(&mut wanted.mailbox);
         Self::under(pando_supervision::RULES, nodes, wanted)
     }
 
     /// A pool under this version of the rules.
-    pub fn under(rules: u32, nodes: &[&str], wanted: Wanted) -> Self {
+    pub fn under(rules: u32, nodes: &[&str], wanted: PoolSettings) -> Self {
         let health = Health {
             starts: true,
             at_once: 1,
@@ -93,7 +93,7 @@ impl Story {
     }
 
     /// Applies the pool with another mailbox.
-    pub fn set(&mut self, edit: impl FnOnce(&mut Wanted)) {
+    pub fn set(&mut self, edit: impl FnOnce(&mut PoolSettings)) {
         edit(&mut self.sim.wanted);
         held(self.sim.apply_wanted());
         self.settle();

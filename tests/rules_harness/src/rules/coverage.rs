@@ -137,7 +137,7 @@ impl Coverage {
     }
 
     /// Everything that should be reached and was reached less often than `least`.
-    pub fn short_of(&self, least: u64) -> Vec<String> {
+    pub fn rarely_reached(&self, least: u64) -> Vec<String> {
         let accepted = ACCEPTED.iter().map(ToString::to_string);
         // A panic in a rule ends the sequence as a finding.
         let kinds = EventKind::ALL

@@ -336,7 +336,7 @@ impl Generator {
     /// Time passes: to the next thing that is due, to the edge of a window, a hair before or after, or just so.
     fn pass_time(&mut self) -> Result<(), String> {
         let now = self.sim.now;
-        let edges = self.sim.ledger.edges(&self.sim.cluster);
+        let edges = self.sim.ledger.window_ends(&self.sim.cluster);
         let next = match self.rng.below(6) {
             0 | 1 => next_deadline(&self.sim.cluster),
             2 => self.sim.next_time(),
@@ -507,12 +507,12 @@ impl Generator {
             return Ok(());
         };
         match self.rng.below(7) {
-            6 => self.sim.bury_ghosts(&node),
+            6 => self.sim.send_obituaries(&node),
             0 => self.sim.leave(&node),
             1 if session.0 % 2 == 0 => self.sim.come_back_after_a_stop(&node, session),
             1 => self.sim.come_back_with_proof(&node, session),
-            2 => self.sim.come_back_beside_a_ghost(&node),
-            3 => self.sim.end_ghosts(&node),
+            2 => self.sim.come_back_beside_old_processes(&node),
+            3 => self.sim.expire_old_sessions(&node),
             4 => self.sim.finish_leaving(&node),
             5 => {
                 self.sim.leave(&node)?;

@@ -32,8 +32,8 @@ pub fn heal(sim: &mut Sim, roomy_one: Option<usize>) -> Result<(), String> {
     let roomy_one = roomy_one.filter(|_| tied(sim).is_empty());
     let nodes: Vec<NodeName> = sim.runners.keys().cloned().collect();
     for (nth, node) in nodes.iter().enumerate() {
-        sim.end_ghosts(node)?;
-        sim.bury_ghosts(node)?;
+        sim.expire_old_sessions(node)?;
+        sim.send_obituaries(node)?;
         // What is kept on one that is silent goes on.
         if sim.runners.get(node).is_some_and(|runner| runner.session.is_some()) {
             sim.lose(node, pando_supervision::EndProof::Obituary("healed".into()))?;

@@ -14,7 +14,7 @@ use pando_supervision::state::history::HISTORY_KEPT;
 use pando_supervision::{Applied, Command, Done, EventKind};
 
 use super::payers::{Expected, Payers, Step, late_charges};
-use crate::invariants::has_its_turn;
+use crate::invariants::was_reached_by_update;
 
 /// What every budget has paid for, and how far every backoff is.
 #[derive(Debug, Clone, Default)]
@@ -39,7 +39,7 @@ impl Ledger {
         only_the_expected_is_charged(step, &charged, expected.as_ref())?;
         words_about_no_run_change_nothing(step, expected.as_ref())?;
         self.note_healthy(step);
-        if let (Some(Expected { charged: false, .. }), Some((path, run))) = (&expected, step.meant())
+        if let (Some(Expected { charged: false, .. }), Some((path, run))) = (&expected, step.reported_run())
             && run.is_stopped_as_unhealthy()
             && step
                 .after
@@ -68,7 +68,7 @@ impl Ledger {
     }
 
     /// The times at which something that counts will be forgotten: the edges of the windows.
-    pub fn edges(&self, cluster: &Cluster) -> Vec<Duration> {
+    pub fn window_ends(&self, cluster: &Cluster) -> Vec<Duration> {
         let edges = self.accounts.iter().flat_map(|(owner, crashes)| {
             let intensity = cluster.member(owner).and_then(intensity_of);
             let within = match intensity {
@@ -165,7 +165,8 @@ impl Ledger {
 
     /// A run that was healthy for long enough returns its delay to the base.
     fn note_healthy(&mut self, step: Step<'_>) {
-        let (Some(Observation::Exited { exit, .. }), Some((path, _))) = (step.word(), step.meant()) else {
+        let (Some(Observation::Exited { exit, .. }), Some((path, _))) = (step.observation(), step.reported_run())
+        else {
             return;
         };
         let Some(member) = step.before.member(path) else { return };
@@ -271,7 +272,7 @@ impl Ledger {
             .chain(delays_in_its_group(step.before, path));
         let until = delays.fold(step.after.head.rate_limited_until, Duration::max);
         let longest = longest.max(until.saturating_sub(step.now()));
-        if (wait < shortest && !has_its_turn(step.before, step.after, path)) || wait > longest {
+        if (wait < shortest && !was_reached_by_update(step.before, step.after, path)) || wait > longest {
             return Err(format!(
                 "delay {n} of {path} is {wait:?}, expected {shortest:?} to {longest:?}"
             ));
@@ -327,7 +328,7 @@ fn waits_without_paying(step: Step<'_>, path: &Path) -> Result<(), String> {
         return Ok(());
     };
     match waits(step, path) {
-        Some(wait) if wait < member.backoff.shortest(0) && !has_its_turn(step.before, step.after, path) => {
+        Some(wait) if wait < member.backoff.shortest(0) && !was_reached_by_update(step.before, step.after, path) => {
             Err(format!("{path} restarts after {wait:?}"))
         }
         Some(_) | None => Ok(()),
@@ -415,7 +416,7 @@ fn only_the_expected_is_charged(step: Step<'_>, charged: &[Path], expected: Opti
         .collect();
     if processes != due {
         let newest = step
-            .meant()
+            .reported_run()
             .and_then(|(path, _)| step.after.member(path)?.history.last().cloned());
         return Err(format!(
             "one ending, one payer: {processes:?} were charged, expected {due:?}; recorded {newest:?}"
@@ -429,7 +430,7 @@ fn only_the_expected_is_charged(step: Step<'_>, charged: &[Path], expected: Opti
 
 /// Words about a run that is not, and promises for one that should run, change no member; an ending that is meant ends it.
 fn words_about_no_run_change_nothing(step: Step<'_>, expected: Option<&Expected>) -> Result<(), String> {
-    let Some(word) = step.word() else { return Ok(()) };
+    let Some(word) = step.observation() else { return Ok(()) };
     let about = match word {
         Observation::Leaving | Observation::Left | Observation::Kept { .. } | Observation::Settled(_) => return Ok(()),
         // The history also gets the restarts of a copy that was replaced.
@@ -444,7 +445,7 @@ fn words_about_no_run_change_nothing(step: Step<'_>, expected: Option<&Expected>
         | Observation::NeverStarted { path, .. }
         | Observation::GivenBack { path, .. } => (path, true),
     };
-    let meant = step.meant();
+    let meant = step.reported_run();
     if (meant.is_none() || (about.1 && expected.is_none())) && step.before.members != step.after.members {
         return Err(format!("late words change nothing: {word:?} did"));
     }

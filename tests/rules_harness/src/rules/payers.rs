@@ -28,7 +28,7 @@ impl<'a> Step<'a> {
     }
 
     /// The runner's word in it, where it is a new one of a session that is not over.
-    pub fn word(&self) -> Option<&'a Observation> {
+    pub fn observation(&self) -> Option<&'a Observation> {
         let Command::Observe {
             node,
             session,
@@ -43,11 +43,11 @@ impl<'a> Step<'a> {
     }
 
     /// The child and the run that the word is about, where that run counts as running under that session.
-    pub fn meant(&self) -> Option<(&'a Path, &'a Run)> {
+    pub fn reported_run(&self) -> Option<(&'a Path, &'a Run)> {
         let Command::Observe { node, session, .. } = self.command else {
             return None;
         };
-        let (path, incarnation) = match self.word()? {
+        let (path, incarnation) = match self.observation()? {
             Observation::Started { path, incarnation, .. }
             | Observation::Ready { path, incarnation }
             | Observation::Exited { path, incarnation, .. }
@@ -104,14 +104,14 @@ impl Payers {
 
     /// The ending that a step reports, with what it should cost; `None` where it reports none.
     pub fn expected(&mut self, step: Step<'_>) -> Option<Expected> {
-        let (path, run) = step.meant()?;
+        let (path, run) = step.reported_run()?;
         let free = Expected {
             path: path.clone(),
             charged: false,
             escalates: false,
             paid_before: false,
         };
-        match step.word()? {
+        match step.observation()? {
             Observation::Started { .. } => {
                 self.refused.remove(path);
                 None
@@ -131,7 +131,8 @@ impl Payers {
                 Some(free)
             }
             Observation::Exited { exit, started, .. }
-                if message_pays(step, path, run, started) && !is_ruled(exit, &step.before.process(path)?.spec) =>
+                if message_pays(step, path, run, started)
+                    && !matches_exit_rule(exit, &step.before.process(path)?.spec) =>
             {
                 Some(free)
             }
@@ -334,7 +335,7 @@ impl Payers {
 
 /// Whether the reported exit looks like the answer to SIGTERM, on a node that shuts down.
 pub fn is_stopped_with_its_node(step: Step<'_>, exit: &Exit) -> bool {
-    let Some((path, run)) = step.meant().filter(|_| step.before.head.rules >= 4) else {
+    let Some((path, run)) = step.reported_run().filter(|_| step.before.head.rules >= 4) else {
         return false;
     };
     let (Some(member), Some(process)) = (step.before.member(path), step.before.process(path)) else {
@@ -443,7 +444,7 @@ fn by_itself(exit: &Exit, spec: &ProcessSpec, restart: Restart) -> bool {
 }
 
 /// Whether a rule says what follows, so that no message pays.
-pub fn is_ruled(exit: &Exit, spec: &ProcessSpec) -> bool {
+pub fn matches_exit_rule(exit: &Exit, spec: &ProcessSpec) -> bool {
     matches!(rule(exit, spec), Some(ExitAction::Stop | ExitAction::Escalate))
 }
 

@@ -451,11 +451,11 @@ fn what_never_started_is_tried_elsewhere(step: Step<'_>) -> Result<(), String> {
             ..
         },
         ..
-    }) = step.word()
+    }) = step.observation()
     else {
         return Ok(());
     };
-    let Some((path, run)) = step.meant().filter(|(_, run)| run.stopping.is_none()) else {
+    let Some((path, run)) = step.reported_run().filter(|(_, run)| run.stopping.is_none()) else {
         return Ok(());
     };
     let (Some(member), Some(process)) = (step.before.member(path), step.before.process(path)) else {
@@ -523,7 +523,7 @@ fn a_delay_goes_along_to_another_node(step: Step<'_>, applied: &Applied) -> Resu
             ProcessPhase::Assigned(new) if new.incarnation != old.incarnation => step.now().saturating_add(new.delay),
             ProcessPhase::Assigned(_) | ProcessPhase::Down(_) => continue,
         };
-        let reported = matches!(step.word(), Some(Observation::Exited { .. }));
+        let reported = matches!(step.observation(), Some(Observation::Exited { .. }));
         if starts < due && !reported && !super::unreachable::is_taken_back(step.before, step.after, path) {
             return Err(format!(
                 "a delay goes along: {path} owed until {due:?} and may start at {starts:?}"
@@ -717,7 +717,7 @@ fn only_what_differs_is_updated(step: Step<'_>, applied: &Applied) -> Result<(),
                 )
         });
         // What an operator has stopped passes its turn at once.
-        let has_its_turn = (step
+        let was_reached_by_update = (step
             .before
             .rollouts
             .stage(path)
@@ -725,7 +725,7 @@ fn only_what_differs_is_updated(step: Step<'_>, applied: &Applied) -> Result<(),
             .is_some()
             || pando_supervision::check::is_held_or_removed(step.before, path))
             && step.before.process(path).map(|old| &old.spec) != step.after.wanted_spec(path);
-        if old.stopping.is_none() && new.stopping == Some(StopReason::Update) && !restarts && !has_its_turn {
+        if old.stopping.is_none() && new.stopping == Some(StopReason::Update) && !restarts && !was_reached_by_update {
             return Err(format!(
                 "only changed children restart: {path} is stopped for an update"
             ));

@@ -280,7 +280,7 @@ impl Runner {
     }
 
     /// The oldest word was told.
-    pub fn was_told(&mut self, word: &Observation) {
+    pub fn note_reported(&mut self, word: &Observation) {
         self.is_known = true;
         if matches!(word, Observation::Kept { sessions, .. } if !sessions.is_empty()) {
             self.former.clear();

@@ -14,10 +14,10 @@ use pando_supervision::{Applied, Cluster, Command, Done, EndProof, Event, EventK
 
 use super::copies::Copies;
 use super::coverage::Coverage;
-use super::handover::Handovers;
 use super::ledger::Ledger;
 use super::payers::Step;
 use super::picture::picture;
+use super::removal_waits::RemovalWaits;
 use super::runner::Runner;
 use super::{drains, groups, places, unreachable};
 use crate::{follow_ups, invariants};
@@ -54,7 +54,7 @@ pub struct Sim {
     pub announces_versions: bool,
     /// Whether the run of a job succeeds at once if its machine behaves.
     pub jobs_succeed: bool,
-    handovers: Handovers,
+    removal_waits: RemovalWaits,
     next_nonce: u64,
     /// Whether a tree has had a policy or a job. The ledger knows only plain budgets, so the invariants of policies replace them.
     has_policies: bool,
@@ -134,7 +134,7 @@ impl Sim {
         // so no check can compare with it. Reverts that an operator asks for go through the same code, and are checked.
         let has = |kind| applied.events.iter().any(|event| event.kind == kind);
         if has(EventKind::UpdateHalted) && has(EventKind::TreeReverted) {
-            self.handovers = Default::default();
+            self.removal_waits = Default::default();
             return self.twice_changes_nothing(stamp, &command, &applied).map(|()| applied);
         }
         held(invariants::check_step(before, &self.cluster))?;
@@ -147,7 +147,7 @@ impl Sim {
         if !self.has_policies {
             self.ledger.check(step, &applied)?;
         }
-        self.handovers.check(step)?;
+        self.removal_waits.check(step)?;
         places::check(step, &applied)?;
         groups::check(step, &applied)?;
         drains::check(step, &applied)?;
@@ -306,7 +306,7 @@ impl Sim {
     }
 
     /// The guards of a node's older processes report that all is gone.
-    pub fn bury_ghosts(&mut self, node: &NodeName) -> Result<(), String> {
+    pub fn send_obituaries(&mut self, node: &NodeName) -> Result<(), String> {
         let mine = self.ghosts.iter().filter(|ghost| ghost.name == *node);
         let sessions: BTreeSet<SessionId> = mine
             .flat_map(|ghost| ghost.former.iter().chain(&ghost.over).chain(&ghost.session).copied())
@@ -374,7 +374,7 @@ impl Sim {
     }
 
     /// A machine's node process is started anew while what the old one started still runs.
-    pub fn come_back_beside_a_ghost(&mut self, node: &NodeName) -> Result<(), String> {
+    pub fn come_back_beside_old_processes(&mut self, node: &NodeName) -> Result<(), String> {
         if let Some(runner) = self.runners.get_mut(node) {
             self.ghosts.push(runner.clone());
             runner.forget();
@@ -384,7 +384,7 @@ impl Sim {
 
     /// The leases of a machine's old sessions end, and their guards have killed what ran. So does the lease of a session that
     /// was granted to a request nobody waits for any more.
-    pub fn end_ghosts(&mut self, node: &NodeName) -> Result<(), String> {
+    pub fn expire_old_sessions(&mut self, node: &NodeName) -> Result<(), String> {
         self.run_guards();
         let (mine, others): (Vec<Runner>, _) = self.ghosts.drain(..).partition(|ghost| ghost.name == *node);
         self.ghosts = others;
@@ -467,7 +467,7 @@ impl Sim {
                 runner.outbox.push_front((number, observation)); // Told by nobody yet.
                 runner.fall_silent(&mut self.copies);
             }
-            false => runner.was_told(&observation),
+            false => runner.note_reported(&observation),
         }
         Ok(true)
     }
@@ -486,7 +486,7 @@ impl Sim {
             for node in &nodes {
                 self.act(node)?;
                 self.start_due(node)?;
-                self.behave(node);
+                self.finish_starts_and_stops(node);
                 while self.deliver_one(node)? {
                     moved = true;
                 }
@@ -499,7 +499,7 @@ impl Sim {
     }
 
     /// What was started is ready, what is to stop stops.
-    pub fn behave(&mut self, node: &NodeName) {
+    pub fn finish_starts_and_stops(&mut self, node: &NodeName) {
         let now = self.now;
         let Some(runner) = self.runners.get_mut(node) else {
             return;

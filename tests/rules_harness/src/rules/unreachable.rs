@@ -28,8 +28,7 @@ fn only_a_report_of_its_node_brings_a_copy_back(step: Step<'_>) -> Result<(), St
         .keys()
         .filter(|path| is_taken_back(step.before, step.after, path))
     {
-        let is_named =
-            matches!(step.word(), Some(Observation::Kept { runs, .. }) if runs.iter().any(|run| run.path == *path));
+        let is_named = matches!(step.observation(), Some(Observation::Kept { runs, .. }) if runs.iter().any(|run| run.path == *path));
         if !is_named
             || step
                 .before
@@ -48,7 +47,7 @@ fn what_a_runner_names_goes_on_under_its_session(step: Step<'_>) -> Result<(), S
     let Command::Observe { node, session, .. } = step.command else {
         return Ok(());
     };
-    let Some(Observation::Kept { sessions, runs }) = step.word() else {
+    let Some(Observation::Kept { sessions, runs }) = step.observation() else {
         return Ok(());
     };
     for named in runs {

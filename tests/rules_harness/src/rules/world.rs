@@ -34,7 +34,7 @@ impl Default for World {
 
 impl World {
     /// A cluster without nodes whose log has not raised the version of the rules yet.
-    pub fn unraised() -> Self {
+    pub fn at_first_version() -> Self {
         Self { sim: Sim::default() }
     }
 
@@ -49,7 +49,7 @@ impl World {
 
     /// Like [`Self::new`], but the log raises the rules to this version, and the nodes announce theirs.
     pub fn under(rules: u32, nodes: &[&str]) -> Self {
-        let mut world = Self::unraised();
+        let mut world = Self::at_first_version();
         world.sim.announces_versions = true;
         world.command(Command::RaiseRules(rules));
         for node in nodes {
@@ -187,7 +187,7 @@ impl World {
             for node in &nodes {
                 held(self.sim.act(node));
                 held(self.sim.start_due(node));
-                self.sim.behave(node);
+                self.sim.finish_starts_and_stops(node);
                 while held(self.sim.deliver_one(node)) {
                     if self.run(text).is_some() {
                         return;

@@ -160,7 +160,7 @@ impl MailboxModel {
     }
 
     /// A run is over. Returns whether the budget goes free.
-    pub(super) fn over(
+    pub(super) fn end_run(
         &mut self,
         path: &Path,
         run: &Run,

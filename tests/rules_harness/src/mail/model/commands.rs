@@ -16,7 +16,7 @@ use crate::rules::payers::{self, Step};
 
 impl MailboxModel {
     /// What was said. The worker that a budget pays for, where an ending was told.
-    pub(super) fn say(&mut self, step: Step<'_>, applied: &Applied) -> Result<Option<Path>, String> {
+    pub(super) fn apply_command(&mut self, step: Step<'_>, applied: &Applied) -> Result<Option<Path>, String> {
         match step.command {
             Command::Write(write) => {
                 let known = step.before.clients.get(&write.client);
@@ -26,7 +26,7 @@ impl MailboxModel {
                 }
                 Ok(None)
             }
-            Command::Observe { node, session, .. } => match step.word() {
+            Command::Observe { node, session, .. } => match step.observation() {
                 Some(Observation::Settled(settlements)) => {
                     for settlement in settlements {
                         self.settle(node, *session, settlement.hand, &settlement.word, step);
@@ -34,16 +34,17 @@ impl MailboxModel {
                     Ok(None)
                 }
                 Some(Observation::Exited { started, exit, .. }) => {
-                    let Some((path, run)) = step.meant() else {
+                    let Some((path, run)) = step.reported_run() else {
                         return Ok(None);
                     };
                     let spec = step.before.process(path).map(|process| &process.spec);
-                    let is_ruled = spec.is_some_and(|spec| payers::is_ruled(exit, spec));
-                    if is_ruled && run.stopping.is_none() {
+                    let matches_exit_rule = spec.is_some_and(|spec| payers::matches_exit_rule(exit, spec));
+                    if matches_exit_rule && run.stopping.is_none() {
                         self.reach("ended by a rule");
                     }
-                    let asked = run.stopping.is_some() || is_ruled || payers::is_stopped_with_its_node(step, exit);
-                    let free = self.over(path, run, started, exit, asked, step);
+                    let asked =
+                        run.stopping.is_some() || matches_exit_rule || payers::is_stopped_with_its_node(step, exit);
+                    let free = self.end_run(path, run, started, exit, asked, step);
                     Ok((!free && !asked).then(|| path.clone()))
                 }
                 Some(Observation::Left) => {

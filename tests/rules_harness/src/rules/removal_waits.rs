@@ -8,9 +8,9 @@ use super::payers::Step;
 
 /// The removed runs that each added process has to wait for.
 #[derive(Debug, Clone, Default)]
-pub struct Handovers(BTreeMap<Path, Vec<(Path, Incarnation)>>);
+pub struct RemovalWaits(BTreeMap<Path, Vec<(Path, Incarnation)>>);
 
-impl Handovers {
+impl RemovalWaits {
     /// Notes what a step added, and checks what it started.
     ///
     /// # Errors
