@@ -1,4 +1,4 @@
-//! The example programs as processes, without Pando: each does what the trees and the walkthrough say of it.
+//! Tests of the example programs as plain processes, without Pando. Each must do what the specs and the walkthrough say.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read};

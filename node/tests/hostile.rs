@@ -1,4 +1,4 @@
-//! Hostile bytes for what nodes and guards say to each other: whatever comes is a value or an error, never a panic.
+//! Tests that malformed messages between nodes and guards decode to a value or an error, and never cause a panic.
 //!
 //! Honest bodies are bred, not written down: random bytes that decode are encoded again and wounded from then on, so that a new
 //! variant is reached without a sample of it. `PANDO_SEED` sets the seed.

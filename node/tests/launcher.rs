@@ -1,4 +1,4 @@
-//! The launcher as PID 1 of a container would be used, with real processes.
+//! Tests of the launcher in its role as PID 1 of a container, with real processes.
 #![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,

@@ -1,4 +1,4 @@
-//! A guard whose node dies: everything is gone, and then the death is reported.
+//! Tests that the guard of a dead node kills all children, and then reports the death.
 //!
 //! Without the test harness, because the guard is a process that has never had a second thread: this program calls itself.
 #![allow(

@@ -1,4 +1,4 @@
-//! The guard, its reapers and the node's side of them, with real processes.
+//! Tests of the guard, its reapers and the node's calls to them, with real processes.
 #![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,

@@ -1,4 +1,4 @@
-//! Service addresses on real nodes. The clients never retry, so one refused connection fails a test.
+//! Tests of service addresses on real nodes. The clients never retry, so one refused connection fails a test.
 
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader, Read, Write};

@@ -1,4 +1,4 @@
-//! The bank of `docs/actors.md`: its balances stay exact while workers, nodes and leaders are killed and poison arrives.
+//! Tests of the bank of `docs/actors.md`. Its balances stay exact despite poison messages and killed workers, nodes and leaders.
 
 use std::collections::BTreeMap;
 use std::fs;

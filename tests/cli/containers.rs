@@ -1,4 +1,4 @@
-//! Children with the key `image`, under the real runc. `.ci/cgroups` tests their limits.
+//! Tests of children with the key `image`, under the real runc. `.ci/cgroups` tests their limits.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -1,4 +1,4 @@
-//! Choosing among several clusters.
+//! Tests of contexts, with which the command line chooses among several clusters.
 
 use super::{Ran, one_node};
 

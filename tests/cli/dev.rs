@@ -1,4 +1,4 @@
-//! `pando dev` and `pando certs`: clusters out of nothing.
+//! Tests of `pando dev` and `pando certs`, which create a local cluster and its certificates.
 
 use std::fs::{self, File};
 use std::os::linux::net::SocketAddrExt;

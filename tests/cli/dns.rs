@@ -1,4 +1,4 @@
-//! The DNS server as a resolver sees it, with `dig` as the judge.
+//! Tests of the DNS server, with `dig` as the client.
 
 use std::process::Command;
 

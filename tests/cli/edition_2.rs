@@ -1,4 +1,4 @@
-//! Real workers and jobs with the defaults of edition 2.
+//! Tests of real workers and jobs with the defaults of edition 2.
 
 use std::fs;
 

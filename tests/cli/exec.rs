@@ -1,4 +1,4 @@
-//! `pando exec`, and variables in commands.
+//! Tests of `pando exec`, and of variables in commands.
 
 use std::io::Read;
 use std::process::{Child, Command, Stdio};

@@ -1,4 +1,4 @@
-//! Exit codes, each with a message that says what, why, and what to do.
+//! Tests of the exit codes of `pando`, and of the error messages that come with them.
 
 use std::process::Command;
 

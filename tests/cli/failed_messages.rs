@@ -1,4 +1,4 @@
-//! The rule of `docs/failed-messages.md` with a real concurrent worker.
+//! Tests of the rules in `docs/failed-messages.md`, with a real concurrent worker.
 
 use std::fs;
 use std::time::Duration;

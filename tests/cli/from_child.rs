@@ -1,4 +1,4 @@
-//! A child sends and asks through its own node.
+//! Tests of the sends and asks that a child makes through its own node.
 
 use std::fs;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What a new user types from habit, or copies from the help.
+//! Tests of the commands that a new user types from habit, or copies from the help.
 
 use super::{TREE, one_node, pando, spec_file};
 

@@ -1,4 +1,4 @@
-//! Health checks, notifications and reloads of real processes.
+//! Tests of health checks, notifications and reloads of real processes.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! All commands show the same word for the health of a member.
+//! Tests that all commands show the same word for the health of a member.
 
 use pando_protocol::problem::NO_LEADER;
 use pando_tests::cluster::{Cluster, Options, SOON};

@@ -1,4 +1,4 @@
-//! A child that stays with its folder, on real nodes.
+//! Tests of children with `place.stay`, which stay on the node that has their folder.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! `pando init` writes specs that run as they are, and `pando check` points to files that are not sent.
+//! Tests that `pando init` writes specs that run as they are, and `pando check` points to files that are not sent.
 
 use std::fs;
 use std::io::{Read, Write};

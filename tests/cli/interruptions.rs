@@ -1,4 +1,4 @@
-//! What upgrades and drains wait for, and what they warn of.
+//! Tests of how upgrades and drains wait for running work, and warn before they interrupt it.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read};

@@ -1,4 +1,5 @@
-//! Jobs on real nodes that die at the worst moment. A new leader holds cron jobs back for one lease, so those tests use a short one.
+//! Tests of jobs on real nodes that die at the worst moment. A new leader holds cron jobs back for one lease, so those tests use a short
+//! one.
 
 use std::collections::BTreeSet;
 use std::fs;

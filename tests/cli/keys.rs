@@ -1,4 +1,4 @@
-//! Keys, state and expiries on the command line, in the status and in the metrics.
+//! Tests of keys, state and expiries on the command line, in the status and in the metrics.
 
 use pando_supervision::RULES;
 use pando_tests::cluster::{Cluster, Options, SOON};

@@ -1,4 +1,4 @@
-//! Ordinary edits never part a staying child from its data without a word.
+//! Tests that an edit to a spec never silently separates a child with `place.stay` from its data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

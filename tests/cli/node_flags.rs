@@ -1,4 +1,4 @@
-//! The flags and variables of `pando-node` as people write them.
+//! Tests of how `pando-node` reads its flags and environment variables.
 
 use std::fs;
 use std::net::TcpStream;

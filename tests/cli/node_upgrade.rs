@@ -1,4 +1,4 @@
-//! `pando node upgrade` with real nodes.
+//! Tests of `pando node upgrade` with real nodes.
 
 use std::fs;
 use std::io::{BufRead, BufReader};

@@ -1,4 +1,4 @@
-//! `pando spawn`, `pando despawn` and `pando run` on real processes.
+//! Tests of `pando spawn`, `pando despawn` and `pando run` on real processes.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;

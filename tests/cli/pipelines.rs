@@ -1,4 +1,4 @@
-//! What a team needs that comes from another supervisor: secrets in a pipeline, and gentle stops.
+//! Tests of secrets in a deployment pipeline, of the warnings of `pando check`, and of graceful stops.
 
 use super::health_checks::shows;
 use super::{one_node, pando, spec_file};

@@ -1,4 +1,4 @@
-//! Rolling updates, dependencies and isolation on real processes.
+//! Tests of rolling updates, dependencies and isolation on real processes.
 
 use std::fs;
 

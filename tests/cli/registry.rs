@@ -1,4 +1,4 @@
-//! Images by name. The real skopeo only ever talks to a registry that the test has started on loopback.
+//! Tests of images that are pulled by name. The real skopeo only talks to a registry that the test has started on loopback.
 
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};

@@ -1,4 +1,4 @@
-//! Follows and cancels messages by their ids, and purges them by their last error.
+//! Tests of following and cancelling messages by their ids, and of purging them by their last error.
 
 use pando_protocol::role::Role;
 use pando_tests::cluster::{Cluster, SOON};

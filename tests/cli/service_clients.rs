@@ -1,4 +1,4 @@
-//! How a service treats its clients: who may connect, what the child learns of them, and what a slow child costs them.
+//! Tests of the clients of a service: who may connect, how the child learns their addresses, and how they wait for a slow child.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};

@@ -1,4 +1,4 @@
-//! Setting a cluster up from files, and its second year: nightly backups, one restored tree, and held rules.
+//! Tests of `pando setup` and of later upkeep: nightly backups, restoring one tree, and holding the version of the rules.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,4 +1,4 @@
-//! `pando run` passes input and output on exactly.
+//! Tests that `pando run` passes input and output on exactly.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};

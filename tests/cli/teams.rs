@@ -1,4 +1,4 @@
-//! People with their own names and roles, revoked certificates, warnings of expiry, and the dashboard behind a proxy.
+//! Tests of personal identities and roles, revoked certificates, expiry warnings, and the dashboard behind a proxy.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;

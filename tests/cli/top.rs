@@ -1,4 +1,4 @@
-//! `pando top` on a terminal, before real nodes.
+//! Tests of `pando top` in a terminal, with real nodes.
 
 use std::process::Stdio;
 

@@ -1,4 +1,4 @@
-//! What changes say with and without `--wait`, and what a failed wait shows.
+//! Tests of the output of commands with and without `--wait`, also if the wait fails.
 
 use pando_tests::cluster::{Cluster, SOON};
 use pando_tests::wait::wait_until;

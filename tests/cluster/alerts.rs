@@ -1,4 +1,4 @@
-//! All places show the same problems, and a child announces them.
+//! Tests of `pando alert`, and that every view lists the same problems.
 
 use std::fs;
 use std::time::Duration;

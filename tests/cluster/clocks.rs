@@ -1,5 +1,4 @@
-//! A wall clock jumps and no child notices; a node process that stands still for longer than its lease wakes up without
-//! any claim.
+//! Tests of a wall clock that jumps, and of a node process that is paused for longer than its lease.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};

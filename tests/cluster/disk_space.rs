@@ -1,4 +1,4 @@
-//! Neither Pando nor one child fills the disks of a cluster.
+//! Tests that neither Pando nor one child fills the disks of a cluster.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Disks that are full, on real processes: what a node says, what the others do, and that nothing acknowledged is lost.
+//! Tests of real nodes with full disks. They report the fault, the others go on, and no acknowledged write is lost.
 //!
 //! ```text
 //!   test ── namespace of mounts ─┬─ n1 … its data folder: a disk of some MiB, filled and freed by the test

@@ -1,4 +1,4 @@
-//! Whichever node a client asks first: one that knows nothing, or knows no leader, does not have the last word.
+//! Tests of clients that first reach a node without data or without a leader.
 
 use std::fs;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! The files of a spec reach every node, and outlive the voters that first stored them.
+//! Tests that the files of a spec reach every node, and outlive the voters that first stored them.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};

@@ -1,4 +1,4 @@
-//! Nodes whose file system is frozen, and the other ways in which a disk or a stopped guard could break a promise.
+//! Tests of nodes whose file system is frozen, or whose guard is stopped.
 //!
 //! The frozen disk holds the node's data folder, its certificate and its own log. The tests that freeze it need root, because they
 //! make a loop device. Each runs itself again in a namespace of mounts.

@@ -1,4 +1,4 @@
-//! A node whose guard is late.
+//! Tests of a node whose guard answers late.
 
 use pando_protocol::view::State;
 use pando_tests::cluster::{Cluster, Options, SOON, send, state_of};

@@ -1,4 +1,4 @@
-//! What probes and Prometheus are told, from a whole cluster to one without a majority and back.
+//! Tests of the health endpoints and Prometheus metrics, while a cluster loses its majority and regains it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

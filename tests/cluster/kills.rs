@@ -1,5 +1,5 @@
-//! The kill loop: nodes, guards, reapers, the leader and children die in turn, while nodes are drained, voters come and go, and
-//! groups restart; no child ever runs twice at once, no group has two generations at once, and only what crashed is paid for.
+//! A stress test that kills nodes, guards, reapers, the leader and children during drains, changes of voters and group restarts.
+//! No child runs twice at once, no group has two generations at once, and only crashes are charged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

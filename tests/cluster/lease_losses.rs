@@ -1,4 +1,4 @@
-//! A node that loses its lease says why.
+//! Tests that a node reports why it has lost its lease.
 
 use pando_tests::cluster::{Cluster, Options, SHORT_LEASE, SOON};
 use pando_tests::wait::{pass, wait_until};

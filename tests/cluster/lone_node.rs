@@ -1,4 +1,4 @@
-//! A cluster of one node keeps its children through a pause and through the loss of its address.
+//! Tests that a cluster of one node keeps its children through a pause and through the loss of its address.
 
 use std::process::Command;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Mailboxes with real workers: what is sent ends as done or as a dead letter, and the counts are exact.
+//! Tests of mailboxes with real workers. Each message ends as done or as a dead letter, and the counts are exact.
 
 use std::path::Path as FilePath;
 use std::process::{Command, Stdio};

@@ -1,4 +1,4 @@
-//! A node with hundreds of children dies: they start elsewhere at the pace of the brake, and the leader answers meanwhile.
+//! Tests the failover of hundreds of children from one node. They start at a limited rate, and the leader keeps answering.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Voters come, go, and lose their data, while the cluster runs.
+//! Tests of adding, removing and replacing voters while the cluster runs.
 
 use std::collections::BTreeMap;
 use std::fs;

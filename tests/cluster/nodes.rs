@@ -1,4 +1,4 @@
-//! What an operator says of a node that is gone, and of a child that takes nodes with it.
+//! Tests of removing a dead node, and of quarantining a child.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Children that keep running while their node is cut off: `on_disconnect = "continue"` and `stop_after` on real processes.
+//! Tests of children that keep running while their node is cut off: `on_disconnect = "continue"` and `stop_after` on real processes.
 //!
 //! Each test runs itself again in namespaces of its own. Each of its three nodes has a network there, as a machine would.
 

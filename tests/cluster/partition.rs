@@ -1,5 +1,5 @@
-//! A real partition: three nodes in network namespaces of their own, cut off by nft. And the same while the guard
-//! of the node that is cut off hangs.
+//! Tests of a real network partition, made with nft between three network namespaces. In one test, the guard of the
+//! isolated node also hangs.
 //!
 //! A store outside the cluster checks the fencing tokens of the writes that it gets.
 

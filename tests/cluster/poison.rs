@@ -1,4 +1,4 @@
-//! Ten messages of ten thousand kill whoever works on them, while an agent, a voter and the leader die in turn.
+//! Tests ten poison messages among ten thousand, while an agent, a voter and the leader die one after another.
 
 use pando_protocol::mail::{DeadLetterRow, DeathKind, Letters, MailboxRow, NewMessage};
 use pando_protocol::message::{Change, Found, Query};

@@ -1,4 +1,4 @@
-//! Nodes in containers lose their power, and start again in the same data folders.
+//! Tests of nodes in containers that lose power, and start again in the same data folders.
 
 use std::fs;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Problems that take minutes or hours to show. These tests run the rules with a simulated clock.
+//! Tests of problems that take minutes or hours to show. They run the rules with a simulated clock.
 
 use std::sync::Arc;
 use std::time::Duration;

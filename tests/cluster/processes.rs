@@ -1,4 +1,4 @@
-//! Signals that hit several processes of a node at once, and what the cluster learns about a child's processes.
+//! Tests of signals that hit several processes of a node at once, and of the reports about a child's processes.
 
 use std::fs;
 use std::time::Duration;

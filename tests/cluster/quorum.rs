@@ -1,5 +1,5 @@
-//! Two of three nodes are gone. What the survivor runs ends with its lease, but for what is to be kept; what it says is
-//! honest, and when one comes back nothing runs twice and nothing is forgotten.
+//! Tests the loss of two of three nodes. The survivor stops its children with its lease, unless they are kept, and reports
+//! the outage. When a node returns, no child runs twice and no state is lost.
 
 use std::path::PathBuf;
 

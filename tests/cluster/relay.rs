@@ -1,4 +1,4 @@
-//! A relay between a client or node and a node: datagrams and streams pass through it, unless they are swallowed or held back.
+//! A proxy in front of a node, with which a test drops or delays datagrams and streams.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

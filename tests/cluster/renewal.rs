@@ -1,4 +1,4 @@
-//! Certificates that are renewed under running nodes.
+//! Tests of renewing certificates while the nodes run.
 
 use std::fs;
 use std::path::{Path, PathBuf};

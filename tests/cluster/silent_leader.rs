@@ -1,4 +1,4 @@
-//! What a node says that has lost its majority: never more than it can know.
+//! Tests the status that a leader reports after it has lost its majority.
 
 use std::time::Duration;
 

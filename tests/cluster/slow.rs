@@ -1,4 +1,4 @@
-//! Slow disks and thin links that the simulator does not play. Slow must not count as dead.
+//! Tests of slow disks and slow links that the simulator does not model. A slow node must not count as dead.
 //!
 //! The ignored tests use up most of a shipped lease on purpose, so run them one at a time.
 

@@ -1,4 +1,4 @@
-//! A real child that kills each node that it runs on.
+//! Tests the quarantine of a real child that kills each node on which it runs.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Cluster time goes on while leadership moves, so that windows of budgets are what they say.
+//! Tests that cluster time continues across changes of the leader, so that the windows of restart budgets keep their length.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! The connections to a service, if the machine of a client vanishes.
+//! Tests of the connections to a service after the machine of a client vanishes.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,4 +1,4 @@
-//! Faults that come slowly or quietly: a cluster that nobody watches survives them, or lists them as problems.
+//! Tests of slow or silent faults in an unattended cluster. It survives them, or lists them as problems.
 
 use std::fs;
 use std::net::UdpSocket;

@@ -1,4 +1,4 @@
-//! `docs/upgrading.md`, step by step: the nodes of a cluster are replaced one by one by another build.
+//! Tests the steps of `docs/upgrading.md`, which replace the nodes of a cluster one by one with another build.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,4 +1,4 @@
-//! New features wait until the nodes know them, and the refusal names the nodes that are too old.
+//! Tests that new features wait until the nodes know them, and the refusal names the nodes that are too old.
 
 use std::path::PathBuf;
 

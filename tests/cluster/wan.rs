@@ -1,4 +1,4 @@
-//! The profile `wan` bears the delays of a network between sites.
+//! Tests that the profile `wan` tolerates the delays of a network between sites.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! What the README promises to a user on the host of the containers.
+//! Checks the README's steps that a user runs on the host of the containers.
 
 use std::process::Command;
 

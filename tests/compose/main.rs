@@ -1,4 +1,4 @@
-//! The real compose file with real containers: a cluster survives its node processes, its containers and its leader.
+//! Tests that the cluster of the real Compose file survives the loss of a node process, a container and the leader.
 //!
 //! ```text
 //!   certs ─► n1..n5 ─► apply examples/shop.toml ─► kill a node process ─► kill web's container ─► kill the leader's

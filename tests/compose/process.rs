@@ -1,4 +1,4 @@
-//! Commands with a deadline, whose output goes to a file: no pipe can fill, and none is held open by what outlives them.
+//! Runs commands with a deadline. Their output goes to a file, so no pipe can fill or be held open by a subprocess.
 
 use std::fmt;
 use std::fs::File;

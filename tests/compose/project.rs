@@ -1,4 +1,4 @@
-//! The containers of the compose file under a project name of their own, and what the tests ask of them.
+//! Starts, inspects and removes the containers of the Compose file, under a project name of their own.
 
 use std::fmt;
 use std::path::{Path, PathBuf};

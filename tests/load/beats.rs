@@ -1,4 +1,4 @@
-//! Load costs no lease and no child.
+//! Tests that heavy load ends no lease and no child.
 
 use std::io::Write;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The documented size limits, through the command line.
+//! Tests of the documented size limits, through the command line.
 
 use pando_tests::cluster::{Cluster, Options};
 use pando_tests::limits;

@@ -1,4 +1,4 @@
-//! Real nodes under load and at their limits. These tests take turns, because each of them may use the whole machine.
+//! Tests of real nodes under load and at their limits. They run one at a time, because each may use the whole machine.
 
 mod beats;
 mod limits;

@@ -1,4 +1,4 @@
-//! Nodes with little memory refuse what they cannot hold, and go on.
+//! Tests that nodes with little memory refuse requests that do not fit, and keep running.
 
 use pando_protocol::view::NodeState;
 use pando_tests::cluster::{Cluster, Options, SOON, said, sleepers};

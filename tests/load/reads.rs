@@ -1,4 +1,4 @@
-//! Long answers arrive whole.
+//! Tests that long answers arrive complete.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

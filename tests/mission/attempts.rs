@@ -1,4 +1,4 @@
-//! Attempt counters and dead letters are replicated, so they survive the loss of a node.
+//! Tests that attempt counters and dead letters are replicated, so they survive the loss of a node.
 
 use std::fs;
 

@@ -1,5 +1,5 @@
-//! Backoff, restart budgets and escalation on real processes. The same rules are told without processes in `supervision`; here the
-//! children themselves are the witnesses: each writes down when it started.
+//! Tests of backoff, restart budgets and escalation on real processes. Each child records its own start times.
+//! The test program `supervision` checks the same rules without processes.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Verbs that change something, and what they say of it.
+//! Tests of the commands that change a cluster, and of their output.
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;

@@ -1,4 +1,4 @@
-//! What pipelines learn about a deploy, and programs that are sent with their spec.
+//! Tests of checking and applying specs, and of programs that are sent with their spec.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,4 +1,4 @@
-//! A requested stop is no crash, and `pando node drain` tells the truth.
+//! Tests that a requested stop is no crash, and that `pando node drain` reports its progress correctly.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! A node dies, and what ran there runs elsewhere. `tests/simulator/scenarios/failover.rs` has the other cases.
+//! Tests that the children of a dead node start elsewhere. `tests/simulator/scenarios/failover.rs` has the other cases.
 
 use pando_tests::cluster::{Cluster, sleepers};
 

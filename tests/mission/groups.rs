@@ -1,5 +1,5 @@
-//! `rest_for_one` and `one_for_all` over three nodes: A on n1, B on n2, C on n3, each its own witness. An agent n4, where there is
-//! one, may take the place of n3.
+//! Tests of `rest_for_one` and `one_for_all` over three nodes: A on n1, B on n2, C on n3. Each child records its own lifetime.
+//! If there is an agent n4, it may replace n3.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

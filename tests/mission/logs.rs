@@ -1,4 +1,4 @@
-//! `pando logs`, and the text of children in the output of other commands.
+//! Tests of `pando logs`, and of the text of children in the output of other commands.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};

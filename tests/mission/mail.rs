@@ -1,4 +1,4 @@
-//! Mailboxes from the command line, as far as no worker is needed: taken in, refused, looked at, set aside, given a new life.
+//! Tests of the mailbox commands that need no worker: sending, refusals, inspection, dead letters and redrives.
 
 use std::fs;
 

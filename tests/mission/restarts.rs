@@ -1,4 +1,4 @@
-//! Nodes come back: one, all at once, with a torn end of the log; and what was known is known again.
+//! Tests that nodes recover their state after a restart: alone, all at once, or with a torn end of the log.
 
 use std::fs;
 use std::path::{Path, PathBuf};

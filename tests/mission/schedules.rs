@@ -1,4 +1,4 @@
-//! Scheduled messages and cron schedules on real nodes that die at the worst moment.
+//! Tests of scheduled messages and cron schedules on real nodes that die at the worst moment.
 
 use std::time::Duration;
 

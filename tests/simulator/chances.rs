@@ -1,4 +1,4 @@
-//! Notes which promises a run could have broken. A check that never has anything to judge proves nothing.
+//! Records which checks had a chance to fail in a run. A check that never has anything to judge proves nothing.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;

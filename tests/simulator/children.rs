@@ -1,4 +1,4 @@
-//! The played programs. The first word of a command says what the program does.
+//! The simulated child programs. The first word of a command says what the program does.
 
 use std::collections::VecDeque;
 use std::ffi::OsStr;

@@ -1,4 +1,4 @@
-//! What a power loss leaves of a data folder: only the contents and the names that were synced.
+//! Simulates a power loss in a data folder. Only the contents and the names that were synced remain.
 //!
 //! `c_library` reports each `fsync`. The sync of a file saves its content, and the sync of a folder saves its names. So
 //! a file that was renamed without a sync of its own comes back empty, and a rename without a sync of its folder is

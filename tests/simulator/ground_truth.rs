@@ -1,4 +1,4 @@
-//! What really happened, as children and clients saw it. The checks compare the cluster's state with this.
+//! Records the events that children and clients really saw. The checks compare the cluster's state with this record.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! The guard of a machine: the shipped rules and the shipped socket, with played reapers.
+//! The guard of a machine: the shipped rules and the shipped socket, with simulated reapers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;

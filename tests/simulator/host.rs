@@ -1,4 +1,4 @@
-//! What a played node process gets in place of Linux: its boot clock, its guard, its folder lock and its signals.
+//! Replaces Linux for a simulated node process: its boot clock, its guard, its folder lock and its signals.
 
 use std::io;
 use std::os::fd::OwnedFd;

@@ -1,4 +1,4 @@
-//! One played machine: its clocks, its node process, its guard, and the service manager that starts the node.
+//! One simulated machine: its clocks, its node process, its guard, and the service manager that starts the node.
 
 mod handover;
 

@@ -1,4 +1,4 @@
-//! Checks that no message is enqueued twice or lost, and that each dead letter has earned its death.
+//! Checks that no message is enqueued twice or lost, and that each dead letter has a valid cause.
 
 use std::collections::{BTreeMap, BTreeSet};
 

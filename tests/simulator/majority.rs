@@ -1,4 +1,4 @@
-//! Follows since when the leader has had a majority that works, and how much its faults may delay a commit.
+//! Tracks how long the leader has had a working majority, and how much its faults may delay a commit.
 //!
 //! Every start and every request needs that majority, so only its loss excuses all nodes. A slow disk, a weak link or mild
 //! starvation does not end it, but lengthens the limits. A leader that starves more must [hand over](crate::starved_leader).

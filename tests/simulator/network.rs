@@ -1,4 +1,4 @@
-//! The played network: the links between the machines, and what travels on them.
+//! The simulated network: the links between the machines, and their traffic.
 
 pub mod tcp;
 pub mod udp;

@@ -1,4 +1,4 @@
-//! Sends obituaries over the played network. The shipped sender blocks its thread, so it cannot run here.
+//! Sends obituaries over the simulated network. The shipped sender blocks its thread, so it cannot run here.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;

@@ -1,4 +1,4 @@
-//! The checks of planned work: drains, updates, restarts and moves take the servers in turn, and come to an end.
+//! Checks that drains, updates, restarts and moves stop one server at a time, and finish.
 
 use pando_protocol::added::DEPLOYING;
 use pando_protocol::ids::{NodeName, Path};

@@ -1,4 +1,4 @@
-//! A played process: a tokio runtime whose time moves only when the simulator says so.
+//! A simulated process: a tokio runtime whose time moves only when the simulator says so.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What a seed decides before a run: the shape of the cluster and the list of faults.
+//! Draws the schedule of a run from its seed: the shape of the cluster and the list of faults.
 
 mod aimed;
 

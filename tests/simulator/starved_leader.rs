@@ -1,4 +1,4 @@
-//! Checks that a starved leader makes way for voters without a fault.
+//! Checks that a leader with too little processor time yields to healthy voters.
 
 use std::collections::BTreeMap;
 

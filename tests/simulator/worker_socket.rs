@@ -1,4 +1,4 @@
-//! A played worker's end of its socket.
+//! A simulated worker's end of its socket.
 
 use std::ffi::OsStr;
 use std::io::{Read, Write};

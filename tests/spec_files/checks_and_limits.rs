@@ -1,4 +1,4 @@
-//! The keys for health checks, limits, users and secrets.
+//! Tests of the spec keys for health checks, limits, users and secrets.
 
 use std::time::Duration;
 

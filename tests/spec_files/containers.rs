@@ -1,4 +1,4 @@
-//! The keys that make ordinary images and their configurations fit.
+//! Tests of the spec keys for containers, and of their warnings.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Variables, defaults of supervisors, packages, and writing a spec so that it can be applied again.
+//! Tests of variables, defaults of supervisors, packages, and writing a spec so that it can be applied again.
 
 use std::fs;
 use std::os::unix::fs::symlink;

@@ -1,4 +1,4 @@
-//! An edition changes only the defaults of keys that can be written out.
+//! Tests that an edition changes only defaults, which a spec can also set explicitly.
 
 use pando_protocol::spec_file::to_toml;
 

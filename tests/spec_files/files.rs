@@ -1,4 +1,4 @@
-//! The key `files`.
+//! Tests of the spec key `files`.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};

@@ -1,4 +1,4 @@
-//! What a supervisor passes on to its children.
+//! Tests of the settings that children inherit from their supervisor.
 
 use std::fs;
 use std::path::Path;

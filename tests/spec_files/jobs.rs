@@ -1,4 +1,4 @@
-//! The keys `cron` and `job`.
+//! Tests of the spec keys `cron` and `job`.
 
 use std::time::Duration;
 

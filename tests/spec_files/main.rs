@@ -1,4 +1,4 @@
-//! Spec files: what is read from them, and where each mistake is found.
+//! Tests of the parser of spec files: the specs that it reads, and the errors that it reports.
 
 mod checks_and_limits;
 mod containers;

@@ -1,4 +1,5 @@
-//! One mistake at a time, and where it is found. The text stands after the head of a tree; lines are counted from the head.
+//! Tests of single mistakes in a spec file, and of their reported positions. Each text follows the head of a tree, and lines
+//! are counted from that head.
 
 use super::{CHILD, only_mistake, places, toml};
 

@@ -1,4 +1,4 @@
-//! The mailboxes that `on_dead_letter` may name.
+//! Tests of the mailboxes that `on_dead_letter` may name.
 
 use super::toml;
 

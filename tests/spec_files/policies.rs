@@ -1,4 +1,4 @@
-//! The keys `update`, `after` and `when_spent`.
+//! Tests of the spec keys `update`, `after` and `when_spent`.
 
 use std::time::Duration;
 

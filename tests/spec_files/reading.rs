@@ -1,4 +1,4 @@
-//! What is read from a spec file.
+//! Tests that valid spec files give the expected specs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The canonical archive in which a saved image is sent.
+//! Tests of the canonical archive in which a saved image is sent.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Specs as people save and type them: each is read as meant, or the message names the cause.
+//! Tests of loosely written specs. Each is read as intended, or the error names the cause.
 
 use pando_protocol::spec::Signal;
 use pando_protocol::spec_file::{self, MAX_FILE};

@@ -1,4 +1,4 @@
-//! Files that are no TOML or JSON: what was expected, what was found, and where.
+//! Tests of syntax errors in TOML and JSON. Each names what was expected, what was found, and where.
 
 use pando_protocol::spec_file::{self, Format};
 

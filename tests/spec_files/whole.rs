@@ -1,4 +1,4 @@
-//! The whole file: all its mistakes, its bounds, and damage to it.
+//! Tests of a spec file as a whole: many mistakes at once, size limits, and damage.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! What witnesses wrote down: who lived when.
+//! Reads the files in which test children record their lifetimes, and finds overlaps.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,5 +1,4 @@
-//! Tests that run themselves again in Linux namespaces that they make, so that nothing of the machine is touched and everything
-//! is gone when they end.
+//! Runs a test again in new Linux namespaces, so that it does not touch the machine and leaves nothing behind.
 
 use std::fs;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Tests that need a program which not every machine has. They skip themselves without it, except in the gate.
+//! Skips a test if a program that it needs is missing. In the gate, the test fails instead.
 
 use std::io::Write;
 use std::path::PathBuf;

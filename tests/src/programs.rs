@@ -1,4 +1,4 @@
-//! The programs under test, built as this test was.
+//! Builds and finds the programs under test, with the same profile as the test.
 
 use std::path::PathBuf;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! A program on a terminal: what it draws is read as a person would, and keys go to it.
+//! Runs a program in a pseudo-terminal, reads its screen, and sends it keys.
 
 use std::fs::File;
 use std::io::{ErrorKind, Read, Write};

@@ -1,4 +1,4 @@
-//! Waiting for something to be true, with a bound.
+//! Waits for a condition, with a timeout.
 
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, Ordering};

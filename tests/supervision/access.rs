@@ -1,4 +1,4 @@
-//! Tokens, and events that name who made a request.
+//! Tests of tokens, and of events that name who made a request.
 
 use std::time::Duration;
 

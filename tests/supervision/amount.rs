@@ -1,4 +1,4 @@
-//! How many random sequences a test runs.
+//! Decides how many random sequences a test runs.
 
 use pando_rules_harness::rules::is_long_run;
 

@@ -1,4 +1,4 @@
-//! A node that has had a setback gets new children last, and a node can give a run back.
+//! Tests that placement avoids nodes that have failed recently, and that a node can give a run back.
 
 use std::time::Duration;
 

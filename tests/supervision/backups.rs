@@ -1,4 +1,4 @@
-//! A state leaves its nodes behind, and continues in another cluster.
+//! Tests of restoring a backup into another cluster.
 
 use std::time::Duration;
 

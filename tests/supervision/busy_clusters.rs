@@ -1,4 +1,4 @@
-//! What the rules do with many children or messages: who goes first, what stops together, and what is split into steps.
+//! Tests of the rules with many children or messages: priorities, parallel stops, and work that is split into steps.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The cases that describe the main job: backoff, restart budgets, node losses and escalation.
+//! Tests of the basics of supervision: backoff, restart budgets, node losses and escalation.
 
 use std::time::Duration;
 

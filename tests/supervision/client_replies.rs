@@ -1,4 +1,4 @@
-//! The replies to one client stay in the order of its requests.
+//! Tests of the order and the size limit of the replies that the cluster remembers for its clients.
 
 use std::sync::Arc;
 use std::time::Duration;

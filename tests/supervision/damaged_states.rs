@@ -1,4 +1,4 @@
-//! States that are damaged on purpose: the invariants must notice, and a rule that panics must not stop the cluster.
+//! Tests of states that are damaged on purpose: the invariants must notice, and a rule that panics must not stop the cluster.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Nodes that are emptied: told to go, drained, removed; and members that are quarantined.
+//! Tests of shutting down, draining and removing nodes, and of quarantining members.
 
 use std::time::Duration;
 

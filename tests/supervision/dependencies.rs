@@ -1,4 +1,4 @@
-//! The key `after`.
+//! Tests of dependencies between members, which the key `after` declares.
 
 use pando_protocol::cause::ExitHow;
 use pando_protocol::message::Change;

@@ -1,5 +1,5 @@
-//! The same log gives the same bytes: in two processes, one of them restored from a snapshot.
-//! With `PANDO_LONG=1` that one is a release build.
+//! Tests that the same log gives the same state in two processes, one of them restored from a snapshot.
+//! With `PANDO_LONG=1`, that one is a release build.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

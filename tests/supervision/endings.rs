@@ -1,4 +1,4 @@
-//! The table of endings and payers, row by row; restart types; the rules of `on_exit`.
+//! Tests of each way in which a run can end, and of who is charged for it. They include restart types and `on_exit`.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The event log behaves like a queue that drops its oldest event when it is full.
+//! Tests that the event log behaves like a queue that drops its oldest event when it is full.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Children with the same fixed port.
+//! Tests of the placement of children with the same fixed port.
 
 use pando_protocol::deploy::{Move, MoveGoal, PlannedChange};
 use pando_protocol::message::Change;

@@ -1,4 +1,4 @@
-//! Follow-up work that version 7 forgets, and that the newest rules do.
+//! Tests of follow-up work that version 7 of the rules forgets, and that the newest rules do.
 
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Change;

@@ -1,4 +1,4 @@
-//! Which specs are good, and which one a revert restores.
+//! Tests of when a spec counts as good, and of which spec a revert restores.
 
 use pando_protocol::mail::Leftover;
 use pando_protocol::message::Change;

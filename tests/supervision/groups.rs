@@ -1,4 +1,4 @@
-//! Groups: `one_for_all` and `rest_for_one`, on one node and across nodes.
+//! Tests of groups: `one_for_all` and `rest_for_one`, on one node and across nodes.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! How the work of the rules grows with the size of a cluster. The tests count looks at members and letters, not time.
+//! Tests of how the work of the rules grows with the size of a cluster. They count visits to members and messages, not time.
 
 use std::time::Duration;
 

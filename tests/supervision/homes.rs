@@ -1,4 +1,4 @@
-//! Children that only one node may run.
+//! Tests of children that only one node may run.
 
 use pando_protocol::cause::ExitHow;
 use pando_protocol::deploy::{MoveGoal, NewHome, PlannedChange};

@@ -1,4 +1,4 @@
-//! Restart windows, backoff and rates.
+//! Tests of restart windows, backoff and rates.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! `when_spent = "hold"`.
+//! Tests of `when_spent = "hold"`, with which a child fails alone.
 
 use pando_protocol::spec::TreeSpec;
 use pando_protocol::view::{State, Verdict};

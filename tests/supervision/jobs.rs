@@ -1,4 +1,4 @@
-//! Children with `cron` or `job = true`.
+//! Tests of jobs, the children with `cron` or `job = true`.
 
 use pando_protocol::cause::{CauseClass, ExitHow};
 use pando_protocol::job::{JobAction, JobRow};

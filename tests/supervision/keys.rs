@@ -1,4 +1,4 @@
-//! Keys, their state, follow-ups, expiries and chosen retry delays.
+//! Tests of keys, their state, follow-ups, expiries and chosen retry delays.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Stored leases, and the loss and return of many nodes.
+//! Tests of stored leases, and of the loss and return of many nodes.
 
 use std::time::Duration;
 

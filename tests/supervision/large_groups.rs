@@ -1,5 +1,4 @@
-//! What groups of hundreds on a drained node, that wait to leave it or to go back, cost with each change, and each time that somebody
-//! looks.
+//! Tests of the cost of changes and reads while groups of hundreds wait to leave a drained node, or to return to it.
 
 use std::time::Duration;
 

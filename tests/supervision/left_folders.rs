@@ -1,4 +1,4 @@
-//! Staying children that leave their tree and return, and the warnings about their data.
+//! Tests of children with `place.stay` that leave their tree and return, and of the warnings about their data.
 
 use pando_protocol::cause::ExitHow;
 use pando_protocol::deploy::{NewHome, PlannedChange};

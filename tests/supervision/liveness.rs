@@ -1,4 +1,4 @@
-//! Failing liveness checks, and limits that only some nodes can enforce.
+//! Tests of failing liveness checks, and of limits that only some nodes can enforce.
 
 use std::sync::Arc;
 use std::time::Duration;

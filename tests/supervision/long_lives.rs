@@ -1,4 +1,4 @@
-//! The bounds on what the state keeps. Random sequences are too short to reach them.
+//! Tests the size limits of the state in one long run. Random sequences are too short to reach them.
 
 use std::time::Duration;
 

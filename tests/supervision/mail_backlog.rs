@@ -1,4 +1,4 @@
-//! Retries while a backlog keeps the buffers of fast workers full.
+//! Tests of retries while a backlog keeps the buffers of fast workers full.
 
 use pando_protocol::mail::Word;
 use pando_protocol::spec::Attempts;

@@ -1,4 +1,4 @@
-//! Who pays if a worker or a node dies with messages. Sick workers are in `mail_failures`.
+//! Tests of who is charged if a worker or a node dies while it holds messages. Sick workers are in `mail_failures`.
 
 use std::time::Duration;
 

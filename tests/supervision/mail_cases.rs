@@ -1,4 +1,4 @@
-//! Poison messages, dead letters and redrives, by the rules alone.
+//! Tests of poison messages, dead letters and redrives, without real processes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Workers that fail or crash on many messages: outages, bad messages, and the events about them.
+//! Tests of workers that fail or crash on many messages: outages, bad messages, and the events about them.
 
 use std::time::Duration;
 

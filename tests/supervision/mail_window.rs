@@ -1,4 +1,4 @@
-//! The number of messages that a worker holds if commits are slow.
+//! Tests of the number of messages that a worker holds if commits are slow.
 
 use std::time::Duration;
 

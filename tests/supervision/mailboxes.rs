@@ -1,4 +1,4 @@
-//! What a mailbox takes in, keeps and hands out; what operators do with it.
+//! Tests of how a mailbox accepts, stores and delivers messages, and of the commands that operators use on it.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The rules as short stories, one file a subject.
+//! Tests of the supervision rules, with one file for each subject.
 
 mod access;
 mod amount;

@@ -1,4 +1,4 @@
-//! What one change costs that places many children at once, or that finds many that no node can take.
+//! Tests of the cost of one change that places many children, or that finds no node for them.
 
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Change;

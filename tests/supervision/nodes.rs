@@ -1,4 +1,4 @@
-//! Sessions: granted, ended, left; what a loss moves, and how fast.
+//! Tests of how sessions begin and end, and of how fast the children of a lost node move.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The compact collections of message numbers behave like those of the standard library.
+//! Tests that the compact collections of message numbers behave like those of the standard library.
 
 use std::collections::{BTreeMap, BTreeSet};
 

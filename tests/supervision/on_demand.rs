@@ -1,4 +1,4 @@
-//! Templates, their children, and tasks.
+//! Tests of templates, their children, and tasks.
 
 use pando_protocol::ids::Path;
 use pando_protocol::message::Change;

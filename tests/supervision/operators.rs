@@ -1,4 +1,4 @@
-//! Stop, start and restart, on processes and supervisors, in every state.
+//! Tests of stopping, starting and restarting processes and supervisors in every state.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `on_disconnect = "continue"` and `stop_after`.
+//! Tests of `on_disconnect = "continue"` and `stop_after` while a node is cut off.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Where children run, and what those that run nowhere wait for.
+//! Tests of the placement of children on nodes, and of the reasons for which a child waits.
 
 use std::time::Duration;
 

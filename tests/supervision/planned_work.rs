@@ -1,4 +1,4 @@
-//! Drains, restarts, rebalancing and updates of workers that are slow to start.
+//! Tests of drains, restarts, rebalancing and updates of workers that are slow to start.
 
 use std::collections::BTreeSet;
 

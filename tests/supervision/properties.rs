@@ -1,4 +1,4 @@
-//! Thousands of random sequences, each step checked.
+//! Property tests that run thousands of random sequences of commands, and check each step.
 //!
 //! `PANDO_SEED` sets the first seed, `PANDO_SEQUENCES` how many follow; a failing sequence prints the line that repeats it.
 

@@ -1,4 +1,4 @@
-//! The simulation of mailboxes: thousands of seeds, each step checked by the invariants and by the model.
+//! Random tests of mailboxes with thousands of seeds. The invariants and a reference model check each step.
 //!
 //! `PANDO_SEED` sets the first seed, `PANDO_SEQUENCES` how many follow; a failing seed prints the line that repeats it.
 

@@ -1,4 +1,4 @@
-//! The version of the rules, held to what it promises: a log comes to the same state in every build that knows its version.
+//! Tests that a recorded log replays to the same state in every build that knows its version of the rules.
 //!
 //! ```text
 //!   tests/fixtures/rules/v2/groups.log    one folder for each version, one file for each story

@@ -1,4 +1,4 @@
-//! The key `recover`, mostly with the defaults of edition 3.
+//! Tests of the key `recover`, mostly with the defaults of edition 3.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What people see, what runners are told, and when a tick is due.
+//! Tests of what is derived from the state: reports for people, the desired runs for runners, and the next timer.
 
 use std::time::Duration;
 

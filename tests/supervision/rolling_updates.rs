@@ -1,4 +1,4 @@
-//! Rolling updates, reverts and the kept specs.
+//! Tests of rolling updates, reverts and the kept specs.
 
 use pando_protocol::mail::Leftover;
 use pando_protocol::message::{Change, DifferenceKind, Settled};

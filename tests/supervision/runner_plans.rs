@@ -1,4 +1,4 @@
-//! What a runner does about the difference between the desired and the actual runs.
+//! Tests of how a runner reconciles its actual runs with the desired ones.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Scheduled messages and cron schedules, under a leader whose wall clock the test sets.
+//! Tests of scheduled messages and cron schedules, under a leader whose wall clock the test sets.
 
 use std::time::Duration;
 

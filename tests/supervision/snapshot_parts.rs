@@ -1,4 +1,4 @@
-//! The parts of a snapshot fit into their sections, even if the state is at its bounds.
+//! Tests that the parts of a snapshot fit into their sections, even if the state is at its bounds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

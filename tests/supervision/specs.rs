@@ -1,4 +1,4 @@
-//! Trees that change.
+//! Tests of applying, changing and deleting the spec of a tree.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Supervisors: significant children, escalation over levels, stopping in order, fresh budgets.
+//! Tests of supervisors: significant children, escalation over levels, stopping in order, fresh budgets.
 
 use std::time::Duration;
 

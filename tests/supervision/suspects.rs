@@ -1,4 +1,4 @@
-//! Children that take their nodes down are quarantined, and innocent ones are not.
+//! Tests that children which crash their nodes are quarantined, and that innocent ones are not.
 
 use std::time::Duration;
 

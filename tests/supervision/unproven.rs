@@ -1,4 +1,4 @@
-//! Kept children on a node that has restarted, and cannot prove that its earlier processes are gone.
+//! Tests of children with `on_disconnect = "keep"` on a restarted node that cannot prove that its earlier processes are gone.
 
 use pando_protocol::ids::{NodeName, SessionId};
 use pando_protocol::message::Change;

@@ -1,4 +1,4 @@
-//! `on_disconnect = keep`: not replaced while its node is silent.
+//! Tests of children with `on_disconnect = "keep"`, which are not replaced while their node is silent.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What a new spec does to a running tree: what waits, what restarts, what moves and what keeps running.
+//! Tests of which children wait, restart, move or keep running if a running tree gets a new spec.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What a drain names, and what goes back to a drained node, or starts there beside what does.
+//! Tests of the children that a drain reports, and of those that return to a drained node or start there with their group.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Words that come late, twice or from nobody; retries of writes.
+//! Tests of late, repeated and unknown reports from runners, and of retried writes.
 
 use std::time::Duration;
 

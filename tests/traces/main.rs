@@ -1,4 +1,4 @@
-//! Traces of real nodes, as a collector gets them. This needs the feature `traces`, and so a second build of the node.
+//! Tests of the traces that real nodes send to a collector. They need the feature `traces`, and so a second build of the node.
 
 #![cfg(feature = "traces")]
 

@@ -1,4 +1,4 @@
-//! What may differ from run to run: times, process ids, ports, incarnations and the like. Everything else must not.
+//! Masks the output that may differ from run to run, such as times, process ids, ports and incarnations.
 
 /// The text with everything that may differ replaced by its kind, and the blanks that align columns folded.
 pub fn masked(text: &str) -> String {

@@ -1,4 +1,4 @@
-//! A terminal for the walk: the repository as its folder, a home of its own, and one `pando dev`.
+//! The shell session of the walkthrough. It runs in the repository, with its own home folder and one `pando dev`.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

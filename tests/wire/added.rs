@@ -1,4 +1,4 @@
-//! The types of added fields keep their bytes. A new field gets one line here, unless a whole sample sets it.
+//! Golden bytes of the types of added fields. A new field gets one line here, unless a whole sample sets it.
 
 use std::fmt::Debug;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! The codec is positional: serde attributes that leave fields out, or ask the bytes what they are, would write what cannot
-//! be read. Types that are sent or kept must not have them.
+//! Tests that types which are sent or stored use no serde attribute that the codec cannot handle. The codec is positional, so it
+//! cannot read data that skips fields or must describe itself.
 
 use std::fs;
 use std::path::{Path, PathBuf};

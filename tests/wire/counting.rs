@@ -1,4 +1,4 @@
-//! An allocator that counts what the current thread holds, and the most that it held.
+//! An allocator that counts the current and the peak memory of each thread.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;

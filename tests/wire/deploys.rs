@@ -1,4 +1,4 @@
-//! The bytes of the fields for images from a registry, for good specs and for repairs.
+//! Golden bytes of the fields for images from a registry, for good specs and for repairs.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A runner that gets only changes knows the same as one that gets the whole desired state each time.
+//! Tests that a runner which gets only changes reaches the same desired state as one that gets the whole state each time.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Makes hostile frames from honest ones.
+//! Makes malformed frames from valid ones.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

@@ -1,4 +1,4 @@
-//! What is sent between processes and kept in the log and in snapshots keeps its bytes: `tests/fixtures/golden`.
+//! Tests that messages, log entries and snapshots keep the encodings in `tests/fixtures/golden`.
 //!
 //! `PANDO_GOLDEN=append` adds the lines of new variants, `PANDO_GOLDEN=rewrite` makes all of it anew; what may be done when is
 //! said by the failure, and in `CONTRIBUTING.md`.

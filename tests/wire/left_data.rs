@@ -1,4 +1,4 @@
-//! The bytes of the records, requests and events about the data that staying children leave behind.
+//! Golden bytes of the records, requests and events about the data that children with `place.stay` leave behind.
 
 use pando_protocol::deploy::PlannedChange;
 use pando_protocol::disk::FolderUsage;

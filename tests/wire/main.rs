@@ -1,5 +1,5 @@
-//! Golden bytes: what is sent and kept stays as it was. Hostile bytes: whatever arrives, decoding neither panics nor takes more
-//! memory than its class allows.
+//! Tests of the wire format. Sent and stored types keep their golden bytes. Decoding malformed bytes neither panics nor takes
+//! more memory than the class of the message allows.
 //!
 //! The seed of a hostile run is printed; `PANDO_SEED=<number>` repeats it.
 

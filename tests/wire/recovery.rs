@@ -1,4 +1,4 @@
-//! The bytes of the key `recover`, and of the state and events of a recovery.
+//! Golden bytes of the key `recover`, and of the state and events of a recovery.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The bytes of the requests and records for the status of messages, kept results, cancelling and notices.
+//! Golden bytes of the requests and records for the status of messages, kept results, cancelling and notices.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Honest values of every type that is sent or kept: each variant at least once.
+//! Valid sample values of every type that is sent or stored, with each variant at least once.
 
 use pando_protocol::ids::{NodeName, Path};
 

@@ -1,4 +1,4 @@
-//! The bytes of the state with which the rules slow, restart and judge failing workers.
+//! Golden bytes of the state with which the rules slow, restart and judge failing workers.
 
 use std::time::Duration;
 

@@ -1,3 +1,5 @@
+//! Tests of the client's connections, retries and timeouts, against fake nodes.
+
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,4 @@
-//! What it costs to apply one command of each kind, on a cluster of a thousand children and ten thousand messages.
+//! Measures the time to apply one command of each kind, on a cluster of a thousand children and ten thousand messages.
 //!
 //! `cargo bench -p pando-rules-tests --features criterion [-- NAME]`. Before and after a change of the rules:
 //! `-- --save-baseline before`, then `-- --baseline before`. Every command is accepted and makes a difference, and each is

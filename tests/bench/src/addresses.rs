@@ -1,4 +1,4 @@
-//! Service addresses: their throughput, and how long their clients wait during a failover.
+//! Measures the throughput of service addresses, and how long their clients wait during a failover.
 //!
 //! Pando reuses its TLS connections between nodes. HAProxy makes one for each client, which explains `service-connect`.
 

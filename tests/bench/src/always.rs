@@ -1,4 +1,4 @@
-//! A child that always fails: how often it starts in its first three seconds, and what that takes of the machine.
+//! Measures how often a child that always fails starts in its first three seconds, and how much that loads the machine.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! One child asks one key again and again. Each ask changes the state of the key and gets a reply.
+//! Measures repeated asks from one child to one key. Each ask changes the state of the key and gets a reply.
 
 use std::fs;
 use std::path::Path;

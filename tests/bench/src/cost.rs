@@ -1,4 +1,4 @@
-//! What processes take of the machine, as the kernel counts it.
+//! Reads the resource use of processes from the kernel.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,4 +1,4 @@
-//! The web page of a tree with 10,000 members, fetched as `pando dashboard` fetches it.
+//! Measures the web page of a tree with 10,000 members, fetched as `pando dashboard` fetches it.
 
 use std::sync::Arc;
 use std::time::Duration;

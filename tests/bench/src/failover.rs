@@ -1,4 +1,4 @@
-//! A node dies or hangs: how long until its child runs elsewhere, as the child itself saw it.
+//! Measures how long a child takes to run elsewhere after its node dies or hangs. The child itself records the times.
 //!
 //! The child is a witness, which writes down that it lives every 20 ms: two that live at once would be seen.
 

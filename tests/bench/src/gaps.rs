@@ -1,4 +1,4 @@
-//! The leader dies or hangs while clients write: how long nothing is acknowledged, and how long those wait who connect meanwhile.
+//! Measures how long no write is acknowledged after the leader dies or hangs, and how long new clients wait meanwhile.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Nothing to do: three nodes, and a hundred children that sleep.
+//! Measures an idle cluster: three nodes, and a hundred children that sleep.
 
 use std::time::Duration;
 

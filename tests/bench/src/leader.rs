@@ -1,5 +1,5 @@
-//! The leader is killed during steady publish and consume: how long nothing is confirmed, how long nothing is handled, and whether
-//! anything is lost or counted anew.
+//! Measures a kill of the leader during steady sending and handling: the gap in confirmations, the gap in handling, and
+//! whether any message is lost or counted again.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,4 +1,4 @@
-//! Ten thousand children: what they take in a voter, how fast starts are committed, and how fast it is read.
+//! Measures ten thousand children: their memory in a voter, how fast their starts are committed, and how fast they are read.
 //!
 //! Three [`Agents`] play them.
 

@@ -1,4 +1,4 @@
-//! What runs gave, and whether that is the goal.
+//! Collects the results of the runs, and compares them with the goals.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! A million messages wait: what a voter holds in memory, and what others wait while it writes a snapshot of them.
+//! Measures a voter with a million waiting messages: its memory, and the delays while it writes a snapshot.
 //!
 //! ```text
 //!   publish 1,000,000 ──► let the log grow ──► a snapshot is begun ──► it takes its place ──► look again

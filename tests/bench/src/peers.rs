@@ -1,4 +1,4 @@
-//! The peers: their own daemons on this machine, and clients in the language of this project, as processes.
+//! Runs the peers, the systems with which Pando is compared: their daemons on this machine, and clients in Rust.
 //!
 //! ```text
 //!   run ──► Daemons ── three of etcd, NATS or RabbitMQ, in a folder of their own (members, programs)

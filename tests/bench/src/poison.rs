@@ -1,4 +1,4 @@
-//! 10,000 messages of which 10 cannot be handled, and the time until all is settled: 9,990 done, 10 dead, 30 attempts charged.
+//! Measures the time to settle 10,000 messages of which 10 are poison: 9,990 done, 10 dead, 30 attempts charged.
 //!
 //! The 30 crashes of `aborting` happen in sequence. Each needs three commits, a backoff and a new process, which keeps
 //! the row above its goal. A shorter backoff would help, but would allow tight restart loops.

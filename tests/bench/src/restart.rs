@@ -1,4 +1,4 @@
-//! A child exits and is started again on its node: from its last instruction to the first of the next run.
+//! Measures the restart of a child on its node, from its last instruction to the first of the next run.
 //!
 //! What Pando waits on purpose, its backoff, is taken off: it has no jitter here. The decision to start it again is in the log of a
 //! majority before it starts. The floor waits for the same program and spawns it again, and remembers nothing.

@@ -1,4 +1,4 @@
-//! The rows: what is measured, in which unit, beside whom, and the goal.
+//! The rows of the benchmark, each with its measurement, unit, peers and goal.
 
 use clap::ValueEnum;
 

@@ -1,4 +1,4 @@
-//! The table for who runs the benchmark, and as JSON.
+//! Prints the results as a table for the terminal, and as JSON.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;

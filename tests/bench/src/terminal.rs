@@ -1,4 +1,4 @@
-//! What a person waits for at a terminal: one command, a refusal, and Ctrl-C of `pando dev`.
+//! Measures the waits at a terminal: for one command, for a refusal, and for Ctrl-C of `pando dev`.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};

@@ -1,4 +1,4 @@
-//! Messages a second: in, out, and both at once.
+//! Measures messages per second: sending, handling, and both at once.
 
 use std::time::Instant;
 

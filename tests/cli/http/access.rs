@@ -1,4 +1,4 @@
-//! Who may use the API, and on which ports.
+//! Tests of who may use the HTTP API, and on which ports.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! The OpenAPI document: the file is current, answers agree with it, and nothing that was released is missing.
+//! Tests that the OpenAPI document is current, matches the answers, and keeps all that was released.
 
 use std::collections::BTreeSet;
 use std::fs;

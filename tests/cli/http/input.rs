@@ -1,4 +1,4 @@
-//! The API ignores no input, and accepts it as people and libraries write it.
+//! Tests that the HTTP API ignores no input, and accepts the forms that people and libraries write.
 
 use pando_tests::cluster::SOON;
 use pando_tests::wait::wait_until_blocking;

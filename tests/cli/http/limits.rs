@@ -1,4 +1,4 @@
-//! Bad and excessive requests get a problem, and change nothing.
+//! Tests that bad and excessive HTTP requests get an error, and change nothing.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -1,4 +1,4 @@
-//! Event streams and waits, also while nodes fail.
+//! Tests of event streams and waits over HTTP, also while nodes fail.
 
 use std::collections::BTreeSet;
 

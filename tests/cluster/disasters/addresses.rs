@@ -1,4 +1,4 @@
-//! Corrected flags are enough after machines have got new addresses.
+//! Tests of clusters whose machines get new addresses. Correcting the flags must be enough.
 
 use pando_tests::cluster::{Cluster, Options, SOON, free_address, sleepers};
 

@@ -1,4 +1,4 @@
-//! Old copies of data folders, and a recovered cluster that meets the one which it has replaced.
+//! Tests of old copies of data folders, and a recovered cluster that meets the one which it has replaced.
 
 use std::fs;
 use std::path::Path;

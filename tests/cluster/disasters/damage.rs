@@ -1,4 +1,4 @@
-//! Voters whose files go bad, while they are stopped or while they run.
+//! Tests of voters whose files are damaged, while they are stopped or while they run.
 
 use std::fs;
 use std::os::unix::fs::FileExt;

@@ -1,4 +1,4 @@
-//! Nodes of two clusters with one name never serve each other.
+//! Tests that nodes of two clusters with one name never serve each other.
 
 use std::fs;
 use std::path::PathBuf;

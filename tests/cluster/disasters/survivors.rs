@@ -1,4 +1,4 @@
-//! One surviving voter is enough to continue, by the procedure in `docs/backups.md`.
+//! Tests of recovering a cluster from one surviving voter, by the procedure in `docs/backups.md`.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,4 +1,4 @@
-//! The header `Accept` of a request for metrics.
+//! Fuzzes the header `Accept` of a request for metrics.
 
 use pando_node_frontends::http::prefers_plain_text;
 

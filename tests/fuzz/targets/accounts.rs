@@ -1,4 +1,4 @@
-//! The users and groups in the files of an image.
+//! Fuzzes the users and groups in the files of an image.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Tar and zip archives, with all kinds of compression.
+//! Fuzzes tar and zip archives, with all kinds of compression.
 
 use std::fs;
 use std::path::Path;

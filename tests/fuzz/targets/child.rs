@@ -1,4 +1,4 @@
-//! The requests that a child sends to the socket of its node, and the responses.
+//! Fuzzes the requests that a child sends to the socket of its node, and the responses.
 
 use pando_protocol::child::{Request, Response, hello_line, parse_hello};
 

@@ -1,4 +1,4 @@
-//! Frames, and the bodies of the types that are sent or stored, with their appendix of added fields.
+//! Fuzzes frames, and the bodies of the types that are sent or stored, with their appendix of added fields.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! DNS queries, and the replies that repeat parts of them.
+//! Fuzzes DNS queries, and the replies that repeat parts of them.
 
 // The file needs only the standard library. Its crate would double the time of the build.
 #[allow(dead_code, reason = "the zone uses the rest")]

@@ -1,4 +1,4 @@
-//! The line that Pando picks from the error or the output of a worker.
+//! Fuzzes the choice of the summary line from the error or the output of a worker.
 
 use pando_node_api::problems::letter_errors::error_of_attempt;
 use pando_protocol::ids::Incarnation;

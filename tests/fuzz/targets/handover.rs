@@ -1,4 +1,4 @@
-//! The session, the children and the sockets that a node hands over to its next program.
+//! Fuzzes the session, the children and the sockets that a node hands over to its next program.
 //!
 //! Only a running node can make these types. So the seeds are tuples with the same fields, which have the same encoding.
 

@@ -1,4 +1,4 @@
-//! Container images: their indexes, manifests and settings, and their layers with links and whiteouts.
+//! Fuzzes container images: their indexes, manifests and settings, and their layers with links and whiteouts.
 
 use std::fs;
 use std::os::unix::ffi::OsStrExt;

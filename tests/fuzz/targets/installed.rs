@@ -1,4 +1,4 @@
-//! The lists of installed paths in the folder of a child. The child can write anything into those files.
+//! Fuzzes the lists of installed paths in the folder of a child. The child can write anything into those files.
 
 use std::path::Component;
 

@@ -1,4 +1,4 @@
-//! The marker in the folder of a child with `place.stay`. The child can write anything into that file.
+//! Fuzzes the marker in the folder of a child with `place.stay`. The child can write anything into that file.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! The notifications of a child, in the protocol of `sd_notify`.
+//! Fuzzes the notifications of a child, in the protocol of `sd_notify`.
 
 use std::time::Duration;
 

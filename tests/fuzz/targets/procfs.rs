@@ -1,4 +1,4 @@
-//! The files of `/proc`. A child chooses its own name, and may choose the names of mount points and cgroups.
+//! Fuzzes the files of `/proc`. A child chooses its own name, and may choose the names of mount points and cgroups.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;

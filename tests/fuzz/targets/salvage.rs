@@ -1,4 +1,4 @@
-//! What a voter reads to find damage in its Raft log, and to do without the damaged part.
+//! Fuzzes the files that a voter reads to find damage in its Raft log, and to recover from it.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! The arguments of `pando setup`. They end up in the lines of a node's settings, so they must stay plain text.
+//! Fuzzes the arguments of `pando setup`. They end up in the lines of a node's settings, so they must stay plain text.
 
 // The command line has no library.
 #[path = "../../../cli/src/commands/setup/arguments.rs"]

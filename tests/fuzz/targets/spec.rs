@@ -1,4 +1,4 @@
-//! Spec files in TOML and JSON, from their bytes to a checked tree.
+//! Fuzzes spec files in TOML and JSON, from their bytes to a checked tree.
 
 use std::path::Path;
 

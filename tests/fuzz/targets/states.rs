@@ -1,4 +1,4 @@
-//! The exported states of keys, which `pando state set` reads.
+//! Fuzzes the exported states of keys, which `pando state set` reads.
 
 // The command line has no library.
 #[path = "../../../cli/src/commands/state/export.rs"]

@@ -1,4 +1,4 @@
-//! The Raft log, snapshots, backups, the floor of the numbers, and the logs of children.
+//! Fuzzes the Raft log, snapshots, backups, the stored lower bound for new numbers, and the logs of children.
 //!
 //! A changed byte would rarely get past a checksum, so the checksums of the log and of snapshots are repaired first.
 

@@ -1,4 +1,4 @@
-//! Files of variables, and the references to variables in a command.
+//! Fuzzes files of variables, and the references to variables in a command.
 
 use pando_protocol::spec::expand_variables;
 use pando_protocol::variable_file::VariableFile;

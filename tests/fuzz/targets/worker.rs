@@ -1,4 +1,4 @@
-//! The lines between a worker and its node, in both directions.
+//! Fuzzes the lines between a worker and its node, in both directions.
 
 use std::fmt::Debug;
 

@@ -1,4 +1,4 @@
-//! The upgrade of a played node in place. Its guard lives on, and its descriptors stay open.
+//! The upgrade of a simulated node in place. Its guard lives on, and its descriptors stay open.
 
 use std::os::fd::AsRawFd;
 

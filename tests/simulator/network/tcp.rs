@@ -1,4 +1,4 @@
-//! Played TCP. Bytes wait while a link is cut, and a closed end is noticed once the link works.
+//! Simulated TCP. Bytes wait while a link is cut, and a closed end is noticed once the link works.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;

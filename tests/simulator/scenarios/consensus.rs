@@ -1,4 +1,4 @@
-//! Written schedules for elections, replication and the replacement of voters. Seed 2 has three voters, and n1 leads.
+//! Scenarios of elections, replication and the replacement of voters. Seed 2 has three voters, and n1 leads.
 
 use crate::{assert_in_order, simulate};
 

@@ -1,4 +1,4 @@
-//! Failovers that must be checked in every run, or more strictly than the promises of the simulator demand.
+//! Scenarios of failover that must always be tested, or that need stricter checks than the random schedules have.
 //!
 //! Seed 2 has three voters and the agent n4. Seed 6 has a small log too, and seed 8 has five voters.
 

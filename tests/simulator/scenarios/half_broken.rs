@@ -1,4 +1,4 @@
-//! Nodes that are broken in part, with the checks of varied runs.
+//! Scenarios with nodes that are partly broken, under the checks of varied runs.
 //!
 //! Seed 3 has three voters and the agent n4. The pool with `"continue"` runs on n3 and n4, and takes 4 s to start.
 

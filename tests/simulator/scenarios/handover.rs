@@ -1,4 +1,4 @@
-//! Upgrades in place.
+//! Scenarios of upgrades in place.
 
 use super::{assert_in_order, simulate};
 

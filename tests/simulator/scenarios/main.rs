@@ -1,4 +1,4 @@
-//! Whole clusters in the simulator: schedules that the random ones rarely draw. `tests/mission` has a few more.
+//! Tests of whole clusters in the simulator, with faults that random schedules rarely draw. `tests/mission` has a few more.
 
 mod consensus;
 mod failover;

@@ -1,4 +1,4 @@
-//! Drains, updates, restarts and moves, together with each other and with lost nodes.
+//! Scenarios in which drains, updates, restarts and moves overlap with each other and with node losses.
 
 use super::{assert_in_order, simulate};
 

@@ -1,4 +1,4 @@
-//! Trees of edition 3, whose children fail while an outside dependency is away.
+//! Scenarios with trees of edition 3, whose children fail while an outside dependency is down.
 
 use super::simulate;
 

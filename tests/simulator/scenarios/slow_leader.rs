@@ -1,4 +1,4 @@
-//! Leaders whose log keeps stalling. Seed 2 has three voters.
+//! Scenarios with leaders whose log keeps stalling. Seed 2 has three voters.
 
 use crate::{assert_in_order, simulate};
 

@@ -1,4 +1,4 @@
-//! What the sender of a task can ask for: its cancellation, its status and result, and a notice of its death.
+//! Requests and checks the cancellation, the status, the result and the dead-letter notice of tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::{Receiver, Sender, channel};

@@ -1,4 +1,4 @@
-//! What follows the recovery of the basic trees: the drawn workload must finish, and the problems must end.
+//! The last checks of a run, after the basic trees have recovered: the workload must finish, and the problems must end.
 
 use super::World;
 use super::recovery::RECOVERY_MS;

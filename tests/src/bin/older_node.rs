@@ -1,5 +1,5 @@
-//! A node of an older Pando: the program `pando-node`, but for the rules, of which it knows only the first version. So a cluster of
-//! such nodes refuses mailboxes and pools until the last of its voters is replaced.
+//! A `pando-node` that knows only the first version of the rules. A cluster of such nodes refuses mailboxes and pools until
+//! the last of its voters is replaced.
 
 use std::process::ExitCode;
 

@@ -1,5 +1,5 @@
-//! A child that writes down its first moment and its last: `stamp FILE MILLISECONDS` appends `start NANOSECONDS` to FILE as its first act,
-//! lives so long, appends `exit NANOSECONDS`, and ends with exit code 1. The clock is the monotonic one.
+//! A child that records when it starts and exits. `stamp FILE MILLISECONDS` first appends `start NANOSECONDS` to FILE, waits
+//! that long, appends `exit NANOSECONDS`, and ends with exit code 1. It uses the monotonic clock.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write as _;

@@ -1,4 +1,4 @@
-//! What a test asks of a cluster and changes in it, and the states of it that are waited for.
+//! Helpers that query and change a test cluster, and wait for its states.
 
 use pando_protocol::client::ClientError;
 use pando_protocol::message::{Call, Change, Changed, Found, Freshness, Item, Query, Reply, Settled};

@@ -1,4 +1,4 @@
-//! Health and metrics of a node, as a probe asks for them: one plain request on a connection of its own.
+//! Fetches the health and the metrics of a node, with one plain HTTP request per connection.
 
 use std::io;
 

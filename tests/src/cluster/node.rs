@@ -1,4 +1,4 @@
-//! One node process: started, killed, stopped, paused, and looked at from outside.
+//! Starts, kills, stops, pauses and inspects one node process.
 
 use std::fs;
 use std::io::Read;

@@ -1,4 +1,4 @@
-//! A cron job with `count = "every_node"`.
+//! Tests of a cron job with `count = "every_node"`.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Scheduled times whose run does not start.
+//! Tests of cron jobs that do not start at a scheduled time.
 
 use super::*;
 

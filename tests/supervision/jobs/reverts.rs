@@ -1,4 +1,4 @@
-//! A revert whose old migration fails on the newer database.
+//! Tests of a revert whose old migration fails on the newer database.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! The ways to repair state, also in a full mailbox.
+//! Tests of setting and deleting the state of keys, also in a full mailbox.
 
 use super::*;
 

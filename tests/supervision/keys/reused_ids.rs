@@ -1,4 +1,4 @@
-//! An id that comes again with another key is no repeat.
+//! Tests that a message id which is reused with another key is refused.
 
 use super::*;
 

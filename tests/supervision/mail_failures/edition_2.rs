@@ -1,4 +1,4 @@
-//! Outages and poison with the defaults of edition 2.
+//! Tests of outages and poison messages with the defaults of edition 2.
 
 use pando_protocol::mail::Treatment;
 use pando_protocol::spec::MailboxSpec;

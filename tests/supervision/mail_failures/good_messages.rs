@@ -1,4 +1,4 @@
-//! Bad messages do not hold up good ones, and an outage still gets few retries.
+//! Tests that bad messages do not delay good ones, and that an outage causes few retries.
 
 use pando_protocol::cause::ExitHow;
 use pando_supervision::RULES;

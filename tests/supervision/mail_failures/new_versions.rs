@@ -1,4 +1,4 @@
-//! A new version is judged by new messages, and ends the retry delays.
+//! Tests that a new version of a worker is judged by new messages, and ends the retry delays.
 
 use pando_protocol::spec::{Otherwise, UpdatePolicy};
 use pando_supervision::{Command, RULES, Stamp};

@@ -1,4 +1,4 @@
-//! A worker that crashes on everything, with the key `recover`.
+//! Tests of a worker with the key `recover` that crashes on every message.
 
 use pando_protocol::spec::{MailboxSpec, Recover, RecoverPace, WhenSpent};
 use pando_rules_harness::rules::specs::path;

@@ -1,4 +1,4 @@
-//! The key `recover` restarts a worker that stays sick.
+//! Tests that the key `recover` restarts a worker that stays sick.
 
 use pando_protocol::spec::Recover;
 use pando_supervision::RULES;

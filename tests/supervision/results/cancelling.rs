@@ -1,4 +1,4 @@
-//! A cancelled message never runs again, has no effects, and is charged to nobody.
+//! Tests that a cancelled message never runs again, has no effects, and is charged to nobody.
 
 use pando_protocol::message::Asked;
 use pando_protocol::schedule::SendTime;

@@ -1,4 +1,4 @@
-//! Each dead letter gives one notice.
+//! Tests that each dead letter gives one notice.
 
 use pando_protocol::mail::{Leftover, MAX_MAIL_BYTES, MAX_PAYLOAD};
 use pando_protocol::schedule::SendTime;

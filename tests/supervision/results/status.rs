@@ -1,4 +1,4 @@
-//! Who sees the status of a message, and how long its result is kept.
+//! Tests of who sees the status of a message, and how long its result is kept.
 
 use pando_protocol::backup::{RestoreAction, RestoreStep, TreeStep};
 use pando_protocol::keyed::Sending;

@@ -1,4 +1,4 @@
-//! Backups, restores and upgrades.
+//! Samples of backups, restores and upgrades.
 
 use pando_protocol::backup::{BackupRecord, BackupSummary, RestoreAction, RestoreStep, TreeStep};
 use pando_protocol::message::{Answer, Change, Item, Reply};

@@ -1,4 +1,4 @@
-//! Moves, kept specs and the state of a deploy.
+//! Samples of moves, kept specs and the state of a deploy.
 
 use std::sync::Arc;
 use std::time::Duration;

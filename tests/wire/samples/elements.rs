@@ -1,4 +1,4 @@
-//! Values with so many of an element that is as small as can be.
+//! Sample values with a chosen number of the smallest possible elements.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

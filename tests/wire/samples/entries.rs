@@ -1,4 +1,4 @@
-//! What the log holds, and what became of it.
+//! Samples of log entries and their outcomes.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Files of specs.
+//! Samples of the files of specs.
 
 use pando_protocol::files::{Checksum, ChildFile, FileCall, FileReply};
 

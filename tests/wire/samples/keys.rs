@@ -1,4 +1,4 @@
-//! Keys, state and follow-ups.
+//! Samples of keys, state and follow-ups.
 
 use std::time::Duration;
 

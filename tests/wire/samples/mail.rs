@@ -1,4 +1,4 @@
-//! Messages for workers, and what people are shown of them.
+//! Samples of messages for workers, and of the reports about them.
 
 use std::time::Duration;
 

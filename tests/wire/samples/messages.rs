@@ -1,4 +1,4 @@
-//! What clients ask and are answered.
+//! Samples of the requests of clients, and of the replies.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Scheduled messages and cron schedules.
+//! Samples of scheduled messages and cron schedules.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What runners and leaders say to each other.
+//! Samples of the messages between runners and leaders.
 
 use std::sync::Arc;
 use std::time::Duration;

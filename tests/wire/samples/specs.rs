@@ -1,4 +1,4 @@
-//! Trees and what they run.
+//! Samples of the specs of trees and processes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The replicated state in parts: each variant of all that a snapshot holds.
+//! Samples of the replicated state, with each variant of each part of a snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

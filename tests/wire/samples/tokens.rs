@@ -1,4 +1,4 @@
-//! Tokens, and the requests and refusals about them.
+//! Samples of tokens, and of the requests and refusals about them.
 
 use pando_protocol::ids::TokenName;
 use pando_protocol::message::{Answer, Call, Change, Found, Freshness, Query, Reply};

@@ -1,4 +1,4 @@
-//! The model and the drawing, without a terminal and without a cluster.
+//! Tests of the model and the drawing of `pando top`, without a terminal or a cluster.
 
 use std::time::Duration;
 

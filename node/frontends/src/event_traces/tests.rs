@@ -1,3 +1,5 @@
+//! Tests of the traces that the leader makes from the events of a deploy.
+
 use pando_node_consensus::sessions::fixture::{FakeControlPlane, simulated};
 use pando_node_telemetry::traces::fixture::{RecordingSink, names, text};
 use pando_protocol::ids::{ClientId, Incarnation};

@@ -1,4 +1,4 @@
-//! What an update does to the folder of a child.
+//! Tests of how an update changes the folder of a child.
 #![expect(clippy::disallowed_methods, reason = "a test may block")]
 
 mod changed_files;

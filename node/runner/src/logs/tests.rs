@@ -1,4 +1,4 @@
-//! Writes logs and reads them again.
+//! Tests of writing, rotating and reading the logs of children.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};

@@ -1,4 +1,4 @@
-//! How the library ends handlers. The tests play the node.
+//! Tests of how the worker library ends hung and cancelled handlers, against a fake node.
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::{UnixListener, UnixStream};

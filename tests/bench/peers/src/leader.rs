@@ -1,4 +1,4 @@
-//! What happens to a leader while clients are busy.
+//! Finds the leader of a compared system, and makes it fail while clients are busy.
 
 use std::str::FromStr;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! What the clients of the peers share.
+//! Shared code of the clients for the peers, the systems with which Pando is compared.
 //!
 //! ```text
 //!   bench ── starts three daemons ──► etcd | nats | rabbit: one measurement, one object of JSON on standard output

@@ -1,4 +1,4 @@
-//! What is measured of those that pass on messages.
+//! The kinds of measurement for the message brokers.
 
 use std::time::{Duration, Instant};
 

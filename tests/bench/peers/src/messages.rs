@@ -1,4 +1,4 @@
-//! The messages: 100 B that begin with a number, and which of them nobody can handle.
+//! The test messages, which have 100 B and begin with a number, and the choice of the poison messages.
 
 /// How many of them are not confirmed yet while more are sent.
 pub const IN_FLIGHT: usize = 1_000;

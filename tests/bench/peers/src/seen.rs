@@ -1,4 +1,4 @@
-//! What was confirmed or delivered, and when.
+//! Records which messages were confirmed or delivered, and when.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,4 @@
-//! A worker that dies of poison: this program again, as a process of its own.
+//! A worker that crashes on poison messages. It is this program, run as a separate process.
 
 use std::collections::HashSet;
 use std::process::Stdio;

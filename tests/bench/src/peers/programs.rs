@@ -1,4 +1,4 @@
-//! Programs of peers: whether they are installed, where they live, and what they print.
+//! Finds and runs the programs of the peers, and reads their output.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};

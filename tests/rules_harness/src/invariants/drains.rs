@@ -1,4 +1,4 @@
-//! What must always hold of temporary children on drained nodes: they end with the last of their group there, and not before.
+//! Invariants of temporary children on drained nodes: they end with the last member of their group there, and not before.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What must hold of the marks of good specs.
+//! Invariants of the marks of good specs.
 
 use pando_protocol::ids::{Path, TreeName};
 use pando_supervision::state::spec_trial::FIRST_MINUTE;

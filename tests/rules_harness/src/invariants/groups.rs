@@ -1,4 +1,4 @@
-//! What must always hold of groups and of the places that are kept for them.
+//! Invariants of groups, and of the slots that are reserved for them.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! What must hold of children that only one node may run.
+//! Invariants of children that only one node may run.
 
 use pando_protocol::ids::{NodeName, Path};
 use pando_supervision::EventKind;

@@ -1,4 +1,4 @@
-//! What must hold of jobs. That none runs twice for one time is checked on the machines, in `rules/copies.rs`.
+//! Invariants of jobs. `rules/copies.rs` checks that no job runs twice for one scheduled time.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! What must always hold of keys and their state.
+//! Invariants of keys and their state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

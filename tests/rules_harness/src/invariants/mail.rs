@@ -1,4 +1,4 @@
-//! What must always hold of mailboxes: of one state, and between a state and the one after it. See `docs/design.md#mailboxes`.
+//! Invariants of mailboxes, for one state and for one step. See `docs/design.md#mailboxes`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

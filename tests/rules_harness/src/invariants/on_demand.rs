@@ -1,4 +1,4 @@
-//! What must hold of spawned children and tasks.
+//! Invariants of spawned children and tasks.
 
 use pando_protocol::ids::Path;
 use pando_supervision::cluster::{Cluster, Member};

@@ -1,4 +1,4 @@
-//! What must hold of fixed ports.
+//! Invariants of fixed ports.
 
 use pando_protocol::ids::{NodeName, Path};
 use pando_supervision::check::colocated_by;

@@ -1,4 +1,4 @@
-//! What must always hold of kept results, cancelled messages and notices about dead letters.
+//! Invariants of kept results, cancelled messages and notices about dead letters.
 
 use pando_supervision::check::NEXT_STEP;
 use pando_supervision::cluster::Cluster;

@@ -1,4 +1,4 @@
-//! What must hold between a state and the one after it.
+//! Invariants that compare a state with the one after it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

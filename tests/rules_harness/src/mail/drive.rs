@@ -1,4 +1,4 @@
-//! Random runs by a seed: what happens, in which order, and the healing at the end.
+//! Drives a mailbox through random events from a seed, and then ends all faults.
 
 use std::time::Duration;
 

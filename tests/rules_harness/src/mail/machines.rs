@@ -1,4 +1,4 @@
-//! Machines with workers: what a message does to the worker that works on it, and what the runner says of that.
+//! Fake machines with workers. They simulate the effect of each message on its worker, and the runner's report of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

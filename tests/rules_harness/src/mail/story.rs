@@ -1,4 +1,4 @@
-//! A pool of workers for stories: they do what the story says, and every step is checked as in the simulation.
+//! A pool of fake workers that a test controls step by step. Every step is checked as in the random tests.
 
 use std::time::Duration;
 

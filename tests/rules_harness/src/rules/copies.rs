@@ -1,4 +1,4 @@
-//! What really runs, as the machines see it: the book in which two copies of a child would show.
+//! Records the processes that run on the fake machines, to detect two copies of one child.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! What a run of the generator reached: every command, observation, change and kind of event, and how often.
+//! Counts how often random sequences reach each command, observation, change and kind of event.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! What a drain says, checked against what may run on its node from then on.
+//! Checks the report of a drain against the children that may still run on its node.
 
 use pando_protocol::ids::Path;
 use pando_protocol::message::Change;

@@ -1,4 +1,4 @@
-//! Random sequences of what clients, runners, machines and time do to a cluster. A seed tells the whole sequence.
+//! Generates random sequences of requests, reports, faults and delays. A seed decides the whole sequence.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

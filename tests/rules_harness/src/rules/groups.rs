@@ -1,4 +1,4 @@
-//! What a group restart takes down, checked against `docs/supervision.md`.
+//! Checks which members a group restart stops, against `docs/supervision.md`.
 
 use pando_protocol::message::DifferenceKind;
 use pando_protocol::spec::{Restart, Strategy};

@@ -1,4 +1,4 @@
-//! The end of a run: everything works again, and then everything that should run does, or waits for an operator by name.
+//! Ends all faults after a random sequence, and checks that each child then runs or waits for an operator.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

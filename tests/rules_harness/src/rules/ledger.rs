@@ -1,4 +1,4 @@
-//! A ledger of budgets and delays, kept a second time from what happened, and compared with the state after each step.
+//! A reference model of restart budgets and backoff, which is compared with the state after each step.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

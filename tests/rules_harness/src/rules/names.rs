@@ -1,4 +1,4 @@
-//! What each kind of command is called in tables. Without a catch-all, so that whoever adds a variant is sent here, and to the tables.
+//! The names of the kinds of commands, for tables. The matches have no catch-all, so a new variant must be added here.
 
 use pando_protocol::message::Change;
 use pando_protocol::session::Observation;

@@ -1,4 +1,4 @@
-//! Who should pay for an ending: the table in `docs/design.md#endings-and-budgets`, written down a second time and naively.
+//! A simple reference model of who is charged for the end of a run. It follows `docs/design.md#endings-and-budgets`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A state in few lines, for whoever reads why a sequence failed.
+//! Prints a state in a few lines, for the report of a failed sequence.
 
 use std::fmt::Write;
 

@@ -1,4 +1,4 @@
-//! Where runs go and when, checked against `docs/supervision.md`: placement, what is owed of a delay, and the brake.
+//! Checks placement, remaining delays and the limit on the start rate against `docs/supervision.md`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Random sequences with planned work: spare workers, restarts in turn, moves, files, and pools on every node.
+//! Random sequences with planned work: spare workers, rolling restarts, moves, files, and pools on every node.
 
 use std::sync::Arc;
 

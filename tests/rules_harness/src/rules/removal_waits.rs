@@ -1,4 +1,4 @@
-//! A child that a spec adds gets no run while a removed child of its tree still has the run that it had then.
+//! Checks that a child which a spec adds does not start until the removed children of its tree have ended.
 
 use std::collections::BTreeMap;
 

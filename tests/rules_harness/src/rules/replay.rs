@@ -1,4 +1,4 @@
-//! A log applied again, and what comes of it: the same bytes, whoever applies it.
+//! Replays a log and hashes its states, so that tests can compare two replays.
 
 use pando_protocol::codec::{SECTION_LIMIT, decode, encode};
 use pando_supervision::parts::{Part, from_parts, parts};

@@ -1,4 +1,4 @@
-//! Random sequences in which the staying children of one small tree often leave it and return.
+//! Random sequences in which children with `place.stay` often leave one small tree and return.
 
 use pando_protocol::deploy::PlannedChange;
 use pando_protocol::ids::TreeName;

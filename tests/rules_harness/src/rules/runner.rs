@@ -1,4 +1,4 @@
-//! A runner that is not there: it carries out plans, keeps its own view of what runs, and numbers its words.
+//! A fake runner. It carries out plans, tracks its own runs, and numbers its observations.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

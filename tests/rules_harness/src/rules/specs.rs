@@ -1,4 +1,4 @@
-//! Specs in few words. Each builder takes an edit of the defaults.
+//! Short builders for specs. Each takes a closure that edits the defaults.
 
 use std::sync::Arc;
 use std::time::Duration;

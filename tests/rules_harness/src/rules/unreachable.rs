@@ -1,4 +1,4 @@
-//! What is kept while its node is silent: kept a second time from what runners say, and compared with the state after each step.
+//! A reference model of the runs that are kept while their node is silent. It is compared with the state after each step.
 
 use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::session::Observation;

@@ -1,4 +1,4 @@
-//! A cluster for stories: machines that behave, until the story says otherwise.
+//! A simulated cluster for scripted tests. Its machines work correctly until the test injects a fault.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Mailboxes in parts.
+//! Samples of the snapshot parts of mailboxes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Kept specs, rolling updates, the gates of dependencies, and children on demand.
+//! Samples of kept specs, rolling updates, the gates of dependencies, and children on demand.
 
 use std::sync::Arc;
 use std::time::Duration;

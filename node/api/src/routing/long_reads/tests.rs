@@ -1,4 +1,4 @@
-//! The limits on long reads and large answers.
+//! Tests of the limits on long reads and large answers.
 
 use std::future::pending;
 

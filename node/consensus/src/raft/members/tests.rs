@@ -1,3 +1,5 @@
+//! Tests of uncommitted and unfinished changes to the Raft membership.
+
 use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
 use pando_node_host::transport::fixture::{Cluster, LIMIT};

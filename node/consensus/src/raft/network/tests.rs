@@ -1,3 +1,5 @@
+//! Tests of how appends, heartbeats and snapshots travel between voters.
+
 use openraft::EntryPayload;
 use openraft::vote::RaftLeaderId;
 use pando_node_host::transport::fixture::{Cluster, LIMIT, Node};

@@ -1,3 +1,5 @@
+//! Tests of the Raft state machine: applying entries, snapshots, restarts and panics.
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::future::Future;

@@ -1,3 +1,5 @@
+//! Tests of how the leader sends the messages of mailboxes to a runner.
+
 use pando_protocol::ids::ClientId;
 use pando_protocol::mail::{NewMessage, Readiness, Requester, Settlement, Word};
 use pando_protocol::message::{Change, Write};

@@ -1,3 +1,5 @@
+//! Tests of how the leader renews leases and ends silent sessions.
+
 use std::sync::atomic::Ordering;
 
 use pando_protocol::ids::SessionId;

@@ -1,3 +1,5 @@
+//! Tests of how the leader handles the session requests and observations of a runner.
+
 use std::sync::atomic::Ordering;
 
 use pando_protocol::cause::{Exit, ExitHow};

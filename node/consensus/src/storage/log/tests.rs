@@ -1,3 +1,5 @@
+//! Tests of the Raft log on disk: reading, purging, torn writes, damage and failing disks.
+
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;

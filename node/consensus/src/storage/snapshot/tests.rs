@@ -1,3 +1,5 @@
+//! Tests of how snapshots are written, transferred and checked for damage.
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;

@@ -1,3 +1,5 @@
+//! Tests of how archives and image layers are unpacked.
+
 use std::fs;
 use std::os::unix::fs::FileTypeExt;
 

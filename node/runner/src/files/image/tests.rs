@@ -1,3 +1,5 @@
+//! Tests of how the index, manifest and configuration of a container image are read.
+
 use pando_node_guard::container::ImageSettings;
 use serde_json::{Value, json};
 use tempfile::TempDir;

@@ -1,4 +1,4 @@
-//! What happens to the sent files that a child has changed. Most cases run with small files and with a package.
+//! Tests of updates to sent files that a child has changed. Most cases run with small files and with a package.
 
 use std::os::unix::fs::MetadataExt;
 

@@ -1,4 +1,4 @@
-//! Runs with `on_disconnect = "continue"` or `stop_after`.
+//! Tests of runs with `on_disconnect = "continue"` or `stop_after` on a node that is cut off.
 
 use pando_node_guard::messages::RunId;
 use pando_protocol::spec::{Backoff, Restart, Shutdown};

@@ -1,3 +1,5 @@
+//! Tests of the validation of specs.
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Writes to etcd, each with a value of 100 B.
+//! Measures writes to etcd, each with a value of 100 B.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Messages through NATS JetStream: a stream with three replicas, and one consumer.
+//! Measures messages through NATS JetStream: a stream with three replicas, and one consumer.
 
 use std::collections::{HashSet, VecDeque};
 use std::future::IntoFuture as _;

@@ -1,4 +1,4 @@
-//! Messages through a quorum queue of RabbitMQ.
+//! Measures messages through a quorum queue of RabbitMQ.
 
 use std::collections::{HashSet, VecDeque};
 use std::process::ExitCode;

@@ -1,4 +1,4 @@
-//! Who pays for failures, crashes and node losses.
+//! Predicts who is charged for failures, crashes and node losses.
 
 use std::time::Duration;
 

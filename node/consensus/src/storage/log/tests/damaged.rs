@@ -1,4 +1,4 @@
-//! Logs that have lost synced bytes, beside a snapshot and the record of their last entry.
+//! Tests of logs that have lost synced bytes, beside a snapshot and the record of their last entry.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Torn writes and damage in files that are filled with zeros ahead.
+//! Tests of torn writes and damage in log files that are filled with zeros in advance.
 
 use super::*;
 use crate::storage::damage::SECTOR;

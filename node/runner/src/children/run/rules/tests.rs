@@ -1,4 +1,4 @@
-//! Tries each event in each phase, and the sequences in which the order of events matters.
+//! Tests of the state machine of a run: each event in each phase, and the sequences in which the order of events matters.
 
 use pando_node_guard::messages::EndedHow;
 use pando_protocol::cause::{Exit, ExitHow, OutOfMemory};

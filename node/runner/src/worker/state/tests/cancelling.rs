@@ -1,4 +1,4 @@
-//! Messages that hang, or that are cancelled by their ids.
+//! Tests of messages that hang, or that are cancelled by their ids.
 
 use super::*;
 
