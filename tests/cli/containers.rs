@@ -10,7 +10,7 @@ use pando_protocol::message::Change;
 use pando_tests::cluster::{Cluster, Options, SOON};
 use pando_tests::disk::SmallDisk;
 use pando_tests::wait::wait_until;
-use pando_tests::{beats, namespace, needs};
+use pando_tests::{lifetimes, namespace, needs};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::exec::{exec, start, use_terminal};
@@ -406,7 +406,15 @@ async fn a_container_never_runs_twice_if_its_node_is_killed_or_hangs() {
     prepare(&cluster, script, "shutdown = '100ms'\nmax_node_losses = 'unlimited'");
     pando(&cluster, "apply t.toml --wait").with_code(0);
     let file = cluster.folder().join("shared/beats");
-    let lives = async |least| wait_until("beats", SOON, async || beats::lives(&file), |all| all.len() >= least).await;
+    let lives = async |least| {
+        wait_until(
+            "beats",
+            SOON,
+            async || lifetimes::lives(&file),
+            |all| all.len() >= least,
+        )
+        .await
+    };
     for fault in ["kill", "kill with guard", "pause"] {
         let (before, home) = (lives(1).await.len(), cluster.home("/t/a").await);
         let node = cluster.node(&home);
@@ -423,5 +431,5 @@ async fn a_container_never_runs_twice_if_its_node_is_killed_or_hangs() {
         }
         cluster.all_up().await;
     }
-    assert_eq!(beats::overlap(&beats::lives(&file)), None);
+    assert_eq!(lifetimes::overlap(&lifetimes::lives(&file)), None);
 }

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use pando_protocol::cause::CauseClass;
-use pando_tests::beats::{lives, now, overlap};
 use pando_tests::clock::FakeClock;
 use pando_tests::cluster::{Cluster, Options, SHORT_LEASE, SOON, sleepers, started_at};
+use pando_tests::lifetimes::{lives, now, overlap};
 use pando_tests::rules::is_long_run;
 use pando_tests::wait::{pass, wait_until};
 use rustix::process::Signal;

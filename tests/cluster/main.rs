@@ -17,7 +17,7 @@ mod kills;
 mod lease_losses;
 mod lone_node;
 mod mail;
-mod mass;
+mod mass_failover;
 mod members;
 mod nodes;
 mod outages;

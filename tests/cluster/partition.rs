@@ -11,8 +11,8 @@ use std::process::{Child, Command};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use pando_protocol::view::{NodeState, State, TreeRow, Verdict};
-use pando_tests::beats::{lives, overlap};
 use pando_tests::cluster::{Cluster, Options, SOON, Timers, send};
+use pando_tests::lifetimes::{lives, overlap};
 use pando_tests::network::{create_namespaces, cut_off, heal, in_own_network};
 use pando_tests::wait::{wait_until, wait_until_blocking};
 use rustix::process::Signal;

@@ -4,8 +4,8 @@
 use std::path::PathBuf;
 
 use pando_protocol::view::TreeRow;
-use pando_tests::beats::{lives, now, overlap};
 use pando_tests::cluster::{Cluster, Options, SHORT_LEASE, SOON, said, sleepers};
+use pando_tests::lifetimes::{lives, now, overlap};
 use pando_tests::wait::wait_until;
 
 const CHILDREN: [&str; 3] = ["a", "b", "c"];

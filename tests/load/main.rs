@@ -1,6 +1,6 @@
 //! Tests of real nodes under load and at their limits. They run one at a time, because each may use the whole machine.
 
-mod beats;
+mod leases;
 mod limits;
 mod memory;
 mod reads;

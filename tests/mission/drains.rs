@@ -6,8 +6,8 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use pando_protocol::view::{NodeState, State, TreeRow};
-use pando_tests::beats::{lives, overlap, stop_times};
 use pando_tests::cluster::{Cluster, Options, SOON, said, send};
+use pando_tests::lifetimes::{lives, overlap, stop_times};
 use pando_tests::wait::{pass, wait_until};
 use rustix::process::Signal;
 
@@ -375,7 +375,7 @@ async fn a_drain_that_is_cancelled_leaves_exactly_three_copies() {
     drain.kill().expect("it still waits for the slow one");
     drain.wait().expect("its end");
     cluster.done(&["node", "undrain", "n1"]);
-    let stopped = |lives: &std::collections::BTreeMap<u64, pando_tests::beats::Life>| lives.len() == 2;
+    let stopped = |lives: &std::collections::BTreeMap<u64, pando_tests::lifetimes::Life>| lives.len() == 2;
     wait_until("the slow one elsewhere", SOON, async || lives(&slow), stopped).await;
     cluster.whole("/t").await;
     assert_eq!(cluster.all_children().len(), 3);

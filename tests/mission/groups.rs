@@ -6,8 +6,8 @@ use std::path::PathBuf;
 
 use pando_protocol::cause::CauseClass;
 use pando_protocol::view::TreeRow;
-use pando_tests::beats::{Life, lives, out_of_start_order, outlived_a_generation, overlap, stop_times};
 use pando_tests::cluster::{Cluster, Options, SOON, send, started_at};
+use pando_tests::lifetimes::{Life, lives, out_of_start_order, outlived_a_generation, overlap, stop_times};
 use pando_tests::wait::wait_until;
 use rustix::process::Signal;
 
@@ -71,7 +71,7 @@ fn around(lives: &BTreeMap<u64, Life>, time: u64) -> (u64, Life, Life) {
 /// Kills the process of a member, waits until the tree is whole again, and says when it was killed.
 async fn kill(cluster: &Cluster, member: &str) -> u64 {
     let before = row(cluster, member).await;
-    let at = pando_tests::beats::now();
+    let at = pando_tests::lifetimes::now();
     send(before.pid.expect("it runs"), Signal::KILL);
     is_whole_again(cluster, &before, at).await;
     at
@@ -213,7 +213,7 @@ async fn one_for_all_over_three_nodes_outlives_a_member_and_the_node_of_a_member
     );
 
     // The node of C dies with all that runs there.
-    let (before, killed) = (row(&cluster, "c").await, pando_tests::beats::now());
+    let (before, killed) = (row(&cluster, "c").await, pando_tests::lifetimes::now());
     let home = cluster.home("/t/c").await;
     cluster.node(&home).kill();
     is_whole_again(&cluster, &before, killed).await;

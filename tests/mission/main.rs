@@ -4,7 +4,6 @@
 //! does not name. Other tests of real nodes belong in `tests/cli` or `tests/cluster`.
 
 mod attempts;
-mod cases;
 mod changing;
 mod deploying;
 mod drains;
@@ -13,6 +12,7 @@ mod groups;
 mod logs;
 mod mail;
 mod reading;
+mod restart_budgets;
 mod restarts;
 #[path = "../simulator/scenarios/running.rs"]
 mod running;

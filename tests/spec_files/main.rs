@@ -8,15 +8,15 @@ mod files;
 mod inherited;
 mod jobs;
 mod limits;
+mod loose_input;
 mod mistakes;
 mod notices;
 mod policies;
 mod reading;
 mod saved_images;
 mod schedules;
-mod surprises;
 mod syntax;
-mod whole;
+mod whole_file;
 
 use std::path::{Path, PathBuf};
 

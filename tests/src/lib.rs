@@ -3,11 +3,11 @@
 //! [`cluster`] runs real `pando-node` processes on loopback. [`wait`] waits for a condition with a limit, and says what it last saw.
 //! Nothing here sleeps for a state. The fixtures for the rules alone are in `pando-rules-harness`.
 
-pub mod beats;
 pub mod clock;
 pub mod cluster;
 pub mod commands;
 pub mod disk;
+pub mod lifetimes;
 pub mod limits;
 pub mod namespace;
 pub mod needs;

@@ -18,7 +18,7 @@ use pando_supervision::mail::Mailbox;
 use pando_supervision::parts::{from_parts, parts};
 use pando_supervision::{Cluster, Command, RULES, Stamp, apply, backup, next_deadline};
 
-use super::amount::Amount;
+use super::sequence_count::Amount;
 
 fn empty() -> World {
     empty_with_rules(RULES)

@@ -1,11 +1,10 @@
 //! Tests of the supervision rules, with one file for each subject.
 
 mod access;
-mod amount;
 mod avoided_nodes;
 mod backups;
+mod basics;
 mod busy_clusters;
-mod cases;
 mod client_replies;
 mod damaged_states;
 mod departures;
@@ -25,24 +24,26 @@ mod jobs;
 mod keys;
 mod large_clusters;
 mod large_groups;
+mod sequence_count;
 // The tests need the leader's half of schedules. With its crate, each edit to the rules would compile half of the node.
+mod drained_nodes;
 #[path = "../../node/consensus/src/schedules.rs"]
 mod leader_schedules;
 mod left_folders;
 mod limits;
 mod liveness;
-mod long_lives;
 mod mail_backlog;
 mod mail_blame;
 mod mail_bounds;
-mod mail_cases;
 mod mail_failures;
 mod mail_ids;
+mod mail_poison;
 mod mail_window;
 mod mailboxes;
 mod many_children;
 mod nodes;
 mod number_maps;
+mod observations;
 mod on_demand;
 mod operators;
 mod outages;
@@ -59,10 +60,9 @@ mod runner_plans;
 mod schedules;
 mod snapshot_parts;
 mod specs;
+mod state_bounds;
 mod supervisors;
 mod suspects;
 mod unproven;
 mod unreachable;
 mod updates;
-mod ways_back;
-mod words;

@@ -13,7 +13,7 @@ use pando_rules_harness::rules::sim::Sim;
 use pando_rules_harness::rules::{jobs, outages, planned, policies, ports, returns};
 use pando_supervision::EventKind;
 
-use super::amount::Amount;
+use super::sequence_count::Amount;
 
 /// Commands of one sequence, before its healing.
 const COMMANDS: usize = 200;

@@ -7,7 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use pando_rules_harness::mail::drive;
 
-use super::amount::Amount;
+use super::sequence_count::Amount;
 
 /// What happens in one run, before its healing.
 const ACTIONS: usize = 150;

@@ -10,8 +10,8 @@ use rustix::process::Signal;
 
 use super::measured::Measured;
 use super::rows::Row;
-use pando_tests::beats::{lives, now, overlap};
 use pando_tests::cluster::{Cluster, SOON};
+use pando_tests::lifetimes::{lives, now, overlap};
 use pando_tests::programs;
 use pando_tests::wait::wait_until;
 

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use pando_protocol::client::Client;
 use pando_protocol::message::Change;
 use pando_protocol::view::NodeRow;
-use pando_tests::beats::now;
 use pando_tests::cluster::{Cluster, Options, SOON, path, sleepers};
+use pando_tests::lifetimes::now;
 use pando_tests::wait::wait_until;
 use tokio::sync::watch;
 
