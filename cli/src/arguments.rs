@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn every_verb_is_understood() {
+    fn every_subcommand_parses() {
         for line in [
             "pando dev",
             "pando dev --nodes 5 --voters 5 --data /tmp/grove",
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused_before_anything_is_tried() {
+    fn invalid_arguments_are_usage_errors() {
         for line in [
             "pando",
             "pando certs --node n1",

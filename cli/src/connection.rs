@@ -669,7 +669,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_view_that_no_leader_confirmed_ends_the_command_with_3_unless_it_was_asked_for() {
+    async fn an_unconfirmed_view_exits_with_3_unless_stale_reads_are_allowed() {
         let cluster = ScriptedCluster::start(1, |_, _| {
             ScriptedAnswer::Answer(Box::new(Ok(Reply::Found {
                 found: Found::Nodes(Vec::new()),
@@ -716,7 +716,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_to_another_question_is_an_error_and_no_panic() {
+    async fn a_reply_of_the_wrong_type_is_an_error_and_no_panic() {
         let cluster = ScriptedCluster::start(1, |_, _| {
             ScriptedAnswer::Answer(Box::new(Ok(Reply::Found {
                 found: Found::Nodes(Vec::new()),

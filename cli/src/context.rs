@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn without_any_the_error_says_how_to_get_one() {
+    fn without_a_context_the_error_says_how_to_start_a_cluster() {
         let folder = tempfile::tempdir().unwrap();
         let failure = resolve(&Target::default(), &environment(folder.path())).unwrap_err();
         assert_eq!(failure.code, Some(crate::exit::Code::Unreached));
@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_stands_in_the_first_folder_that_is_named() {
+    fn the_context_file_is_in_pando_home_or_else_in_the_config_folder() {
         let mut environment = Environment {
             home: Some("/home/ada".into()),
             ..Environment::default()

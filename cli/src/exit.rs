@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_cluster_says_decides_the_exit_code() {
+    fn the_kind_of_rejection_decides_the_exit_code() {
         let code = |rejection: Rejection| Failure::from(rejection).code;
         assert_eq!(
             code(Rejection::NoSuchTree("shop".parse().unwrap())),

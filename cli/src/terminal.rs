@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_picture_never_scrolls_the_terminal() {
+    fn output_is_cut_to_the_height_of_the_terminal() {
         assert_eq!(fit("a\nb\nc\n", 4, 80), ("a\nb\nc\n".into(), 3));
         assert_eq!(fit("a\nb\nc\nd\n", 4, 80), ("a\nb\n… 2 more lines\n".into(), 3));
     }

@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_cluster_that_never_answers_is_told_apart_from_one_that_says_no() {
+    async fn a_wait_for_an_unreachable_cluster_has_its_own_exit_code() {
         let waited = until::<()>("/shop", Instant::now(), Duration::from_secs(1), async || {
             Err(Failure::unreached(anyhow!("connection refused")))
         });

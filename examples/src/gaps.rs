@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_move_is_told_with_its_gap_and_short_silence_is_not() {
+    fn a_move_is_reported_with_its_gap_and_a_short_silence_is_not() {
         let mut watch = Watch::new(Duration::from_millis(100));
         let start = Instant::now();
         assert_eq!(take(&mut watch, start, "n1", 12, 0, 1), "first answer: n1/12");
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_run_that_answers_a_new_question_is_a_second_copy_and_a_late_answer_is_not() {
+    fn an_old_run_counts_as_a_second_copy_only_if_it_answers_a_new_request() {
         let mut watch = Watch::new(Duration::from_millis(100));
         let start = Instant::now();
         take(&mut watch, start, "n1", 12, 0, 1);

@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_question_gets_the_run_that_answers() {
+    fn an_answer_names_the_run_that_sent_it() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let web = thread::spawn(move || {

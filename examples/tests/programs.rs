@@ -111,7 +111,7 @@ fn web_is_found_ready_by_its_probe_and_by_no_probe_of_another_run() {
 }
 
 #[test]
-fn load_tells_the_gap_while_web_moves_to_another_run() {
+fn load_reports_the_gap_while_web_moves_to_another_run() {
     let folder = Folder::new("gap");
     let mut first = Program::start(WEB, &["--port", "0", "--bind", "127.0.0.1"], &folder.0, 12);
     first.line_with("answers on");

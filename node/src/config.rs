@@ -527,7 +527,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_together_is_refused_with_what_to_do() {
+    fn conflicting_or_invalid_flags_are_refused_with_advice() {
         let refused = |more: &[&str], because: &str| {
             let why = parse(more).unwrap_err();
             assert!(why.contains(because), "{why}");

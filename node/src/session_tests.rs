@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 const SESSION: SessionId = SessionId(1);
 
 #[tokio::test]
-async fn what_should_run_arrives_whole_where_no_frame_takes_all_of_it() {
+async fn a_desired_state_larger_than_a_frame_arrives_complete() {
     let cluster = Cluster::new("grove");
     let near = cluster.node("n1");
     let mut far = cluster.node("n2");

@@ -96,7 +96,7 @@ fn no_bytes_make_it_panic<T: Serialize + DeserializeOwned + Debug>(name: &str) {
 }
 
 #[test]
-fn what_voters_say_to_each_other_is_a_value_or_an_error() {
+fn malformed_raft_messages_never_cause_a_panic() {
     no_bytes_make_it_panic::<wire::AppendHeader>("append header");
     no_bytes_make_it_panic::<wire::Entry>("entry");
     no_bytes_make_it_panic::<wire::AppendAnswer>("append answer");
@@ -111,14 +111,14 @@ fn what_voters_say_to_each_other_is_a_value_or_an_error() {
 }
 
 #[test]
-fn what_peers_ask_each_other_is_a_value_or_an_error() {
+fn malformed_calls_between_peers_never_cause_a_panic() {
     no_bytes_make_it_panic::<PeerCall>("peer call");
     no_bytes_make_it_panic::<PeerAnswer>("peer answer");
     no_bytes_make_it_panic::<PeerItem>("peer item");
 }
 
 #[test]
-fn what_node_guard_and_reapers_say_is_a_value_or_an_error() {
+fn malformed_messages_of_the_guard_and_its_reapers_never_cause_a_panic() {
     no_bytes_make_it_panic::<ToGuard>("to guard");
     no_bytes_make_it_panic::<FromGuard>("from guard");
     no_bytes_make_it_panic::<ToReaper>("order");
@@ -126,7 +126,7 @@ fn what_node_guard_and_reapers_say_is_a_value_or_an_error() {
 }
 
 #[test]
-fn a_stream_of_wounded_frames_gives_bodies_or_an_error_and_keeps_no_more_than_came() {
+fn a_stream_of_damaged_frames_gives_bodies_or_an_error_in_bounded_memory() {
     let mut rng = rng("stream");
     let honest = [
         frame(&"one").unwrap(),

@@ -12,7 +12,7 @@ const PROGRAM: &str = env!("CARGO_BIN_EXE_pando-node");
 const LIMIT: Duration = Duration::from_secs(20);
 
 #[test]
-fn it_ends_with_the_code_of_its_program_or_70() {
+fn the_launcher_exits_with_the_code_of_its_program_or_with_70_after_a_signal() {
     let launch = |script: &str| {
         let ended = Command::new(PROGRAM)
             .args(["launch", "--", "sh", "-c", script])
@@ -33,7 +33,7 @@ fn it_ends_with_the_code_of_its_program_or_70() {
 }
 
 #[test]
-fn it_passes_signals_on_and_waits_for_what_outlives_its_program() {
+fn the_launcher_forwards_signals_and_waits_for_orphans() {
     let folder = tempfile::tempdir().unwrap();
     let script = "trap '(sleep 0.3; echo late > late) & exit 5' TERM; echo > up; while :; do sleep 0.01; done";
     let mut launcher = Command::new(PROGRAM)
@@ -56,7 +56,7 @@ fn it_passes_signals_on_and_waits_for_what_outlives_its_program() {
 }
 
 #[test]
-fn it_waits_for_a_guard_whose_report_takes_several_seconds() {
+fn the_launcher_waits_for_a_guard_whose_report_takes_several_seconds() {
     let folder = tempfile::tempdir().unwrap();
     let guard = folder.path().join("pando-guard");
     std::os::unix::fs::symlink("/bin/sleep", &guard).unwrap();

@@ -218,7 +218,7 @@ async fn helpers_in_sessions_of_their_own_die_with_the_main_process() {
 }
 
 #[tokio::test]
-async fn a_child_begins_with_a_clean_slate() {
+async fn a_child_inherits_no_descriptors_signal_masks_or_session_from_its_node() {
     let mut node = Node::launch().await;
     let script = "env | cut -d= -f1 | sort | tr '\\n' ' '; echo; ls /proc/self/fd | tr '\\n' ' '; echo; \
                   cat /proc/self/oom_score_adj; grep -E 'Sig(Blk|Ign)' /proc/self/status | cut -f2; pwd; \
@@ -256,7 +256,7 @@ async fn a_child_begins_with_a_clean_slate() {
 }
 
 #[tokio::test]
-async fn a_stop_is_polite_for_as_long_as_its_grace_and_then_it_is_not() {
+async fn a_stop_sends_the_stop_signal_and_kills_after_the_grace_period() {
     let mut node = Node::launch().await;
     let mut polite = sh("trap 'exit 0' TERM; echo up; while :; do sleep 0.01; done");
     polite.shutdown = Shutdown::Grace(LIMIT);
@@ -294,7 +294,7 @@ async fn a_signal_reaches_the_main_process_and_is_refused_without_one() {
 }
 
 #[tokio::test]
-async fn at_its_kill_time_a_session_dies_for_good() {
+async fn the_guard_kills_all_processes_of_a_session_at_its_kill_time() {
     let mut node = Node::launch().await;
     node.start(1, &sh("setsid sleep 600 & sleep 600"));
     node.pid_of(1).await;
@@ -406,7 +406,7 @@ async fn when_the_guard_dies_a_stopped_reaper_is_killed_too() {
 }
 
 #[tokio::test]
-async fn a_guard_that_hangs_holds_up_no_node_that_goes() {
+async fn a_hung_guard_does_not_block_the_shutdown_of_its_node() {
     let mut node = Node::launch().await;
     node.start(1, &sh("setsid sleep 600 & echo up; sleep 600"));
     let pid = node.pid_of(1).await;
@@ -441,7 +441,7 @@ async fn when_the_node_dies_everything_dies_and_the_lock_is_free() {
 }
 
 #[tokio::test]
-async fn a_probe_makes_ready_and_leaves_nothing() {
+async fn a_probe_makes_a_child_ready_and_leaves_no_process_behind() {
     let mut node = Node::launch().await;
     let mut spec = sh("echo 1 > ready; sleep 600");
     spec.ready = Ready::Exec {
@@ -468,7 +468,7 @@ async fn a_probe_makes_ready_and_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn what_is_not_ready_in_time_is_killed_as_unready() {
+async fn a_child_that_is_not_ready_in_time_is_killed() {
     let mut node = Node::launch().await;
     let within = Duration::from_millis(200);
     let mut spec = sh("sleep 600");
@@ -583,7 +583,7 @@ async fn many_runs_at_once_all_end_once() {
 }
 
 #[tokio::test]
-async fn a_worker_makes_its_run_ready_settles_and_is_accused_of_what_it_started() {
+async fn a_real_worker_becomes_ready_and_settles_and_its_crash_names_the_started_messages() {
     let mut node = Node::launch().await;
     let mut spec = ProcessSpec {
         mailbox: Some(MailboxSpec::default()),
@@ -639,7 +639,7 @@ async fn a_worker_makes_its_run_ready_settles_and_is_accused_of_what_it_started(
 }
 
 #[tokio::test]
-async fn a_worker_that_is_stopped_finishes_and_gives_back_before_its_end() {
+async fn a_stopped_worker_finishes_one_message_and_returns_the_other_before_it_exits() {
     let mut node = Node::launch().await;
     let mut spec = ProcessSpec {
         mailbox: Some(MailboxSpec::default()),
@@ -680,7 +680,7 @@ async fn a_worker_that_is_stopped_finishes_and_gives_back_before_its_end() {
 }
 
 #[tokio::test]
-async fn a_worker_that_hangs_closes_its_socket_or_talks_nonsense_is_killed() {
+async fn a_worker_that_hangs_closes_its_socket_or_sends_invalid_lines_is_killed() {
     let mut node = Node::launch().await;
     for (number, word, expected, accused) in [
         (1, "hang", "Hung(2s)", true),

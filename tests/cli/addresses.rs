@@ -359,7 +359,7 @@ async fn one_service_cannot_take_all_tunnels_to_a_node() {
 }
 
 #[tokio::test]
-async fn where_and_dns_name_the_automatic_ports() {
+async fn dns_and_the_where_command_name_the_automatic_ports() {
     if !needs::programs(&["dig"]) {
         return;
     }

@@ -222,7 +222,7 @@ async fn an_edit_warns_only_if_a_staying_child_stops_using_a_volume() {
 }
 
 #[tokio::test]
-async fn what_a_tree_had_under_older_rules_runs_as_before_and_only_new_archives_are_checked() {
+async fn containers_from_older_rules_run_as_before_and_only_new_archives_are_checked() {
     if !can_run() || !needs::programs(&["xz"]) {
         return;
     }

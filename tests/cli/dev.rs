@@ -42,7 +42,7 @@ pub fn run(folder: &Path, line: &str) -> Ran {
 }
 
 #[test]
-fn a_killed_dev_is_not_said_to_start_a_node() {
+fn after_pando_dev_is_killed_the_advice_is_to_run_it_again() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let folder = folder.path();
     let log = folder.join("dev.log");
@@ -194,7 +194,7 @@ fn a_cluster_on_this_machine_is_known_to_the_next_command_and_leaves_no_process(
 }
 
 #[test]
-fn a_child_that_needs_longer_than_a_lease_to_stop_has_its_grace_when_all_nodes_go_together() {
+fn a_child_gets_its_whole_grace_period_beyond_the_lease_if_all_nodes_stop_together() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let folder = folder.path();
     let mut dev = Dev::start(folder, "dev --nodes 3");
@@ -230,7 +230,7 @@ fn a_cluster_whose_first_node_lost_its_data_comes_up_with_the_others() {
 }
 
 #[test]
-fn certificates_are_made_once_and_a_context_beside_them() {
+fn certs_writes_certificates_and_a_context_and_overwrites_nothing() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let folder = folder.path();
     let line = "certs --ca ca --cluster grove --node n1 --node n2=keys/n2 --admin --endpoints 127.0.0.1:7400";

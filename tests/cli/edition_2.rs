@@ -55,7 +55,7 @@ fn read(cluster: &Cluster, file: &str) -> String {
 }
 
 #[tokio::test]
-async fn the_hint_comes_only_if_the_edition_would_change_the_spec() {
+async fn the_edition_hint_appears_only_if_the_edition_would_change_the_spec() {
     let cluster = start("'sh'", "", "job = true").await;
     for (top, keys, hints) in [
         ("", "", 0),

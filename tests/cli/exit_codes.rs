@@ -38,7 +38,7 @@ fn alone(line: &str) -> Ran {
 }
 
 #[tokio::test]
-async fn what_the_cluster_refuses_ends_with_4_and_what_is_wrong_in_itself_with_2() {
+async fn a_refusal_by_the_cluster_exits_with_4_and_a_usage_error_with_2() {
     let cluster = one_node().await;
     spec_file(
         &cluster,
@@ -104,7 +104,7 @@ async fn what_the_cluster_refuses_ends_with_4_and_what_is_wrong_in_itself_with_2
 }
 
 #[tokio::test]
-async fn what_was_tried_and_failed_ends_with_1_and_names_the_causes() {
+async fn a_failed_operation_exits_with_1_and_names_the_causes() {
     let cluster = one_node().await;
     // Never ready, because it never says so: it crashes first.
     let crashes = "name = \"down\"\nintensity = { max_restarts = 1, within = \"1m\" }\n[[children]]\nid = \"a\"\n\

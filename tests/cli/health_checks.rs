@@ -213,7 +213,7 @@ async fn a_template_reloads_each_of_its_children() {
 }
 
 #[tokio::test]
-async fn a_reload_skips_a_worker_that_has_ended_before_its_turn() {
+async fn a_reload_skips_a_worker_that_has_ended_meanwhile() {
     let cluster = Cluster::start().await;
     let script = "trap 'touch done; echo reloaded' HUP; echo up
         until test $PANDO_PATH = /t/a/2 -a -e done; do sleep 0.1; done";
@@ -248,7 +248,7 @@ while True:
 "#;
 
 #[tokio::test]
-async fn a_pool_reloads_in_turns_and_a_bad_configuration_ends_only_its_first_worker() {
+async fn a_pool_reloads_one_by_one_and_a_bad_configuration_ends_only_its_first_worker() {
     if !needs::programs(&["python3"]) {
         return;
     }

@@ -125,7 +125,7 @@ async fn a_procfile_becomes_a_service_without_private_files_that_survives_a_brok
 }
 
 #[tokio::test]
-async fn a_worker_gets_its_words_and_variables_as_they_were_typed() {
+async fn a_worker_gets_its_arguments_and_variables_as_they_were_typed() {
     let project = Project::with(&[("handle.sh", r#"printf '%s|%s|' "$1" "$A"; cat"#)]);
     let odd = r#"a "b" \n $HOME ${var.x} é'"#;
     let variable = format!("A={odd}");

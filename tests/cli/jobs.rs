@@ -49,7 +49,7 @@ fn assert_no_time_ran_twice(cluster: &Cluster) {
 }
 
 #[tokio::test]
-async fn no_time_runs_twice_although_the_leader_dies_at_that_moment() {
+async fn a_cron_job_never_runs_twice_for_one_time_if_the_leader_dies_at_that_moment() {
     let mut cluster = Cluster::with(Options::short_lease()).await;
     cluster.apply(&noting(&cluster, "* * * * * *")).await;
     // The leader dies before, while and after it writes the entry.

@@ -184,7 +184,7 @@ async fn a_viewer_reads_everything_and_changes_nothing_whichever_node_it_asks() 
 }
 
 #[tokio::test]
-async fn a_producer_is_refused_with_what_it_may_do_also_where_it_asks_for_a_stream() {
+async fn a_producer_is_refused_reads_and_streams_with_a_note_on_its_rights() {
     let cluster = Cluster::with(Options {
         voters: 1,
         agents: 1,
@@ -242,7 +242,7 @@ async fn a_producer_sends_and_asks_and_does_nothing_else() {
 }
 
 #[tokio::test]
-async fn the_certificate_of_a_node_asks_nothing_before_that_node_has_joined() {
+async fn the_certificate_of_a_node_is_refused_until_that_node_has_joined() {
     let cluster = Cluster::with(Options {
         voters: 1,
         ..Options::default()
@@ -266,7 +266,7 @@ async fn the_certificate_of_a_node_asks_nothing_before_that_node_has_joined() {
 }
 
 #[tokio::test]
-async fn every_verb_is_tried_with_the_roles_that_may_not_use_it() {
+async fn the_role_tests_cover_every_subcommand() {
     let cluster = Cluster::with(Options {
         voters: 1,
         ..Options::default()

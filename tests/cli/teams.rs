@@ -42,7 +42,7 @@ fn curl(url: &str, flags: &[&str]) -> (u16, String) {
 }
 
 #[tokio::test]
-async fn an_operator_steers_under_their_own_name_but_runs_no_new_program() {
+async fn an_operator_controls_members_under_their_own_name_but_cannot_run_a_new_program() {
     let cluster = cluster_with(&["t"]).await;
     pando(&cluster, "certs --ca ca --operator olga --named-admin anna").with_code(0);
     for line in [

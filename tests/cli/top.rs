@@ -112,7 +112,7 @@ async fn a_node_is_drained_and_undrained_from_its_line() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_viewer_reads_why_it_may_not() {
+async fn top_shows_a_viewer_why_an_action_was_refused() {
     let cluster = with_tree(1).await;
     let identity = cluster.issue("eve", Role::Viewer).display().to_string();
     let mut top = on_terminal(&cluster, &["top", "--identity", &identity]);
@@ -139,7 +139,7 @@ async fn the_terminal_is_restored_after_a_signal_and_where_there_is_nothing_to_s
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn where_nothing_can_be_drawn_it_says_what_to_use_instead() {
+async fn without_a_usable_terminal_top_suggests_another_command() {
     let cluster = Cluster::prepare(&Options {
         voters: 1,
         ..Options::default()

@@ -96,7 +96,7 @@ fn done(reply: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn a_line_counts_although_its_text_is_damaged() {
+fn a_result_line_with_invalid_unicode_is_accepted() {
     for (written, read) in [
         (&br"fine \ud83d"[..], "fine \u{fffd}"),
         (br"\udce9\ud83d\ud83d\ude00\\ud83d", "\u{fffd}\u{fffd}😀\\ud83d"),

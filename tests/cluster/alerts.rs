@@ -158,7 +158,7 @@ async fn a_failing_ping_is_announced_and_repeated_even_if_the_memory_is_missing(
 }
 
 #[tokio::test]
-async fn an_end_that_a_power_cut_has_kept_back_is_announced_from_another_node() {
+async fn another_node_announces_the_end_of_a_problem_that_a_power_cut_has_delayed() {
     let mut cluster = Cluster::with(Options::short_lease()).await;
     cluster
         .bring_up(&announcer_with(&cluster, "'--memory', '/alerts/memory'"))

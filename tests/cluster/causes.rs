@@ -164,7 +164,7 @@ async fn slow_disks_and_a_log_that_commits_nothing_are_named() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_with_a_wrong_clock_hands_over_and_disturbs_no_schedule() {
+async fn a_leader_with_a_wrong_clock_steps_down_and_disturbs_no_schedule() {
     let mut cluster = Cluster::with(Options {
         http: true,
         ..Options::default()

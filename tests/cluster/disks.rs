@@ -54,7 +54,7 @@ fn a_leader_whose_disk_is_full_says_so_and_another_one_leads() {
 }
 
 #[test]
-fn what_only_one_of_three_disks_has_is_not_acknowledged() {
+fn a_write_that_only_one_of_three_disks_can_store_is_not_acknowledged() {
     in_namespace(one_disk_of_three());
 }
 
@@ -65,17 +65,17 @@ fn a_snapshot_that_finds_no_room_is_written_later() {
 
 #[test]
 #[ignore = "takes much processor time; `.ci/long` runs it"]
-fn a_voter_that_has_no_room_for_the_snapshot_of_the_leader_says_so_and_takes_it_once_it_has() {
+fn a_voter_without_room_for_a_snapshot_reports_that_and_installs_it_later() {
     in_namespace(no_room_for_the_leaders_snapshot());
 }
 
 #[test]
-fn a_node_that_begins_on_a_full_disk_says_so_whatever_file_it_is() {
+fn a_node_that_starts_on_a_full_disk_reports_that_for_every_file() {
     in_namespace(full_from_the_beginning());
 }
 
 #[test]
-fn a_child_whose_lines_find_no_room_goes_on_and_the_loss_is_told() {
+fn a_child_keeps_running_if_its_log_does_not_fit_and_the_lost_lines_are_reported() {
     in_namespace(no_room_for_lines());
 }
 

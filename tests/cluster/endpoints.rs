@@ -26,7 +26,7 @@ fn said_by(cluster: &Cluster, node: &str, line: &str) -> (Option<i32>, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_voter_whose_data_is_gone_passes_on_what_it_is_asked() {
+async fn a_wiped_voter_forwards_requests() {
     let mut cluster = Cluster::running(&tree()).await;
     wipe(&mut cluster, "n1");
     let asked = async || said_by(&cluster, "n1", "tree");
@@ -42,7 +42,7 @@ async fn a_voter_whose_data_is_gone_passes_on_what_it_is_asked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn where_no_node_finds_a_leader_what_is_known_is_shown_soon() {
+async fn without_a_leader_a_read_soon_shows_the_last_known_state() {
     let mut cluster = Cluster::running(&tree()).await;
     cluster.node("n2").kill();
     cluster.node("n3").kill();
@@ -126,7 +126,7 @@ async fn without_a_leader_a_change_ends_within_its_timeout_and_a_signal_is_no_re
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_never_had_a_session_says_whom_to_ask_instead() {
+async fn a_node_that_never_had_a_session_names_the_voters_to_ask() {
     let mut cluster = Cluster::start().await;
     cluster.node("n2").kill();
     cluster.node("n3").kill();

@@ -206,7 +206,7 @@ fn a_node_keeps_a_new_session_alive_while_it_cannot_record_it() {
 }
 
 #[test]
-fn a_node_whose_disk_is_frozen_is_avoided_and_gives_back_what_it_gets() {
+fn a_node_whose_disk_is_frozen_is_avoided_and_returns_its_assigned_runs() {
     in_namespace(async {
         let (cluster, mut disk) = three_nodes(1, GATE_TIMERS).await;
         let avoided = async || cluster.done(&["node", "ls"]);

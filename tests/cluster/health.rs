@@ -168,7 +168,7 @@ fn are_those_of_the_manual(metrics: &Answer) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn health_and_metrics_tell_a_crash_a_loss_a_failed_tree_its_clearing_and_the_loss_of_the_majority() {
+async fn health_and_metrics_show_crashes_node_losses_a_failed_tree_and_a_lost_majority() {
     let mut cluster = Cluster::with(Options {
         agents: 1,
         http: true,

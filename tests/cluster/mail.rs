@@ -22,7 +22,7 @@ struct Ledger {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_message_is_done_or_dead_and_charged_exactly_whoever_kills_its_worker() {
+async fn every_message_ends_done_or_dead_with_exact_charges_although_workers_are_killed() {
     if !needs::programs(&["python3"]) {
         return;
     }
@@ -151,7 +151,7 @@ for line in words:
 "#;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_ask_whose_worker_dies_is_answered_by_the_next_attempt_or_ends_at_once_where_that_is_wanted() {
+async fn an_ask_whose_worker_dies_waits_for_the_next_attempt_or_fails_fast_on_request() {
     if !needs::programs(&["python3"]) {
         return;
     }

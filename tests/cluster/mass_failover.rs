@@ -66,7 +66,7 @@ fn starts(file: &Path) -> Vec<u64> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the whole machine; `.ci/long` runs it"]
-async fn three_hundred_children_of_a_lost_node_start_elsewhere_at_the_pace_of_the_brake_while_the_leader_answers() {
+async fn three_hundred_children_of_a_lost_node_restart_at_a_limited_rate_while_the_leader_answers() {
     let own_flags = |name: &str| vec!["--label".into(), format!("host={name}"), "--slots".into(), "400".into()];
     let mut cluster = Cluster::with(Options {
         own_flags,

@@ -175,7 +175,7 @@ async fn one_voter_becomes_three_and_five_and_one_again_while_writes_go_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_waits_to_be_added_runs_children_and_answers_nothing_of_its_own() {
+async fn a_node_that_waits_to_become_a_voter_runs_children_and_forwards_requests() {
     let mut cluster = one_voter(0).await;
     join(&mut cluster, "n2", "n1");
     cluster.all_up().await;
@@ -231,7 +231,7 @@ async fn a_node_that_waits_to_be_added_runs_children_and_answers_nothing_of_its_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_would_lose_the_majority_is_refused_with_what_to_do() {
+async fn a_membership_change_that_would_lose_the_majority_is_refused_with_advice() {
     let mut cluster = Cluster::start().await;
     join(&mut cluster, "n4", "n1");
     cluster.all_up().await;
@@ -267,7 +267,7 @@ async fn what_would_lose_the_majority_is_refused_with_what_to_do() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_voter_that_lost_its_data_is_replaced_also_where_it_kept_a_child_and_that_waits_for_an_operator() {
+async fn a_wiped_voter_is_replaced_while_its_kept_child_waits_for_an_operator() {
     let mut cluster = Cluster::with(Options::short_lease()).await;
     cluster
         .bring_up(&format!("name = 't'\n{}on_disconnect = 'keep'\n", sleeper("a")))

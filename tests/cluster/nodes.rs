@@ -76,7 +76,7 @@ async fn a_node_is_removed_once_it_is_gone_and_is_listed_again_when_it_comes_bac
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_silent_node_keeps_starts_elsewhere_only_after_an_operator_removes_it_as_dead() {
+async fn a_kept_child_of_a_silent_node_moves_only_after_an_operator_removes_the_node_as_dead() {
     let mut cluster = with_agent(Timers::SHORT, &format!("{}on_disconnect = 'keep'\n", sleeper("a"))).await;
     let before = cluster.row("/t/a").await;
     cluster.node("n4").signal(Signal::STOP);
@@ -111,7 +111,7 @@ async fn what_a_silent_node_keeps_starts_elsewhere_only_after_an_operator_remove
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_quarantined_stays_down_whatever_restarts_around_it_until_somebody_starts_it() {
+async fn a_quarantined_child_stays_down_through_restarts_until_an_operator_starts_it() {
     let spec = sleepers("name = 't'\nstrategy = 'one_for_all'", &["a", "b"]);
     // The last nodes that stop wait for a majority until their leases end.
     let mut cluster = Cluster::with(Options::short_lease()).await;

@@ -83,7 +83,7 @@ fn a_web_pool_serves_every_machine_while_all_links_are_cut() {
 }
 
 #[test]
-fn one_outage_does_not_turn_a_harmless_job_into_a_dead_letter() {
+fn one_outage_does_not_make_a_harmless_job_a_dead_letter() {
     on_three_machines(async |cluster| {
         let pando = pando_tests::programs::folder().join("pando");
         let pool = format!("id = 'pool'\ncount = 3\ncommand = [{pando:?}, 'work', '--', 'sleep', '7']\nmailbox = {{}}");
@@ -218,7 +218,7 @@ fn a_copy_goes_on_if_the_majority_had_no_place_for_a_replacement() {
 }
 
 #[test]
-fn a_patient_child_survives_a_short_outage_and_is_replaced_after_a_long_one() {
+fn a_child_with_stop_after_survives_a_short_outage_and_is_replaced_after_a_long_one() {
     on_three_machines(async |cluster| {
         let witness = Witness::patient(&cluster).await;
         let is_in = |state| move |row: &TreeRow| row.state == state;
@@ -247,7 +247,7 @@ fn a_patient_child_survives_a_short_outage_and_is_replaced_after_a_long_one() {
 }
 
 #[test]
-fn the_guard_ends_a_patient_child_whose_node_hangs_while_the_leader_changes() {
+fn the_guard_ends_a_child_with_stop_after_whose_node_hangs_while_the_leader_changes() {
     on_three_machines(async |mut cluster| {
         let witness = Witness::patient(&cluster).await;
         cluster.make_leader(&witness.home).await;
@@ -258,7 +258,7 @@ fn the_guard_ends_a_patient_child_whose_node_hangs_while_the_leader_changes() {
 }
 
 #[test]
-fn a_patient_child_is_killed_with_a_guard_that_hangs_during_the_outage() {
+fn a_child_with_stop_after_is_killed_with_a_guard_that_hangs_during_the_outage() {
     on_three_machines(async |mut cluster| {
         let witness = Witness::patient(&cluster).await;
         cut_off(&witness.home);

@@ -33,7 +33,7 @@ fn a_node_that_is_cut_off_kills_its_children_before_the_lease_ends_if_its_guard_
 }
 
 #[test]
-fn what_is_kept_runs_on_through_a_partition_and_is_the_same_incarnation_after_it() {
+fn a_kept_child_runs_through_a_partition_as_the_same_incarnation() {
     in_own_network(keep_in_partition());
 }
 

@@ -15,7 +15,7 @@ const DONE_BEFORE: u64 = 300;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes long without optimization; `.ci/long` runs it"]
-async fn ten_poison_messages_of_ten_thousand_are_set_aside_and_charged_three_times_each_whoever_dies_meanwhile() {
+async fn ten_poison_messages_of_ten_thousand_are_charged_three_times_each_despite_node_losses() {
     let mut cluster = Cluster::with(Options {
         agents: 1,
         ..Options::shipped_timers()

@@ -17,7 +17,7 @@ fn beats(cluster: &Cluster, child: &str) -> PathBuf {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_quorum_the_survivor_stops_its_children_says_so_and_takes_no_orders() {
+async fn without_a_quorum_the_survivor_stops_its_children_reports_that_and_refuses_changes() {
     let own_flags = |name: &str| vec!["--label".into(), format!("host={name}")];
     let mut cluster = Cluster::with(Options {
         own_flags,

@@ -11,7 +11,7 @@ const WINDOW: Duration = Duration::from_secs(5);
 const TRANSFERS: u32 = 3;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn crashes_further_apart_than_the_window_do_not_escalate_whoever_led_between_them() {
+async fn crashes_further_apart_than_the_window_do_not_escalate_across_a_change_of_leader() {
     let head = format!(
         "name = 't'\nintensity = {{ max_restarts = 1, within = '{}s' }}",
         WINDOW.as_secs()

@@ -19,7 +19,7 @@ fn top(cluster: &Cluster, endpoints: &[&Relay]) -> Terminal {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn over_a_slow_link_it_shows_and_acts_later_and_keys_work_meanwhile() {
+async fn top_works_over_a_slow_link_and_keys_respond_meanwhile() {
     let cluster = Cluster::running(&sleepers("name = 't'", &["a", "b"])).await;
     let relay = Relay::to(cluster.address("n1")).await;
     relay.trouble(30, Duration::from_millis(400));
@@ -58,7 +58,7 @@ async fn over_a_slow_link_it_shows_and_acts_later_and_keys_work_meanwhile() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_endpoint_that_falls_silent_is_named_over_the_last_picture_until_another_answers() {
+async fn top_warns_of_a_silent_endpoint_until_another_one_answers() {
     let cluster = Cluster::running(&sleepers("name = 't'", &["a"])).await;
     let (near, far) = (
         Relay::to(cluster.address("n1")).await,

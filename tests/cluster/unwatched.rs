@@ -108,7 +108,7 @@ fn services_survive_an_outage_of_dns_and_a_restart_within_it() {
 }
 
 #[test]
-fn one_client_shows_that_a_service_is_unreachable_and_the_problem_ends_without_another() {
+fn one_failed_connection_raises_service_unreachable_and_the_problem_ends_by_itself() {
     in_own_network(async {
         let cluster = web_on("n1", create_namespaces(1, 1)).await;
         answers().await;
@@ -146,7 +146,7 @@ async fn a_ready_worker_that_does_not_listen_is_a_problem_until_it_is_stopped() 
 }
 
 #[test]
-fn a_data_disk_that_turns_read_only_counts_as_full() {
+fn a_data_disk_that_becomes_read_only_counts_as_full() {
     in_namespace(async {
         let mut cluster = Cluster::with(Options {
             voters: 1,

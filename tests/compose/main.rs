@@ -45,10 +45,10 @@ fn a_cluster_from_the_dockerfile_survives_its_node_processes_its_containers_and_
 fn survive_all_faults(image: Image) -> Result<()> {
     let _alone = alone();
     let mut project = shop_in_containers(image)?;
-    a_killed_node_process_is_failed_over_by_its_guards_word(&project).context("killing a node process")?;
+    a_killed_node_process_is_failed_over_by_its_obituary(&project).context("killing a node process")?;
     a_killed_container_is_failed_over_by_the_end_of_its_lease(&project).context("killing web's container")?;
     a_killed_leader_is_replaced_and_restarts_nothing_elsewhere(&project).context("killing the leader's container")?;
-    a_stopped_container_leaves_by_word_and_its_children_are_not_lost(&project).context("stopping web's container")?;
+    a_stopped_container_leaves_cleanly_and_its_children_are_not_lost(&project).context("stopping web's container")?;
     a_cluster_that_was_taken_down_comes_back_with_its_history(&project).context("down and up again")?;
     project
         .pando("n4", &["apply", "examples/workers.toml", "--wait"])
@@ -69,7 +69,7 @@ fn survive_all_faults(image: Image) -> Result<()> {
 fn failover_in_containers_is_measured() -> Result<()> {
     let _alone = alone();
     let mut project = shop_in_containers(Image::Optimized)?;
-    let process = measure(&project, a_killed_node_process_is_failed_over_by_its_guards_word)?;
+    let process = measure(&project, a_killed_node_process_is_failed_over_by_its_obituary)?;
     let container = measure(&project, a_killed_container_is_failed_over_by_the_end_of_its_lease)?;
     println!("\nfailover of /shop/web to another container, while its node does not lead");
     println!("between the last answer of one run and the first of the next, in ms, asked every 20 ms");
@@ -125,7 +125,7 @@ fn measure(project: &ComposeProject, fail_over: impl Fn(&ComposeProject) -> Resu
 }
 
 /// The guard outlives the node process and reports that everything is gone, so nobody waits for a lease.
-fn a_killed_node_process_is_failed_over_by_its_guards_word(project: &ComposeProject) -> Result<Gap> {
+fn a_killed_node_process_is_failed_over_by_its_obituary(project: &ComposeProject) -> Result<Gap> {
     let web = project.member("n1", "/shop/web")?;
     let victim = node_of(&web)?;
     let watcher = project::other_than(&[victim]);
@@ -200,7 +200,7 @@ fn a_killed_leader_is_replaced_and_restarts_nothing_elsewhere(project: &ComposeP
 }
 
 /// A node that is told to go stops its children with their grace and ends its session itself: nothing of it is lost.
-fn a_stopped_container_leaves_by_word_and_its_children_are_not_lost(project: &ComposeProject) -> Result<()> {
+fn a_stopped_container_leaves_cleanly_and_its_children_are_not_lost(project: &ComposeProject) -> Result<()> {
     let web = project.member("n1", "/shop/web")?;
     let victim = node_of(&web)?;
     let watcher = project::other_than(&[victim]);

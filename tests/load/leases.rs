@@ -11,7 +11,7 @@ use rustix::process::Pid;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the whole machine; `.ci/long load` runs it"]
-async fn jobs_waiting_children_readers_and_messages_together_cost_no_child() {
+async fn a_mixed_load_of_jobs_readers_and_messages_loses_no_child() {
     if !needs::programs(&["setsid"]) {
         return;
     }

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 const CALM: &str = "name = \"t\"\n[[children]]\nid = \"stay\"\ncommand = [\"sleep\", \"infinity\"]\n";
 
 #[tokio::test]
-async fn a_member_is_stopped_started_restarted_and_killed_and_each_verb_says_what_it_did() {
+async fn stop_start_restart_and_kill_each_print_what_they_did() {
     let cluster = one_node().await;
     spec_file(&cluster, "t.toml", CALM);
     let applied = pando(&cluster, "apply t.toml --wait").with_code(0);

@@ -3,7 +3,7 @@
 use pando_tests::cluster::{Cluster, sleepers};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_ran_on_a_killed_node_runs_elsewhere_and_nobody_pays() {
+async fn the_children_of_a_killed_node_start_elsewhere_without_a_charge() {
     let mut cluster = Cluster::running(&sleepers("name = 't'", &["sleeper"])).await;
     let (before, home) = (cluster.row("/t/sleeper").await, cluster.home("/t/sleeper").await);
     cluster.node(&home).kill();

@@ -121,7 +121,7 @@ fn assert_in_order(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rest_for_one_over_three_nodes_stops_in_reverse_and_starts_in_order_and_leaves_what_stands_before() {
+async fn rest_for_one_over_three_nodes_stops_in_reverse_starts_in_order_and_spares_earlier_members() {
     let cluster = group("rest_for_one", 0).await;
     let first = row(&cluster, "a").await;
     let began = started_at(first.pid.expect("it runs"));
@@ -186,7 +186,7 @@ async fn rest_for_one_over_three_nodes_stops_in_reverse_and_starts_in_order_and_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_for_all_over_three_nodes_outlives_a_member_and_the_node_of_a_member() {
+async fn one_for_all_over_three_nodes_recovers_from_a_crash_and_from_a_node_loss() {
     let mut cluster = group("one_for_all", 1).await;
     let killed = kill(&cluster, "b").await;
     let (stories, lived) = generation_after(&cluster, killed);

@@ -66,7 +66,7 @@ fn ledger(mailbox: &Value) -> [u64; 6] {
 }
 
 #[tokio::test]
-async fn what_is_sent_waits_for_a_worker_and_looking_leaves_it_as_it_is() {
+async fn a_sent_message_waits_for_a_worker_and_inspection_does_not_change_it() {
     let cluster = shop().await;
     let sent = words(&cluster, &["send", "t/orders", "two words"]).with_code(0);
     assert_eq!(sent.stdout, "message #1 is in the mailbox of /t/orders\n");
@@ -236,7 +236,7 @@ async fn a_mailbox_is_paused_and_resumed_and_a_pool_scaled() {
 }
 
 #[tokio::test]
-async fn what_no_mailbox_takes_is_refused_with_what_may_be_meant() {
+async fn a_send_to_a_missing_mailbox_is_refused_with_a_suggestion() {
     let cluster = shop().await;
     for (code, line, message) in [
         (4, "send t/ordres hello", "did you mean /t/orders?"),
@@ -292,7 +292,7 @@ async fn what_no_mailbox_takes_is_refused_with_what_may_be_meant() {
 }
 
 #[tokio::test]
-async fn what_a_spec_leaves_over_is_refused_or_kept_as_dead_letters_with_a_life_to_come() {
+async fn removing_a_mailbox_with_messages_is_refused_or_makes_them_dead_letters() {
     let cluster = shop().await;
     words(
         &cluster,
@@ -420,7 +420,7 @@ async fn more_dead_letters_than_one_answer_holds_are_listed_and_redriven_whole()
 }
 
 #[tokio::test]
-async fn attempts_without_end_are_warned_of_when_they_are_applied() {
+async fn apply_warns_about_unlimited_attempts() {
     let cluster = one_node().await;
     let endless = "name = \"t\"\n[[children]]\nid = \"a\"\ncommand = [\"sleep\", \"infinity\"]\n\
                    mailbox = { max_attempts = \"unlimited\", retry_delay = \"1s\" }\n";

@@ -29,7 +29,7 @@ fn has_fields(value: &Value, fields: &str) {
 }
 
 #[tokio::test]
-async fn programs_find_the_promised_fields_in_every_reading_verb() {
+async fn the_json_of_every_reading_command_has_the_documented_fields() {
     let cluster = with_tree().await;
 
     let tree = pando(&cluster, "tree --output json").with_code(0).json();
@@ -119,7 +119,7 @@ async fn programs_find_the_promised_fields_in_every_reading_verb() {
 }
 
 #[tokio::test]
-async fn streams_are_one_object_a_line_and_a_difference_names_its_keys() {
+async fn json_streams_have_one_object_per_line_and_a_diff_names_its_keys() {
     let cluster = with_tree().await;
 
     let events = pando(&cluster, "events --output json").with_code(0).json_lines();
@@ -165,7 +165,7 @@ async fn streams_are_one_object_a_line_and_a_difference_names_its_keys() {
 }
 
 #[tokio::test]
-async fn people_read_tables_and_sentences_on_standard_output() {
+async fn reading_commands_print_tables_and_sentences_on_standard_output() {
     let cluster = with_tree().await;
     for (line, expected) in [
         ("tree", "├─ stay  running  n1"),

@@ -143,7 +143,7 @@ async fn delay_after(cluster: &Cluster, millis: u64) -> (f64, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_ladder_of_supervisors_makes_nine_starts_and_the_root_shows_the_workers_own_cause() {
+async fn nested_supervisors_make_nine_starts_and_the_root_shows_the_original_cause() {
     let cluster = Cluster::with(Options {
         http: true,
         ..Options::default()

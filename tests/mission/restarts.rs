@@ -104,7 +104,7 @@ async fn all_nodes_are_killed_at_once_and_the_tree_comes_back_with_its_history()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_that_are_told_to_go_leave_by_their_own_word_and_nobody_pays() {
+async fn a_node_that_gets_sigterm_leaves_cleanly_and_no_restart_is_charged() {
     let mut cluster = Cluster::start().await;
     cluster.apply(TREE).await;
     cluster.whole("/t").await;
@@ -184,7 +184,7 @@ async fn a_torn_end_of_a_log_is_cut_and_the_node_catches_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_list_of_members_is_damaged_says_so_and_hears_them_from_the_leader() {
+async fn a_node_with_a_damaged_list_of_members_reports_it_and_gets_the_list_from_the_leader() {
     let mut cluster = Cluster::start().await;
     let file = cluster.node("n2").data().join("members");
     let written = async || fs::read(&file).unwrap_or_default();
@@ -243,7 +243,7 @@ async fn a_voter_with_a_damaged_log_keeps_it_aside_and_a_problem_names_the_place
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_own_words_find_no_room_goes_on() {
+async fn a_node_keeps_running_if_its_own_log_cannot_be_written() {
     let mut cluster = Cluster::start().await;
     cluster.apply(TREE).await;
     cluster.whole("/t").await;

@@ -375,7 +375,7 @@ fn numbers_and_durations_out_of_range_are_refused() {
 }
 
 #[test]
-fn what_a_rule_or_probe_lacks_or_has_twice_is_said() {
+fn a_rule_or_probe_with_missing_or_conflicting_keys_is_refused() {
     let rule = "{ do = \"stop\" }";
     case(
         (CHILD, ""),
@@ -456,7 +456,7 @@ fn what_a_rule_or_probe_lacks_or_has_twice_is_said() {
 }
 
 #[test]
-fn what_the_whole_must_keep_has_its_place_too() {
+fn errors_from_the_check_of_the_whole_tree_have_a_position_too() {
     case(
         (CHILD, "[[children]]\nid = \"web\"\ncommand = [\"x\"]"),
         "",
@@ -587,7 +587,7 @@ fn what_the_whole_must_keep_has_its_place_too() {
 }
 
 #[test]
-fn what_stays_together_cannot_spread() {
+fn colocated_children_cannot_be_spread() {
     let spread = "place = { spread = \"zone\" }";
     let head = CHILD.replace("[[", "strategy = \"one_for_all\"\n[[");
     case(
@@ -651,7 +651,7 @@ fn a_bad_variable_does_not_hide_the_mistake_at_another() {
 }
 
 #[test]
-fn a_relative_working_folder_stays_below_the_child_s_own() {
+fn a_relative_cwd_must_stay_inside_the_folder_of_the_child() {
     for climbing in ["..", "../..", "work/../..", "a/../b"] {
         case(
             (CHILD, ""),
@@ -773,7 +773,7 @@ fn attempts_without_end_need_a_delay_and_come_with_a_warning() {
 }
 
 #[test]
-fn a_worker_is_not_kept_while_its_node_is_silent() {
+fn a_worker_cannot_have_on_disconnect_keep() {
     let mailbox = "mailbox = {}\non_disconnect = \"keep\"";
     case(
         (CHILD, ""),
@@ -839,7 +839,7 @@ fn a_pool_has_workers_and_does_not_end() {
 }
 
 #[test]
-fn what_is_kept_stands_in_no_group_and_on_no_node_of_others() {
+fn a_kept_child_cannot_be_in_a_group_or_colocated() {
     let keep = "on_disconnect = \"keep\"";
     assert!(toml(&format!("{CHILD}{keep}")).is_ok() && toml(&format!("{CHILD}on_disconnect = \"stop\"")).is_ok());
     for (above, why) in [

@@ -13,7 +13,7 @@ use pando_protocol::spec_file;
 use super::{CHILD, fixture, toml};
 
 #[test]
-fn the_complete_spec_says_the_defaults() {
+fn the_values_in_the_complete_example_spec_are_the_defaults() {
     let tree = spec_file::read(&fixture("shop-complete.toml")).unwrap_or_else(|error| panic!("{error}"));
     let ids: Vec<&str> = tree.root.children.iter().map(|child| child.id.as_str()).collect();
     assert_eq!(ids, ["web", "ingest", "orders"]);

@@ -6,7 +6,7 @@ use super::CHILD;
 use super::mistakes::case;
 
 #[test]
-fn broken_syntax_and_keys_given_twice_have_their_place() {
+fn syntax_errors_and_duplicate_keys_have_a_position() {
     case(
         (CHILD, ""),
         "restart = \"permanent",

@@ -107,7 +107,7 @@ fn a_file_of_the_wrong_kind_size_or_encoding_is_refused_before_it_is_parsed() {
 }
 
 #[test]
-fn a_file_of_nothing_but_mistakes_is_answered_in_bounds() {
+fn the_number_of_reported_mistakes_is_bounded() {
     let bytes = usize::try_from(MAX_FILE).unwrap() / if pando_tests::rules::is_long_run() { 1 } else { 16 };
     let children = "{\"id\":\"x\"},".repeat(bytes / 12);
     let text = format!("{{\"name\":\"t\",\"children\":[{children}3]}}");

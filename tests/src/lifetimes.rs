@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_member_that_lives_on_while_an_earlier_one_begins_is_out_of_turn() {
+    fn a_later_member_that_runs_while_an_earlier_one_starts_is_out_of_start_order() {
         let earlier = BTreeMap::from([(1, life(0, 10)), (5, life(20, 30))]);
         assert_eq!(
             out_of_start_order(&earlier, &BTreeMap::from([(2, life(1, 9)), (6, life(21, 30))])),
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn an_overlap_is_found_and_a_handover_is_none() {
+    fn overlapping_lifetimes_are_found_and_consecutive_ones_are_accepted() {
         assert_eq!(overlap(&BTreeMap::from([(1, life(0, 10)), (2, life(11, 20))])), None);
         assert!(overlap(&BTreeMap::from([(1, life(0, 10)), (2, life(10, 20))])).is_some());
         assert!(overlap(&BTreeMap::from([(1, life(0, 30)), (2, life(31, 32)), (3, life(5, 6))])).is_some());

@@ -66,7 +66,7 @@ fn a_budget_of_five_makes_six_starts_and_the_sixth_crash_escalates() {
 }
 
 #[test]
-fn losing_a_node_is_free() {
+fn a_node_loss_is_not_charged_to_the_restart_budget() {
     let mut world = World::new(&["n1", "n2"]);
     world.apply(&tree("t", |root| root.intensity = budget(2, 300), vec![permanent("a")]));
     for loss in 1..=5 {
@@ -119,7 +119,7 @@ fn a_healthy_run_brings_the_delay_back_to_its_base_and_a_shorter_one_does_not() 
 }
 
 #[test]
-fn a_ladder_of_three_levels_makes_nine_starts_and_the_root_tells_the_workers_own_exit() {
+fn three_nested_levels_make_nine_starts_and_the_root_shows_the_exit_of_the_worker() {
     let mut world = World::new(&["n1", "n2", "n3"]);
     let pool = nested(
         "pool",

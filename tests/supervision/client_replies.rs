@@ -27,7 +27,7 @@ fn replies_are_found_by_number_and_go_in_order_however_they_came() {
 }
 
 #[test]
-fn replies_to_all_clients_are_bounded_and_who_was_heard_of_longest_ago_is_told_that_it_is_too_late() {
+fn remembered_replies_are_bounded_and_the_longest_idle_client_loses_its_replies_first() {
     let mut cluster = Cluster::default();
 
     let long = || {

@@ -158,7 +158,7 @@ fn each_damage_is_noticed_by_its_invariant() {
 }
 
 #[test]
-fn a_timer_that_panics_takes_no_command_and_no_other_timer_with_it() {
+fn a_timer_that_panics_affects_no_command_and_no_other_timer() {
     let mut world = World::new(&["n1"]);
     world.apply(&tree("t", |_| {}, vec![permanent("a"), permanent("b")]));
     // The cluster waits out the delays that a lost node had begun.

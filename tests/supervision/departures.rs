@@ -55,7 +55,7 @@ fn ended(world: &World, after: usize) -> Vec<String> {
 }
 
 #[test]
-fn a_node_that_goes_stops_the_last_started_of_each_tree_first() {
+fn a_leaving_node_stops_the_children_of_each_tree_in_reverse_order() {
     let mut world = World::new(&["n1", "n2"]);
     let inner = nested("in", |_, _| {}, vec![permanent("x"), permanent("y")]);
     world.apply(&tree(
@@ -74,7 +74,7 @@ fn a_node_that_goes_stops_the_last_started_of_each_tree_first() {
 }
 
 #[test]
-fn a_drain_moves_what_runs_there_and_costs_nothing() {
+fn a_drain_moves_the_children_of_its_node_without_a_charge() {
     let mut world = World::new(&["n1", "n2"]);
     world.apply(&tree("t", |_| {}, vec![permanent("a"), permanent("b"), permanent("c")]));
     assert_eq!(world.node_of("/t/a").as_deref(), Some("n1"));
@@ -122,7 +122,7 @@ fn a_drained_node_gets_no_work_until_it_is_undrained_and_nothing_moves_back() {
 }
 
 #[test]
-fn a_drain_without_room_elsewhere_waits_and_says_for_what() {
+fn a_drain_without_room_elsewhere_waits_and_gives_the_reason() {
     let mut world = World::default();
     world.join("n1", 2, &[]);
     world.join("n2", 1, &[]);
@@ -184,7 +184,7 @@ fn a_child_that_crashes_while_it_waits_to_leave_restarts_where_it_is() {
 }
 
 #[test]
-fn a_child_goes_back_to_its_drained_node_where_the_one_that_it_moves_to_is_lost_meanwhile() {
+fn a_child_returns_to_its_drained_node_if_its_target_node_is_lost() {
     let mut world = World::default();
     world.join("n1", 1, &[]);
     world.join("n2", 1, &[]);
@@ -231,7 +231,7 @@ fn nodes_of(world: &World, paths: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn a_group_whose_member_crashes_while_it_waits_to_leave_restarts_where_it_is_and_goes_on_waiting() {
+fn a_group_that_crashes_during_a_drain_restarts_in_place_and_keeps_waiting_for_room() {
     for (strategy, colocate) in [
         (Strategy::OneForAll, true),
         (Strategy::OneForAll, false),
@@ -262,7 +262,7 @@ fn a_group_whose_member_crashes_while_it_waits_to_leave_restarts_where_it_is_and
 }
 
 #[test]
-fn a_group_that_crashes_while_it_waits_to_leave_goes_elsewhere_where_there_is_room_by_then() {
+fn a_group_that_crashes_during_a_drain_moves_if_there_is_room_by_then() {
     let mut world = group_that_cannot_leave(Strategy::OneForAll, true);
     world.crash("/g/a", 1); // b and c are asked to stop.
     world.join("n2", 3, &[]);
@@ -272,7 +272,7 @@ fn a_group_that_crashes_while_it_waits_to_leave_goes_elsewhere_where_there_is_ro
 }
 
 #[test]
-fn a_group_that_one_of_it_cannot_be_started_in_goes_back_to_its_drained_node() {
+fn a_group_returns_to_its_drained_node_after_a_failed_start_of_a_member() {
     let mut world = group_that_cannot_leave(Strategy::OneForAll, true);
     world.crash("/g/a", 1);
     world.settle();
@@ -307,7 +307,7 @@ fn a_member_that_had_ended_starts_again_beside_its_group_on_a_drained_node() {
 }
 
 #[test]
-fn a_member_that_is_new_starts_with_its_group_where_that_goes_back_to() {
+fn a_new_member_starts_with_its_group_when_that_restarts_on_a_drained_node() {
     for colocate in [true, false] {
         let mut world = World::default();
         world.join("n1", 2, &[]);
@@ -338,7 +338,7 @@ fn a_member_that_is_new_starts_with_its_group_where_that_goes_back_to() {
 }
 
 #[test]
-fn a_new_member_starts_beside_one_that_crashed_and_would_wait_for_it() {
+fn a_new_member_starts_on_a_drained_node_if_a_crashed_member_must_wait_for_it() {
     for colocate in [true, false] {
         let mut world = World::default();
         world.join("n1", 3, &[]);
@@ -370,7 +370,7 @@ fn a_new_member_starts_beside_one_that_crashed_and_would_wait_for_it() {
 }
 
 #[test]
-fn a_group_that_becomes_single_children_while_it_waits_goes_back_to_its_drained_node() {
+fn a_group_that_becomes_one_for_one_during_its_delay_restarts_on_its_drained_node() {
     for strategy in [Strategy::OneForAll, Strategy::RestForOne] {
         let mut world = group_that_cannot_leave(strategy, false);
         world.crash("/g/a", 1);
@@ -389,7 +389,7 @@ fn a_group_that_becomes_single_children_while_it_waits_goes_back_to_its_drained_
 }
 
 #[test]
-fn a_way_back_outlives_a_spec_that_puts_it_out_of_use_for_a_while() {
+fn a_child_can_return_to_its_drained_node_after_a_spec_has_prevented_that_for_a_while() {
     let mut world = World::default();
     world.join("n1", 1, &[]);
     world.join("n2", 1, &[]);
@@ -419,7 +419,7 @@ fn a_way_back_outlives_a_spec_that_puts_it_out_of_use_for_a_while() {
 }
 
 #[test]
-fn what_a_supervisor_starts_afresh_goes_back_to_a_drained_node_too() {
+fn children_that_their_supervisor_restarts_return_to_their_drained_node() {
     let mut world = World::default();
     world.join("n1", 2, &[]);
     let pool = nested(
@@ -455,7 +455,7 @@ fn what_a_supervisor_starts_afresh_goes_back_to_a_drained_node_too() {
 }
 
 #[test]
-fn a_child_that_stays_together_with_others_restarts_beside_them_on_a_full_drained_node() {
+fn a_colocated_child_restarts_beside_its_siblings_on_a_full_drained_node() {
     let mut world = World::default();
     world.join("n1", 2, &[]);
     world.apply(&tree(
@@ -474,7 +474,7 @@ fn a_child_that_stays_together_with_others_restarts_beside_them_on_a_full_draine
 }
 
 #[test]
-fn what_waits_has_its_place_too_before_those_that_it_stays_with_leave() {
+fn a_waiting_member_gets_a_reservation_before_its_colocated_siblings_leave() {
     let mut world = World::default();
     world.join("n1", 2, &[]);
     world.apply(&tree(
@@ -534,7 +534,7 @@ fn a_group_leaves_two_drained_nodes_once_all_of_it_has_places() {
 }
 
 #[test]
-fn a_group_of_two_drained_nodes_with_room_for_one_elsewhere_stays_up_and_says_what_is_missing() {
+fn a_group_on_two_drained_nodes_stays_up_and_reports_that_the_room_is_not_enough() {
     let mut world = World::default();
     for name in ["n1", "n2"] {
         world.join(name, 1, &[]);
@@ -609,7 +609,7 @@ fn a_drain_of_a_group_that_is_given_up_half_way_leaves_one_copy_of_everything() 
 }
 
 #[test]
-fn a_group_on_its_way_to_a_node_that_is_drained_meanwhile_comes_up_all_the_same() {
+fn a_group_starts_although_its_target_node_is_drained_during_the_move() {
     let mut world = World::default();
     world.join("n1", 3, &[]);
     let children = vec![permanent("a"), permanent("b"), permanent("c")];
@@ -688,7 +688,7 @@ fn a_group_that_stays_together_leaves_a_drained_node_as_one() {
 }
 
 #[test]
-fn a_drain_that_is_said_again_names_what_has_left_and_is_not_ready_yet() {
+fn a_repeated_drain_names_the_children_that_have_left_and_are_not_ready_yet() {
     let mut world = World::new(&["n1", "n2"]);
     world.apply(&tree("t", |_| {}, vec![permanent("a"), permanent("b"), permanent("c")]));
     assert_eq!(drain(&mut world, "n1"), ["/t/a", "/t/c"]);
@@ -724,7 +724,7 @@ fn a_temporary_child_ends_with_the_drain_of_its_node() {
 }
 
 #[test]
-fn a_temporary_child_that_never_ran_is_run_elsewhere_where_its_node_is_drained_or_goes() {
+fn a_temporary_child_that_never_ran_moves_if_its_node_is_drained_or_leaves() {
     for goes in [true, false] {
         let mut world = World::new(&["n1", "n2"]);
         world
@@ -748,7 +748,7 @@ fn a_temporary_child_that_never_ran_is_run_elsewhere_where_its_node_is_drained_o
 
 /// `web` is told to stop first, and takes its time; `job` was told nothing yet.
 #[test]
-fn what_ends_by_itself_on_a_node_that_goes_is_not_taken_for_stopped() {
+fn an_exit_during_a_node_shutdown_is_not_a_requested_stop() {
     let going = || {
         let mut world = World::new(&["n1"]);
         world.apply(&tree(

@@ -22,7 +22,7 @@ fn ready_after(world: &mut World, millis: u64) -> u32 {
 }
 
 #[test]
-fn children_wait_for_free_and_return_to_their_nodes_one_after_the_other() {
+fn children_wait_for_a_dependency_without_a_charge_and_return_to_their_nodes_one_by_one() {
     let (mut world, workers) = twenty_clients();
     let nodes = |world: &World| workers.iter().map(|worker| world.node_of(worker)).collect::<Vec<_>>();
     let before = nodes(&world);
@@ -44,7 +44,7 @@ fn children_wait_for_free_and_return_to_their_nodes_one_after_the_other() {
 }
 
 #[test]
-fn if_the_dependency_only_looks_ready_one_child_at_a_time_tries_it_and_pays() {
+fn if_a_dependency_only_looks_ready_one_child_at_a_time_starts_and_is_charged() {
     let (mut world, workers) = twenty_clients();
     workers.iter().for_each(|worker| world.crash(worker, 1));
     for tries in 1..=3 {

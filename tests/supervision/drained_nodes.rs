@@ -170,7 +170,7 @@ fn under(strategy: Strategy, colocate: bool, ids: &[&str]) -> ChildSpec {
 }
 
 #[test]
-fn what_is_new_deeper_in_a_group_starts_beside_one_that_crashed_and_would_wait_for_it() {
+fn a_new_nested_member_starts_on_a_drained_node_if_a_crashed_member_must_wait_for_it() {
     let inner = [
         (Strategy::OneForOne, false),
         (Strategy::OneForOne, true),
@@ -218,7 +218,7 @@ fn what_is_new_deeper_in_a_group_starts_beside_one_that_crashed_and_would_wait_f
 }
 
 #[test]
-fn what_is_new_and_stands_behind_who_goes_back_is_given_no_drained_node() {
+fn a_new_member_for_which_no_restart_waits_gets_no_drained_node() {
     let mut world = only_n1(4);
     let group = |children| {
         tree(
@@ -242,7 +242,7 @@ fn what_is_new_and_stands_behind_who_goes_back_is_given_no_drained_node() {
 }
 
 #[test]
-fn a_temporary_child_that_is_new_runs_beside_its_group_that_goes_back_until_that_leaves() {
+fn a_new_temporary_child_runs_with_its_group_on_a_drained_node_until_the_group_leaves() {
     for strategy in [Strategy::OneForAll, Strategy::RestForOne] {
         for colocate in [true, false] {
             let mut world = only_n1(3);
@@ -327,7 +327,7 @@ fn a_move_keeps_room_for_a_temporary_child_whose_supervisor_starts_it_again() {
 }
 
 #[test]
-fn a_temporary_child_that_stands_before_those_that_leave_ends_with_them() {
+fn a_temporary_child_ends_when_the_later_members_of_its_group_leave() {
     let mut world = only_n1(2);
     let children = vec![with_restart("once", Restart::Temporary), permanent("c")];
     world.apply(&tree("g", |root| root.strategy = Strategy::RestForOne, children));
@@ -371,7 +371,7 @@ fn a_temporary_child_whose_group_is_elsewhere_or_stopped_ends_at_once() {
 }
 
 #[test]
-fn what_stays_together_needs_no_room_for_a_temporary_child_that_ends() {
+fn colocated_children_move_without_room_for_a_temporary_child_that_ends() {
     for strategy in [Strategy::OneForOne, Strategy::RestForOne] {
         let mut world = only_n1(2);
         let children = vec![with_restart("once", Restart::Temporary), permanent("a")];
@@ -393,7 +393,7 @@ fn what_stays_together_needs_no_room_for_a_temporary_child_that_ends() {
 }
 
 #[test]
-fn a_way_back_outlives_a_changed_spec_while_others_are_elsewhere() {
+fn a_child_can_return_to_its_drained_node_after_a_spec_has_colocated_it_elsewhere_for_a_while() {
     let mut world = only_n1(1);
     world.join("n2", 1, &[]);
     let spec = |colocate, version: &str| {
@@ -415,7 +415,7 @@ fn a_way_back_outlives_a_changed_spec_while_others_are_elsewhere() {
 }
 
 #[test]
-fn an_older_process_of_a_node_that_goes_costs_nobody_the_way_back_to_the_newer_one() {
+fn the_shutdown_of_an_older_node_process_does_not_block_restarts_on_the_newer_one() {
     let mut world = World::new(&["n1"]);
     let node: NodeName = "n1".parse().expect("a name");
     world.apply(&tree("t", |_| {}, vec![permanent("a")]));

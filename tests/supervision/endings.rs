@@ -40,7 +40,7 @@ fn after(world: &World) -> (CauseClass, bool, State) {
 }
 
 #[test]
-fn a_normal_ending_is_paid_by_nobody_where_it_leads_to_no_restart_and_as_a_crash_where_it_does() {
+fn a_normal_exit_is_charged_only_if_it_leads_to_a_restart() {
     for (restart, expected) in [
         (Restart::Permanent, (CauseClass::Normal, true, State::BackingOff)),
         (Restart::Transient, (CauseClass::Normal, false, State::Finished)),
@@ -53,7 +53,7 @@ fn a_normal_ending_is_paid_by_nobody_where_it_leads_to_no_restart_and_as_a_crash
 }
 
 #[test]
-fn a_crash_is_paid_by_the_budget_and_ends_a_temporary_child() {
+fn a_crash_is_charged_to_the_budget_and_ends_a_temporary_child() {
     for how in [
         ExitHow::Code(1),
         ExitHow::Signal(Signal(11)),
@@ -95,7 +95,7 @@ fn a_child_that_is_not_ready_in_time_pays_and_its_backoff_grows() {
 }
 
 #[test]
-fn a_start_that_fails_is_tried_elsewhere_at_once_and_the_second_node_makes_the_budget_pay() {
+fn a_failed_start_is_retried_elsewhere_at_once_and_charged_only_on_the_second_node() {
     let mut world = with(Restart::Permanent);
     let why = ExitHow::StartFailed("no such program".into());
     let first = world.node_of("/t/a").expect("assigned");
@@ -193,7 +193,7 @@ fn a_start_that_failed_is_forgotten_once_it_counts_no_more() {
 }
 
 #[test]
-fn a_lost_reaper_goes_unpaid_three_times_in_a_row_and_is_charged_the_fourth_time() {
+fn a_lost_reaper_is_charged_only_the_fourth_time_in_a_row() {
     let mut world = with(Restart::Permanent);
     for nth in 1..=4 {
         world.advance_to_run("/t/a");
@@ -366,7 +366,7 @@ fn other_endings_of_a_child_with_rules_are_treated_as_usual_and_signals_can_have
 }
 
 #[test]
-fn a_child_with_an_account_of_its_own_counts_as_one_crash_of_its_supervisor_when_that_is_spent() {
+fn a_child_that_spends_its_own_budget_counts_as_one_crash_of_its_supervisor() {
     let mut world = World::new(&["n1"]);
     let own = process("a", |_, spec| spec.intensity = Some(budget(2, 60)));
     world.apply(&tree("t", |root| root.intensity = budget(1, 60), vec![own]));
@@ -397,7 +397,7 @@ fn a_crash_counts_until_exactly_the_end_of_its_window() {
 }
 
 #[test]
-fn what_the_world_says_about_an_ending_is_kept_within_bounds() {
+fn the_stored_output_and_error_text_of_an_ending_are_bounded() {
     let mut world = with(Restart::Permanent);
     let flood: String = (0..10_000).map(|line| format!("line {line}\n")).collect();
     world.exit("/t/a", ExitHow::Code(1), Some(&flood));

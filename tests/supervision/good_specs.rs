@@ -63,7 +63,7 @@ fn a_revert_finds_the_good_spec_behind_a_dozen_broken_ones() {
 }
 
 #[test]
-fn a_spent_budget_takes_the_mark_only_in_the_first_minute() {
+fn a_spent_budget_makes_a_good_spec_bad_only_in_the_first_minute() {
     for keys in ["", "when_spent = 'hold'"] {
         for (later, marks) in [(59_499, 0), (59_500, 1)] {
             let mut world = World::under(RULES, &["n1"]);
@@ -77,7 +77,7 @@ fn a_spent_budget_takes_the_mark_only_in_the_first_minute() {
 }
 
 #[test]
-fn a_lost_mark_returns_after_a_whole_minute_or_another_deploy() {
+fn a_spec_is_good_again_after_a_whole_minute_or_another_deploy() {
     let mut world = World::under(RULES, &["n1"]);
     deploy(&mut world, 1, "recover = {}\nwhen_spent = 'hold'");
     world.crash("/t/a", 1);
@@ -92,7 +92,7 @@ fn a_lost_mark_returns_after_a_whole_minute_or_another_deploy() {
 }
 
 #[test]
-fn a_lost_node_takes_no_mark_and_a_replaced_spec_earns_none() {
+fn a_node_loss_leaves_a_spec_good_and_a_spec_that_is_replaced_early_never_is() {
     let mut world = World::under(RULES, &["n1", "n2"]);
     deploy(&mut world, 1, "");
     world.lose("n1");

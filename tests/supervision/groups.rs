@@ -66,7 +66,7 @@ const ALL: [&str; 3] = ["/g/a", "/g/b", "/g/c"];
 
 /// A member crashes, the others are told to stop, and before they have, a new spec takes out the crashed one or puts it last.
 #[test]
-fn what_a_group_takes_down_goes_down_also_where_a_new_spec_moves_it() {
+fn a_group_restart_stops_all_members_although_a_new_spec_reorders_them() {
     for list in [&["b", "c"][..], &["b", "c", "a"], &["n", "c", "b"]] {
         let mut world = World::new(&["n1"]);
         let of = |list: &[&str]| group(Strategy::OneForAll, list.iter().map(|id| permanent(id)).collect());
@@ -238,7 +238,7 @@ fn an_earlier_member_that_fails_widens_a_running_restart_at_no_further_charge() 
 }
 
 #[test]
-fn an_earlier_member_that_fails_while_its_group_waits_out_its_delay_costs_nothing_more() {
+fn an_earlier_member_that_fails_during_the_delay_of_its_group_is_not_charged() {
     let mut world = across_nodes(Strategy::RestForOne);
     world.crash("/g/b", 1);
     world.settle(); // c has stopped.
@@ -372,7 +372,7 @@ fn a_restart_of_a_member_ends_the_delay_also_while_its_group_is_still_taken_down
 }
 
 #[test]
-fn a_mended_spec_ends_the_delay_of_a_group() {
+fn a_fixed_spec_ends_the_delay_of_a_group() {
     let (mut world, spec) = with_a_long_delay();
     world.settle();
     world.apply(&mended(spec.clone(), &["b"]));
@@ -385,7 +385,7 @@ fn a_mended_spec_ends_the_delay_of_a_group() {
 }
 
 #[test]
-fn a_spec_that_mends_nothing_of_a_group_leaves_it_its_delay() {
+fn a_spec_that_changes_no_member_of_a_group_keeps_its_delay() {
     let mut world = World::new(&["n1"]);
     let slow = process("b", |child, _| {
         (child.backoff.base, child.backoff.cap) = (Duration::from_secs(40), Duration::from_secs(40));
@@ -405,7 +405,7 @@ fn a_spec_that_mends_nothing_of_a_group_leaves_it_its_delay() {
 }
 
 #[test]
-fn a_spec_that_mends_what_is_below_a_supervisor_ends_the_delay_of_that() {
+fn a_spec_that_changes_a_child_ends_the_delay_of_its_supervisor() {
     for strategy in [Strategy::OneForOne, Strategy::RestForOne] {
         let mut world = World::new(&["n1"]);
         let slow = |child: &mut ChildSpec, pool: &mut SupervisorSpec| {
@@ -507,7 +507,7 @@ fn a_group_that_stays_together_moves_as_one() {
 }
 
 #[test]
-fn what_stays_together_moves_where_a_new_member_has_no_room() {
+fn colocated_children_move_if_a_new_member_has_no_room_beside_them() {
     for strategy in [Strategy::OneForAll, Strategy::RestForOne, Strategy::OneForOne] {
         let together = |children| tree("g", |root| (root.strategy, root.colocate) = (strategy, true), children);
         let mut world = World::default();
@@ -537,7 +537,7 @@ fn all_on(node: &str) -> [Option<String>; 3] {
 }
 
 #[test]
-fn what_stays_together_moves_where_one_of_it_asks_for_a_label_that_another_node_has() {
+fn colocated_children_move_if_one_requires_the_label_of_another_node() {
     for strategy in [Strategy::OneForAll, Strategy::RestForOne, Strategy::OneForOne] {
         let mut world = World::default();
         world.join("n1", 9, &[]);
@@ -558,7 +558,7 @@ fn what_stays_together_moves_where_one_of_it_asks_for_a_label_that_another_node_
 }
 
 #[test]
-fn what_stays_together_moves_where_the_room_of_a_stopped_member_was_taken() {
+fn colocated_children_move_if_the_slot_of_a_stopped_member_was_taken() {
     for strategy in [Strategy::OneForAll, Strategy::RestForOne, Strategy::OneForOne] {
         let mut world = World::default();
         world.join("n1", 3, &[]);
@@ -587,7 +587,7 @@ fn what_stays_together_moves_where_the_room_of_a_stopped_member_was_taken() {
 }
 
 #[test]
-fn what_is_to_stay_together_from_now_on_gathers_on_one_node_as_soon_as_one_has_room() {
+fn newly_colocated_children_gather_as_soon_as_one_node_has_room() {
     for strategy in [Strategy::OneForAll, Strategy::RestForOne, Strategy::OneForOne] {
         let of = |colocate| {
             let children = vec![permanent("a"), permanent("b"), permanent("c")];
@@ -623,7 +623,7 @@ fn what_is_to_stay_together_from_now_on_gathers_on_one_node_as_soon_as_one_has_r
 }
 
 #[test]
-fn a_new_member_for_which_the_others_move_starts_after_those_before_it_are_ready_again() {
+fn a_new_member_that_makes_its_group_move_starts_after_the_earlier_members_are_ready() {
     let of = |last: &[&str]| {
         let pool = nested("pool", |_, _| {}, vec![permanent("x"), permanent("y")]);
         group(
@@ -648,7 +648,7 @@ fn a_new_member_for_which_the_others_move_starts_after_those_before_it_are_ready
 }
 
 #[test]
-fn what_stays_together_ends_no_temporary_child_to_move() {
+fn colocated_children_wait_for_a_temporary_sibling_to_end_before_they_move() {
     let of = |children| tree("g", |root| root.colocate = true, children);
     let mut world = World::default();
     world.join("n1", 2, &[]);
@@ -672,7 +672,7 @@ fn what_stays_together_ends_no_temporary_child_to_move() {
 }
 
 #[test]
-fn a_group_that_stays_together_waits_for_a_node_that_can_take_all_of_it_and_says_so() {
+fn a_colocated_group_waits_for_a_node_that_fits_all_members_and_gives_the_reason() {
     let mut world = World::default();
     world.join("n1", 2, &[]);
     world.join("n2", 2, &[]);
@@ -694,7 +694,7 @@ fn a_group_that_stays_together_waits_for_a_node_that_can_take_all_of_it_and_says
 }
 
 #[test]
-fn places_are_kept_for_members_whose_turn_has_not_come() {
+fn slots_are_reserved_for_members_that_start_later_in_their_group() {
     let mut world = World::default();
     world.join("n1", 2, &[]);
     world
@@ -771,7 +771,7 @@ fn a_supervisor_that_fails_takes_its_group_along() {
 }
 
 #[test]
-fn a_node_that_goes_stops_its_group_in_reverse_order_and_it_starts_elsewhere() {
+fn a_leaving_node_stops_its_group_in_reverse_order_and_the_group_starts_elsewhere() {
     let mut world = World::new(&["n1", "n2"]);
     world.apply(&group(
         Strategy::OneForAll,
@@ -806,7 +806,7 @@ fn a_node_that_goes_stops_its_group_in_reverse_order_and_it_starts_elsewhere() {
 }
 
 #[test]
-fn a_group_moves_to_another_node_where_one_of_it_cannot_be_started() {
+fn a_group_moves_to_another_node_if_a_member_cannot_be_started() {
     let mut world = World::new(&["n1", "n2"]);
     world
         .change(Change::Apply(group(
@@ -823,7 +823,7 @@ fn a_group_moves_to_another_node_where_one_of_it_cannot_be_started() {
 }
 
 #[test]
-fn a_strategy_that_changes_lets_what_waited_for_its_turn_start() {
+fn a_change_to_one_for_one_starts_the_members_that_were_waiting() {
     let mut world = World::new(&["n1"]);
     let children = || vec![permanent("a"), permanent("b"), permanent("c")];
     world

@@ -166,7 +166,7 @@ fn life_of_a_tree(size: u32, strategy: Strategy, colocate: bool) -> [u64; 4] {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
-fn a_tree_of_ten_times_the_size_starts_restarts_moves_and_goes_for_at_most_twelve_times_the_work() {
+fn the_life_of_a_tree_of_ten_times_the_size_costs_at_most_twelve_times_the_work() {
     let mut too_dear = Vec::new();
     for strategy in [Strategy::OneForAll, Strategy::RestForOne, Strategy::OneForOne] {
         for colocate in [false, true] {

@@ -102,7 +102,7 @@ fn each_worker_of_a_pool_has_its_own_node() {
 }
 
 #[test]
-fn the_key_ties_an_existing_child_to_its_last_node_until_it_is_removed() {
+fn place_stay_ties_an_existing_child_to_its_last_node_until_the_key_is_removed() {
     for is_stopped in [false, true] {
         let mut world = with(&spec("place.node = 'n3'"));
         if is_stopped {
@@ -123,7 +123,7 @@ fn the_key_ties_an_existing_child_to_its_last_node_until_it_is_removed() {
 }
 
 #[test]
-fn only_a_first_run_that_certainly_never_started_leaves_no_tie() {
+fn a_first_run_ties_a_child_to_its_node_unless_it_certainly_never_started() {
     for is_lost in [false, true] {
         let mut world = nodes();
         world.change(Change::Apply(spec(STAY))).unwrap();
@@ -138,7 +138,7 @@ fn only_a_first_run_that_certainly_never_started_leaves_no_tie() {
 }
 
 #[test]
-fn only_an_operator_gives_it_another_node() {
+fn only_an_operator_can_move_a_child_with_place_stay() {
     let mut world = with(&spec(STAY));
     let first = marker(&world);
     assert!(rehome(&mut world, NewHome::Any).unwrap_err().contains("pando stop"));
@@ -287,7 +287,7 @@ fn a_failed_start_elsewhere_does_not_decide_where_the_key_ties_a_child() {
 }
 
 #[test]
-fn a_drain_waits_neither_for_what_a_pinned_child_needs_nor_for_one_that_is_down() {
+fn a_drain_waits_neither_for_the_dependency_of_a_pinned_child_nor_for_a_child_that_is_down() {
     let mut world = with(&written(
         "name = 't'",
         &[("cache", ""), ("db", "place.node = 'n1'\nafter = 'cache'")],
@@ -318,7 +318,7 @@ fn a_new_place_ends_the_wait_for_an_upgrade() {
 }
 
 #[test]
-fn a_worker_that_waits_for_its_update_to_the_key_can_be_released_and_stays_on_its_next_node() {
+fn a_worker_that_waits_for_an_update_to_place_stay_can_be_released_and_stays_on_its_next_node() {
     const LAST: &str = "/t/db/2";
     let pool = "count = 3\nupdate = { healthy_for = '1h', within = '2h' }";
     let mut world = with(&spec(pool));

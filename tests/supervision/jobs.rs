@@ -140,7 +140,7 @@ fn a_time_that_a_second_leader_proposes_again_starts_nothing() {
 }
 
 #[test]
-fn a_new_leader_holds_a_time_back_but_not_until_it_is_skipped_as_missed() {
+fn a_new_leader_delays_a_cron_job_but_not_until_it_counts_as_missed() {
     for (keys, wait) in [
         ("missed_after = '1s'", 3_000),
         ("missed = 'skip'", 3_000),

@@ -276,7 +276,7 @@ fn a_dead_letter_holds_its_key_until_an_operator_decides() {
 }
 
 #[test]
-fn nothing_of_a_result_takes_effect_if_one_part_is_impossible() {
+fn a_result_has_no_effect_if_one_of_its_parts_is_impossible() {
     let state = || StateChange::Replace("1".into());
     let too_large = StateChange::Replace(vec![0; MAX_STATE + 1].into());
     for (word, why) in [

@@ -217,7 +217,7 @@ fn delays_end(world: &mut World) {
 }
 
 #[test]
-fn four_times_as_many_that_wait_to_leave_cost_at_most_five_times_as_much() {
+fn the_cost_of_a_group_that_waits_to_leave_grows_linearly() {
     for (strategy, colocate) in [
         (Strategy::OneForAll, true),
         (Strategy::OneForAll, false),
@@ -236,7 +236,7 @@ fn four_times_as_many_that_wait_to_leave_cost_at_most_five_times_as_much() {
 }
 
 #[test]
-fn four_times_as_many_that_wait_to_start_cost_at_most_five_times_as_much() {
+fn the_cost_of_a_group_that_waits_to_start_grows_linearly() {
     for strategy in [Strategy::OneForAll, Strategy::RestForOne] {
         for colocate in [true, false] {
             let worlds = [40, 160].map(|count| waiting_to_start(count, strategy, colocate));
@@ -246,7 +246,7 @@ fn four_times_as_many_that_wait_to_start_cost_at_most_five_times_as_much() {
 }
 
 #[test]
-fn four_times_as_many_that_one_waits_for_cost_at_most_five_times_as_much() {
+fn the_cost_of_a_member_that_waits_behind_many_others_grows_linearly() {
     for strategy in [Strategy::OneForOne, Strategy::OneForAll] {
         for colocate in [true, false] {
             let worlds = [40, 160].map(|count| waiting_behind(count, strategy, colocate));

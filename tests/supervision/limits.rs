@@ -50,7 +50,7 @@ fn waiting(load: &Load) -> usize {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
-fn members_of_a_tree_and_of_a_cluster() {
+fn the_members_of_a_tree_and_of_a_cluster_are_limited() {
     let of =
         |name: &str, members: usize| Change::Apply(tree(name, |_| {}, vec![pool("p", members as u32 - 2, |_, _| {})]));
     let mut load = Load::new(&[64]);
@@ -67,7 +67,7 @@ fn members_of_a_tree_and_of_a_cluster() {
 }
 
 #[test]
-fn depth_of_a_tree() {
+fn the_depth_of_a_tree_is_limited() {
     let mut load = Load::new(&[1]);
     assert_limit(&mut load, MAX_DEPTH, "levels deep", |depth| {
         let child = (2..depth).fold(permanent("a"), |below, _| nested("s", |_, _| {}, vec![below]));
@@ -77,7 +77,7 @@ fn depth_of_a_tree() {
 }
 
 #[test]
-fn bytes_of_a_command() {
+fn the_size_of_a_command_is_limited() {
     assert_limit(&mut Load::new(&[1]), MAX_COMMAND_BYTES, "command and env", |bytes| {
         // The program and its argument each count one byte more.
         let child = process("a", |_, spec| {
@@ -88,7 +88,7 @@ fn bytes_of_a_command() {
 }
 
 #[test]
-fn nodes_of_a_cluster() {
+fn the_number_of_nodes_is_limited() {
     let mut load = Load::new(&[1]);
     let node = load.cluster.nodes.values().next().expect("n1 has joined").clone();
     for n in 2..MAX_NODES {
@@ -104,7 +104,7 @@ fn nodes_of_a_cluster() {
 }
 
 #[test]
-fn settings_of_a_mailbox() {
+fn the_settings_of_a_mailbox_are_limited() {
     let (load, with) = (&mut Load::new(&[1]), |mailbox| Change::Apply(workers_with(1, mailbox)));
     assert_limit(load, MAX_MESSAGES as usize, "1 to 10000000", |most| {
         with(MailboxSpec {
@@ -127,7 +127,7 @@ fn settings_of_a_mailbox() {
 }
 
 #[test]
-fn payload_id_and_headers_of_a_message() {
+fn the_payload_id_and_headers_of_a_message_are_limited() {
     let load = &mut running(workers(1), 0);
     assert_limit(load, MAX_PAYLOAD, "its payload has", |bytes| send(vec![of_size(bytes)]));
     assert_limit(load, MAX_MESSAGE_ID, "its id has", |bytes| {
@@ -146,7 +146,7 @@ fn payload_id_and_headers_of_a_message() {
 }
 
 #[test]
-fn messages_and_bytes_of_a_request() {
+fn the_messages_and_bytes_of_a_request_are_limited() {
     let load = &mut running(workers(1), 0);
     assert_limit(load, MAX_BATCH, "messages in one request", |count| {
         send(vec![of_size(1); count])
@@ -163,7 +163,7 @@ fn messages_and_bytes_of_a_request() {
 }
 
 #[test]
-fn messages_and_bytes_of_a_mailbox() {
+fn the_messages_and_bytes_of_a_mailbox_are_limited() {
     let load = running(
         workers_with(
             1,
@@ -184,7 +184,7 @@ fn messages_and_bytes_of_a_mailbox() {
 }
 
 #[test]
-fn bytes_of_all_mailboxes() {
+fn the_bytes_of_all_mailboxes_together_are_limited() {
     let mailbox = MailboxSpec {
         max_bytes: MAX_MAIL_BYTES,
         ..MailboxSpec::default()
@@ -209,7 +209,7 @@ fn bytes_of_all_mailboxes() {
 }
 
 #[test]
-fn dead_letters_of_a_request() {
+fn the_dead_letters_in_one_request_are_limited() {
     let mut load = dead_letters(1_001);
     assert_limit(&mut load, 1_000, "dead letters in one request", |count| {
         let letters = Letters {
@@ -226,7 +226,7 @@ fn dead_letters_of_a_request() {
 }
 
 #[test]
-fn time_for_which_an_id_is_remembered() {
+fn an_id_is_remembered_for_a_limited_time() {
     let mut load = running(workers(1), 1);
     load.step(load.ready("/t/p/0"));
     load.step(load.worker_ready("/t/p/0"));
@@ -249,7 +249,7 @@ fn time_for_which_an_id_is_remembered() {
 }
 
 #[test]
-fn replies_that_a_mailbox_remembers() {
+fn a_mailbox_remembers_a_limited_number_of_replies() {
     let (mut load, sender) = (running(workers(1), 0), "n1".parse::<NodeName>().expect("a name"));
     for count in 1..=MAIL_REPLIES_KEPT + 1 {
         load.change(Change::Send {
@@ -266,7 +266,7 @@ fn replies_that_a_mailbox_remembers() {
 }
 
 #[test]
-fn clients_and_their_replies_that_a_cluster_remembers() {
+fn a_cluster_remembers_a_limited_number_of_clients_and_replies() {
     let write = |client: usize, sequence: usize| {
         let (client, change) = (ClientId(client as u128), Change::Undrain("n1".parse().expect("a name")));
         Command::Write(Write {

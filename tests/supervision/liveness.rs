@@ -188,7 +188,7 @@ fn a_worker_that_is_stopped_or_removed_passes_its_turn_on() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
-fn whatever_happens_at_most_one_worker_is_stopped_as_unhealthy_and_the_pool_heals() {
+fn in_any_sequence_at_most_one_worker_is_stopped_as_unhealthy_and_the_pool_heals() {
     for seed in 1..=20 {
         let (mut world, mut rng) = (running(&pool(3, Intensity::Unlimited)), SeededRng::new(seed));
         for _ in 0..80 {

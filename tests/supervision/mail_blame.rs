@@ -24,7 +24,7 @@ fn one_worker(messages: usize) -> Story {
 }
 
 #[test]
-fn of_several_started_messages_the_one_that_kills_alone_pays() {
+fn of_several_started_messages_only_the_one_that_crashes_the_worker_alone_is_charged() {
     let mut story = one_worker(3);
     story.crash(0, &[1, 2]);
     story.until_ready(0);
@@ -47,7 +47,7 @@ fn crashes_on_all(story: &mut Story, index: u32, times: usize) {
 }
 
 #[test]
-fn few_messages_that_crash_whoever_works_on_them_are_dead_after_all_their_attempts_though_nothing_else_is_there() {
+fn poison_messages_use_up_their_attempts_even_without_other_messages() {
     let mut story = Story::new(&["n1"], 1, |_| {});
     story.send(4);
     crashes_on_all(&mut story, 0, 12);
@@ -58,7 +58,7 @@ fn few_messages_that_crash_whoever_works_on_them_are_dead_after_all_their_attemp
 }
 
 #[test]
-fn where_a_rule_of_on_exit_says_what_follows_no_message_pays() {
+fn an_exit_that_matches_an_on_exit_rule_charges_no_message() {
     for (action, is_paid) in [(ExitAction::Stop, false), (ExitAction::Escalate, true)] {
         let on_exit = vec![ExitRule {
             when: ExitMatch::Code(1),
@@ -103,7 +103,7 @@ fn one_is_quick() -> Story {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
-fn a_quick_worker_that_gets_stuck_gets_nothing_more_ahead_and_one_that_may_hold_less_gets_less() {
+fn the_buffer_of_a_fast_worker_shrinks_if_it_gets_stuck_or_its_prefetch_is_lowered() {
     let mut stuck = one_is_quick();
     for number in stuck.holds(0).into_iter().take(5) {
         stuck.say(number, Word::Returned);
@@ -132,7 +132,7 @@ fn a_quick_worker_that_gets_stuck_gets_nothing_more_ahead_and_one_that_may_hold_
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
-fn what_was_handed_ahead_to_a_worker_that_became_slow_goes_to_others_and_nothing_more_comes_ahead() {
+fn the_buffered_messages_of_a_worker_that_becomes_slow_go_to_other_workers() {
     let mut story = one_is_quick();
     let ahead = story.holds(0).split_off(100);
     for number in story.holds(1) {
@@ -170,7 +170,7 @@ fn one_broken_worker_among_healthy_peers_empties_nothing() {
 }
 
 #[test]
-fn a_message_that_ends_every_node_it_is_on_is_set_aside_by_the_loss_that_finds_it_alone() {
+fn a_message_that_kills_its_nodes_becomes_a_dead_letter_after_a_trial() {
     let mut story = Story::new(&["n1", "n2", "n3"], 1, |mailbox| mailbox.prefetch = 2);
     story.send(2);
     for expected in [vec![1, 2], vec![1]] {
@@ -229,7 +229,7 @@ fn while_a_message_is_tried_alone_on_a_node_the_others_flow_on_the_other_nodes()
 }
 
 #[test]
-fn two_mailboxes_do_not_try_a_message_alone_on_one_node_at_a_time() {
+fn two_mailboxes_never_run_trials_on_one_node_at_the_same_time() {
     let mut story = Story::new(&["n1"], 1, |_| {});
     let mut other = story.sim.spec();
     other.name = "v".parse().expect("a name");
@@ -297,7 +297,7 @@ fn losses_of_nodes_never_count_as_attempts() {
 }
 
 #[test]
-fn failed_charges_and_leaves_the_worker_running_and_rejected_sets_aside_at_once() {
+fn a_failure_charges_an_attempt_and_a_rejection_makes_a_dead_letter_at_once() {
     let mut story = one_worker(2);
     let run = story.sim.cluster.run(&path("/w/p/0")).expect("it runs").incarnation;
     story.say(
@@ -381,7 +381,7 @@ fn looks_beside(suspects: usize) -> u64 {
 }
 
 #[test]
-fn a_hand_out_costs_as_much_beside_thousands_of_suspects_as_beside_ten() {
+fn a_delivery_costs_as_much_beside_thousands_of_suspects_as_beside_ten() {
     let (few, many) = (looks_beside(10), looks_beside(5_000));
     assert!(
         many <= few + 4,

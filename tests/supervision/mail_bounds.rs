@@ -6,7 +6,7 @@ use std::time::Duration;
 use pando_supervision::mail::{IDS_KEPT, IDS_KNOWN_FOR, MOST_AHEAD, Mailbox, Pace, id_weight};
 
 #[test]
-fn ids_for_which_there_is_no_room_are_forgotten_early_and_counted_but_for_the_newest() {
+fn the_oldest_ids_are_forgotten_early_and_counted_if_there_is_no_room() {
     let (mut mailbox, long_ago, now) = (Mailbox::default(), Duration::ZERO, IDS_KNOWN_FOR);
     for number in 0..IDS_KEPT as u64 + 10 {
         let id: Arc<str> = number.to_string().into();
@@ -49,7 +49,7 @@ fn settling_each(microseconds: usize) -> Pace {
 }
 
 #[test]
-fn a_worker_is_handed_ahead_what_it_settles_meanwhile() {
+fn the_buffer_of_a_worker_follows_its_rate_of_results() {
     assert_eq!(settling_each(100).ahead, 250);
     assert_eq!(settling_each(5_000).ahead, 5);
     assert_eq!(settling_each(100_000).ahead, 0);
@@ -57,7 +57,7 @@ fn a_worker_is_handed_ahead_what_it_settles_meanwhile() {
 }
 
 #[test]
-fn a_quick_worker_is_handed_more_as_soon_as_it_has_settled_much() {
+fn the_buffer_of_a_fast_worker_grows_as_soon_as_it_has_settled_many_messages() {
     let mut pace = Pace::new(Duration::ZERO);
     (0..100).for_each(|_| pace.settle(at(3), Duration::ZERO));
     assert_eq!(pace.ahead, 100);
@@ -70,7 +70,7 @@ fn a_quick_worker_is_handed_more_as_soon_as_it_has_settled_much() {
 }
 
 #[test]
-fn a_worker_that_becomes_slow_or_held_nothing_for_long_is_handed_nothing_ahead() {
+fn a_slow_or_long_idle_worker_gets_no_buffer() {
     let mut slow = settling_each(100);
     slow.settle(at(2_000), Duration::ZERO);
     assert_eq!(slow.ahead, 0);

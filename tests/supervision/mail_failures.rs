@@ -50,7 +50,7 @@ fn events(story: &Story, kind: EventKind) -> Vec<String> {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
-fn an_outage_costs_what_the_workers_held_and_one_dead_letter_a_minute() {
+fn an_outage_makes_dead_letters_only_of_held_messages_and_of_one_more_each_minute() {
     for (workers, prefetch, attempts, dead) in [(1, 1, 3, 0), (3, 16, 3, 0), (1, 1, 1, 5 + 2), (1, 16, 1, 4 + 16 + 2)] {
         let mut story = Story::new(&["n1"], workers, |mailbox| {
             (mailbox.prefetch, mailbox.max_attempts) = (prefetch, Attempts::Limited(attempts));
@@ -169,7 +169,7 @@ fn a_worker_that_crashes_on_every_new_message_escalates_and_its_fix_handles_the_
 }
 
 #[test]
-fn what_the_old_version_reports_while_it_stops_does_not_make_the_new_one_sick() {
+fn failures_of_the_stopping_old_version_do_not_make_the_new_one_sick() {
     let mut story = Story::new(&["n1"], 1, |_| {});
     story.send(8);
     story.sim.wanted.version = 2;

@@ -91,18 +91,18 @@ fn is_a_full_account(sim: &MailSim, max_attempts: u32) {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
-fn ten_poisons_among_ten_thousand_are_charged_three_times_each_and_nothing_else_is() {
+fn only_the_ten_poison_messages_among_ten_thousand_are_charged_three_times_each() {
     is_a_full_account(&wide_poison_run(3), 3);
 }
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
-fn with_one_attempt_each_poison_is_charged_once() {
+fn with_one_attempt_each_poison_message_is_charged_once() {
     is_a_full_account(&wide_poison_run(1), 1);
 }
 
 #[test]
-fn without_a_limit_there_must_be_a_retry_delay() {
+fn unlimited_attempts_need_a_retry_delay() {
     let mut story = Story::new(&["n1"], 1, |_| {});
     story.sim.wanted.mailbox.max_attempts = Attempts::Unlimited;
     let spec = story.sim.spec();
@@ -133,7 +133,7 @@ fn only_the_started_message_is_charged_and_its_neighbours_are_done() {
 }
 
 #[test]
-fn what_is_given_back_by_a_drain_is_never_charged() {
+fn a_message_that_a_drain_returns_is_never_charged() {
     let mut story = Story::new(&["n1", "n2"], 1, |_| {});
     story.send(1);
     for _ in 0..20 {
@@ -163,7 +163,7 @@ fn what_is_given_back_by_a_drain_is_never_charged() {
 }
 
 #[test]
-fn a_lower_limit_sets_aside_at_once_and_a_higher_one_revives_nothing() {
+fn a_lower_attempt_limit_makes_dead_letters_at_once_and_a_higher_one_revives_none() {
     let mut story = Story::new(&["n1"], 1, |mailbox| {
         mailbox.max_attempts = Attempts::Limited(10);
         mailbox.retry_delay = Duration::from_secs(60);
@@ -194,7 +194,7 @@ fn a_lower_limit_sets_aside_at_once_and_a_higher_one_revives_nothing() {
 }
 
 #[test]
-fn what_is_set_aside_is_kept_and_looking_changes_nothing() {
+fn dead_letters_are_kept_and_inspection_does_not_change_them() {
     let mut story = Story::new(&["n1", "n2", "n3"], 3, |mailbox| {
         mailbox.max_attempts = Attempts::Limited(2);
     });
@@ -245,7 +245,7 @@ fn what_is_set_aside_is_kept_and_looking_changes_nothing() {
 }
 
 #[test]
-fn redriven_letters_begin_a_new_life_at_their_pace_and_the_others_stay() {
+fn redriven_letters_return_at_the_given_rate_and_the_others_stay_dead() {
     let mut story = Story::new(&["n1"], 1, |mailbox| {
         mailbox.max_attempts = Attempts::Limited(2);
         mailbox.prefetch = 1;

@@ -29,7 +29,7 @@ fn of(payload: Vec<u8>) -> Change {
 }
 
 #[test]
-fn below_their_rules_mailboxes_and_pools_are_refused() {
+fn older_rules_refuse_mailboxes_and_pools() {
     let story = Story::new(&["n1"], 1, |_| {});
     let mut old = Cluster::default();
     let write = Write {
@@ -96,7 +96,7 @@ fn a_full_mailbox_refuses_and_drops_nothing() {
 }
 
 #[test]
-fn an_id_is_known_while_its_message_is_and_ten_minutes_after() {
+fn an_id_is_remembered_until_ten_minutes_after_its_message_has_ended() {
     let mut story = Story::new(&["n1"], 1, |_| {});
     assert_eq!(story.send_named("order-7").accepted, 1);
     assert_eq!(story.send_named("order-7").accepted, 0);
@@ -138,7 +138,7 @@ fn a_snapshot_knows_the_same_ids_after_a_dead_letter_is_purged_with_its_mailbox(
 }
 
 #[test]
-fn another_mailbox_reaches_the_runners_of_its_workers_and_restarts_none() {
+fn changed_mailbox_settings_reach_the_runners_and_restart_no_worker() {
     let mut story = Story::new(&["n1"], 2, |_| {});
     let told = |story: &Story| {
         let run = story.sim.cluster.run(&story.worker(0)).expect("it runs").clone();
@@ -214,7 +214,7 @@ fn a_message_goes_to_another_worker_than_its_last_where_one_is_free() {
 }
 
 #[test]
-fn a_message_that_is_given_back_again_and_again_goes_round_once_a_second() {
+fn the_delay_of_a_repeatedly_returned_message_grows_to_one_second() {
     let mut story = Story::new(&["n1"], 1, |_| {});
     story.send(1);
     for rest in [10, 20, 40, 80, 160, 320, 640, 1_000, 1_000] {
@@ -250,7 +250,7 @@ fn a_paused_mailbox_hands_nothing_out_and_takes_everything_in() {
 }
 
 #[test]
-fn a_mailbox_that_holds_something_is_taken_away_only_where_it_is_said_what_becomes_of_it() {
+fn a_mailbox_with_messages_is_removed_only_if_the_request_says_what_to_do_with_them() {
     let delete = |leftover| Change::DeleteLeaving("w".parse().expect("a name"), leftover);
     let mut story = Story::new(&["n1"], 1, |mailbox| mailbox.prefetch = 1);
     story.send(3);
@@ -322,7 +322,7 @@ fn the_workers_of_a_pool_share_one_mailbox_and_scaling_gives_back_what_a_leaving
 }
 
 #[test]
-fn whoever_asks_gets_the_reply_of_the_attempt_that_succeeds_or_hears_that_there_will_be_none() {
+fn an_ask_gets_the_reply_of_the_successful_attempt_or_learns_that_the_message_is_dead() {
     let mut story = Story::new(&["n1"], 1, |_| {});
     let ask = |story: &mut Story| {
         story
@@ -406,7 +406,7 @@ fn replies_that_nobody_fetches_stay_within_the_bound_of_the_mailbox() {
 }
 
 #[test]
-fn purging_forgets_what_waits_and_nothing_that_is_held() {
+fn a_purge_removes_waiting_messages_and_leaves_running_ones() {
     let mut story = Story::new(&["n1"], 1, |mailbox| mailbox.prefetch = 1);
     story.send(5);
     assert_eq!(
@@ -422,7 +422,7 @@ fn purging_forgets_what_waits_and_nothing_that_is_held() {
 }
 
 #[test]
-fn late_words_of_a_former_run_are_refused_and_a_snapshot_is_the_state() {
+fn repeated_reports_of_a_former_run_change_nothing_and_a_snapshot_restores_the_state() {
     let mut story = Story::new(&["n1"], 1, |mailbox| mailbox.prefetch = 3);
     story.send(3);
     let told = story.sim.told.clone();
@@ -440,7 +440,7 @@ fn late_words_of_a_former_run_are_refused_and_a_snapshot_is_the_state() {
 }
 
 #[test]
-fn a_letter_that_dies_twice_at_one_time_is_weighed_once_and_its_newest_reply_counts() {
+fn a_letter_that_dies_twice_at_one_time_is_counted_once_and_keeps_its_newest_reply() {
     let mut story = Story::new(&["n1"], 1, |_| {});
     let number = story
         .sim
@@ -465,7 +465,7 @@ fn a_letter_that_dies_twice_at_one_time_is_weighed_once_and_its_newest_reply_cou
 }
 
 #[test]
-fn a_tree_that_is_being_deleted_can_still_be_told_to_purge_what_is_left() {
+fn a_tree_that_is_being_deleted_can_still_purge_its_messages() {
     let delete = |leftover| Change::DeleteLeaving("w".parse().expect("a name"), leftover);
     let mut story = Story::new(&["n1"], 1, |mailbox| mailbox.prefetch = 1);
     story.send(3);
@@ -571,7 +571,7 @@ fn a_mailbox_with_thousands_of_messages_is_closed_in_steps_and_keeps_all_of_them
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
-fn a_lower_limit_reaches_thousands_of_messages_in_steps_and_none_of_them_is_handed_out_before() {
+fn a_lower_attempt_limit_is_applied_in_steps_and_no_affected_message_is_delivered_meanwhile() {
     let mut story = Story::new(&["n1"], 1, |mailbox| {
         mailbox.prefetch = 2_000;
         mailbox.max_attempts = Attempts::Limited(5);
@@ -610,7 +610,7 @@ fn a_lower_limit_reaches_thousands_of_messages_in_steps_and_none_of_them_is_hand
 }
 
 #[test]
-fn what_is_done_with_all_messages_goes_on_though_entries_come_faster_than_its_steps() {
+fn a_purge_in_steps_finishes_although_new_messages_arrive_faster() {
     with_sweeps_of(1, || {
         let mut story = Story::new(&["n1"], 1, |_| {});
         story.change(Change::Pause(at())).expect("it is paused");
@@ -629,7 +629,7 @@ fn what_is_done_with_all_messages_goes_on_though_entries_come_faster_than_its_st
 }
 
 #[test]
-fn a_mailbox_that_is_opened_again_while_it_is_closed_keeps_what_is_left_in_it() {
+fn a_mailbox_that_is_reopened_while_it_closes_keeps_its_remaining_messages() {
     for (leftover, dead, purged) in [(Leftover::DeadLetter, 2, 0), (Leftover::Purge, 1, 1)] {
         with_sweeps_of(1, || {
             let mut story = Story::new(&["n1"], 1, |_| {});
@@ -655,7 +655,7 @@ fn a_mailbox_that_is_opened_again_while_it_is_closed_keeps_what_is_left_in_it() 
 }
 
 #[test]
-fn what_was_not_looked_at_for_a_lower_limit_when_its_mailbox_was_closed_is_when_it_is_open_again() {
+fn a_lower_attempt_limit_is_applied_to_the_end_after_a_mailbox_is_closed_and_reopened() {
     with_sweeps_of(1, || {
         let mut story = Story::new(&["n1"], 1, |mailbox| mailbox.max_attempts = Attempts::Limited(5));
         story.send(4);
@@ -738,7 +738,7 @@ fn of_very_many_attempts_the_first_and_the_newest_are_kept_and_the_others_counte
 }
 
 #[test]
-fn whoever_asks_hears_of_attempts_that_failed_and_not_of_those_that_were_given_back() {
+fn an_ask_counts_failed_attempts_but_not_returned_ones() {
     let mut story = Story::new(&["n1"], 2, |_| {});
     let number = story
         .sim
@@ -774,7 +774,7 @@ fn whoever_asks_hears_of_attempts_that_failed_and_not_of_those_that_were_given_b
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
-fn what_one_client_was_answered_stays_small_however_many_messages_were_known() {
+fn the_remembered_replies_of_one_client_stay_small_after_many_duplicate_sends() {
     let mut cluster = Story::new(&["n1"], 1, |_| {}).sim.cluster;
     let named = |number| NewMessage {
         id: Some(format!("m{number}").into()),

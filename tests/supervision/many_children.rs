@@ -115,7 +115,7 @@ fn four_times_as_many_cost_four_times_as_much(what: &str, costs: impl Fn(u32) ->
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
-fn four_times_as_many_that_are_placed_in_one_go_cost_about_four_times_as_much() {
+fn the_cost_of_placing_many_children_at_once_grows_linearly() {
     for strategy in [Strategy::OneForOne, Strategy::OneForAll, Strategy::RestForOne] {
         for (colocate, spread) in [(false, false), (false, true), (true, false)] {
             let what = format!("{strategy:?}, colocate {colocate}, spread {spread}");
@@ -130,7 +130,7 @@ fn four_times_as_many_that_are_placed_in_one_go_cost_about_four_times_as_much() 
 }
 
 #[test]
-fn four_times_as_many_that_wait_without_room_cost_about_four_times_as_much() {
+fn the_cost_of_children_that_wait_for_room_grows_linearly() {
     four_times_as_many_cost_four_times_as_much("without room", costs_of_waiting);
 }
 

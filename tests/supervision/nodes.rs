@@ -47,7 +47,7 @@ fn a_repeated_request_is_granted_the_same_session_also_when_a_newer_one_came_bet
 }
 
 #[test]
-fn a_new_session_does_not_end_the_old_one_and_a_proof_does() {
+fn a_new_session_ends_the_old_one_only_with_a_proof_that_its_processes_are_gone() {
     let mut world = world();
     let run = world.run("/t/a").expect("it runs").clone();
     let again = world.sim.request(&node("n1"), vec![]).expect("a known node");
@@ -79,7 +79,7 @@ fn requests_that_are_granted_late_leave_no_sessions_behind_and_are_no_losses() {
 }
 
 #[test]
-fn a_session_that_its_runner_never_began_is_no_loss_and_what_was_assigned_under_it_is_placed_again() {
+fn a_session_that_never_began_counts_as_no_loss_and_its_runs_are_placed_again() {
     let mut world = World::new(&["n1"]);
     world.apply(&tree("t", |_| {}, vec![permanent("a")]));
     let before = world.run("/t/a").expect("it runs").clone();
@@ -148,7 +148,7 @@ fn a_session_ends_once_by_obituary_or_lease() {
 }
 
 #[test]
-fn a_node_that_goes_stops_its_children_they_start_elsewhere_and_nothing_is_lost() {
+fn the_children_of_a_leaving_node_move_and_it_does_not_count_as_lost() {
     let mut world = world();
     world.say("n1", Observation::Leaving);
     assert_eq!(world.row("/t/a").state, State::Stopping);
@@ -281,7 +281,7 @@ fn of_sixty_children_of_a_lost_node_fifty_start_at_once_and_the_rest_one_by_one(
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
-fn a_group_of_sixty_on_a_lost_node_starts_once_the_last_of_it_may() {
+fn a_group_of_sixty_on_a_lost_node_starts_once_the_rate_limit_admits_its_last_member() {
     for strategy in [Strategy::OneForAll, Strategy::RestForOne] {
         let mut world = World::new(&["n1"]);
         let names: Vec<String> = (0..60).map(|n| format!("c{n:02}")).collect();
@@ -307,7 +307,7 @@ fn a_group_of_sixty_on_a_lost_node_starts_once_the_last_of_it_may() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
-fn a_pool_of_sixty_that_its_group_takes_down_with_a_lost_node_waits_as_long_as_on_its_own() {
+fn a_pool_of_sixty_in_a_group_on_a_lost_node_waits_as_long_as_it_would_alone() {
     for (inner, colocate) in [
         (Strategy::OneForOne, false),
         (Strategy::OneForAll, false),
@@ -339,7 +339,7 @@ fn a_pool_of_sixty_that_its_group_takes_down_with_a_lost_node_waits_as_long_as_o
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
-fn what_an_operator_restarts_while_a_loss_is_braked_does_not_start_all_at_once() {
+fn a_manual_restart_after_a_node_loss_obeys_the_limit_on_the_start_rate() {
     let mut world = World::new(&[]);
     world.join("n1", 300, &[]);
     let names: Vec<String> = (0..200).map(|n| format!("c{n}")).collect();
@@ -391,7 +391,7 @@ fn before_version_8_losses_one_after_the_other_share_one_queue() {
 }
 
 #[test]
-fn a_stranger_has_no_session_to_end() {
+fn ending_the_session_of_an_unknown_node_succeeds() {
     let mut world = world();
     let end = Command::EndSession {
         node: node("n9"),
@@ -402,7 +402,7 @@ fn a_stranger_has_no_session_to_end() {
 }
 
 #[test]
-fn a_node_that_was_stopped_while_nobody_heard_it_is_no_loss_once_it_is_back() {
+fn a_node_that_was_stopped_while_cut_off_does_not_count_as_lost_once_it_is_back() {
     let mut world = world();
     let (n1, old) = (node("n1"), world.run("/t/a").expect("it runs").clone());
     assert_eq!(old.node, n1);

@@ -17,7 +17,7 @@ fn steps(seed: u64) -> impl Iterator<Item = (u64, u64)> {
 }
 
 #[test]
-fn numbers_are_a_set() {
+fn a_number_set_behaves_like_a_btree_set() {
     for seed in 0..8 {
         let (mut numbers, mut model) = (NumberSet::default(), BTreeSet::new());
         for (number, what) in steps(seed) {
@@ -41,7 +41,7 @@ fn numbers_are_a_set() {
 }
 
 #[test]
-fn what_is_numbered_is_a_map_and_a_clone_stays_as_it_was() {
+fn a_number_map_behaves_like_a_btree_map_and_a_clone_stays_unchanged() {
     for seed in 0..8 {
         let (mut numbered, mut model) = (NumberMap::default(), BTreeMap::new());
         let mut earlier = (numbered.clone(), model.clone());

@@ -79,7 +79,7 @@ fn an_observation_out_of_order_is_refused_with_the_number_that_is_expected() {
 }
 
 #[test]
-fn words_about_a_run_that_is_over_change_nothing_but_the_count() {
+fn observations_of_an_ended_run_change_no_member() {
     let mut world = world();
     let old = world.run("/t/a").expect("it runs").incarnation;
     world.restart("/t/a");
@@ -112,7 +112,7 @@ fn words_about_a_run_that_is_over_change_nothing_but_the_count() {
 }
 
 #[test]
-fn words_of_another_node_or_an_older_session_do_not_touch_the_run() {
+fn observations_from_another_node_or_an_older_session_do_not_affect_the_run() {
     let mut world = world();
     let run = world.run("/t/a").expect("it runs").clone();
     let other = world.sim.runners[&"n2".parse().unwrap()].session.expect("it has one");
@@ -130,7 +130,7 @@ fn words_of_another_node_or_an_older_session_do_not_touch_the_run() {
 }
 
 #[test]
-fn a_promise_counts_only_for_a_run_that_should_end() {
+fn never_started_counts_only_for_a_run_that_should_end() {
     let mut world = World::new(&["n1"]);
     world
         .change(Change::Apply(tree("t", |_| {}, vec![permanent("a")])))
@@ -147,7 +147,7 @@ fn a_promise_counts_only_for_a_run_that_should_end() {
 }
 
 #[test]
-fn ready_before_started_is_no_word_at_all() {
+fn ready_before_started_is_ignored() {
     let mut world = World::new(&["n1"]);
     world
         .change(Change::Apply(tree("t", |_| {}, vec![permanent("a")])))
@@ -185,7 +185,7 @@ fn a_refused_write_is_refused_the_same_when_it_is_retried() {
 }
 
 #[test]
-fn a_retry_of_what_was_answered_or_of_a_client_long_silent_comes_too_late() {
+fn a_retry_is_refused_if_its_reply_was_acknowledged_or_its_client_was_idle_for_long() {
     let mut world = world();
     let first = world.sim.write(500, Change::Stop(path("/t/a")));
     let second = world.sim.write(500, Change::Start(path("/t/a")));
@@ -204,7 +204,7 @@ fn a_retry_of_what_was_answered_or_of_a_client_long_silent_comes_too_late() {
 }
 
 #[test]
-fn a_stamp_of_a_clock_that_lags_never_turns_time_back() {
+fn a_lagging_timestamp_never_sets_the_cluster_time_back() {
     let mut world = world();
     world.advance(Duration::from_secs(5));
     world.sim.now = Duration::from_secs(1);
@@ -290,7 +290,7 @@ fn rules_are_raised_and_never_lowered() {
 }
 
 #[test]
-fn events_tell_who_leads_and_who_votes_whenever_that_changed() {
+fn events_report_each_change_of_the_leader_and_the_voters() {
     let mut world = World::new(&[]);
     let standing = |leader: &str, members: &[(&str, bool)]| {
         let members = members.iter().map(|(name, votes)| (name.parse().unwrap(), *votes));

@@ -170,7 +170,7 @@ fn wrong_templates_are_refused() {
 }
 
 #[test]
-fn a_new_spec_keeps_the_children_and_updates_them_in_turn() {
+fn a_new_spec_keeps_the_children_and_updates_them_one_by_one() {
     let mut world = running("");
     assert_eq!(world.apply(&sessions("")), []);
     let smaller = written(

@@ -246,7 +246,7 @@ fn paths_that_are_not_there_are_refused_with_the_nearest_that_is() {
 }
 
 #[test]
-fn only_a_slip_of_the_finger_is_taken_for_another_path() {
+fn only_a_close_typo_gets_a_suggested_path() {
     let world = world();
     let nearest = |text: &str| pando_supervision::tree::specs::nearest(&world.sim.cluster, &path(text));
     for (typed, meant) in [
@@ -263,7 +263,7 @@ fn only_a_slip_of_the_finger_is_taken_for_another_path() {
 }
 
 #[test]
-fn what_is_being_deleted_takes_no_orders() {
+fn a_tree_that_is_being_deleted_refuses_a_start() {
     let mut world = world();
     world.change(Change::Delete("t".parse().unwrap())).unwrap();
     assert!(refused(&mut world, Change::Start(path("/t/a"))).contains("is being removed"));

@@ -305,7 +305,7 @@ fn is_replaced_after(world: &mut World, seconds: u64) {
 }
 
 #[test]
-fn a_patient_child_is_replaced_after_both_times_counted_from_the_last_renewal() {
+fn a_child_with_stop_after_is_replaced_once_that_time_and_its_shutdown_have_passed_since_the_last_renewal() {
     let mut world = world(PATIENT, &["n2"]);
     cut_off(&mut world, "n1");
     let waiting = world.row("/t/a").waiting.unwrap();
@@ -322,7 +322,7 @@ fn a_patient_child_is_replaced_after_both_times_counted_from_the_last_renewal() 
 }
 
 #[test]
-fn a_new_leader_counts_afresh() {
+fn a_new_leader_restarts_the_countdown_of_stop_after() {
     let mut world = world(PATIENT, &["n2"]);
     cut_off(&mut world, "n1");
     world.advance(ms(20_000));
@@ -346,7 +346,7 @@ fn a_new_leader_counts_afresh() {
 }
 
 #[test]
-fn the_longest_shutdown_that_the_node_may_know_counts() {
+fn the_countdown_uses_the_longest_shutdown_that_the_node_may_know() {
     let mut world = world(PATIENT, &["n2"]);
     for shutdown in ["60s", "1s"] {
         let differences = world.apply(&spec(&format!("{PATIENT}\nshutdown = '{shutdown}'")));
@@ -359,7 +359,7 @@ fn the_longest_shutdown_that_the_node_may_know_counts() {
 }
 
 #[test]
-fn a_patient_child_goes_on_if_its_node_returns_in_time_and_a_proof_ends_the_wait() {
+fn a_child_with_stop_after_goes_on_if_its_node_returns_in_time_and_a_proof_ends_the_wait() {
     let mut world = world(PATIENT, &["n2"]);
     cut_off(&mut world, "n1");
     world.advance(ms(25_000));
@@ -394,7 +394,7 @@ fn a_stop_by_the_guard_is_no_crash() {
 }
 
 #[test]
-fn older_voters_and_agents_never_get_such_a_child() {
+fn older_voters_and_agents_never_get_a_child_that_outlives_its_lease() {
     for keys in [CONTINUE, PATIENT] {
         let mut world = World::new(&["n1"]);
         let write = Command::Write(world.sim.write(1, Change::Apply(spec(keys))));

@@ -31,14 +31,14 @@ fn nodes(world: &World, children: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn children_go_to_the_node_with_the_fewest_and_then_by_name() {
+fn placement_prefers_the_node_with_the_fewest_children_and_then_goes_by_name() {
     let mut world = zones();
     world.apply(&tree("t", |_| {}, ["a", "b", "c", "d"].map(permanent).into()));
     assert_eq!(nodes(&world, &["a", "b", "c", "d"]), ["n1", "n2", "n3", "n1"]);
 }
 
 #[test]
-fn required_labels_decide_and_preferred_ones_order() {
+fn required_labels_filter_the_nodes_and_preferred_ones_rank_them() {
     let mut world = zones();
     let only = placed("a", |spec| _ = spec.place.require.insert("zone=b".parse().unwrap()));
     let rather = placed("b", |spec| _ = spec.place.prefer.insert("disk=ssd".parse().unwrap()));
@@ -114,7 +114,7 @@ fn siblings_that_leave_a_drained_node_together_are_spread() {
 }
 
 #[test]
-fn slots_are_counted_and_what_finds_no_room_says_why_and_is_placed_when_some_is_freed() {
+fn a_child_without_free_slots_gives_the_reason_and_is_placed_once_some_are_freed() {
     let mut world = World::new(&[]);
     world.join("n1", 3, &[]);
     let big = placed("b", |spec| spec.slots = 2);
@@ -131,7 +131,7 @@ fn slots_are_counted_and_what_finds_no_room_says_why_and_is_placed_when_some_is_
 }
 
 #[test]
-fn what_waits_is_told_once_however_often_nodes_come_and_go() {
+fn a_waiting_child_causes_one_event_however_often_nodes_come_and_go() {
     let mut world = World::new(&["n1", "n2"]);
     let picky = |id: &str| placed(id, |spec| spec.place.require = ["zone=b".parse().unwrap()].into());
     world.apply(&tree("t", |_| {}, vec![permanent("a"), picky("x"), picky("y")]));
@@ -222,7 +222,7 @@ fn a_crash_restart_stays_on_its_node_and_keeps_its_room() {
 }
 
 #[test]
-fn nothing_moves_back_by_itself() {
+fn a_child_does_not_move_back_when_its_lost_node_returns() {
     let mut world = zones();
     world.apply(&tree("t", |_| {}, vec![permanent("a")]));
     world.lose("n1");
@@ -233,7 +233,7 @@ fn nothing_moves_back_by_itself() {
 }
 
 #[test]
-fn a_node_that_refused_a_child_gets_it_again_rather_than_nobody() {
+fn a_child_returns_to_a_node_where_its_start_failed_if_no_other_is_left() {
     let mut world = World::new(&[]);
     world.join("n1", 2, &[]);
     world.join("n2", 1, &[]);
@@ -246,7 +246,7 @@ fn a_node_that_refused_a_child_gets_it_again_rather_than_nobody() {
 }
 
 #[test]
-fn a_child_that_needs_more_slots_than_numbers_go_waits_like_any_other() {
+fn a_child_with_the_largest_number_of_slots_waits_without_an_overflow() {
     let mut world = World::new(&[]);
     world.join("n1", u32::MAX, &[]);
     world.apply(&tree(
@@ -258,7 +258,7 @@ fn a_child_that_needs_more_slots_than_numbers_go_waits_like_any_other() {
 }
 
 #[test]
-fn what_only_one_node_can_take_as_a_whole_chooses_before_a_child_that_any_can_take() {
+fn a_colocated_group_that_fits_only_one_node_is_placed_before_a_child_that_fits_any() {
     let mut world = World::default();
     world.join("n1", 3, &[]);
     world.join("n2", 1, &[]);

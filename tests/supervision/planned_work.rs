@@ -138,7 +138,7 @@ fn two_drains_and_an_update_share_one_limit() {
 }
 
 #[test]
-fn a_pool_restarts_in_turn_only_if_it_has_the_key_update() {
+fn a_pool_restarts_one_by_one_only_if_it_has_the_key_update() {
     for (keys, fewest) in [
         ("update = {}", 2),
         ("update.at_once = 2", 1),
@@ -160,7 +160,7 @@ fn a_pool_restarts_in_turn_only_if_it_has_the_key_update() {
 }
 
 #[test]
-fn a_rebalance_moves_workers_in_turn_to_nodes_that_have_joined() {
+fn a_rebalance_moves_workers_one_by_one_to_nodes_that_have_joined() {
     let mut world = cluster(&["n1"], &web("a", 3, ""));
     ["n2", "n3"].iter().for_each(|node| world.join(node, 100, &[]));
     let moves = |world: &World| balance::moves(&world.sim.cluster, &MoveGoal::Rebalance(None));

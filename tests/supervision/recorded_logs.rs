@@ -59,7 +59,7 @@ const STORIES: [(&str, Story); 24] = [
 ];
 
 #[test]
-fn a_recorded_log_comes_to_the_state_that_it_came_to_when_its_version_of_the_rules_was_new() {
+fn a_recorded_log_replays_to_its_recorded_state() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fixtures/rules");
     let newest = root.join(format!("v{RULES}"));
     if std::env::var(SWITCH).is_ok_and(|mode| mode == "rewrite") {

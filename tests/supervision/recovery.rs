@@ -123,7 +123,7 @@ fn a_stop_ends_the_tries_and_a_restart_ends_the_downtime() {
 }
 
 #[test]
-fn nothing_that_was_ended_on_purpose_comes_back_until_an_operator_restarts_the_tree() {
+fn a_child_that_was_ended_on_purpose_stays_down_until_an_operator_restarts_the_tree() {
     let rule = "on_exit = [{ code = 7, do = 'stop' }]";
     let ended = [
         ("stopped", ""),

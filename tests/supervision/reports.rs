@@ -46,7 +46,7 @@ fn a_tree_is_whole_when_everything_that_should_run_is_ready() {
 }
 
 #[test]
-fn what_is_stopped_on_purpose_is_not_missed_with_all_below_it() {
+fn a_stopped_subtree_does_not_make_its_tree_incomplete() {
     let mut world = world();
     world.stop("/t/pool");
     assert!(whole(&world, "/t"));
@@ -56,7 +56,7 @@ fn what_is_stopped_on_purpose_is_not_missed_with_all_below_it() {
 }
 
 #[test]
-fn what_finished_is_not_missed_with_all_below_it() {
+fn a_finished_subtree_does_not_make_its_tree_incomplete() {
     let mut world = World::new(&["n1"]);
     let done = process("x", |child, _| {
         child.restart = Restart::Transient;
@@ -109,7 +109,7 @@ fn verdicts_go_from_healthy_over_churning_to_looping_and_failed() {
 }
 
 #[test]
-fn an_explanation_tells_what_is_what_follows_and_when_it_gives_up() {
+fn an_explanation_gives_the_state_the_next_step_and_the_remaining_budget() {
     let mut world = world();
     world.crash_times("/t/pool/x", 2);
     let told = explain(&world, "/t/pool/x");
@@ -128,7 +128,7 @@ fn an_explanation_tells_what_is_what_follows_and_when_it_gives_up() {
 }
 
 #[test]
-fn below_a_failed_tree_an_explanation_tells_of_the_tree_and_what_clears_it() {
+fn below_a_failed_tree_an_explanation_names_the_tree_and_the_command_that_clears_it() {
     let mut world = World::new(&["n1"]);
     let pool = nested(
         "pool",
@@ -216,7 +216,7 @@ fn a_failed_tree_is_explained_by_the_crash_that_spent_its_budget_and_not_by_what
 }
 
 #[test]
-fn a_group_that_restarted_is_explained_by_the_member_that_ended_and_not_by_those_that_it_took_along() {
+fn a_group_restart_is_explained_by_the_member_that_crashed() {
     let mut world = World::new(&["n1"]);
     let children = vec![permanent("a"), permanent("b"), permanent("c")];
     world.apply(&tree("g", |root| root.strategy = Strategy::OneForAll, children));
@@ -253,7 +253,7 @@ fn a_supervisor_does_not_claim_to_keep_children_running_that_do_not_run() {
 }
 
 #[test]
-fn what_is_to_stop_in_its_turn_does_not_claim_to_run_on() {
+fn a_member_that_waits_to_be_stopped_is_not_explained_as_running_on() {
     let children = || vec![permanent("a"), permanent("b"), permanent("c"), permanent("d")];
     let mut world = World::new(&["n1"]);
     world.apply(&tree("g", |root| root.strategy = Strategy::RestForOne, children()));
@@ -288,7 +288,7 @@ fn what_is_to_stop_in_its_turn_does_not_claim_to_run_on() {
 }
 
 #[test]
-fn what_should_run_and_what_should_end_is_told_to_the_session_that_owns_it() {
+fn the_desired_state_of_a_session_lists_its_runs_to_keep_and_to_stop() {
     let mut world = world();
     let run = world.run("/t/a").expect("it runs").clone();
     world.change(Change::Stop(path("/t/pool/y"))).unwrap();

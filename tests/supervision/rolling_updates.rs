@@ -173,7 +173,7 @@ fn a_worker_that_never_stays_healthy_halts_the_update_at_its_deadline() {
 }
 
 #[test]
-fn stopping_the_worker_on_trial_does_not_sacrifice_the_next_one() {
+fn stopping_the_worker_that_an_update_watches_does_not_stop_the_next_one() {
     let mut world = updating(HALT);
     world.stop("/t/web/0");
     assert_eq!(after(&mut world, 600_000), "-aa");
@@ -269,7 +269,7 @@ fn a_revert_that_fails_halts() {
 }
 
 #[test]
-fn a_new_count_rolls_nothing_and_does_not_skip_the_turns_of_a_new_version() {
+fn a_new_count_replaces_no_worker_and_a_new_version_still_rolls_one_by_one() {
     let mut world = World::new(&["n1"]);
     world.apply(&web("a", 1, HALT));
     world.apply(&web("a", 2, HALT));
@@ -360,7 +360,7 @@ fn each_revert_goes_further_back_even_to_a_spec_from_before_the_upgrade() {
 }
 
 #[test]
-fn a_trial_waits_for_the_first_liveness_check() {
+fn an_update_waits_for_the_first_liveness_check_of_each_new_worker() {
     let mut world = with_new_node();
     world.apply(&web("a", 3, "alive.tcp = 1"));
     world.apply(&web("b", 3, "update = {}\nalive.tcp = 1"));
@@ -441,7 +441,7 @@ fn a_smaller_count_cannot_leave_only_the_version_that_has_halted() {
 }
 
 #[test]
-fn an_operator_who_stops_a_worker_on_trial_causes_no_revert() {
+fn stopping_the_worker_that_an_update_watches_causes_no_revert() {
     let mut world = updating(REVERT);
     world.stop("/t/web/0");
     world.advance(ms(600_000));

@@ -46,14 +46,14 @@ fn told(run: Vec<Wanted>, end: Vec<Ending>) -> Desired {
 }
 
 #[test]
-fn what_is_missing_is_started_and_what_runs_is_left_alone() {
+fn a_missing_run_is_started_and_a_running_one_is_left_alone() {
     let local = BTreeMap::from([(Incarnation(1), (path("/t/a"), Local::Running))]);
     let desired = told(vec![wanted(1), wanted(2)], vec![]);
     assert_eq!(plan(&desired, &local), vec![Action::Start(wanted(2))]);
 }
 
 #[test]
-fn one_that_never_started_is_promised_and_one_that_runs_is_stopped() {
+fn an_ending_run_is_stopped_or_reported_as_never_started() {
     let local = BTreeMap::from([
         (Incarnation(1), (path("/t/a"), Local::Running)),
         (Incarnation(2), (path("/t/b"), Local::Waiting)),
@@ -68,7 +68,7 @@ fn one_that_never_started_is_promised_and_one_that_runs_is_stopped() {
 }
 
 #[test]
-fn what_the_state_does_not_name_is_stopped_or_never_started() {
+fn a_run_that_the_desired_state_lacks_is_stopped_or_never_started() {
     let local = BTreeMap::from([
         (Incarnation(1), (path("/t/a"), Local::Running)),
         (Incarnation(2), (path("/t/b"), Local::Waiting)),

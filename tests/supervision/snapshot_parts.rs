@@ -305,7 +305,7 @@ fn a_state_at_its_bounds_comes_back_from_its_parts() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
-fn what_is_held_by_a_worker_that_no_mailbox_knows_is_refused() {
+fn a_snapshot_with_a_delivery_to_an_unknown_worker_is_refused() {
     let mut cluster = full();
     cluster.mail.insert(path(0), Arc::default());
     let refused = from_parts(parts(&cluster)).unwrap_err();

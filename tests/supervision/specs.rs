@@ -99,7 +99,7 @@ fn children_are_added_and_removed_and_incarnations_grow_when_one_comes_back() {
 }
 
 #[test]
-fn a_tree_that_is_deleted_and_applied_again_counts_its_incarnations_on() {
+fn incarnations_keep_growing_if_a_tree_is_deleted_and_applied_again() {
     let mut world = World::new(&["n1"]);
     let spec = plain(vec![permanent("a")]);
     world.apply(&spec);
@@ -116,7 +116,7 @@ fn a_tree_that_is_deleted_and_applied_again_counts_its_incarnations_on() {
 }
 
 #[test]
-fn what_waits_in_a_deleted_tree_waits_no_longer_while_the_rest_still_stops() {
+fn deleting_a_tree_ends_the_backoff_of_its_members_at_once() {
     let mut world = World::new(&["n1"]);
     let pool = nested("pool", |_, pool| pool.intensity = budget(0, 10), vec![permanent("x")]);
     let group = nested("group", |_, _| {}, vec![pool]);
@@ -233,7 +233,7 @@ fn the_same_spec_does_not_clear_a_failed_tree() {
 }
 
 #[test]
-fn a_changed_spec_forgives_the_child_and_a_changed_budget_begins_empty() {
+fn a_changed_spec_resets_the_backoff_and_a_changed_budget_begins_empty() {
     let mut world = World::new(&["n1"]);
     world.apply(&tree("t", |root| root.intensity = budget(3, 60), vec![permanent("a")]));
     world.crash_times("/t/a", 3);
@@ -349,7 +349,7 @@ fn a_dry_run_tells_the_difference_and_a_new_order_is_one() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
-fn what_an_apply_changed_fits_into_a_frame_however_long_its_paths_are() {
+fn the_reply_to_an_apply_fits_into_a_frame_however_long_the_paths_are() {
     let mut cluster = Cluster::default();
     let mut apply_anew = |sequence, spec: &TreeSpec| {
         let (client, lowest_unanswered, change) = (ClientId(1), sequence, Change::Apply(spec.clone()));

@@ -107,7 +107,7 @@ fn write(sim: &mut Sim, client: u128, change: Change) -> Result<(), String> {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
-fn a_long_life_breaks_no_rule() {
+fn a_long_run_keeps_all_invariants() {
     long_life().unwrap_or_else(|broken| panic!("{broken}"));
     long_life_of_a_mailbox().unwrap_or_else(|broken| panic!("{broken}"));
 }

@@ -78,7 +78,7 @@ fn significant_on_a_node_of_its_own(auto: AutoShutdown) -> (World, String) {
 }
 
 #[test]
-fn a_significant_child_that_ends_for_its_nodes_sake_ends_no_supervisor() {
+fn a_significant_child_that_ends_with_its_node_does_not_end_its_supervisor() {
     type End = fn(&mut World, &str);
     let ends: [(&str, End); 4] = [
         ("a drain", |world, node| {
@@ -280,7 +280,7 @@ fn a_supervisor_restarted_by_its_parent_begins_with_an_empty_window_and_children
 }
 
 #[test]
-fn time_spent_stopping_is_no_time_up() {
+fn the_time_spent_stopping_does_not_count_as_healthy_uptime() {
     let mut world = World::new(&["n1"]);
     let pool = nested(
         "pool",
@@ -359,7 +359,7 @@ fn escalations_are_counted_also_of_supervisors_that_nobody_restarts() {
 }
 
 #[test]
-fn a_significant_child_that_a_new_spec_took_out_is_not_waited_for() {
+fn a_significant_child_that_a_new_spec_removes_is_not_waited_for() {
     let mut world = World::new(&["n1"]);
     let spec = |children| tree("t", |root| root.auto_shutdown = AutoShutdown::AllSignificant, children);
     let (b, c) = (

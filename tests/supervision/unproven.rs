@@ -112,7 +112,7 @@ pub fn story() -> Vec<(Stamp, Command)> {
 }
 
 #[test]
-fn the_same_folder_frees_a_child_that_stays_and_an_operator_frees_the_others() {
+fn the_same_data_folder_restarts_a_staying_child_and_other_kept_children_need_an_operator() {
     story();
 }
 
@@ -127,7 +127,7 @@ fn neither_the_same_folder_nor_an_operator_ends_a_run_before_its_lease() {
 }
 
 #[test]
-fn only_the_only_voter_need_not_stop_to_end_runs_of_which_it_has_no_record() {
+fn only_a_single_voter_can_end_runs_without_a_record_while_it_keeps_running() {
     // The only voter may have joined, and the founder of a cluster may have got company.
     for (role, has_second_voter) in [(NodeRole::Agent, false), (NodeRole::Voter, true)] {
         let mut node = Restarted::new();
@@ -146,7 +146,7 @@ fn only_the_only_voter_need_not_stop_to_end_runs_of_which_it_has_no_record() {
 }
 
 #[test]
-fn any_other_change_proves_nothing_and_is_named_as_the_cause() {
+fn a_changed_lock_machine_or_user_prevents_the_proof_and_is_named_as_the_cause() {
     for (found, cause) in [
         (Surroundings::OtherLock, "a copy of its data folder"),
         (Surroundings::OtherMachine, "another /etc/machine-id"),

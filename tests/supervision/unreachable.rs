@@ -53,7 +53,7 @@ fn remove(world: &mut World, dead: bool) -> Result<(), String> {
 }
 
 #[test]
-fn what_is_kept_is_unreachable_while_its_node_is_silent_and_the_rest_is_lost() {
+fn on_a_silent_node_kept_children_are_unreachable_and_the_others_are_lost() {
     let mut world = world();
     let before = world.run("/t/a").expect("it runs").clone();
     fall_silent(&mut world);
@@ -116,7 +116,7 @@ fn the_same_incarnation_goes_on_under_the_next_session_of_its_node() {
 }
 
 #[test]
-fn what_a_node_kept_that_lost_its_data_waits_for_an_operator_and_holds_no_lease() {
+fn a_kept_child_of_a_wiped_node_waits_for_an_operator_and_holds_no_lease() {
     let mut world = world();
     let before = world.run("/t/a").expect("it runs").clone();
     fall_silent(&mut world);
@@ -168,7 +168,7 @@ fn an_ending_while_silent_is_reported_and_charged_once_its_node_is_back() {
 }
 
 #[test]
-fn an_obituary_or_a_proof_of_its_node_ends_it_and_it_starts_elsewhere() {
+fn an_obituary_or_a_proof_ends_a_kept_child_and_it_starts_elsewhere() {
     for by_obituary in [true, false] {
         let mut world = world();
         let session = world.run("/t/a").expect("it runs").session;
@@ -193,7 +193,7 @@ fn an_obituary_or_a_proof_of_its_node_ends_it_and_it_starts_elsewhere() {
 }
 
 #[test]
-fn what_its_node_does_not_name_is_over() {
+fn a_kept_run_that_its_returning_node_does_not_report_is_over() {
     let mut world = world();
     fall_silent(&mut world);
     // It never came to be started: the cluster could not know.
@@ -228,7 +228,7 @@ fn what_its_node_does_not_name_is_over() {
 }
 
 #[test]
-fn a_runner_takes_over_only_older_sessions_of_its_own_node_and_only_what_is_kept() {
+fn a_runner_adopts_only_kept_runs_from_older_sessions_of_its_own_node() {
     let mut world = world();
     let (a, b) = (
         world.run("/t/a").expect("it runs").clone(),
@@ -297,7 +297,7 @@ fn a_stop_is_written_down_while_unreachable_and_done_when_the_node_is_back() {
 }
 
 #[test]
-fn a_drain_moves_it_once_its_node_is_back() {
+fn a_drain_moves_a_kept_child_once_its_node_is_back() {
     let mut world = world();
     fall_silent(&mut world);
     world.change(Change::Drain(node("n1"))).unwrap();
@@ -353,7 +353,7 @@ fn removing_a_dead_node_ends_what_is_kept_and_is_refused_while_a_lease_may_run()
 }
 
 #[test]
-fn a_node_that_goes_and_is_not_heard_to_the_end_may_hold_a_lease() {
+fn a_leaving_node_that_falls_silent_cannot_be_removed_while_it_may_hold_a_lease() {
     let mut world = world();
     world.say("n1", Observation::Leaving);
     let refused = remove(&mut world, true).unwrap_err();
@@ -361,7 +361,7 @@ fn a_node_that_goes_and_is_not_heard_to_the_end_may_hold_a_lease() {
 }
 
 #[test]
-fn what_is_kept_under_a_session_that_nobody_began_is_lost_like_the_rest() {
+fn a_kept_run_under_a_session_that_never_began_is_lost_like_any_other() {
     let mut world = World::new(&["n1"]);
     let request = world.sim.request(&node("n1"), vec![]).expect("a known node");
     let Ok(Done::Granted(session)) = world.command(Command::GrantSession(request)).outcome else {
@@ -382,7 +382,7 @@ fn what_is_kept_under_a_session_that_nobody_began_is_lost_like_the_rest() {
 }
 
 #[test]
-fn a_lease_that_is_told_over_again_changes_nothing_and_the_last_report_ends_the_session() {
+fn a_repeated_lease_expiry_changes_nothing_and_the_last_report_ends_the_session() {
     let mut world = world();
     let run = world.run("/t/a").expect("it runs").clone();
     fall_silent(&mut world);

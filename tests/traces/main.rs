@@ -42,7 +42,7 @@ fn by_name(spans: &[Span]) -> BTreeMap<&str, Vec<&Span>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tree_is_one_trace_that_the_leader_tells_from_its_apply_to_the_last_ready_child() {
+async fn the_leader_sends_one_trace_from_the_apply_of_a_tree_to_its_last_ready_child() {
     let collector = Collector::start().await;
     let cluster = traced(collector.url()).await;
     cluster.bring_up(&sleepers("name = 't'", &["a", "b"])).await;

@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_differs_from_run_to_run_is_masked() {
+    fn values_that_differ_from_run_to_run_are_masked() {
         for (line, expected) in [
             (
                 "├─ web    running  n1    6     13 s  1 (1/min)  restarted",
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn what_must_not_differ_is_kept() {
+    fn stable_output_is_not_masked() {
         for line in [
             "└─ ingest running 0 failed 2/2",
             "the budget of /shop/ingest has 1 of 3 spent; 3 crashes more",

@@ -149,7 +149,7 @@ The end.
     }
 
     #[test]
-    fn a_text_without_a_walk_is_refused() {
+    fn a_page_without_a_complete_console_block_is_refused() {
         assert!(Script::parse("# A title\n").is_err());
         assert!(Script::parse("```console\n$ pando tree\n").is_err());
     }

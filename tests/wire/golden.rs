@@ -18,7 +18,7 @@ use pando_supervision::{Batch, Outcome};
 use super::samples;
 
 #[test]
-fn golden_bytes_of_what_is_sent_and_of_the_replicated_state_are_written_and_read_as_they_were() {
+fn golden_bytes_of_messages_and_of_the_replicated_state_are_unchanged() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/golden");
     let mut golden = Golden::open(&root);
     golden.values::<Call>("Call", &samples::calls());
@@ -81,7 +81,7 @@ fn channels() -> Vec<(String, Vec<u8>)> {
 }
 
 #[test]
-fn the_parts_of_the_samples_make_a_state_that_comes_apart_into_them() {
+fn the_sample_parts_round_trip_through_a_state() {
     let samples = samples::state::parts();
     let state = from_parts(samples.clone()).unwrap();
     assert_eq!(

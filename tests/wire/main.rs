@@ -50,17 +50,17 @@ fn answers_survive_hostile_bytes() {
 }
 
 #[test]
-fn items_survive_hostile_bytes() {
+fn stream_items_survive_hostile_bytes() {
     survive::<Item, FRAME_LIMIT>("Item", &samples::items(), |_| {});
 }
 
 #[test]
-fn words_of_runners_survive_hostile_bytes() {
+fn messages_of_runners_survive_hostile_bytes() {
     survive::<RunnerWord, FRAME_LIMIT>("RunnerWord", &samples::runner_words(), |_| {});
 }
 
 #[test]
-fn words_of_leaders_survive_hostile_bytes() {
+fn messages_of_leaders_survive_hostile_bytes() {
     survive::<LeaderWord, FRAME_LIMIT>("LeaderWord", &samples::leader_words(), |_| {});
 }
 
@@ -76,7 +76,7 @@ fn obituaries_and_their_replies_survive_hostile_bytes() {
 }
 
 #[test]
-fn trees_survive_hostile_bytes_and_what_is_left_of_them_can_be_checked() {
+fn trees_survive_hostile_bytes_and_the_decoded_ones_can_be_checked() {
     survive::<TreeSpec, FRAME_LIMIT>("TreeSpec", &samples::trees(), |tree| {
         // What it says matters not; that it says something does.
         let _ = tree.check();

@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_way_without_a_reply_has_a_code_of_its_own() {
+    async fn each_reason_for_a_missing_reply_has_its_own_exit_code() {
         let second = Duration::from_secs(1);
         let (code, text) = ask(vec![open(0), open(1)], second, true).await.unwrap_err();
         assert_eq!(code, Some(Code::AttemptEnded));

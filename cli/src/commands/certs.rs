@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn certificates_are_made_beside_the_ca_unless_a_folder_is_named_and_kept_when_there() {
+    fn certificates_go_beside_the_ca_by_default_and_are_not_overwritten() {
         let folder = tempfile::tempdir().unwrap();
         certs(folder.path()).make_now(&Target::default()).unwrap();
         let certificate = |name: &str| std::fs::read(folder.path().join(name).join("cert.pem")).unwrap();
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn renewing_finds_what_lies_beside_the_ca_and_takes_the_folders_that_are_named() {
+    fn renewal_covers_the_folders_beside_the_ca_or_the_named_ones() {
         let folder = tempfile::tempdir().unwrap();
         let all = certs(folder.path());
         let foreign = tempfile::tempdir().unwrap();
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn a_holder_is_a_name_with_or_without_a_folder() {
+    fn the_holder_of_a_certificate_parses_with_or_without_a_folder() {
         assert_eq!(holder("n2=/keys/n2").unwrap().folder, Some("/keys/n2".into()));
         assert!(holder("n2=").is_err() && holder("N2").is_err());
     }

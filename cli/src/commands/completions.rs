@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn every_verb_is_completed_in_every_shell() {
+    fn every_subcommand_is_completed_in_every_shell() {
         let subcommands = subcommands(&CommandLine::command());
         assert!(
             subcommands.len() > 20 && subcommands.contains(&"renew".to_owned()),

@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_tree_is_told_from_the_root_down_to_the_last_words_of_the_process() {
+    fn a_failed_tree_is_explained_from_the_root_down_to_the_output_of_the_crashed_process() {
         let mut root = row("/shop", Kind::Supervisor);
         root.state = State::Failed;
         root.verdict = Verdict::Failed;
@@ -294,7 +294,7 @@ what ended last
     }
 
     #[test]
-    fn a_process_is_told_with_its_budget_and_the_nodes_that_failed_it() {
+    fn a_process_is_explained_with_its_budget_and_the_nodes_on_which_it_failed() {
         let explanation = Explanation {
             row: process("/shop/web", "n1", 7, 125_000),
             now: "ready for 2 m".into(),

@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_endings_are_one_line_with_a_count_and_the_last_words() {
+    fn equal_endings_share_one_line_with_a_count_and_the_last_output() {
         let lost = HistoryRow {
             incarnation: Some(Incarnation(11)),
             node: Some("n3".parse().unwrap()),
@@ -246,7 +246,7 @@ ENDED      COUNT  CAUSE                              CHARGED TO  DECISION
     }
 
     #[test]
-    fn programs_find_the_promised_fields() {
+    fn the_json_of_the_history_has_the_documented_fields() {
         let json = serde_json::to_value(crashes()).unwrap();
         for field in ["incarnation", "node", "charged", "decision", "count", "first", "last"] {
             assert!(!json[field].is_null(), "{field}");

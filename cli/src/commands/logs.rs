@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_says_where_it_comes_from() {
+    fn a_log_line_shows_its_node_incarnation_and_stream() {
         let line = |is_stderr| LogLine {
             node: "n2".parse().unwrap(),
             incarnation: Incarnation(7),

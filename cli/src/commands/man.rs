@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn every_verb_has_a_page() {
+    fn every_subcommand_has_a_man_page() {
         let folder = tempfile::tempdir().unwrap();
         let pages = folder.path().join("man1");
         ManualCommand {

@@ -238,7 +238,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_are_listed_with_what_they_carry() {
+    fn nodes_are_listed_with_their_children_slots_and_labels() {
         let up = NodeRow {
             name: "n1".parse().unwrap(),
             role: NodeRole::Voter,

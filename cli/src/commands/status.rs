@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_glance_begins_with_the_leader_and_the_trees() {
+    fn the_status_begins_with_the_leader_and_the_trees() {
         let mut failed = TreeRow {
             state: State::Failed,
             verdict: Verdict::Failed,
@@ -343,7 +343,7 @@ no node has joined yet
     }
 
     #[test]
-    fn one_unconfirmed_answer_makes_the_whole_glance_unconfirmed() {
+    fn one_unconfirmed_answer_makes_the_whole_status_unconfirmed() {
         assert_eq!(weakest([view(true, 9), view(false, 3), view(false, 5)]), view(false, 5));
         assert_eq!(weakest([view(true, 1), view(true, 7), view(true, 3)]), view(true, 7));
     }

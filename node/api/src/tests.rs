@@ -217,7 +217,7 @@ async fn a_call_has_no_known_result_if_its_leader_falls_silent_and_none_follows(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_that_a_leader_works_on_is_given_up_only_after_the_longest_time() {
+async fn a_change_in_progress_on_the_leader_times_out_only_at_the_hard_limit() {
     let (api, mut ends) = start(&Cluster::new("grove"));
     elect(&ends, Some(("n1", "n1:1")));
     let proves = async { ends.proofs.recv().await.unwrap().reply.send(true) };

@@ -500,7 +500,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_tells_of_the_cluster_while_a_leader_confirms_it_and_of_faults_before_there_is_one() {
+    fn a_voter_exports_cluster_metrics_only_with_a_leader_and_fault_metrics_also_without_one() {
         simulated(async {
             let plane = FakeControlPlane::start();
             let write = Write {

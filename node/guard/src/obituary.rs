@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn voters_are_tried_in_turn_until_one_records_the_obituary() {
+    fn voters_are_tried_one_by_one_until_one_records_the_obituary() {
         let mut asked = Vec::new();
         let reply = deliver(
             &configuration(OBITUARY_LIMIT),
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_ends_it_and_the_last_reason_is_kept() {
+    fn sending_an_obituary_times_out_with_the_last_error() {
         let limit = Duration::from_millis(50);
         let failed = deliver(&configuration(limit), SessionId(7), "its process died", &mut |_| {
             Ok(ObituaryReply::NotLeader)

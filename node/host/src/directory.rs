@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_that_comes_back_tries_those_it_knew_beside_the_configured_ones() {
+    async fn a_restarted_node_tries_the_remembered_voters_beside_the_configured_ones() {
         let folder = tempfile::tempdir().unwrap();
         let directory = Directory::open(folder.path(), configured());
         let stop = CancellationToken::new();
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_membership_without_an_id_denies_its_vote_and_an_older_one_says_nothing() {
+    fn only_a_newer_membership_can_deny_that_a_raft_id_is_a_voter() {
         let known = KnownMembers {
             members: members(9, &[("n1", 1, true), ("n2", 2, false)]),
             is_announced: true,

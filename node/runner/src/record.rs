@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn sessions_are_kept_until_nothing_of_them_is_left() {
+    async fn a_session_stays_in_the_record_until_its_processes_are_gone() {
         let folder = tempfile::tempdir().unwrap();
         let mut record = SessionRecord::open(folder.path(), example_scope()).unwrap();
         record.begin(SessionId(3), &BTreeSet::new());
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_next_process_finds_under_which_sessions_all_was_stopped() {
+    async fn the_next_node_process_learns_which_sessions_stopped_all_their_children() {
         let folder = tempfile::tempdir().unwrap();
         let mut record = SessionRecord::open(folder.path(), example_scope()).unwrap();
         record.begin(SessionId(3), &BTreeSet::new());
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_copy_of_the_folder_proves_nothing_while_the_folder_itself_does() {
+    async fn only_the_original_data_folder_proves_that_old_processes_are_gone() {
         let folder = tempfile::tempdir().unwrap();
         let copy = tempfile::tempdir().unwrap();
         let (lock, mut record) = taken(folder.path());
@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_without_places_proves_nothing() {
+    fn a_record_without_a_process_scope_proves_no_session_over() {
         let folder = tempfile::tempdir().unwrap();
         fs::write(folder.path().join(FILE), "3\n5\n").unwrap();
         assert_eq!(found(folder.path()), []);

@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_output_that_takes_nothing_holds_up_nobody_and_the_loss_is_counted() {
+    fn a_blocked_output_does_not_block_logging_and_lost_lines_are_counted() {
         const LINES: usize = 5_000;
         static BACKLOG: Backlog = Backlog::new();
         let (reader, writer) = io::pipe().unwrap();

@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_stays_while_another_node_that_was_told_to_go_has_not_left() {
+    fn a_leaving_voter_stays_until_the_other_leaving_nodes_have_left() {
         let mut cluster = cluster(&["n1", "n2", "n3"]);
         assert!(needed(&cluster, 500, 0), "n2 may be about to say that it goes");
         assert!(!needed(&cluster, 1_000, 0), "nobody else goes");
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_alone_or_with_others_that_are_down_goes_at_once() {
+    fn a_leaving_node_exits_at_once_if_no_other_node_is_up() {
         assert!(!needed(&cluster(&["n1"]), 0, 0));
         let mut cluster = cluster(&["n1", "n2"]);
         observe(&mut cluster, "n2", 2, 1, Observation::Left);

@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_was_not_taken_up_or_was_silent_for_long_has_another_id() {
+    async fn a_client_takes_a_new_id_if_the_cluster_never_knew_it_or_it_was_idle_for_long() {
         let numbering = Numbering::new(ClientId(7));
         let drawn = AtomicU64::new(10);
         let draw = || Ok(u128::from(drawn.fetch_add(1, Ordering::SeqCst)));

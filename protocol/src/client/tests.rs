@@ -223,7 +223,7 @@ fn no_leader() -> Answer {
 }
 
 #[tokio::test]
-async fn a_node_that_finds_no_leader_does_not_have_the_last_word() {
+async fn a_client_tries_other_nodes_if_one_finds_no_leader() {
     let folder = TempDir::new().unwrap();
     let confirmed = Call::Read {
         query: Query::Nodes,
@@ -372,7 +372,7 @@ async fn a_foreign_ca_is_refused_by_both_sides_with_what_to_do() {
 }
 
 #[tokio::test]
-async fn another_version_of_the_protocol_is_refused_in_words() {
+async fn another_version_of_the_protocol_is_refused_with_a_reason() {
     let folder = TempDir::new().unwrap();
     let endpoint = bound(folder.path(), "n1");
     let mut tls = (*tls::server(&identity(folder.path(), "n1", Role::Node))).clone();
@@ -395,7 +395,7 @@ async fn another_version_of_the_protocol_is_refused_in_words() {
 }
 
 #[tokio::test]
-async fn a_node_that_answers_other_versions_in_words_is_quoted_to_whoever_asked() {
+async fn the_client_shows_the_reason_for_which_a_node_refuses_its_version() {
     let folder = TempDir::new().unwrap();
     let endpoint = bound(folder.path(), "n1");
     let address = endpoint.local_addr().unwrap().to_string();
@@ -420,7 +420,7 @@ async fn a_node_that_answers_other_versions_in_words_is_quoted_to_whoever_asked(
 }
 
 #[test]
-fn our_own_version_is_the_first_that_is_answered_and_named_once() {
+fn the_own_protocol_version_is_offered_first_and_only_once() {
     let versions = versions_to_answer();
     assert_eq!(versions[0], ALPN);
     assert_eq!(versions.iter().filter(|version| *version == ALPN).count(), 1);
@@ -479,7 +479,7 @@ async fn stream_pair(
 }
 
 #[tokio::test]
-async fn a_reader_that_was_given_up_goes_on_where_it_was() {
+async fn a_cancelled_read_resumes_in_the_middle_of_a_frame() {
     let folder = TempDir::new().unwrap();
     let (mut writer, mut reader, name, _open) = stream_pair(folder.path()).await;
     assert_eq!(name.dns_name(), "n1.node.grove.pando");
@@ -518,7 +518,7 @@ async fn a_burst_on_a_fresh_connection_waits_for_no_answer() {
 }
 
 #[tokio::test]
-async fn a_client_needs_one_probe_to_find_the_largest_packet() {
+async fn a_client_finds_the_largest_packet_size_with_one_test_packet() {
     let folder = TempDir::new().unwrap();
     let (_writer, _reader, _, (_near, _far, ours, _theirs)) = stream_pair(folder.path()).await;
     let grown = async {
@@ -649,7 +649,7 @@ async fn messages_that_are_sent_at_the_same_time_travel_together_and_each_has_it
 }
 
 #[tokio::test]
-async fn a_node_that_takes_one_write_at_a_time_gets_them_so() {
+async fn writes_are_not_batched_for_a_node_that_does_not_support_batches() {
     let seen = ten_at_once(false).await;
     assert!(seen.len() >= 11 && seen.iter().all(|count| *count == 1), "{seen:?}");
 }

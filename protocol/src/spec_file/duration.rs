@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_else_is_a_duration() {
+    fn malformed_durations_are_refused() {
         for text in [
             "", "5", "s", "5M", "1 2s", "+5s", "-5s", ".s", "1.5.5s", "1e3s", "5us", "1m30", "1m.5s",
         ] {

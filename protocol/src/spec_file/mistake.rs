@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_at_the_end_or_inside_a_character_is_a_place() {
+    fn an_error_position_may_be_at_the_end_or_inside_a_character() {
         assert_eq!((only("a\nb", 3..3).line, only("a\nb", 3..3).column), (2, 2));
         assert_eq!((only("", 0..0).line, only("", 0..0).column), (1, 1));
         assert_eq!(only("ää", 1..3).column, 1);

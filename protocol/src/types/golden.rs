@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_is_found_again_and_every_change_is_told() {
+    fn the_comparison_accepts_written_samples_and_reports_every_change() {
         let root = tempfile::tempdir().unwrap();
         assert_eq!(compare(root.path(), Mode::Append, &whole()), [""; 0]);
         assert_eq!(compare(root.path(), Mode::Compare, &whole()), [""; 0]);
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_variant_an_option_and_a_container_without_a_sample_are_told() {
+    fn variants_options_and_containers_without_a_sample_are_reported() {
         let root = tempfile::tempdir().unwrap();
         let gaps = compare(
             root.path(),

@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_without_end_is_told_of_again_and_again_and_never_kept() {
+    fn an_endless_line_is_reported_repeatedly_and_never_buffered() {
         let mut lines = Lines::of(1_000);
         let mut reports = 0;
         for _ in 0..1_000 {

@@ -879,7 +879,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_out_has_its_default_and_what_is_unknown_is_ignored() {
+    fn missing_fields_get_their_defaults_and_unknown_ones_are_ignored() {
         let read = |line: &str| FromWorker::parse(line.as_bytes()).unwrap();
         assert_eq!(
             read(r#"{"type":"ready"}"#),
@@ -906,7 +906,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused_with_a_reason() {
+    fn an_invalid_line_is_refused_with_a_reason() {
         let long = format!(
             r#"{{"type":"done","id":"a","reply":"{}"}}"#,
             "x".repeat(MAX_PAYLOAD + 1)

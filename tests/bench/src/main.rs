@@ -219,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_that_panics_says_why_and_ends_nobody_else() {
+    fn a_panic_in_one_run_becomes_an_error() {
         let run = || -> u32 { panic!("waited {}\nlast seen: nothing", "10s") };
         assert_eq!(unless_it_panics(run), Err("waited 10s".to_owned()));
         assert_eq!(unless_it_panics(|| 3), Ok(3));

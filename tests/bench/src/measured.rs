@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_is_missing_is_named_where_it_would_stand() {
+    fn a_missing_peer_is_shown_as_skipped_in_its_rows() {
         let mut results = Results::new(vec![Row::TreeMemory, Row::TreeStarts], 1);
         results.add(Subject::ManyChildren, Some(Peer::Otp), &Err("not installed".into()));
         assert!(
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_is_a_goal_missed_whatever_the_number() {
+    fn a_fault_misses_the_goal_whatever_the_measured_value_is() {
         let mut results = Results::new(vec![Row::Aborting], 1);
         let faults = vec!["3 innocents charged".to_owned()];
         let mut measured = Measured {
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_of_all_is_judged_too_where_the_goal_says_so() {
+    fn some_goals_judge_the_largest_value_too() {
         let verdict = |row: Row, values: &[f64]| {
             let mut results = Results::new(vec![row], 1);
             let measured = Measured {

@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_says_what_was_measured_beside_whom_and_whether_that_is_the_goal() {
+    fn a_row_shows_the_measurement_the_peers_and_the_verdict() {
         let mut results = Results::new(vec![Row::Both, Row::BusyLosses], 3);
         for (ours, theirs) in [(17_312.4, 9_400.0), (16_020.0, 9_300.0), (30_000.0, 9_500.0)] {
             for (who, value) in [(None, ours), (Some(Peer::Nats), theirs)] {

@@ -88,7 +88,7 @@ fn a_vote_that_hung_on_the_disk_for_long_does_not_delay_the_next_election_for_as
 }
 
 #[test]
-fn a_leader_hands_over_only_after_a_large_entry_has_crossed_the_thin_links() {
+fn leadership_is_transferred_only_after_a_large_entry_has_crossed_the_thin_links() {
     for fault in ["1700+1:transfer:n2", "1700+4000:shutdown:leader"] {
         let trace = simulate(&format!(
             "--seeds 33 --seconds 6 --faults 0+6000:thin:all:10 1500+1:large:all:1000 {fault}"
@@ -100,7 +100,7 @@ fn a_leader_hands_over_only_after_a_large_entry_has_crossed_the_thin_links() {
 }
 
 #[test]
-fn a_leader_refuses_to_hand_over_to_a_voter_that_stays_behind() {
+fn a_leader_refuses_a_transfer_to_a_voter_that_stays_behind() {
     let trace = simulate("--seeds 2 --seconds 5 --faults 0+5000:freeze:n2 1000+1:transfer:n2");
     assert!(
         !trace.split_once("FAULT").unwrap().1.contains("no leader is known"),

@@ -35,7 +35,7 @@ fn a_leader_whose_disk_hangs_across_an_election_relays_requests_and_reports_no_o
 }
 
 #[test]
-fn a_leader_whose_disk_hangs_hands_over_only_if_the_other_voters_can_commit() {
+fn a_leader_whose_disk_hangs_steps_down_only_if_the_other_voters_can_commit() {
     for (faults, hands_over) in [
         ("900+7500:cut:n1:3", true),
         ("900+8000:power:n3", false),
@@ -106,7 +106,7 @@ fn a_node_kills_a_child_with_stop_after_in_the_place_of_its_guard() {
 }
 
 #[test]
-fn a_node_whose_disk_hangs_gives_back_what_no_other_node_could_take_first() {
+fn a_node_whose_disk_hangs_gives_back_a_run_that_no_other_node_could_take_at_first() {
     // All nodes are lost once, so that the one with the frozen disk is not avoided more than the others.
     let faults = "0+1:transfer:n1 300+9000:freeze:n4 400+2500:isolate:all";
     let trace = simulate(&format!("--parts every-node --seeds 3 --seconds 1 --faults {faults}"));
@@ -143,7 +143,7 @@ fn incarnations_grow_after_a_restore_and_a_twin_stops() {
 }
 
 #[test]
-fn a_leader_with_a_full_disk_hands_over_and_no_node_loses_its_lease() {
+fn a_leader_with_a_full_disk_steps_down_and_no_node_loses_its_lease() {
     let trace = simulate("--seeds 3 --seconds 1 --faults 0+1:transfer:n1 300+7000:full-disk:n1");
     assert_in_order(
         &trace,
@@ -153,7 +153,7 @@ fn a_leader_with_a_full_disk_hands_over_and_no_node_loses_its_lease() {
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_if_all_machines_lose_power_while_their_disks_are_full() {
+fn no_acknowledged_write_is_lost_if_all_machines_lose_power_while_their_disks_are_full() {
     let trace = simulate("--seeds 3 --seconds 1 --faults 300+4000:full-disk:all 1500+300:power:all");
     assert_in_order(&trace, &["all faults have ended", "all is well"]);
 }

@@ -63,7 +63,7 @@ fn a_node_that_has_slept_keeps_a_guard_that_works() {
 }
 
 #[test]
-fn a_crash_that_has_no_payer_at_the_switch_from_the_old_mail_rules_costs_no_attempt() {
+fn an_uncharged_crash_at_the_switch_from_the_old_mail_rules_costs_no_attempt() {
     // Each voter knows the newest rules after its restart. A message has two attempts.
     let faults = "1721+1:kill-guard:n3 1792+233:kill-guard:n2 2369+67:transfer:n2 7800+1:kill-guard:n1";
     let trace = simulate(&format!("--seeds 1022 --seconds 8 --faults {faults}"));
@@ -74,7 +74,7 @@ fn a_crash_that_has_no_payer_at_the_switch_from_the_old_mail_rules_costs_no_atte
 }
 
 #[test]
-fn neither_the_start_nor_a_long_election_excuses_a_killed_child() {
+fn the_simulator_reports_a_needlessly_killed_child_even_at_the_start_or_in_a_long_election() {
     // No cluster can bear this loss, but lost packets excuse nothing.
     for fault in ["600+150:pause:leader", "0+4000:kill:leader"] {
         let arguments = [

@@ -3,7 +3,7 @@
 use super::{assert_in_order, simulate};
 
 #[test]
-fn an_update_and_a_drain_take_turns_although_the_leader_is_lost() {
+fn an_update_and_a_drain_stop_one_worker_at_a_time_although_the_leader_is_lost() {
     for update in ["update:all:1", "update:all:2"] {
         let faults = format!("0+1:{update} 60+2500:drain:n2 200+2500:power:leader");
         let trace = simulate(&format!("--seeds 2 --seconds 3 --faults {faults}"));
@@ -12,7 +12,7 @@ fn an_update_and_a_drain_take_turns_although_the_leader_is_lost() {
 }
 
 #[test]
-fn a_restart_and_a_move_take_turns_on_slow_disks() {
+fn a_restart_and_a_move_stop_one_worker_at_a_time_on_slow_disks() {
     let faults = "0+3000:slow-disk:all:40 0+1:restart:all 100+1:move:n2 500+800:kill:n3";
     let trace = simulate(&format!("--seeds 2 --seconds 3 --faults {faults}"));
     assert!(

@@ -5,7 +5,7 @@ use crate::{assert_in_order, simulate};
 const HANDS_OVER: &str = "its log keeps stalling and another voter is faster";
 
 #[test]
-fn a_starved_leader_and_one_with_a_thin_link_make_way() {
+fn a_leader_steps_down_if_it_is_starved_or_has_a_thin_link() {
     for faults in [
         "0+7000:starve:leader:100",
         "0+7000:starve:leader:100 1+1:large:all:1000",

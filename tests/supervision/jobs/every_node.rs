@@ -21,7 +21,7 @@ fn finish(world: &mut World, code: u8) {
 }
 
 #[test]
-fn each_node_runs_it_at_each_time_whatever_became_of_the_last_run() {
+fn each_node_runs_the_job_at_each_time_however_its_last_run_ended() {
     let mut world = with(&on_all(""));
     for code in [0, 1, 0] {
         assert!(busy_nodes(&world).is_empty() && is_whole(&world));
@@ -77,7 +77,7 @@ fn a_drain_and_a_new_spec_wait_for_the_run() {
 }
 
 #[test]
-fn a_new_spec_turns_it_into_a_server_and_back() {
+fn a_new_spec_changes_the_job_into_a_server_and_back() {
     for other in ["count = 'every_node'", "count = 'every_node'\nupdate = {}"] {
         let mut world = with(&on_all(""));
         world.apply(&spec(other, ""));

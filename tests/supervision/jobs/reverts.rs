@@ -59,7 +59,7 @@ fn an_automatic_revert_brings_the_old_servers_back() {
 }
 
 #[test]
-fn a_manual_revert_does_so_too_but_the_next_release_must_migrate() {
+fn a_manual_revert_restores_the_old_servers_but_the_next_release_must_migrate() {
     let mut world = migrated(0);
     assert_eq!(serving(&mut world), ["2", "2"]);
     revert(&mut world);

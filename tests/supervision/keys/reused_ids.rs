@@ -21,7 +21,7 @@ fn sending(to: &str, messages: &[NewMessage]) -> Word {
 }
 
 #[test]
-fn a_send_is_refused_whatever_became_of_the_first_message() {
+fn a_send_that_reuses_an_id_with_another_key_is_refused_in_every_state_of_the_message() {
     let mut actors = Actors::new("mailbox = {}");
     actors.send(&["a-done", "a-dead", "a-running", "a-waiting"]);
     actors.say("a-done", done());
@@ -39,7 +39,7 @@ fn a_send_is_refused_whatever_became_of_the_first_message() {
 }
 
 #[test]
-fn a_result_with_such_a_follow_up_has_no_effect() {
+fn a_result_whose_follow_up_reuses_an_id_with_another_key_has_no_effect() {
     for (to, follow_ups, is_rejected) in [
         (WORKER, vec![with_key("a1", Some("b"))], true),
         (WORKER, vec![message("a1")], true),

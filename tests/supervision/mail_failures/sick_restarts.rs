@@ -35,7 +35,7 @@ fn a_restart_cures_a_broken_connection_only_with_the_key() {
 }
 
 #[test]
-fn the_pauses_between_restarts_grow_and_the_workers_take_turns() {
+fn the_pauses_between_restarts_grow_and_the_workers_restart_one_at_a_time() {
     let mut pool = Pool::new(RULES, |_| {});
     pool.story.send(200);
     let mut lives = Vec::new();

@@ -259,7 +259,7 @@ n3      learner  unknown  unknown  n3:7400  77
     }
 
     #[test]
-    fn a_change_says_what_is_so_now_and_what_comes_next() {
+    fn a_membership_change_prints_its_result_and_the_next_step() {
         let name: NodeName = "n2".parse().unwrap();
         let eprint_message = |change, changed| {
             outcome(
@@ -296,7 +296,7 @@ n3      learner  unknown  unknown  n3:7400  77
     }
 
     #[test]
-    fn voters_that_are_lost_already_count_for_no_loss_that_is_survived() {
+    fn the_fault_tolerance_leaves_out_voters_that_do_not_answer() {
         let fault_tolerance = |voters: usize, silent: usize| {
             let voter = |nth| MemberRow {
                 answers: Some(nth > silent),

@@ -155,7 +155,7 @@ order-7  2     2.0 s ago  attempts  1        /shop/orders/0  15     1 of 1 attem
     }
 
     #[test]
-    fn one_is_told_with_the_evidence_of_each_attempt_and_its_payload_cannot_reach_the_terminal() {
+    fn a_dead_letter_shows_each_attempt_and_escapes_its_payload() {
         let expected = "\
 message order-7 of /shop/orders: 1 of 1 attempts charged [attempts]
   sent 12 s ago, dead 2.0 s ago in life 2, 1 attempt of it charged
@@ -193,7 +193,7 @@ attempts, the oldest first
     }
 
     #[test]
-    fn programs_find_the_promised_fields() {
+    fn the_json_of_a_dead_letter_has_the_documented_fields() {
         let json = serde_json::to_value(letter()).unwrap();
         for field in ["id", "payload", "life", "cause", "why"] {
             assert!(json.get(field).is_some(), "{field}");

@@ -278,7 +278,7 @@ mod tests {
 
     // One test for the whole life: adopted orphans belong to the process, and all tests share one.
     #[tokio::test]
-    async fn a_killed_node_is_told_and_started_again_and_stopping_leaves_no_process() {
+    async fn a_killed_node_is_reported_and_can_be_restarted_and_a_stop_leaves_no_process() {
         let _alone = orphans::OWN_CHILDREN.lock().await;
         let folder = tempfile::tempdir().unwrap();
         let data = folder.path().join("grove");

@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_request_is_answered_however_long_the_folder_is_called() {
+    async fn the_control_socket_works_in_a_folder_with_a_long_path() {
         let top = tempfile::tempdir().unwrap();
         let folder = top.path().join("x".repeat(120));
         fs::create_dir(&folder).unwrap();

@@ -228,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_told_all_it_has_to_know() {
+    fn a_dev_node_gets_all_its_flags() {
         let folder = tempfile::tempdir().unwrap();
         let layout = DevLayout::open(
             folder.path(),
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_words_are_those_of_the_last_run() {
+    fn the_log_tail_shows_only_the_last_run_of_a_node() {
         let folder = tempfile::tempdir().unwrap();
         let node: NodeName = "n1".parse().unwrap();
         fs::create_dir_all(layout::node_folder(folder.path(), &node)).unwrap();

@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn the_walk_names_what_is_really_there() {
+    fn the_printed_tour_names_the_real_nodes_and_paths() {
         let voter = NodeRole::Voter;
         let agent = NodeRole::Agent;
         let nodes = vec![

@@ -326,7 +326,7 @@ WORKER          NODE  INCARNATION  HOLDS    DONE  FAILED ON            VERDICT
     }
 
     #[test]
-    fn mailboxes_are_listed_with_a_remark_where_one_is_due() {
+    fn the_list_of_mailboxes_notes_pauses_delays_and_sick_workers() {
         let calm = MailboxRow {
             oldest_ms: None,
             workers: vec![worker(0, Some("n1"))],
@@ -361,7 +361,7 @@ MAILBOX       WAITING  IN FLIGHT  DEAD  DONE  IN/MIN  DONE/MIN  WORKERS  REMARK
     }
 
     #[test]
-    fn programs_find_the_promised_fields() {
+    fn the_json_of_a_mailbox_has_the_documented_fields() {
         let json = serde_json::to_value(orders()).unwrap();
         let sum: u64 = ["done", "dead", "waiting", "in_flight", "purged"]
             .iter()

@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn what_ended_or_was_stopped_meanwhile_is_named_and_not_counted_as_ready() {
+    fn a_drain_names_ended_or_stopped_children_and_does_not_count_them_as_ready() {
         let rows = [
             row("/t/a", State::Running, Some("n2")),
             row("/t/once", State::Finished, None),
@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_down_until_its_supervisor_starts_again_is_waited_for() {
+    fn a_drain_waits_for_a_child_whose_supervisor_is_in_its_backoff() {
         let supervisor = |text: &str, state| TreeRow {
             kind: Kind::Supervisor,
             ..row(text, state, None)

@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_message_can_hold_is_refused_before_anything_is_sent() {
+    fn oversized_payloads_and_bad_headers_are_refused_before_sending() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("large");
         std::fs::write(&file, vec![0; MAX_PAYLOAD]).unwrap();

@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn halves_keep_the_numbers_of_their_lines() {
+    fn a_split_batch_keeps_its_line_numbers() {
         let messages = ["a", "b", "c"].map(NewMessage::of).to_vec();
         let (first, second) = LineBatch { first: 11, messages }.halves();
         assert_eq!(

@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_and_an_unknown_outcome_are_said() {
+    fn a_failed_send_names_the_missing_lines_and_those_with_an_unknown_outcome() {
         let mut tally = SendTally::default();
         assert_eq!(
             explained(&tally, 0),
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_sent_is_told_with_its_rate() {
+    fn the_summary_of_a_send_shows_the_count_and_the_rate() {
         let mut tally = SendTally {
             took: Duration::from_millis(500),
             ..SendTally::default()

@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_is_named() {
+    fn an_invalid_export_is_refused_with_the_reason() {
         for (text, why) in [
             (" ", "empty"),
             ("KEY  MESSAGES", "--output json"),

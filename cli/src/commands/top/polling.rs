@@ -292,13 +292,13 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_storm_of_events_is_no_storm_of_questions() {
+    async fn a_burst_of_events_does_not_cause_a_burst_of_requests() {
         let asked = asked_within_a_minute(Duration::from_millis(1)).await;
         assert!((240..=300).contains(&asked), "{asked}");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_first_refusal_ends_it_and_later_ones_and_silence_are_told() {
+    async fn polling_ends_if_the_first_request_is_refused_and_reports_later_errors() {
         let turns = Cell::new(0);
         let ask = async || {
             turns.set(turns.get() + 1);

@@ -217,7 +217,7 @@ fn event(number: u64) -> EventRow {
 }
 
 #[test]
-fn everything_is_on_a_large_screen() {
+fn a_large_screen_shows_all_panes() {
     let expected = "\
 pando top: leader n1, 3 of 3 nodes up, 1 tree, 4 of 4 ready                                under 1 s old
 ━━ Tree ━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━ 1 of 6 ━━
@@ -287,7 +287,7 @@ Tab pane  ↑↓ choose  Enter explain  l logs  r restart  d dr…
 }
 
 #[test]
-fn no_size_of_a_terminal_and_nothing_that_is_open_breaks_the_drawing() {
+fn drawing_works_at_every_terminal_size_and_with_every_dialog() {
     let explanation = Explanation {
         row: process("/shop/web", "n1", 7, 125_000),
         now: "ready for 2 m, in a sentence that is longer than the screen is wide".into(),
@@ -359,7 +359,7 @@ fn the_chosen_member_stays_chosen_while_others_come_and_go() {
 }
 
 #[test]
-fn what_lies_below_a_supervisor_is_folded_and_unfolded() {
+fn the_children_of_a_supervisor_can_be_folded_and_unfolded() {
     let mut scenario = Scenario::of_shop();
     scenario.keys("jj");
     scenario.code(KeyCode::Left);
@@ -386,7 +386,7 @@ fn what_lies_below_a_supervisor_is_folded_and_unfolded() {
 }
 
 #[test]
-fn a_filter_shows_what_mentions_it_with_what_lies_above() {
+fn a_filter_shows_the_matching_members_and_their_supervisors() {
     let mut scenario = Scenario::of_shop();
     scenario.keys("/feed");
     let screen = scenario.screen(80, 24);
@@ -437,7 +437,7 @@ fn a_restart_is_asked_for_only_after_a_yes_and_one_at_a_time() {
 }
 
 #[test]
-fn the_question_names_what_is_at_stake() {
+fn a_confirmation_prompt_names_the_effect_of_the_action() {
     let mut scenario = Scenario::of_shop();
     scenario.keys("r");
     assert!(
@@ -506,7 +506,7 @@ fn a_refusal_is_shown_whole_over_what_was_open() {
 }
 
 #[test]
-fn what_is_open_is_asked_for_and_answers_that_come_too_late_are_not_shown() {
+fn an_open_dialog_is_polled_and_ignores_answers_for_an_earlier_one() {
     let mut scenario = Scenario::of_shop();
     assert_eq!(scenario.model.watched(), Watched::Nothing);
     scenario.keys("e");
@@ -548,7 +548,7 @@ fn text_that_came_from_programs_moves_no_cursor() {
 }
 
 #[test]
-fn silence_is_said_over_the_last_picture_with_whom_is_asked_instead() {
+fn a_silent_endpoint_puts_a_warning_above_the_last_screen() {
     let mut scenario = Scenario::of_shop();
     scenario.passes(Duration::from_millis(2_900));
     assert!(
@@ -567,7 +567,7 @@ fn silence_is_said_over_the_last_picture_with_whom_is_asked_instead() {
 }
 
 #[test]
-fn before_the_first_answer_the_screen_says_who_is_asked() {
+fn before_the_first_answer_the_screen_names_the_endpoint() {
     let mut scenario = Scenario::new();
     scenario.model.pass("10.0.0.1:7400");
     let screen = scenario.screen(80, 24);
@@ -626,7 +626,7 @@ fn only_the_last_events_are_kept_and_the_chosen_one_stays() {
 }
 
 #[test]
-fn it_is_drawn_only_when_something_changed() {
+fn the_screen_is_redrawn_only_after_a_change() {
     let mut scenario = Scenario::of_shop();
     assert!(scenario.model.is_to_be_drawn() && !scenario.model.is_to_be_drawn());
     scenario.keys("j");

@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_does_not_fit_is_left_out_of_the_middle() {
+    fn long_text_is_shortened_in_the_middle() {
         assert_eq!(cut("/shop/web", 9), "/shop/web");
         assert_eq!(cut("/shop/ingest/feed", 9), "/sho…feed");
         assert_eq!(cut("漢字漢字", 5), "漢…字");

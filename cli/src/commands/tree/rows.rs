@@ -254,7 +254,7 @@ TREE              STATE    NODE  INCARNATION  UPTIME  RESTARTS   HEALTH         
     }
 
     #[test]
-    fn mailboxes_stand_beside_whom_they_belong_to_where_a_tree_has_any() {
+    fn a_tree_shows_each_mailbox_in_the_row_of_its_owner() {
         let depth = MailboxDepth {
             waiting: 12,
             in_flight: 3,
@@ -296,7 +296,7 @@ TREE           STATE    NODE  INCARNATION  UPTIME  RESTARTS   HEALTH
     }
 
     #[test]
-    fn programs_find_the_promised_fields_in_tree_order() {
+    fn the_json_of_a_tree_has_the_documented_fields_in_tree_order() {
         let json = serde_json::to_value(shop()).unwrap();
         let web = &json[1];
         for (field, value) in [

@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_events_that_concern_what_is_shown_stand_below_it() {
+    fn a_watch_keeps_the_last_events_about_the_shown_members() {
         let shown: Path = "/shop/ingest".parse().unwrap();
         let mut happened = RecentEvents::default();
         for (number, path) in [

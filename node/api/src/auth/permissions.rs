@@ -484,7 +484,7 @@ mod tests {
     }
 
     #[test]
-    fn a_viewer_looks_and_never_operates() {
+    fn a_viewer_may_read_but_not_change_anything() {
         let streams = [
             Call::Events {
                 after: 0,
@@ -516,7 +516,7 @@ mod tests {
     }
 
     #[test]
-    fn an_operator_steers_what_is_there_and_cannot_hide_another_change_in_a_batch() {
+    fn an_operator_may_control_members_but_cannot_hide_another_change_in_a_batch() {
         let path: Path = "/shop/web".parse().unwrap();
         let write = |change| Write {
             change,
@@ -567,7 +567,7 @@ mod tests {
     }
 
     #[test]
-    fn a_producer_is_told_what_it_may_and_what_is_needed_instead() {
+    fn a_refusal_names_the_rights_of_a_producer_and_the_required_role() {
         let text = may(Role::Producer, &read_call()).unwrap_err().to_string();
         assert!(
             text.contains("role viewer or admin, but yours has the role producer"),
@@ -583,7 +583,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_is_asked_for_in_ones_own_name_and_a_node_passes_on_what_others_ask() {
+    fn only_a_node_may_ask_for_a_reply_under_another_name() {
         let of: Path = "/shop/orders".parse().unwrap();
         let calls = |by: &str| {
             let by = by.parse::<NodeName>().unwrap();
@@ -773,7 +773,7 @@ mod tests {
     }
 
     #[test]
-    fn admins_and_nodes_ask_everything_and_only_nodes_open_what_is_between_nodes() {
+    fn admins_and_nodes_may_make_every_call_and_only_nodes_open_internal_channels() {
         for call in operations().iter().chain([&read_call()]) {
             assert_eq!((may(Role::Admin, call), may(Role::Node, call)), (Ok(()), Ok(())));
         }

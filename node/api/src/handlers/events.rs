@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_that_knows_more_than_this_voter_hears_nothing_twice() {
+    fn an_event_stream_repeats_nothing_on_a_voter_that_lags() {
         let behind = with_events(2);
         let known = with_events(4).head.next_event;
         let mut next = known;
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_last_events_are_told_where_that_is_asked_for() {
+    fn a_request_for_the_last_events_gets_only_those() {
         let cluster = with_events(5);
         let selected = |next, last| {
             let mut next = first_of_last(&cluster, next, last);
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn events_that_are_no_longer_kept_are_named() {
+    fn a_note_names_the_events_that_are_no_longer_kept() {
         let mut cluster = with_events(5);
         cluster.events = cluster.events.since(4).cloned().collect();
         let mut next = 2;

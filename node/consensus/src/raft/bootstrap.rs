@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_first_by_name_initialises_and_with_everybody() {
+    fn the_first_voter_by_name_initialises_the_cluster_with_all_voters() {
         let all = || vec![empty("n1", 30), empty("n2", 10), empty("n3", 20)];
         waits("n2", all(), "n1 will initialise");
         let answers = all().into_iter().collect();
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_initialises_while_one_voter_is_silent_or_knows_a_cluster() {
+    fn no_voter_initialises_while_another_is_silent_or_knows_a_cluster() {
         let silent = ("n3".parse().unwrap(), Err("no answer".to_owned()));
         waits("n1", vec![empty("n1", 1), empty("n2", 2), silent], "n3 does not answer");
         waits("n1", vec![empty("n1", 1), empty("n2", 2)], "n3 was not asked");
@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_only_voter_listens_before_it_begins_and_begins_nothing_if_a_cluster_shows() {
+    async fn a_single_voter_waits_before_it_initialises_and_yields_to_an_existing_cluster() {
         let cluster = Cluster::new("grove");
         let new = TestVoter::start(&cluster, 1).await;
         let begun = Instant::now();

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_profiles_are_accepted_and_keep_what_safety_needs() {
+    fn both_timing_profiles_are_valid_and_keep_the_safety_settings() {
         for (heartbeat, min, max) in [(50, 150, 300), (500, 1500, 3000)] {
             let [heartbeat, election_min, election_max] = [heartbeat, min, max].map(Duration::from_millis);
             let config = raft_config(

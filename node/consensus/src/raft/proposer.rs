@@ -480,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_older_voter_could_not_read_is_refused_until_the_rules_are_raised() {
+    fn a_command_that_an_older_voter_cannot_read_is_refused_until_the_rules_are_raised() {
         let (mut settled, mut refused) = proposal(None);
         settled.command = settlement_command(vec![Word::Returned]);
         let mut waiting = vec![settled, proposal(None).0];
@@ -503,7 +503,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_takes_what_fits_and_is_a_tick_where_nothing_waits() {
+    fn an_entry_takes_as_many_commands_as_fit_or_else_a_tick() {
         let (commands, replies) = take(&mut Vec::new());
         assert_eq!((commands, replies.len()), (vec![Command::Tick], 0));
         let mut waiting: Vec<_> = (0..=MOST_COMMANDS).map(|_| proposal(None).0).collect();

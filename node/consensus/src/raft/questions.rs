@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn one_voter_alone_has_nobody_to_lead_in_its_place() {
+    fn a_single_voter_cannot_transfer_its_leadership() {
         let alone = [voter("n1", 1, 0)];
         assert_eq!(
             choose(&alone, 1, None, &BTreeSet::new()),

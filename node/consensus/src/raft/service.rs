@@ -514,7 +514,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sender_must_be_who_its_id_belongs_to() {
+    fn the_raft_id_of_a_sender_must_match_its_certificate() {
         let voter = |name: &str| Voter {
             name: name.parse().ok(),
             address: format!("{name}:7070"),

@@ -375,7 +375,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_of_a_newer_format_is_refused_in_words_and_stays_as_it_is() {
+    fn a_folder_of_a_newer_format_is_refused_with_a_reason_and_left_unchanged() {
         let folder = tempfile::tempdir().unwrap();
         let body = "pando node 2\ncluster shop\nnode n1\nraft-id 77\nzone a\n";
         let text = format!("{body}checksum {:08x}\n", crc32c::crc32c(body.as_bytes()));

@@ -354,13 +354,13 @@ mod tests {
     }
 
     #[test]
-    fn the_first_snapshot_comes_with_the_least_growth() {
+    fn the_first_snapshot_is_due_after_the_minimum_growth_of_the_log() {
         assert!(!step(&reading(2, None, &[]), &LIMITS).take_snapshot);
         assert!(step(&reading(3, None, &[]), &LIMITS).take_snapshot);
     }
 
     #[test]
-    fn a_large_snapshot_asks_for_as_much_growth_up_to_the_bound() {
+    fn a_larger_snapshot_needs_more_growth_of_the_log_up_to_a_limit() {
         let mut large = DiskReading {
             snapshot_bytes: 500,
             ..reading(6, Some(9), &[])
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_taken_while_nothing_new_is_applied() {
+    fn no_snapshot_is_taken_while_no_new_entry_is_applied() {
         let behind = DiskReading {
             applied: Some(9),
             ..reading(9, Some(9), &[])
@@ -403,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn a_margin_is_kept_for_those_who_were_away_for_a_moment() {
+    fn a_purge_keeps_a_margin_of_entries_for_briefly_absent_followers() {
         assert_eq!(
             step(&reading(4, Some(39), &[Some(39), Some(39)]), &LIMITS).purge,
             Some(19)
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_follower_needs_is_kept_up_to_the_bound() {
+    fn a_purge_keeps_the_entries_that_a_follower_needs_up_to_a_limit() {
         assert_eq!(
             step(&reading(4, Some(39), &[Some(39), Some(12)]), &LIMITS).purge,
             Some(9)

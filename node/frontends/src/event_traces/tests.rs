@@ -127,7 +127,7 @@ impl Scenario {
 }
 
 #[test]
-fn a_tree_is_one_trace_from_its_apply_to_the_last_child_that_is_ready() {
+fn one_trace_covers_a_tree_from_its_apply_to_the_last_ready_child() {
     let mut scenario = Scenario::new();
     let mut spans = scenario.write(tree(&["a", "b"], ""));
     for path in ["/t/a", "/t/b"] {
@@ -163,7 +163,7 @@ fn a_tree_is_one_trace_from_its_apply_to_the_last_child_that_is_ready() {
 }
 
 #[test]
-fn only_what_an_apply_changes_is_part_of_it_and_one_that_changes_nothing_that_runs_is_over_at_once() {
+fn the_trace_of_an_apply_covers_only_the_children_that_it_starts() {
     let mut scenario = Scenario::new();
     scenario.write(tree(&["a"], ""));
     scenario.started("/t/a");
@@ -180,7 +180,7 @@ fn only_what_an_apply_changes_is_part_of_it_and_one_that_changes_nothing_that_ru
 }
 
 #[test]
-fn what_does_not_become_ready_is_told_with_the_reason() {
+fn a_child_that_does_not_become_ready_gets_a_span_with_the_reason() {
     let mut scenario = Scenario::new();
     scenario.write(tree(&["a"], ""));
     scenario.started("/t/a");
@@ -217,7 +217,7 @@ fn the_first_trees_of_two_clusters_of_one_name_are_two_traces() {
 }
 
 #[test]
-fn a_new_leader_tells_what_the_former_one_would_have_told() {
+fn a_new_leader_emits_the_same_spans_as_the_former_one_would_have() {
     let mut one = Scenario::new();
     one.write(tree(&["a"], ""));
     let mut other = Scenario {
@@ -247,7 +247,7 @@ fn a_new_leader_tells_what_the_former_one_would_have_told() {
 }
 
 #[test]
-fn what_is_not_ready_after_ten_minutes_is_told_though_nothing_else_happens() {
+fn the_trace_of_an_apply_ends_with_an_error_after_ten_minutes() {
     simulated(async {
         let plane = FakeControlPlane::start();
         let sink = RecordingSink::default();

@@ -74,7 +74,7 @@ fn refused(number: u64) -> [GuardAction; 2] {
 }
 
 #[test]
-fn nothing_starts_without_a_session_or_for_one_that_is_not_the_newest() {
+fn a_run_starts_only_under_the_newest_session() {
     let mut rules = GuardRules::default();
     assert_eq!(rules.step(at(0), start(1, SESSION)), refused(1));
     rules.step(at(0), renew(SESSION, 1000));
@@ -128,7 +128,7 @@ fn a_renewal_that_comes_at_the_kill_time_is_too_late() {
 }
 
 #[test]
-fn a_renewal_that_was_overtaken_takes_nothing_back() {
+fn an_outdated_renewal_does_not_shorten_the_lease() {
     let mut rules = guarded();
     let renewed = FromGuard::Renewed {
         session: SESSION,
@@ -242,7 +242,7 @@ fn a_node_that_left_or_ended_its_session_gets_no_obituary() {
 }
 
 #[test]
-fn a_fenced_session_is_still_named_since_the_cluster_may_wait_for_its_lease() {
+fn the_obituary_names_a_fenced_session_because_the_cluster_may_wait_for_its_lease() {
     let mut rules = guarded();
     rules.step(at(1000), GuardInput::Tick);
     rules.step(at(1001), final_report(1));

@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn the_tightest_cgroup_counts_less_what_other_processes_use_there() {
+    fn the_memory_limit_is_that_of_the_tightest_cgroup_minus_the_use_of_other_processes() {
         let files = [
             ("slice/pando/memory.max", "max\n"),
             ("slice/pando/memory.high", "900\n"),

@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_stops_for_a_cluster_without_a_leader_or_one_that_it_lists_or_one_that_expects_it_elsewhere() {
+    fn a_founder_does_not_stop_for_a_cluster_that_has_no_leader_or_is_listed_or_has_another_address_for_it() {
         let both_go_on = [Verdict::Foreign, Verdict::Foreign];
         let mut founder = node("n1", Some(2), &NEW[..1], true);
         assert_eq!(verdicts(&node("n3", Some(1), &OLD, false), &founder), both_go_on);

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_crowd_of_runners_gets_turns_and_the_rest_must_try_again() {
+    fn new_sessions_are_paced_and_the_excess_must_try_again() {
         let mut turns = SessionPacer::default();
         let now = Instant::now();
         let waits: Vec<_> = (0..1_000).filter_map(|_| turns.take(now)).collect();

@@ -504,7 +504,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn over_tcp_another_version_is_refused_with_words_on_both_sides() {
+    async fn over_tcp_another_version_is_refused_with_a_reason_on_both_sides() {
         let cluster = Cluster::new("grove");
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();

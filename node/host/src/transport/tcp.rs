@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_socket_that_meets_itself_is_refused_and_frees_the_port() {
+    async fn a_socket_that_connects_to_itself_is_refused_and_frees_the_port() {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let own = socket.local_addr().unwrap();

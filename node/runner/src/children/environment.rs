@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_child_sees_the_four_of_the_node_its_own_and_ours() {
+    fn a_child_gets_four_variables_of_the_node_plus_those_of_its_spec_and_of_pando() {
         let base = BaseEnvironment::of_node(&"n1".parse().unwrap(), "m", Some(FilePath::new("/opt/pando")));
         let mut spec = process();
         spec.env = [("HOME".into(), "/there".into()), ("COLOUR".into(), "red".into())].into();

@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_child_cannot_excuse_itself_without_bounds() {
+    fn a_child_cannot_extend_its_timeouts_without_limit() {
         let mut notices = Notices::default();
         let now = Instant::now();
         assert_eq!(

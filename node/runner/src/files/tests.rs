@@ -68,7 +68,7 @@ impl Child {
 }
 
 #[tokio::test]
-async fn only_changed_files_get_a_new_second_and_lose_their_bytecode() {
+async fn only_changed_files_get_a_new_mtime_and_lose_their_python_bytecode() {
     let child = Child::new();
     let first = [
         ("new/a.py", Regular, "1"),
@@ -190,7 +190,7 @@ async fn symbolic_links_do_not_lead_out_of_the_folder() {
 }
 
 #[tokio::test]
-async fn damaged_lists_and_findings_of_the_node_prevent_no_start() {
+async fn damaged_records_of_installed_files_do_not_prevent_a_start() {
     let child = Child::new();
     child.deploy(&[("a", Regular, "1")], &[("b", "1")]).await.unwrap();
     let entries = |name| {

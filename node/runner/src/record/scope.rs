@@ -155,7 +155,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_same_place_proves_and_every_difference_within_one_boot_proves_nothing() {
+    fn within_one_boot_only_an_identical_scope_proves_that_processes_are_gone() {
         let here = example_scope();
         assert!(here.proves_over(&here));
         for other in [

@@ -556,7 +556,7 @@ mod tests {
     }
 
     #[test]
-    fn how_a_path_ended_is_forgotten_once_no_run_follows_here() {
+    fn the_last_exit_of_a_path_is_forgotten_once_no_further_run_is_assigned() {
         let mut runs = SessionRuns::default();
         runs.schedule_start(wanted(1, None, 0), Instant::now());
         runs.exited(&"/t/a".parse().unwrap(), Incarnation(1), Instant::now(), None);

@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_socket_is_nobody_elses_and_gone_with_its_run() {
+    async fn a_worker_socket_is_private_and_is_removed_with_its_run() {
         let data = tempfile::tempdir().unwrap();
         let folder = SocketFolder::open(data.path(), "0123456789abcdef0123").unwrap();
         assert_eq!(fs::metadata(&folder.path).unwrap().permissions().mode() & 0o777, 0o700);
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_folder_of_ours_is_not_taken_over() {
+    fn a_symbolic_link_is_refused_as_the_socket_folder() {
         let data = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink("/tmp", data.path().join("sockets")).unwrap();
         assert!(SocketFolder::open(data.path(), "m").is_err());

@@ -177,7 +177,7 @@ async fn megabytes_without_an_end_of_line_are_dropped_and_end_in_a_verdict() {
 }
 
 #[tokio::test]
-async fn nonsense_and_what_is_not_held_are_answered() {
+async fn invalid_lines_and_unknown_ids_get_an_error() {
     let mut worker = SimulatedWorker::ready().await;
     for (line, expected) in [
         ("good morning", "no JSON object"),
@@ -314,7 +314,7 @@ async fn there_is_one_connection_and_the_socket_is_gone_with_it() {
 }
 
 #[tokio::test]
-async fn a_worker_that_never_came_leaves_no_socket() {
+async fn a_worker_that_never_connects_leaves_no_socket() {
     let data = tempfile::tempdir().unwrap();
     let socket = SocketFolder::open(data.path(), "mark")
         .unwrap()
@@ -409,7 +409,7 @@ async fn the_rust_client_works_through_what_it_is_given() {
 }
 
 #[tokio::test]
-async fn a_handler_that_says_progress_and_ends_at_once_costs_its_worker_nothing() {
+async fn progress_just_before_the_result_causes_no_protocol_error() {
     use pando_protocol::worker::{Failure, Message, Worker};
     use tokio::io::{AsyncBufReadExt, BufReader};
     let data = tempfile::tempdir().unwrap();
@@ -490,7 +490,7 @@ fn settled_of(report: RunReport) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn a_worker_that_is_held_up_is_not_read_until_it_may_go_on() {
+async fn a_paused_worker_is_not_read_until_it_is_resumed() {
     let mut worker = holding(2).await;
     worker.held_up.send_replace(true);
     worker.send(r#"{"type":"done","id":"m1"}"#).await;
@@ -525,7 +525,7 @@ async fn lines_that_a_worker_sent_during_a_pause_count_although_it_ends() {
 }
 
 #[tokio::test]
-async fn a_worker_that_stops_is_read_though_all_are_held_up() {
+async fn a_stopping_worker_is_read_although_all_workers_are_paused() {
     let mut worker = holding(1).await;
     worker.held_up.send_replace(true);
     worker.handle.stop(None);

@@ -14,7 +14,7 @@ const GIVEN: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 const NOT_WANTED: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-00";
 
 #[test]
-fn a_header_is_read_as_it_is_written_and_what_is_none_is_none() {
+fn a_traceparent_header_round_trips_and_invalid_ones_are_refused() {
     let context = TraceContext::parse(GIVEN).unwrap();
     assert_eq!(
         (context.trace.0, context.span.0),
@@ -46,7 +46,7 @@ fn a_header_is_read_as_it_is_written_and_what_is_none_is_none() {
 }
 
 #[test]
-fn ids_follow_from_what_a_trace_is_about() {
+fn trace_ids_are_derived_from_the_subject_of_the_trace() {
     let one = TraceContext::of(("c", 7_u64));
     let same = TraceContext::of(("c", 7_u64));
     let other = TraceContext::of(("d", 7_u64));
@@ -84,7 +84,7 @@ fn header_of(write: &Write) -> Option<&str> {
 }
 
 #[test]
-fn a_message_goes_on_in_the_trace_that_it_came_with_and_its_attempts_after_it() {
+fn a_message_and_its_attempts_continue_the_trace_of_the_sender() {
     let sink = RecordingSink::default();
     let traces = sink.traces(0.0);
     let mut write = send(&[(TRACEPARENT, GIVEN), ("order", "7")]);
@@ -172,7 +172,7 @@ fn hand(number: u64, header: &str) -> Hand {
 }
 
 #[test]
-fn nothing_is_traced_that_nobody_asked_for_and_no_message_is_refused_for_its_trace() {
+fn only_sampled_messages_are_traced_and_tracing_never_refuses_a_message() {
     let sink = RecordingSink::default();
     let all_but = |share, headers: &[(&str, &str)]| {
         let mut write = send(headers);

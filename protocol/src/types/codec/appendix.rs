@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_demand_is_never_left_out() {
+    fn a_required_added_field_is_never_dropped_for_an_older_reader() {
         let value = New {
             demand: true,
             ..new(1, 0)
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn a_detail_of_a_newer_build_is_skipped_and_its_demand_is_refused() {
+    fn an_unknown_optional_field_is_skipped_and_an_unknown_required_one_is_refused() {
         let body = |is_demand| [2, 1, 251, 255, 255, is_demand, 4, 0, 2, 1, 7, 9, 0, 0, 0];
         assert_eq!(decode::<Old, LIMIT>(&body(0)).unwrap(), Old { id: 1 });
         assert!(matches!(

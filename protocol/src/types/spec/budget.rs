@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_budget_ends_being_spendable_where_its_shortest_delays_fill_the_window() {
+    fn a_budget_cannot_be_spent_if_its_shortest_delays_fill_the_window() {
         // Three restarts wait at least 50 + 100 + 200 = 350 ms. So four crashes fit only into a window that is longer
         // than 350 ms.
         let children = [process(slow())];
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn children_crash_side_by_side() {
+    fn the_delays_of_siblings_overlap_so_they_spend_a_budget_faster() {
         // A budget of 3 restarts is exhausted by four crashes. Two children need only one delay of 50 ms for that,
         // because each crashes twice and their delays overlap.
         let children = [process(slow()), process(slow())];
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quick_sibling_spends_what_a_slow_one_cannot() {
+    fn a_sibling_with_a_short_backoff_can_spend_a_budget_that_a_slow_one_cannot() {
         let glacial = process(Backoff {
             base: Duration::from_secs(60),
             cap: Duration::from_secs(60),

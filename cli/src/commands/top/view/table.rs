@@ -122,7 +122,7 @@ mod tests {
     const COLUMNS: [ColumnHeading; 4] = [("TREE", 0), ("PID", 2), ("VERDICT", 0), ("WAITING", 1)];
 
     #[test]
-    fn where_room_is_short_the_last_column_is_cut_then_others_are_left_out_and_the_name_is_cut_last() {
+    fn a_narrow_table_cuts_the_last_column_then_drops_columns_and_cuts_the_name_last() {
         let rows = [row([
             "/shop/ingest/feed",
             "4711",
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_name_costs_no_column_that_it_could_be_cut_for() {
+    fn a_long_name_is_cut_before_a_column_is_dropped() {
         let long = "a".repeat(100);
         let rows = [row([&long, "4711", "healthy", ""])];
         assert_eq!(widths(&COLUMNS, &rows, 60), [45, 4, 7, 0]);

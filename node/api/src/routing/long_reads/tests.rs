@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::*;
 
 #[tokio::test(start_paused = true)]
-async fn slow_clients_lose_their_turns_and_only_work_that_has_not_begun_is_refused() {
+async fn slow_clients_lose_their_permits_and_only_reads_that_have_not_begun_are_refused() {
     let reads = LongReads::default();
     let began = Instant::now();
     for _ in 0..TRANSFERS {

@@ -58,7 +58,7 @@ fn heartbeat() -> AppendEntriesRequest<Types> {
 }
 
 #[tokio::test]
-async fn an_append_stream_may_idle_but_not_owe_an_answer() {
+async fn an_append_stream_may_be_idle_but_times_out_on_a_missing_answer() {
     let cluster = Cluster::new("grove");
     let (_near, mut far, mut link) = link_to_silence(&cluster, Lane::Raft);
     let (requests, queue) = tokio::sync::mpsc::channel(4);
@@ -137,7 +137,7 @@ async fn an_empty_append_is_held_if_heartbeats_carry_the_commit_index() {
 }
 
 #[tokio::test]
-async fn requests_may_end_while_the_last_one_is_held() {
+async fn an_append_stream_sends_its_held_request_after_the_input_ends() {
     let cluster = Cluster::new("grove");
     let (_near, mut far, link) = link_to_silence(&cluster, Lane::Raft);
     let (writer, _reader) = link.open(Channel::RaftAppend, LIMIT).await.unwrap();

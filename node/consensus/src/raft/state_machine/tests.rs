@@ -225,7 +225,7 @@ fn as_killed(folder: &Path) -> TempDir {
 }
 
 #[tokio::test]
-async fn what_was_answered_is_there_after_a_kill() {
+async fn an_acknowledged_write_survives_a_kill() {
     let folder = tempfile::tempdir().unwrap();
     let node = Node::start(folder.path(), RULES).await;
     for seconds in 1..50 {
@@ -252,7 +252,7 @@ async fn what_was_answered_is_there_after_a_kill() {
 }
 
 #[tokio::test]
-async fn by_bytes_a_snapshot_is_taken_the_log_is_cut_and_a_restart_finds_the_same_state() {
+async fn a_growing_log_triggers_a_snapshot_and_a_restart_finds_the_same_state() {
     let folder = tempfile::tempdir().unwrap();
     let node = Node::start(folder.path(), RULES).await;
     let limits = Limits {

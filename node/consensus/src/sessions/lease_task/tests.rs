@@ -44,7 +44,7 @@ fn a_session_that_beats_stands_and_one_that_is_silent_ends_after_lease_and_margi
 }
 
 #[test]
-fn only_a_large_cluster_proves_beats_with_rounds_of_their_own_and_no_beat_is_answered_without_a_proof() {
+fn no_beat_is_answered_without_a_proof_of_leadership_and_only_large_clusters_send_extra_heartbeats() {
     for (nodes, proof_kind) in [
         (MANY_NODES - 1, Proof::NextHeartbeat),
         (MANY_NODES, Proof::ImmediateHeartbeat),
@@ -119,7 +119,7 @@ fn the_age_of_a_lease_is_known_until_its_session_ends() {
 }
 
 #[test]
-fn a_session_whose_end_may_be_in_the_log_is_not_answered_and_its_end_is_tried_again_at_a_measured_pace() {
+fn a_session_whose_end_is_proposed_gets_no_answer_and_the_proposal_is_retried_at_a_limited_rate() {
     simulated(async {
         let plane = FakeControlPlane::start();
         let session = plane.grant(1).await;

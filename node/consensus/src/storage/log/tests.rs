@@ -384,7 +384,7 @@ async fn a_log_in_use_is_refused_until_its_last_handle_is_gone() {
 }
 
 #[tokio::test]
-async fn what_is_committed_beyond_the_log_is_not_written() {
+async fn a_commit_index_beyond_the_log_is_not_saved() {
     let folder = tempfile::tempdir().unwrap();
     let mut log = open(folder.path()).unwrap();
     append(&mut log, vec![entry(1, 0, 1)]).await;
@@ -402,7 +402,7 @@ async fn what_is_committed_beyond_the_log_is_not_written() {
 }
 
 #[tokio::test]
-async fn a_log_whose_newest_entry_is_of_a_newer_format_is_refused_in_words_and_stays_as_it_is() {
+async fn a_log_whose_newest_entry_has_a_newer_format_is_refused_with_a_reason_and_left_unchanged() {
     let folder = tempfile::tempdir().unwrap();
     let mut log = open(folder.path()).unwrap();
     append(&mut log, vec![entry(1, 0, 1)]).await;

@@ -195,7 +195,7 @@ fn header_and_footer_keep_their_bytes() {
 }
 
 #[test]
-fn a_snapshot_of_a_newer_format_is_refused_in_words_and_the_folder_stays_as_it_is() {
+fn a_snapshot_of_a_newer_format_is_refused_with_a_reason_and_its_folder_is_left_unchanged() {
     let folder = tempfile::tempdir().unwrap();
     SnapshotStore::open(folder.path())
         .unwrap()

@@ -89,7 +89,7 @@ fn each_kind_of_archive_arrives_with_its_modes_but_without_setuid() {
 }
 
 #[test]
-fn nothing_in_an_archive_writes_outside_its_folder() {
+fn no_entry_of_an_archive_writes_outside_its_folder() {
     let around = tempfile::tempdir().unwrap();
     let outside = around.path().join("outside");
     fs::write(&outside, "untouched").unwrap();

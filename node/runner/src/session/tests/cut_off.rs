@@ -142,7 +142,7 @@ fn unhealthy_workers_of_a_pool_take_turns_during_an_outage() {
 }
 
 #[test]
-fn nothing_starts_on_the_path_ports_or_slots_of_a_replaced_copy_until_it_has_ended() {
+fn a_replaced_copy_blocks_its_path_ports_and_slots_until_it_has_ended() {
     simulate(Guard::Works, async |world| {
         let mut copy = continuing(1, "/t/a");
         let spec = Arc::make_mut(&mut copy.spec);

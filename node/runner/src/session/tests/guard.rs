@@ -19,7 +19,7 @@ fn a_guard_that_is_late_for_less_than_the_lease_costs_nothing() {
 }
 
 #[test]
-fn a_node_fences_at_the_last_kill_time_that_its_guard_has_confirmed_and_again_at_the_last_that_it_has_sent() {
+fn a_node_with_a_hung_guard_fences_at_the_confirmed_kill_time_and_again_at_the_last_one_sent() {
     simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
         world.guard_does(Guard::Hangs);
@@ -125,7 +125,7 @@ fn a_run_whose_reaper_comes_too_late_is_given_back_only_under_rules_that_know_th
 }
 
 #[test]
-fn a_node_whose_guard_is_lost_names_the_sessions_that_are_over_and_none_where_that_is_not_known() {
+fn a_node_whose_guard_is_lost_reports_its_sessions_as_over_only_if_no_process_is_left() {
     for nothing_left in [true, false] {
         simulate(Guard::Works, async |world| {
             world.grant(FIRST).await;

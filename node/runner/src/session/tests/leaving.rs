@@ -33,7 +33,7 @@ fn a_leaving_node_starts_no_newly_assigned_run_and_then_reports_that_it_left() {
 }
 
 #[test]
-fn a_node_that_goes_stops_one_child_after_the_other_where_the_cluster_says_so() {
+fn a_leaving_node_stops_its_children_in_the_order_that_the_leader_gives() {
     simulate(Guard::Works, async |world| {
         world.runs(&[1, 2, 3]).await;
         world.request_shutdown().await;
@@ -73,7 +73,7 @@ fn a_leaving_node_without_answers_stops_all_children_while_its_lease_lasts() {
 }
 
 #[test]
-fn a_node_whose_time_to_go_is_nearly_up_stops_the_rest_at_once() {
+fn a_leaving_node_stops_all_remaining_children_at_once_near_its_deadline() {
     simulate(Guard::Works, async |world| {
         world.runs(&[1, 2, 3]).await;
         world.request_shutdown().await;
@@ -87,7 +87,7 @@ fn a_node_whose_time_to_go_is_nearly_up_stops_the_rest_at_once() {
 }
 
 #[test]
-fn a_node_that_goes_does_not_ask_for_another_session_when_its_own_ends_meanwhile() {
+fn a_leaving_node_does_not_ask_for_a_new_session_if_its_own_ends() {
     for over in [true, false] {
         simulate(Guard::Works, async |world| {
             world.runs(&[1]).await;
@@ -103,7 +103,7 @@ fn a_node_that_goes_does_not_ask_for_another_session_when_its_own_ends_meanwhile
 }
 
 #[test]
-fn a_node_that_goes_kills_what_does_not_stop_in_time() {
+fn a_leaving_node_kills_children_that_do_not_stop_in_time() {
     simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
         world.request_shutdown().await;

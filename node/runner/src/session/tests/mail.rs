@@ -93,7 +93,7 @@ fn a_running_worker_gets_a_changed_mailbox_without_a_restart() {
 }
 
 #[test]
-fn a_new_session_counts_its_hands_from_one() {
+fn a_new_session_numbers_its_deliveries_from_one() {
     simulate(Guard::Works, async |world| {
         world.grant(FIRST).await;
         world
@@ -122,7 +122,7 @@ fn a_new_session_counts_its_hands_from_one() {
 }
 
 #[test]
-fn what_is_settled_while_a_batch_is_on_its_way_goes_together_after_it() {
+fn settlements_are_batched_while_an_earlier_batch_is_unconfirmed() {
     simulate(Guard::Works, async |world| {
         world.runs(&[1, 2]).await;
         let readiness = Readiness {
@@ -300,7 +300,7 @@ fn holds_of(orders: Vec<Order>) -> Vec<bool> {
 }
 
 #[test]
-fn workers_are_held_up_while_too_much_of_what_they_settled_is_not_confirmed() {
+fn workers_are_paused_while_too_many_of_their_results_are_unconfirmed() {
     simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
         for hand in 1..=5 {

@@ -23,7 +23,7 @@ fn a_fenced_session_is_over_at_once_and_the_next_request_proves_it() {
 }
 
 #[test]
-fn nothing_is_started_or_reported_under_a_session_after_its_lease() {
+fn no_run_is_started_or_reported_under_an_expired_session() {
     simulate(Guard::Works, async |world| {
         world.grant(FIRST).await;
         world.desire(FIRST, 5, vec![wanted(1)], vec![]).await;
@@ -40,7 +40,7 @@ fn nothing_is_started_or_reported_under_a_session_after_its_lease() {
 }
 
 #[test]
-fn a_new_session_is_asked_for_without_proof_where_the_old_ones_processes_do_not_go() {
+fn a_node_asks_for_a_new_session_without_a_proof_if_old_processes_linger() {
     simulate(Guard::Works, async |world| {
         world.grant(FIRST).await;
         world.over(FIRST).await;
@@ -66,7 +66,7 @@ fn a_session_that_is_granted_late_begins_with_its_first_answered_beat() {
 }
 
 #[test]
-fn a_late_session_whose_beats_get_no_answer_is_left_and_one_that_was_begun_never_is() {
+fn a_late_session_without_answers_is_abandoned_unless_it_has_begun() {
     simulate(Guard::Works, async |world| {
         let first = world.asked().await;
         let asked = world.pass(LEASE * 3).await;

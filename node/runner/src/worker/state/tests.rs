@@ -135,7 +135,7 @@ fn a_worker_that_reports_its_starts_gets_all_messages_and_only_started_ones_are_
 }
 
 #[test]
-fn what_is_handed_ahead_waits_until_the_worker_holds_less_than_its_prefetch() {
+fn a_buffered_message_waits_until_the_worker_holds_fewer_than_its_prefetch() {
     let mut scene = ready(r#"{"type":"ready","starts":true,"prefetch":2}"#, &[1, 2, 3, 4]);
     assert_eq!(scene.lines(), ["m1", "m2"]);
     scene.of("started", 1);
@@ -145,7 +145,7 @@ fn what_is_handed_ahead_waits_until_the_worker_holds_less_than_its_prefetch() {
 }
 
 #[test]
-fn what_was_handed_ahead_goes_back_once_the_worker_has_become_slow() {
+fn buffered_messages_are_returned_once_the_worker_has_become_slow() {
     let mut scene = ready(r#"{"type":"ready","starts":true,"prefetch":2}"#, &[1, 2, 3]);
     assert_eq!(scene.lines(), ["m1", "m2"]);
     scene.now += Duration::from_millis(100);
@@ -174,7 +174,7 @@ fn what_was_handed_ahead_goes_back_once_the_worker_has_become_slow() {
 }
 
 #[test]
-fn any_other_worker_gets_one_at_a_time_and_getting_it_is_starting_it() {
+fn a_worker_that_reports_no_starts_gets_one_message_at_a_time_which_counts_as_started() {
     let mut scene = ready(r#"{"type":"ready","prefetch":50}"#, &[1, 2]);
     assert_eq!(scene.state.remains().started, [0; 0], "nothing is written yet");
     assert_eq!(scene.lines(), ["m1"]);
@@ -187,7 +187,7 @@ fn any_other_worker_gets_one_at_a_time_and_getting_it_is_starting_it() {
 }
 
 #[test]
-fn what_was_not_wholly_written_when_the_worker_closed_is_not_started() {
+fn a_partly_written_message_does_not_count_as_started_if_the_worker_closes() {
     let mut scene = ready(r#"{"type":"ready"}"#, &[1]);
     scene.state.write(&mut Vec::new());
     scene.state.closed(scene.now);
@@ -374,7 +374,7 @@ fn a_worker_may_have_own_fields_with_the_names_of_effects_if_its_message_has_no_
 }
 
 #[test]
-fn late_hands_are_ignored() {
+fn deliveries_that_arrive_again_are_ignored() {
     let mut scene = starting(&[1, 2]);
     scene.lines();
     scene.of("done", 1);
@@ -422,7 +422,7 @@ fn a_started_message_without_progress_is_hung_and_no_other_is_blamed() {
 }
 
 #[test]
-fn another_handling_timeout_counts_for_what_is_worked_on_too() {
+fn a_changed_handling_timeout_applies_to_running_messages() {
     let mut scene = starting(&[1]);
     scene.lines();
     scene.of("started", 1);
@@ -455,7 +455,7 @@ fn another_prefetch_counts_from_the_next_message_on() {
 }
 
 #[test]
-fn one_that_gets_one_at_a_time_hangs_from_when_it_got_it() {
+fn without_start_reports_the_handling_timeout_counts_from_the_delivery() {
     let mut scene = ready(r#"{"type":"ready"}"#, &[1]);
     scene.lines();
     scene.now += LIMIT / 2;
@@ -464,7 +464,7 @@ fn one_that_gets_one_at_a_time_hangs_from_when_it_got_it() {
 }
 
 #[test]
-fn one_that_holds_messages_and_starts_none_is_idle_and_those_that_it_got_are_reported() {
+fn a_worker_that_starts_none_of_its_messages_is_killed_as_idle_and_those_are_reported() {
     for reads in [true, false] {
         let mut scene = starting(&[1, 2]);
         if reads {
@@ -483,7 +483,7 @@ fn one_that_holds_messages_and_starts_none_is_idle_and_those_that_it_got_are_rep
 }
 
 #[test]
-fn it_is_idle_from_when_it_had_nothing_more_to_do_and_not_while_it_holds_nothing() {
+fn the_idle_time_counts_from_the_last_result_and_only_while_messages_are_held() {
     let mut scene = starting(&[1, 2, 3]);
     scene.lines();
     scene.of("started", 1);
@@ -536,7 +536,7 @@ fn a_worker_that_closes_its_socket_and_lives_on_is_killed_and_its_started_messag
 }
 
 #[test]
-fn nonsense_is_answered_and_changes_nothing() {
+fn an_invalid_line_gets_an_error_and_changes_nothing() {
     let mut scene = starting(&[1]);
     scene.lines();
     let invalid = "error: this is no JSON object";
@@ -600,7 +600,7 @@ fn a_reply_that_is_too_large_leaves_the_message_held() {
 }
 
 #[test]
-fn nonsense_in_a_row_is_too_much_and_blames_no_message() {
+fn many_invalid_lines_in_a_row_kill_the_worker_and_blame_no_message() {
     let mut scene = starting(&[1]);
     scene.lines();
     scene.of("started", 1);
@@ -664,7 +664,7 @@ fn a_stopping_worker_gets_one_stop_line_no_further_messages_and_no_timeouts() {
 }
 
 #[test]
-fn a_worker_that_does_not_read_gets_a_few_lines_at_a_time_and_the_rest_stays_as_it_came() {
+fn the_write_buffer_stays_small_if_a_worker_does_not_read() {
     let mut scene = starting(&[]);
     let payload: Payload = vec![b'x'; 10_000].into();
     let deliveries = (1..=100)
@@ -689,7 +689,7 @@ fn a_worker_that_does_not_read_gets_a_few_lines_at_a_time_and_the_rest_stays_as_
 }
 
 #[test]
-fn the_time_for_which_a_worker_is_held_up_does_not_count_and_what_had_passed_before_does() {
+fn the_handling_timeout_stands_still_while_a_worker_is_paused() {
     let mut scene = starting(&[1, 2]);
     scene.lines();
     scene.of("started", 1);
@@ -710,7 +710,7 @@ fn the_time_for_which_a_worker_is_held_up_does_not_count_and_what_had_passed_bef
 }
 
 #[test]
-fn a_hold_that_comes_and_goes_saves_neither_one_that_hangs_nor_one_that_is_idle_or_never_ready() {
+fn repeated_pauses_do_not_reset_the_hang_idle_or_readiness_timeouts() {
     let mut hung = starting(&[1]);
     hung.lines();
     hung.of("started", 1);
@@ -731,7 +731,7 @@ fn a_hold_that_comes_and_goes_saves_neither_one_that_hangs_nor_one_that_is_idle_
 }
 
 #[test]
-fn what_begins_while_a_worker_is_held_up_counts_from_the_end_of_that() {
+fn a_timeout_that_begins_during_a_pause_counts_from_its_end() {
     let mut scene = starting(&[]);
     scene.state.hold_up(true, scene.now);
     scene.now += LIMIT;

@@ -64,7 +64,7 @@ fn a_plain_tree_has_no_mistake() {
 }
 
 #[test]
-fn names_that_occur_twice_and_supervisors_of_nothing_are_mistakes() {
+fn duplicate_names_and_empty_supervisors_are_mistakes() {
     let twice = supervisor(vec![process("a", |_| {}), process("b", |_| {}), process("a", |_| {})]);
     assert_eq!(mistakes(twice), ["/t/a id"]);
     assert_eq!(mistakes(supervisor(vec![])), ["/t children"]);
@@ -232,7 +232,7 @@ fn depth_and_number_of_members_are_bounded() {
 }
 
 #[test]
-fn significant_needs_a_child_that_ends_and_a_supervisor_that_minds() {
+fn significant_needs_a_child_that_is_not_permanent_and_a_supervisor_with_auto_shutdown() {
     let root = |restart, auto_shutdown| {
         let children = vec![ChildSpec {
             restart,

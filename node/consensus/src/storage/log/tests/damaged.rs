@@ -164,7 +164,7 @@ async fn a_checkpoint_inside_a_message_does_not_hide_the_entries_after_the_snaps
 }
 
 #[tokio::test]
-async fn only_a_voter_without_peers_does_without_a_lost_end_that_its_snapshot_covers() {
+async fn only_a_single_voter_accepts_a_lost_end_of_its_log_that_its_snapshot_covers() {
     let original = tempfile::tempdir().unwrap();
     let (_log, mut expected, _) = written(original.path()).await;
     expected.snapshot = expected.stored.entry;

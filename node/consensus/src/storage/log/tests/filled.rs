@@ -110,7 +110,7 @@ fn any_sectors_of_the_last_write_may_be_missing_wherever_it_begins() {
 }
 
 #[test]
-fn nothing_of_a_torn_write_is_left_behind_the_next_one() {
+fn the_remains_of_a_torn_write_are_erased_before_the_next_write() {
     let last = LastWrite::new(0, &filling());
     for (torn, intact) in last.tears() {
         let (mut files, cuts) = last.open(&torn).unwrap();

@@ -314,7 +314,7 @@ fn a_running_probe_holds_back_the_next_one_and_the_exit() {
 }
 
 #[test]
-fn the_exit_waits_for_whatever_comes_last() {
+fn a_run_finishes_only_after_all_its_pending_steps_in_any_order() {
     for first in 0..4 {
         let mut run = Run::worker().after([STARTED, probe(), exited(1)]);
         let mut pending = [

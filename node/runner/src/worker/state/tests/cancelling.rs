@@ -67,7 +67,7 @@ fn cancelled_messages_are_no_hangs_and_do_not_slow_their_worker() {
 }
 
 #[test]
-fn no_line_saves_a_handler_that_ignores_its_cancellation() {
+fn progress_does_not_save_a_handler_that_ignores_its_cancellation() {
     for kind in ["progress", "started"] {
         let mut scene = ready(CANCELS, &[1]);
         scene.lines();
