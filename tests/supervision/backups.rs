@@ -72,7 +72,7 @@ fn force(world: &mut World, command: Command) -> Result<(), Rejection> {
         return force(world, Command::Tick).and(outcome.map(drop));
     }
     assert_eq!(invariants::check(cluster), Ok(()));
-    follow_ups::nothing_is_forgotten(cluster).unwrap_or_else(|why| panic!("{why}"));
+    follow_ups::no_follow_up_is_forgotten(cluster).unwrap_or_else(|why| panic!("{why}"));
     assert!(
         from_parts(parts(cluster)).unwrap() == *cluster,
         "a snapshot holds the unfinished restore"
@@ -250,7 +250,7 @@ fn a_pool_that_a_restore_under_version_7_left_empty_starts_when_the_rules_are_ra
 fn the_check_for_forgotten_work_finds_the_pool_that_a_restore_left_empty() {
     let mut cluster = restored_pool(7).sim.cluster;
     cluster.head.rules = RULES; // This is the state that the newest rules would reach without their fix.
-    let why = follow_ups::nothing_is_forgotten(&cluster).unwrap_err();
+    let why = follow_ups::no_follow_up_is_forgotten(&cluster).unwrap_err();
     assert!(why.contains("/t/exporter/n1 was spawned"), "{why}");
 }
 

@@ -2,7 +2,7 @@
 
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Change;
-use pando_rules_harness::follow_ups::nothing_is_forgotten;
+use pando_rules_harness::follow_ups::no_follow_up_is_forgotten;
 use pando_rules_harness::rules::specs::{ms, path, written};
 use pando_rules_harness::rules::world::World;
 use pando_supervision::check::after_bare_undrain;
@@ -61,7 +61,7 @@ fn an_update_notices_that_its_new_process_is_unreachable() {
         world.advance(ms(2_000));
         world.sim.lose(&n1(), EndProof::Lease).unwrap();
         world.sim.cluster.head.rules = RULES; // The check skips older versions.
-        let checked = nothing_is_forgotten(&world.sim.cluster);
+        let checked = no_follow_up_is_forgotten(&world.sim.cluster);
         assert_eq!(checked.is_ok(), version == RULES, "version {version}: {checked:?}");
     }
 }
