@@ -128,7 +128,7 @@ const DAMAGES: &[Damage] = &[
         mailbox(cluster).queues = Default::default();
     }),
     ("the byte count of a mailbox is exact", |cluster| {
-        mailbox(cluster).bytes += 1
+        mailbox(cluster).bytes += 1;
     }),
 ];
 
