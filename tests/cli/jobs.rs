@@ -227,7 +227,7 @@ async fn an_operator_sees_runs_and_pauses_jobs() {
 }
 
 #[tokio::test]
-async fn output_that_nobody_asked_for_goes_to_the_log() {
+async fn the_output_of_a_handler_goes_to_the_log_if_no_reply_is_requested() {
     let cluster = one_node().await;
     let worker = "name = 't'\n[[children]]\nid = 'w'\ncommand = ['pando', 'work', '--', 'cat']";
     cluster.apply(&format!("{worker}\nmailbox = {{}}")).await;

@@ -126,7 +126,7 @@ async fn the_timer_removes_sent_files_but_nothing_that_a_child_has_written_or_ch
 }
 
 #[tokio::test]
-async fn a_log_keeps_its_size_and_is_read_until_a_time() {
+async fn a_log_stays_within_its_size_and_can_be_read_up_to_a_given_time() {
     let mut cluster = Cluster::with(Options {
         voters: 1,
         ..Options::default()

@@ -8,7 +8,7 @@ use pando_protocol::spec_file::{ReadOptions, SpecSources, read_sources_from, to_
 use super::{CHILD, only_mistake, toml};
 
 #[test]
-fn the_nearest_zone_wins() {
+fn the_zone_of_the_nearest_supervisor_or_child_applies() {
     let job = |id: &str, keys: &str| format!("{{ id = '{id}', command = ['x'], cron = '@daily'{keys} }}");
     let (a, b, c) = (
         job("a", ""),
@@ -83,7 +83,7 @@ fn the_files_of_a_supervisor_are_packed_once_and_add_up() {
 }
 
 #[test]
-fn the_nearest_image_wins() {
+fn the_image_of_the_nearest_supervisor_or_child_applies() {
     let keys = "children = [{ id = 'a', args = ['-v'] }, { id = 'plain', image = false, command = ['x'], stop_group = false }, \
                 { id = 's', image = { pull = 'other' }, network = 'host', children = [{ id = 'b' }] }]\nimage = 'app:1'";
     let sources = read(Path::new("."), keys);

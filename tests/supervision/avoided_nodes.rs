@@ -93,7 +93,7 @@ fn a_child_leaves_the_node_that_gave_it_back_although_all_nodes_are_avoided() {
 }
 
 #[test]
-fn the_time_counts_from_the_return_and_grows_if_the_node_is_lost_again() {
+fn a_node_is_avoided_from_its_return_and_for_longer_if_it_is_lost_again() {
     let mut world = World::new(&["n1", "n2"]);
     world.lose("n1");
     pass(&mut world, 600);

@@ -51,7 +51,7 @@ fn a_child_that_lost_its_node_is_placed_before_jobs_that_have_waited_longer() {
 }
 
 #[test]
-fn waiting_jobs_do_not_take_the_slots_of_lost_children_that_the_brake_holds_back() {
+fn waiting_jobs_do_not_take_the_slots_of_lost_children_that_the_rate_limit_delays() {
     let mut load = running(workers(64), 64);
     load.apply(tree("jobs", |_| {}, vec![pool("p", 100, |_, _| {})]));
     load.step(load.loss("n1"));

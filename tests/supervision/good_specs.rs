@@ -149,7 +149,7 @@ fn without_a_good_spec_a_revert_goes_one_step_back() {
 }
 
 #[test]
-fn the_marks_of_older_rules_stand() {
+fn good_specs_from_older_rules_stay_good() {
     let mut world = World::under(8, &["n1"]);
     deploy_broken(&mut world, 1);
     deploy(&mut world, 2, "");

@@ -167,7 +167,7 @@ fn a_place_that_excludes_the_node_starts_the_child_afresh() {
 }
 
 #[test]
-fn a_spec_that_never_runs_does_not_cost_the_folder() {
+fn a_spec_that_never_runs_leaves_the_remembered_folder_unchanged() {
     for node in ["typo", "n2"] {
         let mut world = deleted();
         world
@@ -250,7 +250,7 @@ fn a_long_list_of_folders_is_cut() {
 }
 
 #[test]
-fn a_child_that_was_added_without_the_key_returns_once_it_gets_it() {
+fn a_child_that_was_added_without_place_stay_returns_once_it_gets_that_key() {
     for keys in ["", "update = {}"] {
         let mut world = deleted();
         assert_eq!(apply(&mut world, without_stay(keys)), [LeftKind::NoReturn]);
@@ -274,7 +274,7 @@ fn the_workers_of_a_pool_return_in_a_rolling_update() {
 }
 
 #[test]
-fn the_record_survives_the_loss_of_the_key() {
+fn the_remembered_folder_survives_a_spec_without_place_stay() {
     for keys in ["", "place.node = 'n3'"] {
         let mut world = strayed();
         assert_eq!(apply(&mut world, spec(keys)), [returns_to_n3()]);

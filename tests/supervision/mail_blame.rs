@@ -332,7 +332,7 @@ fn a_failure_charges_an_attempt_and_a_rejection_makes_a_dead_letter_at_once() {
 }
 
 #[test]
-fn a_crash_charged_to_a_message_leaves_the_budget_of_the_pool_whole() {
+fn a_crash_that_is_charged_to_a_message_does_not_spend_the_budget_of_the_pool() {
     let wanted = PoolSettings {
         intensity: Intensity::Limited {
             max_restarts: 1,
@@ -460,7 +460,7 @@ fn concurrent(workers: u32) -> Story {
 }
 
 #[test]
-fn the_search_halves_the_suspects_on_one_worker_while_the_others_keep_their_speed() {
+fn the_search_for_a_poison_message_halves_the_suspects_on_one_worker_while_the_others_keep_their_speed() {
     let mut story = concurrent(3);
     story.send(600);
     let poison = story.holds(0)[20];
@@ -530,7 +530,7 @@ fn a_message_that_kills_its_worker_before_it_is_started_becomes_a_dead_letter() 
 }
 
 #[test]
-fn if_the_next_run_dies_too_the_budget_pays_and_no_message_is_suspect() {
+fn if_the_next_run_dies_too_the_budget_is_charged_and_no_message_is_suspect() {
     let mut story = one_worker(1);
     for paid in 0..4 {
         story.until_ready(0);
@@ -595,7 +595,7 @@ fn a_handler_sees_that_a_message_may_have_run_before_a_deploy() {
 }
 
 #[test]
-fn the_mark_of_a_redelivery_takes_no_header_away_from_a_sender() {
+fn the_redelivery_mark_does_not_replace_a_header_of_the_sender() {
     let mut load = pando_rules_harness::rules::sizes::running(pando_rules_harness::rules::sizes::workers(1), 1);
     load.step(load.worker_ready("/t/p/0"));
     let mut send = |name: &str| {

@@ -52,7 +52,7 @@ fn a_fast_worker_gets_the_whole_buffer_however_long_a_commit_takes() {
 }
 
 #[test]
-fn the_buffer_cannot_grow_without_a_recorded_time() {
+fn the_buffer_cannot_grow_without_a_recorded_commit_time() {
     assert!(held(&after_rounds(Duration::ZERO, ms(100), usize::MAX)).len() < 140);
 }
 

@@ -114,7 +114,7 @@ fn a_process_that_finished_can_be_started_and_restarted() {
 }
 
 #[test]
-fn a_restart_forgives_the_budget_and_the_backoff_and_ends_a_stop() {
+fn a_restart_resets_the_budget_and_the_backoff_and_ends_a_stop() {
     let mut world = world();
     world.crash_times("/t/a", 5);
     world.restart("/t/a");

@@ -88,7 +88,7 @@ fn the_pause_doubles_up_to_its_cap_and_starts_over_after_a_run_has_lasted() {
 }
 
 #[test]
-fn the_nearest_value_counts_and_a_new_spec_changes_it_during_a_pause() {
+fn the_nearest_recover_setting_applies_and_a_new_spec_changes_it_during_a_pause() {
     let with = |keys| spec(keys, &[("a", ""), ("b", "recover = 'never'")]);
     let mut world = running(&with("recover = 'never'"));
     fail(&mut world, "/t/a", 6);

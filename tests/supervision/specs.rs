@@ -154,7 +154,7 @@ fn a_supervisor_that_comes_back_while_it_is_being_removed_is_up_again_once_all_i
 }
 
 #[test]
-fn a_stopped_child_that_is_removed_and_comes_back_is_as_good_as_new() {
+fn a_stopped_child_that_is_removed_and_added_again_starts() {
     let mut world = World::new(&["n1"]);
     let with = plain(vec![
         permanent("a"),
@@ -252,7 +252,7 @@ fn a_changed_spec_resets_the_backoff_and_a_changed_budget_begins_empty() {
 }
 
 #[test]
-fn a_changed_spec_gives_what_has_ended_another_try() {
+fn a_changed_spec_starts_a_finished_child_again() {
     let mut world = World::new(&["n1"]);
     let ends = |restart| {
         tree(

@@ -215,7 +215,7 @@ fn two_broken_machines_do_not_convict_the_child_that_moves_between_them() {
 }
 
 #[test]
-fn max_node_losses_moves_the_limit_and_a_single_node_proves_nothing() {
+fn max_node_losses_sets_the_limit_and_a_single_node_causes_no_quarantine() {
     for (nodes, most, kills, is_held) in [
         (3, Attempts::Limited(4), 4, true),
         (3, Attempts::Unlimited, 25, false),

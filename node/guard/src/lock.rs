@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lock_is_free_only_when_every_copy_is_closed() {
+    fn the_guard_lock_is_free_only_when_all_its_descriptors_are_closed() {
         let data = tempfile::tempdir().unwrap();
         let lock = GuardLock::acquire(data.path(), Duration::ZERO).unwrap();
         let copy = lock.share().unwrap();

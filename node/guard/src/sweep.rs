@@ -146,14 +146,14 @@ mod tests {
     use crate::marks::mark;
 
     #[test]
-    fn a_mark_stays_the_same() {
+    fn the_process_mark_of_a_data_folder_is_stable() {
         let data = tempfile::tempdir().unwrap();
         assert_eq!(mark(data.path()).unwrap(), mark(data.path()).unwrap());
         assert_eq!(limit_of(b"a"), 0x6bd8_f713_2180_7b23);
     }
 
     #[test]
-    fn a_sweep_kills_what_has_the_mark_and_nothing_else() {
+    fn a_sweep_kills_only_the_marked_processes() {
         let data = tempfile::tempdir().unwrap();
         let mark = mark(data.path()).unwrap();
         let spawn = |mark: &str| {

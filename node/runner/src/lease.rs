@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_renews_from_when_its_beat_was_sent() {
+    fn a_renewed_lease_counts_from_when_its_beat_was_sent() {
         let mut lease = Lease::granted(TIMES, Duration::ZERO, at(1_000));
         assert_eq!(lease.end(), at(3_000));
         let beat = lease.beat(at(1_200));

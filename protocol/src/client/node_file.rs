@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_read_as_editors_save_it() {
+    fn a_node_file_may_have_quotes_crlf_and_a_byte_order_mark() {
         let text = file().to_string();
         let quoted = text.replace("PANDO_NODE_LABELS=zone=a", " pando_node_labels = \"zone=a\" ");
         for text in [text.clone(), format!("\u{feff}{}", text.replace('\n', "\r\n")), quoted] {

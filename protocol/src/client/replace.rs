@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_does_not_take_the_permissions_of_a_leftover() {
+    fn a_secret_does_not_inherit_the_permissions_of_a_leftover_temporary_file() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("key.pem");
         fs::write(folder.path().join("key.pem.new"), "left by a crash").unwrap();

@@ -217,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_comes_back_and_leftovers_are_an_error() {
+    fn a_value_round_trips_and_trailing_bytes_are_an_error() {
         let mut body = encode::<1024>(&(7u32, "seven")).unwrap();
         assert_eq!(decode::<(u32, String), 1024>(&body).unwrap(), (7, "seven".into()));
         body.push(0);
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn another_version_and_no_bytes_are_named() {
+    fn an_unknown_version_and_an_empty_body_are_errors() {
         assert!(matches!(
             decode::<u8, 64>(&[]),
             Err(CodecError::Version { found: None })
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_beyond_the_limit_is_refused() {
+    fn a_claimed_length_beyond_the_limit_is_refused() {
         // A byte vector that claims 2^32 - 1 elements.
         assert!(decode::<Vec<u8>, 1024>(&[VERSION, 252, 255, 255, 255, 255]).is_err());
         assert!(frame_length(u32::MAX.to_le_bytes()).is_err());
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn small_numbers_may_fill_a_body() {
+    fn the_size_limit_counts_the_encoded_bytes_of_small_numbers() {
         // These 961 small numbers are encoded in one byte each, so they must pass a size limit of 1024 bytes. Bincode's
         // own size limit would count eight bytes for each, and refuse them.
         let body = encode::<1024>(&[1u64; 31].map(|n| [n; 31])).unwrap();

@@ -169,7 +169,7 @@ async fn a_zeroed_block_loses_no_message() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes minutes; `.ci/long disks` runs it"]
-async fn no_other_damage_loses_a_message() {
+async fn other_kinds_of_damage_lose_no_message() {
     damage_while_another_is_behind(1, |data| harm_end(data, |bytes, _| bytes.clear())).await;
     damage_while_another_is_behind(LARGE, |data| fs::remove_file(&log_files(data)[1]).unwrap()).await;
     damage_while_another_is_behind(1, |data| harm_end(data, |bytes, end| bytes.truncate(end - 3_000))).await;

@@ -11,7 +11,7 @@ fn run_since(story: &Story, worker: u32) -> Duration {
 }
 
 #[test]
-fn a_restart_cures_a_broken_connection_only_with_the_key() {
+fn a_worker_with_a_broken_connection_is_restarted_only_with_the_key_recover() {
     let handler = |call: &Call| if call.run_since < secs(1) { failed(10) } else { done(10) };
     let mut pool = Pool::new(RULES, |_| {});
     pool.story.send(20);

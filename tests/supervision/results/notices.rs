@@ -29,7 +29,7 @@ fn a_notice_describes_its_letter_in_json_and_leaves_out_a_large_payload() {
 }
 
 #[test]
-fn every_cause_gives_one_notice() {
+fn each_cause_of_a_dead_letter_gives_one_notice() {
     let mut queue = Queue::new(&format!("{TELLS}, max_attempts = 1"));
     queue.add_target(10);
     queue.send(&["n1"]);
@@ -106,7 +106,7 @@ fn a_notice_waits_while_the_cluster_is_overfull() {
 }
 
 #[test]
-fn a_dead_notice_gives_none_even_after_a_redrive() {
+fn a_notice_that_dies_gives_no_further_notice_even_after_a_redrive() {
     let mut queue = Queue::new("on_dead_letter = 'jobs'");
     queue.send(&["a1"]);
     queue.say("a1", rejected());

@@ -36,7 +36,7 @@ fn a_sender_follows_its_message_through_a_death_and_a_redrive_to_its_result() {
 }
 
 #[test]
-fn without_the_key_only_a_remembered_id_shows_that_a_message_is_done() {
+fn without_kept_results_only_a_remembered_id_shows_that_a_message_is_done() {
     let mut queue = Queue::new("");
     queue.change(Change::send(path(JOBS), vec![message("a1"), NewMessage::of("x")], None));
     assert_eq!(queue.status("#2").id, "#2");
@@ -138,7 +138,7 @@ fn a_send_that_is_dropped_for_the_id_of_another_sender_shows_no_earlier_result()
 }
 
 #[test]
-fn the_oldest_results_give_way_and_never_cause_a_refusal() {
+fn the_oldest_results_are_dropped_for_room_and_never_cause_a_refusal() {
     let mut queue = Queue::new(&format!("{KEEPS}, max_messages = 1, max_bytes = '4KiB'"));
     let kept = |queue: &Queue| Vec::from_iter(queue.mailbox().results.all().keys().copied());
     for (id, bytes) in [("a1", 700), ("a2", 700), ("a3", 700), ("a4", 700), ("a5", 5_000)] {
@@ -160,7 +160,7 @@ fn the_oldest_results_give_way_and_never_cause_a_refusal() {
 }
 
 #[test]
-fn many_results_are_dropped_in_steps_if_the_key_is_removed_or_their_time_is_over() {
+fn many_results_are_dropped_in_steps_if_they_expire_or_are_no_longer_kept() {
     let mut queue = Queue::new(&format!("{KEEPS}, prefetch = 10000"));
     queue.load.send(JOBS, 45_000);
     while !queue.mailbox().messages.is_empty() {

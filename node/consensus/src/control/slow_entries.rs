@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_long_stall_is_reported_ever_more_seldom() {
+    async fn reports_of_one_long_stall_come_at_doubling_intervals() {
         let entries = SlowEntries::default();
         entries.begin(500);
         let mut reports = Vec::new();

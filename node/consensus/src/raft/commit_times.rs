@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_lasting_and_large_change_is_recorded() {
+    fn only_a_lasting_and_large_change_of_the_commit_time_is_recorded() {
         let note = |time| Some(Command::NoteCommitTime(Duration::from_millis(time)));
         assert_eq!(command(8, 0, &[50, 52, 51]), note(50));
         assert_eq!(command(8, 50, &[1, 1, 1]), note(1));

@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lowest_version_counts_and_a_voter_with_another_id_prevents_the_raise() {
+    fn the_rules_are_raised_to_the_lowest_version_of_the_voters_unless_one_has_another_id() {
         let voter = |name: &str| Voter {
             name: name.parse().ok(),
             address: String::new(),

@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_counts_from_the_arrival_of_its_beat() {
+    fn the_leader_counts_a_lease_from_the_arrival_of_the_answered_beat() {
         let start = Instant::now();
         let mut leases = Leases::take_over(start, LEASE, [(key(), LEASE)]);
         let now = pass(&mut leases, start, Duration::from_secs(1));
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn only_long_leases_wait_to_end_together() {
+    fn long_leases_that_expire_close_together_end_in_one_batch() {
         for (stored, ended) in [(Duration::ZERO, 1), (LEASE * 5, 2)] {
             let start = Instant::now();
             let mut leases = Leases::take_over(start, LEASE, []);

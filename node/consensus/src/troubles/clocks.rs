@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn old_readings_move_on_with_the_monotonic_clock() {
+    async fn old_clock_readings_advance_with_the_monotonic_clock() {
         let comparison = compared(3, true, &[NOON, NOON]);
         tokio::time::sleep(Duration::from_millis(LATER - NOON)).await;
         assert_eq!(comparison.verdict(LATER), ClockVerdict::Right);

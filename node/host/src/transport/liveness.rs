@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_closed_process_is_seen_at_once() {
+    async fn a_voter_that_closes_its_socket_is_seen_as_dead_at_once() {
         let cluster = Cluster::new("grove");
         let voter = voter(&cluster, "n1").await;
         let credentials = cluster.credentials("n2");
@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_that_can_be_made_again_is_no_death() {
+    async fn a_voter_does_not_count_as_dead_if_reconnecting_works() {
         let cluster = Cluster::new("grove");
         let voter = voter(&cluster, "n1").await;
         // A proxy between the two nodes cuts the first connection and forwards the second.
@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn silence_is_no_death() {
+    async fn a_silent_voter_does_not_count_as_dead() {
         let cluster = Cluster::new("grove");
         // It accepts connections in the kernel and never answers: what a stopped process looks like.
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -717,7 +717,7 @@ mod tests {
     }
 
     #[test]
-    fn pauses_grow_to_their_bound() {
+    fn the_backoff_of_dialling_grows_to_its_limit() {
         let pauses: Vec<u128> = [0, 1, 2, 3, u32::MAX]
             .map(backoff)
             .iter()

@@ -74,7 +74,7 @@ mod tests {
     use crate::transport::fixture::{Cluster, LIMIT};
 
     #[test]
-    fn the_newest_list_decides_and_a_later_certificate_is_accepted() {
+    fn the_newest_revocation_list_decides_and_a_later_certificate_is_accepted() {
         let revoked = RevokedNodes::default();
         let node = "n4".parse::<NodeName>().unwrap();
         for (index, until) in [(5, 900), (7, 300), (6, 900)] {

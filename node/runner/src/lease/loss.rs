@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nearest_cause_is_named() {
+    fn a_lost_lease_is_attributed_to_its_most_direct_cause() {
         let reason = |pause, ran_out, unreachable: &[&str]| {
             let unreachable = unreachable.iter().map(|name| name.parse().unwrap()).collect();
             let lease = Duration::from_secs(2);

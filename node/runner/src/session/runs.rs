@@ -479,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn a_delay_counts_from_the_exit_that_was_read_here() {
+    fn a_restart_delay_counts_from_when_the_node_saw_the_exit() {
         let mut runs = SessionRuns::default();
         let start = Instant::now();
         runs.schedule_start(wanted(1, None, 0), start);
@@ -544,7 +544,7 @@ mod tests {
     }
 
     #[test]
-    fn older_states_are_ignored() {
+    fn older_desired_states_are_ignored() {
         let mut runs = SessionRuns::default();
         let desired = |index| Desired {
             session: SessionId(1),

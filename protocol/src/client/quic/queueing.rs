@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_that_becomes_longer_is_used_fully_again() {
+    fn a_network_path_is_used_fully_again_after_its_delay_has_grown() {
         let (mut ceiling, mut now) = after_handshake(Duration::from_millis(1));
         let queued = send(&mut ceiling, &mut now, Duration::from_millis(100), 12.5e6, 60);
         assert!(!queued.is_zero(), "{ceiling:?}");

@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_are_as_described() {
+    fn the_appendix_has_the_documented_byte_layout() {
         let body = encode::<LIMIT>(&vec![new(1, 0), new(2, 7)]).unwrap();
         assert_eq!(
             body,
@@ -224,14 +224,14 @@ mod tests {
     }
 
     #[test]
-    fn each_value_comes_back_in_its_own_row() {
+    fn the_added_fields_of_each_row_round_trip() {
         let body = encode::<LIMIT>(&rows()).unwrap();
         assert_eq!(decode::<Vec<New>, LIMIT>(&body).unwrap(), rows());
         assert_eq!(encoded_length(&rows()).unwrap(), body.len());
     }
 
     #[test]
-    fn older_readers_get_the_value_without_its_details() {
+    fn older_readers_get_the_value_without_its_optional_added_fields() {
         let old = encode::<LIMIT>(&Vec::from([1, 2, 3, 4].map(|id| Old { id }))).unwrap();
         assert_eq!(to_version_1(&encode::<LIMIT>(&rows()).unwrap()).unwrap(), old);
         let mut body = Vec::new();

@@ -8,7 +8,7 @@ const FENCE: [Order; 2] = [Order::Fence(FenceScope::Session), Order::EndSession(
 const HANGS_AFTER: Duration = Duration::from_secs(32);
 
 #[test]
-fn a_guard_that_is_late_for_less_than_the_lease_costs_nothing() {
+fn a_guard_that_is_late_for_less_than_the_lease_ends_no_child() {
     simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
         world.guard_does(Guard::Hangs);
