@@ -4,13 +4,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_protocol::cause::{CauseChain, CauseClass, Exit, ExitKind};
+use pando_protocol::cause::{Cause, CauseChain, CauseClass, Exit, ExitKind};
 use pando_protocol::ids::Path;
 use pando_protocol::spec::{ExitAction, ProcessSpec, Restart};
 
 use crate::command::EventKind;
 use crate::endings::causes::{action_for, cause_of, is_service_stop};
 use crate::endings::liveness::whole_pool_fails;
+use crate::mail::crashes::Blame;
 use crate::placement::choice::{can_stay, could_start_elsewhere, fits_elsewhere_alone, has_reservation};
 use crate::placement::drained::{has_drained_reservation, temporary_drained_reservations};
 use crate::state::agenda::FollowUp;
@@ -45,6 +46,19 @@ pub(super) const REFUSALS_BEFORE_CHARGE: usize = 2;
 /// The history's text for who is charged when a temporary child ends.
 const NEVER_RESTARTED: &str = "nobody: a temporary child is never restarted";
 
+/// The facts about the end of a run that decide what happens to its child.
+struct Ending {
+    cause: Arc<CauseChain>,
+    class: CauseClass,
+    /// The action of the `on_exit` rule that the exit matches.
+    rule: Option<ExitAction>,
+    blame: Blame,
+    /// Whether the run was killed because it did not end a cancelled message.
+    has_ignored_cancel: bool,
+    /// The time that the child's next start must wait at least.
+    start_delay: Duration,
+}
+
 impl Transition<'_> {
     /// Handles the end of a run: takes it off its node, records the cause, and decides what happens to the child.
     pub fn run_over(&mut self, path: &Path, mut run: Run, over: RunEnd) {
@@ -52,124 +66,181 @@ impl Transition<'_> {
             run.stopping.get_or_insert(StopReason::Shutdown);
         }
         let job = self.job_ending(path, &run, &over);
-        self.take_off(path, &run);
-        self.forget_failing(path, &run);
-        self.home_left(path, &run, &over);
+        let spec = self.mark_as_down(path, &run, &over);
+        self.update_backoff_and_losses(path, &run, &over);
+        let (mut cause, has_ignored_cancel) = self.find_cause(path, &run, &over, &spec);
+        job.iter().for_each(|job| job.add_duration(&mut cause));
+        self.report_ending(path, &run, &cause, &spec);
+        count_unready_run(self, path, &run, cause.class);
+        self.review_node_of(&run, &spec);
+        *self.member(path).endings.entry(cause.class).or_default() += 1;
+        let ending = self.assign_blame(path, &run, &over, cause, &spec, has_ignored_cancel);
+        self.count_exit(path, &over, &ending);
+        match job {
+            Some(job) => self.job_over(path, &run, &ending.cause, job, ending.start_delay),
+            None => self.decide_restart(path, &run, ending, &spec),
+        }
+    }
+
+    /// Takes a run off its node, and marks its child as down. Returns the spec of the child.
+    fn mark_as_down(&mut self, path: &Path, run: &Run, over: &RunEnd) -> Arc<ProcessSpec> {
+        self.take_off(path, run);
+        self.forget_failing(path, run);
+        self.home_left(path, run, over);
         let process = self.process_for_review(path);
         let spec = process.spec.clone();
         process.phase = ProcessPhase::Down(DownReason::Supervisor);
         self.return_to_folders(path);
         self.cluster.update_spread(path);
-        match &over {
+        spec
+    }
+
+    /// Resets the child's backoff after a healthy run, and records whether its node has survived the run.
+    fn update_backoff_and_losses(&mut self, path: &Path, run: &Run, over: &RunEnd) {
+        match over {
             RunEnd::Exited { exit, .. } => {
                 self.reset_backoff_if_healthy(path, exit);
-                self.member(path).node_survived(&run, exit.ran);
+                self.member(path).node_survived(run, exit.ran);
             }
             RunEnd::NeverStarted | RunEnd::Stopped { .. } => {}
             RunEnd::Lost { .. } => *self.member(path).node_losses.entry(run.node.clone()).or_default() += 1,
         }
-        let mut cause = cause_of(&self.cluster, path, &run, &over, &spec);
-        let has_ignored_cancel = cause.class == CauseClass::Unhealthy && self.mail().has_ignored_cancel(&run, &over);
+    }
+
+    /// Returns why a run has ended, and whether it was killed because it did not end a cancelled message.
+    fn find_cause(&mut self, path: &Path, run: &Run, over: &RunEnd, spec: &ProcessSpec) -> (Cause, bool) {
+        let mut cause = cause_of(&self.cluster, path, run, over, spec);
+        let has_ignored_cancel = cause.class == CauseClass::Unhealthy && self.mail().has_ignored_cancel(run, over);
         if has_ignored_cancel {
             cause.class = CauseClass::Stopped;
             cause.message = "killed, because it did not end a cancelled message".into();
         }
-        job.iter().for_each(|job| job.add_duration(&mut cause));
+        (cause, has_ignored_cancel)
+    }
+
+    /// Adds the event for the end of a run.
+    fn report_ending(&mut self, path: &Path, run: &Run, cause: &Cause, spec: &ProcessSpec) {
         if cause.class == CauseClass::Normal && spec.parameters().is_some() && self.cluster.follows(REPORT_NORMAL_ENDS)
         {
-            self.report(
-                path,
-                Some(&run.node),
-                EventFacts::EndedNormally {
-                    cause: cause.message.clone(),
-                },
-            );
-        } else {
-            let text = format!("{path} ended on {}: {}", run.node, cause.message);
-            self.event(EventKind::ChildExited, Some(path), Some(&run.node), text);
-            if cause.class.is_failure() && self.cluster.follows(KEEP_EVENTS_BY_CLASS) {
-                self.edit_events(self.events().len() - 1, |event| event.is_crash = true);
-            }
+            let cause = cause.message.clone();
+            return self.report(path, Some(&run.node), EventFacts::EndedNormally { cause });
         }
-        let class = cause.class;
-        count_unready_run(self, path, &run, class);
+        let text = format!("{path} ended on {}: {}", run.node, cause.message);
+        self.event(EventKind::ChildExited, Some(path), Some(&run.node), text);
+        if cause.class.is_failure() && self.cluster.follows(KEEP_EVENTS_BY_CLASS) {
+            self.edit_events(self.events().len() - 1, |event| event.is_crash = true);
+        }
+    }
+
+    /// The end of a run can change which children with `count = "every_node"` its node should have.
+    fn review_node_of(&mut self, run: &Run, spec: &ProcessSpec) {
         if spec.on_every_node || self.cluster.nodes.get(&run.node).is_some_and(|node| node.drained) {
             self.agenda.add(FollowUp::MatchNode(run.node.clone()));
         }
-        // An exit is charged at most once, to a message or to a restart budget. If it matches an `on_exit` rule with
-        // `stop` or `escalate`, that rule decides, and the worker's messages are not charged.
-        let rule = action_for(&cause, &spec);
-        let is_ruled = matches!(rule, Some(ExitAction::Stop | ExitAction::Escalate));
-        *self.member(path).endings.entry(class).or_default() += 1;
+    }
+
+    /// Returns a worker's messages to their mailbox, and finds out whether they are to blame for the end of the run.
+    ///
+    /// An exit is charged at most once, to a message or to a restart budget. If it matches an `on_exit` rule with
+    /// `stop` or `escalate`, that rule decides, and the worker's messages are not charged.
+    fn assign_blame(
+        &mut self,
+        path: &Path,
+        run: &Run,
+        over: &RunEnd,
+        cause: Cause,
+        spec: &ProcessSpec,
+        has_ignored_cancel: bool,
+    ) -> Ending {
+        let class = cause.class;
+        let rule = action_for(&cause, spec);
         let cause = chain(cause);
-        if self.mail().has_succeeded(path, &run) {
+        if self.mail().has_succeeded(path, run) {
             // A worker that has completed a message restarts with the base delay again.
             self.member(path).delays = 0;
         }
-        let blame = self.mail().worker_over(path, &run, &over, &cause, is_ruled);
-        let (kind, start_delay) = match over {
-            RunEnd::Exited { exit, .. } => (ExitKind::of(&exit, class, blame.messages.is_some()), Duration::ZERO),
-            RunEnd::NeverStarted => (ExitKind::Stopped, Duration::ZERO),
-            RunEnd::Stopped { start_delay } => (ExitKind::Stopped, start_delay),
-            RunEnd::Lost { start_delay, .. } => (ExitKind::NodeLost, start_delay),
+        let blame = self.mail().worker_over(path, run, over, &cause, is_decisive(rule));
+        let start_delay = match over {
+            RunEnd::Exited { .. } | RunEnd::NeverStarted => Duration::ZERO,
+            RunEnd::Stopped { start_delay } | RunEnd::Lost { start_delay, .. } => *start_delay,
+        };
+        Ending {
+            cause,
+            class,
+            rule,
+            blame,
+            has_ignored_cancel,
+            start_delay,
+        }
+    }
+
+    /// Counts the end of a run for the metrics.
+    fn count_exit(&mut self, path: &Path, over: &RunEnd, ending: &Ending) {
+        let kind = match over {
+            RunEnd::Exited { exit, .. } => ExitKind::of(exit, ending.class, ending.blame.messages.is_some()),
+            RunEnd::NeverStarted | RunEnd::Stopped { .. } => ExitKind::Stopped,
+            RunEnd::Lost { .. } => ExitKind::NodeLost,
         };
         if self.cluster.follows(COUNT_EXITS) {
             *self.member(path).exits.entry(kind).or_default() += 1;
         }
-        if let Some(job) = job {
-            return self.job_over(path, &run, &cause, job, start_delay);
-        }
+    }
+
+    /// Decides whether a child that is not a job starts again.
+    fn decide_restart(&mut self, path: &Path, run: &Run, ending: Ending, spec: &ProcessSpec) {
+        let class = ending.class;
         let charged = self.member(path).charged_restarts();
-        if let Some(why) = self.unwanted(path, &run) {
-            let why = match blame.messages.as_deref() {
+        if let Some(why) = self.unwanted(path, run) {
+            let why = match ending.blame.messages.as_deref() {
                 Some(payer) if self.cluster.follows(HISTORY_NAMES_PAYER) => payer,
                 Some(_) | None => &why,
             };
-            let end = final_end(&self.cluster, path, &run, class, rule);
-            self.stay_down(path, &run, &cause, why, start_delay, end);
-            return self.count_free_restart(path, &run, class, charged);
+            let end = final_end(&self.cluster, path, run, class, ending.rule);
+            self.stay_down(path, run, &ending.cause, why, ending.start_delay, end);
+            return self.count_free_restart(path, run, class, charged);
         }
+        self.act_on_class(path, run, ending, spec);
+        self.count_free_restart(path, run, class, charged);
+        if spec.parameters().is_some() && self.cluster.process(path).is_some_and(Process::has_finished) {
+            halt_for_failed_child(self, path);
+            self.forget(path);
+        }
+    }
+
+    /// Charges the payer for this class of ending, and then restarts the child, leaves it down or escalates.
+    fn act_on_class(&mut self, path: &Path, run: &Run, ending: Ending, spec: &ProcessSpec) {
+        let Ending { cause, rule, blame, .. } = ending;
         let is_restarted = self.member(path).restart == Restart::Permanent || rule == Some(ExitAction::Restart);
-        match class {
-            CauseClass::Stopped if has_ignored_cancel && let Some(payer) = &blame.messages => {
-                self.restart_worker(path, &run, &cause, payer);
+        match ending.class {
+            CauseClass::Stopped
+                if ending.has_ignored_cancel
+                    && let Some(payer) = &blame.messages =>
+            {
+                self.restart_worker(path, run, &cause, payer);
             }
-            CauseClass::Stopped => self.stopped(path, &run, &cause, start_delay),
-            CauseClass::NodeLost => self.lost(path, &run, &cause, start_delay),
+            CauseClass::Stopped => self.stopped(path, run, &cause, ending.start_delay),
+            CauseClass::NodeLost => self.lost(path, run, &cause, ending.start_delay),
             CauseClass::Normal | CauseClass::Crash | CauseClass::Unhealthy | CauseClass::ReaperLost
                 if let Some(payer) = &blame.messages
                     && !blame.is_evidence_against_worker =>
             {
-                self.restart_worker(path, &run, &cause, payer);
+                self.restart_worker(path, run, &cause, payer);
             }
-            CauseClass::Normal if blame.is_recycled && is_restarted && !is_ruled => {
-                self.restart_worker(
-                    path,
-                    &run,
-                    &cause,
-                    "nobody: it exited normally after it had handled messages",
-                );
+            CauseClass::Normal if blame.is_recycled && is_restarted && !is_decisive(rule) => {
+                let payer = "nobody: it exited normally after it had handled messages";
+                self.restart_worker(path, run, &cause, payer);
             }
             CauseClass::Unhealthy if whole_pool_fails(&self.cluster, path) => {
-                self.restart_uncharged(
-                    path,
-                    &run,
-                    &cause,
-                    "nobody: all workers of its pool fail their liveness check",
-                );
+                let payer = "nobody: all workers of its pool fail their liveness check";
+                self.restart_uncharged(path, run, &cause, payer);
             }
-            CauseClass::ReaperLost => self.reaper_lost(path, &run, cause),
-            CauseClass::StartFailed => self.start_failed(path, &run, cause),
+            CauseClass::ReaperLost => self.reaper_lost(path, run, cause),
+            CauseClass::StartFailed => self.start_failed(path, run, cause),
             CauseClass::Normal | CauseClass::Crash | CauseClass::Unhealthy => {
-                self.ended_by_itself(path, &run, cause, &spec);
+                self.ended_by_itself(path, run, cause, spec);
             }
             // Only supervisors end with these classes.
             CauseClass::Escalated | CauseClass::AutoShutdown => {}
-        }
-        self.count_free_restart(path, &run, class, charged);
-        if spec.parameters().is_some() && self.cluster.process(path).is_some_and(Process::has_finished) {
-            halt_for_failed_child(self, path);
-            self.forget(path);
         }
     }
 
@@ -669,6 +740,11 @@ pub(super) enum OwnCharge {
     /// The supervisor's budget must be charged, with this cause. If the child has its own budget and has exhausted it,
     /// the text says so for the child's history.
     Passed(Arc<CauseChain>, Option<String>),
+}
+
+/// Whether this `on_exit` rule decides by itself, so that neither a message nor the restart type matters.
+fn is_decisive(rule: Option<ExitAction>) -> bool {
+    matches!(rule, Some(ExitAction::Stop | ExitAction::Escalate))
 }
 
 /// How a child has ended for good, if that happened during an escalation which a recovery may follow.
