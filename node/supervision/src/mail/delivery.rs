@@ -1,14 +1,12 @@
 //! Delivers messages to workers. Each delivery is in the log before the worker sees the message.
 
-use std::sync::Arc;
-
 use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::keyed::Marks;
 use pando_protocol::mail::{Hand, REDELIVERED};
 
 use super::choice::{Choice, Company, choose};
 use super::context::Mail;
-use super::{Delivery, State, Worker, WorkerRun, legacy};
+use super::{Delivery, Mailbox, State, Worker, WorkerRun};
 use crate::state::cluster::Cluster;
 use crate::versions::{MARK_REDELIVERIES, MESSAGE_KEYS, PROBE_BEFORE_TRIAL};
 
@@ -21,51 +19,48 @@ impl Mail<'_> {
         if self.waits_for_room(at) {
             return false;
         }
-        loop {
-            if self.is_legacy() {
-                self.judge(at);
-            }
-            let Some(mailbox) = self.cluster.mailbox(at) else {
-                return false;
-            };
-            if mailbox.paused || mailbox.closed.is_some() || !mailbox.sweeps.is_empty() {
-                return false;
-            }
-            let choose = if self.is_legacy() {
-                legacy::choice::choose
-            } else {
-                choose
-            };
-            let Some(choice) = choose(mailbox, &self.tried_elsewhere(at), self.now()) else {
-                return false;
-            };
+        while let Some(choice) = self.next_choice(at) {
             if self.is_step_over() {
                 return true;
             }
-            let Choice {
-                first,
-                more,
-                worker,
-                company,
-            } = choice;
-            let has_key = |number: &u64| mailbox.messages[*number].content.key().is_some();
-            let has_keys = mailbox.keys.line_count() > 0 && more.iter().chain([&first]).any(has_key);
-            if has_keys && too_old_node(self.cluster, &mailbox.workers[&worker]).is_some() {
+            if self.is_node_too_old_for(at, &choice) {
                 return false;
             }
-            for number in std::iter::once(first).chain(more) {
+            for number in std::iter::once(choice.first).chain(choice.more) {
                 *self.work += 1;
-                if self.give(at, number, &worker, company).is_none() {
+                if self.give(at, number, &choice.worker, choice.company).is_none() {
                     // The worker has no session, which only a bug can cause. Stop here instead of looping forever.
                     return false;
                 }
             }
         }
+        false
+    }
+
+    /// Chooses the next messages and their worker, if the mailbox can deliver any.
+    fn next_choice(&mut self, at: &Path) -> Option<Choice> {
+        if self.is_legacy() {
+            return self.legacy_next_choice(at);
+        }
+        choose(self.delivering_mailbox(at)?, &self.tried_elsewhere(at), self.now())
+    }
+
+    /// The mailbox at this path, unless it is paused, closed or in the middle of a sweep.
+    pub(super) fn delivering_mailbox(&self, at: &Path) -> Option<&Mailbox> {
+        let mailbox = self.cluster.mailbox(at)?;
+        (!mailbox.paused && mailbox.closed.is_none() && mailbox.sweeps.is_empty()).then_some(mailbox)
+    }
+
+    /// Whether one of the chosen messages has a key, and the node of the chosen worker does not know keys.
+    fn is_node_too_old_for(&self, at: &Path, choice: &Choice) -> bool {
+        let mailbox = &self.cluster.mail[at];
+        let has_key = |number: &u64| mailbox.messages[*number].content.key().is_some();
+        let has_keys = mailbox.keys.line_count() > 0 && choice.more.iter().chain([&choice.first]).any(has_key);
+        has_keys && too_old_node(self.cluster, &mailbox.workers[&choice.worker]).is_some()
     }
 
     fn give(&mut self, at: &Path, number: u64, worker: &Path, company: Company) -> Option<()> {
         let now = self.now();
-        let is_legacy = self.is_legacy();
         let is_probe = self.needs_probe(at, number, worker);
         self.note_slow_delivery(at, number, worker);
         self.hand_over(at, number, worker, is_probe)?;
@@ -95,13 +90,8 @@ impl Mail<'_> {
         if message.life() == 1 {
             mailbox.counters.waited += now.saturating_sub(message.content.at);
         }
-        if is_legacy
-            && let Some(failure_record) = mailbox
-                .messages
-                .get_mut(number)
-                .and_then(|message| message.failure_record.as_mut())
-        {
-            Arc::make_mut(failure_record).delivered = true;
+        if self.is_legacy() {
+            self.legacy_delivered(at, number);
         }
         Some(())
     }

@@ -1,9 +1,10 @@
 //! The handling of failed messages before version 7 of the state machine. Voters need it to replay older logs, so
 //! nothing in here may change.
 //!
-//! From version 7 on, the fields that this code uses are empty, so the functions below do nothing.
+//! From version 7 on, the fields that this code uses are empty, so most of the functions below do nothing. The others
+//! are called only if [`Mail::is_legacy`] holds.
 
-pub(super) mod choice;
+mod choice;
 mod crashes;
 mod failures;
 mod node_losses;
@@ -13,10 +14,25 @@ use std::sync::Arc;
 use pando_protocol::ids::Path;
 
 use self::crashes::Finding;
+use super::choice::Choice;
 use super::context::Mail;
 use super::{Mailbox, State, Suspicion};
 
 impl Mail<'_> {
+    /// Decides the blame that is due, and then chooses the next messages and their worker.
+    pub(super) fn legacy_next_choice(&mut self, at: &Path) -> Option<Choice> {
+        self.judge(at);
+        choice::choose(self.delivering_mailbox(at)?, &self.tried_elsewhere(at), self.now())
+    }
+
+    /// Marks a message as delivered, if it has a failure record.
+    pub(super) fn legacy_delivered(&mut self, at: &Path, number: u64) {
+        let message = self.mailbox(at).messages.get_mut(number);
+        if let Some(failure_record) = message.and_then(|message| message.failure_record.as_mut()) {
+            Arc::make_mut(failure_record).delivered = true;
+        }
+    }
+
     /// Clears a message of the suspicion of a crash, because a worker has survived it and reported a result.
     pub(super) fn legacy_survived(&mut self, at: &Path, number: u64) {
         self.absolve(at, number, Finding::Innocent);

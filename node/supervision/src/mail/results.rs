@@ -49,27 +49,13 @@ impl Mail<'_> {
             ..
         } = held;
         let now = self.now();
-        let is_legacy = self.is_legacy();
         self.mail_changed(at);
         let is_cancelled = self.is_cancelled(at, *number);
         if held.is_probe && !is_cancelled && word == Word::Untouched && self.deliver_after_probe(held, delivery) {
             return;
         }
         self.end_trial(at, *number);
-        let commit_time = self.cluster.head.commit_time;
-        let is_stopping = self.mailbox(at).worker(worker, |worker| {
-            if let Some(run) = &mut worker.run {
-                run.held.remove(&delivery);
-                match word {
-                    _ if held.is_probe || is_cancelled => {}
-                    Word::Untouched => run.pace = Pace::slow(now),
-                    _ => run.pace.settle(now, commit_time),
-                }
-                run.has_handled |= !is_legacy && !matches!(word, Word::Returned | Word::Untouched);
-                run.alone &= !run.held.is_empty();
-            }
-            worker.run.as_ref().is_some_and(|run| run.stopping)
-        });
+        let is_stopping = self.release_from_worker(held, delivery, &word, is_cancelled);
         if is_cancelled {
             return self.purge(at, *number);
         }
@@ -78,7 +64,7 @@ impl Mail<'_> {
             Word::Untouched if self.cluster.follows(UNTOUCHED_IS_UNDELIVERED) => self.requeue(at, *number, None),
             Word::Untouched => self.put_back(at, *number, false),
             Word::DoneWith(effects) => self.done_with(held, node, *effects),
-            Word::Failed { error } | Word::RetryAfter { error, .. } if is_legacy => {
+            Word::Failed { error } | Word::RetryAfter { error, .. } if self.is_legacy() => {
                 self.legacy_failed(held, node, &error);
             }
             Word::Failed { error } => self.failed(held, node, &error, Setback::Failure, None),
@@ -109,6 +95,27 @@ impl Mail<'_> {
                 self.put_back_until(at, *number, until);
             }
         }
+    }
+
+    /// Takes a delivery from the worker that has reported its result, and measures the worker's speed. Returns whether
+    /// the worker is stopping.
+    fn release_from_worker(&mut self, held: &Delivery, delivery: u64, word: &Word, is_cancelled: bool) -> bool {
+        let now = self.now();
+        let is_legacy = self.is_legacy();
+        let commit_time = self.cluster.head.commit_time;
+        self.mailbox(&held.mailbox).worker(&held.worker, |worker| {
+            if let Some(run) = &mut worker.run {
+                run.held.remove(&delivery);
+                match word {
+                    _ if held.is_probe || is_cancelled => {}
+                    Word::Untouched => run.pace = Pace::slow(now),
+                    _ => run.pace.settle(now, commit_time),
+                }
+                run.has_handled |= !is_legacy && !matches!(word, Word::Returned | Word::Untouched);
+                run.alone &= !run.held.is_empty();
+            }
+            worker.run.as_ref().is_some_and(|run| run.stopping)
+        })
     }
 
     /// Makes the message a dead letter at once. Its last attempt stores `error`, and the letter stores `why`.
@@ -196,7 +203,12 @@ impl Mail<'_> {
         if !mailbox.failed_in_a_row.is_empty() {
             mailbox.failed_in_a_row.clear();
         }
-        let has_setbacks = mailbox.worker(worker, |worker| {
+        self.note_success(at, worker);
+    }
+
+    /// Counts a message that a worker has handled, and ends the worker's series of failures.
+    fn note_success(&mut self, at: &Path, worker: &Path) {
+        let has_setbacks = self.mailbox(at).worker(worker, |worker| {
             worker.done += 1;
             worker.doubts = Doubts::default();
             if let Some(run) = &mut worker.run {
