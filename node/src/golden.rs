@@ -24,7 +24,7 @@ use pando_node_consensus::storage::log::{LogOptions, LogStore};
 use pando_node_consensus::storage::snapshot::{Header, SnapshotStore};
 use pando_node_host::directory::{self, Directory, KnownMembers};
 use pando_node_host::memory::Capacity;
-use pando_node_host::peer::{AwaitedReply, PeerAnswer, PeerCall, PeerFileAnswer, PeerFileCall, PeerItem, Trial};
+use pando_node_host::peer::{AwaitedReply, PeerAnswer, PeerCall, PeerFileAnswer, PeerFileCall, PeerItem, SpeedTest};
 use pando_node_host::transport::detour::Hop;
 use pando_node_host::transport::liveness::FirstWord;
 use pando_node_runner::record::SessionRecord;
@@ -257,7 +257,7 @@ fn messages_between_nodes(golden: &mut Golden) {
         PeerCall::Handover(HandoverStep::Begin { force: true }),
         PeerCall::Handover(HandoverStep::Watch),
         PeerCall::UnusedVolumes(Box::new(volume_question())),
-        PeerCall::Trial(Trial {
+        PeerCall::SpeedTest(SpeedTest {
             others: vec![("n2".parse().unwrap(), "a:1".into())],
             bytes: 300,
             limit: Duration::from_millis(50),
@@ -315,8 +315,8 @@ fn messages_between_nodes(golden: &mut Golden) {
         PeerAnswer::Clock(1_700_000_000_000),
         PeerAnswer::Noted,
         PeerAnswer::CanWrite(true),
-        PeerAnswer::Trial(Some(Duration::from_millis(50))),
-        PeerAnswer::Trial(None),
+        PeerAnswer::SpeedTest(Some(Duration::from_millis(50))),
+        PeerAnswer::SpeedTest(None),
         PeerAnswer::Trends(trends()),
         PeerAnswer::Live(vec![(Incarnation(4), live)]),
         PeerAnswer::Capacity(Capacity {

@@ -78,7 +78,7 @@ const DAMAGES: &[Damage] = &[
     }),
     ("the rules and apply wait agree on a good spec", |cluster| {
         let kept = &mut cluster.spec_history[&path("/t").tree()][0];
-        kept.trial.get_or_insert_default().whole_since = Some(cluster.head.now);
+        kept.watch.get_or_insert_default().whole_since = Some(cluster.head.now);
     }),
     ("a session lists exactly the runs", |cluster| run(cluster).slots += 1),
     ("no run is assigned under a session that is over", |cluster| {

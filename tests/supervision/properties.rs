@@ -155,7 +155,7 @@ fn sequences_with_policies_that_found_a_fault_of_the_rules_pass() {
         (
             policies::run,
             202_612_260_506,
-            "the checks missed a process that passed its trial and moved in one step",
+            "the checks missed a process that passed its probation and moved in one step",
         ),
         (
             on_demand::run,

@@ -38,7 +38,7 @@ fn types_that_are_sent_or_kept_have_no_attribute_that_the_codec_cannot_carry() {
                 text.replace(&format!("#[serde(skip)]\n    pub {index}: OrdSet<"), "")
             });
             let text = text.replace("#[serde(skip)]\n    pub worker_index: WorkerIndex,", "");
-            let text = text.replace("#[serde(skip)]\n    trial_starts: OrdMap<", "");
+            let text = text.replace("#[serde(skip)]\n    canaries: OrdMap<", "");
             // Snapshots store an unfinished restore in parts of its own.
             let text = text.replace("#[serde(skip)]\n    pub restore: Option<Arc<UnfinishedRestore>>,", "");
             // The same holds for scheduled messages, keys, results and notices.

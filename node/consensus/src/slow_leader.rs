@@ -1,12 +1,12 @@
 //! Hands over leadership if this leader's log keeps stalling, and another voter proves to be much faster.
 //!
-//! The cause does not matter. It may be a lack of processor time, or a thin link. In a *trial*, a voter sends some bytes
+//! The cause does not matter. It may be a lack of processor time, or a thin link. In a *speed test*, a voter sends some bytes
 //! to the others, and measures the time until a majority has them. A successor must beat two times of the leader:
 //!
-//! - Its real entries. The leader's trial alone would be unfair, because it shares the link with those entries.
-//! - Its own trial. The entries alone would be unfair, because they include disks and rules, which no election speeds up.
+//! - Its real entries. The leader's speed test alone would be unfair, because it shares the link with those entries.
+//! - Its own speed test. The entries alone would be unfair, because they include disks and rules, which no election speeds up.
 //!
-//! The leader's trial runs on the thread of Raft. A wait behind clients must not count, because they follow the leader.
+//! The leader's speed test runs on the thread of Raft. A wait behind clients must not count, because they follow the leader.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use pando_node_host::disk::Disk;
-use pando_node_host::peer::{PeerAnswer, PeerCall, Trial};
+use pando_node_host::peer::{PeerAnswer, PeerCall, SpeedTest};
 use pando_node_host::transport::{Lane, Peers};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Channel;
@@ -27,11 +27,11 @@ use crate::troubles::Troubles;
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// A successor must be this many times as fast.
 const ADVANTAGE: u32 = 3;
-/// One message of a trial has at most this size, so that it does not fill a thin link.
+/// One message of a speed test has at most this size, so that it does not fill a thin link.
 const MOST_BYTES: usize = 64 << 10;
-/// A voter that needs longer for its trial is no successor.
-const LONGEST_TRIAL: Duration = Duration::from_secs(1);
-/// A leader that needs no longer for its trial stays, however fast another voter is.
+/// A voter that needs longer for its speed test is no successor.
+const LONGEST_TEST: Duration = Duration::from_secs(1);
+/// A leader that needs no longer for its speed test stays, however fast another voter is.
 const FAST_ENOUGH: Duration = Duration::from_millis(50);
 /// The leader must lose several attempts in a row, because any busy machine loses one now and then.
 const OF_LEADER: Effort = Effort { attempts: 3, copies: 1 };
@@ -45,7 +45,7 @@ const FIRST_REST: Duration = Duration::from_secs(5);
 /// After twice this time without a handover, the rests begin again with the first.
 const LONGEST_REST: Duration = Duration::from_secs(3_600);
 
-/// How often a voter may try its trial, and how many messages it sends to each other voter in one attempt.
+/// How often a voter may try its speed test, and how many messages it sends to each other voter in one attempt.
 #[derive(Clone, Copy)]
 struct Effort {
     attempts: usize,
@@ -89,12 +89,12 @@ pub async fn watch(control: Control, peers: Peers, troubles: Troubles) {
     }
 }
 
-/// Runs the trial for which the leader has asked this voter. Returns its time if it has passed, and can write.
-pub fn answer<'a>(trial: &'a Trial, peers: &'a Peers, disk: &'a Disk) -> BoxFuture<'a, Option<Duration>> {
+/// Runs the speed test for which the leader has asked this voter. Returns its time if it has passed, and can write.
+pub fn answer<'a>(test: &'a SpeedTest, peers: &'a Peers, disk: &'a Disk) -> BoxFuture<'a, Option<Duration>> {
     Box::pin(async move {
-        // The voters are those of the trial, this one and the leader, whose vote must not be needed.
-        let voters = trial.others.len() + 2;
-        let (took, can_write) = tokio::join!(run(trial, voters, peers, OF_SUCCESSOR), disk.can_write());
+        // The voters are those of the speed test, this one and the leader, whose vote must not be needed.
+        let voters = test.others.len() + 2;
+        let (took, can_write) = tokio::join!(run(test, voters, peers, OF_SUCCESSOR), disk.can_write());
         took.filter(|_| can_write)
     })
 }
@@ -110,7 +110,7 @@ async fn faster_voter(control: &Control, peers: &Peers, cost: EntryCost) -> Opti
     }
     voters.sort_by_key(|voter| voter.lag);
     let bytes = cost.bytes.min(MOST_BYTES);
-    let trial_of = |sender: &NodeName, limit: Duration| Trial {
+    let test_of = |sender: &NodeName, limit: Duration| SpeedTest {
         others: voters
             .iter()
             .filter(|voter| voter.name != *sender)
@@ -120,7 +120,7 @@ async fn faster_voter(control: &Control, peers: &Peers, cost: EntryCost) -> Opti
         limit,
     };
     let share = bytes as f64 / cost.bytes.max(1) as f64;
-    let limit = LONGEST_TRIAL.min(cost.took.mul_f64(share) / ADVANTAGE);
+    let limit = LONGEST_TEST.min(cost.took.mul_f64(share) / ADVANTAGE);
     for MemberRow {
         name,
         address,
@@ -133,10 +133,10 @@ async fn faster_voter(control: &Control, peers: &Peers, cost: EntryCost) -> Opti
         if *answers != Some(true) || lag.is_none_or(|lag| lag > 2) {
             continue;
         }
-        let call = PeerCall::Trial(trial_of(name, limit));
+        let call = PeerCall::SpeedTest(test_of(name, limit));
         // A voter of release 0.8 or earlier does not answer.
-        if let Ok(PeerAnswer::Trial(Some(took))) = peers.ask(name, address, &call, limit + ANSWER_LIMIT * 2).await {
-            let own = trial_of(&control.own, FAST_ENOUGH.max(took.min(limit) * ADVANTAGE));
+        if let Ok(PeerAnswer::SpeedTest(Some(took))) = peers.ask(name, address, &call, limit + ANSWER_LIMIT * 2).await {
+            let own = test_of(&control.own, FAST_ENOUGH.max(took.min(limit) * ADVANTAGE));
             if run(&own, voters.len() + 1, peers, OF_LEADER).await.is_none() {
                 return Some(name.clone());
             }
@@ -146,10 +146,10 @@ async fn faster_voter(control: &Control, peers: &Peers, cost: EntryCost) -> Opti
 }
 
 /// The time in which this node sends the bytes to a majority of the `voters` that can write, if that is within the limit.
-async fn run(trial: &Trial, voters: usize, peers: &Peers, effort: Effort) -> Option<Duration> {
+async fn run(test: &SpeedTest, voters: usize, peers: &Peers, effort: Effort) -> Option<Duration> {
     let mut sending = FuturesUnordered::new();
-    for (name, address) in &trial.others {
-        sending.push(send(trial, peers, name, address, effort));
+    for (name, address) in &test.others {
+        sending.push(send(test, peers, name, address, effort));
     }
     let mut times = Vec::new();
     while times.len() < voters / 2 {
@@ -159,12 +159,12 @@ async fn run(trial: &Trial, voters: usize, peers: &Peers, effort: Effort) -> Opt
 }
 
 /// The same for one voter.
-async fn send(trial: &Trial, peers: &Peers, name: &NodeName, address: &str, effort: Effort) -> Option<Duration> {
+async fn send(test: &SpeedTest, peers: &Peers, name: &NodeName, address: &str, effort: Effort) -> Option<Duration> {
     let padding = |bytes: usize| PeerCall::Padding(vec![0; bytes.min(MOST_BYTES)].into());
     // The time for the connection does not count.
     peers.ask(name, address, &padding(0), ANSWER_LIMIT).await.ok()?;
-    let call = padding(trial.bytes as usize);
-    let limit = trial.limit.min(LONGEST_TRIAL * ADVANTAGE);
+    let call = padding(test.bytes as usize);
+    let limit = test.limit.min(LONGEST_TEST * ADVANTAGE);
     for _ in 0..effort.attempts {
         let began = Instant::now();
         let copies = (0..effort.copies).map(|_| peers.ask(name, address, &call, limit));
@@ -175,7 +175,7 @@ async fn send(trial: &Trial, peers: &Peers, name: &NodeName, address: &str, effo
         if have_arrived && took <= limit {
             let question = PeerCall::CanWrite;
             let disk = peers
-                .call(Lane::Trial, Channel::Peer, name, address, &question, ANSWER_LIMIT)
+                .call(Lane::SpeedTest, Channel::Peer, name, address, &question, ANSWER_LIMIT)
                 .await;
             return matches!(disk, Ok(PeerAnswer::CanWrite(true))).then_some(took);
         }

@@ -100,19 +100,19 @@ pub enum PeerCall {
     /// Asks about the volumes of a child on the receiver. The answer is a [`PeerAnswer::Led`].
     UnusedVolumes(Box<pando_protocol::left_data::VolumeQuestion>),
     /// Asks a voter how fast it would replicate the log if it led.
-    Trial(Trial),
-    /// The bytes of a trial, which the receiver drops. The answer is [`PeerAnswer::Noted`].
+    SpeedTest(SpeedTest),
+    /// The bytes of a speed test, which the receiver drops. The answer is [`PeerAnswer::Noted`].
     Padding(Bytes),
 }
 
 /// A measurement of how fast a voter sends to a majority.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Trial {
+pub struct SpeedTest {
     /// The name and the address of each other voter.
     pub others: Vec<(NodeName, String)>,
     /// How many bytes each of them gets.
     pub bytes: u32,
-    /// The trial fails if a majority does not have them within this time.
+    /// The speed test fails if a majority does not have them within this time.
     pub limit: Duration,
 }
 
@@ -165,8 +165,8 @@ pub enum PeerAnswer {
     Trends(TrendRecord),
     /// The answer to [`PeerCall::CanWrite`].
     CanWrite(bool),
-    /// The time of a trial, or `None` if it has failed.
-    Trial(Option<Duration>),
+    /// The time of a speed test, or `None` if it has failed.
+    SpeedTest(Option<Duration>),
 }
 
 /// A request about files from one node to another.
@@ -242,7 +242,7 @@ impl Peers {
         );
         let lane = match call {
             _ if is_routine => Lane::Session,
-            PeerCall::Padding(_) => Lane::Trial,
+            PeerCall::Padding(_) => Lane::SpeedTest,
             PeerCall::Task(_) | PeerCall::Trends | PeerCall::Files(PeerFileCall::Put(_) | PeerFileCall::Get(_)) => {
                 Lane::Bulk
             }

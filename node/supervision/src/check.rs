@@ -21,9 +21,9 @@ pub const UPDATE_RETRY: Duration = crate::tree::rollouts::RECHECK;
 /// Returns a copy of the state after an attempt to move every run off the drained nodes. Normally an index selects the
 /// runs that can move, and only those are tried. Tests use this copy to check that the index misses none.
 pub fn after_all_possible_moves(cluster: &Cluster) -> Cluster {
-    let mut trial = cluster.clone();
-    Transition::new(&mut trial, 0).try_every_move();
-    trial
+    let mut moved = cluster.clone();
+    Transition::new(&mut moved, 0).try_every_move();
+    moved
 }
 
 /// Whether the nodes have room for all members of a group that waits to start.

@@ -32,7 +32,7 @@ pub mod schedules;
 pub(crate) mod sharing;
 pub(crate) mod spec_change;
 pub mod spec_history;
-pub mod spec_trial;
+pub mod spec_watch;
 pub(crate) mod steps;
 pub(crate) mod subtree;
 pub mod suspicion;

@@ -195,7 +195,7 @@ pub const IGNORE_KNOWN_ABILITIES: RuleChange = RuleChange(RULES_6);
 
 /// Another child tests a dependency if the first one hung in its last run.
 /// Before, the others waited for the first.
-pub const REPLACE_HUNG_TRIAL_START: RuleChange = RuleChange(RULES_6);
+pub const REPLACE_HUNG_CANARY: RuleChange = RuleChange(RULES_6);
 
 /// A spec is refused if it leaves a spawned child without a parameter, or a halted update without an old worker.
 /// Before, it was accepted.
@@ -378,7 +378,7 @@ pub const RESTARTING_TEMPORARY_KEEPS_SLOTS: RuleChange = RuleChange(RULES_8);
 pub const JOIN_GROUP_RESTART: RuleChange = RuleChange(RULES_8);
 
 /// A process that has passed an update stays passed if it finishes.
-/// Before, it went on trial again.
+/// Before, it went on probation again.
 pub const FINISHED_STAYS_PASSED: RuleChange = RuleChange(RULES_8);
 
 /// Spare workers do not count if a regular worker of their pool is placed.

@@ -100,11 +100,11 @@ fn decisions(cluster: &Cluster, with_waits: bool) -> Vec<Part> {
                 }) => pending.waits_for = None,
                 Body::Process(_) | Body::Supervisor(_) => {}
             },
-            // The time of a trial begins only when the old run has ended. Until then, each review postpones its deadline.
+            // The probation begins only when the old run has ended. Until then, each review postpones its deadline.
             Part::Replacement(
                 _,
                 Replacement {
-                    stage: ReplacementStage::OnTrial { deadline, .. },
+                    stage: ReplacementStage::OnProbation { deadline, .. },
                     old_run: Some(_),
                     ..
                 },

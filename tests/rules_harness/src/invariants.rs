@@ -416,16 +416,16 @@ fn no_child_is_pending_while_a_node_fits_it(cluster: &Cluster) -> Result<(), Bro
 }
 
 fn nothing_stays_on_a_drained_node_that_could_leave(cluster: &Cluster) -> Result<(), Broken> {
-    let trial = pando_supervision::check::after_all_possible_moves(cluster);
-    if trial.nodes == cluster.nodes {
+    let after_moves = pando_supervision::check::after_all_possible_moves(cluster);
+    if after_moves.nodes == cluster.nodes {
         return Ok(());
     }
     let stays = |path: &&Path| cluster.run(path).is_some_and(|run| run.stopping.is_none());
-    let moved = trial
+    let moved = after_moves
         .members
         .keys()
         .filter(stays)
-        .find(|path| trial.run(path).is_none_or(|run| run.stopping.is_some()));
+        .find(|path| after_moves.run(path).is_none_or(|run| run.stopping.is_some()));
     Err(format!(
         "{} could leave its drained node",
         moved.map_or("something".to_owned(), ToString::to_string)

@@ -153,8 +153,8 @@ impl Api {
                 PeerAnswer::Trends(Pool::Read.blocking(move || trends.read().clone()).await)
             }
             PeerCall::CanWrite => PeerAnswer::CanWrite(self.children.disk().can_write().await),
-            PeerCall::Trial(trial) => {
-                PeerAnswer::Trial(slow_leader::answer(&trial, &self.peers, self.children.disk()).await)
+            PeerCall::SpeedTest(test) => {
+                PeerAnswer::SpeedTest(slow_leader::answer(&test, &self.peers, self.children.disk()).await)
             }
             PeerCall::Padding(_) => PeerAnswer::Noted,
             PeerCall::Handover(step) => PeerAnswer::Led(Box::pin(self.handover_here(step)).await),

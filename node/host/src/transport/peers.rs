@@ -60,8 +60,8 @@ pub enum Lane {
     Probe,
     /// The streams that this voter passes on for other nodes, except their beats.
     Forwarded,
-    /// The trials of a slow leader. They get the priority of Raft, so that they do not wait behind clients.
-    Trial,
+    /// The speed tests of a slow leader. They get the priority of Raft, so that they do not wait behind clients.
+    SpeedTest,
 }
 
 impl Lane {
@@ -73,12 +73,12 @@ impl Lane {
         Self::Bulk,
         Self::Probe,
         Self::Forwarded,
-        Self::Trial,
+        Self::SpeedTest,
     ];
 
     fn purpose(self) -> Purpose {
         match self {
-            Self::Raft | Self::Forwarded | Self::Trial => Purpose::Cluster,
+            Self::Raft | Self::Forwarded | Self::SpeedTest => Purpose::Cluster,
             Self::Session => Purpose::Session,
             Self::Heartbeat => Purpose::Heartbeats,
             Self::Call | Self::Probe => Purpose::Requests,
@@ -88,7 +88,7 @@ impl Lane {
 
     /// Whether a connection stays open while it is not used.
     fn is_kept_open(self) -> bool {
-        self.purpose().is_urgent() && self != Self::Trial
+        self.purpose().is_urgent() && self != Self::SpeedTest
     }
 }
 

@@ -5,7 +5,7 @@
 //! message waits although other workers are idle. So a worker gets as many messages as it handles at once, and extra
 //! ones only while it is fast.
 //!
-//! A worker need not declare its concurrency. The node then finds it by a trial: it gives a second message to the
+//! A worker need not declare its concurrency. The node then finds it by a test: it gives a second message to the
 //! busy worker and sees whether the worker starts it.
 
 use std::time::Duration;
@@ -21,12 +21,12 @@ const SPEED_KNOWN_FOR: Duration = Duration::from_millis(100);
 pub(super) const BATCH_AFTER: Duration = Duration::from_millis(250);
 /// After messages have waited this long for a busy worker, the node first tests whether the worker can handle two at
 /// once.
-const FIRST_TRIAL_AFTER: Duration = Duration::from_secs(1);
+const FIRST_TEST_AFTER: Duration = Duration::from_secs(1);
 /// The factor by which the interval grows between tests of whether a worker handles two messages at once. The tests
 /// must become rare, because each can leave one message waiting behind a long job.
-const TRIAL_BACKOFF: u32 = 8;
+const TEST_BACKOFF: u32 = 8;
 /// A test of whether a worker handles two messages at once is cancelled if no second message arrives within this time.
-const TRIAL_OPEN_FOR: Duration = Duration::from_millis(500);
+const TEST_OPEN_FOR: Duration = Duration::from_millis(500);
 
 /// The messages that a worker holds at one moment.
 #[derive(Debug, Clone, Copy)]
@@ -48,8 +48,8 @@ pub struct DeliveryWindow {
     spare: usize,
     phase: Phase,
     since: Instant,
-    trial: ConcurrencyTrial,
-    trial_interval: Duration,
+    test: ConcurrencyTest,
+    test_interval: Duration,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,7 +61,7 @@ enum Phase {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum ConcurrencyTrial {
+enum ConcurrencyTest {
     /// The node is not testing now whether the worker can handle two messages at once. The next test begins once the
     /// worker has been busy for this much longer while further messages wait for it.
     After(Duration),
@@ -82,15 +82,15 @@ impl DeliveryWindow {
             spare: 0,
             phase: Phase::Empty,
             since: now,
-            trial: ConcurrencyTrial::After(FIRST_TRIAL_AFTER),
-            trial_interval: FIRST_TRIAL_AFTER,
+            test: ConcurrencyTest::After(FIRST_TEST_AFTER),
+            test_interval: FIRST_TEST_AFTER,
         }
     }
 
     /// The number of messages that the worker may hold, if its prefetch allows them.
     pub fn size(&self) -> usize {
         let may_start_more =
-            !self.is_declared && (self.concurrency > 1 || !matches!(self.trial, ConcurrencyTrial::After(_)));
+            !self.is_declared && (self.concurrency > 1 || !matches!(self.test, ConcurrencyTest::After(_)));
         self.concurrency.saturating_add(self.spare.max(may_start_more.into()))
     }
 
@@ -98,9 +98,9 @@ impl DeliveryWindow {
     /// worker that starts none of its messages for a while gets more, because it may be waiting for a full batch. Call
     /// [`Self::update`] at that time.
     pub fn deadline(&self) -> Option<Instant> {
-        match (self.phase, self.trial) {
+        match (self.phase, self.test) {
             (Phase::NothingStarted, _) if self.spare < usize::MAX => Some(self.since + BATCH_AFTER),
-            (Phase::BusyWithBacklog, ConcurrencyTrial::After(rest)) if !self.is_declared => Some(self.since + rest),
+            (Phase::BusyWithBacklog, ConcurrencyTest::After(rest)) if !self.is_declared => Some(self.since + rest),
             _ => None,
         }
     }
@@ -116,21 +116,21 @@ impl DeliveryWindow {
         now: Instant,
     ) {
         let passed = now.saturating_duration_since(self.since);
-        match (self.phase, self.trial) {
+        match (self.phase, self.test) {
             (Phase::Empty, _) if passed >= SPEED_KNOWN_FOR => self.spare = 0,
             (Phase::NothingStarted, _) if passed >= BATCH_AFTER && started == 0 => self.spare = usize::MAX,
-            (Phase::BusyWithBacklog, ConcurrencyTrial::After(rest)) if passed < rest => {
-                self.trial = ConcurrencyTrial::After(rest - passed);
+            (Phase::BusyWithBacklog, ConcurrencyTest::After(rest)) if passed < rest => {
+                self.test = ConcurrencyTest::After(rest - passed);
             }
-            (Phase::BusyWithBacklog, ConcurrencyTrial::After(_)) => {
-                self.trial = ConcurrencyTrial::Open(now + TRIAL_OPEN_FOR);
+            (Phase::BusyWithBacklog, ConcurrencyTest::After(_)) => {
+                self.test = ConcurrencyTest::Open(now + TEST_OPEN_FOR);
             }
             _ => {}
         }
-        match self.trial {
-            ConcurrencyTrial::Open(_) if given > 1 => self.trial = ConcurrencyTrial::Running(2),
-            ConcurrencyTrial::Open(until) if until <= now => self.trial = ConcurrencyTrial::After(self.trial_interval),
-            ConcurrencyTrial::After(_) | ConcurrencyTrial::Open(_) | ConcurrencyTrial::Running(_) => {}
+        match self.test {
+            ConcurrencyTest::Open(_) if given > 1 => self.test = ConcurrencyTest::Running(2),
+            ConcurrencyTest::Open(until) if until <= now => self.test = ConcurrencyTest::After(self.test_interval),
+            ConcurrencyTest::After(_) | ConcurrencyTest::Open(_) | ConcurrencyTest::Running(_) => {}
         }
         self.concurrency = self.concurrency.max(started);
         let phase = match (given, started) {
@@ -150,13 +150,13 @@ impl DeliveryWindow {
     pub fn settled(&mut self, took: Duration, prefetch: usize) {
         let spare = self.spare.min(prefetch);
         self.spare = if took < FAST { spare + 1 } else { spare / 2 };
-        match self.trial {
-            ConcurrencyTrial::Running(1) => {
-                self.trial_interval *= TRIAL_BACKOFF;
-                self.trial = ConcurrencyTrial::After(self.trial_interval);
+        match self.test {
+            ConcurrencyTest::Running(1) => {
+                self.test_interval *= TEST_BACKOFF;
+                self.test = ConcurrencyTest::After(self.test_interval);
             }
-            ConcurrencyTrial::Running(results) => self.trial = ConcurrencyTrial::Running(results - 1),
-            ConcurrencyTrial::After(_) | ConcurrencyTrial::Open(_) => {}
+            ConcurrencyTest::Running(results) => self.test = ConcurrencyTest::Running(results - 1),
+            ConcurrencyTest::After(_) | ConcurrencyTest::Open(_) => {}
         }
     }
 }

@@ -56,7 +56,7 @@ pub(super) fn update_progress(cluster: &Cluster, scope: &Path) -> Option<String>
 /// It is `None` if the update has a different reason to wait: an updated process has not yet been healthy for long
 /// enough.
 fn awaited_worker(cluster: &Cluster, queues: &RolloutQueues, rollout: &Rollout) -> Option<Path> {
-    if !queues.on_trial.is_empty() {
+    if !queues.on_probation.is_empty() {
         return None;
     }
     let (.., next) = queues.outdated.get_min()?;
@@ -71,13 +71,13 @@ pub(super) fn update_stage(cluster: &Cluster, path: &Path) -> Option<String> {
     match cluster.rollouts.stage(path)? {
         ReplacementStage::Outdated { .. } if is_halted => Some("keeps the old version".into()),
         ReplacementStage::Outdated { .. } => Some("its turn to be updated".into()),
-        ReplacementStage::OnTrial {
+        ReplacementStage::OnProbation {
             passes: Some((_, at)), ..
         } if !is_halted => Some(format!(
             "it must stay healthy for up to {} more",
             human(at.saturating_sub(cluster.head.now))
         )),
-        ReplacementStage::OnTrial { .. } | ReplacementStage::Passed => None,
+        ReplacementStage::OnProbation { .. } | ReplacementStage::Passed => None,
     }
 }
 
@@ -107,7 +107,7 @@ pub(super) fn update_story(cluster: &Cluster, path: &Path) -> Option<String> {
     };
     let version = match cluster.rollouts.stage(path) {
         Some(ReplacementStage::Outdated { .. }) => "this process has the old version; ",
-        Some(ReplacementStage::OnTrial { .. } | ReplacementStage::Passed) => "this process has the new version; ",
+        Some(ReplacementStage::OnProbation { .. } | ReplacementStage::Passed) => "this process has the new version; ",
         None => "",
     };
     let advice = rollout.halted.as_ref().map(|_| {
@@ -127,7 +127,7 @@ pub(super) fn update_story(cluster: &Cluster, path: &Path) -> Option<String> {
 pub(super) fn awaited_dependency(cluster: &Cluster, path: &Path) -> Option<String> {
     let (not_before, at) = cluster.dependency_waits.waiting().get(path)?;
     let wait = cluster.dependency_waits.by_dependency().get(at)?;
-    Some(match &wait.trial_start {
+    Some(match &wait.canary {
         _ if cluster.member(at).is_none() => format!("its dependency {at} does not exist"),
         _ if wait.wake.is_none() && cluster.is_job(at) && cluster.member(at)?.is_held() => {
             format!("the job {at} is stopped; `pando start {at}` lets it run again")
@@ -137,7 +137,7 @@ pub(super) fn awaited_dependency(cluster: &Cluster, path: &Path) -> Option<Strin
         }
         _ if wait.wake.is_none() && cluster.is_job(at) => format!("the job {at} has not succeeded yet"),
         _ if wait.wake.is_none() => format!("its dependency {at} is not ready"),
-        Some((trial_start, ..)) => format!("{trial_start} tries their dependency {at} first"),
+        Some((canary, ..)) => format!("{canary} tries their dependency {at} first"),
         None if *not_before > cluster.head.now => {
             format!("its delay ends in {}", human(*not_before - cluster.head.now))
         }
@@ -150,12 +150,12 @@ pub(super) fn awaited_dependency(cluster: &Cluster, path: &Path) -> Option<Strin
 pub(super) fn add_outlook(cluster: &Cluster, path: &Path, rows: &[TreeRow], settled: &mut Settled) {
     const SHOWN: usize = 3;
     let updates: Vec<_> = updates_of(cluster, path).collect();
-    let has_trial = |scope: &Path| {
+    let has_probation = |scope: &Path| {
         cluster
             .rollouts
             .queues()
             .get(scope)
-            .is_some_and(|queues| !queues.on_trial.is_empty())
+            .is_some_and(|queues| !queues.on_probation.is_empty())
     };
     settled.whole &= updates.is_empty();
     if let Some(next) = unfinished(cluster, path) {
@@ -174,7 +174,7 @@ pub(super) fn add_outlook(cluster: &Cluster, path: &Path, rows: &[TreeRow], sett
     }
     settled.updating = updates
         .iter()
-        .any(|(scope, rollout)| rollout.halted.is_none() && has_trial(scope));
+        .any(|(scope, rollout)| rollout.halted.is_none() && has_probation(scope));
     settled.reverted = cluster
         .current_spec(&path.tree())
         .and_then(|kept| kept.restored_because.clone());

@@ -18,7 +18,7 @@ pub struct DependencyWaits {
     timers: OrdSet<(Duration, Path)>,
     /// For each child that tests dependencies: their paths. Derived from `by_dependency`.
     #[serde(skip)]
-    trial_starts: OrdMap<Path, OrdSet<Path>>,
+    canaries: OrdMap<Path, OrdSet<Path>>,
 }
 
 /// The state that lets the children that wait for one dependency start gradually. One child starts first, and the
@@ -29,7 +29,7 @@ pub struct DependencyWait {
     pub since: Duration,
     /// The run that starts ahead of the other waiting children to test whether the dependency works. The values are its
     /// path, its incarnation and the time at which it was allowed to start.
-    pub trial_start: Option<(Path, Incarnation, Duration)>,
+    pub canary: Option<(Path, Incarnation, Duration)>,
     /// Whether a child that started first to test the dependency has stayed up, so that the others need no such test.
     /// It is reset if a dependent child crashes or the dependency becomes unavailable.
     pub is_proven: bool,
@@ -72,9 +72,9 @@ impl DependencyWaits {
         &self.timers
     }
 
-    /// The dependencies for which `child` is the trial start.
+    /// The dependencies for which `child` is the canary.
     pub(crate) fn tested_by<'a>(&'a self, child: &'a Path) -> impl Iterator<Item = &'a Path> {
-        self.trial_starts.get(child).into_iter().flatten()
+        self.canaries.get(child).into_iter().flatten()
     }
 
     /// Replaces or removes the wait for a dependency, and returns the former one.
@@ -83,12 +83,12 @@ impl DependencyWaits {
         if let Some(wake) = former.as_ref().and_then(|wait| wait.wake) {
             self.timers.remove(&(wake, at.clone()));
         }
-        if let Some((child, ..)) = former.as_ref().and_then(|wait| wait.trial_start.as_ref()) {
-            self.forget_trial_start(child, at);
+        if let Some((child, ..)) = former.as_ref().and_then(|wait| wait.canary.as_ref()) {
+            self.forget_canary(child, at);
         }
         if let Some(wait) = wait {
-            if let Some((child, ..)) = &wait.trial_start {
-                self.trial_starts.entry(child.clone()).or_default().insert(at.clone());
+            if let Some((child, ..)) = &wait.canary {
+                self.canaries.entry(child.clone()).or_default().insert(at.clone());
             }
             self.timers.extend(wait.wake.map(|wake| (wake, at.clone())));
             self.by_dependency.insert(at.clone(), wait);
@@ -96,33 +96,30 @@ impl DependencyWaits {
         former
     }
 
-    /// Ends the trial start of the dependency `at`, if that is `child`. Returns whether it was.
-    pub(crate) fn end_trial_start(&mut self, at: &Path, child: &Path) -> bool {
+    /// Ends the test of the dependency `at`, if `child` is its canary. Returns whether it was.
+    pub(crate) fn end_canary(&mut self, at: &Path, child: &Path) -> bool {
         let Some(wait) = self.by_dependency.get_mut(at) else {
             return false;
         };
-        let has_ended = wait
-            .trial_start
-            .take_if(|(trial_start, ..)| trial_start == child)
-            .is_some();
+        let has_ended = wait.canary.take_if(|(canary, ..)| canary == child).is_some();
         if has_ended {
-            self.forget_trial_start(child, at);
+            self.forget_canary(child, at);
         }
         has_ended
     }
 
-    fn forget_trial_start(&mut self, child: &Path, at: &Path) {
-        let Some(tested) = self.trial_starts.get_mut(child) else {
+    fn forget_canary(&mut self, child: &Path, at: &Path) {
+        let Some(tested) = self.canaries.get_mut(child) else {
             return;
         };
         tested.remove(at);
         if tested.is_empty() {
-            self.trial_starts.remove(child);
+            self.canaries.remove(child);
         }
     }
 
     /// Mutable access to the state shared by the children that wait for the dependency `at`. If there is none, this
-    /// creates one that begins `now`. Do not change its `wake` or `trial_start` through the result, because the
+    /// creates one that begins `now`. Do not change its `wake` or `canary` through the result, because the
     /// derived indexes would keep the old values.
     pub(crate) fn open(&mut self, at: &Path, now: Duration) -> &mut DependencyWait {
         self.by_dependency.entry(at.clone()).or_insert_with(|| DependencyWait {

@@ -89,7 +89,7 @@ pub enum ReplacementStage {
         is_unproven: bool,
     },
     /// The process has the new spec, but has not been healthy for long enough.
-    OnTrial {
+    OnProbation {
         /// The cluster time at which the update fails, unless the process has been healthy for long enough by then.
         deadline: Duration,
         /// The current run if it is healthy, and the cluster time at which it will have been healthy for long enough.
@@ -105,13 +105,13 @@ pub(crate) struct RolloutQueues {
     pub outdated: OrdSet<(bool, u32, Path)>,
     /// The updated processes that have not been healthy for long enough yet. They are ordered by the time at which the
     /// update will accept them or give up on them.
-    pub on_trial: OrdSet<(Duration, Path)>,
+    pub on_probation: OrdSet<(Duration, Path)>,
     pub passed: OrdSet<Path>,
 }
 
 impl RolloutQueues {
     pub fn total(&self) -> usize {
-        self.outdated.len() + self.on_trial.len() + self.passed.len()
+        self.outdated.len() + self.on_probation.len() + self.passed.len()
     }
 
     /// Adds a process to the queue for its stage of the update, or removes it if it is already in that queue.
@@ -125,9 +125,9 @@ impl RolloutQueues {
             ReplacementStage::Outdated { is_down, .. } => {
                 toggle(&mut self.outdated, (!is_down, replacement.order, path));
             }
-            ReplacementStage::OnTrial { deadline, passes } => {
+            ReplacementStage::OnProbation { deadline, passes } => {
                 toggle(
-                    &mut self.on_trial,
+                    &mut self.on_probation,
                     (passes.map_or(deadline, |(_, at)| at.min(deadline)), path),
                 );
             }
@@ -217,13 +217,13 @@ impl Rollouts {
         self.set_scope(scope, None);
         let RolloutQueues {
             outdated,
-            on_trial,
+            on_probation,
             passed,
         } = self.queues.remove(scope).unwrap_or_default();
         let unfinished = outdated
             .into_iter()
             .map(|(.., path)| path)
-            .chain(on_trial.into_iter().map(|(_, path)| path));
+            .chain(on_probation.into_iter().map(|(_, path)| path));
         for path in unfinished.chain(passed) {
             self.processes.remove(&path);
         }

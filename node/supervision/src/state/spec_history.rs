@@ -9,7 +9,7 @@ use pando_protocol::spec::TreeSpec;
 use serde::{Deserialize, Serialize};
 
 use crate::state::cluster::Cluster;
-use crate::state::spec_trial::SpecTrial;
+use crate::state::spec_watch::SpecWatch;
 use crate::state::subtree::entries_within;
 use crate::state::working_state::WorkingState;
 use crate::versions::REVERT_TO_GOOD_SPEC;
@@ -41,7 +41,7 @@ pub struct KeptSpec {
     pub succeeded_jobs: OrdSet<Path>,
     /// How the spec has fared. It is `None` if the spec dates from before version 9 of the rules.
     #[serde(default, with = "added::SpecTrial")]
-    pub trial: Option<SpecTrial>,
+    pub watch: Option<SpecWatch>,
 }
 
 impl WorkingState<'_> {
@@ -98,8 +98,8 @@ impl WorkingState<'_> {
     pub fn make_current(&mut self, tree: &TreeName, number: u64) {
         let now = self.head.now;
         for kept in self.0.spec_history.get_mut(tree).into_iter().flatten() {
-            if let Some(trial) = kept.trial.as_mut().filter(|trial| !trial.is_passed(now)) {
-                trial.whole_since = None;
+            if let Some(watch) = kept.watch.as_mut().filter(|watch| !watch.is_passed(now)) {
+                watch.whole_since = None;
             }
             kept.is_current = kept.number == number;
             kept.restored_because = None;
@@ -179,7 +179,7 @@ impl KeptSpec {
             is_complete: false,
             restored_because: None,
             succeeded_jobs: OrdSet::new(),
-            trial: None,
+            watch: None,
         }
     }
 }

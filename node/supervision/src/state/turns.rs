@@ -78,7 +78,7 @@ pub(crate) fn leaves_in_turn(cluster: &Cluster, path: &Path, run: &Run) -> bool 
 
 /// The workers of a pool that a rolling update has replaced, and that have not been healthy for long enough yet. There
 /// are none if the update has halted.
-pub(crate) fn on_trial<'c>(cluster: &'c Cluster, pool: &'c Path) -> impl Iterator<Item = &'c Path> {
+pub(crate) fn on_probation<'c>(cluster: &'c Cluster, pool: &'c Path) -> impl Iterator<Item = &'c Path> {
     let scope = entries_within(cluster.rollouts.processes(), pool)
         .next()
         .map(|(_, replacement)| &replacement.scope);
@@ -92,7 +92,7 @@ pub(crate) fn on_trial<'c>(cluster: &'c Cluster, pool: &'c Path) -> impl Iterato
     let queue = scope
         .and_then(|scope| cluster.rollouts.queues().get(scope))
         .into_iter()
-        .flat_map(|all| &all.on_trial);
+        .flat_map(|all| &all.on_probation);
     queue.map(|(_, path)| path).filter(|path| path.is_within(pool))
 }
 
@@ -113,7 +113,7 @@ pub(crate) fn busy_workers<'c>(cluster: &'c Cluster, pool: &'c Path, most: u32) 
                 .run(path)
                 .is_some_and(|run| run.serves() && cluster.is_unreachable(run))
     };
-    let others = on_trial(cluster, pool).filter(|path| !is_listed(path));
+    let others = on_probation(cluster, pool).filter(|path| !is_listed(path));
     within(away, pool)
         .chain(unreachable)
         .chain(others)
@@ -143,8 +143,12 @@ pub(crate) fn missing_spare(cluster: &Cluster, pool: &Path, extra: u32) -> Optio
         .into_iter()
         .filter(is_wanted)
         .find(|spare| {
-            let is_on_trial = matches!(cluster.rollouts.stage(spare), Some(ReplacementStage::OnTrial { .. }));
-            cluster.healthy_run(spare).is_none() || (is_on_trial && on_trial(cluster, pool).any(|path| path == spare))
+            let is_on_probation = matches!(
+                cluster.rollouts.stage(spare),
+                Some(ReplacementStage::OnProbation { .. })
+            );
+            cluster.healthy_run(spare).is_none()
+                || (is_on_probation && on_probation(cluster, pool).any(|path| path == spare))
         })
 }
 

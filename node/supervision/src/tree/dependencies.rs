@@ -1,10 +1,10 @@
 //! The key `after`: a run starts only while its dependencies are ready. See `docs/supervision.md#dependencies`.
 //!
 //! Each dependency has a queue of the runs that wait for it. When the dependency becomes ready, a single run starts
-//! first, to test whether the dependency really works. This is called a *trial start*.
+//! first, to test whether the dependency really works. That run is the *canary*.
 //!
 //! ```text
-//!   dependency is down ──► it is ready: one trial start ──► that run stays up: the others follow in steps
+//!   dependency is down ──► it is ready: one canary starts ──► it stays up: the others follow in steps
 //!                                ▲                                   │
 //!                                └────────── a child crashes ────────┘
 //! ```
@@ -24,15 +24,15 @@ use crate::state::policies::last_class;
 use crate::state::steps::{CHILD, NEXT_STEP};
 use crate::state::subtree::upwards;
 use crate::state::transition::Transition;
-use crate::versions::{AUTOMATIC_FOLLOW_UPS, REPLACE_HUNG_TRIAL_START};
+use crate::versions::{AUTOMATIC_FOLLOW_UPS, REPLACE_HUNG_CANARY};
 
 /// When a dependency becomes ready, one waiting child starts first to test it. The others follow once that child is
 /// ready and has been up for this long. Readiness alone is not enough, because a child without a readiness check is
 /// ready at once, even if it then fails to connect.
-const TRIAL_START_RUNS: Duration = Duration::from_secs(1);
+const CANARY_RUNS: Duration = Duration::from_secs(1);
 /// When a dependency becomes ready, one waiting child starts first to test it. If that child does not become ready
 /// within this time, the others start anyway. They do not wait for its whole `ready.within`, which may be minutes.
-const TRIAL_START_LIMIT: Duration = Duration::from_secs(15);
+const CANARY_LIMIT: Duration = Duration::from_secs(15);
 /// The time between the starts of the children that waited for a dependency, once the first of them has stayed up.
 const SPACING: Duration = Duration::from_millis(100);
 /// If many children wait for one dependency, they start in batches. Each batch has one child for every `LONG_LINE`
@@ -67,7 +67,7 @@ pub(crate) fn advance_dependency_waits(change: &mut Transition<'_>, changed: &BT
         };
         wait.wake = dispatcher.advance(&at, &mut wait);
         let dependency_waits = dispatcher.change.cluster.records().dependency_waits;
-        if wait.trial_start.is_some() || dependency_waits.lines().contains_key(&at) {
+        if wait.canary.is_some() || dependency_waits.lines().contains_key(&at) {
             dependency_waits.set_wait(&at, Some(wait));
         }
     }
@@ -141,13 +141,13 @@ impl Dispatcher<'_, '_> {
             return self.let_pass(child);
         };
         let dependency_waits = self.change.cluster.records().dependency_waits;
-        let was_trial_start = dependency_waits.end_trial_start(&at, child);
+        let was_canary = dependency_waits.end_canary(&at, child);
         let wait = dependency_waits.open(&at, now);
         wait.is_proven &= !has_crashed;
-        if was_trial_start {
+        if was_canary {
             // This child was started first to test the dependency, and now waits again. Delay the whole queue by its
-            // backoff, up to `TRIAL_START_RUNS`, so that the next child does not repeat the test at once.
-            wait.opens = not_before.min(now + TRIAL_START_RUNS);
+            // backoff, up to `CANARY_RUNS`, so that the next child does not repeat the test at once.
+            wait.opens = not_before.min(now + CANARY_RUNS);
         }
         dependency_waits.join(child.clone(), not_before, at.clone());
         self.to_advance.insert(at);
@@ -158,7 +158,7 @@ impl Dispatcher<'_, '_> {
     fn advance(&mut self, at: &Path, wait: &mut DependencyWait) -> Option<Duration> {
         let now = self.change.now();
         if !self.is_available(at) {
-            wait.trial_start = None;
+            wait.canary = None;
             wait.is_proven = false;
             return None;
         }
@@ -170,13 +170,13 @@ impl Dispatcher<'_, '_> {
             .get(at)
             .map_or(0, |line| line.len() / LONG_LINE);
         loop {
-            let (not_before, child) = match trial_succeeds_at(&self.change.cluster, wait) {
-                Some(then) if then > now => match better_trial_start(&self.change.cluster, at, wait) {
+            let (not_before, child) = match canary_succeeds_at(&self.change.cluster, wait) {
+                Some(then) if then > now => match better_canary(&self.change.cluster, at, wait) {
                     Some((not_before, child)) if not_before <= now => (not_before, child),
                     later => return Some(later.map_or(then, |(not_before, _)| then.min(not_before))),
                 },
                 ended => {
-                    wait.trial_start = None;
+                    wait.canary = None;
                     wait.is_proven = wait.is_proven || ended.is_some();
                     self.change.cluster.dependency_waits.first_in_line(at)?
                 }
@@ -194,7 +194,7 @@ impl Dispatcher<'_, '_> {
             // If the dependency is untested, the other children wait to see whether this child stays up. A child whose
             // version is still being rolled out cannot serve as that test, because it may be broken itself.
             if !wait.is_proven && !self.change.cluster.rollouts.is_unproven(&child) {
-                wait.trial_start = self
+                wait.canary = self
                     .change
                     .cluster
                     .run(&child)
@@ -227,13 +227,13 @@ impl Dispatcher<'_, '_> {
 
 /// Finds another waiting child to test the dependency `at`, if the child that was started first hung in its last run
 /// and is not healthy yet. That child may be broken itself, so it must not hold up children that did not hang.
-fn better_trial_start(cluster: &Cluster, at: &Path, wait: &DependencyWait) -> Option<(Duration, Path)> {
+fn better_canary(cluster: &Cluster, at: &Path, wait: &DependencyWait) -> Option<(Duration, Path)> {
     let has_hung = |child: &Path| cluster.member(child).and_then(last_class) == Some(CauseClass::Unhealthy);
-    if !cluster.follows(REPLACE_HUNG_TRIAL_START) {
+    if !cluster.follows(REPLACE_HUNG_CANARY) {
         return None;
     }
-    let (trial_start, ..) = wait.trial_start.as_ref()?;
-    if !has_hung(trial_start) || cluster.healthy_run(trial_start).is_some() {
+    let (canary, ..) = wait.canary.as_ref()?;
+    if !has_hung(canary) || cluster.healthy_run(canary).is_some() {
         return None;
     }
     cluster
@@ -248,13 +248,13 @@ fn better_trial_start(cluster: &Cluster, at: &Path, wait: &DependencyWait) -> Op
 
 /// One waiting child starts first to test a dependency. This returns the time at which the other children may follow.
 /// It is `None` if no child is testing the dependency, or if that child's run is stopping or has ended.
-fn trial_succeeds_at(cluster: &Cluster, wait: &DependencyWait) -> Option<Duration> {
-    let (trial_start, incarnation, since) = wait.trial_start.as_ref()?;
+fn canary_succeeds_at(cluster: &Cluster, wait: &DependencyWait) -> Option<Duration> {
+    let (canary, incarnation, since) = wait.canary.as_ref()?;
     let run = cluster
-        .run(trial_start)
+        .run(canary)
         .filter(|run| run.incarnation == *incarnation && run.stopping.is_none())?;
     Some(match run.stage {
-        Stage::Ready { at, .. } => at + TRIAL_START_RUNS,
-        Stage::Assigned | Stage::Started { .. } => *since + TRIAL_START_LIMIT,
+        Stage::Ready { at, .. } => at + CANARY_RUNS,
+        Stage::Assigned | Stage::Started { .. } => *since + CANARY_LIMIT,
     })
 }

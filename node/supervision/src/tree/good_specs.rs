@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!              the tree is whole for half a second
-//!   on trial ──────────────────────────────────────► good ◄──────────────────┐
+//!   watched ───────────────────────────────────────► good ◄──────────────────┐
 //!      ▲                                              │ a budget is spent    │ the tree is whole
 //!      │         it is applied or restored again      ▼ in the first minute  │ for a minute
 //!      └─────────────────────────────────────────── failed ──────────────────┘
@@ -17,7 +17,7 @@ use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Cluster, DownReason};
 use crate::state::policies::{has_succeeded, last_class};
 use crate::state::queries::{is_held_or_removed, is_meant_to_run};
-use crate::state::spec_trial::{FIRST_MINUTE, SpecTrial};
+use crate::state::spec_watch::{FIRST_MINUTE, SpecWatch};
 use crate::state::subtree::{entries_within, within};
 use crate::state::transition::Transition;
 use crate::state::turns::unfinished;
@@ -25,20 +25,20 @@ use crate::versions::REVERT_TO_GOOD_SPEC;
 
 impl Transition<'_> {
     /// Gives a fresh chance to the current spec, which has just been applied or restored. A good spec stays good.
-    pub(super) fn begin_spec_trial(&mut self, tree: &TreeName) {
+    pub(super) fn begin_spec_watch(&mut self, tree: &TreeName) {
         let Some(kept) = self.cluster.current_spec(tree) else {
             return;
         };
         if self.cluster.follows(REVERT_TO_GOOD_SPEC) && !self.cluster.is_good(kept) {
-            let is_new_tree = kept.number == 1 && kept.trial.is_none();
+            let is_new_tree = kept.number == 1 && kept.watch.is_none();
             let healthy_for = if is_new_tree {
                 kept.spec.longest_healthy_for()
             } else {
                 Duration::ZERO
             };
-            self.edit_spec_trial(tree, |trial| {
-                trial.has_failed = false;
-                trial.healthy_for = healthy_for;
+            self.edit_spec_watch(tree, |watch| {
+                watch.has_failed = false;
+                watch.healthy_for = healthy_for;
             });
             self.agenda.add(FollowUp::JudgeSpec(tree.clone()));
         }
@@ -48,13 +48,13 @@ impl Transition<'_> {
     pub(crate) fn note_spent_budget(&mut self, path: &Path) {
         let tree = path.tree();
         let now = self.now();
-        if let Some(trial) = self.cluster.current_spec(&tree).and_then(|kept| kept.trial)
-            && trial.is_passed(now)
-            && trial.whole_since.is_some_and(|since| now < since + FIRST_MINUTE)
+        if let Some(watch) = self.cluster.current_spec(&tree).and_then(|kept| kept.watch)
+            && watch.is_passed(now)
+            && watch.whole_since.is_some_and(|since| now < since + FIRST_MINUTE)
         {
-            self.edit_spec_trial(&tree, |trial| {
-                trial.whole_since = None;
-                trial.has_failed = true;
+            self.edit_spec_watch(&tree, |watch| {
+                watch.whole_since = None;
+                watch.has_failed = true;
             });
         }
     }
@@ -63,21 +63,21 @@ impl Transition<'_> {
     pub(crate) fn judge_specs(&mut self) {
         let now = self.now();
         for tree in self.agenda.take_specs_to_judge() {
-            let trial = self.cluster.current_spec(&tree).and_then(|kept| kept.trial);
-            let Some(trial) = trial.filter(|trial| !trial.is_passed(now)) else {
+            let watch = self.cluster.current_spec(&tree).and_then(|kept| kept.watch);
+            let Some(watch) = watch.filter(|watch| !watch.is_passed(now)) else {
                 continue;
             };
             let is_whole = is_deployed(&self.cluster, &Path::root(&tree));
-            if is_whole != trial.whole_since.is_some() {
+            if is_whole != watch.whole_since.is_some() {
                 let since = if is_whole { Some(now) } else { None };
-                self.edit_spec_trial(&tree, |trial| trial.whole_since = since);
+                self.edit_spec_watch(&tree, |watch| watch.whole_since = since);
             }
         }
     }
 
-    fn edit_spec_trial(&mut self, tree: &TreeName, edit: impl Fn(&mut SpecTrial)) {
+    fn edit_spec_watch(&mut self, tree: &TreeName, edit: impl Fn(&mut SpecWatch)) {
         self.cluster
-            .edit_current_spec(tree, |kept| edit(kept.trial.get_or_insert_default()));
+            .edit_current_spec(tree, |kept| edit(kept.watch.get_or_insert_default()));
     }
 }
 

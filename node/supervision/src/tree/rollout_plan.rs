@@ -220,7 +220,7 @@ impl RolloutPlanner<'_> {
         let proven = covered()
             .find(|path| grows && !cluster.rollouts.is_unproven(path))
             .and_then(|path| cluster.process(path));
-        let on_trial = ReplacementStage::OnTrial {
+        let on_probation = ReplacementStage::OnProbation {
             deadline: cluster.head.now + policy.within,
             passes: None,
         };
@@ -233,7 +233,7 @@ impl RolloutPlanner<'_> {
                     Some(sibling) if self.may_keep(&path, &sibling.spec, new) => {
                         Some(self.keep_back(&path, &sibling.spec, false))
                     }
-                    Some(_) | None => is_rolling.then_some(on_trial),
+                    Some(_) | None => is_rolling.then_some(on_probation),
                 },
                 Some(one) => match cluster
                     .process(&path)
@@ -251,10 +251,10 @@ impl RolloutPlanner<'_> {
                         let is_reverted = !is_queued && matches!(self.origin, SpecOrigin::Revert(_));
                         Some(self.keep_back(&path, &old.spec, is_reverted || cluster.rollouts.is_unproven(&path)))
                     }
-                    Some(_) | None if one.what == DifferenceKind::Changed => self.carry_over(&path, on_trial),
-                    Some(_) | None => Some(on_trial),
+                    Some(_) | None if one.what == DifferenceKind::Changed => self.carry_over(&path, on_probation),
+                    Some(_) | None => Some(on_probation),
                 },
-                None => self.carry_over(&path, on_trial),
+                None => self.carry_over(&path, on_probation),
             };
             let Some(mut stage) = stage else { continue };
             if !is_same && Some(stage) != former {
@@ -263,7 +263,7 @@ impl RolloutPlanner<'_> {
             // A process that an operator has stopped cannot become healthy, so count its update as successful.
             // Otherwise the rolling update would wait for it and fail.
             let is_stopped = upwards(&path).any(|at| cluster.member(&at).is_some_and(Member::is_held));
-            if stage == on_trial && is_stopped && self.origin != SpecOrigin::Scale {
+            if stage == on_probation && is_stopped && self.origin != SpecOrigin::Scale {
                 stage = ReplacementStage::Passed;
             }
             self.add_process(path, stage, scope, policy);
@@ -328,13 +328,13 @@ impl RolloutPlanner<'_> {
 
     /// The update stage of a process that the new spec does not restart. It usually keeps its stage. If its update had
     /// halted while the process was not yet healthy for long enough, the process gets a new deadline.
-    fn carry_over(&self, path: &Path, on_trial: ReplacementStage) -> Option<ReplacementStage> {
+    fn carry_over(&self, path: &Path, on_probation: ReplacementStage) -> Option<ReplacementStage> {
         let Replacement { scope, stage, .. } = self.cluster.rollouts.processes().get(path)?;
         let retries = self.origin != SpecOrigin::Scale && self.cluster.rollouts.scopes().get(scope)?.halted.is_some();
         match stage {
             ReplacementStage::Outdated { .. } => None,
-            ReplacementStage::OnTrial { .. } if retries => Some(on_trial),
-            ReplacementStage::OnTrial { .. } | ReplacementStage::Passed => Some(*stage),
+            ReplacementStage::OnProbation { .. } if retries => Some(on_probation),
+            ReplacementStage::OnProbation { .. } | ReplacementStage::Passed => Some(*stage),
         }
     }
 

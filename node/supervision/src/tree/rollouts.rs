@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!              its turn             healthy for long enough
-//!   Outdated ───────────► OnTrial ─────────────────────────► Passed
+//!   Outdated ───────────► OnProbation ─────────────────────► Passed
 //!                          │   ▲                               │
 //!   halt or revert ◄───────┘   └────── no longer healthy ──────┘
 //! ```
@@ -66,7 +66,7 @@ pub(crate) fn begin_rollouts(change: &mut Transition<'_>, root: &Path, plan: Rol
             change.set_down(&path, DownReason::Supervisor);
             start_if_wanted(change, &path);
         }
-        if matches!(replacement.stage, ReplacementStage::OnTrial { .. }) {
+        if matches!(replacement.stage, ReplacementStage::OnProbation { .. }) {
             replacement.old_run = replaced_run(&change.cluster, &path);
         }
         change.set_replacement(&path, replacement);
@@ -162,7 +162,7 @@ fn advance(change: &mut Transition<'_>, scope: &Path) -> Option<Duration> {
     loop {
         let policy = running(&change.cluster, scope)?.policy;
         let queues = change.cluster.rollouts.queues().get(scope)?;
-        let has_room = queues.on_trial.len() < policy.at_once as usize;
+        let has_room = queues.on_probation.len() < policy.at_once as usize;
         let next = if has_room {
             queues
                 .outdated
@@ -171,23 +171,23 @@ fn advance(change: &mut Transition<'_>, scope: &Path) -> Option<Duration> {
         } else {
             None
         };
-        match (queues.on_trial.get_min().cloned(), next) {
+        match (queues.on_probation.get_min().cloned(), next) {
             _ if change.is_step_over() => return Some(now + NEXT_STEP),
             (Some((due, path)), _) if due <= now => review(change, &path),
             // The update pauses while a dependency is down. The old version may still be useful, and the new one could
             // not even start.
-            (trial, Some(next)) if change.cluster.missing_for_update(&next).is_some() => {
-                return trial.into_iter().map(|(due, _)| due).chain([now + RECHECK]).min();
+            (watched, Some(next)) if change.cluster.missing_for_update(&next).is_some() => {
+                return watched.into_iter().map(|(due, _)| due).chain([now + RECHECK]).min();
             }
             (_, Some(next)) => {
                 if !has_turn(change, &next, policy) {
-                    let trial = change
+                    let watched = change
                         .cluster
                         .rollouts
                         .queues()
                         .get(scope)
-                        .and_then(|queues| queues.on_trial.get_min());
-                    return trial.map(|(due, _)| *due).into_iter().chain([now + RECHECK]).min();
+                        .and_then(|queues| queues.on_probation.get_min());
+                    return watched.map(|(due, _)| *due).into_iter().chain([now + RECHECK]).min();
                 }
                 replace(change, &next, policy);
             }
@@ -248,7 +248,7 @@ pub(crate) fn count_unready_run(change: &mut Transition<'_>, path: &Path, run: &
     let Some(known) = cluster.rollouts.processes().get(path) else {
         return;
     };
-    let is_new = matches!(known.stage, ReplacementStage::OnTrial { .. }) && known.old_run != Some(run.incarnation);
+    let is_new = matches!(known.stage, ReplacementStage::OnProbation { .. }) && known.old_run != Some(run.incarnation);
     if !is_new || running(cluster, &known.scope).is_none() || cluster.missing_dependency(path).is_some() {
         return;
     }
@@ -288,7 +288,7 @@ pub(crate) fn note_passed_check(change: &mut Transition<'_>, path: &Path, run: &
         return;
     };
     if let Some(Rollout { policy, .. }) = running(&change.cluster, &replacement.scope)
-        && let (ReplacementStage::OnTrial { deadline, passes }, Stage::Ready { at, .. }) =
+        && let (ReplacementStage::OnProbation { deadline, passes }, Stage::Ready { at, .. }) =
             (&mut replacement.stage, &run.stage)
     {
         let since = if run.failing.is_some() {
@@ -367,7 +367,7 @@ fn replace(change: &mut Transition<'_>, path: &Path, policy: UpdatePolicy) {
     let is_unaffected = cluster.healthy_run(path).is_some() && old_check == new_check;
     let stage = match is_unaffected || !is_to_run(cluster, path) {
         true => ReplacementStage::Passed,
-        false => ReplacementStage::OnTrial {
+        false => ReplacementStage::OnProbation {
             deadline: cluster.head.now + policy.within,
             passes: None,
         },
@@ -452,12 +452,12 @@ fn judge(cluster: &Cluster, path: &Path, replacement: &mut Replacement, policy: 
             );
             let is_excused = cluster.missing_dependency(path).is_some();
             replacement.relapses += u32::from(!is_excused && (is_unhealthy || (has_ended && has_crashed)));
-            replacement.stage = ReplacementStage::OnTrial {
+            replacement.stage = ReplacementStage::OnProbation {
                 deadline: now + policy.within,
                 passes: None,
             };
         }
-        ReplacementStage::OnTrial { deadline, passes } => {
+        ReplacementStage::OnProbation { deadline, passes } => {
             if let Some(old) = replacement.old_run.take() {
                 *deadline = now + policy.within;
                 replacement.old_run = replaced_run(cluster, path).filter(|run| *run == old);

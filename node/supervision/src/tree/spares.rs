@@ -40,7 +40,7 @@ impl Transition<'_> {
                 .is_some_and(|member| !member.removed && member.is_spare())
                 && self.cluster.process(path).is_some_and(|process| process.spec == spec);
             if is_right && !waits_for_job(&self.cluster, pool) {
-                self.put_spare_on_trial(pool, path);
+                self.put_spare_on_probation(pool, path);
             }
             has_version &= is_right;
         }
@@ -74,7 +74,7 @@ impl Transition<'_> {
 
     /// Adds an extra worker (`update.extra`) to its pool's rolling update. The update then checks that the new version
     /// is healthy on this worker before it stops a regular one.
-    fn put_spare_on_trial(&mut self, pool: &Path, spare: &Path) {
+    fn put_spare_on_probation(&mut self, pool: &Path, spare: &Path) {
         let Some(scope) = unfinished_update(&self.cluster, pool).cloned() else {
             return;
         };
@@ -84,7 +84,7 @@ impl Transition<'_> {
         if self.cluster.rollouts.stage(spare).is_some() {
             return;
         }
-        let stage = ReplacementStage::OnTrial {
+        let stage = ReplacementStage::OnProbation {
             deadline: self.now() + rollout.policy.within,
             passes: None,
         };

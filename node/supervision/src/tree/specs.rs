@@ -107,7 +107,7 @@ impl Transition<'_> {
             && self.cluster.trees.get(&spec.name).is_none_or(|old| **old != spec);
         if differences.is_empty() && !is_new && !matches!(origin, SpecOrigin::Revert(_)) {
             if origin == SpecOrigin::Apply {
-                self.begin_spec_trial(&spec.name);
+                self.begin_spec_watch(&spec.name);
             }
             return Ok(differences);
         }
@@ -138,7 +138,7 @@ impl Transition<'_> {
             }
         }
         if origin != SpecOrigin::Scale {
-            self.begin_spec_trial(&spec.name);
+            self.begin_spec_watch(&spec.name);
         }
         self.insert_tree(&spec);
         let text = format!(

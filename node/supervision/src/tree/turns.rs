@@ -27,7 +27,7 @@ use crate::state::subtree::within;
 use crate::state::text::clipped;
 use crate::state::transition::Transition;
 use crate::state::turns::{
-    Obstacle, awaited_files, busy_workers, on_trial, own_obstacle, pace_of, pool_of, turn_taker,
+    Obstacle, awaited_files, busy_workers, on_probation, own_obstacle, pace_of, pool_of, turn_taker,
 };
 use crate::tree::revert::{PoolSizes, revert};
 use crate::versions::{FETCH_BEFORE_MOVE, TAKE_TURNS};
@@ -325,7 +325,7 @@ impl Transition<'_> {
             .is_some();
         // A worker that a rolling update has just replaced needs no pause, because the update itself waits until that
         // worker has been healthy for long enough.
-        let is_updated = on_trial(&self.cluster, &pool).any(|other| other == worker);
+        let is_updated = on_probation(&self.cluster, &pool).any(|other| other == worker);
         if pool != *worker && is_awaited && !time.is_zero() && !is_updated {
             self.supervisor(&pool).rests_until = Some(self.now() + time);
         }

@@ -56,14 +56,14 @@ impl TreeSpec {
         warnings.extend(self.policies.idle_recoveries(&workers));
         if !self.policies.update.is_empty() {
             let children = self.children().into_iter();
-            warnings.extend(children.filter_map(|(at, child)| self.short_trial(at, &child.work)));
+            warnings.extend(children.filter_map(|(at, child)| self.short_update_limit(at, &child.work)));
         }
         warnings
     }
 
     /// Warns if `update.within` is shorter than `ready.within` plus `update.healthy_for`. A rolling update could then
     /// time out although the new process gets ready in its allowed time.
-    fn short_trial(&self, at: Path, work: &Work) -> Option<SpecMistake> {
+    fn short_update_limit(&self, at: Path, work: &Work) -> Option<SpecMistake> {
         let (Work::Process(spec) | Work::Pool(Pool { process: spec, .. })) = work else {
             return None;
         };

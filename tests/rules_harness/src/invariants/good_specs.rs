@@ -1,7 +1,7 @@
 //! Invariants of the marks of good specs.
 
 use pando_protocol::ids::{Path, TreeName};
-use pando_supervision::state::spec_trial::FIRST_MINUTE;
+use pando_supervision::state::spec_watch::FIRST_MINUTE;
 use pando_supervision::{Cluster, report};
 
 use super::Broken;
@@ -10,16 +10,16 @@ use super::Broken;
 pub(super) fn the_rules_and_apply_wait_agree_on_a_good_spec(cluster: &Cluster) -> Result<(), Broken> {
     for (tree, all) in &cluster.spec_history {
         for kept in all.iter().filter(|kept| !cluster.is_good(kept)) {
-            let Some(trial) = kept.trial else { continue };
+            let Some(watch) = kept.watch else { continue };
             let expected = if kept.is_current {
                 is_deployed(cluster, tree)
             } else {
                 Some(false)
             };
-            if expected.is_some_and(|is_whole| is_whole != trial.whole_since.is_some()) {
+            if expected.is_some_and(|is_whole| is_whole != watch.whole_since.is_some()) {
                 let seen = report::deployment(cluster, &Path::root(tree));
                 return Err(format!(
-                    "spec {} of {tree} has {trial:?}, and a wait sees {seen:?}",
+                    "spec {} of {tree} has {watch:?}, and a wait sees {seen:?}",
                     kept.number
                 ));
             }
@@ -45,7 +45,7 @@ pub(super) fn the_last_good_spec_is_kept(before: &Cluster, after: &Cluster) -> R
         let Some((last, left)) = last.zip(after.spec_history.get(tree)) else {
             continue;
         };
-        let since = last.trial.and_then(|trial| trial.whole_since);
+        let since = last.watch.and_then(|watch| watch.whole_since);
         let may_fail = last.is_current && since.is_some_and(|since| after.head.now < since + FIRST_MINUTE);
         if !left
             .iter()

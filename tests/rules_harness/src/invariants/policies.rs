@@ -82,8 +82,8 @@ pub(super) fn an_update_keeps_its_pace(before: &Cluster, after: &Cluster) -> Res
                 new.stage
             ));
         }
-        // A process that had passed may have to move for this one, and is then on trial again.
-        let on_trial = after.rollouts.processes().iter().filter(|(other, one)| {
+        // A process that had passed may have to move for this one, and is then on probation again.
+        let on_probation = after.rollouts.processes().iter().filter(|(other, one)| {
             let had_passed = !is_outdated(before, other)
                 && before.healthy_run(other).is_some()
                 && after.healthy_run(other).is_none();
@@ -96,14 +96,16 @@ pub(super) fn an_update_keeps_its_pace(before: &Cluster, after: &Cluster) -> Res
                 });
             let had_passed = had_passed || has_just_passed;
             one.scope == new.scope
-                && matches!(one.stage, ReplacementStage::OnTrial { .. })
+                && matches!(one.stage, ReplacementStage::OnProbation { .. })
                 && !had_passed
                 && !is_new_spare(before, after, other)
         });
-        if is_outdated(before, path) && !is_outdated(after, path) && on_trial.count() > rollout.policy.at_once as usize
+        if is_outdated(before, path)
+            && !is_outdated(after, path)
+            && on_probation.count() > rollout.policy.at_once as usize
         {
             return Err(format!(
-                "{path} is replaced while {} others are on trial",
+                "{path} is replaced while {} others are on probation",
                 rollout.policy.at_once
             ));
         }

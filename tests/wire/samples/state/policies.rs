@@ -28,12 +28,12 @@ pub fn parts() -> Vec<Part> {
         relapses: 1,
         ..Replacement::new(path(10), 3, stage)
     };
-    let trial_start = Some((path(11), Incarnation(5), time));
+    let canary = Some((path(11), Incarnation(5), time));
     vec![
         Part::KeptSpec(KeptSpec {
             number: 3,
             succeeded_jobs: Default::default(),
-            trial: None,
+            watch: None,
             applied: Some(300),
             spec,
             previous: Some(2),
@@ -52,7 +52,7 @@ pub fn parts() -> Vec<Part> {
         ),
         Part::Replacement(
             path(13),
-            replacement(ReplacementStage::OnTrial {
+            replacement(ReplacementStage::OnProbation {
                 deadline: time * 2,
                 passes: Some((Incarnation(5), time)),
             }),
@@ -62,7 +62,7 @@ pub fn parts() -> Vec<Part> {
             path(10),
             DependencyWait {
                 since: time,
-                trial_start,
+                canary,
                 is_proven: true,
                 opens: time * 2,
                 wake: Some(time * 3),

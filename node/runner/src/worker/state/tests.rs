@@ -798,7 +798,7 @@ fn in_a_pool_no_message_waits_behind_a_long_job() {
     assert_eq!(
         at_deadline(&mut scene),
         (Some(u32::MAX), 0),
-        "a trial opens, but other workers took everything"
+        "a test opens, but other workers took everything"
     );
     scene.lines();
     scene.now += Duration::from_secs(2);

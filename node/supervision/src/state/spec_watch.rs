@@ -14,7 +14,7 @@ pub const FIRST_MINUTE: Duration = Duration::from_secs(60);
 
 /// How a spec has fared. It becomes good by the mere passing of time, so no timer can be late for the next spec.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SpecTrial {
+pub struct SpecWatch {
     /// The cluster time since which the tree has been whole. Once the spec is good, this stays as it is.
     pub whole_since: Option<Duration>,
     /// Whether the spec has lost its mark. It must then stay whole for a minute, or each recovery would mark it again.
@@ -23,7 +23,7 @@ pub struct SpecTrial {
     pub healthy_for: Duration,
 }
 
-impl SpecTrial {
+impl SpecWatch {
     /// Whether the spec is good at this cluster time.
     pub fn is_passed(self, now: Duration) -> bool {
         let needed = if self.has_failed { FIRST_MINUTE } else { HOLD };
@@ -35,8 +35,8 @@ impl SpecTrial {
 impl Cluster {
     /// Whether a spec is known to work. One from before version 9 of the rules counts if its updates have finished.
     pub fn is_good(&self, kept: &KeptSpec) -> bool {
-        match kept.trial {
-            Some(trial) => trial.is_passed(self.head.now),
+        match kept.watch {
+            Some(watch) => watch.is_passed(self.head.now),
             None => kept.is_complete,
         }
     }
