@@ -28,7 +28,7 @@ const CHILDREN: [&str; 6] = [
     "/across/b",
     "/across/c",
 ];
-/// Leadership is handed over, so writes never stop for as long as a lease.
+/// Leadership is transferred, so writes never stop for as long as a lease.
 const WRITABLE: Duration = PATIENT_LEASE;
 
 #[tokio::test(flavor = "multi_thread")]

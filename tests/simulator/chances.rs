@@ -28,7 +28,7 @@ pub const PROMISES: &[&str] = &[
     "a result takes effect exactly once",
     "a retry waits for its delay",
     "a scheduled time runs once",
-    "a starved leader hands over",
+    "a starved leader transfers leadership",
     "a status is true",
     "a twin stops voting",
     "a voter knows how much it has stored",

@@ -1,7 +1,7 @@
 //! Tracks how long the leader has had a working majority, and how much its faults may delay a commit.
 //!
 //! Every start and every request needs that majority, so only its loss excuses all nodes. A slow disk, a weak link or mild
-//! starvation does not end it, but lengthens the limits. A leader that starves more must [hand over](crate::starved_leader).
+//! starvation does not end it, but lengthens the limits. A leader that starves more must [transfer leadership](crate::starved_leader).
 
 use crate::availability::Availability;
 use crate::machine::Machine;

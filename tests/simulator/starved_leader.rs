@@ -7,19 +7,19 @@ use crate::chances;
 use crate::machine::Machine;
 use crate::surroundings::{shared, violate};
 
-const PROMISE: &str = "a starved leader hands over";
+const PROMISE: &str = "a starved leader transfers leadership";
 /// A leader that runs more often than this still commits quickly enough.
 pub const STARVED_MS: u64 = 100;
 /// Another voter must lead within this time, while clients send.
-const HAND_OVER_MS: u64 = 10_000;
-/// A machine rests this long after its first handover, and four times as long after each further one.
+const TRANSFER_MS: u64 = 10_000;
+/// A machine rests this long after its first transfer, and four times as long after each further one.
 const FIRST_REST_MS: u64 = 5_000;
 
 #[derive(Default)]
 pub struct StarvedLeader {
-    /// The leader that must hand over, and since when.
+    /// The leader that must transfer leadership, and since when.
     owed: Option<(usize, u64)>,
-    /// The last rest of each machine that has handed over.
+    /// The last rest of each machine that has transferred leadership.
     rests: BTreeMap<usize, Rest>,
 }
 
@@ -45,8 +45,8 @@ impl StarvedLeader {
             self.owed = None;
             return;
         }
-        if self.owed.get_or_insert((leader, now)).1 + HAND_OVER_MS < now {
-            violate(PROMISE, format!("n{} still leads after {HAND_OVER_MS} ms", leader + 1));
+        if self.owed.get_or_insert((leader, now)).1 + TRANSFER_MS < now {
+            violate(PROMISE, format!("n{} still leads after {TRANSFER_MS} ms", leader + 1));
         }
     }
 }

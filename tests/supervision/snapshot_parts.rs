@@ -101,7 +101,7 @@ fn pool() -> Member {
         free_restarts: Default::default(),
         downtime: None,
         repaired_at: None,
-        handover: None,
+        spec_switch: None,
         exits: Default::default(),
         restart: Restart::Permanent,
         backoff: Backoff::default(),

@@ -15,7 +15,7 @@ use pando_protocol::session::{Build, Ending, RunnerWord};
 use pando_protocol::spec::{ProcessSpec, Shutdown, Signal, TreePolicies, UpdatePolicy, WhenSpent};
 use pando_protocol::view::{BuildRow, ClusterRow, Explanation, NodeRow, StartFailure};
 use pando_protocol::{added, codec};
-use pando_supervision::cluster::{Handover, Head, Member, Node, Refusal, Run};
+use pando_supervision::cluster::{Head, Member, Node, Refusal, Run, SpecSwitch};
 use pando_supervision::mail::{self, EventThrottle, Failures, Mailbox, Worker};
 use pando_supervision::state::dependency_waits::DependencyStage;
 use pando_supervision::state::restore::{BackupMoment, RestoreProgress};
@@ -111,7 +111,7 @@ pub fn compare(golden: &mut Golden) {
         line(1, |of: Node| of.rules, 4),
         line(2, |of: ClusterRow| of.builds, vec![build]),
         line(3, |of: ClusterRow| of.rules, Some(4)),
-        line(20, |of: Member| of.handover, Some(Handover::Converting)),
+        line(20, |of: Member| of.spec_switch, Some(SpecSwitch::Converting)),
         line(21, |of: Difference| of.waits_for, Some(path)),
         line(22, |of: Run| of.stop, stop),
         line(23, |of: Ending| of.stop, stop),

@@ -317,9 +317,9 @@ pub enum RaftQuestion {
 pub enum Urgency {
     /// The leader waits for them, and keeps leading if they stay behind.
     Normal,
-    /// The leader waits for them, and then hands over in any case. It waits only briefly for the election.
+    /// The leader waits for them, and then transfers leadership in any case. It waits only briefly for the election.
     Leaving,
-    /// The leader hands over at once, because it cannot replicate its log.
+    /// The leader transfers leadership at once, because it cannot replicate its log.
     Stalled,
     /// The same, and the other voters are a faster majority. The leader lets them elect one of themselves.
     Outpaced,

@@ -1,4 +1,4 @@
-//! Hands over leadership if this leader's log keeps stalling, and another voter proves to be much faster.
+//! Transfers leadership if this leader's log keeps stalling, and another voter proves to be much faster.
 //!
 //! The cause does not matter. It may be a lack of processor time, or a thin link. In a *speed test*, a voter sends some bytes
 //! to the others, and measures the time until a majority has them. A successor must beat two times of the leader:
@@ -40,9 +40,9 @@ const OF_LEADER: Effort = Effort { attempts: 3, copies: 1 };
 const OF_SUCCESSOR: Effort = Effort { attempts: 1, copies: 4 };
 /// The time for a connection, and for the answer of a disk.
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);
-/// The work of leading may slow down whoever leads. So after each handover, a node waits four times as long before its next.
+/// The work of leading may slow down whoever leads. So after each transfer, a node waits four times as long before its next.
 const FIRST_REST: Duration = Duration::from_secs(5);
-/// After twice this time without a handover, the rests begin again with the first.
+/// After twice this time without a transfer, the rests begin again with the first.
 const LONGEST_REST: Duration = Duration::from_secs(3_600);
 
 /// How often a voter may try its speed test, and how many messages it sends to each other voter in one attempt.
@@ -55,7 +55,7 @@ struct Effort {
 /// Runs on each voter, and never returns.
 pub async fn watch(control: Control, peers: Peers, troubles: Troubles) {
     let mut rest = FIRST_REST;
-    let mut last_handover = Instant::now();
+    let mut last_transfer = Instant::now();
     loop {
         sleep(CHECK_EVERY).await;
         let epoch = control.leader_epoch();
@@ -80,10 +80,10 @@ pub async fn watch(control: Control, peers: Peers, troubles: Troubles) {
         if control.slow_entries.is_stuck() && control.leader_epoch() == epoch {
             _ = control.transfer(Some(successor), Urgency::Outpaced).await;
         }
-        if last_handover.elapsed() > LONGEST_REST * 2 {
+        if last_transfer.elapsed() > LONGEST_REST * 2 {
             rest = FIRST_REST;
         }
-        last_handover = Instant::now();
+        last_transfer = Instant::now();
         sleep(rest).await;
         rest = LONGEST_REST.min(rest * 4);
     }

@@ -1,4 +1,4 @@
-//! Hands over leadership if this leader cannot commit or has a full disk, and another voter could commit.
+//! Transfers leadership if this leader cannot commit or has a full disk, and another voter could commit.
 //!
 //! Heartbeats need no disk, so Raft keeps a leader that reaches a majority, even if a part of that majority cannot
 //! write. For example, the leader's own disk hangs, and its link to one of two followers breaks.

@@ -197,7 +197,7 @@ fn start(arguments: &[String]) -> Result<(StartedContainer, File), String> {
     mount_root(&folder, &plan.image.join(CONTENT_FOLDER)).map_err(cannot("mount its image with overlayfs"))?;
     let mounts = own_mounts::resolve(&plan, &settings, &folder.join("bundle"))?;
     if !plan.is_guest {
-        hand_over(&plan, &account).map_err(cannot("give its folder to its user"))?;
+        give_to_user(&plan, &account).map_err(cannot("give its folder to its user"))?;
     }
     let first = plan
         .is_guest
@@ -226,7 +226,7 @@ fn cannot<E: std::fmt::Display>(what: &str) -> impl Fn(E) -> String {
 }
 
 /// Makes the user of the container the owner of the child's own folder and of its socket.
-fn hand_over(plan: &ContainerPlan, account: &Account) -> io::Result<()> {
+fn give_to_user(plan: &ContainerPlan, account: &Account) -> io::Result<()> {
     let own_folder = ownership::open_own_folder(&plan.work, &plan.own_folder)?;
     // Root can use all files anyway, and an entry script may have given some to the user that it changes to.
     let give = if account.uid == 0 {

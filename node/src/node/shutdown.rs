@@ -21,7 +21,7 @@ use crate::systemd;
 use crate::voter::ControlPlane;
 
 /// Leadership has this long to move away from a node that shuts down. The voters may have to catch up first.
-const HAND_OVER_LIMIT: Duration = Duration::from_millis(3_500);
+const TRANSFER_LIMIT: Duration = Duration::from_millis(3_500);
 /// The guard has this long to end after everything was stopped.
 const GUARD_LIMIT: Duration = Duration::from_secs(2);
 
@@ -206,7 +206,7 @@ async fn stay(
 
 async fn move_leadership(control: &Control) {
     if control.leads() {
-        _ = tokio::time::timeout(HAND_OVER_LIMIT, control.transfer(None, Urgency::Leaving)).await;
+        _ = tokio::time::timeout(TRANSFER_LIMIT, control.transfer(None, Urgency::Leaving)).await;
     }
 }
 

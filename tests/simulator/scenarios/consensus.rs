@@ -73,7 +73,7 @@ fn a_wiped_voter_is_replaced_only_when_nothing_can_run_under_its_old_session() {
 
 #[test]
 fn a_new_leader_does_not_send_a_large_entry_to_followers_that_have_it() {
-    // The wrong clock makes n1 hand over as soon as the entry has arrived. Sending it again would take 1.6 s.
+    // The wrong clock makes n1 transfer leadership as soon as the entry has arrived. Sending it again would take 1.6 s.
     let faults = "0+5000:thin:all:10 1500+1:large:all:1000 2551+284:clock-jump:leader:7200";
     let trace = simulate(&format!("--seeds 33 --faults {faults}"));
     let ((campaigned, _), (elected, _)) = (first(&trace, "no leader is known"), first(&trace, "this node leads"));

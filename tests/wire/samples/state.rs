@@ -9,8 +9,8 @@ use pando_protocol::ids::{ChildId, ClientId, Incarnation, NodeName, Path, Sessio
 use pando_protocol::session::NodeRole;
 use pando_protocol::spec::{AutoShutdown, Backoff, Intensity, Restart, Shutdown, Signal, Strategy};
 use pando_supervision::cluster::{
-    Body, ClientRecord, DownReason, Group, Handover, Head, HistoryEntry, Member, Node, Pending, Process, ProcessPhase,
-    Refusal, Reservation, Run, Session, Stage, StopReason, Supervisor, SupervisorPhase, Then,
+    Body, ClientRecord, DownReason, Group, Head, HistoryEntry, Member, Node, Pending, Process, ProcessPhase, Refusal,
+    Reservation, Run, Session, SpecSwitch, Stage, StopReason, Supervisor, SupervisorPhase, Then,
 };
 use pando_supervision::parts::{Part, from_parts};
 use pando_supervision::state::deferred::{PlacementRetry, SessionTeardown, TeardownKind};
@@ -44,7 +44,7 @@ pub fn parts() -> Vec<Part> {
             .map(|phase| member(Body::Supervisor(supervisor(phase)))),
     );
     vary(&mut members);
-    members.extend([Handover::Postponed, Handover::Converting].map(with_added_fields));
+    members.extend([SpecSwitch::Postponed, SpecSwitch::Converting].map(with_added_fields));
     members.push(member(Body::Process(process(ProcessPhase::Down(DownReason::Failed)))));
     for (number, member) in (10..).zip(members) {
         parts.push(Part::Member(path(number), Arc::new(member)));
@@ -182,7 +182,7 @@ fn vary(members: &mut [Member]) {
     }
 }
 
-fn with_added_fields(handover: Handover) -> Member {
+fn with_added_fields(spec_switch: SpecSwitch) -> Member {
     use ExitKind::{
         ExitCode, Hung, Message, NodeLost, Normal, NotReady, OutOfMemory, Protocol, ReaperLost, StartFailed, Stopped,
     };
@@ -216,7 +216,7 @@ fn with_added_fields(handover: Handover) -> Member {
         .values_mut()
         .for_each(|refusal| refusal.failing_for = Duration::from_secs(2));
     Member {
-        handover: Some(handover),
+        spec_switch: Some(spec_switch),
         exits: kinds.into_iter().zip(1..).collect(),
         ..member(Body::Process(process))
     }
@@ -231,7 +231,7 @@ fn member(body: Body) -> Member {
         free_restarts: Default::default(),
         downtime: None,
         repaired_at: None,
-        handover: None,
+        spec_switch: None,
         exits: Default::default(),
         restart: Restart::Permanent,
         backoff: Backoff::default(),

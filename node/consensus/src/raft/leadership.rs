@@ -72,7 +72,7 @@ pub async fn follow(
         debug_assert!(now.term >= before.term, "the term went back");
         if now != before {
             report(&before, &now);
-            // Any other change must not end the abstention of a leader that hands over.
+            // Any other change must not end the abstention of a leader that transfers leadership.
             if now.votes != before.votes {
                 raft.runtime_config().elect(now.votes);
             }

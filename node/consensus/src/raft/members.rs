@@ -59,7 +59,7 @@ pub struct MembershipTask {
     pub published: watch::Receiver<Published>,
     /// The requests of operators.
     pub changes: mpsc::Receiver<ChangeRequest>,
-    /// Pauses new log entries while a leader that is removed hands over.
+    /// Pauses new log entries while a leader that is removed transfers leadership.
     pub write_gate: WriteGate,
 }
 
@@ -141,7 +141,7 @@ impl MembershipTask {
                     tokio::time::sleep(PAUSE).await;
                     continue;
                 }
-                Step::HandOver => {
+                Step::TransferLeadership => {
                     let moved = questions::transfer(
                         &self.raft,
                         now.leader,

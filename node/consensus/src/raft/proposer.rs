@@ -295,7 +295,7 @@ impl Proposer {
             at: clock.now(),
             wall: self.wall.now(),
         };
-        let handed_over = Instant::now();
+        let submitted = Instant::now();
         let (responder, outcome) = OneshotResponder::<Types, _>::new_pair();
         let rules = self.published.borrow().cluster.head.rules;
         let sealed = match Sealed::under(rules, &Batch { stamp, commands }) {
@@ -324,7 +324,7 @@ impl Proposer {
                         self.published.borrow().applied >= Some(response.log_id),
                         "the state must be published before a command is answered"
                     );
-                    self.took.note(handed_over.elapsed());
+                    self.took.note(submitted.elapsed());
                     Some(response.data)
                 }
                 Ok(Err(error)) => {

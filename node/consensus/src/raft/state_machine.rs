@@ -37,7 +37,7 @@ use crate::storage::format::{SnapshotMeta, StoredMembership};
 use crate::storage::log::not_understood;
 use crate::storage::snapshot::{Header, Snapshot, SnapshotStore};
 
-/// The most log entries that are handed over at once to the thread that applies them. Handing over each entry alone
+/// The most log entries that are passed at once to the thread that applies them. Passing each entry alone
 /// would make the replay of a long log slow.
 const ENTRIES_AT_ONCE: usize = 256;
 const BYTES_AT_ONCE: usize = 1 << 20;

@@ -149,7 +149,7 @@ pub async fn compare(
             if let Some((witness, _)) = wrong
                 && let Some(control) = control.as_ref().filter(|control| control.leads())
             {
-                hand_over(control, witness).await;
+                transfer_leadership(control, witness).await;
             }
         }
         let led_anew = async {
@@ -195,7 +195,7 @@ async fn ask_voters(clock: &WallClock, own: &NodeName, peers: &Peers, directory:
     .await;
 }
 
-async fn hand_over(control: &Control, witness: NodeName) {
+async fn transfer_leadership(control: &Control, witness: NodeName) {
     // This leader's clock is wrong, so transfer the leadership. Prefer `witness`, a voter whose clock agrees with the
     // majority. If that fails, for example because `witness` has died, take any voter.
     let moved = match control.transfer(Some(witness), Urgency::Normal).await {

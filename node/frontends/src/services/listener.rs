@@ -26,7 +26,7 @@ use super::Forwarder;
 /// A port that is taken is tried again this often. The first tries follow faster, because another node may be taking it.
 const RETRY_EVERY: Duration = Duration::from_millis(500);
 /// The holder has this long to send the socket.
-const HAND_OVER_LIMIT: Duration = Duration::from_secs(5);
+const SEND_SOCKET_LIMIT: Duration = Duration::from_secs(5);
 /// The clients that the kernel keeps waiting while the node is at its limit.
 const BACKLOG: u32 = 4_096;
 
@@ -60,7 +60,7 @@ impl ServiceListener {
                     }
                     Err(error) => error,
                 },
-                Err(taken) => match timeout(HAND_OVER_LIMIT, stand_by(forwarder, &name)).await {
+                Err(taken) => match timeout(SEND_SOCKET_LIMIT, stand_by(forwarder, &name)).await {
                     Ok(Some((socket, holder))) => {
                         copy = Some(socket);
                         pause = Duration::ZERO;

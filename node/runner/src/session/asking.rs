@@ -280,7 +280,7 @@ impl<P: Processes> Runner<P> {
         self.processes.order(ChildOrder::Renew(id, lease.renewal()));
         tracing::info!(session = %id, "a session is granted");
         self.refusal = None;
-        let (runs, adoption) = std::mem::take(&mut self.survivors).hand_over();
+        let (runs, adoption) = std::mem::take(&mut self.survivors).pass_on();
         self.state = SessionState::Held(Box::new(HeldSession::begun(id, lease, runs, adoption)));
         debug_assert!(
             self.own_sessions()

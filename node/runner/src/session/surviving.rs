@@ -106,7 +106,7 @@ impl SurvivingRuns {
 
     /// Passes the runs that outlived the last session on to a new one. Also returns the record of this takeover, which
     /// the new session must report to the cluster, or `None` if there are no such runs.
-    pub fn hand_over(self) -> (SessionRuns, Option<Adoption>) {
+    pub fn pass_on(self) -> (SessionRuns, Option<Adoption>) {
         if self.sessions.is_empty() {
             debug_assert!(
                 self.runs.is_empty(),

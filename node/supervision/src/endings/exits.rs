@@ -282,7 +282,7 @@ impl Transition<'_> {
         let parent = self.cluster.above(path).next().map(|(_, parent)| parent.is_up());
         let of_supervisor = (parent != Some(true)).then(|| stop_of_supervisor(&self.cluster, path));
         let member = self.member(path);
-        if member.handover.is_some() {
+        if member.spec_switch.is_some() {
             Some("nobody: a new spec replaces it".into())
         } else if member.removed {
             Some("nobody: it was removed".into())
@@ -312,7 +312,7 @@ impl Transition<'_> {
         let unbegun = !has_begun(run);
         let is_temporary = self.member(path).restart == Restart::Temporary;
         let decision = match is_taken_down(&self.cluster, path) {
-            _ if self.member(path).handover.is_some() => "starts again with the new spec",
+            _ if self.member(path).spec_switch.is_some() => "starts again with the new spec",
             true if is_temporary && !unbegun => "not restarted",
             true => "starts again with its group",
             false if end.is_some() => "stays down, also in a recovery",

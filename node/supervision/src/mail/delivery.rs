@@ -63,7 +63,7 @@ impl Mail<'_> {
         let now = self.now();
         let is_probe = self.needs_probe(at, number, worker);
         self.note_slow_delivery(at, number, worker);
-        self.hand_over(at, number, worker, is_probe)?;
+        self.record_delivery(at, number, worker, is_probe)?;
         let mailbox = self.mailbox(at);
         if company != Company::Any {
             let node = mailbox.worker(worker, |worker| {
@@ -97,7 +97,7 @@ impl Mail<'_> {
     }
 
     /// Records a delivery in the node's session, in the message and in the worker.
-    pub(super) fn hand_over(&mut self, at: &Path, number: u64, worker: &Path, is_probe: bool) -> Option<()> {
+    pub(super) fn record_delivery(&mut self, at: &Path, number: u64, worker: &Path, is_probe: bool) -> Option<()> {
         let began = self.wall;
         let now = self.now();
         let run = self

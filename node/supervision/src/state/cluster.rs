@@ -49,8 +49,8 @@ pub use home::{Home, HomeFolder, Tie};
 pub use job::{JobExcuse, JobStart, JobState, Occasion};
 pub use liveness::{FailingCheck, PoolRecovery};
 pub use member::{
-    Body, DownReason, Group, Handover, HistoryEntry, Hold, Member, Pending, Process, ProcessPhase, Refusal,
-    Reservation, Run, Stage, StopReason, Supervisor, SupervisorPhase, Then,
+    Body, DownReason, Group, HistoryEntry, Hold, Member, Pending, Process, ProcessPhase, Refusal, Reservation, Run,
+    SpecSwitch, Stage, StopReason, Supervisor, SupervisorPhase, Then,
 };
 pub use outage::{CutOffCopy, RunOutage};
 pub use penalty::NodePenalty;

@@ -18,7 +18,7 @@ use crate::placement::homes::refuse_to_uproot;
 use crate::state::agenda::FollowUp;
 pub use crate::state::cluster::MAX_PATHS;
 use crate::state::cluster::{
-    Body, Cluster, DownReason, Group, Handover, Hold, Member, Process, ProcessPhase, RunPlan, StopReason, Supervisor,
+    Body, Cluster, DownReason, Group, Hold, Member, Process, ProcessPhase, RunPlan, SpecSwitch, StopReason, Supervisor,
     SupervisorPhase, Then,
 };
 use crate::state::intensity::{Rate, Window};
@@ -316,7 +316,7 @@ impl Transition<'_> {
         }
         for (below, _) in converting {
             self.cancel_removal(below);
-            self.remove(below, Some(Handover::Converting));
+            self.remove(below, Some(SpecSwitch::Converting));
         }
         for (below, _) in &children {
             let waits = self
@@ -502,9 +502,9 @@ impl Transition<'_> {
             return false;
         }
         self.cluster.records().index.removed.remove(path);
-        let handover = self.spec_change.is_postponed(path).then_some(Handover::Postponed);
+        let spec_switch = self.spec_change.is_postponed(path).then_some(SpecSwitch::Postponed);
         let member = self.member(path);
-        if std::mem::replace(&mut member.handover, handover) != Some(Handover::Converting) {
+        if std::mem::replace(&mut member.spec_switch, spec_switch) != Some(SpecSwitch::Converting) {
             member.hold = Hold::None;
         }
         member.let_run(|_| true);
@@ -559,18 +559,18 @@ impl Transition<'_> {
             downtime: None,
             repaired_at: None,
             free_restarts: Default::default(),
-            handover: self.spec_change.is_postponed(path).then_some(Handover::Postponed),
+            spec_switch: self.spec_change.is_postponed(path).then_some(SpecSwitch::Postponed),
             exits: Default::default(),
         };
         self.insert_member(path, member);
     }
 
     /// Stops a member and everything below it. The member is removed from the state as soon as it is down.
-    pub fn remove(&mut self, path: &Path, handover: Option<Handover>) {
+    pub fn remove(&mut self, path: &Path, spec_switch: Option<SpecSwitch>) {
         for below in self.cluster.walk(path) {
             let member = self.member_for_review(&below);
             member.removed = true;
-            member.handover = if below == *path { handover } else { None };
+            member.spec_switch = if below == *path { spec_switch } else { None };
             let is_spawned = member.is_spawned();
             if !matches!(
                 member.body,
@@ -592,7 +592,7 @@ impl Transition<'_> {
             return self.forget(path);
         }
         match &member.body {
-            Body::Process(_) => self.stop_run(path, handover.map_or(StopReason::Removed, |_| StopReason::Update)),
+            Body::Process(_) => self.stop_run(path, spec_switch.map_or(StopReason::Removed, |_| StopReason::Update)),
             Body::Supervisor(_) => self.stop_supervisor(path, Then::Down(DownReason::Supervisor)),
         }
     }

@@ -42,7 +42,7 @@ pub enum Step {
         instead_of: Option<RaftId>,
     },
     /// Transfer the leadership, because the leader itself is to be removed.
-    HandOver,
+    TransferLeadership,
     /// Make a voter a learner.
     Demote(RaftId),
     /// Remove a learner.
@@ -95,7 +95,7 @@ pub fn next_step(change: &MemberChange, now: &MembershipView) -> Step {
         MemberChange::Remove(_) => match (voter, learner) {
             (None, None) => Step::Done,
             (Some(voter), _) => match may_remove(now, voter) {
-                Ok(()) if voter.raft_id == now.leader => Step::HandOver,
+                Ok(()) if voter.raft_id == now.leader => Step::TransferLeadership,
                 Ok(()) => Step::Demote(voter.raft_id),
                 Err(why) => Step::Refuse(why),
             },
@@ -404,7 +404,7 @@ mod tests {
         assert_eq!(next_step(&remove("n3"), &membership_view(three())), Step::Demote(3));
         assert_eq!(
             next_step(&remove("n1"), &membership_view(three())),
-            Step::HandOver,
+            Step::TransferLeadership,
             "the leader"
         );
         let mut with_dead = three();

@@ -193,7 +193,7 @@ impl SnapshotStore {
         Ok(Unfinished {
             file,
             path,
-            is_handed_over: false,
+            is_passed_on: false,
             unsynced: 0,
             may_fill_disk: self.shared.may_fill_disk.load(Ordering::Relaxed),
         })
@@ -268,7 +268,7 @@ struct Unfinished {
     file: File,
     path: PathBuf,
     /// Whether the file belongs to a [`Snapshot`] now.
-    is_handed_over: bool,
+    is_passed_on: bool,
     /// The bytes that were written since the last sync.
     unsynced: usize,
     may_fill_disk: bool,
@@ -286,7 +286,7 @@ impl Unfinished {
         let file = self.file.try_clone().map_err(StorageError::io("open", path))?;
         let unadopted = Mutex::new(Some(path.clone()));
         let adopted = path.with_file_name(CURRENT);
-        self.is_handed_over = true;
+        self.is_passed_on = true;
         Ok(Snapshot {
             content: Arc::new(DropOnDiskThread::new(SnapshotContent {
                 header,
@@ -322,7 +322,7 @@ impl Write for Unfinished {
 
 impl Drop for Unfinished {
     fn drop(&mut self) {
-        if !self.is_handed_over {
+        if !self.is_passed_on {
             // If the file cannot be removed now, the next start of the node removes it.
             let _ = fs::remove_file(&self.path);
         }

@@ -51,7 +51,7 @@ pub struct Member {
     /// Set while a spec change is unfinished for this member: it waits for removed members to end, or turns from a
     /// process into a pool or back.
     #[serde(default, with = "added::Handover")]
-    pub handover: Option<Handover>,
+    pub spec_switch: Option<SpecSwitch>,
     /// The number of ended runs, by finer categories than in `endings`.
     #[serde(default, with = "added::Exits")]
     pub exits: BTreeMap<ExitKind, u64>,
@@ -74,7 +74,7 @@ pub struct Member {
 
 /// What a member still has to go through while its tree changes from an old spec to a new one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Handover {
+pub enum SpecSwitch {
     /// The member was added, and stays down until all removed members of its tree have ended.
     Postponed,
     /// The member turns from a process into a pool, or back. It counts as removed until it is down.
@@ -607,12 +607,12 @@ impl Member {
 
     /// Whether the member was added, and waits for removed members to end.
     pub fn is_postponed(&self) -> bool {
-        self.handover == Some(Handover::Postponed)
+        self.spec_switch == Some(SpecSwitch::Postponed)
     }
 
     /// Whether the member is stopping in order to turn from a process into a pool, or back.
     pub fn is_converting(&self) -> bool {
-        self.handover == Some(Handover::Converting)
+        self.spec_switch == Some(SpecSwitch::Converting)
     }
 
     /// Whether nothing at or below the member runs or waits to run.

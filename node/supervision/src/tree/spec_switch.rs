@@ -4,7 +4,7 @@
 
 use pando_protocol::ids::Path;
 
-use crate::state::cluster::{Cluster, DownReason, Handover, Member, Supervisor};
+use crate::state::cluster::{Cluster, DownReason, Member, SpecSwitch, Supervisor};
 use crate::state::index::Sought;
 use crate::state::queries::is_startable;
 use crate::state::subtree::{entries_within, upwards, within};
@@ -23,7 +23,7 @@ impl Transition<'_> {
             }
             let mut postponed = self.cluster.walk(&root);
             postponed.retain(|path| self.cluster.member(path).is_some_and(Member::is_postponed));
-            postponed.iter().for_each(|path| self.member(path).handover = None);
+            postponed.iter().for_each(|path| self.member(path).spec_switch = None);
             for path in postponed {
                 let parent = path.parent().and_then(|parent| self.cluster.supervisor(&parent));
                 if parent.is_some_and(Supervisor::is_up) && is_startable(&self.cluster, &path) {
@@ -44,7 +44,7 @@ impl Transition<'_> {
             removed: false,
             downtime: None,
             repaired_at: None,
-            handover: Some(Handover::Postponed),
+            spec_switch: Some(SpecSwitch::Postponed),
             body: new_body(&child),
             ..former
         };
